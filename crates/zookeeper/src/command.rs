@@ -34,7 +34,7 @@ pub enum Command {
         /// The requests as the client has sent them.
         frames: Vec<Bytes>,
     },
-    /// Ends the session of a client that was not admitted or has left, unless it has moved.
+    /// Ends a session, unless it has moved. Its client was not admitted or has left, or an operator wants it.
     Reject {
         /// The client's connection.
         attachment: Attachment,

@@ -124,6 +124,7 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("POST /v1/group/messages", Open),
     ("GET /v1/zookeeper/nodes", Admin),
     ("GET /v1/zookeeper/sessions", Admin),
+    ("DELETE /v1/zookeeper/sessions/{session}", Admin),
     ("GET /v1/zookeeper/connections", Admin),
     ("POST /v1/zookeeper/import", Admin),
     ("POST /v1/zookeeper/export", Admin),

@@ -84,6 +84,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("session-other-cluster", "The session token belongs to another cluster."),
     ("session-other-keyspace", "The session token belongs to another keyspace."),
     ("session-too-long", "The session token is too long to be valid."),
+    ("session-unknown", "No client of ZooKeeper has a session with this id."),
     ("stopping", "This member is stopping. Nothing was done."),
     ("storage", "This member cannot read its state."),
     ("timeout", "The timeout of the transaction is out of range."),

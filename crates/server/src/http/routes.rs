@@ -66,6 +66,7 @@ fn router() -> Router {
         .add("POST /v1/group/messages", groups::exchange)
         .add("GET /v1/zookeeper/nodes", zookeeper::nodes)
         .add("GET /v1/zookeeper/sessions", zookeeper::sessions)
+        .add("DELETE /v1/zookeeper/sessions/{session}", zookeeper::end_session)
         .add("GET /v1/zookeeper/connections", zookeeper::connections)
         .add("POST /v1/zookeeper/import", zookeeper::import)
         .add("POST /v1/zookeeper/export", zookeeper::export)

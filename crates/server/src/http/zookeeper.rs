@@ -49,9 +49,8 @@ pub(super) async fn nodes(call: &Call) -> Answer {
 
 /// Lists the sessions of the cluster.
 pub(super) async fn sessions(call: &Call) -> Answer {
-    let id = |text: &str| i64::from_str_radix(text.trim_start_matches("0x"), 16).ok().map(SessionId);
-    let after = id(call.query("after").unwrap_or("0")).ok_or_else(invalid_after)?;
-    let (only, state) = (call.query("id").map(id), call.member().state());
+    let after = session_id(call.query("after").unwrap_or("0")).ok_or_else(invalid_after)?;
+    let (only, state) = (call.query("id").map(session_id), call.member().state());
     let tree = &state.models().zookeeper;
     let wanted = tree.sessions().filter(|info| info.id > after && only.is_none_or(|id| id == Some(info.id)));
     let (infos, next) = first_page(wanted, call.limit(PAGE.0, PAGE.1)?, |info| info.id.to_string());
@@ -63,6 +62,25 @@ pub(super) async fn sessions(call: &Call) -> Answer {
         }));
     }
     page(json!({"sessions": sessions}), next)
+}
+
+/// Ends a session, and deletes its ephemeral nodes.
+pub(super) async fn end_session(call: &Call) -> Answer {
+    let id = session_id(call.parameter("session"));
+    let attachment = id.and_then(|id| call.member().state().models().zookeeper.attachment(id));
+    let attachment = attachment.ok_or_else(|| {
+        let why = "there is no such session: GET /v1/zookeeper/sessions lists them";
+        ApiError::new(StatusCode::NOT_FOUND, "session-unknown", why)
+    })?;
+    match call.member().request(Request::Command(Command::Reject { attachment }.to_log())).await? {
+        Outcome::Applied { response: Response::ZooKeeper(Applied::Done), .. } => {
+            Ok(json_response(StatusCode::OK, &json!({"ended": attachment.session.to_string()})))
+        }
+        _ => {
+            let why = "the session has moved or ended meanwhile, so nothing was done: try again";
+            Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", why))
+        }
+    }
 }
 
 /// Lists the connections to this member.
@@ -125,6 +143,10 @@ pub(super) async fn export(call: &Call) -> Answer {
         StatusCode::OK,
         &json!({"nodes": STANDARD.encode(nodes.map_err(unreadable)?.to_bytes())}),
     ))
+}
+
+fn session_id(text: &str) -> Option<SessionId> {
+    i64::from_str_radix(text.trim_start_matches("0x"), 16).ok().map(SessionId)
 }
 
 /// Returns the first items, and the position of the last one if more follow.
@@ -207,6 +229,7 @@ pub(super) fn paths() -> Value {
             Some(text("id", "Hexadecimal id of the only session to list.")),
             json!({"sessions": list_of(session)}),
         ),
+        "/v1/zookeeper/sessions/{session}": session_path(),
         "/v1/zookeeper/connections": listing(
             "List the connections of ZooKeeper's clients to this member",
             "`session` is empty before the handshake.",
@@ -218,4 +241,15 @@ pub(super) fn paths() -> Value {
             "Read back the nodes of an import", json!({"after": string}), json!({}), json!({"nodes": string})
         ),
     })
+}
+
+#[cfg(test)]
+fn session_path() -> Value {
+    use super::openapi::{answer, elsewhere, finds_nothing, object_with, operation, path_parameter};
+    json!({"delete": finds_nothing(operation(
+        "End the session of a client of ZooKeeper",
+        "Deletes its ephemeral nodes at once. Its client may still believe that it holds their locks.",
+        [path_parameter("session", "Hexadecimal id of the session.", "0x7")],
+        [answer(200, "It has ended.", object_with(json!({"ended": {"type": "string"}}))), elsewhere()],
+    ))})
 }

@@ -1,6 +1,8 @@
 //! The APIs besides etcd's whose clients a script can run.
 
-use super::Script;
+use super::parse::SEGMENT_BYTES_MIN;
+use super::units::Span;
+use super::{Action, Script, Target, Timed};
 use crate::Invalid;
 
 /// An API with simulated clients and checks of its own.
@@ -48,10 +50,26 @@ impl std::str::FromStr for Api {
 impl Script {
     /// Replaces the clients of etcd's services by those of `api`, if there is one. The plain clients stay.
     #[must_use]
-    pub fn with_api(self, api: Option<Api>) -> Script {
+    pub fn with_api(mut self, api: Option<Api>) -> Script {
+        // With these seeds, ZooKeeper's connections outlast a partition. Comparisons need long segments.
+        if api == Some(Api::ZooKeeper) && self.seed % 9 == 2 && self.nodes > 2 && self.verify.is_none() {
+            self.begin_with_snapshot();
+        }
         match api {
             None => self,
             Some(_) => Script { api, leases: 0, watchers: 0, readers: 0, users: 0, mvcc: 0, ..self },
         }
+    }
+
+    /// Isolates a follower until it needs a snapshot, before all other faults. Random faults rarely do that
+    /// to a member that keeps its clients.
+    fn begin_with_snapshot(&mut self) {
+        let [isolated, healed, end] = [5, 14, 17].map(|elections| Span(elections * self.election.0));
+        self.actions.iter_mut().for_each(|timed| timed.at.0 += end.0);
+        self.actions.push(Timed { at: isolated, action: Action::Isolate(Target::Follower) });
+        self.actions.push(Timed { at: healed, action: Action::HealAll });
+        Timed::sort(&mut self.actions);
+        self.until.0 += end.0;
+        self.segment = SEGMENT_BYTES_MIN;
     }
 }

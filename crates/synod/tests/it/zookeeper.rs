@@ -210,3 +210,22 @@ fn a_restore_with_a_bump_keeps_the_nodes_and_raises_the_zxid() {
         assert!(resumed.expect("a reply").is_none());
     });
 }
+
+#[test]
+fn an_operator_ends_a_session_with_its_nodes() {
+    let single = Single::new();
+    let _server = single.start("data");
+    let stuck = block_on(async {
+        let mut session = single.session().await;
+        assert!(session.pipeline(&[create("/e", Create::EPHEMERAL)]).await.expect("a reply")[0].is_ok());
+        session.handshake()
+    });
+    let path = format!("/v1/zookeeper/sessions/{}", stuck.session);
+    let end = || exchange(&single.addresses[2], &http::Method::DELETE, &path, &[], "").expect("an answer");
+    assert_eq!([end().status.as_u16(), end().status.as_u16()], [200, 404]);
+    block_on(async {
+        assert!(Session::connect(&single.addresses[0], TIMEOUT, &stuck).await.expect("a reply").is_none());
+        let replies = single.session().await.pipeline(&[get("/e")]).await.expect("a reply");
+        assert_eq!(replies, [Err(ErrorCode::NO_NODE)]);
+    });
+}

@@ -61,6 +61,8 @@ pub(super) struct Connection {
     written: VecDeque<Written>,
     paused_until: Option<Time>,
     output: Outgoing,
+    /// Size of the changes that have fired its watches in this turn, in bytes.
+    pub(super) event_bytes: usize,
     received: u64,
     /// Reason for closing the connection. No frame is added to the output afterwards.
     closing: Option<&'static str>,
@@ -135,6 +137,7 @@ impl Connection {
             written: VecDeque::new(),
             paused_until: None,
             output: Outgoing::default(),
+            event_bytes: 0,
             received: 0,
             closing: None,
             deadline: Time::ZERO,
@@ -191,6 +194,7 @@ impl Connection {
 
     /// Sends the event of a watched change, after the replies to all earlier writes.
     pub(super) fn on_change(&mut self, now: Time, change: &Change, stats: &mut Stats) {
+        self.event_bytes += change.bytes();
         if self.output.unsent_bytes() > UNSENT_BYTES_MAX {
             self.close("the client does not read its events");
         }
@@ -202,6 +206,10 @@ impl Connection {
 
     pub(super) fn close(&mut self, why: &'static str) {
         self.closing.get_or_insert(why);
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.closing.is_some()
     }
 
     pub(super) fn wants_frames(&self) -> bool {
@@ -231,6 +239,7 @@ impl Connection {
     /// Does all that is possible now, after the turn's events. Returns the next deadline, or `None` if the
     /// connection is closed.
     pub(super) fn advance(&mut self, turn: &mut Turn<'_>) -> Result<Option<Time>, ModelError> {
+        self.event_bytes = 0;
         if self.closing.is_none() {
             self.reply_to_writes_before(turn.now, Zxid(i64::MAX), turn.stats);
             self.admission.follow(self.id, turn);

@@ -20,6 +20,9 @@ pub struct Config {
     /// Maximum memory of all watches, in bytes. One connection may have a quarter. Further watches exceed the
     /// quota. Default 512 MiB.
     pub watch_bytes_max: usize,
+    /// Size of one turn's events in bytes, with their ACLs. Beyond it, each connection that has had more than
+    /// an equal share is closed. So a turn has at most about twice as much. Default 128 MiB.
+    pub event_bytes_max: usize,
     /// True if clients need no user, although the cluster checks permissions. Default false.
     pub allows_anonymous: bool,
     /// Identity to which no ACL applies. Default none.
@@ -33,6 +36,7 @@ impl Default for Config {
             session_timeout_max: Duration::from_secs(40),
             leaderless_max: Duration::from_secs(2),
             watch_bytes_max: 512 << 20,
+            event_bytes_max: 128 << 20,
             allows_anonymous: false,
             super_user: None,
         }

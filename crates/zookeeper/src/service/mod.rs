@@ -222,10 +222,19 @@ impl Service {
     }
 
     fn deliver(&mut self, now: Time, changes: &Changes) {
+        let (mut bytes, bytes_max) = (0, self.config.event_bytes_max);
+        let share = bytes_max / self.connections.len().max(1);
         for change @ Change { event, .. } in &changes.nodes {
             for id in self.watches.trigger(event) {
                 let connection = self.connections.get_mut(&id).expect("watches end with their connection");
+                if bytes > bytes_max && connection.event_bytes > share {
+                    connection.close("too many events are due at once for answer-buffer");
+                }
                 connection.on_change(now, change, &mut self.stats);
+                bytes += change.bytes();
+                if connection.is_closing() {
+                    self.watches.remove_all(id);
+                }
                 self.ready.insert(id);
             }
         }

@@ -26,9 +26,16 @@ pub(crate) struct Changes {
     bytes: usize,
 }
 
+impl Change {
+    /// Returns its memory in bytes, which exceeds the size of its event.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Change>() + self.event.path.len() + self.acl.bytes()
+    }
+}
+
 impl Changes {
     pub(super) fn push(&mut self, change: Change) {
-        self.bytes += size_of::<Change>() + change.event.path.len() + change.acl.bytes();
+        self.bytes += change.bytes();
         self.nodes.push(change);
         if self.bytes > CHANGE_BYTES_MAX {
             self.lose();

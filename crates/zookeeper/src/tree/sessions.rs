@@ -41,6 +41,11 @@ impl Tree {
         })
     }
 
+    /// Returns the latest connection of a session, if that exists.
+    pub fn attachment(&self, session: SessionId) -> Option<Attachment> {
+        Some(Attachment { session, number: self.sessions.get(&session)?.attachment })
+    }
+
     /// True if the session exists, and has no later connection.
     pub fn is_attached(&self, Attachment { session, number }: Attachment) -> bool {
         self.sessions.get(&session).is_some_and(|session| session.attachment == number)

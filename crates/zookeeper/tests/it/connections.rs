@@ -157,3 +157,33 @@ fn large_reads_of_many_connections_are_spread_over_several_turns() {
     member.wait_ms(1);
     assert_eq!(member.unread.len(), 20);
 }
+
+#[test]
+fn too_many_events_in_one_turn_close_only_the_connections_that_get_most() {
+    let mut member = Member::with(Config { event_bytes_max: 20_000, ..Config::default() });
+    let (modest, greedy) = (member.connect(), [(); 20].map(|()| member.connect()));
+    member.run(modest, &[Request::Exists { path: "/last".into(), watch: true }]);
+    greedy.iter().for_each(|id| drop(member.run(*id, &[watch_all()])));
+    (0..50).for_each(|_| drop(member.run(modest, &[set("/", "1")])));
+    assert!(member.closed.is_empty(), "the limit is for one turn");
+
+    let before = member.service.stats().events;
+    let replies = member.run(modest, &[vec![set("/", "2"); 500], vec![create("/last", 0)]].concat());
+    assert_eq!(replies[500..], ["Created /last", "/last"]);
+    assert!(member.closed.keys().eq(&greedy));
+    assert!(member.service.stats().events - before < 1_000);
+}
+
+#[test]
+fn sasl_reconfig_and_quotas_are_refused() {
+    for (request, error, closes) in [
+        (Request::Unsupported(opcode::SASL), ErrorCode::AUTH_FAILED, true),
+        (Request::Unsupported(opcode::RECONFIG), ErrorCode::RECONFIG_DISABLED, false),
+        (create("/zookeeper/quota/app", 0), ErrorCode::UNIMPLEMENTED, false),
+    ] {
+        let mut member = Member::new();
+        let id = member.connect();
+        assert_eq!(member.run(id, &[request]), [error.to_string()]);
+        assert_eq!(member.closed.contains_key(&id), closes);
+    }
+}

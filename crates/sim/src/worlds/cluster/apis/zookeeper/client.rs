@@ -4,8 +4,8 @@ use super::ledger::Ledger;
 use super::network::{Frame, LinkId, Network};
 use super::watches::{Events, Watches};
 use super::{
-    Checked, Cluster, EVENT_BEFORE_OWN_WRITE, EVENT_MISSED, READ_BETWEEN_WRITES, READ_STALE, READ_SYNCED,
-    SESSION_ELECTIONS, SESSION_MOVED, SESSION_REFUSED, ensure, requests,
+    Checked, Cluster, EVENT_BEFORE_OWN_WRITE, EVENT_MISSED, OBSERVER_ELECTIONS, READ_BETWEEN_WRITES,
+    READ_STALE, READ_SYNCED, SESSION_ELECTIONS, SESSION_MOVED, SESSION_REFUSED, ensure, requests,
 };
 use crate::engine::Run;
 use crate::script::{Action, ClockFault, Script};
@@ -25,6 +25,7 @@ const MILLISECOND: u64 = 1_000_000;
 /// Times are virtual, in nanoseconds.
 pub(super) struct Client {
     rng: Rng,
+    is_observer: bool,
     /// The session, and the zxid of the last reply.
     handshake: ConnectRequest,
     /// Time for which the session must last after a request that is answered.
@@ -69,13 +70,18 @@ struct Pending {
 
 /// Requests.
 impl Client {
-    pub(super) fn new(script: &Script, mut rng: Rng) -> Client {
-        let timeout_ms =
-            rng.between(SESSION_ELECTIONS.0, SESSION_ELECTIONS.1) * script.election.0 / MILLISECOND;
+    pub(super) fn new(script: &Script, mut rng: Rng, is_observer: bool) -> Client {
+        let elections = if is_observer {
+            OBSERVER_ELECTIONS
+        } else {
+            rng.between(SESSION_ELECTIONS.0, SESSION_ELECTIONS.1)
+        };
+        let timeout_ms = elections * script.election.0 / MILLISECOND;
         let handshake = ConnectRequest { timeout_ms: timeout_ms as i32, ..ConnectRequest::default() };
         let trust = trust(script, timeout_ms * MILLISECOND);
         Client {
             rng,
+            is_observer,
             handshake,
             trust,
             watches: Watches::default(),
@@ -113,6 +119,13 @@ impl Client {
         if phase == Phase::Connected {
             connection.phase = Phase::Working;
             requests.push(self.watches.request(self.handshake.last_zxid));
+        }
+        if self.is_observer {
+            if connection.phase == Phase::Working && connection.pending.is_empty() {
+                requests.push(Request::AddWatch { path: "/".into(), mode: 1 });
+                network.send(cluster, link, Some(connection.encode(now, ledger, requests)));
+            }
+            return pause;
         }
         if connection.phase == Phase::Working && connection.pending.len() < PIPELINED_MAX {
             // Behind a write, the member would have caught up anyway.
@@ -175,7 +188,7 @@ impl Client {
         frame: Option<Frame>,
     ) -> Checked {
         // The client is cut off with its member. Only an abandoned session shows how long it really lasts.
-        if frame.is_none() && self.rng.chance(1, 3) {
+        if frame.is_none() && !self.is_observer && self.rng.chance(1, 3) {
             self.forget_session();
         }
         let (Some(mut connection), Some((frame, applied))) = (self.connection.take(), frame) else {

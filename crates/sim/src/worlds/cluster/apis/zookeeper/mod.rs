@@ -23,6 +23,10 @@ use synod_replica::{Outcome, WallTime};
 use synod_zookeeper::Command;
 
 const CLIENTS: u64 = 4;
+/// Number of further clients that only watch all nodes, and stay with a member that lags.
+const OBSERVERS: u64 = 3;
+/// Timeout of their sessions, in election timeouts.
+const OBSERVER_ELECTIONS: u64 = 16;
 /// Shortest and longest timeout of a session, in election timeouts.
 const SESSION_ELECTIONS: (u64, u64) = (4, 12);
 /// Election timeouts without faults within which clients are served, and overdue sessions end.
@@ -43,6 +47,8 @@ situations! {
         EPHEMERALS_EXPIRED = "expiry of a session deleted nodes",
         EPHEMERALS_CLOSED = "close of a session deleted nodes",
         CLOSED_WITHOUT_LEADER = "member without a leader closed a connection",
+        CLOSED_BY_SNAPSHOT = "installed snapshot closed a connection",
+        CLOSED_BY_EVENTS = "too many events closed a connection",
     }
 }
 
@@ -68,8 +74,10 @@ pub(super) struct ZooKeeper {
 impl ZooKeeper {
     pub(super) fn new(script: &Script) -> ZooKeeper {
         ZooKeeper {
-            network: Network::new(script, rng_of(script, CLIENTS)),
-            clients: (0..CLIENTS).map(|number| Client::new(script, rng_of(script, number))).collect(),
+            network: Network::new(script, rng_of(script, CLIENTS + OBSERVERS)),
+            clients: (0..CLIENTS + OBSERVERS)
+                .map(|number| Client::new(script, rng_of(script, number), number >= CLIENTS))
+                .collect(),
             ledger: Ledger::new(),
         }
     }
@@ -124,7 +132,7 @@ impl Workload for ZooKeeper {
     fn finish(&mut self, cluster: &mut Cluster<'_, '_>, calm_since: Option<u64>) {
         let (now, settle) = (cluster.run.now, SETTLE_ELECTIONS * cluster.run.script.election.0);
         let Some(since) = calm_since.filter(|since| since + settle <= now) else { return };
-        let is_served = self.clients.iter().any(|client| client.served_at > since);
+        let is_served = self.clients[..CLIENTS as usize].iter().any(|client| client.served_at > since);
         report(cluster, ensure(is_served, "progress", || "no client of ZooKeeper is served".into()));
         report(cluster, self.ledger.check_ended(now - settle));
     }

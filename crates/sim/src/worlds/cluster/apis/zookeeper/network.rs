@@ -3,7 +3,7 @@
 //! A connection keeps the order of its frames, and sometimes delays them for long. So the requests of a
 //! connection can arrive after its client has moved to another member.
 
-use super::{CLOSED_WITHOUT_LEADER, Cluster, Machine};
+use super::{CLOSED_BY_EVENTS, CLOSED_BY_SNAPSHOT, CLOSED_WITHOUT_LEADER, Cluster, Machine};
 use crate::script::Script;
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -62,9 +62,16 @@ struct Link {
 
 impl Host {
     fn new(script: &Script) -> Host {
-        let leaderless_max = Duration::from_nanos(script.election.0 * [1, 2, 8][script.seed as usize % 3]);
+        let leaderless_max = Duration::from_nanos(script.election.0 * [1, 2, 16][script.seed as usize % 3]);
         let (session_timeout_min, session_timeout_max) = (Duration::ZERO, Duration::MAX);
-        let config = Config { session_timeout_min, session_timeout_max, leaderless_max, ..Config::default() };
+        let event_bytes_max = if script.seed % 5 == 1 { 500 } else { usize::MAX };
+        let config = Config {
+            session_timeout_min,
+            session_timeout_max,
+            leaderless_max,
+            event_bytes_max,
+            ..Config::default()
+        };
         Host { service: Service::new(config), links: BTreeMap::new(), tickets: BTreeMap::new(), wakes_at: 0 }
     }
 }
@@ -162,8 +169,15 @@ impl Network {
             self.set_alarm(cluster, due - cluster.run.now, Alarm::Deadline(member));
         }
         for output in outputs {
-            if !has_leader && matches!(output, Output::Close { why, .. } if why.contains("no quorum")) {
-                cluster.run.reach(CLOSED_WITHOUT_LEADER);
+            match output {
+                Output::Close { why, .. } if !has_leader && why.contains("no quorum") => {
+                    cluster.run.reach(CLOSED_WITHOUT_LEADER)
+                }
+                Output::Close { why, .. } if why.contains("lagged") => cluster.run.reach(CLOSED_BY_SNAPSHOT),
+                Output::Close { why, .. } if why.contains("many events") => {
+                    cluster.run.reach(CLOSED_BY_EVENTS)
+                }
+                _ => {}
             }
             self.on_output(cluster, member, zxid, output);
         }
