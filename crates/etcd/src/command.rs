@@ -139,7 +139,12 @@ impl Command {
             CommandKind::LeaseExpire => LeaseExpire::decode(request).map(Self::LeaseExpire),
         }
         .map_err(|error| {
-            Refusal::new(Code::InvalidArgument, format!("the request is not a {kind:?} message: {error}"))
+            let text = format!("the request is not a {kind:?} message: {error}");
+            // The decoder tells the kind of an error only in its text.
+            match kind == CommandKind::Txn && text.contains("recursion limit") {
+                true => Refusal::TXN_TOO_DEEP,
+                false => Refusal::new(Code::InvalidArgument, text),
+            }
         })
     }
 

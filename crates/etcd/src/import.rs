@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::layout::{Record, Stamp, Version, attached_key, current_key, version_key};
+use crate::layout::{KEY_BYTES_MAX, Record, Stamp, Version, attached_key, current_key, version_key};
 use crate::proto::authpb::{Role, User};
 use crate::proto::etcdserverpb::CompactionRequest;
 use crate::proto::mvccpb::KeyValue;
 use crate::refusal::{Code, Error, Refusal};
 use crate::store::{Revision, Store};
-use crate::validate::check_key;
+use crate::validate::check_new_key;
 use synod_replica::map::OrderedMap;
 
 impl<M: OrderedMap> Store<M> {
@@ -28,7 +28,7 @@ impl<M: OrderedMap> Store<M> {
         sub: u32,
         put: &KeyValue,
     ) -> Result<(), Error<M::Error>> {
-        check_key(&put.key)?;
+        check_new_key(&put.key, KEY_BYTES_MAX)?;
         let created = put.create_revision;
         if put.mod_revision != revision.0 || !(1..=revision.0).contains(&created) || put.version < 1 {
             let text = "the revisions of a key contradict each other";
@@ -63,7 +63,7 @@ impl<M: OrderedMap> Store<M> {
         sub: u32,
         key: &Bytes,
     ) -> Result<(), Error<M::Error>> {
-        check_key(key)?;
+        check_new_key(key, KEY_BYTES_MAX)?;
         if self.retire(key)? {
             self.map.remove(current_key(key));
             self.meta.key_count = self.meta.key_count.saturating_sub(1);

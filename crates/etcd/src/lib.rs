@@ -112,5 +112,5 @@ pub use layout::{CURRENT, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, pr
 pub use range::{RangeProgress, RangeReader};
 pub use refusal::{Code, Error, Limit, Refusal};
 pub use store::{Revision, Store};
-pub use validate::{Limits, TXN_DEPTH_MAX, validate, validate_range};
+pub use validate::{BOUNDS_BYTES, Limits, TXN_DEPTH_MAX, validate, validate_range};
 pub use watch::{RECENT_BYTES_MAX, Watched, WatcherId, Watchers};

@@ -2,11 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-/// Number of compactions that a pinned revision survives. Then its read fails, so that a slow client cannot
-/// fill the disk.
-const PINNED_COMPACTIONS_MAX: u32 = 8;
-
-/// The revisions that readers need, each with the number of compactions that it has survived.
+/// The revisions that readers need, each with the number of compactions that it still survives.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pins(Vec<(Weak<i64>, u32)>);
 
@@ -18,16 +14,15 @@ impl Pins {
 
     /// Releases the revisions that have survived too many compactions.
     pub(crate) fn on_compacted(&mut self, compacted: i64) {
-        self.0.retain_mut(|(pin, survived)| {
-            *survived += u32::from(is_before(pin, compacted));
-            *survived <= PINNED_COMPACTIONS_MAX
+        self.0.retain_mut(|(pin, left)| {
+            left.checked_sub(is_before(pin, compacted).into()).map(|rest| *left = rest).is_some()
         });
     }
 
-    pub(crate) fn pin(&mut self, revision: i64) -> Arc<i64> {
+    pub(crate) fn pin(&mut self, revision: i64, compactions_max: u32) -> Arc<i64> {
         let pin = Arc::new(revision);
         self.0.retain(|(pin, _)| pin.strong_count() > 0);
-        self.0.push((Arc::downgrade(&pin), 0));
+        self.0.push((Arc::downgrade(&pin), compactions_max));
         pin
     }
 

@@ -98,7 +98,7 @@ macro_rules! limits {
             /// All limits, in the order of their declaration.
             pub const ALL: &[Limit] = &[$(Limit::$variant,)*];
 
-            /// Returns the name in logs and metrics. It is that of the member's option, if there is one.
+            /// Returns the name in logs and metrics. It is that of the member's option.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Limit::$variant => $name,)*
@@ -110,22 +110,33 @@ macro_rules! limits {
 
 limits! {
     AnswerBuffer = "answer-buffer",
+    AnswerCompactions = "answer-compactions-max",
+    AnswerSize = "answer-size-max",
     AnswerTimeout = "answer-timeout",
+    AuthNameSize = "auth-name-size-max",
     AuthQuota = "auth-quota",
+    AuthRecordSize = "auth-record-size-max",
+    Connections = "client-connections-max",
     DeleteBuffer = "delete-buffer",
-    DiskSpace = "disk-space",
-    KeySize = "key-size",
+    DiskReserve = "disk-reserve",
+    EventStreams = "event-streams-max",
+    HeaderSize = "header-size-max",
+    JsonValues = "json-values-max",
+    KeySize = "key-size-max",
+    Learners = "learners-max",
     Leases = "leases-max",
-    MessageSize = "message-size",
+    Logins = "logins-max",
     OpenStreams = "open-streams-max",
+    Quota = "quota-backend-bytes",
     RequestBuffer = "request-buffer",
     RequestSize = "request-size-max",
+    Requests = "requests-max",
     ResultSize = "result-size-max",
-    TxnDepth = "txn-depth",
+    Snapshots = "snapshots-max",
+    StateIndexQuota = "state-index-quota",
+    TxnDepth = "txn-depth-max",
     TxnKeys = "txn-keys-max",
     TxnOps = "txn-ops-max",
-    UsersAndRoles = "users-and-roles",
-    WaitingRequests = "waiting-requests",
     Watchers = "watchers-max",
 }
 
@@ -147,6 +158,18 @@ impl Refusal {
         self
     }
 
+    /// Returns the text for the client's program, and an explanation, which may be empty. One of them names
+    /// the option of the limit.
+    pub fn text_and_reason(&self) -> (&str, Cow<'_, str>) {
+        match (self.message.split_once('\n'), self.limit.map(Limit::name)) {
+            (Some((text, reason)), _) => (text, reason.into()),
+            (None, Some(name)) if !self.message.contains(name) => {
+                (&self.message, format!("the member's option {name} sets this limit").into())
+            }
+            (None, _) => (&self.message, "".into()),
+        }
+    }
+
     pub(crate) const fn fixed(code: Code, message: &'static str) -> Self {
         Self { code, message: Cow::Borrowed(message), limit: None }
     }
@@ -164,6 +187,12 @@ impl Refusal {
     pub const TOO_MANY_OPS: Self =
         Self::fixed(Code::InvalidArgument, "etcdserver: too many operations in txn request")
             .at(Limit::TxnOps);
+    /// A transaction with more levels than [`Limits::txn_depth_max`](crate::Limits).
+    pub const TXN_TOO_DEEP: Self = Self::fixed(
+        Code::InvalidArgument,
+        "the transaction is nested too deeply: use at most as many levels as txn-depth-max allows",
+    )
+    .at(Limit::TxnDepth);
     /// A transaction that costs more than its [limit](crate::CommandLimits).
     pub const TXN_TOO_COSTLY: Self = Self::fixed(
         Code::ResourceExhausted,
@@ -171,13 +200,13 @@ impl Refusal {
          requests, or raise it",
     )
     .at(Limit::TxnKeys);
-    /// A response above [`MESSAGE_BYTES_MAX`](crate::MESSAGE_BYTES_MAX).
+    /// A response above [`Limits::answer_bytes_max`](crate::Limits).
     pub const MESSAGE_TOO_LARGE: Self = Self::fixed(
         Code::ResourceExhausted,
-        "the response would exceed gRPC's limit of 2 GiB: read ranges in pages or with RangeStream, and \
+        "the response would exceed answer-size-max: read ranges in pages or with RangeStream, and \
          watch with `fragment`",
     )
-    .at(Limit::MessageSize);
+    .at(Limit::AnswerSize);
     /// The revision of a range was removed after a part of the response was sent.
     pub const READ_INTERRUPTED: Self = Self::fixed(
         Code::Unavailable,

@@ -10,7 +10,8 @@ use crate::budget::{Budget, CommandLimits, DeletionBudget};
 use crate::command::{Command, Response};
 use crate::counts::CountCache;
 use crate::layout::{
-    Damage, LEASES, Meta, Record, Span, Stamp, Version, attached_key, current_key, user_key, version_key,
+    Damage, KEY_BYTES_MAX, LEASES, Meta, Record, Span, Stamp, Version, attached_key, current_key, user_key,
+    version_key,
 };
 use crate::pins::Pins;
 use crate::proto::etcdserverpb::{
@@ -19,7 +20,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
 use crate::refusal::{Error, Refusal};
-use crate::validate::{check_key, check_range_end};
+use crate::validate::{check_key, check_new_key};
 use synod_replica::leases::Leases;
 use synod_replica::map::{OrderedMap, Overlay};
 
@@ -369,7 +370,7 @@ impl<M: OrderedMap> Store<M> {
         put: &PutRequest,
         change: &mut Change,
     ) -> Result<PutResponse, Error<M::Error>> {
-        check_key(&put.key)?;
+        check_new_key(&put.key, KEY_BYTES_MAX)?;
         let key = current_key(&put.key);
         let old = self.current(&key)?;
         if old.is_none() && (put.ignore_value || put.ignore_lease) {
@@ -429,7 +430,6 @@ impl<M: OrderedMap> Store<M> {
         change: &mut Change,
     ) -> Result<DeleteRangeResponse, Error<M::Error>> {
         check_key(&delete.key)?;
-        check_range_end(&delete.range_end)?;
         let deletions = self.deletions(Span::new(&delete.key, &delete.range_end), &mut change.deleted)?;
         let mut prev_kvs = Vec::new();
         if delete.prev_kv {

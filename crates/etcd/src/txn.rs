@@ -20,7 +20,7 @@ use crate::proto::etcdserverpb::response_op::Response;
 use crate::proto::etcdserverpb::{Compare, PutRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use crate::refusal::{Code, Error, Refusal};
 use crate::store::{Change, Store, header};
-use crate::validate::{TXN_DEPTH_MAX, check_compare, nested_too_deep};
+use crate::validate::{TXN_DEPTH_MAX, check_key};
 use synod_replica::map::OrderedMap;
 
 /// Results of the comparisons of all executed transactions, in depth-first order.
@@ -99,7 +99,7 @@ impl<M: OrderedMap> Store<M> {
         sides: &mut Vec<bool>,
     ) -> Result<(), Error<M::Error>> {
         if depth_max == 0 {
-            return Err(nested_too_deep().into());
+            return Err(Refusal::TXN_TOO_DEEP.into());
         }
         let mut holds = true;
         for compare in &txn.compare {
@@ -118,7 +118,7 @@ impl<M: OrderedMap> Store<M> {
     }
 
     fn compare_holds(&self, compare: &Compare) -> Result<bool, Error<M::Error>> {
-        check_compare(compare)?;
+        check_key(&compare.key)?;
         let is_value = compare.target == CompareTarget::Value as i32;
         let mut found_any = false;
         let mut holds = true;

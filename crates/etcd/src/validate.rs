@@ -6,16 +6,19 @@ use std::ops::Bound;
 
 use prost::Message;
 
+use crate::budget::MESSAGE_BYTES_MAX;
 use crate::command::Command;
 use crate::layout::KEY_BYTES_MAX;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
-};
+use crate::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 use crate::refusal::{Code, Limit, Refusal};
 
-/// Maximum nesting depth of transactions, including the outermost. It bounds the stack.
-pub const TXN_DEPTH_MAX: usize = 32;
+/// Highest value of [`Limits::txn_depth_max`]. Each level takes three of the 127 that the decoder of JSON
+/// accepts, and two of the 100 of protobuf's.
+pub const TXN_DEPTH_MAX: usize = 42;
+
+/// Size in bytes that a range or a deletion may always have, so that no limit hides a stored key.
+pub const BOUNDS_BYTES: usize = 2 * KEY_BYTES_MAX + 128;
 
 /// Limits on the size of requests. A member only checks the requests that it proposes itself, so members may
 /// have different limits.
@@ -23,8 +26,16 @@ pub const TXN_DEPTH_MAX: usize = 32;
 pub struct Limits {
     /// Maximum size of an encoded request in bytes. Default: 1.5 MiB, as in etcd.
     pub request_bytes_max: usize,
-    /// Maximum length of a value in bytes. Default: same as a request, as in etcd.
-    pub value_bytes_max: usize,
+    /// Maximum length of a key that is put, in bytes. Zeros count twice. Default and highest value:
+    /// [`KEY_BYTES_MAX`].
+    pub key_bytes_max: usize,
+    /// Maximum number of levels of a transaction, including the outermost. Default: [`TXN_DEPTH_MAX`].
+    pub txn_depth_max: usize,
+    /// Maximum size of the response to Range, in bytes. Default and highest value: [`MESSAGE_BYTES_MAX`].
+    pub answer_bytes_max: usize,
+    /// Number of compactions that the revision of a range in progress survives. Then its read fails, so that
+    /// a slow client cannot fill the disk. Default 8.
+    pub answer_compactions_max: u32,
     /// Maximum number of operations in each list of a transaction, plus those in nested transactions.
     /// Default: 128, as in etcd.
     pub txn_ops_max: usize,
@@ -32,8 +43,14 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        const REQUEST_BYTES_MAX: usize = 1536 * 1024;
-        Self { request_bytes_max: REQUEST_BYTES_MAX, value_bytes_max: REQUEST_BYTES_MAX, txn_ops_max: 128 }
+        Self {
+            request_bytes_max: 1536 << 10,
+            key_bytes_max: KEY_BYTES_MAX,
+            txn_depth_max: TXN_DEPTH_MAX,
+            answer_bytes_max: MESSAGE_BYTES_MAX,
+            answer_compactions_max: 8,
+            txn_ops_max: 128,
+        }
     }
 }
 
@@ -42,14 +59,15 @@ impl Default for Limits {
 /// # Errors
 /// The refusal for the client.
 pub fn validate(command: &Command, limits: &Limits) -> Result<(), Refusal> {
-    if command.request_len() > limits.request_bytes_max {
+    let always = if matches!(command, Command::DeleteRange(_)) { BOUNDS_BYTES } else { 0 };
+    if command.request_len() > limits.request_bytes_max.max(always) {
         return Err(Refusal::REQUEST_TOO_LARGE);
     }
     match command {
         Command::Put(put) => validate_put(put, limits),
-        Command::DeleteRange(delete) => validate_delete(delete),
+        Command::DeleteRange(delete) => check_key(&delete.key),
         Command::Txn(txn) => {
-            validate_txn(txn, limits, limits.txn_ops_max, TXN_DEPTH_MAX)?;
+            validate_txn(txn, limits, limits.txn_ops_max, limits.txn_depth_max)?;
             // Checked last, because only now the number of operations is known to be bounded.
             Writes::of(&txn.success)?;
             Writes::of(&txn.failure)?;
@@ -68,7 +86,7 @@ pub(crate) fn validate_read_txn(txn: &TxnRequest, limits: &Limits) -> Result<(),
     if crate::message_len(txn) > limits.request_bytes_max {
         return Err(Refusal::REQUEST_TOO_LARGE);
     }
-    validate_txn(txn, limits, limits.txn_ops_max, TXN_DEPTH_MAX)
+    validate_txn(txn, limits, limits.txn_ops_max, limits.txn_depth_max)
 }
 
 /// Validates a range request. [`Store::range`](crate::Store::range) does so itself, except for the size.
@@ -76,7 +94,7 @@ pub(crate) fn validate_read_txn(txn: &TxnRequest, limits: &Limits) -> Result<(),
 /// # Errors
 /// The refusal for the client.
 pub fn validate_range(range: &RangeRequest, limits: &Limits) -> Result<(), Refusal> {
-    if range.encoded_len() > limits.request_bytes_max {
+    if range.encoded_len() > limits.request_bytes_max.max(BOUNDS_BYTES) {
         return Err(Refusal::REQUEST_TOO_LARGE);
     }
     check_range(range)
@@ -84,75 +102,58 @@ pub fn validate_range(range: &RangeRequest, limits: &Limits) -> Result<(), Refus
 
 pub(crate) fn check_range(range: &RangeRequest) -> Result<(), Refusal> {
     check_key(&range.key)?;
-    check_range_end(&range.range_end)?;
     if SortTarget::try_from(range.sort_target).is_err() || SortOrder::try_from(range.sort_order).is_err() {
         return Err(Refusal::INVALID_SORT_OPTION);
     }
     Ok(())
 }
 
+/// Checks a key that is read or deleted. It may be longer than any stored key, as the start of a page is.
 pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
-    if key.is_empty() { Err(Refusal::EMPTY_KEY) } else { check_range_end(key) }
+    if key.is_empty() { Err(Refusal::EMPTY_KEY) } else { Ok(()) }
 }
 
-pub(crate) fn check_range_end(end: &[u8]) -> Result<(), Refusal> {
-    let length = end.len();
-    if length <= KEY_BYTES_MAX / 2 {
-        return Ok(());
+/// Checks a key that is stored.
+pub(crate) fn check_new_key(key: &[u8], bytes_max: usize) -> Result<(), Refusal> {
+    let (length, zeros) = (key.len(), || key.iter().filter(|byte| **byte == 0).count());
+    if length <= bytes_max / 2 || length + zeros() <= bytes_max {
+        return check_key(key);
     }
-    let zeros = end.iter().filter(|byte| **byte == 0).count();
-    if length + zeros <= KEY_BYTES_MAX {
-        return Ok(());
-    }
-    let text = match zeros {
-        0 => format!("the key has {length} bytes: use at most {KEY_BYTES_MAX}"),
-        _ => format!("the key has {length} bytes and {zeros} zeros: use at most {KEY_BYTES_MAX} together"),
+    let size = match zeros() {
+        0 => format!("{length} bytes"),
+        zeros => format!("{length} bytes and {zeros} zeros, which count twice"),
     };
+    let text = format!("the key has {size}: use at most key-size-max ({bytes_max})");
     Err(Refusal::new(Code::InvalidArgument, text).at(Limit::KeySize))
 }
 
 fn validate_put(put: &PutRequest, limits: &Limits) -> Result<(), Refusal> {
-    check_key(&put.key)?;
+    check_new_key(&put.key, limits.key_bytes_max)?;
     if put.ignore_value && !put.value.is_empty() {
         return Err(Refusal::VALUE_PROVIDED);
     }
     if put.ignore_lease && put.lease != 0 {
         return Err(Refusal::LEASE_PROVIDED);
     }
-    if put.value.len() > limits.value_bytes_max {
-        return Err(Refusal::new(
-            Code::InvalidArgument,
-            format!(
-                "the value has {} bytes: use at most {}, or split it over several keys",
-                put.value.len(),
-                limits.value_bytes_max
-            ),
-        ));
-    }
     Ok(())
-}
-
-fn validate_delete(delete: &DeleteRangeRequest) -> Result<(), Refusal> {
-    check_key(&delete.key)?;
-    check_range_end(&delete.range_end)
 }
 
 fn validate_txn(txn: &TxnRequest, limits: &Limits, ops_max: usize, depth_max: usize) -> Result<(), Refusal> {
     if depth_max == 0 {
-        return Err(nested_too_deep());
+        return Err(Refusal::TXN_TOO_DEEP);
     }
     let ops = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let Some(ops_left) = ops_max.checked_sub(ops) else {
         return Err(Refusal::TOO_MANY_OPS);
     };
     for compare in &txn.compare {
-        check_compare(compare)?;
+        check_key(&compare.key)?;
     }
     for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
         match request {
             Some(request_op::Request::RequestRange(range)) => check_range(range)?,
             Some(request_op::Request::RequestPut(put)) => validate_put(put, limits)?,
-            Some(request_op::Request::RequestDeleteRange(delete)) => validate_delete(delete)?,
+            Some(request_op::Request::RequestDeleteRange(delete)) => check_key(&delete.key)?,
             Some(request_op::Request::RequestTxn(nested)) => {
                 validate_txn(nested, limits, ops_left, depth_max - 1)?;
             }
@@ -161,19 +162,6 @@ fn validate_txn(txn: &TxnRequest, limits: &Limits, ops_max: usize, depth_max: us
         }
     }
     Ok(())
-}
-
-pub(crate) fn nested_too_deep() -> Refusal {
-    Refusal::new(
-        Code::InvalidArgument,
-        format!("the transaction is nested too deeply: use at most {TXN_DEPTH_MAX} levels"),
-    )
-    .at(Limit::TxnDepth)
-}
-
-pub(crate) fn check_compare(compare: &Compare) -> Result<(), Refusal> {
-    check_key(&compare.key)?;
-    check_range_end(&compare.range_end)
 }
 
 /// Keys that a list of operations may put, and ranges that it may delete.

@@ -73,7 +73,8 @@ pub struct ReplicaLimits {
     pub request_timeout: Duration,
     /// Maximum number of waiting requests. Further clients get [`ClientError::Busy`]. Default 65,536.
     pub requests_max: usize,
-    /// Maximum bytes of waiting commands. Further clients get [`ClientError::Busy`]. Default 64 MiB.
+    /// Maximum bytes of waiting commands. Further clients get [`ClientError::Busy`]. A single command may
+    /// exceed it. Default 64 MiB.
     pub request_bytes_max: usize,
     /// Maximum bytes of replies between two calls of [`Replica::flush`](crate::Replica::flush). Further reads
     /// get [`ClientError::Busy`]. Further commands with a large response get [`ClientError::Timeout`],

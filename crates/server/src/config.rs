@@ -15,10 +15,11 @@ pub use zookeeper::ZooKeeperConfig;
 use serde::Deserialize;
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_etcd::CommandLimits;
+use synod_etcd::auth::{AuthLimits, NAME_BYTES_MAX};
+use synod_etcd::{CommandLimits, KEY_BYTES_MAX, Limits, TXN_DEPTH_MAX};
 use synod_replica::disk_space::Reserve;
 use synod_runtime::config::{
-    Config as RuntimeConfig, MemberAddress, Start, check_listen, check_range, is_wildcard,
+    Config as RuntimeConfig, MEMBERS_MAX, MemberAddress, Start, check_listen, check_range, is_wildcard,
 };
 use synod_runtime::tls::Security;
 use synod_storage::state::StateOptions;
@@ -99,6 +100,35 @@ pub struct Config {
     pub txn_ops_max: usize,
     /// Maximum number of keys that a transaction visits, from 1,000 to 100,000,000. Default 100,000.
     pub txn_keys_max: u64,
+    /// Maximum number of levels of a transaction, from 1 to 42. Default 42.
+    pub txn_depth_max: usize,
+    /// Maximum length of a key that is put into the etcd store, from 64 to 65,520 bytes. Default 65,520.
+    #[serde(deserialize_with = "size")]
+    pub key_size_max: u64,
+    /// Maximum size of the answer to Range, in bytes, from 32 MiB to 2 GiB. Default 2 GiB.
+    #[serde(deserialize_with = "size")]
+    pub answer_size_max: u64,
+    /// Number of compactions that a range survives while it is sent, from 1 to 1,000,000. Default 8.
+    pub answer_compactions_max: u32,
+    /// Maximum size of a gRPC call's headers, in bytes, from 8 KiB to 64 KiB. Default 16 KiB.
+    #[serde(deserialize_with = "size")]
+    pub header_size_max: u64,
+    /// Maximum number of values in a body of etcd's JSON API, from 1,000 to 10,000,000. Default 100,000.
+    pub json_values_max: usize,
+    /// Maximum estimated memory of one user or role, in bytes, from 64 KiB to 16 MiB. Default 4 MiB.
+    #[serde(deserialize_with = "size")]
+    pub auth_record_size_max: u64,
+    /// Maximum length of the name of a new user or role, from 16 to 1,024 bytes. Default 1,024.
+    #[serde(deserialize_with = "size")]
+    pub auth_name_size_max: u64,
+    /// Maximum number of passwords that wait for their hash, from 1 to 1,000,000. Default 1,000.
+    pub logins_max: usize,
+    /// Maximum number of backups that this member sends at a time, from 1 to 16. Default 2.
+    pub snapshots_max: usize,
+    /// Number of learners at which this member refuses to add more, from 1 to 30. Default 1, as in etcd.
+    pub learners_max: usize,
+    /// Maximum number of clients of `/events`, from 1 to 1,024. Default 16.
+    pub event_streams_max: usize,
     /// Maximum size of a result that is built as a whole, in bytes, from 32 MiB to 1 GiB: that of a
     /// transaction or a deletion, or the keys of a sorted range. Default 64 MiB.
     #[serde(deserialize_with = "size")]
@@ -225,6 +255,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         let (shared, state) = (RuntimeConfig::default(), StateOptions::default());
+        let (limits, auth) = (Limits::default(), AuthLimits::default());
         Config {
             cluster: shared.cluster,
             name: shared.name,
@@ -251,7 +282,19 @@ impl Default for Config {
             auto_compaction_mode: CompactionMode::default(),
             auto_compaction_retention: "0".to_owned(),
             quota_backend_bytes: 0,
-            txn_ops_max: 128,
+            txn_ops_max: limits.txn_ops_max,
+            txn_depth_max: limits.txn_depth_max,
+            key_size_max: limits.key_bytes_max as u64,
+            answer_size_max: 2 << 30,
+            answer_compactions_max: limits.answer_compactions_max,
+            header_size_max: 16 << 10,
+            json_values_max: 100_000,
+            auth_record_size_max: auth.record_bytes_max,
+            auth_name_size_max: auth.name_bytes_max as u64,
+            logins_max: 1_000,
+            snapshots_max: 2,
+            learners_max: 1,
+            event_streams_max: 16,
             txn_keys_max: CommandLimits::default().txn_cost_max,
             result_size_max: CommandLimits::default().result_bytes_max,
             watch_progress_notify_interval: Duration::from_secs(600),
@@ -275,7 +318,7 @@ impl Default for Config {
             delete_buffer: shared.delete_buffer,
             weak_keyspace_quota: shared.weak_keyspace_quota,
             leases_max: 1_000_000,
-            auth_quota: 64 << 20,
+            auth_quota: auth.total_bytes_max,
             state_index_quota: 128 << 20,
             consul_listen: None,
             consul_dns_listen: None,
@@ -363,6 +406,18 @@ impl Config {
             |option: &str, value: u64, min: u64, max: u64| check_range(option, value, min..=max, problems);
         within("txn-ops-max", self.txn_ops_max as u64, 1, 1 << 16);
         within("txn-keys-max", self.txn_keys_max, 1_000, 100_000_000);
+        within("txn-depth-max", self.txn_depth_max as u64, 1, TXN_DEPTH_MAX as u64);
+        within("key-size-max", self.key_size_max, 64, KEY_BYTES_MAX as u64);
+        within("answer-size-max", self.answer_size_max, 32 << 20, 2 << 30);
+        within("answer-compactions-max", self.answer_compactions_max.into(), 1, 1_000_000);
+        within("header-size-max", self.header_size_max, 8 << 10, 64 << 10);
+        within("json-values-max", self.json_values_max as u64, 1_000, 10_000_000);
+        within("auth-record-size-max", self.auth_record_size_max, 64 << 10, 16 << 20);
+        within("auth-name-size-max", self.auth_name_size_max, 16, NAME_BYTES_MAX as u64);
+        within("logins-max", self.logins_max as u64, 1, 1_000_000);
+        within("snapshots-max", self.snapshots_max as u64, 1, 16);
+        within("learners-max", self.learners_max as u64, 1, MEMBERS_MAX as u64 - 1);
+        within("event-streams-max", self.event_streams_max as u64, 1, 1_024);
         within("result-size-max", self.result_size_max, 32 << 20, 1 << 30);
         within("watchers-max", self.watchers_max as u64, 1, 1 << 30);
         within("open-streams-max", self.open_streams_max as u64, 1, 1 << 30);

@@ -3,19 +3,13 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::memory::{NAME_BYTES_MAX, check_name_size};
 use super::{Auth, ROLES, ROOT, USERS, has_role, stored_key};
 use crate::layout::AUTH;
 use crate::proto::authpb::permission::Type;
 use crate::proto::authpb::{Permission, Role, Settings, User};
 use crate::proto::etcdserverpb::auth_change::Change;
-use crate::refusal::{Code, Limit, Refusal};
-
-/// Maximum length of the name of a user or role, in bytes.
-const NAME_BYTES_MAX: usize = 1024;
-/// Maximum number of users, and of roles. All members have them in memory.
-const NAMES_MAX: usize = 100_000;
-/// Maximum number of roles of a user, and of permissions of a role. Each request reads them.
-const GRANTS_MAX: usize = 10_000;
+use crate::refusal::{Code, Refusal};
 
 /// Pairs to write to the map. `None` removes a pair.
 pub(crate) type Writes = Vec<(Bytes, Option<Bytes>)>;
@@ -50,7 +44,6 @@ impl Auth {
                 match user.roles.binary_search(&grant.role) {
                     Ok(_) => false,
                     Err(at) => {
-                        check_count(user.roles.len(), GRANTS_MAX, "roles of a user")?;
                         user.roles.insert(at, grant.role);
                         writes.push(stored(USERS, &grant.user, user));
                         true
@@ -134,7 +127,6 @@ impl Auth {
         let mut writes = vec![self.stored_settings()];
         for Role { name, key_permission, .. } in roles {
             let text = imported_name(&name, Refusal::ROLE_EMPTY)?;
-            check_count(self.roles.len(), NAMES_MAX, "roles")?;
             let mut role = Role { name, ..Role::default() };
             for mut permission in key_permission {
                 // etcd can have several permissions for one range, which add up.
@@ -149,7 +141,6 @@ impl Auth {
         }
         for mut user in users {
             let name = imported_name(&user.name, Refusal::USER_EMPTY)?;
-            check_count(self.users.len(), NAMES_MAX, "users")?;
             user.roles.sort();
             user.roles.dedup();
             user.since = 0;
@@ -168,7 +159,6 @@ impl Auth {
                 if self.users.contains_key(&add.name) {
                     return Err(Refusal::USER_EXISTS);
                 }
-                check_count(self.users.len(), NAMES_MAX, "users")?;
                 let user = User {
                     name: add.name.clone().into(),
                     password: add.password.into(),
@@ -204,7 +194,6 @@ impl Auth {
                 if self.roles.contains_key(&add.name) {
                     return Err(Refusal::ROLE_EXISTS);
                 }
-                check_count(self.roles.len(), NAMES_MAX, "roles")?;
                 let role = Role { name: add.name.clone().into(), ..Role::default() };
                 writes.push(stored(ROLES, &add.name, &role));
                 self.roles.insert(add.name, role);
@@ -241,7 +230,6 @@ fn grant_permission(role: &mut Role, permission: Permission) -> Result<(), Refus
         has.perm_type = permission.perm_type;
         return Ok(());
     }
-    check_count(permissions.len(), GRANTS_MAX, "permissions of a role")?;
     let at = permissions.partition_point(|has| {
         (has.scope, &has.name, &has.key) <= (permission.scope, &permission.name, &permission.key)
     });
@@ -268,19 +256,5 @@ fn imported_name(name: &[u8], empty: Refusal) -> Result<String, Refusal> {
 }
 
 fn check_name(name: &str, empty: Refusal) -> Result<(), Refusal> {
-    match name.len() {
-        0 => Err(empty),
-        1..=NAME_BYTES_MAX => Ok(()),
-        length => {
-            let text = format!("the name has {length} bytes: use at most {NAME_BYTES_MAX}");
-            Err(Refusal::new(Code::InvalidArgument, text))
-        }
-    }
-}
-
-fn check_count(count: usize, max: usize, what: &str) -> Result<(), Refusal> {
-    match count < max {
-        true => Ok(()),
-        false => Err(Refusal::exhausted(Limit::UsersAndRoles, format!("there are already {max} {what}"))),
-    }
+    if name.is_empty() { Err(empty) } else { check_name_size(name, NAME_BYTES_MAX) }
 }

@@ -6,15 +6,32 @@
 use super::{Auth, has_role};
 use crate::proto::authpb::{Permission, Role, User};
 use crate::proto::etcdserverpb::auth_change::Change;
-use crate::refusal::{Limit, Refusal};
+use crate::refusal::{Code, Limit, Refusal};
 
 /// Estimated memory of a user or role without its name and grants, in bytes. It includes a password's hash.
 const RECORD_BYTES: u64 = 512;
 /// Estimated memory of a permission without its keys, or of a user's role without its name, in bytes.
 const GRANT_BYTES: u64 = 192;
-/// Maximum estimated memory of one role, in bytes. A role is one pair of the map, which each grant writes
-/// again. A member that catches up must receive it in one message.
-const ROLE_BYTES_MAX: u64 = 4 << 20;
+/// Highest value of [`AuthLimits::name_bytes_max`]. A name must fit into a token, and that into a header.
+pub const NAME_BYTES_MAX: usize = 1024;
+
+/// Limits of users and roles, in bytes. They refuse only changes that add something.
+#[derive(Clone, Copy, Debug)]
+pub struct AuthLimits {
+    /// Maximum estimated memory of all of them. Default 64 MiB.
+    pub total_bytes_max: u64,
+    /// Maximum estimated memory of one. It is one pair of the map, which each grant writes again. A member
+    /// that catches up must receive it in one message. Default 4 MiB.
+    pub record_bytes_max: u64,
+    /// Maximum length of a name. Default: [`NAME_BYTES_MAX`].
+    pub name_bytes_max: usize,
+}
+
+impl Default for AuthLimits {
+    fn default() -> Self {
+        Self { total_bytes_max: 64 << 20, record_bytes_max: 4 << 20, name_bytes_max: NAME_BYTES_MAX }
+    }
+}
 
 impl Auth {
     /// Estimated memory of all users, roles and permissions, in bytes. It visits all of them.
@@ -26,15 +43,23 @@ impl Auth {
     /// applied yet. All sizes are in bytes.
     ///
     /// # Errors
-    /// A refusal if the change adds memory beyond `quota`, or beyond 4 MiB in one role.
-    pub fn check_room(&self, change: &Change, pending: u64, quota: u64) -> Result<u64, Refusal> {
+    /// A refusal if the change adds memory beyond a limit.
+    pub fn check_room(&self, change: &Change, pending: u64, limits: AuthLimits) -> Result<u64, Refusal> {
         let Some(added) = self.added_bytes(change) else { return Ok(0) };
-        if let Change::RoleGrantPermission(grant) = change
-            && self.role(&grant.name).map_or(0, role_bytes) + pending + added > ROLE_BYTES_MAX
-        {
-            let text = "the role and the changes in progress would exceed 4 MiB: grant one permission at \
-                        a time, and divide them among several roles";
-            return Err(Refusal::exhausted(Limit::UsersAndRoles, text));
+        let AuthLimits { total_bytes_max: quota, record_bytes_max, name_bytes_max } = limits;
+        let record = match change {
+            Change::UserAdd(add) => check_name_size(&add.name, name_bytes_max).map(|()| None)?,
+            Change::RoleAdd(add) => check_name_size(&add.name, name_bytes_max).map(|()| None)?,
+            Change::UserGrantRole(grant) => Some(self.user(&grant.user).map_or(0, user_bytes)),
+            Change::RoleGrantPermission(grant) => Some(self.role(&grant.name).map_or(0, role_bytes)),
+            _ => None,
+        };
+        if record.is_some_and(|bytes| bytes + pending + added > record_bytes_max) {
+            let text = format!(
+                "the user or role, with the changes in progress, would exceed auth-record-size-max \
+                 ({record_bytes_max} bytes): grant one at a time, divide the grants, or raise it"
+            );
+            return Err(Refusal::exhausted(Limit::AuthRecordSize, text));
         }
         if self.memory_bytes() + pending + added > quota {
             let text = format!(
@@ -63,6 +88,14 @@ impl Auth {
             _ => None,
         }
     }
+}
+
+pub(super) fn check_name_size(name: &str, bytes_max: usize) -> Result<(), Refusal> {
+    if name.len() <= bytes_max {
+        return Ok(());
+    }
+    let text = format!("the name has {} bytes: use at most auth-name-size-max ({bytes_max})", name.len());
+    Err(Refusal::new(Code::InvalidArgument, text).at(Limit::AuthNameSize))
 }
 
 /// A name is in its record, and is also the record's key.

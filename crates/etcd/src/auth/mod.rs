@@ -14,6 +14,8 @@ mod memory;
 mod refusals;
 mod scope;
 
+pub use memory::{AuthLimits, NAME_BYTES_MAX};
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::ControlFlow;

@@ -20,7 +20,7 @@ use crate::layout::Span;
 use crate::parts::Work;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::proto::mvccpb::KeyValue;
-use crate::refusal::{Error, Refusal};
+use crate::refusal::{Error, Limit, Refusal};
 use crate::store::{Store, header};
 use crate::validate::check_range;
 use synod_replica::map::OrderedMap;
@@ -34,6 +34,7 @@ const MARKS_PER_PART: usize = 16;
 pub struct RangeReader {
     request: RangeRequest,
     sorted_bytes_max: u64,
+    compactions_max: u32,
     /// Revision to read. It is pinned while the store has a weak reference.
     at: Arc<i64>,
     /// `None` once the delivery has begun.
@@ -87,7 +88,8 @@ impl RangeReader {
 
 impl<M: OrderedMap> Store<M> {
     /// Begins to read a range in parts. Together, they are the response of [`Store::range`] now. Sorting may
-    /// use `sorted_bytes_max`, counted like the [result of a command](crate::CommandLimits).
+    /// use `sorted_bytes_max`, counted like the [result of a command](crate::CommandLimits). The revision
+    /// survives `compactions_max` compactions.
     ///
     /// # Errors
     /// A refusal if the request has no key, or if the revision is compacted or in the future.
@@ -95,6 +97,7 @@ impl<M: OrderedMap> Store<M> {
         &mut self,
         request: &RangeRequest,
         sorted_bytes_max: u64,
+        compactions_max: u32,
     ) -> Result<RangeReader, Refusal> {
         check_range(request)?;
         let at = self.revision_to_read(request.revision, self.meta.revision)?;
@@ -102,7 +105,8 @@ impl<M: OrderedMap> Store<M> {
         Ok(RangeReader {
             request: request.clone(),
             sorted_bytes_max,
-            at: self.pins.pin(at),
+            compactions_max,
+            at: self.pins.pin(at, compactions_max),
             survey: Some(Survey { next: request.key.clone(), selection, counter: None }),
             summary: RangeResponse { header: header(self.meta.revision), ..RangeResponse::default() },
             pairs_len: 0,
@@ -126,9 +130,10 @@ impl<M: OrderedMap> Store<M> {
     ) -> Result<RangeProgress, Error<M::Error>> {
         if !self.pins.has(&reader.at) {
             if reader.survey.is_none() {
-                return Err(Refusal::READ_INTERRUPTED.into());
+                let limit = (*reader.at < self.meta.compacted).then_some(Limit::AnswerCompactions);
+                return Err(Refusal { limit, ..Refusal::READ_INTERRUPTED }.into());
             }
-            *reader = self.begin_range(&reader.request, reader.sorted_bytes_max)?;
+            *reader = self.begin_range(&reader.request, reader.sorted_bytes_max, reader.compactions_max)?;
         }
         if let Some(survey) = reader.survey.take() {
             reader.survey = self.survey_part(reader, survey, entries_max)?;

@@ -19,17 +19,22 @@ impl Refusal {
     pub const NO_LEADER: Self = Self::fixed(Code::Unavailable, "etcdserver: no leader");
     /// Too many requests are waiting.
     pub const BUSY: Self =
-        Self::fixed(Code::ResourceExhausted, "etcdserver: too many requests").at(Limit::WaitingRequests);
+        Self::fixed(Code::ResourceExhausted, "etcdserver: too many requests").at(Limit::Requests);
     /// The disks are too full for the command.
     pub const NO_SPACE: Self =
         Self::fixed(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
-            .at(Limit::DiskSpace);
+            .at(Limit::DiskReserve);
     /// The alarm `CORRUPT` is raised.
     pub const CORRUPT: Self = Self::fixed(Code::DataLoss, "etcdserver: corrupt cluster");
     /// The key of a candidate for a lock or an election was deleted while it waited.
     pub const SESSION_EXPIRED: Self = Self::fixed(Code::Unknown, "mutex: session is expired");
     /// The client has left.
     pub const CANCELLED: Self = Self::fixed(Code::Cancelled, "context canceled");
+
+    /// True if too many requests or logins are waiting.
+    pub fn is_busy(&self) -> bool {
+        self.message.starts_with(&*Self::BUSY.message)
+    }
 
     /// True if a request was refused for lack of a permission.
     pub fn is_denial(&self) -> bool {
@@ -46,7 +51,11 @@ impl From<ClientError> for Refusal {
     fn from(error: ClientError) -> Refusal {
         match error {
             ClientError::NoLeader => Refusal::NO_LEADER,
-            ClientError::Busy => Refusal::BUSY,
+            ClientError::Busy => Refusal::exhausted(
+                Limit::Requests,
+                "etcdserver: too many requests\nthe waiting requests exceed requests-max or request-buffer, \
+                 or the cluster is too slow for them: try again later",
+            ),
             ClientError::DiskFull => Refusal::NO_SPACE,
             // Clients retry with another member.
             ClientError::Damaged => Self::fixed(

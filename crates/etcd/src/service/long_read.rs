@@ -5,11 +5,11 @@
 //! parts are then read at one revision. A large range is also sent in parts, as fast as its client reads.
 
 use super::errors::StoreError;
-use super::{Context, Freshness, Response};
+use super::{Context, Freshness, Response, ServiceConfig};
 use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{HashKvResponse, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::range::sort_of;
-use crate::{HashReader, MESSAGE_BYTES_MAX, RangeProgress, RangeReader, Refusal, Revision, message_len};
+use crate::{HashReader, RangeProgress, RangeReader, Refusal, Revision, message_len};
 
 /// Number of entries up to which a range does not wait for other long reads.
 const SHORT_ENTRIES: usize = 100;
@@ -89,7 +89,12 @@ impl LongRead {
         let reader = match (reading.reader.take(), self) {
             (Some(reader), _) => reader,
             (None, LongRead::Range(range, framing)) => {
-                let reader = cx.store.begin_range(range, cx.state.config.command_limits.result_bytes_max)?;
+                let ServiceConfig { command_limits, limits, .. } = &cx.state.config;
+                let reader = cx.store.begin_range(
+                    range,
+                    command_limits.result_bytes_max,
+                    limits.answer_compactions_max,
+                )?;
                 Box::new(Reader::Range(reader, *framing))
             }
             (None, LongRead::Hash(revision)) => Box::new(Reader::Hash(cx.store.begin_hash(*revision)?)),
@@ -137,7 +142,7 @@ fn first_piece(cx: &Context<'_>, reader: &RangeReader, part: RangeResponse) -> R
     let (summary, pairs_len) = reader.summary();
     let summary = with_complete_header(cx, summary);
     let whole_len = pairs_len + message_len(&summary) as u64;
-    if whole_len > MESSAGE_BYTES_MAX as u64 {
+    if whole_len > cx.state.config.limits.answer_bytes_max as u64 {
         return Err(Refusal::MESSAGE_TOO_LARGE);
     }
     let piece = RangeResponse { header: summary.header, ..part };

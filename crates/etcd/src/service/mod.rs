@@ -51,9 +51,10 @@ pub use rpc::{Rpc, RpcKind, decode};
 pub use watch_sets::StreamId;
 pub use watch_stream::{WatchStep, WatchStream};
 
+use crate::auth::AuthLimits;
 use crate::kv::{Answer, Query};
 use crate::proto::etcdserverpb::ResponseHeader;
-use crate::{CommandLimits, Limits, Outcome, Refusal, Revision, Store};
+use crate::{CommandLimits, Limit, Limits, Outcome, Refusal, Revision, Store};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::log::Epoch;
@@ -83,8 +84,8 @@ pub struct ServiceConfig {
     pub progress_interval: Duration,
     /// Maximum number of leases. Further grants are refused.
     pub leases_max: usize,
-    /// Maximum memory of users and roles, in bytes. Changes that need more are refused.
-    pub auth_bytes_max: u64,
+    /// Limits of users and roles.
+    pub auth_limits: AuthLimits,
     /// Minimum time to live of a lease in seconds, see [`ttl_min`]. Shorter ones are raised to it.
     pub ttl_min: i64,
     /// Size in bytes above which a response is sent in fragments, to a watcher that accepts them.
@@ -113,8 +114,8 @@ pub struct Context<'a> {
     pub now: Time,
     /// Current epoch of the log, for the headers of responses.
     pub epoch: Epoch,
-    /// True if commands that need disk space must be refused. Matters only if [`Call::may_write`].
-    pub is_out_of_space: bool,
+    /// The limit that refuses commands that need disk space, if any. Matters only if [`Call::may_write`].
+    pub space_limit: Option<Limit>,
     /// Source of the ids of leases, which clients must not be able to predict.
     pub random: &'a mut dyn FnMut() -> Result<u64, Refusal>,
 }

@@ -263,7 +263,7 @@ impl Operation {
         let Body::ChangeUsers(change) = &self.body else { unreachable!("only such a change has a password") };
         let change = users::with_hash(change, hash);
         let ServiceState { config, auth_bytes_proposed, .. } = cx.state;
-        let reserved = cx.store.auth().check_room(&change, *auth_bytes_proposed, config.auth_bytes_max)?;
+        let reserved = cx.store.auth().check_room(&change, *auth_bytes_proposed, config.auth_limits)?;
         *auth_bytes_proposed += reserved;
         let entry = change_entry(change);
         let entry = self.checked.map_or(entry.clone(), |revision| checked_entry(revision, &entry));
@@ -306,7 +306,7 @@ fn check_space(cx: &Context<'_>, command: &Command) -> Result<(), Refusal> {
         Command::Txn(txn) => may_put(txn),
         _ => false,
     };
-    if grows && cx.is_out_of_space { Err(Refusal::NO_SPACE) } else { Ok(()) }
+    cx.space_limit.filter(|_| grows).map_or(Ok(()), |limit| Err(Refusal::NO_SPACE.at(limit)))
 }
 
 /// Checks the cost of a transaction before it is executed, here or on every member. Returns the time until

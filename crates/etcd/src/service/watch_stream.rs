@@ -5,7 +5,7 @@ use super::{Context, Login, ServiceState, StreamId};
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::proto::mvccpb::Event;
-use crate::{KEY_BYTES_MAX, Limit, MESSAGE_BYTES_MAX, Refusal, Revision, Watched};
+use crate::{Limit, MESSAGE_BYTES_MAX, Refusal, Revision, Watched};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -284,9 +284,6 @@ impl WatchStream {
         if request.start_revision < 0 {
             return Err(COMPACTED);
         }
-        if request.key.len().max(request.range_end.len()) > KEY_BYTES_MAX {
-            return Err("the watched key is longer than any key can be: use a shorter one");
-        }
         let is_from_key = *request.range_end == [0];
         if !request.range_end.is_empty() && !is_from_key && request.key >= request.range_end {
             return Err("mvcc: watcher range is empty");
@@ -330,6 +327,7 @@ impl WatchStream {
         watch.is_idle = false;
         Some(match watch.has_fragments {
             true => fragments(response, cx.state.config.fragment_bytes_max),
+            // A watcher cannot ask for less than a revision, so a lower option does not apply to it.
             false if response.encoded_len() > MESSAGE_BYTES_MAX => {
                 self.ready.push_back(WatchStep::Refused(Refusal::MESSAGE_TOO_LARGE));
                 self.cancel(cx, id, reason_of(&Refusal::MESSAGE_TOO_LARGE));

@@ -246,19 +246,20 @@ fn users_and_roles_are_stored_in_the_map() {
 
 #[test]
 fn the_quota_refuses_only_changes_that_add_memory() {
+    let quota = |total_bytes_max| synod_etcd::auth::AuthLimits { total_bytes_max, ..Default::default() };
     let mut store = enabled(&[]);
     for each in [add_user("v"), add_role("s"), give_role("v", "s"), permit("s", Type::Readwrite, "a", "b")] {
         let before = store.auth().memory_bytes();
-        let added = store.auth().check_room(&each, 0, u64::MAX).unwrap();
-        assert_eq!(store.auth().check_room(&each, 0, before + added), Ok(added));
-        assert!(store.auth().check_room(&each, 1, before + added).is_err(), "pending changes count");
+        let added = store.auth().check_room(&each, 0, quota(u64::MAX)).unwrap();
+        assert_eq!(store.auth().check_room(&each, 0, quota(before + added)), Ok(added));
+        assert!(store.auth().check_room(&each, 1, quota(before + added)).is_err(), "pending changes count");
         change(&mut store, each.clone()).unwrap();
         assert_eq!(store.auth().memory_bytes(), before + added);
-        assert_eq!(store.auth().check_room(&each, 0, 0), Ok(0), "it exists now");
+        assert_eq!(store.auth().check_room(&each, 0, quota(0)), Ok(0), "it exists now");
     }
     let delete = Change::UserDelete(AuthUserDeleteRequest { name: "v".into() });
     for restriction in [permit("s", Type::Read, "a", "b"), delete] {
-        assert_eq!(store.auth().check_room(&restriction, 0, 0), Ok(0));
+        assert_eq!(store.auth().check_room(&restriction, 0, quota(0)), Ok(0));
     }
 }
 

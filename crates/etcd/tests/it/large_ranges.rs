@@ -19,7 +19,7 @@ pub(crate) fn read_in_parts<M: OrderedMap>(
     entries_max: usize,
     mut meanwhile: impl FnMut(&mut Store<M>, usize),
 ) -> Result<RangeResponse, Error<M::Error>> {
-    let (mut reader, mut kvs) = (store.begin_range(request, SORTED_BYTES_MAX)?, Vec::new());
+    let (mut reader, mut kvs) = (store.begin_range(request, SORTED_BYTES_MAX, 8)?, Vec::new());
     loop {
         match store.read_part(&mut reader, entries_max)? {
             RangeProgress::Pending => {}
@@ -112,10 +112,10 @@ fn a_read_keeps_its_revision_from_the_sweep_until_it_ends() {
 #[test]
 fn overlapping_reads_do_not_stop_the_sweep() {
     let mut store = with_keys(50, 1);
-    let first = store.begin_range(&range("k", "l"), SORTED_BYTES_MAX).unwrap();
+    let first = store.begin_range(&range("k", "l"), SORTED_BYTES_MAX, 8).unwrap();
     delete_and_compact(&mut store);
     let expected = store.range(&range("k", "l")).unwrap();
-    let mut second = store.begin_range(&range("k", "l"), SORTED_BYTES_MAX).unwrap();
+    let mut second = store.begin_range(&range("k", "l"), SORTED_BYTES_MAX, 8).unwrap();
     delete_and_compact(&mut store);
     drop(first);
     store.sweep(usize::MAX).unwrap();
@@ -131,7 +131,7 @@ fn a_read_fails_after_many_compactions_and_never_mixes_revisions() {
             delete_and_compact(store);
         }
     });
-    assert_eq!(found, Err(Refusal::READ_INTERRUPTED.into()));
+    assert_eq!(found, Err(Refusal::READ_INTERRUPTED.at(synod_etcd::Limit::AnswerCompactions).into()));
 }
 
 #[test]

@@ -267,12 +267,13 @@ impl<S: StateMachine> Replica<S> {
                 fail(ticket, ClientError::Damaged, out);
             }
             Request::Command(command) => {
+                let waiting = self.clients.outgoing.bytes();
                 let error = if command.len() > self.config.limits.command_bytes_max {
                     ClientError::TooLarge
                 } else if self.log.is_full {
                     ClientError::DiskFull
                 } else if full
-                    || self.clients.outgoing.bytes() + command.len() > self.config.limits.request_bytes_max
+                    || (waiting > 0 && waiting + command.len() > self.config.limits.request_bytes_max)
                 {
                     ClientError::Busy
                 } else {

@@ -19,8 +19,6 @@ use synod_replica::comparison::ComparisonEntry;
 use synod_replica::{PeerSend, Replica, dedup};
 use tokio::sync::mpsc;
 
-/// Maximum number of watchers.
-pub const WATCHERS_MAX: usize = 16;
 /// Maximum number of events queued for a watcher. It is disconnected above it.
 const WAITING_MAX: usize = 4_096;
 /// Minimum interval between two shown messages with the same name and receiver. Elections are slower, so all
@@ -69,10 +67,10 @@ impl Events {
         }
     }
 
-    /// Adds a watcher and returns its events. Returns `None` if there are already [`WATCHERS_MAX`].
-    pub fn watch(&mut self, now: Time, protocol: &str) -> Option<mpsc::Receiver<Bytes>> {
+    /// Adds a watcher and returns its events. Returns `None` if there are already `watchers_max`.
+    pub fn watch(&mut self, now: Time, protocol: &str, watchers_max: usize) -> Option<mpsc::Receiver<Bytes>> {
         self.watchers.retain(|watcher| !watcher.is_closed());
-        if self.watchers.len() >= WATCHERS_MAX {
+        if self.watchers.len() >= watchers_max {
             return None;
         }
         let (sender, receiver) = mpsc::channel(WAITING_MAX);

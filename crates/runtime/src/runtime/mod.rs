@@ -44,7 +44,7 @@ pub mod weak;
 pub use admission::Waits;
 pub use applied::NotReached;
 pub use elections::{Election, ElectionEvent};
-pub use events::{WATCHERS_MAX, role_name};
+pub use events::role_name;
 pub use handle::RequestError;
 pub use members::MemberInfo;
 pub use peer_calls::{PEER_CALL_BYTES_MAX, PeerCall, PeerCallError};

@@ -36,6 +36,7 @@ pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWri
     let bounds = Bounds {
         streams_max: config.client_streams_max,
         message_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
+        header_bytes_max: config.header_size_max as usize,
         answer_timeout: config.answer_timeout,
     };
     let take = |call: Accepted<Rpc>| match call {
@@ -95,7 +96,9 @@ fn members(member: &Member, call: MembersCall) -> Result<(ResponseKind, Request<
         MembersCall::MoveLeader(request) => {
             return Ok((ResponseKind::MoveLeader, transfer(member, request)?));
         }
-        MembersCall::Add(add) => (ResponseKind::MemberAdd, addition(&add, &member.member_infos())?),
+        MembersCall::Add(add) => {
+            (ResponseKind::MemberAdd, addition(&add, &member.member_infos(), member.config.learners_max)?)
+        }
         MembersCall::Remove(remove) => {
             (ResponseKind::MemberRemove, Change::Members(MembershipChange::Remove(NodeId(remove.id))))
         }

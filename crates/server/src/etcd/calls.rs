@@ -17,12 +17,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_etcd::auth::AuthLimits;
 use synod_etcd::proto::etcdserverpb::{
     Member as EtcdMember, MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
     MemberUpdateResponse, MoveLeaderResponse, ResponseHeader,
 };
 use synod_etcd::service::{self, Call, ServiceConfig, ServiceState, Step};
-use synod_etcd::{Code, CommandLimits, Limits, Refusal, Revision};
+use synod_etcd::{Code, CommandLimits, Limits, MESSAGE_BYTES_MAX, Refusal, Revision};
 use synod_keyspaces::MustRun;
 use synod_keyspaces::transactions::ProposalId;
 use synod_protocols::log::{Index, Member as LogMember, Ticket};
@@ -127,7 +128,7 @@ impl Stats {
             Ok(_) => &mut self.reads,
             Err(why) if [Refusal::TIMEOUT, Refusal::DEADLINE_EXCEEDED].contains(why) => &mut self.timed_out,
             Err(why) if why.code == Code::Unavailable => &mut self.failed,
-            Err(why) if [Refusal::BUSY, Refusal::NO_SPACE].contains(why) => &mut self.failed,
+            Err(why) if why.is_busy() || why.message == Refusal::NO_SPACE.message => &mut self.failed,
             Err(_) => &mut self.refused,
         } += 1;
     }
@@ -342,7 +343,14 @@ fn service_state(config: &Config, cluster: ClusterId, member: NodeId) -> Service
     ServiceState::new(ServiceConfig {
         cluster,
         member,
-        limits: Limits { request_bytes_max: bytes, value_bytes_max: bytes, txn_ops_max: config.txn_ops_max },
+        limits: Limits {
+            request_bytes_max: bytes,
+            key_bytes_max: config.key_size_max as usize,
+            txn_depth_max: config.txn_depth_max,
+            answer_bytes_max: MESSAGE_BYTES_MAX.min(config.answer_size_max as usize),
+            answer_compactions_max: config.answer_compactions_max,
+            txn_ops_max: config.txn_ops_max,
+        },
         command_limits: CommandLimits {
             deletion_bytes_max: config.delete_buffer,
             result_bytes_max: config.result_size_max,
@@ -351,7 +359,11 @@ fn service_state(config: &Config, cluster: ClusterId, member: NodeId) -> Service
         watchers_max: config.watchers_max,
         progress_interval: config.watch_progress_notify_interval,
         leases_max: config.leases_max,
-        auth_bytes_max: config.auth_quota,
+        auth_limits: AuthLimits {
+            total_bytes_max: config.auth_quota,
+            record_bytes_max: config.auth_record_size_max,
+            name_bytes_max: config.auth_name_size_max as usize,
+        },
         ttl_min: service::ttl_min(config.election_timeout),
         fragment_bytes_max: bytes,
         part_entries: service::PART_ENTRIES,

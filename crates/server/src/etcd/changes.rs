@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use synod_etcd::proto::etcdserverpb::{Member as EtcdMember, MemberAddRequest, MemberUpdateRequest};
-use synod_etcd::{Code, Refusal};
+use synod_etcd::{Code, Limit, Refusal};
 use synod_protocols::NodeId;
 use synod_protocols::log::{ChangeRefusal, Member as LogMember, MemberPart, MembershipChange};
 use synod_replica::Change;
@@ -91,18 +91,22 @@ pub(crate) fn relocation(
 }
 
 /// Converts a request to add a member into a log change.
-pub(crate) fn addition(request: &MemberAddRequest, present: &[MemberInfo]) -> Result<Change, Refusal> {
+pub(crate) fn addition(
+    request: &MemberAddRequest,
+    present: &[MemberInfo],
+    learners_max: usize,
+) -> Result<Change, Refusal> {
     let invalid = |text: String| Refusal::new(Code::InvalidArgument, text);
     let name = &request.name;
     let stays = |member: &&MemberInfo| !request.replaces || member.name != *name;
     let addresses = present.iter().filter(stays).filter_map(|member| member.peers.as_deref());
     let peers = peer_address(&request.peer_urls, addresses)?;
-    // As in etcd 3.4. Members that vote as soon as they have caught up do not count.
-    let is_learner = |member: &MemberInfo| member.part == MemberPart::Learner { promote: false };
-    if request.is_learner && present.iter().filter(stays).any(is_learner) {
+    // Members that vote as soon as they have caught up do not count.
+    let is_learner = |member: &&MemberInfo| member.part == MemberPart::Learner { promote: false };
+    if request.is_learner && present.iter().filter(stays).filter(is_learner).count() >= learners_max {
         let text =
-            "etcdserver: too many learner members in cluster\npromote or remove the other learner first";
-        return Err(Refusal::new(Code::FailedPrecondition, text));
+            "etcdserver: too many learner members in cluster\npromote or remove one, or raise learners-max";
+        return Err(Refusal::new(Code::FailedPrecondition, text).at(Limit::Learners));
     }
     if !name.is_empty() && !is_name(name) {
         return Err(invalid(format!("the name {name:?} is invalid: use printable text")));
@@ -153,7 +157,7 @@ mod tests {
             (token, format!("token {} [::1]:1,b:2 berlin", "07".repeat(32))),
         ] {
             let Ok(Change::Members(MembershipChange::Add { id: NodeId(0), context, promote: true })) =
-                addition(&request, &[])
+                addition(&request, &[], 1)
             else {
                 panic!("{request:?} is fine")
             };
@@ -186,14 +190,14 @@ mod tests {
             (request(&["http://0.0.0.0:1"]), "wildcard"),
             (MemberAddRequest { token_digest: vec![1].into(), ..request(&["b:1"]) }, "32 bytes"),
         ] {
-            let refusal = addition(&request, &present).expect_err("it is not fine");
+            let refusal = addition(&request, &present, 1).expect_err("it is not fine");
             assert!(refusal.message.contains(expected), "{request:?}: {refusal}");
         }
         let learner = MemberAddRequest { is_learner: true, ..request(&["b:1"]) };
-        assert!(addition(&learner, &present).is_ok());
+        assert!(addition(&learner, &present, 1).is_ok());
         let present =
             present.map(|voter| MemberInfo { part: MemberPart::Learner { promote: false }, ..voter });
-        let refusal = addition(&learner, &present).expect_err("a second learner");
+        let refusal = addition(&learner, &present, 1).expect_err("a second learner");
         assert!(
             refusal.message.starts_with("etcdserver: too many learner members in cluster\n"),
             "{refusal}"

@@ -162,9 +162,9 @@ pub(super) fn step(member: &Member, call: &mut Call) -> Step {
         return Step::Done(Err(integrity::refusal(member)));
     }
     // With little space left, the check asks the operating system.
-    let is_out_of_space = call.may_write() && disk_alarm::is_out_of_space(member);
+    let space_limit = call.may_write().then(|| disk_alarm::reached_limit(member)).flatten();
     with_context(member, |cx| {
-        cx.is_out_of_space = is_out_of_space;
+        cx.space_limit = space_limit;
         call.step(cx)
     })
 }
@@ -174,7 +174,7 @@ pub(super) fn with_context<T>(member: &Member, step: impl FnOnce(&mut Context<'_
     let epoch = member.log_status().epoch;
     let (mut machine, mut service) = (member.state_mut(), member.service_mut());
     let (state, store) = (&mut service.state, machine.store_mut());
-    step(&mut Context { state, store, now: clock::now(), epoch, is_out_of_space: false, random: &mut random })
+    step(&mut Context { state, store, now: clock::now(), epoch, space_limit: None, random: &mut random })
 }
 
 /// Waits until this member has applied all writes that were acknowledged before now.

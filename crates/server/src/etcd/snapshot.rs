@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::sync::mpsc as replies;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_etcd::proto::etcdserverpb::SnapshotResponse;
-use synod_etcd::{Code, Refusal};
+use synod_etcd::{Code, Limit, Refusal};
 use synod_replica::disk_space::Reserve;
 use synod_replica::{Part, Request, StateMachine};
 use synod_runtime::runtime::weak;
@@ -37,22 +37,20 @@ const PART_BYTES: usize = 256 << 10;
 const BLOBS_MAX: usize = 2;
 /// Interval of messages while the file is being written. They show the client that the member works.
 const PULSE: Duration = Duration::from_millis(500);
-/// Maximum number of snapshots that a member sends at a time. More are refused. Each keeps old data on disk,
-/// and up to two memtables of the state in memory.
-const SNAPSHOTS_MAX: usize = 2;
 
 thread_local! {
     /// Number of snapshots being sent. A thread-local suffices, because a member is one thread.
     static SENDING: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Permission to send a snapshot, until it is dropped.
+/// Permission to send a snapshot, until it is dropped. Each keeps old data on disk, and up to two memtables
+/// of the state in memory.
 struct Place;
 
 impl Place {
-    fn take() -> Option<Place> {
+    fn take(places: usize) -> Option<Place> {
         let sending = SENDING.get();
-        (sending < SNAPSHOTS_MAX).then(|| {
+        (sending < places).then(|| {
             SENDING.set(sending + 1);
             Place
         })
@@ -170,11 +168,12 @@ async fn send_while_trusted(
 
 /// Returns a snapshot with everything that was acknowledged before.
 async fn open(member: &Member) -> Result<Snapshot, Refusal> {
+    let places = member.config.snapshots_max;
     let busy = || {
-        let text = format!("this member already sends {SNAPSHOTS_MAX} snapshots: try again later");
-        Refusal::new(Code::ResourceExhausted, text)
+        let text = format!("this member already sends snapshots-max ({places}) snapshots: try again later");
+        Refusal::exhausted(Limit::Snapshots, text)
     };
-    let place = Place::take().ok_or_else(busy)?;
+    let place = Place::take(places).ok_or_else(busy)?;
     member.request(Request::Read(Query::Reached)).await.map_err(refusal_of)?;
     Export::catch_up(member).await?;
     weak::catch_up(member).await.map_err(incomplete)?;

@@ -151,6 +151,7 @@ pub(crate) async fn serve(
 fn body_bytes_max(config: &Config) -> usize {
     usize::try_from(config.request_size_max)
         .unwrap_or(usize::MAX)
+        .max(synod_etcd::BOUNDS_BYTES)
         .saturating_mul(JSON_FACTOR)
         .saturating_add(JSON_OVERHEAD_BYTES)
 }

@@ -9,9 +9,10 @@ use crate::transport::http1::{Content, text};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 use serde_json::json;
+use synod_etcd::{Limit, Refusal};
 use synod_replica::Readiness;
 use synod_runtime::os::clock;
-use synod_runtime::runtime::{WATCHERS_MAX, role_name};
+use synod_runtime::runtime::role_name;
 use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc;
 
@@ -82,15 +83,11 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
 /// Streams the events, for as long as the user may read them.
 pub(super) fn events(call: &Call) -> Response<Content> {
     let member = &call.client.member;
-    let watcher = member.events().watch(clock::now(), member.protocol);
+    let watcher = member.events().watch(clock::now(), member.protocol, member.config.event_streams_max);
     let Some(mut events) = watcher else {
-        return text(
-            StatusCode::SERVICE_UNAVAILABLE,
-            &format!(
-                "{WATCHERS_MAX} clients already watch the \
-            events, which is the limit: close one of them"
-            ),
-        );
+        let why = "event-streams-max clients already watch the events: close one of them, or raise it";
+        member.service().clients.calls.limits.note(&Refusal::exhausted(Limit::EventStreams, why));
+        return text(StatusCode::SERVICE_UNAVAILABLE, why);
     };
     member.wake();
     let (client, access) = (call.client.clone(), call.route.access);

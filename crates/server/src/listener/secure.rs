@@ -82,7 +82,12 @@ async fn is_plain(socket: &TcpStream) -> io::Result<bool> {
 async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnection>) {
     match speaks_http2(&socket).await {
         Some(true) => {
-            let bounds = Bounds { streams_max: 1, message_bytes_max: 0, answer_timeout: EXPLAIN_TIMEOUT };
+            let bounds = Bounds {
+                streams_max: 1,
+                message_bytes_max: 0,
+                header_bytes_max: 16 << 10,
+                answer_timeout: EXPLAIN_TIMEOUT,
+            };
             let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));
             let (policy, ignore) = (policy(&member.config), |_: Accepted<()>| ());
             let methods = (refuse, |(): &()| false);

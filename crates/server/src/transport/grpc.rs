@@ -39,8 +39,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow-control windows in bytes: per call, and per connection.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Maximum size of a call's headers, in bytes.
-const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// Multiple of the limit up to which headers are read. `h2` itself refuses larger ones, without a reason.
+const HEADER_READ_FACTOR: usize = 2;
+/// Size that HTTP/2 counts for a header besides its name and value, in bytes.
+const HEADER_OVERHEAD_BYTES: usize = 32;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 /// Allowance for encoding overhead, in bytes: a message that exceeds the request limit by more is not read.
 /// As in etcd.
@@ -75,6 +77,8 @@ pub(crate) struct Bounds {
     pub(crate) streams_max: u32,
     /// Maximum size of a request message, in bytes.
     pub(crate) message_bytes_max: usize,
+    /// Maximum size of a call's headers, in bytes.
+    pub(crate) header_bytes_max: usize,
     /// Time after which the connection is closed if the client does not read its answers.
     pub(crate) answer_timeout: Duration,
 }
@@ -107,19 +111,12 @@ pub(crate) async fn serve<M>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     client: &Rc<ClientConnection>,
     policy: &Policy,
-    Bounds { streams_max, message_bytes_max, answer_timeout }: Bounds,
+    Bounds { streams_max, message_bytes_max, header_bytes_max, answer_timeout }: Bounds,
     is_stopping: impl Fn() -> bool,
     (method, is_streamed): (impl Fn(&str) -> Result<M, Refusal>, impl Fn(&M) -> bool),
     mut take: impl FnMut(Accepted<M>),
 ) {
-    let mut builder = h2::server::Builder::new();
-    builder
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .max_frame_size(FRAME_BYTES_MAX)
-        .max_concurrent_streams(streams_max);
-    let handshake = builder.handshake::<_, Bytes>(Corrected::new(stream));
+    let handshake = builder(streams_max, header_bytes_max).handshake::<_, Bytes>(Corrected::new(stream));
     let Ok(Ok(mut connection)) = timeout(HANDSHAKE_TIMEOUT, handshake).await else {
         return;
     };
@@ -127,7 +124,7 @@ pub(crate) async fn serve<M>(
     let mut incoming: Vec<Incoming<M>> = Vec::new();
     let mut said_goodbye = false;
     let mut received = 0;
-    let (mut reading, mut sending) = (Stall::new(answer_timeout), Stall::new(answer_timeout));
+    let [mut reading, mut sending] = [(); 2].map(|()| Stall { client, timeout: answer_timeout, timer: None });
     poll_fn(|cx| {
         client.driven_by(cx);
         if is_stopping() && !said_goodbye {
@@ -152,6 +149,8 @@ pub(crate) async fn serve<M>(
                     // with and without TLS.
                     if let Err(refused) = policy.check_origin(&request) {
                         refuse_page(respond, &refused);
+                    } else if let Err(refusal) = check_headers(client, request.headers(), header_bytes_max) {
+                        refuse(respond, &refusal);
                     } else if let Some(call) = Incoming::new(client, &request, respond, &method) {
                         if is_streamed(&call.method) {
                             if let Some(call) = StreamedCall::accept(client, call, request, body_max) {
@@ -189,18 +188,37 @@ pub(crate) async fn serve<M>(
     .await;
 }
 
+fn builder(streams_max: u32, header_bytes_max: usize) -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    builder
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size((HEADER_READ_FACTOR * header_bytes_max) as u32)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_concurrent_streams(streams_max);
+    builder
+}
+
+fn check_headers(client: &ClientConnection, headers: &HeaderMap, bytes_max: usize) -> Result<(), Refusal> {
+    let sizes = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
+    if sizes.sum::<usize>() <= bytes_max {
+        return Ok(());
+    }
+    let text = format!("the headers exceed header-size-max ({bytes_max} bytes): send fewer, or raise it");
+    let refusal = Refusal::new(Code::InvalidArgument, text).at(Limit::HeaderSize);
+    client.note(&refusal);
+    Err(refusal)
+}
+
 /// Timer that detects a client that does not read its answers, or does not send the rest of its requests.
-struct Stall {
+struct Stall<'a> {
+    client: &'a ClientConnection,
     timeout: Duration,
     /// Timer, and the progress when it was set.
     timer: Option<(Pin<Box<Sleep>>, usize)>,
 }
 
-impl Stall {
-    fn new(timeout: Duration) -> Stall {
-        Stall { timeout, timer: None }
-    }
-
+impl Stall<'_> {
     /// Returns `Ready` if `progress` was the same for the whole timeout. `None` means that nothing is
     /// expected from the client.
     fn poll(&mut self, cx: &mut Context<'_>, progress: Option<usize>) -> Poll<()> {
@@ -214,7 +232,7 @@ impl Stall {
             *before = progress;
             timer.as_mut().reset(end);
         }
-        timer.as_mut().poll(cx)
+        timer.as_mut().poll(cx).map(|()| self.client.note_stall())
     }
 }
 
@@ -598,11 +616,11 @@ fn refuse(mut respond: SendResponse<Bytes>, refusal: &Refusal) {
 
 /// Adds the status of a failed call to its headers or trailers.
 fn add_error(headers: &mut HeaderMap, refusal: &Refusal) {
-    let (text, reason) = refusal.message.split_once('\n').unwrap_or((&*refusal.message, ""));
+    let (text, reason) = refusal.text_and_reason();
     headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(refusal.code.number())));
     headers.insert(GRPC_MESSAGE, percent_encoded(text));
     if !reason.is_empty() {
-        headers.insert(REASON, percent_encoded(reason));
+        headers.insert(REASON, percent_encoded(&reason));
     }
 }
 

@@ -21,7 +21,7 @@ impl LimitCounts {
         count.set(count.get() + 1);
         if now >= log_at.get() {
             log_at.set(now + LOG_PAUSE);
-            let (name, count) = (limit.name(), count.get());
+            let (name, count, refusal) = (limit.name(), count.get(), refusal.message.replace('\n', ": "));
             tracing::warn!("the limit {name} has refused a request ({count} since the start): {refusal}");
         }
     }

@@ -155,6 +155,7 @@ impl Clients {
         };
         if !has_room && !is_reserved {
             self.refused.set(self.refused.get() + 1);
+            self.calls.limits.note(&Refusal::exhausted(Limit::Connections, "all connections are in use"));
             return None;
         }
         open.last += 1;
@@ -304,6 +305,11 @@ impl ClientConnection {
         self.all.calls.limits.note(refusal);
     }
 
+    /// Counts and logs that this connection is closed at `answer-timeout`.
+    pub(super) fn note_stall(&self) {
+        self.note(&Refusal::exhausted(Limit::AnswerTimeout, "a client has stopped reading or sending"));
+    }
+
     /// Waits for a slot. It `is_large` if the read's result is built or sorted as a whole.
     pub(crate) async fn read_slot(&self, is_large: bool) -> ReadSlot {
         let at_address =
@@ -383,7 +389,7 @@ impl ClientConnection {
             sleep(time).await;
             let progress = self.unread.progress();
             if progress.is_some() && progress == before {
-                return;
+                return self.note_stall();
             }
             before = progress;
         }

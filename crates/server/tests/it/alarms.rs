@@ -53,6 +53,7 @@ fn a_state_above_its_quota_refuses_writes_until_the_alarm_is_disarmed() {
     put_surely(&endpoint, "a", "1");
     let value = "v".repeat(4_096);
     until("the quota is exceeded", || put(&endpoint, "a", &value).err().filter(is_full));
+    assert_eq!(crate::limit_options::refusals(&endpoint, "quota-backend-bytes"), 1);
     assert_eq!(alarm(&endpoint, AlarmAction::Get, 0, 0), Ok(vec![1]));
     cluster.down(0);
     cluster.configs[0].quota_backend_bytes = 0;
@@ -72,6 +73,7 @@ fn an_index_above_its_quota_refuses_writes_until_its_keys_are_removed() {
     put_surely(&endpoint, "/last", "v");
     let mut keys = (0..).map(|number| format!("{number:.<60000}"));
     until("the quota is exceeded", || put(&endpoint, &keys.next()?, "v").err().filter(is_full));
+    assert_eq!(crate::limit_options::refusals(&endpoint, "state-index-quota"), 1);
     assert_eq!(alarm(&endpoint, AlarmAction::Get, 0, 0), Ok(vec![1]));
     let delete = |key: &'static str| -> pb::DeleteRangeResponse {
         let rest = pb::DeleteRangeRequest { key: key.into(), range_end: "a".into(), prev_kv: false };

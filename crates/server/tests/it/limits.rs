@@ -167,7 +167,7 @@ fn concurrent_grants_exceed_neither_the_size_of_a_role_nor_the_quota() {
         let request = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm };
         call(&endpoint, "/etcdserverpb.Auth/RoleGrantPermission", &request, TIMEOUT)
     };
-    for (role, megabytes, limit) in [("a", 4, "4 MiB"), ("b", 6, "auth-quota")] {
+    for (role, megabytes, limit) in [("a", 4, "auth-record-size-max"), ("b", 6, "auth-quota")] {
         let add = pb::AuthRoleAddRequest { name: role.into() };
         let _: pb::AuthEnableResponse =
             call(&endpoint, "/etcdserverpb.Auth/RoleAdd", &add, TIMEOUT).expect("added");
@@ -398,4 +398,26 @@ fn a_connection_is_closed_if_its_client_does_not_read_the_answers_over_http() {
     // The other connection is that of the question.
     until("it is closed", || (figure(&endpoint, "synod_client_connections") == 1).then_some(()));
     until("the memory is given back", || (figure(&endpoint, "synod_unread_answer_bytes") == 0).then_some(()));
+}
+
+#[test]
+fn snapshots_and_streams_of_events_follow_their_options() {
+    const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+    let cluster = Cluster::with(1, |config| {
+        (config.snapshots_max, config.event_streams_max, config.answer_timeout) = (1, 1, TIMEOUT);
+    });
+    let endpoint = cluster.endpoint(0);
+    (0..4).for_each(|_| put_surely(&endpoint, "large", &"x".repeat(1 << 20)));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let _open = [(); 2].map(|()| {
+        let mut events = TcpStream::connect(&endpoint).expect("the port is open");
+        events
+            .write_all(b"GET /events HTTP/1.1\r\n\r\n")
+            .and_then(|()| events.peek(&mut [0]))
+            .expect("an answer");
+        (events, runtime.block_on(unread_response(&endpoint, SNAPSHOT, &pb::SnapshotRequest {})))
+    });
+    for option in ["snapshots-max", "event-streams-max"] {
+        assert_eq!(crate::limit_options::refusals(&endpoint, option), 1, "{option}");
+    }
 }

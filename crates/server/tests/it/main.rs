@@ -28,6 +28,7 @@ mod http_api;
 mod identity;
 mod large_answers;
 mod leases;
+mod limit_options;
 mod limits;
 mod migration;
 mod missing_files;

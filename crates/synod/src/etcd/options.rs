@@ -54,6 +54,7 @@ const RULES: &[(&str, Rule)] = &[
     ("quota-backend-bytes", Key("quota-backend-bytes", Limit(i64::MAX))),
     ("max-request-bytes", Key("request-size-max", Limit(REQUEST_BYTES_MAX_MAX as i64))),
     ("max-txn-ops", Key("txn-ops-max", Limit(1 << 16))),
+    ("max-learners", Key("learners-max", Limit(30))),
     ("max-concurrent-streams", Key("client-streams-max", Limit(1 << 20))),
     ("auto-compaction-mode", Key("auto-compaction-mode", Text)),
     ("auto-compaction-retention", Key("auto-compaction-retention", Retention)),
@@ -129,7 +130,7 @@ const RULES: &[(&str, Rule)] = &[
         Ignored("the data directory or initial-cluster names the members"),
     ),
     (
-        "feature-gates initial-election-tick-advance max-learners downgrade-check-time \
+        "feature-gates initial-election-tick-advance downgrade-check-time \
          enable-lease-checkpoint enable-lease-checkpoint-persist wait-cluster-ready-timeout \
          grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout socket-reuse-port \
          socket-reuse-address raft-read-timeout raft-write-timeout self-signed-cert-validity enable-pprof \

@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-use synod_etcd::{Code, Refusal};
+use synod_etcd::{Code, Limit, Refusal};
 use synod_protocols::Time;
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
@@ -29,8 +29,6 @@ use tokio::time::timeout;
 const HASH_COST: u32 = 10;
 /// Maximum number of hashes that are computed at the same time. Others wait.
 const HASHES_AT_ONCE: usize = 2;
-/// Maximum number of waiting and computed hashes. Further calls are refused.
-const HASHES_MAX: usize = 1_000;
 /// Maximum time for which a member tries to learn newer permissions. Then the last known ones decide.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Hash that no password has, for users that do not exist. Otherwise the time of the response would tell
@@ -155,13 +153,13 @@ async fn hashing_permit(
 ) -> Result<OwnedSemaphorePermit, Refusal> {
     let hashes = Arc::clone(&member.service().auth.hashes);
     // Each call that waits or computes has a reference, and so has the member.
-    if Arc::strong_count(&hashes) > HASHES_MAX {
-        return Err(Refusal::BUSY);
+    if Arc::strong_count(&hashes) > member.config.logins_max + 1 {
+        return Err(Refusal::BUSY.at(Limit::Logins));
     }
     let wait = deadline.map_or(Duration::MAX, |deadline| deadline.since(clock::now()) / 4 * 3);
     let permit = timeout(wait, hashes.acquire_owned())
         .await
-        .map_err(|_| Refusal::BUSY)?
+        .map_err(|_| Refusal::BUSY.at(Limit::Logins))?
         .map_err(|_| Refusal::STOPPED)?;
     if let Some(responder) = responder
         && responder.is_abandoned().await

@@ -14,6 +14,7 @@ use crate::etcd::{EtcdService, Member};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_etcd::Limit;
 use synod_protocols::NodeId;
 use synod_protocols::log::MemberPart;
 use synod_replica::disk_space::{DiskSpace, must_refuse_writes};
@@ -194,6 +195,16 @@ pub(crate) fn is_out_of_space(member: &Member) -> bool {
     let members = member.members();
     let voters = members.iter().filter(|member| votes(member)).map(|member| member.id);
     must_refuse_writes(voters, |id| if id == member.id { is_low } else { alarms.contains(&id) })
+}
+
+/// Returns the limit that refuses writes, if any. A lasting alarm does not record its cause, so it counts for
+/// the quota unless this member's own indexes are too large.
+pub(crate) fn reached_limit(member: &Member) -> Option<Limit> {
+    is_out_of_space(member).then(|| match member.state() {
+        state if state.lasting_alarms().is_empty() => Limit::DiskReserve,
+        state if state.files().index_bytes() > member.config.state_index_quota => Limit::StateIndexQuota,
+        _ => Limit::Quota,
+    })
 }
 
 /// True if this member has too little free space, now or at the last measurement.

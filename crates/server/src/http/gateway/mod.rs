@@ -61,7 +61,9 @@ async fn forward(
             _ => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time"),
         },
     )?;
-    let requests = convert::run(body.len(), move || schema::requests(&body, method)).await?;
+    let values_max = member.config.json_values_max;
+    let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await;
+    let requests = requests.inspect_err(|refusal| caller.connection.note(refusal))?;
     if let Some(streamed) = range::streamed_method(method, &requests) {
         let responses = Responses::to(member, caller, &streamed, &head.headers, requests).await?;
         return range::join(responses, method, Rc::clone(&caller.connection)).await;

@@ -5,35 +5,40 @@ use bytes::Bytes;
 use prost::Message;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions};
 use serde_json::Value;
-use synod_etcd::{Code, Refusal};
+use synod_etcd::{Code, Limit, Refusal};
 
 /// Responses have the names of the schema. Requests may also have the names in `camelCase`.
 const FORM: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
-/// Maximum number of JSON values in a body. Each takes some hundred bytes of memory while it is converted.
-const VALUES_MAX: usize = 100_000;
-/// Maximum number of requests in the body of a streamed call.
-const REQUESTS_MAX: usize = 10_000;
+/// Number of JSON values that each request of a streamed call counts at least.
+const VALUES_PER_REQUEST: usize = 10;
 
 /// Converts the JSON objects of a body to encoded requests. A method that takes only one request ignores the
-/// rest, and an empty body is a request without fields, as in etcd.
+/// rest, and an empty body is a request without fields, as in etcd. Each JSON value takes some hundred bytes
+/// of memory meanwhile.
 ///
 /// # Errors
 /// `InvalidArgument` with the reason, if the body is not a valid request or exceeds a limit.
-pub(crate) fn requests(body: &[u8], method: &MethodDescriptor) -> Result<Vec<Bytes>, Refusal> {
+pub(crate) fn requests(
+    body: &[u8],
+    method: &MethodDescriptor,
+    values_max: usize,
+) -> Result<Vec<Bytes>, Refusal> {
     let too_many = |limit: usize, what: &str| {
-        Refusal::new(Code::InvalidArgument, format!("the body has more than {limit} {what}: split it"))
+        let text = format!("the body has more than {limit} {what}: split it, or raise json-values-max");
+        Refusal::new(Code::InvalidArgument, text).at(Limit::JsonValues)
     };
     // Keys and values are base64, which has none of these characters.
-    if body.iter().filter(|byte| matches!(byte, b'{' | b'[' | b',')).count() > VALUES_MAX {
-        return Err(too_many(VALUES_MAX, "JSON values"));
+    if body.iter().filter(|byte| matches!(byte, b'{' | b'[' | b',')).count() > values_max {
+        return Err(too_many(values_max, "JSON values"));
     }
     let form = method.input();
     let objects = serde_json::Deserializer::from_slice(body).into_iter::<Value>();
     let mut requests = objects.map(|object| request(object, &form));
     if method.is_client_streaming() {
-        let first = requests.by_ref().take(REQUESTS_MAX).collect::<Result<_, _>>()?;
-        return requests.next().map_or(Ok(first), |_| Err(too_many(REQUESTS_MAX, "requests")));
+        let requests_max = values_max / VALUES_PER_REQUEST;
+        let first = requests.by_ref().take(requests_max).collect::<Result<_, _>>()?;
+        return requests.next().map_or(Ok(first), |_| Err(too_many(requests_max, "requests")));
     }
     Ok(vec![requests.next().transpose()?.unwrap_or_default()])
 }
@@ -45,7 +50,11 @@ fn request(object: serde_json::Result<Value>, form: &MessageDescriptor) -> Resul
     });
     message.map(|message| message.encode_to_vec().into()).map_err(|error| {
         let text = format!("the body is not a valid {} in JSON: {error}", form.name());
-        Refusal::new(Code::InvalidArgument, text)
+        // The decoder tells the kind of an error only in its text.
+        match form.name() == "TxnRequest" && text.contains("recursion limit") {
+            true => Refusal::TXN_TOO_DEEP,
+            false => Refusal::new(Code::InvalidArgument, text),
+        }
     })
 }
 
@@ -86,8 +95,11 @@ mod tests {
     use crate::http::gateway::routes;
     use synod_etcd::proto::etcdserverpb::{LeaseKeepAliveRequest, Member, MemberListResponse, RangeRequest};
 
+    const VALUES_MAX: usize = 1_000;
+    const REQUESTS_MAX: usize = VALUES_MAX / VALUES_PER_REQUEST;
+
     fn converted(path: &str, body: &str) -> Result<Vec<Bytes>, Refusal> {
-        requests(body.as_bytes(), routes::method(path).expect("a method"))
+        requests(body.as_bytes(), routes::method(path).expect("a method"), VALUES_MAX)
     }
 
     #[test]

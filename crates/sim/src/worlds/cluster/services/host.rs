@@ -111,7 +111,7 @@ impl Hosted {
             watchers_max: usize::MAX,
             progress_interval: std::time::Duration::from_secs(600),
             leases_max: usize::MAX,
-            auth_bytes_max: u64::MAX,
+            auth_limits: Default::default(),
             ttl_min: 1,
             fragment_bytes_max: 200,
             part_entries: pick(rng, &[2, 8, 32]),
@@ -371,7 +371,7 @@ impl World<'_> {
             epoch: node.log_status().epoch,
             store: node.machine_mut().store_mut(),
             now,
-            is_out_of_space: false,
+            space_limit: None,
             random: &mut || Ok(rng.next()),
         };
         let (stepped, index) = (job.step(&mut cx, self.run.now), *index);

@@ -1,0 +1,201 @@
+//! Each limit of etcd's API is an option, which members may set differently.
+
+use crate::auth::change;
+use crate::client::{ask, page};
+use crate::common::streams::Watch;
+use crate::common::*;
+use crate::limits::figure;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde_json::json;
+use synod_etcd::proto::etcdserverpb::{self as pb, request_op::Request};
+use synod_etcd::{KEY_BYTES_MAX, Limit, Refusal, TXN_DEPTH_MAX};
+use synod_server::Config;
+
+pub(crate) fn refusals(endpoint: &str, option: &str) -> u64 {
+    figure(endpoint, &format!(r#"synod_limit_refusals_total{{limit="{option}"}}"#))
+}
+
+/// Starts members that keep their leader. The first has changed options.
+fn start(count: usize, change: impl Fn(&mut Config)) -> (Cluster, Vec<String>) {
+    let cluster = Cluster::with(count, |config| {
+        (config.request_timeout, config.election_timeout) = (CALL, std::time::Duration::from_secs(2));
+        if config.name == "n1" {
+            change(config);
+        }
+    });
+    cluster.leader();
+    cluster.with_endpoints()
+}
+
+fn send(endpoint: &str, method: &str, request: &impl prost::Message) -> Answer<Bytes> {
+    raw_call(endpoint, &format!("/etcdserverpb.{method}"), framed(request), CALL)
+}
+
+#[track_caller]
+fn assert_refused<T>(endpoint: &str, option: &str, call: impl FnOnce() -> Answer<T>) {
+    let before = refusals(endpoint, option);
+    let refused = call().map(drop).expect_err(option);
+    assert!(refused.message.contains(option), "{refused:?}");
+    assert_eq!(refusals(endpoint, option), before + 1);
+}
+
+fn post(endpoint: &str, path: &str, body: &str) -> Answer<String> {
+    let answer = ask(endpoint, "POST", path, &[], body);
+    if answer.status == 200 { Ok(answer.text) } else { Err(Status { code: 0, message: answer.text }) }
+}
+
+#[test]
+fn each_label_of_the_refusals_is_a_documented_option_that_its_errors_name() {
+    let (_cluster, endpoints) = start(1, |_| {});
+    let (_, metrics) = until("metrics", || page(&endpoints[0], "/metrics"));
+    let labels = metrics.lines().filter_map(|line| line.strip_prefix("synod_limit_refusals_total{limit=\""));
+    assert!(labels.filter_map(|rest| rest.split('"').next()).eq(Limit::ALL.iter().map(|limit| limit.name())));
+    let is_option = |name: &str| {
+        let error = serde_json::from_value::<Config>(json!({name: []})).expect_err("no limit is a list");
+        !error.to_string().contains("unknown field")
+    };
+    assert!(!is_option("key-size"));
+    let guide = include_str!("../../../../docs/configuration.md");
+    let keys: String = guide.lines().filter_map(|row| row.split('|').nth(1)).collect();
+    for (limit, name) in Limit::ALL.iter().map(|limit| (*limit, limit.name())) {
+        assert!(is_option(name) && keys.contains(&format!("`{name}`")), "{name}");
+        assert!(Refusal::BUSY.at(limit).text_and_reason().1.contains(name));
+    }
+}
+
+#[test]
+fn a_member_with_the_lowest_limits_reads_watches_and_deletes_the_longest_key() {
+    let (mut cluster, endpoints) = start(2, |config| {
+        (config.key_size_max, config.request_size_max, config.request_buffer) = (64, 1 << 10, 1 << 10);
+    });
+    let (low, high, key) = (&endpoints[0], &endpoints[1], "k".repeat(KEY_BYTES_MAX));
+    assert_refused(low, "key-size-max", || put(low, &key[..65], "1"));
+    assert_refused(high, "key-size-max", || put(high, &format!("{key}k"), "1"));
+    put_surely(high, &key, "1");
+    assert_eq!(get_surely(low, &key), Some("1".into()));
+    // Now the key is in a table.
+    cluster.down(0);
+    cluster.up(0);
+    // The next page of a list begins here.
+    let next = format!("{key}\0");
+    assert_eq!([get_surely(low, &next), get_surely(high, &key.repeat(3))], [None, None]);
+    for (first, revision, count) in [(&key, 0, 1), (&next, 0, 0), (&next, 1, 0)] {
+        let (key, range_end) = (first.clone().into(), "l".repeat(next.len()).into());
+        let page = pb::RangeRequest { key, range_end, revision, ..Default::default() };
+        assert_eq!(until("a page", || range(low, &page).ok()).count, count);
+    }
+    let body = json!({"key": STANDARD.encode(&key), "serializable": true}).to_string();
+    assert!(post(low, "/v3/kv/range", &body).expect("read").contains("MQ=="));
+    let (first, range_end, mut watch) = (Bytes::from(key.clone()), Bytes::from(next), Watch::open(low));
+    let delete = pb::DeleteRangeRequest { key: first.clone(), range_end: range_end.clone(), prev_kv: true };
+    watch.create(pb::WatchCreateRequest { key: first, range_end, start_revision: 1, ..Default::default() });
+    assert_eq!(watch.values(1)[0].1, "1");
+    until("it is deleted", || send(low, "KV/DeleteRange", &delete).ok());
+    assert_eq!(get_surely(high, &key), None);
+}
+
+/// Returns a transaction whose innermost level puts and reads the key `a`.
+fn nested(levels: usize) -> pb::TxnRequest {
+    let op = |request| pb::RequestOp { request: Some(request) };
+    let put = pb::PutRequest { key: "a".into(), value: levels.to_string().into(), ..Default::default() };
+    let get = pb::RangeRequest { key: "a".into(), ..Default::default() };
+    let txn = |success| pb::TxnRequest { success, ..Default::default() };
+    let innermost = txn(vec![op(Request::RequestPut(put)), op(Request::RequestRange(get))]);
+    (1..levels).fold(innermost, |inner, _| txn(vec![op(Request::RequestTxn(inner))]))
+}
+
+#[test]
+fn a_member_with_a_low_depth_applies_the_deepest_transaction_of_another() {
+    let (_cluster, endpoints) = start(2, |config| config.txn_depth_max = 1);
+    let (low, high) = (&endpoints[0], &endpoints[1]);
+    let _: pb::TxnResponse =
+        until("it is applied", || call(high, "/etcdserverpb.KV/Txn", &nested(TXN_DEPTH_MAX), CALL).ok());
+    let in_json = |levels: usize| {
+        let (begin, end) = (r#"{"success":[{"request_txn":"#.repeat(levels - 1), "}]}".repeat(levels - 1));
+        begin + r#"{"success":[{"request_range":{"key":"YQ=="}}]}"# + &end
+    };
+    assert!(until("it is read", || post(high, "/v3/kv/txn", &in_json(TXN_DEPTH_MAX)).ok()).contains("kvs"));
+    for (endpoint, levels) in [(low, 2), (high, TXN_DEPTH_MAX + 1), (high, 60)] {
+        assert_refused(endpoint, "txn-depth-max", || send(endpoint, "KV/Txn", &nested(levels)));
+        assert_refused(endpoint, "txn-depth-max", || post(endpoint, "/v3/kv/txn", &in_json(levels)));
+    }
+    assert_eq!(get_surely(low, "a"), Some(TXN_DEPTH_MAX.to_string()));
+}
+
+#[test]
+fn the_largest_values_are_read_in_pages_within_the_lowest_size_of_answers() {
+    let (_cluster, endpoints) =
+        start(1, |config| (config.request_size_max, config.answer_size_max) = (16 << 20, 32 << 20));
+    let endpoint = &endpoints[0];
+    for (key, bytes) in [("a", (16 << 20) - 16), ("b", (16 << 20) - 16), ("c", 1 << 10)] {
+        let put = pb::PutRequest { key: key.into(), value: vec![0; bytes].into(), ..Default::default() };
+        send(endpoint, "KV/Put", &put).expect("written");
+    }
+    let all = pb::RangeRequest { key: "a".into(), range_end: "z".into(), ..Default::default() };
+    assert_refused(endpoint, "answer-size-max", || send(endpoint, "KV/Range", &all));
+    send(endpoint, "KV/Range", &pb::RangeRequest { limit: 1, ..all }).expect("a page");
+}
+
+#[test]
+fn names_json_headers_and_learners_follow_their_options() {
+    let (_cluster, endpoints) = start(1, |config| {
+        (config.auth_name_size_max, config.json_values_max) = (16, 1_000);
+        (config.header_size_max, config.learners_max) = (64 << 10, 2);
+    });
+    let endpoint = &endpoints[0];
+    let role = |bytes| pb::AuthRoleAddRequest { name: "r".repeat(bytes) };
+    change(endpoint, "RoleAdd", &role(16));
+    assert_refused(endpoint, "auth-name-size-max", || send(endpoint, "Auth/RoleAdd", &role(17)));
+    let values = json!({"key": "YQ==", "other": vec![0; 1_000]}).to_string();
+    assert_refused(endpoint, "json-values-max", || post(endpoint, "/v3/kv/range", &values));
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let with_header = |bytes: usize| {
+        runtime.block_on(async {
+            let stream = tokio::net::TcpStream::connect(endpoint).await.expect("it listens");
+            let (method, body) = ("/etcdserverpb.Maintenance/Status", framed(&pb::StatusRequest {}));
+            call_with_metadata(stream, method, &[("x", &"x".repeat(bytes))], body, CALL).await.expect("sent")
+        })
+    };
+    with_header(63 << 10).expect("accepted");
+    assert_refused(endpoint, "header-size-max", || with_header(64 << 10));
+
+    let add = |port: u16| {
+        let peer_urls = vec![format!("http://127.0.0.1:{port}")];
+        let request = pb::MemberAddRequest { peer_urls, is_learner: true, ..Default::default() };
+        send(endpoint, "Cluster/MemberAdd", &request)
+    };
+    (1..=2).for_each(|port| drop(until("a learner", || add(port).ok())));
+    assert!(add(3).is_err() && refusals(endpoint, "learners-max") == 1);
+}
+
+#[test]
+fn the_largest_role_reaches_a_member_with_a_lower_limit_in_a_snapshot() {
+    let (mut cluster, endpoints) = start(2, |config| config.auth_record_size_max = 16 << 20);
+    let (high, low) = (&endpoints[0], &endpoints[1]);
+    change(high, "RoleAdd", &pb::AuthRoleAddRequest { name: "r".into() });
+    let grant = |endpoint: &str, byte: u8| {
+        let key = vec![byte; 1_520_000].into();
+        let perm = Some(synod_etcd::proto::authpb::Permission { key, ..Default::default() });
+        send(
+            endpoint,
+            "Auth/RoleGrantPermission",
+            &pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm },
+        )
+    };
+    (1..=11).for_each(|byte| drop(until("it is granted", || grant(high, byte).ok())));
+    assert_refused(high, "auth-record-size-max", || grant(high, 12));
+    let data_dir = cluster.configs[1].data_dir.clone();
+    until("the log is compacted", || {
+        put_surely(low, "a", "1");
+        (!data_dir.join("log/00000001.log").exists()).then_some(())
+    });
+    cluster.down(1);
+    std::fs::remove_dir_all(data_dir.join("state")).expect("removed");
+    cluster.up(1);
+    let read = || send(low, "Auth/RoleGet", &pb::AuthRoleGetRequest { role: "r".into() }).ok();
+    assert!(until("the role is read", read).len() > 16_720_000);
+    change(low, "RoleDelete", &pb::AuthRoleDeleteRequest { role: "r".into() });
+}
