@@ -163,7 +163,7 @@ impl<S: StateMachine> Replica<S> {
         }
         replica.log.note_damage(recovered.damage, recovered.has_lost_records, out);
         replica.check_stored_state(lost, out)?;
-        replica.log.committed = recovered.committed;
+        (replica.log.committed, replica.log.committed_at_start) = (recovered.committed, recovered.committed);
         replica.absorb_recovery(now, out);
         Ok(replica)
     }
@@ -449,6 +449,7 @@ impl<S: StateMachine> Replica<S> {
             LogEvent::ReadReady { ticket, index, valid_until } => {
                 self.clients.reads.on_ready(ticket, index, valid_until);
                 self.leases.on_ready(ticket, index, valid_until);
+                self.repairs.on_read_index(index);
                 self.serve_reads(out);
             }
             LogEvent::Refused { ticket, why } => self.on_refused(now, ticket, why, out),

@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 const SNIFF_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for telling a client that the member has not started.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum time for which a client of a new member waits until that has caught up. It is rejected then.
+/// Maximum time for which a client of a new or restarted member waits for it. It is rejected then.
 const ADMISSION_WAIT: Duration = Duration::from_millis(800);
 /// Time without traffic after which the kernel sends keep-alives to a client.
 const CLIENT_IDLE: Duration = Duration::from_secs(30);
@@ -194,7 +194,10 @@ async fn serve_client(
         return;
     }
     if !await_admission(member).await {
-        let why = format!("this member is new, and has not caught up yet ({})", member.readiness());
+        let why = format!(
+            "this member is new or has restarted, and has not caught up yet ({})",
+            member.readiness()
+        );
         return Box::pin(reject_client((tls, api), stream, why)).await;
     }
     let begun = match tls {
@@ -222,7 +225,7 @@ async fn serve_client(
     }
 }
 
-/// Waits until the state has the users that the cluster had when this member was added. Returns false after
+/// Waits until the state has the users from when this member was added, or last ran. Returns false after
 /// [`ADMISSION_WAIT`].
 async fn await_admission(member: &Member) -> bool {
     let deadline = Instant::now() + ADMISSION_WAIT;

@@ -47,10 +47,13 @@ impl<S: StateMachine> Replica<S> {
         self.repairs.running.is_none() && !awaits_entries && !self.state.metadata.comparison.is_corrupt
     }
 
-    /// True if the state has applied the entry that added this member. An earlier state may lack the users
-    /// that the cluster had by then, so a host must not serve clients from it.
+    /// True if the state has applied the entry that added this member, and those that its log had recorded as
+    /// committed at the start. An earlier state may lack users, so a host must not serve clients from it.
     pub fn has_applied_admission(&self) -> bool {
-        self.config.id <= self.applied_members().highest
+        // A damaged member refuses its clients itself, and tells them the reason.
+        let is_replaying =
+            self.applied() < self.log.committed_at_start && self.is_state_trusted() && !self.abstains();
+        !is_replaying && self.config.id <= self.applied_members().highest
     }
 
     /// Returns the ability of the member to serve clients now.

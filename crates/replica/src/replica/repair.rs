@@ -16,6 +16,10 @@
 //! prefix of the committed entries, and the log has all entries after that prefix. A crash before the
 //! installation leaves the old state with its damage or its verdict, so the repair begins again.
 //!
+//! A member that starts without its state does not know how new that was, because the log records the commit
+//! index a little later. Two indexes are at least as high: the end of its intact log, and any read index that
+//! it gets after the start. The new state must reach one of them.
+//!
 //! Protocol-aware recovery (Alagappan et al., FAST 2018, section 3.5) repairs chunks of snapshots that are
 //! identical on all members. Here the files differ between members, so the unit is a range of keys.
 
@@ -52,6 +56,10 @@ pub(super) struct Repairs<V> {
     completed: u64,
     last_cause: Option<String>,
     purpose: Purpose,
+    /// Upper bound of the index of a state that was lost before the start. Otherwise zero.
+    lost_index_max: Index,
+    /// Time of the next request for a read index, until one has lowered that bound.
+    read_at: Option<Time>,
 }
 
 /// A running repair.
@@ -88,7 +96,18 @@ pub(super) enum Stage {
 
 impl<V> Repairs<V> {
     pub(super) fn new(purpose: Purpose) -> Self {
-        Repairs { running: None, completed: 0, last_cause: None, purpose }
+        Repairs {
+            running: None,
+            completed: 0,
+            last_cause: None,
+            purpose,
+            lost_index_max: Index::ZERO,
+            read_at: None,
+        }
+    }
+
+    pub(super) fn on_read_index(&mut self, index: Index) {
+        (self.lost_index_max, self.read_at) = (self.lost_index_max.min(index), None);
     }
 
     /// Returns the repair while the state is in quarantine.
@@ -108,7 +127,8 @@ impl<V> Repairs<V> {
         match &self.running.as_ref()?.stage {
             Stage::Waiting(until) => Some(*until),
             Stage::Assembling(assembly) => Some(assembly.due_at),
-            Stage::Fetching(_) | Stage::Exhausted | Stage::Replaying(_) => None,
+            Stage::Replaying(_) => self.read_at,
+            Stage::Fetching(_) | Stage::Exhausted => None,
         }
     }
 }
@@ -174,6 +194,11 @@ impl<S: StateMachine> Replica<S> {
         };
         if !self.may_repair() {
             return Err(StartError::Machine(what));
+        }
+        if cause == Cause::Lost {
+            self.repairs.lost_index_max =
+                if self.log.damaged { Index(u64::MAX) } else { self.log_status.last };
+            self.repairs.read_at = Some(Time::ZERO);
         }
         self.begin_repair(cause, what, out);
         // The state machine may have failed to load.
@@ -248,6 +273,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Takes one step. Returns false if the repair has to wait, or has ended.
     fn step_repair(&mut self, now: Time, out: &mut Outbox<S>) -> bool {
+        // A member that abstains gets no read index, and serves no data.
+        let needed = self.repairs.lost_index_max.max(self.log.committed_at_start);
+        let covers_lost = self.applied() >= needed || self.abstains();
         let Some(repair) = &mut self.repairs.running else { return false };
         match &mut repair.stage {
             Stage::Waiting(until) if *until <= now => {
@@ -265,13 +293,18 @@ impl<S: StateMachine> Replica<S> {
             },
             Stage::Assembling(assembly) if assembly.due_at <= now => self.continue_assembly(now, out),
             Stage::Exhausted => self.end_round(now, out),
-            Stage::Replaying(source) if self.state.metadata.applied >= repair.target => {
+            Stage::Replaying(source) if covers_lost && self.state.metadata.applied >= repair.target => {
                 out.notices.push(Notice::Integrity(IntegrityEvent::Repaired(*source)));
-                self.repairs.running = None;
+                (self.repairs.running, self.repairs.read_at) = (None, None);
                 self.repairs.completed += 1;
                 // As a leader, this member has renewed no lease meanwhile.
                 let election = self.config.timing.election;
                 self.leases.on_resumed(now, election, election);
+            }
+            Stage::Replaying(_) if self.repairs.read_at.is_some_and(|at| at <= now) => {
+                self.repairs.read_at = Some(now + self.config.timing.heartbeat);
+                let ticket = self.ticket();
+                self.drive(now, LogInput::Request(LogRequest::Read { ticket }), out);
             }
             _ => return false,
         }

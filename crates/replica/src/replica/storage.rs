@@ -51,6 +51,7 @@ pub(super) struct LogState {
     pub(super) is_restoring: bool,
     /// Last entry that the protocol has delivered from this log, in this or an earlier incarnation.
     pub(super) committed: Index,
+    pub(super) committed_at_start: Index,
 }
 
 impl LogState {
@@ -71,6 +72,7 @@ impl LogState {
             damaged: false,
             is_restoring: false,
             committed: Index::ZERO,
+            committed_at_start: Index::ZERO,
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::disk::MemoryDisk;
 use crate::list::List;
 use crate::lost_vote::lose_vote;
-use crate::network::{MEMBERS, Network, config, protocols};
+use crate::network::{Cluster, MEMBERS, Network, config, protocols};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::log::Role;
@@ -319,5 +319,50 @@ fn a_peer_that_needs_damaged_entries_gets_a_snapshot() {
             start(protocol, NodeId(3), &network.cluster().member(NodeId(3)).disk, List::default());
         assert!(!without_state.expect("it starts").is_state_trusted(), "the log records the snapshot");
         assert_healthy(protocol, &mut network, MANY);
+    }
+}
+
+#[test]
+fn a_member_without_its_state_does_not_serve_the_snapshot_of_a_peer_that_lags() {
+    for protocol in protocols() {
+        let (mut network, _) = cluster_with(protocol, MANY);
+        let leader = network.leader();
+        let applied = |cluster: &Cluster| cluster.node(leader).machine().commands.len();
+        network.ask(leader, 0, Request::Command(Bytes::from_static(b"auth enable")));
+        network.until("it is applied", |cluster| (applied(cluster) > MANY).then_some(()));
+        // No log records this commit yet, and no follower has applied it.
+        network.act("crash all");
+        network.cluster().member(leader).machine = List::default();
+        network.act("restart all");
+        network.until("it serves", |cluster| cluster.node(leader).is_state_trusted().then_some(()));
+        assert_eq!(applied(&network.cluster()), MANY + 1, "{protocol:?}");
+    }
+}
+
+#[test]
+fn a_member_without_its_state_does_not_wait_for_entries_that_were_never_committed() {
+    for protocol in protocols() {
+        let (mut network, _) = cluster_with(protocol, MANY);
+        let old = network.leader();
+        network.act(&format!("isolate {old}"));
+        put(&mut network, 10, 1);
+        network.act(&format!("crash {old}"));
+        network.cluster().member(old).machine = List::default();
+        network.leader();
+        network.act("recover");
+        network.until("it serves", |cluster| cluster.node(old).is_state_trusted().then_some(()));
+    }
+}
+
+#[test]
+fn a_member_admits_no_client_while_it_replays_its_log() {
+    for protocol in protocols() {
+        let (mut network, id) = cluster_with(protocol, FEW);
+        network.act("crash all");
+        network.cluster().member(id).machine = List::default();
+        network.cluster().log.tail_bytes_max = 0;
+        network.act(&format!("restart {id}"));
+        network.until("it admits clients", |cluster| cluster.node(id).has_applied_admission().then_some(()));
+        assert_eq!(network.cluster().node(id).machine().commands.len(), FEW, "{protocol:?}");
     }
 }

@@ -119,7 +119,8 @@ impl<S: Service> Runtime<S> {
         self.core.borrow().replica.readiness()
     }
 
-    /// True if the state has applied the entry that added this member. Until then, no client may use it.
+    /// True if the state has applied the entry that added this member, and has replayed its own log. Until
+    /// then, no client may use it.
     pub fn has_applied_admission(&self) -> bool {
         self.core.borrow().replica.has_applied_admission()
     }

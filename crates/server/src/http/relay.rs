@@ -122,7 +122,7 @@ async fn respond(transactions: &Transactions, question: Question, body: Bytes) -
     };
     // Until then, the state may lack the users.
     if !member.has_applied_admission() {
-        let why = "the member is new, and has not caught up yet: try again";
+        let why = "the member is new or has restarted, and has not caught up yet: try again";
         return encode_response(
             &ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not-started", why).response(),
         );

@@ -121,12 +121,6 @@ fn a_member_that_has_lost_its_users_permits_nothing() {
         (cluster.leader(), pb::RangeRequest { key: key(1).into(), serializable: true, ..Default::default() });
     let endpoint = cluster.endpoint(leader);
     crate::auth::enable(&endpoint);
-    // The snapshot of a peer that lags would have stale users, as that peer has itself.
-    for i in 0..3 {
-        until("it requires a user", || {
-            range(&cluster.endpoint(i), &local).err()?.message.contains("user name is empty").then_some(())
-        });
-    }
     (0..3).for_each(|i| cluster.down(i));
     fs::remove_dir_all(cluster.configs[leader].data_dir.join("state")).expect("removed");
     cluster.up(leader);
