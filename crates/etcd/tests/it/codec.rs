@@ -59,7 +59,7 @@ fn transactions_nested_without_end_are_refused_by_the_decoder() {
         deep = txn(vec![], vec![txn_op(deep)], vec![]);
     }
     let error = Command::decode(Command::Txn(deep).encode()).unwrap_err();
-    assert!(error.message.contains("not a Txn message"), "{error}");
+    assert!(error.message.contains("txn-depth-max"), "{error}");
 }
 
 #[test]
