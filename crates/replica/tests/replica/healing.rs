@@ -360,7 +360,13 @@ fn a_member_admits_no_client_while_it_replays_its_log() {
         let (mut network, id) = cluster_with(protocol, FEW);
         network.act("crash all");
         network.cluster().member(id).machine = List::default();
-        network.cluster().log.tail_bytes_max = 0;
+        let (mut config, mut disk) = (config(id), network.cluster().member(id).disk.clone());
+        config.log.tail_bytes_max = 0;
+        let node =
+            Replica::start(protocol, config, &mut disk, List::default(), Time(1), &mut Outbox::default());
+        let node = node.expect("it starts");
+        assert!(node.is_state_trusted() && node.machine().commands.is_empty(), "{protocol:?}");
+        assert!(!node.has_applied_admission(), "{protocol:?}");
         network.act(&format!("restart {id}"));
         network.until("it admits clients", |cluster| cluster.node(id).has_applied_admission().then_some(()));
         assert_eq!(network.cluster().node(id).machine().commands.len(), FEW, "{protocol:?}");
