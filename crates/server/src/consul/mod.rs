@@ -4,9 +4,11 @@ mod agent;
 mod checks;
 pub(crate) mod dns;
 mod driver;
+mod groups;
 mod lookups;
 mod requests;
 
+pub(crate) use groups::{GroupRequest, answer_group};
 pub(crate) use requests::answer;
 
 use crate::etcd::{ConsulState, Member};
@@ -20,14 +22,19 @@ use synod_runtime::task::spawn_local;
 struct Host {
     member: Rc<Member>,
     shared: Rc<ConsulState>,
+    /// The member of another group for whose node this one acts.
+    guest: Option<Rc<Site>>,
 }
 
 impl Host {
     fn of(member: &Rc<Member>) -> Host {
-        Host { member: Rc::clone(member), shared: Rc::clone(&member.service().consul) }
+        Host { member: Rc::clone(member), shared: Rc::clone(&member.service().consul), guest: None }
     }
 
     fn site(&self) -> &Site {
+        if let Some(guest) = &self.guest {
+            return guest;
+        }
         self.shared.site.get_or_init(|| Site {
             agent: agent::of(&self.member),
             datacenter: self.member.config.consul_datacenter.clone(),

@@ -90,7 +90,7 @@ async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnectio
             };
             let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));
             let (policy, ignore) = (policy(&member.config), |_: Accepted<()>| ());
-            let methods = (refuse, |(): &()| false);
+            let methods = (refuse, |(): &()| grpc::Handling::default());
             grpc::serve(Stream::Plain(socket), client, &policy, bounds, || false, methods, ignore).await;
         }
         Some(false) => refuse_http1(socket).await,
