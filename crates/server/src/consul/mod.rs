@@ -5,6 +5,7 @@ mod checks;
 pub(crate) mod dns;
 mod driver;
 mod groups;
+mod lookups;
 mod requests;
 
 pub(crate) use groups::{GroupRequest, answer_group};
