@@ -12,6 +12,10 @@ use synod_protocols::{NodeId, Wire};
 /// Maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 4 << 10;
 
+/// Maximum size of the keys in the work of one participant, in bytes. More is refused. The entry of a prepare
+/// has them twice, and what the work has read. It may exceed the largest request by only 4 MiB.
+const NAMES_BYTES_MAX: usize = 2 << 20;
+
 /// A client's transaction.
 #[derive(Clone, Debug)]
 pub struct Transaction {
@@ -182,6 +186,7 @@ fn check_size(
     let (participants, ops) = (keys.len() + others.len(), keys.values().map(Vec::len).sum::<usize>());
     let sizes: Vec<usize> =
         keys.values().map(|ops| ops.to_bytes().len()).chain(others.values().map(Bytes::len)).collect();
+    let names = keys.values().map(|ops| ops.iter().map(name_bytes).sum::<usize>()).max().unwrap_or(0);
     let why = match sizes.iter().copied().max().unwrap_or_default() {
         _ if participants > PARTICIPANTS_MAX => {
             format!("{participants} participants are too many: use at most {PARTICIPANTS_MAX}")
@@ -192,9 +197,19 @@ fn check_size(
         bytes if bytes > bytes_max => {
             format!("the work of one participant has {bytes} bytes: use at most {bytes_max}")
         }
+        _ if names > NAMES_BYTES_MAX => {
+            format!("the keys for one participant have {names} bytes: use at most {NAMES_BYTES_MAX}")
+        }
         _ => return Ok(sizes.iter().sum()),
     };
     Err(HostError::TooLarge(why))
+}
+
+fn name_bytes(op: &KeyOp) -> usize {
+    match op {
+        KeyOp::Scan { prefix, after, .. } => prefix.len() + after.len(),
+        _ => op.key().len(),
+    }
 }
 
 /// Checks the key or the prefix of a client's operation.
@@ -253,6 +268,26 @@ impl ExternalKind {
             Some("http") => ExternalKind::Http { is_two_phase: description["two-phase"] == true },
             Some("cluster") => ExternalKind::RemoteKeyspace,
             _ => ExternalKind::Database,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_with_more_keys_than_a_prepare_can_repeat_is_refused() {
+        let check = |op: &KeyOp, count: usize| {
+            let mut keys = LiteMap::<NodeId, Vec<KeyOp>>::new();
+            keys.insert(NodeId(1), vec![op.clone(); count]);
+            check_size(usize::MAX, &keys, &LiteMap::new())
+        };
+        let (key, count) = ("k".repeat(KEY_BYTES_MAX), NAMES_BYTES_MAX / KEY_BYTES_MAX);
+        let scan = KeyOp::Scan { prefix: String::new(), after: key.clone(), limit: 1 };
+        for op in [scan, KeyOp::Put { key, value: None }] {
+            assert!(check(&op, count).is_ok());
+            assert!(matches!(check(&op, count + 1), Err(HostError::TooLarge(_))));
         }
     }
 }
