@@ -108,6 +108,22 @@ fn the_receipts_of_other_ranges_do_not_lengthen_a_freeze() {
 }
 
 #[test]
+fn each_chunk_raises_the_clock_of_the_target() {
+    let mut groups = two_groups();
+    change(&mut groups, Change::Move { space: BANK, key: "m".into(), to: GroupId(2) });
+    let [source, target] = &mut groups;
+    let moving = source.own_move().unwrap().clone();
+    source.freeze(moving.id);
+    for _ in 0..4 {
+        let read = Version(source.version().0 + 1_000);
+        source.raise(read);
+        target.stage(source.chunk(&moving, &target.transfer.cursor).unwrap()).unwrap();
+        assert!(target.version() >= read);
+    }
+    assert!(target.transfer.cursor.end.is_some());
+}
+
+#[test]
 fn versions_and_receipts_of_many_parts_are_moved_and_exported() {
     let (mut groups, names) = (two_groups(), || (0..2_500).map(|number| format!("m{number}")));
     let all =

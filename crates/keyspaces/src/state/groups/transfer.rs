@@ -59,7 +59,7 @@ wire_format!(struct Transfer { is_frozen, changed, cursor, unowned, steps });
 pub struct Cursor {
     phase: Phase,
     /// The source's clock at the first chunk. All that is newer is in the list of changes.
-    began: Option<Version>,
+    pub began: Option<Version>,
     /// True if the source should freeze.
     pub is_caught_up: bool,
     /// After the last chunk: the oldest version that the source has.

@@ -12,6 +12,7 @@
 //! | the commits in the order of their versions explain all reads, scans and conditions | by the replay |
 //! | a version lies between its request and its answer, unless clocks are wrong | against virtual time |
 //! | a restored backup has the values, receipts and sagas of one version | by the replay |
+//! | the target of a move has reached the source's clock in the first chunk | after each applied entry |
 //! | a drop without force loses no key | after each applied entry |
 //! | no lock, move, unowned key or replaced value remains | after the faults |
 //! | work with a sequencer precedes all that begins after its lock is lost | against virtual time |

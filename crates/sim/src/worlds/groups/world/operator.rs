@@ -172,7 +172,13 @@ impl Groups<'_> {
         let scratches = [old.scratch, new.scratch];
         let ((changes, steps), has_gap) =
             (progress(old, &new), state.membership().is_some_and(|it| has_gap(&it.layout)));
+        let (clock, began) = (state.version(), new.transfer.cursor.began);
         *old = new;
+        // A history rarely shows this, because most other messages raise the clock too.
+        if let Some(source) = began.filter(|source| clock < *source) {
+            let detail = format!("group {group} is at {clock}, and has a chunk from {source}");
+            self.report("a move raises the clock of its target", detail);
+        }
         self.check_drop(group, scratches);
         if group == 1 {
             self.observe_locks(id);
