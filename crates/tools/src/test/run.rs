@@ -166,6 +166,7 @@ impl Run<'_> {
         cluster: Option<&mut Cluster>,
     ) -> Result<Option<String>, Problem> {
         self.progress.set_message("final reads");
+        self.plan.target.settle().await;
         clients.iter_mut().for_each(|client| client.route().is_pinned = false);
         let finished = join_all(clients.iter_mut().map(|client| client.finish(self.retry_time()))).await;
         let mut audit = None;

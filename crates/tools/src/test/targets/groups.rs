@@ -4,7 +4,7 @@ use super::{Fault, Target, synod};
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
 use crate::test::plan::TIME_DEFAULT;
-use crate::test::wait::{Boxed, insist};
+use crate::test::wait::{Boxed, eventually, insist};
 use crate::test::workload::{self, Workload};
 use http::Method;
 use serde_json::{Value, json};
@@ -140,17 +140,31 @@ impl Target for Groups {
         })));
     }
 
-    fn end_audit<'a>(&'a self, _: &'a Cluster) -> Boxed<'a, Result<Option<String>, Problem>> {
-        self.operator.take().iter().for_each(JoinHandle::abort);
+    fn settle(&self) -> Boxed<'_, ()> {
         Box::pin(async move {
-            let end = self.shrunk.get().map_or("the cluster did not shrink again".to_owned(), |time| {
-                format!("one group was left after {} s", time.as_secs())
-            });
-            match self.moves.get() {
-                0 => Err(Problem::Inconclusive("no range has moved. Use a longer --for".into())),
-                moves => Ok(Some(format!("{moves} ranges moved between {GROUPS} groups, and {end}"))),
+            // After a fault, the balancer may pause for longer than the rest of the load.
+            if self.grown.is_some() && self.moves.get() > 0 {
+                eventually(SETTLE_TIMEOUT, async || self.shrunk.get().is_some()).await;
             }
+            self.operator.take().iter().for_each(JoinHandle::abort);
         })
+    }
+
+    fn end_audit<'a>(&'a self, _: &'a Cluster) -> Boxed<'a, Result<Option<String>, Problem>> {
+        Box::pin(async move { summary(self.moves.get(), self.grown.is_some(), self.shrunk.get()).map(Some) })
+    }
+}
+
+/// Describes the changes of the layout. A run without the planned ones is inconclusive.
+fn summary(moves: u64, must_shrink: bool, shrunk: Option<Duration>) -> Result<String, Problem> {
+    let moved = format!("{moves} ranges moved between {GROUPS} groups");
+    match shrunk {
+        _ if moves == 0 => Err(Problem::Inconclusive("no range has moved. Use a longer --for".into())),
+        Some(time) => Ok(format!("{moved}, and one group was left after {} s", time.as_secs())),
+        None if must_shrink => Err(Problem::Inconclusive(format!(
+            "the cluster had not shrunk {SETTLE_TIMEOUT:?} after the load. Read the logs in the report"
+        ))),
+        None => Ok(moved),
     }
 }
 
@@ -205,4 +219,15 @@ async fn change(session: &mut Session, letter: char, rng: &mut Rng) -> Result<bo
     Ok(ranges(&layout)
         .iter()
         .any(|it| it["keyspace"] == range["keyspace"] && it["start"] == key && it["group"].as_u64() == to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_whose_cluster_does_not_shrink_as_planned_is_inconclusive() {
+        assert!(matches!(summary(5, true, None), Err(Problem::Inconclusive(_))));
+        assert!(summary(5, true, Some(Duration::ZERO)).is_ok() && summary(5, false, None).is_ok());
+    }
 }

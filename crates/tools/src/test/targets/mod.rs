@@ -139,7 +139,12 @@ pub trait Target {
     /// Starts the target's own checks, which run beside the workload.
     fn begin_audit(&self, _cluster: &Cluster, _workload: &Workload) {}
 
-    /// Ends these checks. Returns a summary if there were any.
+    /// Waits for the target's own changes of the cluster, so that the final reads follow them.
+    fn settle(&self) -> Boxed<'_, ()> {
+        Box::pin(async {})
+    }
+
+    /// Ends the target's own checks. Returns a summary if there were any.
     fn end_audit<'a>(&'a self, _cluster: &'a Cluster) -> Boxed<'a, Result<Option<String>, Problem>> {
         Box::pin(async { Ok(None) })
     }
