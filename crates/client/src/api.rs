@@ -235,7 +235,12 @@ impl Session {
                     return Err(CallError::Refused { status: status.as_u16(), code, message });
                 }
                 Attempt::Unknown(why) if self.key.is_some() => unknown.insert(why).clone(),
-                Attempt::Unknown(why) if method != Method::GET => return Err(CallError::Unknown(why)),
+                Attempt::Unknown(why) if method != Method::GET => {
+                    // The timeout may have cut off the repetition of a slow refusal.
+                    let earlier =
+                        tried.last().map(|(endpoint, why)| format!("; before that, {endpoint}: {why}"));
+                    return Err(CallError::Unknown(format!("{why}{}", earlier.unwrap_or_default())));
+                }
                 Attempt::Elsewhere(leader) if leader == self.target() => {
                     "it redirects to itself: its cluster has no leader yet".to_owned()
                 }
@@ -481,6 +486,17 @@ mod tests {
         assert!(block_on(session.read("/v1/sagas")).is_ok());
         slow.join().expect("it ends");
         well.join().expect("it ends");
+    }
+
+    #[test]
+    fn an_unknown_outcome_names_the_refusal_before_it() {
+        let ((refuses, one), (slow, two)) = (listen(), listen());
+        let body = r#"{"error":{"code":"group-unavailable","message":"group 3 is silent"}}"#;
+        let _refuses = member(refuses, vec![response("503 Service Unavailable", "", body)]);
+        let _slow = member(slow, vec![response("504 Gateway Timeout", "", "no answer in time")]);
+        let mut session = Session::new(&[one, two], 0, Duration::from_secs(60));
+        let error = block_on(session.call(Method::DELETE, "/v1/keyspaces/x", None)).expect_err("no answer");
+        assert!(matches!(&error, CallError::Unknown(why) if why.contains("group 3")), "{error:?}");
     }
 
     #[test]
