@@ -167,10 +167,12 @@ impl Job {
         self.claims.0.clear();
     }
 
-    /// True if the jobs exclude each other when their keys conflict. The log orders entries by itself.
+    /// True if this job waits for the other when their keys conflict. The log orders entries by itself.
     fn excludes(&self, other: &Job) -> bool {
         let routes = [self.work.route, other.work.route];
-        routes.contains(&Route::TwoPhase) && !routes.contains(&Route::Snapshot) && !other.routing.is_away
+        // A snapshot waits for two-phase commits with a sequencer, so overlapping ones would starve it.
+        let may_overlap = routes.contains(&Route::Snapshot) && self.work.guard.is_empty();
+        routes.contains(&Route::TwoPhase) && !may_overlap && !other.routing.is_away
     }
 }
 
@@ -405,4 +407,24 @@ impl Queue {
 
 fn in_use(name: &str) -> Refusal {
     Refusal::Conflict { why: format!("other transactions are using {name}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job(route: Route, guard: &'static str) -> Job {
+        let (keys, others, guard) = (Vec::new(), Vec::new(), Bytes::from(guard));
+        let work = Planned { keys, others, route, needs_two_phases: false, guard };
+        let owner = Owner::Client { recipient: Recipient::Client(Ticket(1)), key: None };
+        Job::new(Time::ZERO, owner, work, (None, RESERVATION))
+    }
+
+    #[test]
+    fn only_a_two_phase_commit_with_a_sequencer_waits_for_an_earlier_snapshot() {
+        let snapshot = job(Route::Snapshot, "");
+        assert!(job(Route::TwoPhase, "sequencer").excludes(&snapshot));
+        assert!(!job(Route::TwoPhase, "").excludes(&snapshot));
+        assert!(!job(Route::OneEntry, "sequencer").excludes(&snapshot));
+    }
 }
