@@ -4,9 +4,10 @@
 //! Transactions of this cluster's coordinator that a database has prepared since that moment are omitted: the
 //! coordinator's state does not include them.
 
-use super::participant_names;
-use crate::Keyspaces;
+use super::{participant_name, participant_names};
 use crate::processes::ProcessHost;
+use crate::state::LOCKS;
+use crate::{GroupId, Keyspaces};
 use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -155,7 +156,12 @@ impl PartialListing {
             transactions: BTreeMap::new(),
             not_asked: Vec::new(),
         };
+        let is_implicit = |id: NodeId| id == LOCKS || GroupId::of_participant(id).is_some();
         for open in processes.coordinator().into_iter().flat_map(Coordinator::transactions) {
+            // The registry lacks the locks, and the keyspaces in other groups.
+            for id in open.participants.iter().filter(|id| is_implicit(**id)) {
+                listing.names.insert(*id, participant_name(state.registry(), *id));
+            }
             listing.add_open(open);
         }
         for (space, participant) in processes.participants() {
