@@ -95,6 +95,8 @@ impl Fencing {
 impl TransactionHost {
     /// Continues the transactions that lack only the vote of the locks.
     pub(super) fn poll_fences(&mut self, context: &mut Context<'_>) {
+        // A pause begins with its entry. The next transaction may come long after the backup.
+        self.fencing.paused_until(context.now, context.state);
         if self.fencing.fences.is_empty() {
             return;
         }
