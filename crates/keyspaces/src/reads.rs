@@ -99,9 +99,9 @@ pub enum ReadError {
     Session(SessionError),
     /// The outcome of a prepared write has not arrived in time.
     #[error(
-        "the transaction {0} of another cluster has prepared a write to these keys, and its outcome has not \
-         arrived in time: try again. `synod txn list` shows it and its coordinator. With \
-         consistency=eventual, a read does not wait, but may miss an acknowledged commit"
+        "the transaction {0} has prepared a write to these keys, and its outcome has not arrived in time: \
+         try again. `synod txn list` shows it and its coordinator. With consistency=eventual, a read does \
+         not wait, but may miss an acknowledged commit"
     )]
     InDoubt(TxnId),
     /// The version has expired, or is not one of this cluster.

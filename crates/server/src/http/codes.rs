@@ -26,7 +26,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("idempotency-not-here", "Only linearizable and sequential keyspaces support an Idempotency-Key."),
     ("if-not-here", "Only linearizable and sequential keyspaces support conditions."),
     ("import-refused", "The step of an import cannot be applied. Nothing was done."),
-    ("in-doubt", "The read timed out while it waited for a prepared transaction of another cluster."),
+    ("in-doubt", "The read timed out while it waited for a prepared transaction."),
     ("joining", "This member is still joining the keyspace and refuses writes."),
     ("key", "The key is invalid in a linearizable or sequential keyspace."),
     ("key-empty", "The key is empty."),
