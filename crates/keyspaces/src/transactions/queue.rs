@@ -6,7 +6,7 @@
 //!
 //! The work of another group holds locks there, so it follows *wait-die* (Rosenkrantz, Stearns and Lewis,
 //! 1978): it waits for younger transactions, and is refused for older ones. A job keeps its time of arrival
-//! in all attempts, so it becomes the oldest, and cannot starve.
+//! in all attempts, so it becomes the oldest. A job that has not started keeps its turn for [`RESERVATION`].
 //!
 //! Safety does not depend on this queue. It only avoids attempts that would fail.
 
