@@ -10,7 +10,7 @@
 //!   version at which the last keyspace here has prepared it. It has all of its locks here from then on. A
 //!   snapshot from that version on names it as in doubt, and its host waits. Another **group** is
 //!   treated in the same way, but its decision brings a higher version.
-//! - A transaction with a **sequencer** is in doubt in the same way, whoever coordinates it. It must precede
+//! - A transaction with a **sequencer** is in doubt in the same way, with any coordinator. It must precede
 //!   all reads of the lock's next holder, and those may come before its decision.
 //!
 //! In each case, a transaction has one version in all keyspaces of this log. The limits of a participant

@@ -66,7 +66,7 @@ pub enum RouteChoice {
     /// The cheapest possible way.
     Auto,
     /// A single log entry. Refused if a cluster of one group could not do that. The route among several
-    /// groups depends on their ranges, which move, so it is no reason for a refusal.
+    /// groups depends on their ranges, which move, so it never causes a refusal.
     OneEntry,
     /// Two-phase commit. A transaction on a single keyspace of this cluster still takes one log entry.
     TwoPhase,

@@ -330,7 +330,7 @@ impl Queue {
 /// Wait-die.
 impl Queue {
     /// Keeps another group's `Prepare` for [`Queue::take_contenders`]. Returns it if it is repeated after its
-    /// turn, or if there is no room.
+    /// turn, or if too many wait.
     pub(super) fn contend(
         &mut self,
         now: Time,
