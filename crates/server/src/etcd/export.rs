@@ -60,6 +60,19 @@ impl<'a> Exporter<'a> {
         self.advance(BEGIN_WAIT, None).await
     }
 
+    /// Waits until the state has all decisions up to its version. The cut must precede the next `await`.
+    pub(super) async fn await_fenced(&self) -> Result<(), Refusal> {
+        let (pause, since) = (Command::Groups { command: GroupCommand::PauseFenced }, Instant::now());
+        while self.member.state().keyspaces().has_undecided_fenced() {
+            if since.elapsed() > PART_WAIT {
+                return Err(failed("a transaction with a sequencer is not decided"));
+            }
+            self.member.request(Request::Command(pause.to_log())).await.map_err(refusal_of)?;
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
     /// Sets the state that the backup contains.
     pub(super) fn cut(&self, state: &Keyspaces) -> Result<(), Refusal> {
         match self.export.borrow_mut().as_mut().map_or(state.division().is_none(), |it| it.cut(state)) {

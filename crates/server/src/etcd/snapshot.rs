@@ -181,6 +181,7 @@ async fn open(member: &Member, exporter: &Exporter<'_>) -> Result<Snapshot, Refu
     let place = Place::take(places).ok_or_else(busy)?;
     exporter.catch_up().await?;
     weak::catch_up(member).await.map_err(incomplete)?;
+    exporter.await_fenced().await?;
     // The files have no names, so a crash leaves nothing.
     let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
     let files = [file()?, file()?];

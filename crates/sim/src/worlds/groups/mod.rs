@@ -13,16 +13,19 @@
 //! | a version lies between its request and its answer, unless clocks are wrong | against virtual time |
 //! | a restored backup has the values, receipts and sagas of one version | by the replay |
 //! | a drop without force loses no key | after each applied entry |
-//! | no lock, move or unowned key remains | after the faults |
+//! | no lock, move, unowned key or replaced value remains | after the faults |
+//! | work with a sequencer precedes all that begins after its lock is lost | against virtual time |
 
 mod cluster;
 mod costs;
+mod faults;
 mod history;
 mod workload;
 mod world;
 
-pub use super::keyspaces::{FAULTS, Outcome, Scenario};
-pub use costs::{Cost, cost};
+pub use super::keyspaces::{Outcome, Scenario};
+pub use costs::{Cost, contention, cost};
+pub use faults::FAULTS;
 pub use world::run;
 
 use crate::report::situations::{Situation, situations};
@@ -35,6 +38,8 @@ situations! {
         OLD_SNAPSHOT = "earlier snapshot read",
         REPEAT_AFTER_MOVE = "request repeated after a move",
         SAGA_DONE = "saga done among several groups",
+        FENCED_COMMIT = "transaction with a sequencer committed",
+        FENCED_MEANWHILE = "lock lost during a transaction",
         MOVED = "range moved",
         BACKUP_ACROSS_MOVE = "range moved during a backup",
         BACKUP_OUTLIVED_RETENTION = "backup took longer than the retention of versions",
@@ -44,6 +49,11 @@ situations! {
         DROP_REFUSED = "drop refused for a key in another group",
         DEAD_GROUP_REMOVED = "group removed while all of its members were down",
         REMOVAL_CANCELLED = "removal of a group cancelled",
+        FENCED_SAGA = "lock lost during a saga",
+        SNAPSHOT_IN_MOVE = "snapshot installed during a move",
+        MEMBER_REPLACED = "member of a group replaced",
+        LOST_DATA_PROVED = "member of a group refused for lost data",
+        STATE_REPAIRED = "member of a group repaired its state",
         MOVE_CANCELLED = "move cancelled",
         TOO_OLD = "snapshot too old",
         SPLIT = "range split",
@@ -67,7 +77,7 @@ situations! {
 pub const SITUATIONS: &[Situation] = ALL;
 
 /// Number of seeds from which on a campaign must reach all [`SITUATIONS`].
-pub const CAMPAIGN_SEEDS_MIN: u64 = 60;
+pub const CAMPAIGN_SEEDS_MIN: u64 = 100;
 
 /// The name of an invariant, and the details of its violation.
 type Violation = (&'static str, String);
