@@ -218,7 +218,7 @@ fn writes_in_all_groups_depend_on_a_sequencer_and_let_a_backup_begin() {
     let commits = |keys| assert_eq!(write(keys, "1").json()["decision"], "commit");
     all.into_iter().for_each(commits);
     std::thread::scope(|scope| {
-        let backup = scope.spawn(|| _ = save(&first, &file));
+        let backup = scope.spawn(|| save(&first, &file));
         let load = |keys| std::iter::repeat(keys).take_while(|_| !backup.is_finished()).for_each(commits);
         std::thread::scope(|scope| all.into_iter().for_each(|keys| _ = scope.spawn(move || load(keys))));
     });
