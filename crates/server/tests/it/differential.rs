@@ -40,13 +40,14 @@ const CALLS: [(u64, RandomCall); 16] = [
         let revoke = pb::LeaseRevokeRequest { id: LEASE };
         both.same::<_, pb::LeaseRevokeResponse>("Lease/LeaseRevoke", &revoke);
     }),
-    // The hash covers the format of the storage. Its revision is from etcd 3.6.
+    // The hash covers the format of the storage. Its revision is from etcd 3.6. After a compaction at
+    // revision 0, etcd 3.5 keeps answering with the compacted revision of that moment.
     (2, |both, _| {
         both.same_except(
             "Maintenance/HashKV",
             &pb::HashKvRequest { revision: 0 },
             |hash: &mut pb::HashKvResponse| {
-                (hash.hash, hash.hash_revision) = (0, 0);
+                (hash.hash, hash.hash_revision, hash.compact_revision) = (0, 0, 0);
             },
         );
     }),
