@@ -253,7 +253,7 @@ impl<S: Service> Runtime<S> {
                 }
             }
             Event::Weak { space, request } => core.weak.request(now, space, request),
-            Event::ClockAhead(millis) => core.weak.set_clock_ahead(millis),
+            Event::ClockAhead(millis) => core.weak.set_clock_ahead(now, millis),
             Event::LinkUp { peer, mut connection } => {
                 self.disconnect(core, now, peer, None);
                 let Some(link) = core.links.get_mut(&peer) else { return };

@@ -415,8 +415,18 @@ impl Weak {
     }
 
     /// Fault injection: sets the wall clock ahead by `millis` milliseconds, or behind if negative.
-    pub(crate) fn set_clock_ahead(&mut self, millis: i64) {
+    pub(crate) fn set_clock_ahead(&mut self, now: Time, millis: i64) {
         self.wall.set_ahead(millis);
+        // The client's next write may be in this turn.
+        self.maybe_set_clocks(now);
+    }
+
+    fn maybe_set_clocks(&mut self, now: Time) {
+        if let Some(wall_at_zero) = self.wall.changed(now) {
+            for (_, hosted) in &mut self.hosted {
+                hosted.step(now, Happening::Request(Request::SetClock { wall_at_zero }));
+            }
+        }
     }
 
     /// Returns the time of the next timeout.
@@ -429,11 +439,7 @@ impl Weak {
         if self.hosted.is_empty() {
             return Ok(());
         }
-        if let Some(wall_at_zero) = self.wall.changed(now) {
-            for (_, hosted) in &mut self.hosted {
-                hosted.step(now, Happening::Request(Request::SetClock { wall_at_zero }));
-            }
-        }
+        self.maybe_set_clocks(now);
         let Weak { hosted, disk, links, queues, waiting, lines, begun, scrubs, .. } = self;
         for (id, hosted) in hosted {
             if !hosted.is_touched && hosted.replica.deadline().is_none_or(|due| due > now) {
