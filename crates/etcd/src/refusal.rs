@@ -86,29 +86,7 @@ pub struct Refusal {
     pub limit: Option<Limit>,
 }
 
-macro_rules! limits {
-    ($($variant:ident = $name:literal,)*) => {
-        /// A limit at which requests are refused.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Limit {
-            $(#[doc = concat!("`", $name, "`.")] $variant,)*
-        }
-
-        impl Limit {
-            /// All limits, in the order of their declaration.
-            pub const ALL: &[Limit] = &[$(Limit::$variant,)*];
-
-            /// Returns the name in logs and metrics. It is that of the member's option.
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(Limit::$variant => $name,)*
-                }
-            }
-        }
-    };
-}
-
-limits! {
+synod_replica::limits! {
     AnswerBuffer = "answer-buffer",
     AnswerCompactions = "answer-compactions-max",
     AnswerSize = "answer-size-max",
@@ -119,6 +97,7 @@ limits! {
     Connections = "client-connections-max",
     DeleteBuffer = "delete-buffer",
     DiskReserve = "disk-reserve",
+    EventBacklog = "event-backlog-max",
     EventStreams = "event-streams-max",
     HeaderSize = "header-size-max",
     JsonValues = "json-values-max",

@@ -129,6 +129,9 @@ pub struct Config {
     pub learners_max: usize,
     /// Maximum number of clients of `/events`, from 1 to 1,024. Default 16.
     pub event_streams_max: usize,
+    /// Number of unread events above which a client of `/events` is disconnected, from 1 to 1,000,000.
+    /// Default 4,096.
+    pub event_backlog_max: usize,
     /// Maximum size of a result that is built as a whole, in bytes, from 32 MiB to 1 GiB: that of a
     /// transaction or a deletion, or the keys of a sorted range. Default 64 MiB.
     #[serde(deserialize_with = "size")]
@@ -295,6 +298,7 @@ impl Default for Config {
             snapshots_max: 2,
             learners_max: 1,
             event_streams_max: 16,
+            event_backlog_max: 4_096,
             txn_keys_max: CommandLimits::default().txn_cost_max,
             result_size_max: CommandLimits::default().result_bytes_max,
             watch_progress_notify_interval: Duration::from_secs(600),
@@ -418,6 +422,7 @@ impl Config {
         within("snapshots-max", self.snapshots_max as u64, 1, 16);
         within("learners-max", self.learners_max as u64, 1, MEMBERS_MAX as u64 - 1);
         within("event-streams-max", self.event_streams_max as u64, 1, 1_024);
+        within("event-backlog-max", self.event_backlog_max as u64, 1, 1_000_000);
         within("result-size-max", self.result_size_max, 32 << 20, 1 << 30);
         within("watchers-max", self.watchers_max as u64, 1, 1 << 30);
         within("open-streams-max", self.open_streams_max as u64, 1, 1 << 30);

@@ -14,6 +14,7 @@
 //! Most models keep their data in a [`Table`]. The crate `synod-service` has the list of all models.
 
 mod digest;
+mod limits;
 pub mod locks;
 mod shared;
 mod table;

@@ -17,10 +17,8 @@ use synod_protocols::log::{Committed, LogStatus, Payload, Role};
 use synod_protocols::{Describe, NodeId, Time, weak};
 use synod_replica::comparison::ComparisonEntry;
 use synod_replica::{PeerSend, Replica, dedup};
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::{self, error::TrySendError};
 
-/// Maximum number of events queued for a watcher. It is disconnected above it.
-const WAITING_MAX: usize = 4_096;
 /// Minimum interval between two shown messages with the same name and receiver. Elections are slower, so all
 /// of their messages are shown. Under load, most log messages are not.
 const SHOWN_EVERY: Duration = Duration::from_millis(50);
@@ -35,7 +33,7 @@ const ENTRIES_SHOWN: u64 = 12;
 /// The watchers of a member, and what they were shown.
 pub struct Events {
     me: NodeId,
-    watchers: Vec<mpsc::Sender<Bytes>>,
+    watchers: Vec<Watcher>,
     shown: LiteMap<(NodeId, &'static str), Time>,
     state: Option<LogStatus>,
     state_at: Time,
@@ -43,6 +41,11 @@ pub struct Events {
     timer: Option<(Time, Time)>,
     committed: Option<(u64, u64)>,
     operations: Operations,
+}
+
+struct Watcher {
+    queue: mpsc::Sender<Bytes>,
+    on_overflow: Box<dyn Fn()>,
 }
 
 /// Name and details of a weak keyspace's message, for its `send` event.
@@ -67,14 +70,24 @@ impl Events {
         }
     }
 
-    /// Adds a watcher and returns its events. Returns `None` if there are already `watchers_max`.
-    pub fn watch(&mut self, now: Time, protocol: &str, watchers_max: usize) -> Option<mpsc::Receiver<Bytes>> {
-        self.watchers.retain(|watcher| !watcher.is_closed());
+    /// Adds a watcher and returns its events. Returns `None` if there are already `watchers_max`. A watcher
+    /// with more than `backlog_max` unread events is disconnected, and `on_overflow` is called.
+    ///
+    /// # Panics
+    /// If `backlog_max` is 0.
+    pub fn watch(
+        &mut self,
+        now: Time,
+        protocol: &str,
+        (watchers_max, backlog_max): (usize, usize),
+        on_overflow: impl Fn() + 'static,
+    ) -> Option<mpsc::Receiver<Bytes>> {
+        self.watchers.retain(|watcher| !watcher.queue.is_closed());
         if self.watchers.len() >= watchers_max {
             return None;
         }
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        self.watchers.push(sender);
+        let (queue, receiver) = mpsc::channel(backlog_max);
+        self.watchers.push(Watcher { queue, on_overflow: Box::new(on_overflow) });
         self.note(now, &format!("watching {} ({protocol})", self.me));
         // Show the state again in the next turn, because the new watcher has not seen it.
         self.state = None;
@@ -96,7 +109,13 @@ impl Events {
     pub(crate) fn emit(&mut self, now: Time, mut event: Value) {
         event["t"] = now.0.into();
         let line = Bytes::from(format!("data: {event}\n\n"));
-        self.watchers.retain(|watcher| watcher.try_send(line.clone()).is_ok());
+        self.watchers.retain(|watcher| {
+            let sent = watcher.queue.try_send(line.clone());
+            if let Err(TrySendError::Full(_)) = sent {
+                (watcher.on_overflow)();
+            }
+            sent.is_ok()
+        });
     }
 
     /// Emits a text note.

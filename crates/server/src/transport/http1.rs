@@ -62,6 +62,9 @@ pub(crate) async fn serve(
                 let is_read = request.method().is_safe();
                 let response = answer(request, page).await;
                 client.hold(0);
+                if let Some(LimitReached { option, message }) = response.extensions().get() {
+                    client.note_limit(option, message);
+                }
                 return Ok::<_, Infallible>(counted(response, in_progress, is_read));
             }
             (Ok(_), Err(refusal)) => busy(client, &refusal),
@@ -161,6 +164,14 @@ pub(crate) fn respond(status: StatusCode, kind: &'static str, text: String) -> R
     response
 }
 
+/// Extension of a response that refuses a request at a limit. [`serve`] logs and counts it.
+#[derive(Clone)]
+pub(crate) struct LimitReached {
+    /// Name of the option that sets the limit.
+    pub option: &'static str,
+    pub message: String,
+}
+
 /// An error response of the HTTP API.
 #[derive(Debug)]
 pub(crate) struct ApiError {
@@ -170,17 +181,27 @@ pub(crate) struct ApiError {
     /// Message for people: the problem, and what to do.
     message: String,
     /// Header that the status requires.
-    header: Option<(HeaderName, HeaderValue)>,
+    header: Option<Box<(HeaderName, HeaderValue)>>,
+    /// Option of the limit that has refused the request.
+    limit: Option<&'static str>,
 }
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> ApiError {
-        ApiError { status, code, message: message.into(), header: None }
+        ApiError { status, code, message: message.into(), header: None, limit: None }
+    }
+
+    /// Names the option whose limit has refused the request: in the message, the log and the metrics.
+    pub(crate) fn at(mut self, option: &'static str) -> ApiError {
+        if !self.message.contains(option) {
+            self.message += &format!(" (the member's option {option} sets this limit)");
+        }
+        ApiError { limit: Some(option), ..self }
     }
 
     /// Adds a header to the response.
     pub(crate) fn with_header(self, name: HeaderName, value: HeaderValue) -> ApiError {
-        ApiError { header: Some((name, value)), ..self }
+        ApiError { header: Some(Box::new((name, value))), ..self }
     }
 
     /// Creates an error for a malformed request.
@@ -205,8 +226,11 @@ impl ApiError {
 
     pub(crate) fn response(&self) -> Response<Content> {
         let mut response = respond(self.status, "application/json", self.json());
-        if let Some((name, value)) = &self.header {
+        if let Some((name, value)) = self.header.as_deref() {
             response.headers_mut().insert(name, value.clone());
+        }
+        if let Some(option) = self.limit {
+            response.extensions_mut().insert(LimitReached { option, message: self.message.clone() });
         }
         response
     }

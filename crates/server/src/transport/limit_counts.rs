@@ -1,33 +1,48 @@
 //! Counts and logs the requests that a limit has refused.
 
-use std::cell::Cell;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_etcd::{Limit, Refusal};
+use synod_etcd::Refusal;
 use synod_protocols::Time;
 use synod_runtime::os::clock;
 
 /// Minimum time between two lines of the log about one limit.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
+/// Options of all data models. Their counters exist from the start, so that alerts see the first refusal.
+const OPTIONS: &[&[&str]] = &[synod_etcd::Limit::NAMES];
 
-/// For each limit: its refusals since the start, and the earliest time of its next line in the log.
-#[derive(Default)]
-pub(crate) struct LimitCounts([(Cell<u64>, Cell<Time>); Limit::ALL.len()]);
+/// For each option: its refusals since the start, and the earliest time of its next line in the log.
+pub(crate) struct LimitCounts(RefCell<BTreeMap<&'static str, (u64, Time)>>);
+
+impl Default for LimitCounts {
+    fn default() -> Self {
+        LimitCounts(RefCell::new(OPTIONS.concat().into_iter().map(|name| (name, (0, Time::ZERO))).collect()))
+    }
+}
 
 impl LimitCounts {
-    /// Counts a refusal if a limit has caused it.
+    /// Counts a refusal of etcd's API if a limit has caused it.
     pub(crate) fn note(&self, refusal: &Refusal) {
-        let Some(limit) = refusal.limit else { return };
-        let ((count, log_at), now) = (&self.0[limit as usize], clock::now());
-        count.set(count.get() + 1);
-        if now >= log_at.get() {
-            log_at.set(now + LOG_PAUSE);
-            let (name, count, refusal) = (limit.name(), count.get(), refusal.message.replace('\n', ": "));
-            tracing::warn!("the limit {name} has refused a request ({count} since the start): {refusal}");
+        if let Some(limit) = refusal.limit {
+            self.count(limit.name(), &refusal.message);
         }
     }
 
-    /// Returns each limit with the number of its refusals.
-    pub(crate) fn counts(&self) -> impl Iterator<Item = (Limit, u64)> {
-        Limit::ALL.iter().copied().zip(self.0.iter().map(|(count, _)| count.get()))
+    /// Counts a refusal by the limit that `option` sets. The message is logged, so it must have no secrets.
+    pub(crate) fn count(&self, option: &'static str, message: &str) {
+        let (mut counts, now) = (self.0.borrow_mut(), clock::now());
+        let (count, log_at) = counts.entry(option).or_default();
+        *count += 1;
+        if now >= *log_at {
+            *log_at = now + LOG_PAUSE;
+            let message = message.replace('\n', ": ");
+            tracing::warn!("the limit {option} has refused a request ({count} since the start): {message}");
+        }
+    }
+
+    /// Returns each option with the number of its refusals.
+    pub(crate) fn counts(&self) -> Vec<(&'static str, u64)> {
+        self.0.borrow().iter().map(|(option, (count, _))| (*option, *count)).collect()
     }
 }

@@ -305,6 +305,11 @@ impl ClientConnection {
         self.all.calls.limits.note(refusal);
     }
 
+    /// Counts and logs a refusal by the limit that `option` sets.
+    pub(crate) fn note_limit(&self, option: &'static str, message: &str) {
+        self.all.calls.limits.count(option, message);
+    }
+
     /// Counts and logs that this connection is closed at `answer-timeout`.
     pub(super) fn note_stall(&self) {
         self.note(&Refusal::exhausted(Limit::AnswerTimeout, "a client has stopped reading or sending"));

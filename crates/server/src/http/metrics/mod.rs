@@ -92,8 +92,8 @@ fn write_clients(member: &Member, out: &mut Metrics) {
     out.counter("synod_requests_failed_total", "Requests that could not be served.", calls.stats.failed);
     let refusals = "synod_limit_refusals_total";
     out.describe(refusals, MetricType::Counter, "Requests that a limit has refused.");
-    for (limit, count) in clients.calls.limits.counts() {
-        out.sample(refusals, &[("limit", limit.name())], count);
+    for (option, count) in clients.calls.limits.counts() {
+        out.sample(refusals, &[("limit", option)], count);
     }
     out.gauge("synod_requests_waiting", "Requests in progress.", calls.waiting());
     out.gauge("synod_client_connections", "Open client connections.", clients.connections());
