@@ -17,6 +17,9 @@ use synod_replica::model::SharedMap;
 use synod_replica::model::locks::last_generation;
 use synod_zookeeper::Tree;
 
+/// False on the static site. It simulates no clients of Consul and ZooKeeper, which keeps its download small.
+pub const HAS_ALL_APIS: bool = !cfg!(target_family = "wasm");
+
 data_models! {
     /// The data models of a server.
     pub struct Models {
@@ -27,9 +30,9 @@ data_models! {
         /// The locks of `synod lock`.
         locks: Locks(Locks),
         /// Consul's keys, sessions and catalog.
-        consul: Consul(Consul),
+        consul: Consul(Consul) if HAS_ALL_APIS,
         /// ZooKeeper's tree and sessions.
-        zookeeper: ZooKeeper(Tree),
+        zookeeper: ZooKeeper(Tree) if HAS_ALL_APIS,
         /// Alarms about disk space and quotas.
         alarms: Alarms(Alarms),
     }
