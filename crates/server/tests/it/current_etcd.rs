@@ -89,6 +89,11 @@ fn the_json_api_has_the_newer_paths_and_fields() {
         exchange(&endpoint, "POST", &format!("/v3/maintenance/{path}"), &[], body).expect(path)
     };
     assert_eq!(post("hashkv", r#"{"revision":1}"#).json()["hash_revision"], "1");
+    put_surely(&endpoint, "a", "1");
+    until("the hash has the compacted revision", || {
+        exchange(&endpoint, "POST", "/v3/kv/compaction", &[], r#"{"revision":2}"#)?;
+        (post("hashkv", "{}").json()["compact_revision"] == "2").then_some(())
+    });
     until("the disk is measured", || post("status", "").json().get("dbSizeQuota").cloned());
     assert_eq!(post("status", "").json()["storageVersion"], "3.6.0");
     let refused = post("downgrade", r#"{"action":"ENABLE","version":"3.5"}"#);
