@@ -100,6 +100,7 @@ synod_replica::limits! {
     EventBacklog = "event-backlog-max",
     EventStreams = "event-streams-max",
     HeaderSize = "header-size-max",
+    HttpHeaderSize = "http-header-size-max",
     JsonValues = "json-values-max",
     KeySize = "key-size-max",
     Learners = "learners-max",

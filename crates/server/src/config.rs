@@ -113,6 +113,10 @@ pub struct Config {
     /// Maximum size of a gRPC call's headers, in bytes, from 8 KiB to 64 KiB. Default 16 KiB.
     #[serde(deserialize_with = "size")]
     pub header_size_max: u64,
+    /// Maximum size of the path, query and headers of an HTTP/1.1 request, in bytes, from 48 KiB to 1 MiB.
+    /// Default 48 KiB.
+    #[serde(deserialize_with = "size")]
+    pub http_header_size_max: u64,
     /// Maximum number of values in a body of etcd's JSON API, from 1,000 to 10,000,000. Default 100,000.
     pub json_values_max: usize,
     /// Maximum estimated memory of one user or role, in bytes, from 64 KiB to 16 MiB. Default 4 MiB.
@@ -291,6 +295,7 @@ impl Default for Config {
             answer_size_max: 2 << 30,
             answer_compactions_max: limits.answer_compactions_max,
             header_size_max: 16 << 10,
+            http_header_size_max: 48 << 10,
             json_values_max: 100_000,
             auth_record_size_max: auth.record_bytes_max,
             auth_name_size_max: auth.name_bytes_max as u64,
@@ -415,6 +420,7 @@ impl Config {
         within("answer-size-max", self.answer_size_max, 32 << 20, 2 << 30);
         within("answer-compactions-max", self.answer_compactions_max.into(), 1, 1_000_000);
         within("header-size-max", self.header_size_max, 8 << 10, 64 << 10);
+        within("http-header-size-max", self.http_header_size_max, 48 << 10, 1 << 20);
         within("json-values-max", self.json_values_max as u64, 1_000, 10_000_000);
         within("auth-record-size-max", self.auth_record_size_max, 64 << 10, 16 << 20);
         within("auth-name-size-max", self.auth_name_size_max, 16, NAME_BYTES_MAX as u64);

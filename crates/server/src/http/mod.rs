@@ -99,9 +99,12 @@ pub(crate) async fn serve(transactions: &Transactions, stream: Stream, caller: C
     let config = &transactions.member.config;
     // Strangers may reach a port for monitoring. Their bodies must not use up the buffer of the clients.
     let reads_bodies = audience != Audience::Monitoring;
-    let idle = if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
-    let bounds =
-        (if reads_bodies { link_bytes_max(&transactions.member) } else { 0 }, config.answer_timeout, idle);
+    let bounds = http1::Bounds {
+        header_bytes_max: config.http_header_size_max as usize,
+        body_bytes_max: if reads_bodies { link_bytes_max(&transactions.member) } else { 0 },
+        answer_timeout: config.answer_timeout,
+        idle_timeout: if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT },
+    };
     let connection = Connection::new(Rc::new((transactions.clone(), caller)));
     let client = &connection.1.connection;
     http1::serve(stream, client, &policy(config), bounds, async |mut request, page| {

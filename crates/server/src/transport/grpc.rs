@@ -630,9 +630,14 @@ fn refuse(mut respond: SendResponse<Bytes>, refusal: &Refusal) {
 
 /// Adds the status of a failed call to its headers or trailers.
 fn add_error(headers: &mut HeaderMap, refusal: &Refusal) {
-    let (text, reason) = refusal.text_and_reason();
     headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(refusal.code.number())));
-    headers.insert(GRPC_MESSAGE, percent_encoded(text));
+    headers.insert(GRPC_MESSAGE, percent_encoded(refusal.text_and_reason().0));
+    add_reason(headers, refusal);
+}
+
+/// Adds the explanation of a refusal, if it has one.
+pub(crate) fn add_reason(headers: &mut HeaderMap, refusal: &Refusal) {
+    let (_, reason) = refusal.text_and_reason();
     if !reason.is_empty() {
         headers.insert(REASON, percent_encoded(&reason));
     }

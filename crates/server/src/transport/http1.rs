@@ -16,7 +16,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use synod_etcd::Refusal;
+use synod_etcd::{Limit, Refusal};
 use synod_http::origin::Policy;
 use synod_runtime::tls::Stream;
 use tokio::sync::mpsc;
@@ -24,21 +24,32 @@ use tokio::time::{Instant, timeout_at};
 
 /// Size that is reserved for a body of unknown length, in bytes.
 const UNKNOWN_BODY_BYTES: u64 = 1 << 20;
-/// Maximum size of a request's headers, in bytes.
-const HEADER_BYTES_MAX: usize = 48 << 10;
+/// A request may have one header for this many bytes of its limit.
+const BYTES_PER_HEADER: usize = 512;
 /// Size of the pieces in which a response is sent, in bytes. Each piece shows that the client has read the
 /// previous one. A smaller response is not counted as unread, because a connection has only one.
 const PIECE_BYTES: usize = 64 << 10;
 
+/// Limits of a client connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Bounds {
+    /// Maximum size of a request's path, query and headers, in bytes. At least 8 KiB.
+    pub header_bytes_max: usize,
+    /// Maximum number of bytes that are read of a body.
+    pub body_bytes_max: usize,
+    /// Time after which the connection is closed if the client does not read its answers.
+    pub answer_timeout: Duration,
+    /// Time after which the connection is closed if the client sends no complete headers.
+    pub idle_timeout: Duration,
+}
+
 /// Serves a client connection until it closes. `answer` receives the requests that `policy` allows. Its
-/// second argument is the origin of the web page that sent the request, if any. It reads at most
-/// `body_bytes_max` bytes of a body. Closes the connection if the client does not read its answers within
-/// `answer_timeout`, or sends no complete headers within `idle_timeout`.
+/// second argument is the origin of the web page that sent the request, if any.
 pub(crate) async fn serve(
     stream: Stream,
     client: &Rc<ClientConnection>,
     policy: &Policy,
-    (body_bytes_max, answer_timeout, idle_timeout): (usize, Duration, Duration),
+    Bounds { header_bytes_max, body_bytes_max, answer_timeout, idle_timeout }: Bounds,
     answer: impl AsyncFn(Request<Incoming>, Option<HeaderValue>) -> Response<Content>,
 ) {
     let answer = &answer;
@@ -76,11 +87,15 @@ pub(crate) async fn serve(
     let serving = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(idle_timeout)
-        .max_buf_size(HEADER_BYTES_MAX)
+        .max_buf_size(header_bytes_max)
+        .max_header_size(header_bytes_max)
+        .max_headers(header_bytes_max / BYTES_PER_HEADER)
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
-        // Ignore the result: errors are caused by the client, which was told if possible.
-        _ = serving => {}
+        // Errors are caused by the client, which was told if possible.
+        result = serving => if result.is_err_and(|error| error.is_parse_too_large()) {
+            client.note_limit(Limit::HttpHeaderSize.name(), "the path, query and headers are too large");
+        },
         () = client.stalls(answer_timeout) => {}
     }
 }

@@ -1,7 +1,7 @@
 //! Each limit of etcd's API is an option, which members may set differently.
 
 use crate::auth::change;
-use crate::client::{ask, page};
+use crate::client::{ask, exchange, page};
 use crate::common::streams::Watch;
 use crate::common::*;
 use crate::limits::figure;
@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::json;
+use std::io::Write;
 use synod_etcd::proto::etcdserverpb::{self as pb, request_op::Request};
 use synod_etcd::{KEY_BYTES_MAX, Limit, Refusal, TXN_DEPTH_MAX};
 use synod_server::Config;
@@ -199,4 +200,45 @@ fn the_largest_role_reaches_a_member_with_a_lower_limit_in_a_snapshot() {
     let read = || send(low, "Auth/RoleGet", &pb::AuthRoleGetRequest { role: "r".into() }).ok();
     assert!(until("the role is read", read).len() > 16_720_000);
     change(low, "RoleDelete", &pb::AuthRoleDeleteRequest { role: "r".into() });
+}
+
+#[test]
+fn the_size_and_number_of_http_headers_follow_their_option() {
+    let (_cluster, endpoints) = start(1, |config| config.http_header_size_max = 128 << 10);
+    let endpoint = &endpoints[0];
+    // The member closes the connection after a refusal, so its answer may be lost.
+    let status = |count: usize, bytes: usize| {
+        let answer = exchange(endpoint, "GET", "/version", &vec![("x", &*"x".repeat(bytes)); count], "");
+        answer.map_or(431, |answer| answer.status)
+    };
+    assert_eq!([status(1, 127 << 10), status(250, 1)], [200; 2]);
+    assert_eq!([status(1, 128 << 10), status(257, 1)], [431; 2]);
+    until("both are counted", || (refusals(endpoint, "http-header-size-max") == 2).then_some(()));
+}
+
+#[test]
+fn the_json_api_names_the_option_beside_the_text_of_etcd() {
+    let (_cluster, endpoints) = start(1, |config| config.txn_ops_max = 1);
+    let (endpoint, read) = (&endpoints[0], json!({"request_range": {"key": "YQ=="}}));
+    put_surely(endpoint, "a", "1");
+    let answer = ask(endpoint, "POST", "/v3/kv/txn", &[], &json!({"success": [read, read]}).to_string());
+    assert_eq!(answer.json()["message"], *Refusal::TOO_MANY_OPS.message);
+    assert!(answer.header("synod-reason").expect("a reason").contains("txn-ops-max"));
+    assert_eq!(refusals(endpoint, "txn-ops-max"), 1);
+
+    let token = "x".repeat(40 << 10);
+    let answer = ask(endpoint, "POST", "/v3/kv/put", &[("authorization", &token)], r#"{"key":"YQ=="}"#);
+    assert_eq!((answer.status, refusals(endpoint, "header-size-max")), (400, 1), "{answer:?}");
+}
+
+#[test]
+fn a_client_that_falls_behind_the_events_is_counted() {
+    let (_cluster, endpoints) = start(1, |config| config.event_backlog_max = 1);
+    let endpoint = &endpoints[0];
+    let mut watcher = std::net::TcpStream::connect(endpoint).expect("it listens");
+    write!(watcher, "GET /events HTTP/1.1\r\nhost: {endpoint}\r\n\r\n").expect("sent");
+    until("a turn has two events", || {
+        put_surely(endpoint, "a", "1");
+        (refusals(endpoint, "event-backlog-max") == 1).then_some(())
+    });
 }

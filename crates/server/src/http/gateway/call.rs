@@ -11,7 +11,7 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::LocalKey;
-use synod_etcd::{Code, Refusal};
+use synod_etcd::{Code, Limit, Refusal};
 use synod_http::grpc::{Answers, Connection, Limits, NoAnswer, frame_encoded};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -141,12 +141,14 @@ fn stopped(_: NoAnswer) -> Refusal {
 fn outcome(headers: &HeaderMap) -> Result<(), Refusal> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let Some(number) = text("grpc-status").and_then(|number| number.parse::<u8>().ok()) else {
-        return Err(Refusal::new(Code::InvalidArgument, "the request's headers are too large: send fewer"));
+        let why = "the request's headers are too large: send fewer";
+        return Err(Refusal::new(Code::InvalidArgument, why).at(Limit::HeaderSize));
     };
     if number == 0 {
         return Ok(());
     }
-    let message = decoded(text("grpc-message").unwrap_or_default(), false).unwrap_or_default();
+    let lines = ["grpc-message", "synod-reason"].map(|name| decoded(text(name)?, false).ok());
+    let message = lines.into_iter().flatten().collect::<Vec<_>>().join(&b'\n');
     let code = Code::from_number(number).unwrap_or(Code::Unknown);
     Err(Refusal::new(code, String::from_utf8_lossy(&message).into_owned()))
 }

@@ -12,6 +12,7 @@ mod schema;
 use super::body_bytes_max;
 use crate::etcd::Member;
 use crate::transport::Caller;
+use crate::transport::grpc::add_reason;
 use crate::transport::http1::{Content, body, respond, text};
 use axum::body::Body;
 use call::Responses;
@@ -41,7 +42,11 @@ pub(super) async fn answer(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return response;
     }
-    forward(member, caller, method, request).await.unwrap_or_else(|refusal| refused(&refusal))
+    forward(member, caller, method, request).await.unwrap_or_else(|refusal| {
+        // The gRPC call has counted its own refusals. They have no limit here.
+        caller.connection.note(&refusal);
+        refused(&refusal)
+    })
 }
 
 /// Makes the gRPC call of a request.
@@ -54,16 +59,12 @@ async fn forward(
     let (head, incoming) = request.into_parts();
     let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout).await.map_err(
         |error| match error.response().status() {
-            StatusCode::PAYLOAD_TOO_LARGE => {
-                caller.connection.note(&Refusal::REQUEST_TOO_LARGE);
-                Refusal::REQUEST_TOO_LARGE
-            }
+            StatusCode::PAYLOAD_TOO_LARGE => Refusal::REQUEST_TOO_LARGE,
             _ => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time"),
         },
     )?;
     let values_max = member.config.json_values_max;
-    let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await;
-    let requests = requests.inspect_err(|refusal| caller.connection.note(refusal))?;
+    let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await?;
     if let Some(streamed) = range::streamed_method(method, &requests) {
         let responses = Responses::to(member, caller, &streamed, &head.headers, requests).await?;
         return range::join(responses, method, Rc::clone(&caller.connection)).await;
@@ -79,10 +80,11 @@ async fn forward(
 
 /// Responds with an error. The fields have etcd's order, because some clients compare the text.
 fn refused(refusal: &Refusal) -> Response<Content> {
-    let Refusal { code, message, .. } = refusal;
-    let (message, number) = (json!(message), code.number());
+    let (message, number) = (json!(refusal.text_and_reason().0), refusal.code.number());
     let text = format!(r#"{{"error":{message},"message":{message},"code":{number}}}"#);
-    respond(http_status(*code), "application/json", text)
+    let mut response = respond(http_status(refusal.code), "application/json", text);
+    add_reason(response.headers_mut(), refusal);
+    response
 }
 
 /// Responds with one line for each message of a call.
@@ -135,7 +137,7 @@ async fn next_line(
 /// Returns the last line of a response whose call has failed. It has the fields of etcd 3.5 and 3.6.
 fn last_line(refusal: &Refusal) -> String {
     let status = http_status(refusal.code);
-    let (message, reason) = (json!(refusal.message), json!(status.canonical_reason()));
+    let (message, reason) = (json!(refusal.text_and_reason().0), json!(status.canonical_reason()));
     let codes =
         format!(r#""code":{0},"grpc_code":{0},"http_code":{1}"#, refusal.code.number(), status.as_u16());
     format!("{{\"error\":{{{codes},\"message\":{message},\"http_status\":{reason}}}}}\n")
