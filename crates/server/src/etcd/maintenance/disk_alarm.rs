@@ -47,6 +47,8 @@ pub(crate) struct DiskAlarm {
     in_memory: u64,
     /// True while a command about alarms is on its way into the log.
     is_telling: bool,
+    /// True from too large indexes until the end of their alarm. A merge may shrink them meanwhile.
+    had_large_indexes: bool,
     /// Remaining intervals in which space is reclaimed.
     reclaims: u32,
 }
@@ -147,6 +149,9 @@ fn exceeded_quota(member: &Member) -> Option<u64> {
         let files = machine.files();
         (files.used_bytes(), files.index_bytes(), machine.lasting_alarms().contains(&member.id))
     };
+    let old = member.service().disk_alarm;
+    member.service_mut().disk_alarm.had_large_indexes =
+        indexes > member.config.state_index_quota || old.had_large_indexes && (has_alarm || old.is_telling);
     let quotas = [
         ("the state", "quota-backend-bytes", size, member.config.quota_backend_bytes),
         ("the state's index in memory", "state-index-quota", indexes, member.config.state_index_quota),
@@ -198,11 +203,11 @@ pub(crate) fn is_out_of_space(member: &Member) -> bool {
 }
 
 /// Returns the limit that refuses writes, if any. A lasting alarm does not record its cause, so it counts for
-/// the quota unless this member's own indexes are too large.
+/// the quota unless this member's own indexes were too large.
 pub(crate) fn reached_limit(member: &Member) -> Option<Limit> {
     is_out_of_space(member).then(|| match member.state() {
         state if state.lasting_alarms().is_empty() => Limit::DiskReserve,
-        state if state.files().index_bytes() > member.config.state_index_quota => Limit::StateIndexQuota,
+        _ if member.service().disk_alarm.had_large_indexes => Limit::StateIndexQuota,
         _ => Limit::Quota,
     })
 }
