@@ -1,7 +1,7 @@
 //! The console at a member of the second group.
 
 use super::*;
-use crate::support::Demo;
+use crate::support::{Demo, exchange};
 
 #[test]
 fn another_group_shows_and_changes_the_data_of_the_first() {
@@ -21,8 +21,13 @@ fn another_group_shows_and_changes_the_data_of_the_first() {
         &password.path().to_string_lossy(),
     ]);
     demo.surely(&["auth", "enable"]);
+    let second = layout["groups"][1]["endpoints"][0].as_str().expect("an endpoint");
+    demo.eventually("the users in the second group", || {
+        let answer = exchange(second.trim_start_matches("http://"), &http::Method::GET, "/status", &[], "")?;
+        (answer.status.as_u16() == 401).then_some(())
+    });
     let mut page = browser.page(1280, 900);
-    page.open(layout["groups"][1]["endpoints"][0].as_str().expect("an endpoint"));
+    page.open(second);
     log_in(&mut page, "root", PASSWORD);
     page.wait_for("a login", "!document.querySelector('.login')");
     api(&mut page, "change('/v1/keyspaces/bank', { model: 'linearizable' }, { method: 'PUT', member: '' })");
