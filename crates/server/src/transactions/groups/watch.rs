@@ -45,11 +45,13 @@ struct Reading<'a> {
 /// Runs for as long as the member does.
 pub(crate) async fn watch(transactions: Transactions) {
     let (member, caller) = (&transactions.member, &Caller::new());
+    let mut last_clocks: Vec<ClockSample> = Vec::new();
     while !member.is_stopping() {
         let Some(witnesses) = witnesses(member) else {
             sleep(IDLE_INTERVAL).await;
             continue;
         };
+        let was_live = member.state().keyspaces().membership().is_some_and(|it| it.is_live());
         let was_silent = member.service().groups.first.values().min().is_some_and(|best| best.unanswered > 0);
         let wait = if was_silent { RECONNECT_WAIT } else { CLOCK_WAIT };
         let readings = witnesses.iter().map(|(endpoint, key)| async move {
@@ -64,9 +66,16 @@ pub(crate) async fn watch(transactions: Transactions) {
         clocks.retain(|it| !was_silent || it.answered.since(it.asked) <= CLOCK_WAIT);
         let offset = offset_seconds(member, &clocks);
         member.service_mut().groups.stats.clock_offset_seconds = offset;
-        let surroundings =
-            Input::Surroundings { clocks, endpoints: endpoints(member), is_full: is_out_of_space(member) };
-        transactions.mailbox.send(Event::Group(surroundings));
+        // A clock without readings is trusted, also after a jump. So a silent round keeps the last ones, and
+        // a joining group, which nobody answers yet, waits for its first ones.
+        if !clocks.is_empty() {
+            last_clocks = clocks;
+        }
+        if was_live || !last_clocks.is_empty() {
+            let (clocks, is_full) = (last_clocks.clone(), is_out_of_space(member));
+            let surroundings = Input::Surroundings { clocks, endpoints: endpoints(member), is_full };
+            transactions.mailbox.send(Event::Group(surroundings));
+        }
         count_silence(member, &readings);
         if is_outside_first(member) {
             member.service().groups.joined.notify_waiters();
