@@ -199,7 +199,10 @@ fn the_largest_role_reaches_a_member_with_a_lower_limit_in_a_snapshot() {
     cluster.up(1);
     let read = || send(low, "Auth/RoleGet", &pb::AuthRoleGetRequest { role: "r".into() }).ok();
     assert!(until("the role is read", read).len() > 16_720_000);
-    change(low, "RoleDelete", &pb::AuthRoleDeleteRequest { role: "r".into() });
+    until("the role is gone", || {
+        let refused = send(low, "Auth/RoleDelete", &pb::AuthRoleDeleteRequest { role: "r".into() }).err()?;
+        refused.message.contains("role name not found").then_some(())
+    });
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::common::keyspaces::{Api, Session, value};
 use crate::common::*;
 use serde_json::{Value, json};
 use std::fs;
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use synod_etcd::proto::etcdserverpb as pb;
@@ -243,6 +244,25 @@ fn updates_from_a_fast_clock_wait_and_a_slow_clock_refuses_writes() {
     set(0, 60_000);
     set(1, 60_000);
     cluster.converge("feed");
+}
+
+#[test]
+fn an_injected_clock_error_applies_to_a_write_in_the_same_turn() {
+    let cluster = Cluster::start(1);
+    cluster.leader();
+    cluster.create("feed", "causal");
+    cluster.api(0).put("feed", "k", "v", &mut Session::default()).expect("taken");
+    let request = |line: &str, connection: &str, body: &str| {
+        let headers =
+            format!("host: localhost\r\nconnection: {connection}\r\ncontent-length: {}", body.len());
+        format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}")
+    };
+    let both = request("POST /fault", "keep-alive", r#"{"clock-ahead-ms":-3600000}"#)
+        + &request("PUT /v1/keyspaces/feed/keys/k", "close", r#"{"value":"v"}"#);
+    let mut stream = std::net::TcpStream::connect(cluster.endpoint(0)).expect("it listens");
+    stream.write_all(both.as_bytes()).expect("sent");
+    let answers = std::io::read_to_string(stream).expect("two answers");
+    assert!(answers.contains("synchronize the clocks"), "{answers}");
 }
 
 #[test]
