@@ -15,6 +15,7 @@ mod records;
 mod resolution;
 mod restarts;
 mod sagas;
+mod sequencers;
 mod services;
 mod steps;
 mod versions;
