@@ -5,8 +5,8 @@ use super::interface::Purpose;
 use super::reads::{Count, Reader};
 use super::renewal::Renewal;
 use super::{
-    Client, ConnectionId, ConnectionInfo, Output, ReplicaRequest, Reply, Stats, Token, Turn, UNTRUSTED,
-    is_ordinary, rejection,
+    Client, ConnectionId, ConnectionInfo, DISCONNECTED, Output, ReplicaRequest, Reply, Stats, Token, Turn,
+    UNTRUSTED, is_ordinary, rejection,
 };
 use crate::command::{Applied, Attachment, Command, Written};
 use crate::protocol::{
@@ -64,6 +64,8 @@ pub(super) struct Connection {
     /// Size of the changes that have fired its watches in this turn, in bytes.
     pub(super) event_bytes: usize,
     received: u64,
+    /// True if the client sends no more frames.
+    pub(super) has_input_ended: bool,
     /// Reason for closing the connection. No frame is added to the output afterwards.
     closing: Option<&'static str>,
     /// Its entry in the deadlines of the service.
@@ -139,6 +141,7 @@ impl Connection {
             output: Outgoing::default(),
             event_bytes: 0,
             received: 0,
+            has_input_ended: false,
             closing: None,
             deadline: Time::ZERO,
         }
@@ -251,6 +254,10 @@ impl Connection {
             let bytes = Bytes::from(mem::take(&mut self.output.frames));
             self.output.passed_bytes += bytes.len();
             turn.out.push(Output::Send { connection: self.id, bytes });
+        }
+        // A handshake alone does not count: its client has given up, and must not leave a session.
+        if self.has_input_ended && self.queue.is_empty() && self.output.frames.is_empty() {
+            self.close(DISCONNECTED);
         }
         if let Some(why) = self.closing {
             self.finish(why, turn);

@@ -110,6 +110,13 @@ impl Service {
             && self.wake(id).is_some()
     }
 
+    /// Handles a client that has closed its side. The connection ends after the replies to its requests.
+    pub fn on_input_ended(&mut self, id: ConnectionId) {
+        if let Some(connection) = self.wake(id) {
+            connection.has_input_ended = true;
+        }
+    }
+
     /// Handles the end of a connection. Its session continues.
     pub fn on_closed(&mut self, id: ConnectionId) {
         self.close(id, DISCONNECTED);
