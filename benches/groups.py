@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 GROUPS, CLIENTS, ACCOUNTS = 4, 8, 1000
 SYNOD = sys.argv[1]
 MIB, SECONDS = map(int, sys.argv[2:] + ['64', '10'][len(sys.argv) - 2:])
+SECRET = os.urandom(32).hex()
 
 
 class Client:
@@ -52,21 +53,24 @@ class Client:
                 time.sleep(0.1)
 
 
-def start(stack):
+def start(stack, is_further_group=False):
     """Starts a cluster of three members. Returns an endpoint and the process ids."""
     folder, pids = stack.enter_context(tempfile.TemporaryDirectory()), []
     sockets = [socket.create_server(('127.0.0.1', 0)) for _ in range(6)]
     addresses = ['%s:%d' % free.getsockname() for free in sockets]
-    members = [f'--member=n{i}={addresses[i]},{addresses[i + 3]}' for i in range(3)]
+    options = [f'--member=n{i}={addresses[i]},{addresses[i + 3]}' for i in range(3)]
+    if is_further_group:
+        pathlib.Path(folder, 'secret').write_text(SECRET)
+        options.append(f'--group-secret-file={folder}/secret')
     for free in sockets:
         free.close()
     for i in range(3):
-        command = [SYNOD, 'serve', f'--name=n{i}', f'--data-dir={folder}/n{i}', *members]
+        command = [SYNOD, 'serve', f'--name=n{i}', f'--data-dir={folder}/n{i}', *options]
         process = stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
         stack.callback(process.kill)
         pids.append(process.pid)
-    subprocess.run([SYNOD, 'keyspace', 'list', '--timeout=60s', '--endpoints', addresses[3]],
-                   check=True, stdout=subprocess.DEVNULL)
+    ready = ['curl', '-fs', '--retry', '60', '--retry-delay', '1', '--retry-connrefused']
+    subprocess.run([*ready, f'{addresses[3]}/readyz'], check=True, stdout=subprocess.DEVNULL)
     return addresses[3], pids
 
 
@@ -122,13 +126,13 @@ def main():
             Client(endpoint).ask('PUT', '/v1/keyspaces/bank', {'model': 'linearizable'})
         print(f'independent clusters: {busiest(clusters):.0f} µs at the busiest member', flush=True)
     with contextlib.ExitStack() as stack:
-        clusters = [start(stack) for _ in range(GROUPS)]
+        clusters = [start(stack, place > 0) for place in range(GROUPS)]
         first = Client(endpoint := clusters[0][0])
         for keyspace in ('bank', 'bulk'):
             first.ask('PUT', f'/v1/keyspaces/{keyspace}', {'model': 'linearizable'})
         for place in range(1, GROUPS):
-            members = [f'http://{clusters[place][0]}']
-            first.ask('POST', '/v1/groups', {'members': members, 'clock-error-max-us': 1000})
+            form = {'members': [f'http://{clusters[place][0]}'], 'clock-error-max-us': 1000, 'secret': SECRET}
+            first.ask('POST', '/v1/groups', form)
             first.ask('PUT', '/v1/balancer', {'on': False})
             first.ask('POST', '/v1/ranges', {'action': 'split', 'keyspace': 'bank', 'key': str(place)})
             first.move('bank', str(place), place + 1)

@@ -13,6 +13,8 @@ groups: 1
 clockErrorMax: ""
 # Secret whose key `user` is NAME:PASSWORD of an administrator. Adding groups needs it after `auth enable`.
 existingAdminSecret: ""
+# Secret with the key group.secret, without which nobody can add the groups. By default, one is created.
+existingGroupSecret: ""
 
 tls:
   # Encrypts the connections of clients, and requires their certificates.

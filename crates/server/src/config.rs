@@ -69,6 +69,9 @@ pub struct Config {
     /// File with a secret that all members share, instead of certificates for the connections between them.
     /// Default none.
     pub peer_secret_file: Option<PathBuf>,
+    /// File with the secret that `synod group add` needs. It founds a further group of another cluster, and
+    /// appends `.further-group` to `cluster`. Clients are refused until the group is added. Default none.
+    pub group_secret_file: Option<PathBuf>,
     /// True if peers on other machines may connect without certificates or a secret. Only `synod etcd` sets
     /// it, for peer URLs with `http://`. Default off.
     #[serde(skip)]
@@ -281,6 +284,7 @@ impl Default for Config {
             certificate_login: true,
             peer_transport_security: shared.peer_transport_security,
             peer_secret_file: shared.peer_secret_file,
+            group_secret_file: None,
             allows_plain_peers: shared.allows_plain_peers,
             heartbeat: shared.heartbeat,
             election_timeout: shared.election_timeout,

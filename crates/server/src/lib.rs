@@ -24,6 +24,7 @@ pub use backup::{
 };
 pub use config::{CompactionMode, Config, Url, ZooKeeperConfig, parse_duration, parse_size};
 pub use etcd::api::VERSION as ETCD_VERSION;
+pub use etcd::joining::GroupSecret;
 pub use etcd::{Access, PERMISSIONS, basic_authorization};
 pub use server::Server;
 pub use synod_protocols::NodeId;

@@ -6,7 +6,7 @@ mod zookeeper;
 
 use crate::config::{Config, Url};
 use crate::consul;
-use crate::etcd::{EtcdService, Member, api};
+use crate::etcd::{EtcdService, Member, api, joining};
 use crate::http::{self, Audience};
 use crate::transactions::Transactions;
 use crate::transport::{Caller, ClientConnection, Metered};
@@ -124,6 +124,9 @@ impl Listener<EtcdService> for ClientPorts {
                 && matches!(member.readiness(), Readiness::Ready | Readiness::DiskFull))
             {
                 sleep(READY_POLL).await;
+            }
+            if joining::is_waiting(&member) {
+                tracing::info!("serves no clients until `synod group add` has added this group");
             }
             has_been_ready.store(true, Ordering::Relaxed);
         });

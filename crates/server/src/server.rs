@@ -1,7 +1,7 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
 use crate::config::Config;
-use crate::etcd::{ConsulState, EtcdService, maintenance};
+use crate::etcd::{ConsulState, EtcdService, joining, maintenance};
 use crate::listener::ClientPorts;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,8 @@ impl Server {
     ///
     /// # Errors
     /// The reason why the member did not start, with a recommendation.
-    pub fn start(config: Config) -> Result<Server, Error> {
+    pub fn start(mut config: Config) -> Result<Server, Error> {
+        let group_secret = joining::prepare(&mut config).map_err(|why| Error::Config(vec![why]))?;
         config.validate().map_err(Error::Config)?;
         raise_file_limit(config.client_connections_max);
         let has_been_ready = Arc::default();
@@ -36,6 +37,7 @@ impl Server {
         let running = Running::begin(config.to_runtime(), config, move |config| {
             let mut service = EtcdService::new(config);
             service.consul = ConsulState { stop: own_stop, ..ConsulState::default() }.into();
+            service.groups.secret = group_secret;
             (service, port)
         })?;
         stop.get_or_init(|| running.stop_handle());

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 use std::time::Duration;
 use synod_client::api::{self, Session};
 use synod_client::arguments::Cluster;
@@ -10,7 +11,7 @@ use synod_client::failure::{Done, Failure};
 use synod_client::http::{endpoint, is_secure};
 use synod_client::progress::Progress;
 use synod_client::runtime::block_on;
-use synod_server::parse_duration;
+use synod_server::{GroupSecret, parse_duration};
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -25,7 +26,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Subcommands of `synod group`.
 #[derive(Subcommand, Debug)]
 pub enum GroupCommand {
-    /// Add a running, empty cluster as a group; can be repeated
+    /// Add members that run with --group-secret-file as a group; can be repeated
     Add(GroupAdd),
     /// List the groups, with their sizes and loads
     List(Cluster),
@@ -43,6 +44,9 @@ pub struct GroupAdd {
     /// Client addresses of the new members, separated by commas
     #[arg(value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     pub members: Vec<String>,
+    /// Copy of the new members' --group-secret-file. Required unless the group was added before
+    #[arg(long, value_name = "FILE")]
+    pub secret_file: Option<PathBuf>,
     /// Most that any member's clock differs from true time. Each request takes at least twice this time.
     /// Required for the second group
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
@@ -149,14 +153,17 @@ fn size(bytes: &Value) -> String {
     }
 }
 
-fn add(GroupAdd { members, clock_error_max, cluster }: &GroupAdd) -> Done {
+fn add(GroupAdd { members, secret_file, clock_error_max, cluster }: &GroupAdd) -> Done {
+    let secret = secret_file.as_deref().map(GroupSecret::read).transpose();
+    let secret = secret.map_err(|why| Failure::Usage(format!("--secret-file: {why}.")))?;
+    let secret = secret.as_ref().map(GroupSecret::reveal);
     let url = |address: String| if is_secure(&address) { address } else { format!("http://{address}") };
     let members: Vec<String> = members.iter().map(|member| url(endpoint(member))).collect();
     let error = clock_error_max.map(|error| u64::try_from(error.as_micros()).unwrap_or(u64::MAX));
     let answer = api::post_once(
         cluster,
         "/v1/groups",
-        &json!({"members": members, "clock-error-max-us": error}),
+        &json!({"members": members, "clock-error-max-us": error, "secret": secret}),
         None,
     )?;
     report(

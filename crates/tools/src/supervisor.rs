@@ -1,6 +1,7 @@
 //! Runs the members of a cluster as child processes: starts, kills and pauses them, and forwards their
 //! events.
 
+pub mod group_secret;
 mod member;
 mod second_cluster;
 
@@ -118,7 +119,7 @@ impl Supervisor {
         count: u64,
         ports: Ports,
     ) -> Result<(Supervisor, Vec<String>), String> {
-        let (supervisor, absent) = Supervisor::launch("demo", folder, protocol, count, ports).await?;
+        let (supervisor, absent) = Supervisor::launch("demo", folder, protocol, count, ports, &[]).await?;
         if absent.len() * 2 >= supervisor.shared.members.len() {
             return Err(absent.join("\n"));
         }
@@ -141,8 +142,22 @@ impl Supervisor {
         count: u64,
         ports: Ports,
     ) -> Result<Supervisor, String> {
-        let (supervisor, absent) = Supervisor::launch(cluster, folder, protocol, count, ports).await?;
+        let (supervisor, absent) = Supervisor::launch(cluster, folder, protocol, count, ports, &[]).await?;
         absent.into_iter().next().map_or(Ok(supervisor), Err)
+    }
+
+    /// Like [`Supervisor::start_unwatched`], for a further group with the secret in this file.
+    pub async fn start_group(
+        cluster: &str,
+        folder: &Path,
+        protocol: &str,
+        count: u64,
+        secret: &Path,
+    ) -> Result<Supervisor, String> {
+        let options = [format!("--group-secret-file={}", secret.display())];
+        let (group, absent) =
+            Supervisor::launch(cluster, folder, protocol, count, Ports::Any, &options).await?;
+        absent.into_iter().next().map_or(Ok(group), Err)
     }
 
     /// Starts the members, and waits for them. Also returns the reasons why some did not start.
@@ -152,6 +167,7 @@ impl Supervisor {
         protocol: &str,
         count: u64,
         ports: Ports,
+        options: &[String],
     ) -> Result<(Supervisor, Vec<String>), String> {
         let blocks = choose_ports(ports, count)?;
         let (clients, peers) = (blocks[0].clone(), blocks[1].clone());
@@ -169,7 +185,7 @@ impl Supervisor {
             let mut arguments: Vec<String> = fixed.map(String::from).into();
             arguments.extend(["--protocol".into(), protocol.into()]);
             arguments.extend(["--name".into(), name.clone(), "--data-dir".into(), folder]);
-            arguments.extend(list.iter().cloned());
+            arguments.extend(list.iter().chain(options).cloned());
             let further: Vec<SocketAddr> = blocks[2..].iter().map(|block| block[members.len()]).collect();
             let flags = FURTHER_PORTS.iter().zip(&further);
             arguments.extend(flags.map(|((_, flag, _), address)| format!("{flag}={address}")));

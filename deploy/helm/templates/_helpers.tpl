@@ -38,6 +38,14 @@
 {{- join "," $urls | quote }}
 {{- end }}
 
+{{/* Volume with the secret that the further groups share with the job that adds them. */}}
+{{- define "synod.groupSecret" -}}
+- name: groups
+  secret:
+    secretName: {{ .Values.existingGroupSecret | default (print (include "synod.name" .) "-groups") }}
+    defaultMode: 0440
+{{- end }}
+
 {{- define "synod.claim" -}}
 accessModes: [ReadWriteOnce]
 resources:

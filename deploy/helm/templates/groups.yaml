@@ -27,6 +27,7 @@ containers:
       - group
       - add
       - {{ include "synod.endpoints" (dict "root" $ "set" (print $name "-g" $group)) }}
+      - --secret-file=/groups/group.secret
       - --clock-error-max={{ $error }}
       - --timeout=2m
     env:
@@ -39,7 +40,10 @@ containers:
       - { name: SYNOD_CERT, value: /tls/tls.crt }
       - { name: SYNOD_KEY, value: /tls/tls.key }
       - { name: SYNOD_CACERT, value: /tls/ca.crt }
+      {{- end }}
     volumeMounts:
+      - { name: groups, mountPath: /groups, readOnly: true }
+      {{- if $.Values.tls.enabled }}
       - { name: tls, mountPath: /tls, readOnly: true }
       {{- end }}
     resources:
@@ -49,8 +53,9 @@ containers:
       readOnlyRootFilesystem: true
       capabilities: { drop: [ALL] }
 {{- end }}
-{{- if .Values.tls.enabled }}
 volumes:
+  {{- include "synod.groupSecret" . | nindent 2 }}
+{{- if .Values.tls.enabled }}
   - name: tls
     secret:
       secretName: {{ .Values.tls.existingSecret | default (print $name "-member") }}

@@ -86,6 +86,9 @@ spec:
             - { name: SYNOD_LISTEN_PEERS, value: "0.0.0.0:2380" }
             - { name: SYNOD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381" }
             - { name: SYNOD_PEER_SECRET_FILE, value: /peers/peer.secret }
+            {{- if gt $group 1 }}
+            - { name: SYNOD_GROUP_SECRET_FILE, value: /groups/group.secret }
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - { name: SYNOD_CERT_FILE, value: /tls/tls.crt }
             - { name: SYNOD_KEY_FILE, value: /tls/tls.key }
@@ -134,6 +137,9 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: peers, mountPath: /peers, readOnly: true }
+            {{- if gt $group 1 }}
+            - { name: groups, mountPath: /groups, readOnly: true }
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - { name: tls, mountPath: /tls, readOnly: true }
             {{- end }}
@@ -145,6 +151,9 @@ spec:
           secret:
             secretName: {{ .Values.existingPeerSecret | default (print $name "-peers") }}
             defaultMode: 0440
+        {{- if gt $group 1 }}
+        {{- include "synod.groupSecret" . | nindent 8 }}
+        {{- end }}
         {{- if .Values.tls.enabled }}
         - name: tls
           secret:

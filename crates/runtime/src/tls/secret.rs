@@ -28,12 +28,29 @@ use std::sync::Arc;
 
 /// Minimum length of the secret, in bytes. Anybody who can connect can test guesses on a machine of their
 /// own, so a short secret would not protect the cluster.
-const SECRET_BYTES_MIN: usize = 32;
+pub const SECRET_BYTES_MIN: usize = 32;
 /// Prefix of the hashed secret (domain separation): its hash in another protocol is not the key.
 const CONTEXT: &[u8] = b"synod peer secret 1\0";
 /// Encoding of an Ed25519 private key before its 32 bytes (PKCS #8, RFC 8410).
 const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
+
+/// Reads a secret from a file. White space at its ends is ignored.
+///
+/// # Errors
+/// The file cannot be read, or the secret is too short.
+pub fn read_secret(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let bytes = read(path)?;
+    let secret = bytes.trim_ascii();
+    if secret.len() < SECRET_BYTES_MIN {
+        return Err(TlsError(format!(
+            "the secret in {} is too short: use at least {SECRET_BYTES_MIN} random characters, such as \
+             the output of `openssl rand -hex 32`",
+            path.display()
+        )));
+    }
+    Ok(secret.to_vec())
+}
 
 /// Key pair that all members derive from the secret.
 pub(super) struct SharedKey {
@@ -42,18 +59,9 @@ pub(super) struct SharedKey {
 }
 
 impl SharedKey {
-    /// Reads the secret from a file. White space at its ends is ignored.
     pub(super) fn read(path: &Path) -> Result<SharedKey, TlsError> {
-        let bytes = read(path)?;
-        let secret = bytes.trim_ascii();
-        if secret.len() < SECRET_BYTES_MIN {
-            return Err(TlsError(format!(
-                "the secret in {} is too short: use at least {SECRET_BYTES_MIN} random characters, such as \
-                 the output of `openssl rand -hex 32`",
-                path.display()
-            )));
-        }
-        SharedKey::derive(secret).map_err(|error| TlsError(format!("cannot use {}: {error}", path.display())))
+        SharedKey::derive(&read_secret(path)?)
+            .map_err(|error| TlsError(format!("cannot use {}: {error}", path.display())))
     }
 
     fn derive(secret: &[u8]) -> Result<SharedKey, Error> {

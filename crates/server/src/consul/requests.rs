@@ -3,7 +3,7 @@
 use super::driver::damaged;
 use super::{Host, agent, groups};
 use crate::etcd::groups::{is_outside_first, lacks_users};
-use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, basic_authorization};
+use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, basic_authorization, joining};
 use crate::transport::Caller;
 use crate::transport::grpc::SEQUENCER;
 use crate::transport::http1::{self, Content};
@@ -39,6 +39,9 @@ pub(crate) async fn answer(
 ) -> http::Response<Content> {
     if let Some(response) = redirect(&request) {
         return response;
+    }
+    if joining::is_waiting(member) {
+        return http1::text(StatusCode::INTERNAL_SERVER_ERROR, &joining::refusal(member).message);
     }
     if is_outside_first(member) && request.uri().path() != "/v1/agent/leave" {
         return Box::pin(groups::pass_on(member, caller, mount, request)).await;

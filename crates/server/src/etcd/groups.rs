@@ -2,6 +2,7 @@
 
 use super::Member;
 use super::export::ReadPart;
+use super::joining::{self, GroupSecret};
 use super::keyring::Keyring;
 use futures_util::future::LocalBoxFuture;
 use std::collections::BTreeMap;
@@ -20,8 +21,7 @@ pub(crate) struct GroupStatus {
     pub(crate) users: u64,
     pub(crate) refresh_users: Option<fn(&Member) -> LocalBoxFuture<'_, ()>>,
     pub(crate) users_lock: Rc<tokio::sync::Mutex<()>>,
-    /// Notified about once a second while this member belongs to another group than the first.
-    pub(crate) joined: Rc<tokio::sync::Notify>,
+    pub(crate) secret: Option<GroupSecret>,
     pub(super) keyring: Option<Rc<Keyring>>,
     /// The members of the first group, by their endpoints.
     pub(crate) first: BTreeMap<String, Silence>,
@@ -83,11 +83,6 @@ pub(crate) fn was_removed(group: GroupId) -> String {
     format!("{group} was removed from the cluster: use a member of another group")
 }
 
-/// Returns the refusal of a call that began before this member's cluster became a group of another one.
-pub(super) fn has_joined() -> Refusal {
-    Refusal::new(Code::Unavailable, "this member has just joined another cluster: try again")
-}
-
 pub(crate) fn own_coordinator(member: &Member) -> NodeId {
     coordinator_of(member.config.cluster_id())
 }
@@ -130,18 +125,10 @@ pub(super) fn is_foreign(member: &Member, path: &str) -> bool {
     is_outside_first(member) && (path.ends_with("/Snapshot") || !OWN.iter().any(|own| path.starts_with(own)))
 }
 
-/// Waits until the first group must serve a call that has begun here.
-pub(super) async fn becomes_foreign(member: &Member, path: &str) {
-    let joined = Rc::clone(&member.service().groups.joined);
-    while !is_foreign(member, path) {
-        joined.notified().await;
-    }
-}
-
-/// Returns the method of a gRPC path, unless this member would have to check it with stale users.
+/// Returns the method of a gRPC path, unless this member lacks the users to check it.
 pub(super) fn method(member: &Member, path: &str) -> Result<Rpc, Refusal> {
     match lacks_users(member) && !is_foreign(member, path) {
         true => Err(stale_users()),
-        false => Rpc::of(path),
+        false => Rpc::of(path).and_then(|rpc| joining::admit(member, rpc.route).map(|()| rpc)),
     }
 }

@@ -25,8 +25,8 @@ const FORMAT: u8 = 1;
 const COMMON_KEYS_MAX: usize = 256;
 
 /// The refusal of a sender that is not known, or whose message was changed.
-pub(crate) const FOREIGN: &str =
-    "the message is not from this member's cluster: a new group needs members with empty directories";
+pub(crate) const FOREIGN: &str = "the message is not from this member's cluster: start the members of a new \
+                                  group with --group-secret-file and empty directories";
 
 pub(crate) struct Keyring {
     source: Seal,

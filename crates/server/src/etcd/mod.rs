@@ -7,6 +7,7 @@
 //! | `driver.rs`, `watch.rs` | carry out the steps of calls and watch streams, with back-pressure |
 //! | `calls.rs`, `service.rs` | [`EtcdService`]: waiting calls, and the hooks of the runtime |
 //! | `integrity.rs` | refuses calls while the state is not trusted |
+//! | `joining.rs` | refuses clients until a further group is added |
 //! | `keyring.rs`, `tunnel.rs` | the keys of groups; clients' connections to the first group |
 //! | `maintenance/` | background tasks |
 //!
@@ -27,6 +28,7 @@ pub(crate) mod export;
 pub(crate) mod groups;
 mod health;
 pub(crate) mod integrity;
+pub(crate) mod joining;
 pub(crate) mod keyring;
 mod label;
 pub(crate) mod maintenance;

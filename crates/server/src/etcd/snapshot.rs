@@ -8,7 +8,7 @@ use crate::engine::InFiles;
 use crate::etcd::api::MINOR_VERSION;
 use crate::etcd::calls::Machine;
 use crate::etcd::export::Exporter;
-use crate::etcd::{Member, groups, integrity};
+use crate::etcd::{Member, integrity};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
@@ -189,10 +189,6 @@ async fn open(member: &Member, exporter: &Exporter<'_>) -> Result<Snapshot, Refu
         let text = "the members' states differ, and it is not known yet which is right: start all members \
                     that are down, and try again";
         return Err(Refusal::new(Code::Unavailable, text));
-    }
-    // The call may have begun when anybody could make it. The state now has the secret of a group.
-    if groups::is_outside_first(member) {
-        return Err(groups::has_joined());
     }
     let keyspaces = member.weak().contents().map_err(incomplete)?;
     let (metadata, view) = member.view().map_err(|error| unreadable(&error))?;

@@ -2,7 +2,7 @@
 
 use super::driver::Driver;
 use super::unary::until;
-use super::{Client, Credentials, Member, audit, groups, health, integrity, watch};
+use super::{Client, Credentials, Member, audit, health, integrity, watch};
 use crate::transport::Caller;
 use crate::transport::grpc::{Disconnected, Messages, Requests, StreamedCall};
 use bytes::Bytes;
@@ -47,7 +47,6 @@ pub(super) fn open(member: &Rc<Member>, call: StreamedCall<Rpc>, caller: &Caller
         let ended = tokio::select! {
             biased;
             () = member.distrusted(), if needs_state => Err(Some(integrity::refusal(member))),
-            () = groups::becomes_foreign(member, rpc.route.name) => Err(Some(groups::has_joined())),
             () = until(deadline) => Err(Some(Refusal::DEADLINE_EXCEEDED)),
             () = leader_lost(member), if needs_leader => Err(Some(Refusal::NO_LEADER)),
             ended = serving => ended,

@@ -212,6 +212,7 @@ async fn handle(
 
 /// Executes a request if its user may make it.
 async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answer {
+    groups::require_added(call)?;
     if groups::is_foreign(call) {
         return Box::pin(groups::pass_on(call)).await;
     }

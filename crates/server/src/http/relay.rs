@@ -25,6 +25,7 @@ use synod_runtime::task::spawn_local;
 
 /// Header with the name or id of the member that executes a request, or `leader`.
 pub(super) const HEADER: &str = "synod-member";
+pub(super) const LEADER: &str = "leader";
 /// Time in which a member must send a report. It counts as unreachable otherwise.
 const REPORT_WAIT: Duration = Duration::from_millis(1_500);
 
@@ -70,18 +71,26 @@ pub(super) async fn maybe_pass_on(call: &Call) -> Option<Answer> {
     if let Err(refusal) = access::permit(call, &needed, &|auth, user| auth.check_user(user)).await {
         return Some(Err(refusal));
     }
+    // Without a leader, the route says what is possible.
+    match find(member, name).transpose()? {
+        Ok(peer) if peer == member.id => None,
+        Ok(peer) => Some(pass_on(call, peer).await),
+        Err(unknown) => Some(Err(unknown)),
+    }
+}
+
+/// Returns the member of this group that a value of [`HEADER`] names, or `None` for an unknown leader.
+pub(super) fn find(member: &Member, name: &str) -> Result<Option<NodeId>, ApiError> {
     let members = member.member_infos();
     let by_id = members.iter().find(|info| info.id.0.to_string() == name);
-    let peer = match by_id.or(members.iter().find(|info| info.name == name)) {
-        // Without a leader, the route says what is possible.
-        _ if name == "leader" => member.log_status().leader?,
-        Some(info) => info.id,
+    match by_id.or(members.iter().find(|info| info.name == name)) {
+        _ if name == LEADER => Ok(member.log_status().leader),
+        Some(info) => Ok(Some(info.id)),
         None => {
             let why = "the header Synod-Member names no member: send an id, a name or `leader`";
-            return Some(Err(ApiError::new(StatusCode::NOT_FOUND, "member-unknown", why)));
+            Err(ApiError::new(StatusCode::NOT_FOUND, "member-unknown", why))
         }
-    };
-    if peer == member.id { None } else { Some(pass_on(call, peer).await) }
+    }
 }
 
 async fn pass_on(call: &Call, peer: NodeId) -> Answer {

@@ -3,13 +3,14 @@
 mod users;
 mod words;
 
-use crate::etcd::Member;
 use crate::etcd::groups::is_outside_first;
 use crate::etcd::tunnel::{self, Carried};
+use crate::etcd::{Member, joining};
 use crate::transport::{Caller, ClientConnection};
 use crate::zookeeper::{Mailbox, ZooKeeper};
 use bytes::BytesMut;
 use std::cell::Cell;
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -73,6 +74,9 @@ pub(super) async fn serve(member: &Rc<Member>, stream: Stream, caller: Caller, c
     if first.iter().all(u8::is_ascii_lowercase) {
         let text = words::answer(member, &String::from_utf8_lossy(&first), &mut proofs).await;
         let _ = send(member, &mut writer, text.as_bytes()).await;
+    } else if joining::is_waiting(member) {
+        let why = joining::refusal(member).message;
+        member.log_once(NodeId(0), format!("closed a ZooKeeper connection: {why}"));
     } else if is_outside_first(member) {
         Box::pin(pass_on(member, &caller, certificate, &first, (&mut reader, &mut writer))).await;
     } else {
@@ -103,6 +107,8 @@ async fn pass_on(
             // The protocol has no message for it.
             Err(why) => return member.log_once(NodeId(0), format!("closed a ZooKeeper connection: {why}")),
         };
+    let api = Rc::clone(&member.service().zookeeper);
+    let _listed = caller.address.map(|address| api.list_tunnel(address, &endpoint));
     let download = async {
         let (mut buffer, mut stream) = ([0; BUFFER_BYTES], None);
         while let Ok(count @ 1..) = replies.read(&mut buffer).await
@@ -112,11 +118,16 @@ async fn pass_on(
             stream = stream.or_else(|| caller.connection.begin_stream().ok());
         }
     };
-    let mut input = first.chain(reader);
+    // However the requests end, replies may still be on their way. The first group closes after them.
+    let upload = async {
+        let _ = tokio::io::copy(&mut first.chain(reader), &mut requests).await;
+        let _ = requests.shutdown().await;
+        pending().await
+    };
     tokio::select! {
         biased;
         () = download => {}
-        _ = tokio::io::copy(&mut input, &mut requests) => {}
+        () = upload => {}
         () = tunnel::silent(member, &endpoint) => {}
     }
 }
@@ -209,7 +220,7 @@ impl<'a> Connection<'a> {
         )
     }
 
-    /// Passes frames to the service until the client disconnects.
+    /// Passes frames to the service. Returns only if the socket fails.
     async fn read(&self, reader: &mut ReadHalf<Stream>, mut buffer: BytesMut) -> io::Result<()> {
         loop {
             let needs_input = self.pass_frames(&mut buffer);
@@ -223,7 +234,9 @@ impl<'a> Connection<'a> {
                 buffer = BytesMut::with_capacity(BUFFER_BYTES);
             }
             if reader.read_buf(&mut buffer).await? == 0 {
-                return Ok(());
+                self.api.service.borrow_mut().on_input_ended(self.id);
+                turn(self.member, &self.api);
+                return pending().await;
             }
         }
     }

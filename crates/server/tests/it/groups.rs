@@ -4,10 +4,12 @@ mod data;
 
 use crate::backup::{restored, save};
 use crate::client::{Answer, ask};
+use crate::common::joining::{add_group, give_secret, invitation, waiting_group};
 use crate::common::*;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use synod_server::{Founders, restore_snapshot};
 
 /// Sends a request until it has an answer that is not about a busy machine. All repetitions have one key.
 fn send(endpoint: &str, method: &str, path: &str, body: &Value) -> Answer {
@@ -63,27 +65,25 @@ fn keys(endpoint: &str) -> Vec<Value> {
 }
 
 fn invite(first: &str, new: &str) -> Answer {
-    send(
-        first,
-        "POST",
-        "/v1/groups",
-        &json!({"members": [format!("http://{new}")], "clock-error-max-us": 1_000}),
-    )
+    send(first, "POST", "/v1/groups", &invitation(new))
 }
 
 fn layout(first: &str) -> Value {
     succeed(first, "GET", "/v1/groups", &Value::Null)
 }
 
-/// Starts separate clusters. The first has the accounts `a` and `z`.
+/// Starts separate clusters. The first has the accounts `a` and `z`, and the others wait to be added.
 fn start<const N: usize>() -> ([Cluster; N], [String; N]) {
     start_with(|_| ())
 }
 
 fn start_with<const N: usize>(change: fn(&mut synod_server::Config)) -> ([Cluster; N], [String; N]) {
-    let clusters = [(); N].map(|()| {
+    let clusters: [Cluster; N] = std::array::from_fn(|place| {
         Cluster::with(1, |config| {
             config.request_timeout = Duration::from_secs(3);
+            if place > 0 {
+                give_secret(config);
+            }
             change(config);
         })
     });
@@ -101,9 +101,7 @@ fn divided<const N: usize>() -> ([Cluster; N], [String; N]) {
 fn divided_with<const N: usize>(change: fn(&mut synod_server::Config)) -> ([Cluster; N], [String; N]) {
     let (clusters, endpoints) = start_with(change);
     let first = &endpoints[0];
-    endpoints[1..]
-        .iter()
-        .for_each(|new| until("it is added", || (invite(first, new).status == 200).then_some(())));
+    endpoints[1..].iter().for_each(|new| add_group(first, &[], new));
     succeed(first, "PUT", "/v1/balancer", &json!({"on": false}));
     succeed(first, "POST", "/v1/ranges", &json!({"action": "split", "keyspace": "bank", "key": "m"}));
     move_range(first, "m", 2);
@@ -145,7 +143,7 @@ fn a_cluster_grows_to_three_groups_and_shrinks_again_under_load() {
     let (before, groups) = (keys(&first), || layout(&first)["groups"].as_array().expect("groups").clone());
     let transfers = under_load(&first, || {
         for new in [&second, &third] {
-            until("it is added", || (invite(&first, new).status == 200).then_some(()));
+            add_group(&first, &[], new);
         }
         let has_share = |group: &Value| group["bytes"].as_u64() >= Some(5 << 16);
         until("the balancer has spread the keys", || groups().iter().all(has_share).then_some(()));
@@ -283,9 +281,14 @@ fn requests_that_would_hide_or_lose_data_are_refused() {
 }
 
 #[test]
-fn a_cluster_that_has_only_a_lock_does_not_join() {
-    let (_clusters, [first, second]) = start();
-    succeed(&second, "POST", "/v1/locks/backup/claims", &json!({}));
-    let answer = invite(&first, &second);
-    assert!(answer.status == 409 && answer.text.contains("empty directories"), "{answer:?}");
+fn a_restored_cluster_that_has_only_a_lock_does_not_join() {
+    let ((_clusters, [first]), (old, endpoints)) = (start(), Cluster::start(1).with_endpoints());
+    succeed(&endpoints[0], "POST", "/v1/locks/backup/claims", &json!({}));
+    let file = old.directory.path().join("backup");
+    save(&endpoints[0], &file);
+    let (_new, new) = waiting_group(|config| {
+        let (founder, name) = (Founders::One(&config.members[0]), Some("synod.further-group"));
+        restore_snapshot(&file, &config.data_dir, founder, name, None).expect("restored");
+    });
+    until("it refuses", || invite(&first, &new).text.contains("have keys or users").then_some(()));
 }

@@ -1,7 +1,8 @@
-//! Clients of the first group's data at a member of another group. `synod`'s tests add TLS and ZooKeeper.
+//! Clients of the first group's data at a member of another group. `synod`'s tests add TLS and ACLs.
 
 use crate::backup::{restored, save};
 use crate::client::{ask, exchange};
+use crate::common::joining::{add_group, waiting_group};
 use crate::common::streams::Watch;
 use crate::common::*;
 use crate::consul::{address, await_blocked, dig, open_ports, surely};
@@ -9,15 +10,44 @@ use crate::limits::figure;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
 use synod_etcd::proto::etcdserverpb as pb;
+use synod_server::{Config, local_addresses};
+use synod_zookeeper::protocol::{ConnectRequest, Create, Request, split_frame};
+
+pub(crate) fn open_zookeeper(config: &mut Config) {
+    config.zookeeper.listen = Some(local_addresses(1).expect("a port")[0].to_string());
+}
+
+/// Sends ZooKeeper's handshake and some writes, without waiting for replies.
+fn begin_session(config: &Config, writes: i32) -> TcpStream {
+    let mut frames = Vec::new();
+    ConnectRequest { timeout_ms: 40_000, ..Default::default() }.encode(&mut frames);
+    (1..=writes).for_each(|xid| Request::Create(Create::new("/a", "".into(), 0)).encode(xid, &mut frames));
+    let mut stream =
+        TcpStream::connect(config.zookeeper.listen.as_ref().expect("a port")).expect("it listens");
+    stream.write_all(&frames).expect("sent");
+    stream
+}
+
+/// Begins a session, and closes the sending side at once. Returns the number of frames that still arrive.
+pub(crate) fn half_closed(config: &Config, writes: i32) -> usize {
+    let (mut stream, mut received) = (begin_session(config, writes), Vec::new());
+    // Ignore errors: the member may have closed the connection.
+    let _ = stream.shutdown(Shutdown::Write).and_then(|()| stream.read_to_end(&mut received));
+    let mut received = received[..].into();
+    std::iter::from_fn(|| split_frame(&mut received, 1 << 20).expect("a frame")).count()
+}
 
 /// Starts a first group of this size, and a second one with one member.
 fn groups(members: usize) -> (Cluster, Cluster) {
-    let [first, second] = [members, 1].map(|count| Cluster::with(count, open_ports));
-    let new = format!("http://{}", second.endpoint(second.leader()));
-    let form = json!({"members": [new], "clock-error-max-us": 1_000}).to_string();
-    let add = || ask(&first.endpoint(first.leader()), "POST", "/v1/groups", &[], &form);
-    until("it is added", || (add().status == 200).then_some(()));
+    let open = |config: &mut Config| {
+        open_ports(config);
+        open_zookeeper(config);
+    };
+    let (first, (second, new)) = (Cluster::with(members, open), waiting_group(open));
+    add_group(&first.endpoint(first.leader()), &[], &new);
     put_surely(&second.endpoint(0), "greeting", "hello");
     (first, second)
 }
@@ -105,4 +135,39 @@ fn clients_outlast_each_member_of_the_first_group_and_errors_name_it() {
     assert_eq!(dig(config, "consul.service.consul.", RecordType::A).0, ResponseCode::ServFail);
     assert_eq!(figure(&here, "synod_first_group_reachable"), 0);
     assert_eq!(ask(&here, "GET", "/readyz", &[], "").status, 200);
+}
+
+#[test]
+fn a_half_closed_zookeeper_connection_gets_all_replies_in_each_group() {
+    let (first, second) = groups(1);
+    for config in [&first.configs[0], &second.configs[0]] {
+        // A timeout on a busy machine closes a connection too.
+        until("all replies arrive", || (half_closed(config, 20) == 21).then_some(()));
+    }
+}
+
+#[test]
+fn the_header_synod_member_names_a_member_of_the_group_that_is_asked() {
+    let first = Cluster::with(1, open_zookeeper);
+    let (second, here) = waiting_group(|config| {
+        (config.name, config.members[0].name) = ("own".into(), "own".into());
+        open_zookeeper(config);
+    });
+    add_group(&first.endpoint(first.leader()), &[], &here);
+    let get = |path: &str, name: &str| {
+        until(path, || {
+            exchange(&here, "GET", path, &[("synod-member", name)], "").filter(|it| it.status < 500)
+        })
+    };
+    assert_eq!(["own", "leader", "n1"].map(|name| get("/v1/groups", name).status), [200, 200, 404]);
+
+    let listed = || get("/v1/zookeeper/connections", "own").json()["connections"].clone();
+    let _direct = begin_session(&first.configs[0], 0);
+    until("only its own client is listed", || {
+        let mut client = begin_session(&second.configs[0], 0);
+        client.read_exact(&mut [0]).ok()?;
+        let there = format!("http://{}", first.endpoint(0));
+        (listed() == json!([{"address": client.local_addr().ok()?, "served-by": there}])).then_some(())
+    });
+    until("it has left", || (listed() == json!([])).then_some(()));
 }

@@ -50,6 +50,9 @@ pub struct Security {
     /// Secret that all members share, instead of certificates between them
     #[arg(long, env = "SYNOD_PEER_SECRET_FILE", value_name = "FILE")]
     pub peer_secret_file: Option<PathBuf>,
+    /// Found a further group of another cluster: refuse clients until `synod group add` proves this secret
+    #[arg(long, env = "SYNOD_GROUP_SECRET_FILE", value_name = "FILE")]
+    pub group_secret_file: Option<PathBuf>,
 }
 
 impl Security {
@@ -82,8 +85,10 @@ impl Security {
                 section.insert(key.to_owned(), value);
             }
         }
-        if let Some(secret) = path(&self.peer_secret_file) {
-            table.insert("peer-secret-file".to_owned(), secret);
+        for (key, file) in
+            [("peer-secret-file", &self.peer_secret_file), ("group-secret-file", &self.group_secret_file)]
+        {
+            table.extend(path(file).map(|file| (key.to_owned(), file)));
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::support::Demo;
 use std::process::Command;
+use synod_server::{Config, Server, local_addresses};
 
 #[test]
 fn the_example_of_the_guide_works() {
@@ -22,8 +23,17 @@ fn the_example_of_the_guide_works() {
     assert!(printed.contains("two-phase") && printed.contains("removed group 2"), "{printed}");
     assert!(demo.surely(&["txn", "run", "--at", "accounts", "get zoe"]).contains("100"));
 
-    let other = Demo::with_options("new-group", &["--nodes", "1"]);
-    assert!(demo.surely(&["group", "add", &other.endpoints]).starts_with("added group 4"));
-    other.surely(&["status"]);
+    let (folder, free) = (tempfile::tempdir().expect("a folder"), local_addresses(2).expect("ports"));
+    let secret = folder.path().join("group.secret");
+    std::fs::write(&secret, "5e".repeat(32)).expect("written");
+    let config = Config {
+        members: vec![format!("n1={},{}", free[0], free[1]).parse().expect("a member")],
+        data_dir: folder.path().join("n1"),
+        group_secret_file: Some(secret.clone()),
+        ..Config::default()
+    };
+    let _new = demo.eventually("the member starts", || Server::start(config.clone()).ok());
+    let add = ["group", "add", &free[1].to_string(), "--secret-file", &secret.to_string_lossy()];
+    demo.eventually("it is added", || demo.synod(&add).1.starts_with("added group 4").then_some(()));
     assert!(demo.surely(&["group", "keep", "4"]).starts_with("group 4 stays"));
 }

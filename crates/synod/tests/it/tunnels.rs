@@ -29,12 +29,14 @@ impl Groups {
             Groups { servers: Vec::new(), addresses, folder: tempfile::tempdir().expect("a folder") };
         let path = groups.folder.path().to_owned();
         std::fs::write(path.join("password"), "secret").expect("written");
+        std::fs::write(path.join("group.secret"), "5e".repeat(32)).expect("written");
         groups.expect(0, "cert --host 127.0.0.1", (0, ""));
         for (number, [peers, clients, plain, secure]) in groups.addresses.clone().into_iter().enumerate() {
             let config = Config {
                 name: "n1".into(),
                 members: vec![format!("n1={peers},{clients}").parse().expect("a member")],
                 data_dir: path.join(number.to_string()),
+                group_secret_file: (number > 0).then(|| path.join("group.secret")),
                 zookeeper: ZooKeeperConfig {
                     listen: Some(plain),
                     listen_tls: Some(secure),
@@ -52,7 +54,10 @@ impl Groups {
         }
         groups.expect(
             0,
-            &format!("group add https://{} --clock-error-max 1ms", groups.addresses[1][1]),
+            &format!(
+                "group add https://{} --secret-file group.secret --clock-error-max 1ms",
+                groups.addresses[1][1]
+            ),
             (0, ""),
         );
         groups.expect(1, "put greeting hello", (0, ""));

@@ -1,7 +1,7 @@
 //! The further groups of `synod demo --groups`. The laboratory page shows only the first group.
 
 use super::Demo;
-use crate::supervisor::{Ports, Supervisor};
+use crate::supervisor::{Supervisor, group_secret};
 use futures_util::future::try_join_all;
 use http::Method;
 use serde_json::json;
@@ -26,17 +26,27 @@ pub(super) async fn start(
 ) -> Result<Vec<Supervisor>, String> {
     let names = (2..=GROUPS_MAX).map(|number| (number, format!("group{number}")));
     let wanted = names.filter(|(number, name)| *number <= options.groups || folder.join(name).exists());
-    let groups = try_join_all(wanted.map(|(_, name)| async move {
-        Supervisor::start_unwatched(&name, &folder.join(&name), &options.protocol, options.nodes, Ports::Any)
-            .await
+    let (wanted, file) = (Vec::from_iter(wanted), &folder.join("group.secret"));
+    if wanted.is_empty() {
+        return Ok(Vec::new());
+    }
+    let secret =
+        group_secret::read_or_create(file).map_err(|e| format!("Cannot use {}: {e}.", file.display()))?;
+    let groups = try_join_all(wanted.iter().map(|(_, name)| async move {
+        Supervisor::start_group(name, &folder.join(name), &options.protocol, options.nodes, file).await
     }))
     .await?;
     let mut session = Session::new(&first.endpoints(), 0, TIMEOUT);
     for group in &groups {
         let members: Vec<String> = group.endpoints().iter().map(|it| format!("http://{it}")).collect();
-        let form = json!({"members": members, "clock-error-max-us": CLOCK_ERROR_US});
+        let form = json!({"members": members, "clock-error-max-us": CLOCK_ERROR_US, "secret": secret});
         if let Err(error) = session.call_once(Method::POST, "/v1/groups", Some(&form), &new_key()).await {
             eprintln!("`synod group add {}` has failed: {error}", members.join(","));
+            continue;
+        }
+        // A member refuses clients until it has heard of that. Ignore errors, such as a missing login.
+        for member in members.chunks(1) {
+            let _ = Session::new(member, 0, TIMEOUT).read("/history").await;
         }
     }
     Ok(groups)

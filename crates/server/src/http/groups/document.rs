@@ -20,14 +20,15 @@ pub(in crate::http) fn paths() -> Value {
         operation
     };
     let add = operation(
-        "Add an empty cluster as a group",
-        "The second group needs `clock-error-max-us`. A repetition updates the group's endpoints.",
+        "Add a waiting cluster as a group",
+        "A new group needs the `secret` in its members' `group-secret-file`. The second group also needs \
+         `clock-error-max-us`. A repetition updates the group's endpoints.",
         [],
         [answer(200, "The group's number.", object_with(json!({"group": number}))), elsewhere()],
     );
     let add = with(
         add,
-        json!({"members": {"type": "array", "items": text}, "clock-error-max-us": number}),
+        json!({"members": {"type": "array", "items": text}, "clock-error-max-us": number, "secret": text}),
         ADD_FORM,
     );
     let remove = shows(

@@ -10,6 +10,7 @@ use super::{Answer, Call, keyspaces, leader, relay};
 use crate::etcd::groups::{
     first_group, is_first_unreachable, is_outside_first, lacks_users, unreachable_first,
 };
+use crate::etcd::joining::{self, GroupSecret};
 use crate::etcd::tunnel::{self, Carried};
 use crate::participants::{Base, ENDPOINTS_MAX};
 use crate::transactions::{endpoints, groups::link};
@@ -26,7 +27,10 @@ use synod_keyspaces::{
 };
 use synod_protocols::NodeId;
 
-const ADD_FORM: &str = r#"{"members":["http://127.0.0.1:1"],"clock-error-max-us":5000}"#;
+const ADD_FORM: &str = concat!(
+    r#"{"members":["http://127.0.0.1:1"],"clock-error-max-us":5000,"#,
+    r#""secret":"the text in the group-secret-file"}"#
+);
 
 const RANGE_FORM: &str = r#"{"action":"move","keyspace":"accounts","key":"m","to":2}"#;
 
@@ -40,6 +44,7 @@ pub(super) const REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 struct Add {
     members: Vec<String>,
     clock_error_max_us: Option<u64>,
+    secret: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -69,6 +74,13 @@ struct NamedBranch {
     participant: String,
 }
 
+/// Refuses all but monitoring until this member's group is added.
+pub(super) fn require_added(call: &Call) -> Result<(), ApiError> {
+    joining::admit(call.member(), call.route).map_err(|refusal| {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not-started", refusal.message.to_string())
+    })
+}
+
 /// True if this member belongs to another group, and the first one must serve the request.
 pub(super) fn is_foreign(call: &Call) -> bool {
     let member = call.member();
@@ -78,6 +90,7 @@ pub(super) fn is_foreign(call: &Call) -> bool {
     let is_known = |name: &str| keyspaces::known(member, name).is_ok();
     let is_served = match call.route.name {
         name if !name.contains("/v1/") || name.ends_with(link::PATH) => return false,
+        "GET /v1/zookeeper/connections" => return false,
         _ if call.headers.contains_key("synod-sequencer") => false,
         "POST /v1/transactions" => {
             let body: Participants = serde_json::from_slice(&call.body).unwrap_or_default();
@@ -96,8 +109,12 @@ fn is_live(call: &Call) -> bool {
 /// Redirects a request to the first group. As within a group, [`relay::HEADER`] lets this member pass it on.
 pub(super) async fn pass_on(call: &Call) -> Answer {
     let member = call.member();
-    if call.headers.contains_key(relay::HEADER) {
-        let request = (&call.method, call.target.as_str(), &call.headers, &call.body);
+    if let Some(name) = call.header(relay::HEADER) {
+        // Names and ids mean other members there. Each member of this group would pass the request on alike.
+        relay::find(member, name)?;
+        let mut headers = call.headers.clone();
+        headers.insert(relay::HEADER, HeaderValue::from_static(relay::LEADER));
+        let request = (&call.method, call.target.as_str(), &headers, &call.body);
         return tunnel::pass_http(member, &call.caller, Carried::Http, request).await;
     }
     if is_live(call) && is_first_unreachable(member) {
@@ -127,9 +144,10 @@ pub(super) async fn show(call: &Call) -> Answer {
     Ok(json_response(StatusCode::OK, &layout(call, &call.transactions.reports().await?)))
 }
 
-/// Adds an empty cluster as a group.
+/// Adds a waiting cluster as a group.
 pub(super) async fn add(call: &Call) -> Answer {
-    let Add { members, clock_error_max_us } = call.json(ADD_FORM)?;
+    let Add { members, clock_error_max_us, secret } = call.json(ADD_FORM)?;
+    let secret = secret.as_deref().map(GroupSecret::parse).transpose().map_err(ApiError::malformed)?;
     let is_secure = call.member().config.client_scheme() == "https";
     let is_valid = |url: &String| Base::parse(url).is_ok() && url.starts_with("https:") == is_secure;
     if !(1..=ENDPOINTS_MAX).contains(&members.len()) || !members.iter().all(is_valid) {
@@ -153,7 +171,8 @@ pub(super) async fn add(call: &Call) -> Answer {
             )));
         }
     };
-    let coordinator = call.transactions.add_group(&members, clock_error).await?.map_err(refused)?;
+    let coordinator =
+        call.transactions.add_group(&members, clock_error, secret.as_ref()).await?.map_err(refused)?;
     let state = call.member().state();
     let group = state.keyspaces().membership().and_then(|it| it.layout.group_of(coordinator));
     Ok(json_response(StatusCode::OK, &json!({"group": group.map(|group| group.id.0)})))

@@ -58,9 +58,10 @@ pub(crate) enum Question {
     Users {
         known: u64,
     },
-    /// For a new group. It contains nothing secret.
+    /// For a new group. It contains nothing secret. A group that knows the sender needs no proof.
     Join {
         invitation: Box<Layout>,
+        proof: Bytes,
     },
     /// For a group that has joined, and is not added yet.
     CopyUsers {
@@ -80,7 +81,7 @@ wire_format!(enum Question {
     1 => Deliver { to, envelopes },
     2 => Clock,
     3 => Users { known },
-    4 => Join { invitation },
+    4 => Join { invitation, proof },
     5 => Export { request },
     6 => CopyUsers { entry },
     7 => Consul { request },
@@ -120,6 +121,7 @@ pub(crate) enum Reply {
     Joined {
         coordinator: NodeId,
         endpoints: Vec<String>,
+        proof: Bytes,
     },
     Export {
         part: Result<ExportPart, ExportError>,
@@ -132,7 +134,7 @@ wire_format!(enum Reply {
     3 => Refused { why },
     4 => Clock { wall_us, users, has_leader },
     5 => Users { entry },
-    6 => Joined { coordinator, endpoints },
+    6 => Joined { coordinator, endpoints, proof },
     7 => Export { part },
     8 => Consul { response },
 });

@@ -11,6 +11,7 @@ pub(super) use watch::{refresh_users, watch};
 use super::host::Event;
 use super::{Transactions, endpoints};
 use crate::etcd::groups::{is_outside_first, own_coordinator, was_removed};
+use crate::etcd::joining::{Claim, GroupSecret};
 use crate::etcd::keyring::{FOREIGN, Keyring, Sealed};
 use crate::etcd::{Member, session};
 use bytes::Bytes;
@@ -34,6 +35,8 @@ const CALL_WAIT: Duration = Duration::from_secs(15);
 
 /// Maximum size of a stranger's request, in bytes. A larger one is refused: decoding multiplies its size.
 const INVITATION_BYTES_MAX: usize = 64 << 10;
+
+const WRONG_SECRET: &str = "the secret differs from that of the new members: use their group-secret-file";
 
 /// A version, and pairs in order.
 type Page = (Version, Vec<(String, Bytes)>);
@@ -96,11 +99,12 @@ impl Transactions {
         apply(&self.member, Command::Groups { command: GroupCommand::Change { change } }.to_log()).await
     }
 
-    /// Lets an empty cluster join, and adds it as a group. Returns the id of its coordinator.
+    /// Lets a waiting cluster join, and adds it as a group. Returns the id of its coordinator.
     pub(crate) async fn add_group(
         &self,
         members: &[String],
         clock_error: Duration,
+        secret: Option<&GroupSecret>,
     ) -> Result<Result<NodeId, String>, HostError> {
         let member = &self.member;
         own_secret(member).await?;
@@ -109,7 +113,7 @@ impl Transactions {
             Err(why) => return Ok(Err(why)),
         };
         for endpoint in members {
-            match let_join(member, endpoint, invitation.clone()).await {
+            match let_join(member, endpoint, &invitation, secret).await {
                 Ok((coordinator, key, endpoints)) => {
                     let endpoints = if endpoints.is_empty() { members.to_vec() } else { endpoints };
                     let added =
@@ -146,18 +150,35 @@ async fn own_secret(member: &Member) -> Result<Secret, HostError> {
 async fn let_join(
     member: &Member,
     endpoint: &str,
-    invitation: Box<Layout>,
+    invitation: &Layout,
+    secret: Option<&GroupSecret>,
 ) -> Result<(NodeId, GroupKey, Vec<String>), String> {
-    let (caller, join) = (Caller::new(), Question::Join { invitation });
-    let old_key = caller.key_at(member, endpoint, CALL_WAIT).await?;
-    caller.ask(member, (endpoint, old_key), &join, CALL_WAIT).await?;
-    // Joining has replaced its key. A repetition changes nothing, and proves that it has the new one.
-    let key = caller.key_at(member, endpoint, CALL_WAIT).await?;
-    let is_known = with_layout(member, |layout| layout.group_with(key).map(drop)).is_some();
-    let joined = caller.ask(member, (endpoint, key), &join, CALL_WAIT).await?;
-    let Reply::Joined { coordinator, endpoints } = joined else {
-        return Err(format!("{endpoint} has not joined"));
+    let (caller, own) = (Caller::new(), Keyring::of(member)?.public());
+    let join = async || {
+        let key = caller.key_at(member, endpoint, CALL_WAIT).await?;
+        let is_known = with_layout(member, |layout| layout.group_with(key).map(drop)).is_some();
+        let proof = match secret {
+            _ if is_known => Bytes::new(),
+            Some(secret) => secret.prove(Claim::Invites(own, key)),
+            None => {
+                return Err("a new group needs its secret: set --secret-file, or send `secret`".to_owned());
+            }
+        };
+        let question = Question::Join { invitation: Box::new(invitation.clone()), proof };
+        match caller.ask(member, (endpoint, key), &question, CALL_WAIT).await? {
+            Reply::Joined { coordinator, endpoints, proof }
+                if is_known || secret.is_some_and(|it| it.is_proven(Claim::Accepts(own, key), &proof)) =>
+            {
+                Ok((coordinator, key, endpoints, is_known))
+            }
+            _ => Err(format!(
+                "{endpoint} has not proven that it knows the secret: check the address and the secret"
+            )),
+        }
     };
+    join().await?;
+    // Joining has replaced its key. A repetition changes nothing, and proves that it has the new one.
+    let (coordinator, key, endpoints, is_known) = join().await?;
     // A known group is refused if it was removed. Otherwise it copies the users itself.
     if !is_known && with_layout(member, |layout| layout.group_of(coordinator).map(drop)).is_none() {
         let entry = member.state().users().copy_entry();
@@ -211,10 +232,9 @@ impl Transactions {
         let (member, request) = (&self.member, Sealed::parse(body)?);
         let sender = with_layout(member, |layout| layout.group_with(request.sender).cloned());
         if sender.is_none() {
-            // An empty cluster has no users, so anybody may administer it.
-            let is_used =
-                member.state().keyspaces().membership().is_some() || member.state().has_first_group_data();
-            if is_used || body.len() > INVITATION_BYTES_MAX {
+            let may_join =
+                member.service().groups.secret.is_some() && member.state().keyspaces().membership().is_none();
+            if !may_join || body.len() > INVITATION_BYTES_MAX {
                 return Err(FOREIGN.into());
             }
             own_secret(member).await.map_err(|error| error.to_string())?;
@@ -231,7 +251,13 @@ impl Transactions {
         }
         let reply = match (question, sender) {
             _ if member.service().groups.is_cut_off => Err("a fault has cut this member off".into()),
-            (Question::Join { invitation }, None) => self.join(request.sender, invitation).await,
+            (Question::Join { invitation, proof }, None) => {
+                let (secret, own) = (member.service().groups.secret.clone(), keyring.public());
+                match secret.is_some_and(|it| it.is_proven(Claim::Invites(request.sender, own), &proof)) {
+                    true => self.join(request.sender, own, invitation).await,
+                    false => Err(WRONG_SECRET.into()),
+                }
+            }
             (question, Some(sender)) => self.reply(&sender, question, consul).await,
             (_, None) => Err(FOREIGN.into()),
         };
@@ -273,7 +299,9 @@ impl Transactions {
                 let state = member.state();
                 Reply::Users { entry: (state.users().version() > known).then(|| state.users().copy_entry()) }
             }
-            Question::Join { invitation } => self.join(sender.key, invitation).await?,
+            Question::Join { invitation, .. } => {
+                self.join(sender.key, Keyring::of(member)?.public(), invitation).await?
+            }
             Question::CopyUsers { .. } if sender.id != GroupId::FIRST => return Err(FOREIGN.into()),
             Question::CopyUsers { entry } => {
                 copy_users(member, entry).await.map_err(|error| error.to_string())??;
@@ -284,19 +312,22 @@ impl Transactions {
         })
     }
 
-    async fn join(&self, sender: GroupKey, invitation: Box<Layout>) -> Result<Reply, String> {
+    /// Accepts an invitation. Its sender has proven the secret, or is a known group.
+    async fn join(&self, sender: GroupKey, own: GroupKey, invitation: Box<Layout>) -> Result<Reply, String> {
         let (member, coordinator) = (&self.member, own_coordinator(&self.member));
         if invitation.group(GroupId::FIRST).is_none_or(|first| first.key != sender) {
             return Err(FOREIGN.into());
         }
         let secret = session::draw_secret().map_err(|error| error.to_string())?;
         self.catch_up().await.map_err(|error| error.to_string())?;
+        // Only a restore can have given it any.
         if member.state().keyspaces().membership().is_none() && member.state().has_first_group_data() {
             return Err("these members have keys or users: start new ones, with empty directories".into());
         }
         let command = GroupCommand::Join { coordinator, invitation, secret };
         apply(member, Command::Groups { command }.to_log()).await.map_err(|error| error.to_string())??;
-        Ok(Reply::Joined { coordinator, endpoints: endpoints(member) })
+        let proof = member.service().groups.secret.as_ref().map(|it| it.prove(Claim::Accepts(sender, own)));
+        Ok(Reply::Joined { coordinator, endpoints: endpoints(member), proof: proof.unwrap_or_default() })
     }
 }
 

@@ -77,9 +77,6 @@ pub(crate) async fn watch(transactions: Transactions) {
             transactions.mailbox.send(Event::Group(surroundings));
         }
         count_silence(member, &readings);
-        if is_outside_first(member) {
-            member.service().groups.joined.notify_waiters();
-        }
         let users = readings.iter().map(|reading| reading.users).max().unwrap_or_default();
         if is_outside_first(member) && users > member.state().users().version() {
             refresh_users(member).await;

@@ -1,22 +1,15 @@
 //! The users of the first group apply in all groups.
 
 use super::*;
+use crate::common::joining::{SECRET, add_group, invitation, waiting_group};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-fn add(root: &As, endpoint: &str) -> client::Answer {
-    root.http(
-        "POST",
-        "/v1/groups",
-        &json!({"members": [format!("http://{endpoint}")], "clock-error-max-us": 1_000}),
-    )
-}
-
 fn new_group(root: &As) -> (Cluster, String) {
-    let (cluster, mut endpoints) = Cluster::start(1).with_endpoints();
-    until("it is added", || (add(root, &endpoints[0]).status == 200).then_some(()));
-    (cluster, endpoints.remove(0))
+    let (cluster, endpoint) = waiting_group(|_| ());
+    add_group(&root.endpoint, &root.headers(), &endpoint);
+    (cluster, endpoint)
 }
 
 fn log_in(endpoint: &str, name: &str) -> As {
@@ -33,6 +26,7 @@ fn await_status(client: &As, status: u16) {
 }
 
 /// Adds a group through a proxy. Returns the status, and true if the proxy has seen the hash of a password.
+/// It must never see the secret.
 fn add_watched(root: &As, endpoint: &str) -> (u16, bool) {
     let (proxy, seen) = (TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::new(Mutex::new(Vec::new())));
     let (address, target, record) =
@@ -50,8 +44,10 @@ fn add_watched(root: &As, endpoint: &str) -> (u16, bool) {
             });
         }
     });
-    let status = add(root, &address.to_string()).status;
-    (status, seen.lock().expect("a lock").windows(7).any(|bytes| bytes == b"$2b$10$"))
+    let status = root.status("POST", "/v1/groups", &invitation(&address.to_string()));
+    let seen = String::from_utf8_lossy(&seen.lock().expect("a lock")).into_owned();
+    assert!(!seen.contains(SECRET));
+    (status, seen.contains("$2b$10$"))
 }
 
 #[test]
@@ -74,11 +70,10 @@ fn a_token_of_any_group_works_in_all_until_the_password_changes() {
 
 #[test]
 fn only_a_cluster_that_has_joined_gets_the_users() {
-    let ((_first, root), [(_a, used), (_b, empty)]) =
-        (single(), [1, 1].map(|count| Cluster::start(count).with_endpoints()));
-    root.nobody().at(&used[0]).create("own", "linearizable");
-    assert_eq!(add_watched(&root, &used[0]), (409, false));
-    assert_eq!(add_watched(&root, &empty[0]), (200, true));
+    let ((_first, root), (_a, open), (_b, waiting)) =
+        (single(), Cluster::start(1).with_endpoints(), waiting_group(|_| ()));
+    assert_eq!(add_watched(&root, &open[0]), (409, false));
+    assert_eq!(add_watched(&root, &waiting), (200, true));
 }
 
 #[test]
@@ -102,12 +97,11 @@ fn a_removed_group_loses_its_links_tunnels_and_tokens() {
 
 #[test]
 fn another_group_follows_the_users_of_the_first() {
-    let ((_first, root), (_second, endpoints)) = (single(), Cluster::start(1).with_endpoints());
+    let ((_first, root), (_second, second)) = (single(), waiting_group(|_| ()));
     root.create("bank", "linearizable");
-    let ann = root.add_user("ann").at(&endpoints[0]);
+    let ann = root.add_user("ann").at(&second);
     root.set("ann", &[keys("bank", "a", Type::Read)]);
-    let form = json!({"members": [format!("http://{}", endpoints[0])], "clock-error-max-us": 1_000});
-    until("it is added", || (root.status("POST", "/v1/groups", &form) == 200).then_some(()));
+    add_group(&root.endpoint, &root.headers(), &second);
     assert_eq!(ann.nobody().get("/status").status, 401);
 
     // Redirects are not followed, so the second group decides.
@@ -145,9 +139,18 @@ fn a_group_that_cannot_copy_the_users_permits_nothing_and_passes_logins_on() {
 }
 
 #[test]
-fn a_watch_of_the_empty_cluster_ends_when_that_joins() {
-    let ((_first, root), (_second, endpoints)) = (single(), Cluster::start(1).with_endpoints());
-    let mut watch = streams::Watch::prefix(&endpoints[0], "k", 0);
-    until("it is added", || (add(&root, &endpoints[0]).status == 200).then_some(()));
-    assert!(watch.0.status().starts_with("14"));
+fn a_group_that_accepts_without_proving_the_secret_gets_no_users() {
+    let ((_first, root), (mut cluster, new)) = (single(), waiting_group(|it| it.request_size_max = 4 << 10));
+    root.add_user("ann");
+    root.set("ann", &[Permission { key: vec![b'a'; 8 << 10].into(), ..Default::default() }]);
+    // It joins, but cannot store the users. So it accepts later invitations, and is still a stranger.
+    let add = || root.http("POST", "/v1/groups", &invitation(&new)).text;
+    until("it has joined", || add().contains("request-size-max").then_some(()));
+    assert!(ask(&new, "POST", "/v3/cluster/member/add", &[], "{}").text.contains("until its group is added"));
+    cluster.down(0);
+    let file = cluster.configs[0].group_secret_file.as_ref().expect("a file");
+    std::fs::write(file, "x".repeat(32)).expect("written");
+    cluster.up(0);
+    until("it is refused", || add().contains("has not proven").then_some(()));
+    assert_eq!(add_watched(&root, &new), (409, false));
 }

@@ -4,6 +4,7 @@ mod audit;
 mod clusters;
 mod consul;
 mod groups;
+mod joining;
 mod keyspaces;
 mod new_member;
 mod sagas;

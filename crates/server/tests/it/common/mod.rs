@@ -3,6 +3,7 @@
 #![allow(dead_code, unused_macros, unreachable_pub, reason = "each test file uses its part")]
 
 pub mod certificates;
+pub mod joining;
 pub mod keyspaces;
 pub mod log;
 pub mod processes;

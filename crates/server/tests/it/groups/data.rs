@@ -3,7 +3,6 @@
 use super::*;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_protocols::Rng;
-use synod_server::{Founders, restore_snapshot};
 
 /// Runs work under an idempotency key. True if it has committed.
 fn once(endpoint: &str, key: usize, work: &Value) -> bool {
@@ -87,8 +86,8 @@ fn a_restored_cluster_above_its_quota_spreads_to_new_groups() {
     until("the alarm is raised", || put(&first, "k", "v").err().filter(|it| it.message.contains("space")));
     assert_eq!(keys(&first), before);
 
-    let new = Cluster::with(1, |config| config.quota_backend_bytes = quota);
-    until("it is added", || (invite(&first, &new.endpoint(0)).status == 200).then_some(()));
+    let (_new, new) = waiting_group(|config| config.quota_backend_bytes = quota);
+    add_group(&first, &[], &new);
     until("half of the keys have moved", || {
         (groups(&first)[1]["bytes"].as_u64() > Some(800 << 10)).then_some(())
     });

@@ -1,6 +1,7 @@
 //! Synod with three groups. Under load, two are added, ranges move, and the two are removed again.
 
 use super::{Fault, Target, synod};
+use crate::supervisor::group_secret;
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
 use crate::test::plan::TIME_DEFAULT;
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::process::Command;
 use std::rc::Rc;
 use std::time::Duration;
@@ -65,6 +67,14 @@ fn group_of(nodes: &[Node], node: usize) -> Range<usize> {
     node - node % size..node - node % size + size
 }
 
+/// Returns the file with the secret of the further groups, and that secret.
+fn secret_of(nodes: &[Node]) -> (PathBuf, String) {
+    let file = nodes[0].data.with_file_name("group.secret");
+    // Ignore errors: a member without its secret does not start, and names the file.
+    let secret = group_secret::read_or_create(&file).unwrap_or_default();
+    (file, secret)
+}
+
 impl Target for Groups {
     fn workloads(&self) -> Vec<Workload> {
         let is_divided = |it: &Workload| it.name.starts_with("txn-") || it.name == "keyspace-linearizable";
@@ -88,6 +98,9 @@ impl Target for Groups {
         let members: Vec<Node> = nodes[group.clone()].iter().map(|it| it.among(group.clone())).collect();
         let mut command = self.synod.command(&members, node - group.start);
         command.arg("--fault-injection");
+        if group.start > 0 {
+            command.arg("--group-secret-file").arg(secret_of(nodes).0);
+        }
         command
     }
 
@@ -134,8 +147,9 @@ impl Target for Groups {
         };
         let (moves, shrunk, begun) = (Rc::clone(&self.moves), Rc::clone(&self.shrunk), Instant::now());
         let until = self.grown.map(|grown| begun + grown);
+        let (_, secret) = secret_of(&cluster.nodes);
         self.operator.replace(Some(spawn_local(async move {
-            operate(urls, letter, moves, until).await;
+            operate(urls, &secret, letter, moves, until).await;
             shrunk.set(Some(begun.elapsed()));
         })));
     }
@@ -169,11 +183,17 @@ fn summary(moves: u64, must_shrink: bool, shrunk: Option<Duration>) -> Result<St
 }
 
 /// Adds the groups, changes ranges, and removes the groups. The workload's keys begin with `letter`.
-async fn operate(urls: Vec<String>, letter: char, moves: Rc<Cell<u64>>, until: Option<Instant>) {
+async fn operate(
+    urls: Vec<String>,
+    secret: &str,
+    letter: char,
+    moves: Rc<Cell<u64>>,
+    until: Option<Instant>,
+) {
     let mut groups = urls.chunks(urls.len() / GROUPS);
     let mut session = Session::new(groups.next().unwrap_or_default(), 0, CALL_TIMEOUT);
     for members in groups {
-        let form = json!({"members": members, "clock-error-max-us": CLOCK_ERROR_US});
+        let form = json!({"members": members, "clock-error-max-us": CLOCK_ERROR_US, "secret": secret});
         while session.call(Method::POST, "/v1/groups", Some(&form)).await.is_err() {
             sleep(CHANGE_EVERY).await;
         }

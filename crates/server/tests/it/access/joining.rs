@@ -1,0 +1,95 @@
+//! Attacks on a cluster before it is added as a group.
+
+use super::*;
+use crate::common::joining::{add_group, give_secret, invitation, waiting_group};
+use crate::consul::{address, open_ports};
+use crate::tunnels::{half_closed, open_zookeeper};
+use synod_server::{Access, PERMISSIONS};
+
+const WAITING: &str = "until its group is added";
+
+/// Tries to add a member without a login. That member would get the group's key, and all users.
+fn intrude(endpoint: &str) -> client::Answer {
+    let form = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
+    ask(endpoint, "POST", "/v3/cluster/member/add", &[], &form.to_string())
+}
+
+fn await_refusal(first: &As, form: &Value, words: &str) {
+    until(words, || {
+        let answer = first.http("POST", "/v1/groups", form);
+        assert_ne!(answer.status, 200, "{words}");
+        answer.text.contains(words).then_some(())
+    });
+}
+
+#[test]
+fn a_cluster_that_strangers_could_administer_never_joins() {
+    let ((_first, root), (mut open, endpoints)) = (single(), Cluster::start(1).with_endpoints());
+    until("the stranger has a member", || {
+        intrude(&endpoints[0]);
+        let members = ask(&endpoints[0], "POST", "/v3/cluster/member/list", &[], "{}");
+        members.text.contains("127.0.0.1:1\"").then_some(())
+    });
+    await_refusal(&root, &invitation(&endpoints[0]), "--group-secret-file");
+    open.down(0);
+    give_secret(&mut open.configs[0]);
+    let refusal = open.try_up(0).expect_err("the secret comes too late").to_string();
+    assert!(refusal.contains("synod.further-group"), "{refusal}");
+}
+
+#[test]
+fn a_waiting_group_serves_only_monitoring_also_after_a_restart_without_its_secret() {
+    let (mut cluster, new) = waiting_group(|config| {
+        open_ports(config);
+        open_zookeeper(config);
+    });
+    cluster.down(0);
+    cluster.configs[0].group_secret_file = None;
+    cluster.try_up(0).expect_err("it is not an ordinary cluster");
+    cluster.configs[0].cluster = "synod.further-group".into();
+    cluster.up(0);
+    cluster.leader();
+    let answer = |name: &str| match name.split(' ').collect::<Vec<_>>()[..] {
+        [path] => format!("{:?}", raw_call(&new, path, framed(&()), CALL)),
+        ["Consul", method, path] => ask(address(&cluster.configs[0]), method, path, &[], "").text,
+        [method, path] => ask(&new, method, &path.replace(['{', '}'], ""), &[], "").text,
+        _ => unreachable!("{name}"),
+    };
+    let guarded =
+        PERMISSIONS.iter().filter(|(name, access)| *access != Access::Open && *name != "Consul DNS");
+    let served: Vec<_> =
+        guarded.map(|(name, _)| *name).filter(|name| !answer(name).contains(WAITING)).collect();
+    assert_eq!(
+        served,
+        [
+            "/etcdserverpb.Cluster/MemberList",
+            "/etcdserverpb.Maintenance/Status",
+            "GET /status",
+            "GET /cluster"
+        ]
+    );
+    assert_eq!(half_closed(&cluster.configs[0], 1), 0);
+}
+
+#[test]
+fn a_waiting_group_joins_only_a_cluster_with_its_secret_and_is_never_open() {
+    let ((_first, root), (_hostile, stranger), (_new, new)) = (single(), single(), waiting_group(|_| ()));
+    assert!(intrude(&new).text.contains(WAITING));
+    let mut form = invitation(&new);
+    for (secret, words) in
+        [(json!("x".repeat(32)), "secret differs"), (json!(""), "too short"), (Value::Null, "--secret-file")]
+    {
+        form["secret"] = secret;
+        await_refusal(&stranger, &form, words);
+    }
+    std::thread::scope(|scope| {
+        let adding = scope.spawn(|| add_group(&root.endpoint, &root.headers(), &new));
+        until("it is added", || {
+            assert_ne!(intrude(&new).status, 200);
+            adding.is_finished().then_some(())
+        });
+    });
+    until("it needs a login", || intrude(&new).text.contains("user name is empty").then_some(()));
+    await_refusal(&stranger, &invitation(&new), "not from this member's cluster");
+    until("a repetition needs no secret", || (root.status("POST", "/v1/groups", &form) == 200).then_some(()));
+}
