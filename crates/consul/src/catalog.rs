@@ -11,7 +11,6 @@ use crate::layout::{CHECK, CHECK_TIMER, INSTANCE, NODE, SERVICE, SERVICE_CHECK, 
 use crate::records::{Check, Index, Indexed, Node, Probe, Row, Service, Status};
 use std::mem::discriminant;
 use std::time::Duration;
-use synod_protocols::Wire;
 
 /// Maximum size of a check's output, in bytes. The rest is dropped.
 const OUTPUT_BYTES_MAX: usize = 4_096;
@@ -57,7 +56,7 @@ impl Draft<'_> {
 /// Operations. Those of transactions return the record as it is afterwards.
 impl Draft<'_> {
     pub(crate) fn on_node(&mut self, verb: CatalogVerb, node: &Node) -> Step<Option<Row>> {
-        validate(&node.to_bytes(), &[&node.name])?;
+        validate(&[&node.name])?;
         let old = self.node(&node.name)?;
         admit(verb, ("node", &node.name), old.as_ref().map(|old| old.modify_index))?;
         match (verb, old) {
@@ -70,7 +69,7 @@ impl Draft<'_> {
     }
 
     pub(crate) fn on_service(&mut self, verb: CatalogVerb, node: &str, new: &Service) -> Step<Option<Row>> {
-        validate(&new.to_bytes(), &[node, &new.id])?;
+        validate(&[node, &new.id])?;
         let old = self.service(node, &new.id)?;
         admit(verb, ("service", &new.id), old.as_ref().map(|old| old.modify_index))?;
         match old {
@@ -83,7 +82,7 @@ impl Draft<'_> {
     }
 
     pub(crate) fn on_check(&mut self, verb: CatalogVerb, node: &str, new: &Check) -> Step<Option<Row>> {
-        validate(&new.to_bytes(), &[node, &new.id])?;
+        validate(&[node, &new.id])?;
         let old = self.check(node, &new.id)?;
         admit(verb, ("check", &new.id), old.as_ref().map(|old| old.modify_index))?;
         match old {
@@ -104,7 +103,7 @@ impl Draft<'_> {
     }
 
     pub(crate) fn keep_checks(&mut self, node: &str, service: &str, kept: &[String]) -> Step {
-        validate(&[], &[node])?;
+        validate(&[node])?;
         for check in self.checks(node, service)?.iter().filter(|check| !kept.contains(&check.id)) {
             self.delete_check(node, check)?;
         }
@@ -164,7 +163,7 @@ impl Draft<'_> {
     }
 
     fn set_service(&mut self, node: &str, old: Option<&Indexed<Service>>, service: &Service) -> Step {
-        validate(&[], &[&service.name])?;
+        validate(&[&service.name])?;
         self.registered(node)?;
         match old {
             Some(old) if old.record == *service => return Ok(()),

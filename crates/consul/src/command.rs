@@ -37,7 +37,18 @@ impl Proposal {
     }
 }
 
-/// Limits of a transaction or a query.
+synod_replica::limits! {
+    Fixed = "fixed",
+    KeySize = "consul-key-size-max",
+    Keys = "txn-keys-max",
+    Ops = "txn-ops-max",
+    RecordSize = "consul-record-size-max",
+    Records = "consul-records-max",
+    ResultSize = "result-size-max",
+    ValueSize = "consul-value-size-max",
+}
+
+/// Limits of a command or a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum number of records that it lists. With more, it is refused.
@@ -46,13 +57,16 @@ pub struct Limits {
     pub bytes_max: u64,
     /// Number of [marks](crate::blocking) after which older ones are forgotten.
     pub marks_max: u64,
+    /// Maximum to which a command may raise each of the [`Counts`](crate::Counts). This bounds the work when
+    /// a node fails.
+    pub count_max: u64,
 }
 
-wire_format!(struct Limits { records_max, bytes_max, marks_max });
+wire_format!(struct Limits { records_max, bytes_max, marks_max, count_max });
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { records_max: 100_000, bytes_max: 64 << 20, marks_max: 4_096 }
+        Limits { records_max: 100_000, bytes_max: 64 << 20, marks_max: 4_096, count_max: 65_536 }
     }
 }
 
@@ -398,11 +412,8 @@ pub enum Refusal {
     #[error("{0}")]
     Invalid(String),
     /// The request exceeds its [`Limits`].
-    #[error(
-        "The request reads or deletes too much: use longer prefixes, or raise txn-keys-max and \
-         result-size-max"
-    )]
-    TooMuch,
+    #[error("The request reads or deletes too much: use longer prefixes, or raise {}", .0.name())]
+    TooMuch(Limit),
     /// The cluster has the maximum number of these records.
     #[error("The cluster has the maximum number of {0}: remove some")]
     TooMany(&'static str),

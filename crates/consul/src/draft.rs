@@ -1,7 +1,7 @@
 //! A view of the table with staged changes. A refused command drops them, and a query has none.
 
 use crate::blocking::Topic;
-use crate::command::{Limits, Refusal};
+use crate::command::{Limit, Limits, Refusal};
 use crate::layout::{self, Header, NAME_BYTES_MAX};
 use crate::records::{Index, Indexed};
 use bytes::Bytes;
@@ -15,8 +15,6 @@ use synod_replica::model::{ModelError, Table};
 
 /// Maximum length of a key that is looked up, in bytes. No stored key is longer.
 const LOOKUP_BYTES_MAX: usize = 2 * layout::KEY_BYTES_MAX;
-/// Maximum size of a session, node, service or check, in bytes. A larger one is refused.
-const RECORD_BYTES_MAX: usize = 32 << 10;
 
 /// Reason why work on a draft has ended.
 pub(crate) enum Stop {
@@ -166,21 +164,19 @@ impl<'a> Draft<'a> {
     /// Counts records and bytes against the limits.
     pub(crate) fn charge(&self, records: u64, bytes: usize) -> Result<(), Refusal> {
         let (records_left, bytes_left) = self.budget.get();
-        let left = records_left.checked_sub(records).zip(bytes_left.checked_sub(bytes as u64));
-        left.map(|left| self.budget.set(left)).ok_or(Refusal::TooMuch)
+        let records_left = records_left.checked_sub(records).ok_or(Refusal::TooMuch(Limit::Keys))?;
+        let bytes_left = bytes_left.checked_sub(bytes as u64).ok_or(Refusal::TooMuch(Limit::ResultSize))?;
+        self.budget.set((records_left, bytes_left));
+        Ok(())
     }
 }
 
-/// Checks the size of a record, and its names that become parts of keys.
-pub(crate) fn validate(encoded: &[u8], names: &[&str]) -> Result<(), Refusal> {
-    let why = if !names.iter().all(|name| layout::is_name(name)) {
-        format!("Names and IDs must have 1 to {NAME_BYTES_MAX} bytes, and no zero byte")
-    } else if encoded.len() > RECORD_BYTES_MAX {
-        format!("The definition exceeds {RECORD_BYTES_MAX} bytes: shorten it")
-    } else {
+/// Checks names that become parts of keys.
+pub(crate) fn validate(names: &[&str]) -> Result<(), Refusal> {
+    if names.iter().all(|name| layout::is_name(name)) {
         return Ok(());
-    };
-    Err(Refusal::Invalid(why))
+    }
+    Err(Refusal::Invalid(format!("Names and IDs must have 1 to {NAME_BYTES_MAX} bytes, and no zero byte")))
 }
 
 pub(crate) fn decode<T: Wire>(value: Bytes) -> Result<T, ModelError> {

@@ -5,12 +5,10 @@
 use crate::records::Index;
 use synod_protocols::wire_format;
 
-/// Maximum length of a key, in bytes. A longer one is refused.
-pub(crate) const KEY_BYTES_MAX: usize = 4_096;
+/// Highest limit for the length of a key, in bytes. With percent-encoding, it fits into 48 KiB of headers.
+pub const KEY_BYTES_MAX: usize = 15 << 10;
 /// Maximum length of a name or id, in bytes. A longer one is refused.
 pub(crate) const NAME_BYTES_MAX: usize = 512;
-/// Maximum of each of the [`Counts`]. More is refused. This bounds the work when a node fails.
-pub(crate) const COUNT_MAX: u64 = 65_536;
 
 pub(crate) const HEADER: &[u8] = b"h";
 /// By key.

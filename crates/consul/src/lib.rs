@@ -27,8 +27,10 @@ mod sessions;
 
 pub use agent::{Agent, Heartbeat};
 pub use blocking::{Changes, WaiterId, Waiters};
-pub use command::{Answer, CatalogVerb, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, Verb};
-pub use layout::Counts;
+pub use command::{
+    Answer, CatalogVerb, Command, Item, Limit, Limits, Op, Proposal, Query, Refusal, Response, Verb,
+};
+pub use layout::{Counts, KEY_BYTES_MAX};
 pub use model::{Consul, PREFIX};
 pub use records::{
     Behavior, Check, Content, Entry, HttpProbe, Index, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs,

@@ -4,7 +4,7 @@ use crate::blocking::Changes;
 use crate::catalog::shortened;
 use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
 use crate::draft::{Draft, Effect, Staged, Step, Stop, corrupt, decode};
-use crate::layout::{self, COUNT_MAX, Counts, HEADER, Header};
+use crate::layout::{self, Counts, HEADER, Header};
 use crate::records::{Check, Index, Indexed, MEMBER_SERVICE, Probe, SESSION_LEASES, Status};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -122,6 +122,8 @@ impl Consul {
     fn execute(&mut self, context: &Context, proposal: Proposal) -> Step<Vec<Item>> {
         let Proposal { command, users_revision, limits } = proposal;
         let (mut draft, mut items) = (self.draft(), Vec::new());
+        // A member needs its node also in a full catalog: clients deregister through it.
+        let count_max = if matches!(command, Command::Join { .. }) { u64::MAX } else { limits.count_max };
         match command {
             Command::Begin { term } => {
                 self.table.leases_mut().begin(term);
@@ -144,11 +146,13 @@ impl Consul {
             }
             Command::Join { ops } => join(&mut draft, &ops)?,
         }
-        let Counts { sessions, locks, catalog } = draft.staged.header.counts;
-        for (count, what) in
-            [(sessions, "sessions"), (locks, "locks"), (catalog, "nodes, services and checks")]
-        {
-            if count > COUNT_MAX {
+        let (old, new) = (self.header.counts, draft.staged.header.counts);
+        for (old, new, what) in [
+            (old.sessions, new.sessions, "sessions"),
+            (old.locks, new.locks, "locks"),
+            (old.catalog, new.catalog, "nodes, services and checks"),
+        ] {
+            if new > old.max(count_max) {
                 return Err(Refusal::TooMany(what).into());
             }
         }

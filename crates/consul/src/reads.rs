@@ -3,10 +3,13 @@
 use crate::blocking::Topic;
 use crate::command::{Answer, Item, Op, Query, Refusal};
 use crate::draft::{Draft, Step, Stop};
-use crate::layout::{CHECK, COUNT_MAX, INSTANCE, NODE, SERVICE, SESSION, leased, named};
+use crate::layout::{CHECK, INSTANCE, NODE, SERVICE, SESSION, leased, named};
 use crate::records::Row;
 use std::borrow::Cow;
 use synod_replica::model::locks;
+
+/// Number of locks that are read at a time.
+const LOCKS_PAGE: usize = 1_024;
 
 impl Draft<'_> {
     /// Executes all operations, so that a refusal lists all that have failed.
@@ -15,7 +18,9 @@ impl Draft<'_> {
         for (position, op) in ops.iter().enumerate() {
             match self.execute(op) {
                 Ok(results) => items.extend(results),
-                Err(Stop::Refused(why)) if why != Refusal::TooMuch => failures.push((position, why)),
+                Err(Stop::Refused(why)) if !matches!(why, Refusal::TooMuch(_)) => {
+                    failures.push((position, why))
+                }
                 Err(stop) => return Err(stop),
             }
         }
@@ -81,16 +86,19 @@ impl Draft<'_> {
     }
 
     fn held(&self) -> Step<Vec<Item>> {
-        // The list also has the locks in a lock-delay.
-        let (mut items, max) = (Vec::new(), 2 * COUNT_MAX as usize);
-        let locks = locks::list(self.table, b"", max)?;
-        if locks.len() == max {
-            return Err(Refusal::TooMuch.into());
+        let (mut items, mut from) = (Vec::new(), Vec::new());
+        loop {
+            let page = locks::list(self.table, &from, LOCKS_PAGE)?;
+            let Some((last, _)) = page.last() else { return Ok(items) };
+            from = [&last[..], &[0]].concat();
+            for (key, lock) in &page {
+                self.charge(1, key.len())?;
+                // The list also has the locks in a lock-delay.
+                if !lock.holders.is_empty() {
+                    items.extend(self.key(key, false)?);
+                }
+            }
         }
-        for (key, _) in locks.iter().filter(|(_, lock)| !lock.holders.is_empty()) {
-            items.extend(self.key(key, false)?);
-        }
-        Ok(items)
     }
 
     fn service_items(&self, prefix: &[u8]) -> Step<Vec<Item>> {

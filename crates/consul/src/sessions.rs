@@ -6,11 +6,7 @@ use crate::draft::{Draft, Effect, Step, decrement, validate};
 use crate::layout::{DEPENDENT, SESSION, leased, named};
 use crate::records::{Indexed, Session, SessionId, Status};
 use std::time::Duration;
-use synod_protocols::Wire;
 use synod_replica::model::locks;
-
-/// Maximum number of checks of a session. More are refused.
-const CHECKS_MAX: usize = 16;
 
 impl Draft<'_> {
     pub(crate) fn session(&self, id: SessionId) -> Step<Option<Indexed<Session>>> {
@@ -19,10 +15,7 @@ impl Draft<'_> {
 
     pub(crate) fn create_session(&mut self, session: Session) -> Step<Item> {
         let (lease, invalid) = (session.id.lease(), |why: String| Err(Refusal::Invalid(why).into()));
-        validate(&session.to_bytes(), &[&session.node])?;
-        if session.checks.len() > CHECKS_MAX {
-            return invalid(format!("A session can have at most {CHECKS_MAX} checks"));
-        }
+        validate(&[&session.node])?;
         let is_used = self.get::<Indexed<Session>>(&leased(SESSION, lease))?.is_some()
             || !locks::owned(self.table, session.id.owner(), 1)?.is_empty();
         if is_used || session.id == SessionId::default() {

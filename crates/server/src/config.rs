@@ -234,6 +234,18 @@ pub struct Config {
     pub consul_check_networks: Vec<String>,
     /// User whose permissions DNS queries have while authentication is enabled. Default none.
     pub consul_dns_user: Option<String>,
+    /// Maximum length of a key that is written through Consul's API, from 64 bytes to 15 KiB. Default 4 KiB.
+    #[serde(deserialize_with = "size")]
+    pub consul_key_size_max: u64,
+    /// Maximum size of its value, in bytes, from 1 KiB to 16 MiB. Default 512 KiB, as in Consul.
+    #[serde(deserialize_with = "size")]
+    pub consul_value_size_max: u64,
+    /// Maximum size of a session, node, service or check, in bytes, from 1 KiB to 512 KiB. Default 32 KiB.
+    #[serde(deserialize_with = "size")]
+    pub consul_record_size_max: u64,
+    /// Maximum number of Consul's sessions, of its held locks, and of the records in its catalog, from 1 to
+    /// 262,144. Default 65,536.
+    pub consul_records_max: u64,
     /// Directory for scheduled backups. Default none: no scheduled backups.
     pub backup_dir: Option<PathBuf>,
     /// Time between two scheduled backups, from 1 s to 30 days. Default 1 h.
@@ -266,6 +278,7 @@ impl Default for Config {
     fn default() -> Self {
         let (shared, state) = (RuntimeConfig::default(), StateOptions::default());
         let (limits, auth) = (Limits::default(), AuthLimits::default());
+        let consul = synod_consul::api::RequestLimits::default();
         Config {
             cluster: shared.cluster,
             name: shared.name,
@@ -339,6 +352,10 @@ impl Default for Config {
             consul_datacenter: "dc1".to_owned(),
             consul_check_networks: vec!["127.0.0.0/8".to_owned(), "::1/128".to_owned()],
             consul_dns_user: None,
+            consul_key_size_max: consul.key_bytes_max as u64,
+            consul_value_size_max: consul.value_bytes_max as u64,
+            consul_record_size_max: consul.record_bytes_max as u64,
+            consul_records_max: synod_consul::Limits::default().count_max,
             backup_dir: None,
             backup_interval: Duration::from_secs(3600),
             backup_keep: 24,
@@ -364,7 +381,7 @@ impl Config {
         self.check_urls(&mut problems);
         self.check_limits(&mut problems);
         self.client_transport_security.check("client-transport-security", &mut problems);
-        self.zookeeper.check(self.client_transport_security.cert_file.is_some(), &mut problems);
+        self.zookeeper.check(self, &mut problems);
         let origins = self
             .allow_origin
             .iter()
@@ -444,6 +461,13 @@ impl Config {
         within("auth-quota", self.auth_quota, 1 << 20, 1 << 30);
         within("state-index-quota", self.state_index_quota, 1 << 20, 1 << 40);
         within("state-cache", self.state_cache, 1 << 20, 1 << 36);
+    }
+
+    /// Checks an API's own limit of requests. Above its default, it needs room in bodies and log entries.
+    fn check_request_size(&self, option: &str, bytes: u64, default: usize, problems: &mut Vec<String>) {
+        if bytes > self.request_size_max.max(default as u64) {
+            problems.push(format!("{option}: {bytes} is above request-size-max: raise that option too"));
+        }
     }
 
     /// Returns the options of the runtime.

@@ -47,9 +47,7 @@ pub(crate) struct Mailbox {
 
 impl ZooKeeper {
     pub(crate) fn new(config: &Config) -> Rc<ZooKeeper> {
-        let mut settings = config.zookeeper.to_service(config.election_timeout);
-        settings.event_bytes_max = usize::try_from(config.answer_buffer / 2).unwrap_or(usize::MAX);
-        let service = Service::new(settings);
+        let service = Service::new(config.zookeeper.to_service(config));
         Rc::new(ZooKeeper { service: service.into(), ..ZooKeeper::default() })
     }
 

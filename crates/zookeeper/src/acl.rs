@@ -9,8 +9,6 @@ use sha1::{Digest, Sha1};
 use std::collections::BTreeSet;
 use synod_protocols::{Wire, wire_format};
 
-/// Maximum size of a node's ACL, in bytes. A larger one is invalid.
-const ACL_BYTES_MAX: usize = 16 << 10;
 /// Approximate size of an entry without its name, in bytes.
 const ENTRY_BYTES: usize = 12;
 
@@ -75,20 +73,23 @@ impl Caller {
     }
 
     /// Validates the list of a request. Removes duplicates, and replaces `auth` by the proven identities.
-    pub(crate) fn resolve(&self, requested: &[Acl]) -> Result<StoredAcl, ErrorCode> {
+    /// Returns `None` if the result is larger than `bytes_max`.
+    pub(crate) fn resolve(&self, requested: &[Acl], bytes_max: u64) -> Result<Option<StoredAcl>, ErrorCode> {
         let (mut entries, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
         for Acl { permissions, id } in requested.iter().filter(|entry| seen.insert(*entry)) {
             let ids: Vec<&Id> = match id.scheme.as_str() {
                 "auth" => self.ids.iter().filter(|own| own.scheme != "ip").collect(),
                 _ => is_valid(id).then_some(id).into_iter().collect(),
             };
-            bytes += ids.iter().map(|id| ENTRY_BYTES + id.name.len()).sum::<usize>();
-            if ids.is_empty() || bytes > ACL_BYTES_MAX {
+            bytes += ids.iter().map(|id| entry_bytes(id)).sum::<u64>();
+            if ids.is_empty() {
                 return Err(ErrorCode::INVALID_ACL);
+            } else if bytes > bytes_max {
+                return Ok(None);
             }
             entries.extend(ids.into_iter().map(|id| Acl { permissions: *permissions, id: id.clone() }));
         }
-        if entries.is_empty() { Err(ErrorCode::INVALID_ACL) } else { Ok(StoredAcl::new(entries)) }
+        if entries.is_empty() { Err(ErrorCode::INVALID_ACL) } else { Ok(Some(StoredAcl::new(entries))) }
     }
 
     /// Returns a list for `getACL`. Only an administrator of the node sees the hashes of passwords.
@@ -114,6 +115,11 @@ impl Caller {
             _ => is_anyone(id) || own.any(|own| own.name == id.name),
         }
     }
+}
+
+/// Returns the size with which an entry counts against the limit of its ACL, in bytes.
+pub(crate) fn entry_bytes(id: &Id) -> u64 {
+    (ENTRY_BYTES + id.name.len()) as u64
 }
 
 fn user(id: &Id) -> &str {

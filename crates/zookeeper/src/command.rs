@@ -1,6 +1,7 @@
 //! Commands in the log, and their results.
 
-use crate::acl::Caller;
+use crate::acl::{Caller, entry_bytes};
+use crate::limits::{Limit, Limits};
 use crate::protocol::{Acl, ErrorCode, Response, SessionId, Stat, Zxid};
 use bytes::Bytes;
 use synod_protocols::{DecodeError, Wire, wire_format};
@@ -31,6 +32,8 @@ pub enum Command {
         caller: Caller,
         /// Revision of the users that admitted it.
         users_revision: Option<u64>,
+        /// Limits of its member.
+        limits: Limits,
         /// The requests as the client has sent them.
         frames: Vec<Bytes>,
     },
@@ -129,6 +132,8 @@ pub struct Written {
     pub zxid: Zxid,
     /// The reply.
     pub result: Result<Response, ErrorCode>,
+    /// The limit that has refused the write, if any.
+    pub limit: Option<Limit>,
 }
 
 /// Reason why a step of an import has changed nothing.
@@ -151,6 +156,20 @@ pub enum ImportError {
     Node(String, &'static str),
 }
 
+impl Node {
+    /// Returns a limit that would keep clients from writing this node, and the node's size for it in bytes.
+    pub fn excess(&self, limits: Limits, request_bytes_max: u64) -> Option<(Limit, u64)> {
+        // A `setData` also has five numbers.
+        let request_bytes = 5 * size_of::<i32>() + self.path.len() + self.data.as_ref().map_or(0, Bytes::len);
+        let sizes = [
+            (Limit::PathSize, self.path.len() as u64, limits.path_bytes_max),
+            (Limit::AclSize, self.acl.iter().map(|entry| entry_bytes(&entry.id)).sum(), limits.acl_bytes_max),
+            (Limit::RequestSize, request_bytes as u64, request_bytes_max),
+        ];
+        sizes.into_iter().find_map(|(limit, bytes, max)| (bytes > max).then_some((limit, bytes)))
+    }
+}
+
 impl Command {
     /// Encodes the command for the log.
     pub fn to_log(&self) -> Bytes {
@@ -168,7 +187,7 @@ impl Command {
 
 wire_format!(enum Command {
     1 => Connect { session, password_hash, timeout_ms, last_zxid },
-    2 => Write { attachment, caller, users_revision, frames },
+    2 => Write { attachment, caller, users_revision, limits, frames },
     3 => Reject { attachment },
     4 => BeginTerm { term },
     5 => Expire { term, due },

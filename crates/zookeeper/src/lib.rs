@@ -10,6 +10,7 @@
 
 mod acl;
 mod command;
+mod limits;
 mod path;
 pub mod protocol;
 pub mod service;
@@ -17,4 +18,5 @@ mod tree;
 
 pub use acl::{Caller, digest_id};
 pub use command::{Applied, Attachment, Command, ImportError, ImportStep, Node, Written};
+pub use limits::{Limit, Limits};
 pub use tree::{CONTAINER_DELAY, PREFIX, SessionInfo, Tree};

@@ -1,7 +1,9 @@
 //! Paths of nodes.
 
-/// Maximum length of a path, in bytes. A longer one is a bad argument.
-pub(crate) const PATH_BYTES_MAX: usize = 16 << 10;
+use synod_replica::map::MAP_KEY_BYTES_MAX;
+
+/// Maximum length of a path, in bytes. A longer one is a bad argument. Keys of the map add up to 15 bytes.
+pub(crate) const PATH_BYTES_MAX: usize = MAP_KEY_BYTES_MAX - 15;
 
 pub(crate) const ROOT: &str = "/";
 pub(crate) const SYSTEM: &str = "/zookeeper";

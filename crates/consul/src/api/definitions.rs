@@ -1,13 +1,13 @@
 //! Bodies of requests: sessions, transactions and registrations.
 
 use super::fields::{Fields, duration};
-use super::{Parsed, Reply, Request, VALUE_BYTES_MAX, bad, unsupported};
+use super::{Parsed, Reply, Request, bad, unsupported};
 use crate::command::{CatalogVerb, Op, Verb};
+use crate::draft::validate;
 use crate::records::{Behavior, Check, Content, HttpProbe, Index, MEMBER_CHECK, Node, Probe, Service};
 use crate::records::{Session, SessionId, Status};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use serde_json::Value;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -16,8 +16,6 @@ use synod_replica::model::locks::DELAY_MAX;
 /// Valid times to live of a session, in milliseconds.
 const SESSION_TTL_MS: RangeInclusive<u64> = 10_000..=86_400_000;
 const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
-/// Maximum number of checks in one registration. More are refused.
-const CHECKS_MAX: usize = 64;
 /// Minimum interval of a check, in milliseconds. A shorter one is raised.
 const INTERVAL_MS_MIN: u64 = 1_000;
 const TIMEOUT_MS_DEFAULT: u64 = 10_000;
@@ -64,13 +62,6 @@ pub(super) fn session(request: &Request<'_>, body: Fields<'_>) -> Parsed<Session
     })
 }
 
-pub(super) fn content(value: Bytes, flags: u64) -> Parsed<Content> {
-    if value.len() > VALUE_BYTES_MAX {
-        return Err(Reply::text(413, format!("Value exceeds {VALUE_BYTES_MAX} byte limit")));
-    }
-    Ok(Content { value, flags })
-}
-
 /// Parses an operation of a transaction.
 pub(super) fn op(value: &Value) -> Parsed<Op> {
     let outer = Fields::of(value)?;
@@ -111,7 +102,7 @@ pub(super) fn catalog_registration(request: &Request<'_>, body: Fields<'_>) -> P
         provided(service.name.clone(), "service name with ID")?;
         ops.push(Op::Service { verb, node: node.clone(), service });
     }
-    for fields in checks(body)? {
+    for fields in checks(request, body, &[&node])? {
         let own = fields.text("Node")?;
         if !own.is_empty() && !own.eq_ignore_ascii_case(&node) {
             return Err(Reply::text(500, format!("check node \"{own}\" does not match node \"{node}\"")));
@@ -134,10 +125,11 @@ pub(super) fn catalog_deregistration(request: &Request<'_>, body: Fields<'_>) ->
 }
 
 pub(super) fn service_registration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
-    let (service, all) = (service(body, "Name")?, checks(body)?);
+    let service = service(body, "Name")?;
     if service.name.is_empty() {
         return bad("Missing service name");
     }
+    let all = checks(request, body, &[&service.id, &service.name])?;
     let mut ops =
         vec![Op::Service { verb: CatalogVerb::Set, node: request.node(), service: service.clone() }];
     let mut kept = vec![maintenance_id(&service.id)];
@@ -199,7 +191,7 @@ pub(super) fn status(name: &str) -> Parsed<Status> {
 fn key_op(fields: Fields<'_>) -> Parsed<Op> {
     let value =
         STANDARD.decode(fields.text("Value")?).or_else(|_| bad("Failed to parse body: illegal base64"))?;
-    let content = content(value.into(), fields.number("Flags")?)?;
+    let content = Content { value: value.into(), flags: fields.number("Flags")? };
     let (index, session) = (Index(fields.number("Index")?), SessionId::parse(&fields.text("Session")?));
     let verb = match fields.text("Verb")?.as_str() {
         "set" => Verb::Set { content },
@@ -259,11 +251,12 @@ fn service(fields: Fields<'_>, name: &str) -> Parsed<Service> {
     })
 }
 
-fn checks(body: Fields<'_>) -> Parsed<Vec<Fields<'_>>> {
+/// Returns the checks of a registration. Each gets a copy of the `names`, so these must not be long.
+fn checks<'a>(request: &Request<'_>, body: Fields<'a>, names: &[&str]) -> Parsed<Vec<Fields<'a>>> {
+    validate(names).map_err(|why| Reply::text(500, why.to_string()))?;
     let (first, more) = (body.has("Check").then(|| body.get("Check")), body.list("Checks")?);
-    if more.len() + usize::from(first.is_some()) > CHECKS_MAX {
-        return bad(format!("A registration can have at most {CHECKS_MAX} checks"));
-    }
+    let count = more.len() + usize::from(first.is_some());
+    request.site.limits.check_count("Registration contains too many checks", count)?;
     first.into_iter().chain(more).map(Fields::of).collect()
 }
 

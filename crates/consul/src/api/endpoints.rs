@@ -1,11 +1,11 @@
 //! The paths of the API.
 
-use super::definitions::{self, check_op, content, service_op};
+use super::definitions::{self, check_op, service_op};
 use super::fields::Fields;
 use super::view::{Form, View};
 use super::{Action, Description, Parsed, Read, Reply, Request, bad, unsupported};
 use crate::command::{CatalogVerb, Command, Op, Query, Verb};
-use crate::records::{Index, MEMBER_SERVICE, Node, SessionId, Status};
+use crate::records::{Content, Index, MEMBER_SERVICE, Node, SessionId, Status};
 
 type Parser = fn(&Request<'_>) -> Parsed<Action>;
 
@@ -158,7 +158,7 @@ fn get_key(request: &Request<'_>) -> Parsed<Action> {
 
 fn put_key(request: &Request<'_>) -> Parsed<Action> {
     let key = request.named("key name")?.into();
-    let content = content(request.body.clone(), request.number("flags")?.unwrap_or(0))?;
+    let content = Content { value: request.body.clone(), flags: request.number("flags")?.unwrap_or(0) };
     let session = |name| request.all(name).next().map(SessionId::parse);
     let verb = match (request.number("cas")?, session("acquire"), session("release")) {
         (None, None, None) => Verb::Set { content },
@@ -181,12 +181,9 @@ fn delete_key(request: &Request<'_>) -> Parsed<Action> {
 }
 
 fn txn(request: &Request<'_>) -> Parsed<Action> {
-    let (json, max) = (request.json()?, request.site.txn_ops_max);
+    let json = request.json()?;
     let Some(list) = json.as_array() else { return bad("Failed to parse body: expected a list") };
-    if list.len() > max {
-        let why = format!("Transaction contains too many operations ({} > {max})", list.len());
-        return Err(Reply::text(413, why));
-    }
+    request.site.limits.check_count("Transaction contains too many operations", list.len())?;
     let ops: Vec<Op> = list.iter().map(definitions::op).collect::<Parsed<_>>()?;
     if ops.iter().any(Op::writes) {
         return change(request, ops, Form::Txn);
@@ -224,6 +221,7 @@ fn change(request: &Request<'_>, ops: Vec<Op>, form: Form) -> Parsed<Action> {
 }
 
 fn write(request: &Request<'_>, command: Command, form: Form) -> Parsed<Action> {
+    request.site.limits.check(&command)?;
     Ok(Action::Write(command, View::new(request, form)?))
 }
 

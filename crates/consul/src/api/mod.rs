@@ -7,22 +7,21 @@ mod documents;
 mod endpoints;
 mod fields;
 mod filter;
+mod limits;
 mod request;
 mod view;
 
 pub use documents::{Cluster, Description};
 pub use endpoints::{ENDPOINTS, Endpoint};
+pub use limits::RequestLimits;
 pub use request::{Request, Site};
 pub use view::View;
 
-use crate::command::{Command, Op, Query};
+use crate::command::{Command, Limit, Op, Query};
 use crate::records::{Index, SessionId};
 use bytes::Bytes;
 use serde_json::Value;
 use std::time::Duration;
-
-/// Maximum size of a value, in bytes. A larger one is refused.
-pub const VALUE_BYTES_MAX: usize = 512 << 10;
 
 /// Work for the host.
 #[derive(Debug)]
@@ -95,16 +94,27 @@ pub struct Reply {
     pub is_json: bool,
     /// The body.
     pub body: Bytes,
+    /// Option of the limit that has refused the request. The host logs and counts it.
+    pub limit: Option<&'static str>,
 }
 
 impl Reply {
     /// Creates a response with plain text, as all errors have.
     pub fn text(status: u16, text: impl Into<Bytes>) -> Reply {
-        Reply { status, is_json: false, body: text.into() }
+        Reply { status, is_json: false, body: text.into(), limit: None }
+    }
+
+    /// Names the option whose limit has refused the request. The text is logged, so it must have no secrets.
+    pub fn at(mut self, option: &'static str) -> Reply {
+        let text = String::from_utf8_lossy(&self.body);
+        if option != Limit::Fixed.name() && !text.contains(option) {
+            self.body = format!("{text} (the member's option {option} sets this limit)").into();
+        }
+        Reply { limit: Some(option), ..self }
     }
 
     fn json(value: &Value) -> Reply {
-        Reply { status: 200, is_json: true, body: value.to_string().into() }
+        Reply { status: 200, is_json: true, body: value.to_string().into(), limit: None }
     }
 }
 

@@ -1,9 +1,9 @@
 //! Parameters of a request.
 
 use super::fields::duration;
-use super::{Parsed, Read, Reply, bad, unsupported};
+use super::{Parsed, Read, Reply, RequestLimits, bad, unsupported};
 use crate::agent::Agent;
-use crate::command::Query;
+use crate::command::{Limit, Query};
 use crate::records::Index;
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
@@ -24,8 +24,8 @@ pub struct Site {
     pub agent: Agent,
     /// Name of the only datacenter.
     pub datacenter: String,
-    /// Maximum number of operations in a transaction.
-    pub txn_ops_max: usize,
+    /// Its limits.
+    pub limits: RequestLimits,
 }
 
 /// A request to an [`Endpoint`](super::Endpoint).
@@ -55,7 +55,8 @@ impl<'a> Request<'a> {
             parameters.push((decoded(name)?, decoded(value)?));
         }
         if parameters.len() > PARAMETERS_MAX {
-            return bad(format!("A request can have at most {PARAMETERS_MAX} parameters"));
+            let why = format!("A request can have at most {PARAMETERS_MAX} parameters");
+            return Err(Reply::text(400, why).at(Limit::Fixed.name()));
         }
         let request = Request { site, name: decoded(rest)?, parameters, body, random };
         request.check_datacenter(request.text("dc"))?;

@@ -2,7 +2,7 @@
 
 use super::filter::{ANY_KEY, Filter};
 use super::{Parsed, Reply, Request, bad, documents};
-use crate::command::{Item, Refusal, Response};
+use crate::command::{Item, Limit, Refusal, Response};
 use crate::records::{Check, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs, Row, Service, Status};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,6 +105,7 @@ impl View {
     }
 
     fn failure(&self, refusal: &Refusal) -> Reply {
+        let text = |status| Reply::text(status, refusal.to_string());
         let status = match (refusal, &self.form) {
             (Refusal::Failed(all), Form::Txn) => {
                 let errors = all.iter().map(|(op, why)| json!({"OpIndex": op, "What": why.to_string()}));
@@ -114,11 +115,11 @@ impl View {
             (Refusal::Failed(all), _) if !all.is_empty() => return self.failure(&all[0].1),
             (Refusal::Condition(_), Form::True) => return Reply::json(&false.into()),
             (Refusal::Missing(_), Form::Empty | Form::AgentService) => 404,
-            (Refusal::TooMuch, _) => 413,
-            (Refusal::TooMany(_), _) => 429,
+            (Refusal::TooMuch(limit), _) => return text(413).at(limit.name()),
+            (Refusal::TooMany(_), _) => return text(429).at(Limit::Records.name()),
             _ => 500,
         };
-        Reply::text(status, refusal.to_string())
+        text(status)
     }
 
     fn success(&self, items: &[Item]) -> Reply {
@@ -232,7 +233,7 @@ fn list(documents: impl Iterator<Item = Value>) -> Reply {
         serde_json::to_writer(&mut body, &document).expect("a value can be written to memory");
     }
     body.push(b']');
-    Reply { status: 200, is_json: true, body: body.into() }
+    Reply { status: 200, is_json: true, body: body.into(), limit: None }
 }
 
 /// Returns the keys, each up to the first separator after the prefix.

@@ -116,6 +116,7 @@ fn dns_keeps_warnings_and_drops_critical_instances() {
 #[test]
 fn the_tags_that_checks_repeat_count_against_the_size_of_a_result() {
     let mut member = Member::new();
+    member.site.limits.ops_max = 16;
     let (tags, checks) = (vec![""; 1_000], vec![json!({"TTL": "1m"}); 16]);
     member.put("agent/service/register", json!({"Name": "web", "Tags": tags, "Checks": checks}));
     member.limits.bytes_max = 100_000;

@@ -105,8 +105,23 @@ fn a_put_has_these_bytes_in_the_log_and_in_the_table() {
     let (mut member, content) = (Member::new(), Content { value: "v".into(), flags: 7 });
     let command = Command::Txn { ops: vec![Op::Key { key: "k".into(), verb: Verb::Set { content } }] };
     member.apply(command.clone()).expect("applied");
-    let limits = Limits { records_max: 4, bytes_max: 5, marks_max: 6 };
+    let limits = Limits { records_max: 4, bytes_max: 5, marks_max: 6, count_max: 8 };
     let entry = Proposal { command, users_revision: None, limits }.to_log();
-    assert_eq!(entry[..], [0x70, 0, 4, 5, 6, 1, 1, 1, 1, b'k', 1, 1, b'v', 7]);
+    assert_eq!(entry[..], [0x70, 0, 4, 5, 6, 8, 1, 1, 1, 1, b'k', 1, 1, b'v', 7]);
     assert_eq!(member.consul.table().get(b"ek"), Ok(Some(vec![3, 3, 1, 1, b'v', 7, 0, 0].into())));
+}
+
+#[test]
+fn locks_beyond_a_lowered_limit_are_listed_and_released() {
+    let mut member = Member::new();
+    let id = member.session(json!({}));
+    (0..1_100).for_each(|key| drop(member.put(&format!("kv/{key}?acquire={id}"), "")));
+    member.limits.count_max = 1;
+    assert_eq!(member.call(&format!("PUT kv/new?acquire={id}"), "").0, 429);
+    assert_eq!(member.put(&format!("kv/0?release={id}"), ""), true);
+    assert_eq!(member.read(&Query::Locks).items.len(), 1_099);
+    member.limits.records_max = 1_098;
+    assert_eq!(member.call("GET synod/locks", "").0, 413);
+    member.put(&format!("session/destroy/{id}"), "");
+    assert_eq!(member.consul.counts().locks, 0);
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::time::Duration;
-use synod_consul::api::{Action, ENDPOINTS, Endpoint, Reply, Request, Site};
+use synod_consul::api::{Action, ENDPOINTS, Endpoint, Reply, Request, RequestLimits, Site};
 use synod_consul::{Agent, Answer, Command, Consul, Limits, Proposal, Query, Response};
 use synod_protocols::NodeId;
 use synod_replica::map::{AnyMap, MemoryState};
@@ -32,7 +32,11 @@ impl Member {
         let agent = Agent { member: NodeId(1), node, address, port: 1, ttl: MEMBER_TTL };
         let mut member = Member {
             consul: Consul::open(SharedMap::new(AnyMap::new(MemoryState::default()))).expect("empty"),
-            site: Site { agent, datacenter: "dc1".into(), txn_ops_max: 8 },
+            site: Site {
+                agent,
+                datacenter: "dc1".into(),
+                limits: RequestLimits { ops_max: 8, ..RequestLimits::default() },
+            },
             context: Context::default(),
             limits: Limits::default(),
             last_id: Cell::new(0),

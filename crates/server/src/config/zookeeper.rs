@@ -1,17 +1,25 @@
 //! Options of the ports for ZooKeeper's clients.
 
-use super::Url;
-use super::units::duration;
+use super::units::{duration, size};
+use super::{Config, Url};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use std::time::Duration;
-use synod_runtime::config::check_listen;
-use synod_zookeeper::protocol::Id;
-use synod_zookeeper::service;
+use synod_runtime::config::{REQUEST_BYTES_MAX_MAX, check_listen, check_range};
+use synod_zookeeper::protocol::{FRAME_BYTES_MAX, Id};
+use synod_zookeeper::{Limits, service};
 
 /// Number of election timeouts without a leader that connections outlast. Most elections are shorter.
 const LEADERLESS_ELECTIONS: u32 = 2;
+/// Lowest limit of requests, in bytes. Java's client sets its watches again in parts of 128 KiB and one path.
+const REQUEST_BYTES_MIN: u64 = 256 << 10;
+/// Memory of watches for each of `watchers-max`, in bytes.
+const WATCHER_BYTES: usize = 512;
+/// Lowest limit for the memory of watches, in bytes. A connection's share has room for the longest path.
+const WATCH_BYTES_MIN: usize = 1 << 20;
+/// Fraction of `delete-buffer` for a session's ephemeral nodes. Their deletion also reads their records.
+const EPHEMERAL_FRACTION: u64 = 32;
 
 /// The table `zookeeper` of a member's configuration.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -31,11 +39,20 @@ pub struct ZooKeeperConfig {
     /// Maximum timeout of a session, at most 24 h. Default 40 s.
     #[serde(deserialize_with = "duration")]
     pub session_timeout_max: Duration,
+    /// Maximum size of a request in bytes, from 256 KiB to 16 MiB. Default 1,048,575, as `jute.maxbuffer`.
+    #[serde(deserialize_with = "size")]
+    pub request_size_max: u64,
+    /// Maximum size of a new ACL in bytes, from 1 KiB to 256 KiB. Default 16 KiB.
+    #[serde(deserialize_with = "size")]
+    pub acl_size_max: u64,
+    /// Maximum number of identities and logins of a connection, from 8 to 256. Default 64.
+    pub credentials_max: usize,
 }
 
 impl Default for ZooKeeperConfig {
     fn default() -> Self {
-        let service::Config { session_timeout_min, session_timeout_max, .. } = service::Config::default();
+        let service::Config { session_timeout_min, session_timeout_max, credentials_max, limits, .. } =
+            service::Config::default();
         ZooKeeperConfig {
             listen: None,
             listen_tls: None,
@@ -43,6 +60,9 @@ impl Default for ZooKeeperConfig {
             super_digest: None,
             session_timeout_min,
             session_timeout_max,
+            request_size_max: FRAME_BYTES_MAX as u64,
+            acl_size_max: limits.acl_bytes_max,
+            credentials_max,
         }
     }
 }
@@ -56,18 +76,34 @@ impl ZooKeeperConfig {
             .collect()
     }
 
-    pub(crate) fn to_service(&self, election_timeout: Duration) -> service::Config {
+    pub(crate) fn to_service(&self, member: &Config) -> service::Config {
+        let answer_buffer = usize::try_from(member.answer_buffer).unwrap_or(usize::MAX);
         service::Config {
             session_timeout_min: self.session_timeout_min,
             session_timeout_max: self.session_timeout_max,
-            leaderless_max: election_timeout * LEADERLESS_ELECTIONS,
+            leaderless_max: member.election_timeout * LEADERLESS_ELECTIONS,
             allows_anonymous: self.allow_anonymous,
             super_user: self.super_digest.as_ref().map(|name| Id::new("digest", name)),
-            ..service::Config::default()
+            watch_bytes_max: member.watchers_max.saturating_mul(WATCHER_BYTES).max(WATCH_BYTES_MIN),
+            event_bytes_max: answer_buffer / 2,
+            unsent_bytes_max: answer_buffer / 4,
+            credentials_max: self.credentials_max,
+            limits: Limits {
+                path_bytes_max: member.key_size_max,
+                acl_bytes_max: self.acl_size_max,
+                ephemeral_bytes_max: member.delete_buffer / EPHEMERAL_FRACTION,
+                leases_max: member.leases_max as u64,
+                result_bytes_max: member.result_size_max,
+            },
         }
     }
 
-    pub(super) fn check(&self, has_certificate: bool, problems: &mut Vec<String>) {
+    pub(super) fn check(&self, member: &Config, problems: &mut Vec<String>) {
+        let (option, bytes) = ("zookeeper.request-size-max", self.request_size_max);
+        check_range(option, bytes, REQUEST_BYTES_MIN..=REQUEST_BYTES_MAX_MAX as u64, problems);
+        member.check_request_size(option, bytes, FRAME_BYTES_MAX, problems);
+        check_range("zookeeper.acl-size-max", self.acl_size_max, 1 << 10..=256 << 10, problems);
+        check_range("zookeeper.credentials-max", self.credentials_max as u64, 8..=256, problems);
         for Url { has_tls, address } in self.urls() {
             check_listen(
                 if has_tls { "zookeeper-listen-tls" } else { "zookeeper-listen" },
@@ -75,7 +111,7 @@ impl ZooKeeperConfig {
                 problems,
             );
         }
-        if self.listen_tls.is_some() && !has_certificate {
+        if self.listen_tls.is_some() && member.client_transport_security.cert_file.is_none() {
             problems.push("zookeeper-listen-tls needs a certificate: set cert-file and key-file".to_owned());
         }
         let (min, max) = (self.session_timeout_min, self.session_timeout_max);

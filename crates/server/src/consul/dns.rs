@@ -16,6 +16,7 @@ use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_consul::Refusal;
 use synod_consul::dns::{DOMAIN, Lookup, Target, lookup, targets};
 use synod_runtime::runtime::add;
 use synod_runtime::task::spawn_local;
@@ -114,6 +115,11 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
             Ok(_) if !is_permitted(&host.member) => return ResponseCode::Refused,
             Ok(Ok(answer)) if !is_outside_first(&host.member) => {
                 targets(&answer.items, tag.as_deref(), datacenter)
+            }
+            Ok(Err(Refusal::TooMuch(limit))) => {
+                let why = "Consul's DNS: a service has too many or too large records";
+                host.member.service().clients.calls.limits.count(limit.name(), why);
+                return ResponseCode::ServFail;
             }
             _ => return ResponseCode::ServFail,
         },

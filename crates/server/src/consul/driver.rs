@@ -6,6 +6,7 @@ use crate::etcd::{AskError, ConsulState, Machine};
 use std::time::Duration;
 use synod_consul::api::{Read, Reply};
 use synod_consul::{Answer, Command, Consul, Limits, Proposal, Query, Refusal, Response, WaiterId};
+use synod_etcd::Limit;
 use synod_replica::model::{DataModel, ModelError};
 use synod_replica::{ClientError, Outcome, Readiness, Request};
 use synod_service as service;
@@ -69,7 +70,7 @@ impl Host {
             let connections = self.member.service().clients.connections_max;
             if self.shared.waiters.borrow().len() > connections - connections.div_ceil(RESERVED_FRACTION) {
                 let why = "Too many blocking queries: use another member, or raise client-connections-max";
-                return Err(Reply::text(429, why));
+                return Err(Reply::text(429, why).at(Limit::Connections.name()));
             }
             is_last =
                 timeout_at(deadline, self.changed(&read.query)).await.is_err() || Instant::now() >= deadline;
@@ -133,7 +134,12 @@ impl Host {
 
     fn limits(&self) -> Limits {
         let config = &self.member.config;
-        Limits { records_max: config.txn_keys_max, bytes_max: config.result_size_max, ..Limits::default() }
+        Limits {
+            records_max: config.txn_keys_max,
+            bytes_max: config.result_size_max,
+            count_max: config.consul_records_max,
+            ..Limits::default()
+        }
     }
 }
 
@@ -150,17 +156,26 @@ pub(super) fn damaged() -> Reply {
     failure(AskError::Replica(ClientError::Damaged), false)
 }
 
+pub(super) fn no_space(limit: Limit) -> Reply {
+    Reply::text(500, Refusal::NoSpace.to_string()).at(limit.name())
+}
+
 fn failure(error: AskError, is_command: bool) -> Reply {
-    let (status, why) = match error {
+    let why = match error {
         AskError::Stopped | AskError::Replica(ClientError::Timeout) if is_command => {
-            (500, "No response from the leader: the change may or may not take effect. Read before you retry")
+            "No response from the leader: the change may or may not take effect. Read before you retry"
         }
-        AskError::Stopped => (500, "This member is stopping: use another one"),
-        AskError::Replica(ClientError::Damaged) => (500, "This member's data is damaged: use another member"),
-        AskError::Replica(ClientError::Busy) => (429, "Too many requests are waiting: try again later"),
-        AskError::Replica(ClientError::TooLarge) => (413, "The request exceeds request-size-max: split it"),
-        AskError::Replica(ClientError::DiskFull) => return Reply::text(500, Refusal::NoSpace.to_string()),
-        AskError::Replica(_) => (500, "No cluster leader"),
+        AskError::Stopped => "This member is stopping: use another one",
+        AskError::Replica(ClientError::Damaged) => "This member's data is damaged: use another member",
+        AskError::Replica(ClientError::Busy) => {
+            let why = "Too many requests are waiting: try again later";
+            return Reply::text(429, why).at(Limit::Requests.name());
+        }
+        AskError::Replica(ClientError::TooLarge) => {
+            return Reply::text(413, "The request is too large: split it").at(Limit::RequestSize.name());
+        }
+        AskError::Replica(ClientError::DiskFull) => return no_space(Limit::DiskReserve),
+        AskError::Replica(_) => "No cluster leader",
     };
-    Reply::text(status, why)
+    Reply::text(500, why)
 }

@@ -4,7 +4,7 @@
 //! to that node, and it runs their checks itself. So they never get another member's address or network.
 
 use super::checks::{self, CheckResult};
-use super::{Host, agent, dns};
+use super::{Host, agent, dns, requests};
 use crate::etcd::Member;
 use crate::etcd::groups::is_outside_first;
 use crate::etcd::session::{from_text, to_text};
@@ -73,7 +73,7 @@ impl Host {
     fn acting_for(self, Guest { member, node, address, port }: Guest) -> Host {
         let own = self.site();
         let agent = Agent { member, node, address, port: port as u16, ttl: own.agent.ttl };
-        let site = Site { agent, datacenter: own.datacenter.clone(), txn_ops_max: own.txn_ops_max };
+        let site = Site { agent, datacenter: own.datacenter.clone(), limits: own.limits };
         Host { guest: Some(Rc::new(site)), ..self }
     }
 }
@@ -115,11 +115,11 @@ pub(super) async fn pass_on(
     mount: &str,
     request: Request<Body>,
 ) -> Response<Content> {
-    let ((mut head, body), config) = (request.into_parts(), &member.config);
+    let (mut head, body) = request.into_parts();
     let failure = |why: &str| http1::text(StatusCode::INTERNAL_SERVER_ERROR, why);
-    let body = match http1::body(body, config.request_size_max as usize, config.answer_timeout).await {
+    let body = match requests::read_body(member, body).await {
         Ok(body) => body,
-        Err(error) => return http1::text(error.outcome().0, error.message()),
+        Err(reply) => return requests::response(reply),
     };
     let Some(guest) = Guest::of(member) else {
         return failure("This member's group is being added: try again");

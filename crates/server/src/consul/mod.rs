@@ -38,7 +38,7 @@ impl Host {
         self.shared.site.get_or_init(|| Site {
             agent: agent::of(&self.member),
             datacenter: self.member.config.consul_datacenter.clone(),
-            txn_ops_max: self.member.config.txn_ops_max,
+            limits: self.member.config.consul_limits(),
         })
     }
 }

@@ -1,13 +1,15 @@
 //! HTTP requests: bodies, tokens, permissions and headers.
 
-use super::driver::damaged;
+use super::driver::{damaged, no_space};
 use super::{Host, agent, groups};
+use crate::etcd::disk_alarm::reached_limit;
 use crate::etcd::groups::{is_outside_first, lacks_users};
 use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, basic_authorization, joining};
 use crate::transport::Caller;
 use crate::transport::grpc::SEQUENCER;
-use crate::transport::http1::{self, Content};
+use crate::transport::http1::{self, Content, LimitReached};
 use axum::body::Body;
+use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use std::rc::Rc;
@@ -17,7 +19,7 @@ use synod_consul::{Command, Index, Item, Query, Refusal, Response, SessionId};
 use synod_etcd::auth::Auth;
 use synod_etcd::proto::authpb::Scope;
 use synod_etcd::proto::authpb::permission::Type;
-use synod_etcd::{Code, prefix_end};
+use synod_etcd::{Code, Limit, prefix_end};
 use synod_runtime::runtime::add;
 use tokio::task::spawn_blocking;
 
@@ -54,6 +56,22 @@ pub(crate) async fn answer(
     };
     add(&host.shared.requests, 1);
     add(&host.shared.failures, matches!(reply.status, 429 | 500).into());
+    let mut response = response(reply);
+    if let Some(Index(index)) = index {
+        let (headers, text) = (response.headers_mut(), HeaderValue::from_static);
+        let (name, has_leader) = (HeaderName::from_static, member.log_status().leader.is_some());
+        let lost_at = host.shared.leader_lost_at.get().filter(|_| !has_leader);
+        let silence = lost_at.map_or(0, |at| (at.elapsed() + member.config.election_timeout).as_millis());
+        headers.insert(name("x-consul-index"), index.into());
+        headers.insert(name("x-consul-knownleader"), text(if has_leader { "true" } else { "false" }));
+        headers.insert(name("x-consul-lastcontact"), (silence as u64).into());
+    }
+    response
+}
+
+pub(super) fn response(reply: Reply) -> http::Response<Content> {
+    let message = || format!("Consul's API: {}", String::from_utf8_lossy(&reply.body));
+    let limit = reply.limit.map(|option| LimitReached { option, message: message() });
     let mut response = http::Response::new(Content::Whole(Some(reply.body).filter(|body| !body.is_empty())));
     *response.status_mut() = StatusCode::from_u16(reply.status).expect("statuses are constants");
     let (headers, text) = (response.headers_mut(), HeaderValue::from_static);
@@ -63,15 +81,18 @@ pub(crate) async fn answer(
         headers.insert(CONTENT_TYPE, text("text/plain; charset=utf-8"));
         headers.insert(CONTENT_SECURITY_POLICY, text("sandbox"));
     }
-    if let Some(Index(index)) = index {
-        let (name, has_leader) = (HeaderName::from_static, member.log_status().leader.is_some());
-        let lost_at = host.shared.leader_lost_at.get().filter(|_| !has_leader);
-        let silence = lost_at.map_or(0, |at| (at.elapsed() + member.config.election_timeout).as_millis());
-        headers.insert(name("x-consul-index"), index.into());
-        headers.insert(name("x-consul-knownleader"), text(if has_leader { "true" } else { "false" }));
-        headers.insert(name("x-consul-lastcontact"), (silence as u64).into());
+    if let Some(limit) = limit {
+        response.extensions_mut().insert(limit);
     }
     response
+}
+
+pub(super) async fn read_body(member: &Member, body: Body) -> Result<Bytes, Reply> {
+    let body = http1::body(body, member.config.request_size_max as usize, member.config.answer_timeout).await;
+    body.map_err(|error| Reply {
+        limit: error.response().extensions().get::<LimitReached>().map(|limit| limit.option),
+        ..Reply::text(error.outcome().0.as_u16(), error.message().to_owned())
+    })
 }
 
 /// A parsed request.
@@ -90,13 +111,11 @@ impl<'a> Call<'a> {
         mount: &str,
         request: http::Request<Body>,
     ) -> Result<(Call<'a>, Box<Action>), Reply> {
-        let ((head, body), config) = (request.into_parts(), &host.member.config);
+        let (head, body) = request.into_parts();
         let path = head.uri.path().strip_prefix(mount).unwrap_or_default();
         let (position, rest) = Endpoint::find(head.method.as_str(), path)?;
         let route = ROUTES[position].ok_or(Reply::text(403, "Permission denied"))?;
-        let body = http1::body(body, config.request_size_max as usize, config.answer_timeout).await;
-        let body =
-            body.map_err(|error| Reply::text(error.outcome().0.as_u16(), error.message().to_owned()))?;
+        let body = read_body(&host.member, body).await?;
         if head.headers.contains_key(SEQUENCER) {
             let why = "Consul's API cannot depend on a sequencer: use check-session in a transaction";
             return Err(Reply::text(400, why));
@@ -175,6 +194,9 @@ impl<'a> Call<'a> {
             self.permit(action).await?;
             match host.propose(command.clone()).await? {
                 Err(Refusal::UsersChanged) => {}
+                Err(Refusal::NoSpace) => {
+                    return Err(no_space(reached_limit(&host.member).unwrap_or(Limit::Quota)));
+                }
                 response => return Ok(response),
             }
         }
@@ -266,7 +288,8 @@ fn refused(refusal: &synod_etcd::Refusal) -> Reply {
         _ if [Why::AUTH_FAILED, Why::INVALID_TOKEN].contains(refusal) => "ACL not found",
         _ if refusal.is_about_access() => "Permission denied: see `synod role grant --help`",
         Why { code: Code::ResourceExhausted, .. } => {
-            return Reply::text(429, "Too many logins: try again later");
+            let limit = refusal.limit.unwrap_or(Limit::Logins);
+            return Reply::text(429, "Too many logins: try again later").at(limit.name());
         }
         _ => return Reply::text(500, "This member is stopping or damaged: use another one"),
     };

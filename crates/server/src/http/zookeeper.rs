@@ -23,6 +23,8 @@ use synod_zookeeper::{Applied, Command, ImportStep, Node};
 const PAGE: (usize, usize) = (100, 500);
 /// Maximum number of ephemeral nodes that are named for a session.
 const PATHS_MAX: usize = 3;
+/// Maximum length of a path in an error. The rest is omitted.
+const SHOWN_CHARS_MAX: usize = 200;
 /// Size of the nodes at which a page of an export ends, in bytes.
 const EXPORT_BYTES_MAX: usize = 256 << 10;
 
@@ -123,6 +125,9 @@ pub(super) async fn import(call: &Call) -> Answer {
     if matches!(step, ImportStep::Begin { .. } | ImportStep::Nodes { .. }) {
         space::require(call)?;
     }
+    if let ImportStep::Nodes { nodes } = &step {
+        check_limits(call, nodes)?;
+    }
     // The log refuses the step if the users change after this check.
     let mut cluster = ClusterState::default();
     call.member().state().models().share(&mut cluster);
@@ -151,6 +156,20 @@ pub(super) async fn export(call: &Call) -> Answer {
         StatusCode::OK,
         &json!({"nodes": STANDARD.encode(nodes.map_err(unreadable)?.to_bytes())}),
     ))
+}
+
+/// Refuses nodes that clients could not write again. Otherwise they would fail only after the migration.
+fn check_limits(call: &Call, nodes: &[Node]) -> Result<(), ApiError> {
+    let config = &call.member().config;
+    let limits = config.zookeeper.to_service(config).limits;
+    for node in nodes {
+        if let Some((limit, bytes)) = node.excess(limits, config.zookeeper.request_size_max) {
+            let (path, option) = (node.path.chars().take(SHOWN_CHARS_MAX).collect::<String>(), limit.name());
+            let why = format!("cannot import {path:?}: it needs {option} = {bytes} on all members");
+            return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(option));
+        }
+    }
+    Ok(())
 }
 
 fn session_id(text: &str) -> Option<SessionId> {

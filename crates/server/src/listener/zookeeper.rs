@@ -3,6 +3,7 @@
 mod users;
 mod words;
 
+use crate::etcd::disk_alarm::reached_limit;
 use crate::etcd::groups::is_outside_first;
 use crate::etcd::tunnel::{self, Carried};
 use crate::etcd::{Member, joining};
@@ -15,13 +16,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_etcd::Limit::AnswerTimeout;
 use synod_protocols::NodeId;
 use synod_runtime::keys::random;
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::Stream;
 use synod_service::zookeeper_request;
-use synod_zookeeper::protocol::{FRAME_BYTES_MAX, split_frame};
+use synod_zookeeper::Limit;
+use synod_zookeeper::protocol::split_frame;
 use synod_zookeeper::service::{Client, Conditions, ConnectionId, Output, is_ordinary};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
@@ -150,12 +153,21 @@ fn turn(member: &Member, api: &ZooKeeper) {
             Output::Submit { token, request } => {
                 api.tokens.borrow_mut().insert(member.submit(zookeeper_request(request)), token);
             }
+            Output::Refused(limit) => {
+                let cause = (limit == Limit::Quota).then(|| reached_limit(member)).flatten();
+                count(member, cause.map_or(limit.name(), |cause| cause.name()), limit.reason());
+            }
             Output::Send { connection, .. }
             | Output::Close { connection, .. }
             | Output::Verify { connection, .. } => {
-                if let Some(mailbox) = api.mailboxes.borrow().get(&connection) {
-                    // Ignore send errors: the connection has ended.
-                    let _ = mailbox.outputs.send(counted(&mailbox.client, output));
+                let mut mailboxes = api.mailboxes.borrow_mut();
+                let Some(mailbox) = mailboxes.get(&connection) else { continue };
+                let output = counted(member, &mailbox.client, output);
+                let is_last = matches!(output, Output::Close { .. });
+                // Ignore send errors: the connection has ended.
+                let _ = mailbox.outputs.send(output);
+                if is_last {
+                    mailboxes.remove(&connection);
                 }
             }
         }
@@ -165,13 +177,19 @@ fn turn(member: &Member, api: &ZooKeeper) {
     }
 }
 
+/// Counts and logs a refusal by the limit that `option` sets.
+fn count(member: &Member, option: &'static str, why: &str) {
+    member.service().clients.calls.limits.count(option, &format!("ZooKeeper's API: {why}"));
+}
+
 /// Counts frames in `answer-buffer`. If it is full, only clients that read in time get small ones.
-fn counted(client: &ClientConnection, output: Output) -> Output {
+fn counted(member: &Member, client: &ClientConnection, output: Output) -> Output {
     let Output::Send { connection, bytes } = output else { return output };
     if client.unread_bytes() + bytes.len() < LARGE_BYTES || client.has_room_for_changes() {
         Output::Send { connection, bytes: client.count_streamed(bytes) }
     } else {
-        Output::Close { connection, why: "unread replies and events exceed answer-buffer" }
+        count(member, Limit::Events.name(), Limit::Events.reason());
+        Output::Close { connection, why: Limit::Events.reason() }
     }
 }
 
@@ -180,7 +198,8 @@ async fn send(member: &Member, writer: &mut WriteHalf<Stream>, bytes: &[u8]) -> 
         writer.write_all(bytes).await?;
         writer.flush().await
     };
-    timeout(member.config.answer_timeout, sent).await?
+    let sent = timeout(member.config.answer_timeout, sent).await;
+    sent.inspect_err(|_| count(member, AnswerTimeout.name(), "a client has stopped reading"))?
 }
 
 /// A connection that the service knows, until this value is dropped.
@@ -245,18 +264,17 @@ impl<'a> Connection<'a> {
     fn pass_frames(&self, buffer: &mut BytesMut) -> bool {
         let (mut service, now) = (self.api.service.borrow_mut(), clock::now());
         while service.wants_frames(self.id) {
-            match split_frame(buffer, FRAME_BYTES_MAX) {
+            match split_frame(buffer, self.member.config.zookeeper.request_size_max as usize) {
                 Ok(Some(frame)) => service.on_frame(now, self.id, frame),
                 Ok(None) => break,
-                Err(_) => {
-                    service.close(self.id, "the client has sent a frame above 1 MiB, or another protocol")
-                }
+                Err(_) if service.is_admitted(self.id) => service.close_at(self.id, Limit::RequestSize),
+                Err(_) => service.close(self.id, "the client has sent a long frame, or another protocol"),
             }
         }
         self.buffered_bytes.set(buffer.len());
         let held = buffer.len() + service.queued_bytes(self.id);
         if !self.client.hold(held) && held > LARGE_BYTES {
-            service.close(self.id, "waiting requests exceed request-buffer");
+            service.close_at(self.id, Limit::RequestBuffer);
         }
         service.wants_frames(self.id)
     }

@@ -148,7 +148,9 @@ pub(crate) async fn body(
     let (mut bytes, deadline) = (BytesMut::new(), Instant::now() + wait);
     loop {
         let frame = timeout_at(deadline, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
-        let frame = frame.map_err(|_| ApiError::malformed("the request did not arrive in time"))?;
+        let frame = frame.map_err(|_| {
+            ApiError::malformed("the request did not arrive in time").at(Limit::AnswerTimeout.name())
+        })?;
         let Some(frame) = frame else { return Ok(bytes.freeze()) };
         let frame = frame.map_err(|_| ApiError::malformed("the request was incomplete"))?;
         if let Some(data) = frame.data_ref() {
@@ -157,7 +159,8 @@ pub(crate) async fn body(
                     StatusCode::PAYLOAD_TOO_LARGE,
                     "too-large",
                     format!("the body is too large: send at most {bytes_max} bytes"),
-                ));
+                )
+                .at(Limit::RequestSize.name()));
             }
             bytes.extend_from_slice(data);
         }

@@ -129,6 +129,7 @@ fn blocking_queries_leave_connections_to_others_and_end_with_their_own() {
     });
     await_blocked(config, waiting.len());
     assert_eq!(ask(address(config), "GET", target, &[], "").status, 429);
+    assert!(crate::limit_options::refusals(config.client_address(), "client-connections-max") > 0);
     drop(waiting);
     await_blocked(config, 0);
 }

@@ -55,13 +55,14 @@ fn each_label_of_the_refusals_is_a_documented_option_that_its_errors_name() {
     let labels: Vec<&str> = labels.filter_map(|rest| rest.split('"').next()).collect();
     assert!(Limit::NAMES.iter().all(|name| labels.contains(name)));
     let is_option = |name: &str| {
-        let error = serde_json::from_value::<Config>(json!({name: []})).expect_err("no limit is a list");
+        let file = name.rsplit('.').fold(json!([]), |value, key| json!({key: value}));
+        let error = serde_json::from_value::<Config>(file).expect_err("no limit is a list");
         !error.to_string().contains("unknown field")
     };
     assert!(!is_option("key-size"));
     let guide = include_str!("../../../../docs/configuration.md");
     let keys: String = guide.lines().filter_map(|row| row.split('|').nth(1)).collect();
-    for name in labels {
+    for name in labels.into_iter().filter(|name| *name != "fixed") {
         assert!(is_option(name) && keys.contains(&format!("`{name}`")), "{name}");
     }
     assert!(Refusal::BUSY.at(Limit::Logins).text_and_reason().1.contains("logins-max"));

@@ -19,7 +19,7 @@ use synod_client::failure::{Done, Failure};
 use synod_client::progress::Progress;
 use synod_client::runtime::{asked_to_stop, block_on};
 use synod_protocols::Wire;
-use synod_zookeeper::protocol::{Stat, Zxid};
+use synod_zookeeper::protocol::{FRAME_BYTES_MAX, Stat, Zxid};
 use synod_zookeeper::{ImportStep, Node};
 
 pub const EXAMPLE: &str = "\
@@ -147,7 +147,11 @@ impl Import<'_> {
         while let Some(nodes) = walk.next().await? {
             nodes.iter().for_each(|node| expected.add(&comparable(node)));
             for nodes in steps(nodes) {
-                self.step(ImportStep::Nodes { nodes }).await?;
+                // A member cannot name a node whose request it has not read to the end.
+                let large =
+                    nodes.iter().find(|node| node.stat.data_length as usize > FRAME_BYTES_MAX).map(advice);
+                let copied = self.step(ImportStep::Nodes { nodes }).await;
+                copied.map_err(|failure| large.iter().fold(failure, |failure, line| failure.with(line)))?;
             }
             self.progress.set_message(format!("{} nodes copied", expected.count));
         }
@@ -220,6 +224,15 @@ impl Checksum {
 fn comparable(node: &Node) -> Node {
     let cversion = node.stat.cversion.wrapping_add(node.stat.num_children);
     Node { stat: Stat { cversion, num_children: 0, ..node.stat }, ..node.clone() }
+}
+
+/// Returns the advice for a node above the default limit.
+fn advice(Node { path, stat, .. }: &Node) -> String {
+    format!(
+        "{path} has {} bytes. Check that the members' options request-size-max and \
+         zookeeper.request-size-max are as high as the source's jute.maxbuffer.",
+        stat.data_length
+    )
 }
 
 /// Divides nodes into log entries.

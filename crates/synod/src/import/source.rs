@@ -8,7 +8,7 @@ use synod_client::zookeeper::{Reply, Session};
 use synod_zookeeper::Node;
 use synod_zookeeper::protocol::{Acl, ErrorCode, Request, Response, SessionId, Zxid};
 
-/// Maximum number of nodes that are read at a time. Each can have a megabyte, also in the source's memory.
+/// Maximum number of nodes that are read at a time. All are in memory, also at the source.
 const NODES_MAX: usize = 128;
 /// Nodes that every server creates itself.
 const BUILT_IN: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];

@@ -15,7 +15,7 @@ pub use records::{
 pub use request::{Create, CreateForm, Request, SetWatches, opcode};
 pub use response::Response;
 
-/// Maximum length of a request's frame, in bytes. A longer one closes the connection.
+/// ZooKeeper's default for the maximum length of a request's frame, `jute.maxbuffer`, in bytes.
 pub const FRAME_BYTES_MAX: usize = 0xf_ffff;
 /// Xid of an [`Event`].
 pub const EVENT_XID: i32 = -1;

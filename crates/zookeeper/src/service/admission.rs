@@ -5,10 +5,10 @@
 
 use super::{Access, Client, ConnectionId, Login, Output, Turn};
 use crate::acl::{Caller, digest_id};
+use crate::limits::Limit;
 use crate::protocol::{ErrorCode, Id};
+use crate::tree::Failure;
 
-/// Maximum number of identities and logins of a connection. A further one fails.
-const CREDENTIALS_MAX: usize = 64;
 /// Maximum size of a credential, in bytes. A larger one fails.
 const CREDENTIAL_BYTES_MAX: usize = 1_024;
 
@@ -81,13 +81,17 @@ impl Admission {
         scheme: &str,
         credential: &[u8],
         turn: &mut Turn<'_>,
-    ) -> Result<(), ErrorCode> {
-        let has_room = self.caller.ids.len() + self.logins.len() < CREDENTIALS_MAX;
+    ) -> Result<(), Failure> {
+        let has_room = self.caller.ids.len() + self.logins.len() < turn.config.credentials_max;
         match scheme {
-            "digest" | "synod" if has_room && credential.len() <= CREDENTIAL_BYTES_MAX => {}
+            "digest" | "synod" if !has_room => return Err(Limit::Credentials.into()),
+            "digest" | "synod" if credential.len() > CREDENTIAL_BYTES_MAX => {
+                return Err(Limit::CredentialSize.into());
+            }
+            "digest" | "synod" => {}
             "x509" if self.has_certificate() => return Ok(()),
             "ip" => return Ok(()),
-            _ => return Err(ErrorCode::AUTH_FAILED),
+            _ => return Err(ErrorCode::AUTH_FAILED.into()),
         }
         let id = digest_id(credential);
         if scheme == "digest" && !self.caller.ids.contains(&id) {

@@ -9,10 +9,11 @@ use super::{
     UNTRUSTED, is_ordinary, rejection,
 };
 use crate::command::{Applied, Attachment, Command, Written};
+use crate::limits::Limit;
 use crate::protocol::{
     Acl, ConnectRequest, ConnectResponse, ErrorCode, Event, Request, Response, SessionId, Zxid, opcode,
 };
-use crate::tree::{Change, DETACHED, separate};
+use crate::tree::{Change, DETACHED, Failure, limit_of, separate};
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 use std::collections::VecDeque;
@@ -34,8 +35,6 @@ const QUEUED_BYTES_MAX: usize = 1 << 20;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Size of the unsent output at which requests wait for the client to read, in bytes.
 const CONGESTED_BYTES: usize = 256 << 10;
-/// Size of the unsent output at which a further event closes the connection, in bytes.
-const UNSENT_BYTES_MAX: usize = 32 << 20;
 /// Size of a turn's reads at which further ones pause, in bytes. The host counts replies only after the turn.
 const TURN_READ_BYTES_MAX: usize = 16 << 20;
 /// Pause before a request is repeated that the replica had no room for.
@@ -68,6 +67,8 @@ pub(super) struct Connection {
     pub(super) has_input_ended: bool,
     /// Reason for closing the connection. No frame is added to the output afterwards.
     closing: Option<&'static str>,
+    /// Limits that have refused requests since the last turn.
+    reached: Vec<Limit>,
     /// Its entry in the deadlines of the service.
     pub(super) deadline: Time,
 }
@@ -143,6 +144,7 @@ impl Connection {
             received: 0,
             has_input_ended: false,
             closing: None,
+            reached: Vec::new(),
             deadline: Time::ZERO,
         }
     }
@@ -179,28 +181,40 @@ impl Connection {
                 ConnectResponse { password, read_only, ..Default::default() }.encode(&mut self.output.frames);
                 self.close(DETACHED);
             }
-            (State::Waiting, Reply::Applied(Applied::Written(written))) => self.written = written.into(),
+            (State::Waiting, Reply::Applied(Applied::Written(written))) => {
+                self.reached.extend(written.iter().filter_map(|written| written.limit));
+                self.written = written.into();
+            }
             // The writes are still in the queue. They are proposed again after a new check.
             (State::Waiting, Reply::Applied(Applied::UsersChanged)) => {}
             (State::Waiting, Reply::Failed(ClientError::Busy)) => self.state = State::Busy,
             (State::Waiting, Reply::Reached) => self.state = State::Synced,
-            (_, reply) => self.close(reason(&reply)),
+            (_, reply) => self.on_failure(&reply),
         }
     }
 
     pub(super) fn on_renewed(&mut self, reply: &Reply) {
         match reply {
             Reply::Renewed(true) => self.renewal.on_confirmed(),
-            reply => self.close(reason(reply)),
+            reply => self.on_failure(reply),
+        }
+    }
+
+    fn on_failure(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Applied(Applied::Refused(why)) => self.close(why),
+            Reply::Renewed(_) => self.close(DETACHED),
+            Reply::Failed(ClientError::Busy) => self.close_at(Limit::Requests),
+            Reply::Failed(ClientError::DiskFull) => self.close_at(Limit::Disk),
+            Reply::Failed(ClientError::Damaged) => self.close(UNTRUSTED),
+            Reply::Failed(ClientError::TooLarge) => self.close_at(Limit::RequestSize),
+            _ => self.close("no quorum has answered a request in time"),
         }
     }
 
     /// Sends the event of a watched change, after the replies to all earlier writes.
     pub(super) fn on_change(&mut self, now: Time, change: &Change, stats: &mut Stats) {
         self.event_bytes += change.bytes();
-        if self.output.unsent_bytes() > UNSENT_BYTES_MAX {
-            self.close("the client does not read its events");
-        }
         if self.closing.is_none() && self.admission.caller.may(Acl::READ, &change.acl) {
             self.reply_to_writes_before(now, change.zxid, stats);
             self.output.push_event(&change.event, change.zxid, stats);
@@ -209,6 +223,15 @@ impl Connection {
 
     pub(super) fn close(&mut self, why: &'static str) {
         self.closing.get_or_insert(why);
+    }
+
+    pub(super) fn close_at(&mut self, limit: Limit) {
+        self.reached.extend(self.closing.is_none().then_some(limit));
+        self.close(limit.reason());
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.output.unsent_bytes()
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -250,6 +273,7 @@ impl Connection {
         }
         self.paused_until.take_if(|until| *until <= turn.now);
         while self.may_run(turn) && self.step(turn)? {}
+        turn.out.extend(self.reached.drain(..).map(Output::Refused));
         if !self.output.frames.is_empty() && self.admission.is_current(turn.users_revision) {
             let bytes = Bytes::from(mem::take(&mut self.output.frames));
             self.output.passed_bytes += bytes.len();
@@ -317,7 +341,8 @@ impl Connection {
             }
             (_, Some(Queued { request: Request::Auth { scheme, credential }, .. })) => {
                 let result = self.admission.add(self.id, scheme, credential, turn);
-                self.conclude(result.map(|()| Response::Empty), turn);
+                let result = self.counted(result.map(|()| Response::Empty))?;
+                self.conclude(result, turn);
             }
             (_, Some(head)) if *turn.read_bytes >= TURN_READ_BYTES_MAX && head.request != Request::Ping => {
                 self.paused_until = Some(turn.now + SCAN_PAUSE);
@@ -333,6 +358,9 @@ impl Connection {
         let timeout = wanted.max(turn.config.session_timeout_min).min(turn.config.session_timeout_max);
         let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
         if session == SessionId::default() {
+            if turn.tree.sessions().len() as u64 >= turn.config.limits.leases_max {
+                return self.close_at(Limit::Sessions);
+            }
             password = Bytes::copy_from_slice(&self.client.password);
         }
         let password_hash = Bytes::copy_from_slice(&Sha1::digest(&password));
@@ -355,7 +383,8 @@ impl Connection {
         }
         let attachment = self.attachment.expect("requests run after the handshake");
         let caller = self.admission.caller.clone();
-        let command = Command::Write { attachment, caller, users_revision: turn.users_revision, frames };
+        let (users_revision, limits) = (turn.users_revision, turn.config.limits);
+        let command = Command::Write { attachment, caller, users_revision, limits, frames };
         self.state = State::Waiting;
         self.submit(Purpose::Request, ReplicaRequest::Propose(command.to_log()), turn);
     }
@@ -368,23 +397,33 @@ impl Connection {
         let is_scan = matches!(request, Request::CountDescendants { .. } | Request::GetEphemerals { .. });
         let result = if let Request::CountDescendants { path } = request {
             let mut count = if let State::Counting(count) = state { count } else { Count::default() };
-            let Some(result) = separate(reader.count(path, &mut count))?.transpose() else {
+            let Some(result) = reader.count(path, &mut count).transpose() else {
                 (self.state, self.paused_until) = (State::Counting(count), Some(now + SCAN_PAUSE));
                 return Ok(());
             };
             result
         } else {
-            separate(reader.execute(request))?
+            reader.execute(request)
         };
+        let Reader { missed, acl_bytes, .. } = reader;
+        let result = self.counted(result)?;
         self.paused_until =
             (is_scan || matches!(result, Err(ErrorCode::MARSHALLING))).then(|| now + SCAN_PAUSE);
-        let Reader { missed, acl_bytes, .. } = reader;
         *turn.read_bytes += acl_bytes + result.as_ref().map_or(0, Response::bytes);
         for event in missed {
             self.output.push_event(&event, Zxid(-1), turn.stats);
         }
         self.conclude(result, turn);
         Ok(())
+    }
+
+    /// Returns the reply for a result, and notes its limit.
+    fn counted(
+        &mut self,
+        result: Result<Response, Failure>,
+    ) -> Result<Result<Response, ErrorCode>, ModelError> {
+        self.reached.extend(limit_of(&result));
+        separate(result)
     }
 
     /// Answers the head of the queue without the log. Some errors also close the connection.
@@ -407,26 +446,26 @@ impl Connection {
                 return self.close("the client has too many watches");
             }
             (Request::Unsupported(opcode::SASL), _) => Some("the client wants SASL, which is not supported"),
-            (_, Err(ErrorCode::AUTH_FAILED)) => Some("the client's scheme or credential is not supported"),
+            (_, Err(ErrorCode::AUTH_FAILED)) => Some("the client's scheme or credential was refused"),
             (_, Err(ErrorCode::UNIMPLEMENTED)) => Some("the client has sent an unknown operation"),
             _ => None,
         };
-        self.reply(turn.now, &Written { zxid, result }, turn.stats);
+        self.reply(turn.now, zxid, &result, turn.stats);
     }
 
     fn reply_to_writes_before(&mut self, now: Time, end: Zxid, stats: &mut Stats) {
         while self.written.front().is_some_and(|written| written.zxid < end) {
             let written = self.written.pop_front().expect("just seen");
             stats.writes += 1;
-            self.reply(now, &written, stats);
+            self.reply(now, written.zxid, &written.result, stats);
         }
     }
 
-    fn reply(&mut self, now: Time, Written { zxid, result }: &Written, stats: &mut Stats) {
+    fn reply(&mut self, now: Time, zxid: Zxid, result: &Result<Response, ErrorCode>, stats: &mut Stats) {
         let Queued { xid, frame, arrived, .. } = self.queue.pop_front().expect("each reply has a request");
         self.queued_bytes -= frame.len();
         self.output.frames.reserve(result.as_ref().map_or(0, Response::bytes));
-        Response::encode(xid, *zxid, result, &mut self.output.frames);
+        Response::encode(xid, zxid, result, &mut self.output.frames);
         self.output.count += 1;
         stats.count_reply(now.since(arrived));
     }
@@ -458,17 +497,4 @@ impl Connection {
 /// True if a client may send the request without a login. No write behind `Close` is applied.
 fn precedes_login(request: &Request) -> bool {
     matches!(request, Request::Auth { .. } | Request::Ping | Request::Close | Request::Unsupported(_))
-}
-
-/// Returns the reason for closing a connection after this reply.
-fn reason(reply: &Reply) -> &'static str {
-    match reply {
-        Reply::Applied(Applied::Refused(why)) => why,
-        Reply::Renewed(_) => DETACHED,
-        Reply::Failed(ClientError::Busy) => "this member has too many requests",
-        Reply::Failed(ClientError::DiskFull) => "a disk is full",
-        Reply::Failed(ClientError::Damaged) => UNTRUSTED,
-        Reply::Failed(ClientError::TooLarge) => "a request exceeds request-size-max",
-        _ => "no quorum has answered a request in time",
-    }
 }

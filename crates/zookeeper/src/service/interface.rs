@@ -1,6 +1,7 @@
 //! Types that the service and its host exchange.
 
 use crate::command::Applied;
+use crate::limits::{Limit, Limits};
 use crate::protocol::{Id, SessionId};
 use bytes::Bytes;
 use core::net::SocketAddr;
@@ -23,6 +24,12 @@ pub struct Config {
     /// Size of one turn's events in bytes, with their ACLs. Beyond it, each connection that has had more than
     /// an equal share is closed. So a turn has at most about twice as much. Default 128 MiB.
     pub event_bytes_max: usize,
+    /// Size of a connection's unsent output at which a further event closes it, in bytes. Default 64 MiB.
+    pub unsent_bytes_max: usize,
+    /// Maximum number of identities and logins of a connection. A further one fails. Default 64.
+    pub credentials_max: usize,
+    /// Limits of nodes, sessions and replies.
+    pub limits: Limits,
     /// True if clients need no user, although the cluster checks permissions. Default false.
     pub allows_anonymous: bool,
     /// Identity to which no ACL applies. Default none.
@@ -37,6 +44,9 @@ impl Default for Config {
             leaderless_max: Duration::from_secs(2),
             watch_bytes_max: 512 << 20,
             event_bytes_max: 128 << 20,
+            unsent_bytes_max: 64 << 20,
+            credentials_max: 64,
+            limits: Limits::default(),
             allows_anonymous: false,
             super_user: None,
         }
@@ -86,6 +96,8 @@ pub enum Output {
         /// The reason. [`is_ordinary`](super::is_ordinary) tells if an operator needs it.
         why: &'static str,
     },
+    /// Counts and logs a refusal. It precedes the reply, or the end of the connection.
+    Refused(Limit),
     /// Passes a request to the replica. The host then calls [`on_reply`](super::Service::on_reply).
     Submit {
         /// Returned with the reply.

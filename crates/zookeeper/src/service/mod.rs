@@ -28,6 +28,7 @@ pub use interface::{
 };
 
 use crate::command::{Applied, Attachment, Command};
+use crate::limits::Limit;
 use crate::protocol::SessionId;
 use crate::tree::{Change, Changes, DETACHED, IMPORTING, Tree};
 use bytes::Bytes;
@@ -126,6 +127,13 @@ impl Service {
     pub fn close(&mut self, id: ConnectionId, why: &'static str) {
         if let Some(connection) = self.wake(id) {
             connection.close(why);
+        }
+    }
+
+    /// Closes a connection that has reached a limit of the host.
+    pub fn close_at(&mut self, id: ConnectionId, limit: Limit) {
+        if let Some(connection) = self.wake(id) {
+            connection.close_at(limit);
         }
     }
 
@@ -234,8 +242,10 @@ impl Service {
         for change @ Change { event, .. } in &changes.nodes {
             for id in self.watches.trigger(event) {
                 let connection = self.connections.get_mut(&id).expect("watches end with their connection");
-                if bytes > bytes_max && connection.event_bytes > share {
-                    connection.close("too many events are due at once for answer-buffer");
+                if bytes > bytes_max && connection.event_bytes > share
+                    || connection.unsent_bytes() > self.config.unsent_bytes_max
+                {
+                    connection.close_at(Limit::Events);
                 }
                 connection.on_change(now, change, &mut self.stats);
                 bytes += change.bytes();

@@ -3,9 +3,10 @@
 use super::watches::{ANY, CHILDREN, DATA, Kinds, PERSISTENT, RECURSIVE};
 use super::{ConnectionId, Turn};
 use crate::acl::Caller;
+use crate::limits::Limit;
 use crate::path;
 use crate::protocol::{Acl, ErrorCode, Event, EventKind, Request, Response, SessionId, SetWatches, opcode};
-use crate::tree::{Failure, RESPONSE_BYTES_MAX, Record, separate};
+use crate::tree::{Failure, Record, separate};
 use std::collections::BTreeMap;
 
 /// A connection during a read.
@@ -46,7 +47,7 @@ impl Reader<'_, '_> {
             }
             Request::GetChildren { path, watch, with_stat } => {
                 let node = self.permitted(Acl::READ, path)?;
-                let names = tree.children(path, &node)?;
+                let names = tree.children(path, &node, self.turn.config.limits.result_bytes_max)?;
                 self.maybe_watch(*watch, path, CHILDREN)?;
                 Response::Children(names, with_stat.then(|| node.stat()))
             }
@@ -111,8 +112,9 @@ impl Reader<'_, '_> {
             }
             let result = separate(self.execute(&operation))?;
             bytes += result.as_ref().map_or(0, Response::bytes);
-            if bytes + self.acl_bytes > RESPONSE_BYTES_MAX || result == Err(ErrorCode::MARSHALLING) {
-                return Err(ErrorCode::MARSHALLING.into());
+            let is_large = (bytes + self.acl_bytes) as u64 > self.turn.config.limits.result_bytes_max;
+            if is_large || result == Err(ErrorCode::MARSHALLING) {
+                return Err(Limit::ReplySize.into());
             }
             results.push(result);
         }
@@ -153,11 +155,11 @@ impl Reader<'_, '_> {
         Ok(node)
     }
 
-    fn maybe_watch(&mut self, is_wanted: bool, path: &str, kind: Kinds) -> Result<(), ErrorCode> {
+    fn maybe_watch(&mut self, is_wanted: bool, path: &str, kind: Kinds) -> Result<(), Limit> {
         if is_wanted { self.watch(path, kind) } else { Ok(()) }
     }
 
-    fn watch(&mut self, path: &str, kind: Kinds) -> Result<(), ErrorCode> {
+    fn watch(&mut self, path: &str, kind: Kinds) -> Result<(), Limit> {
         self.turn.watches.add(self.id, path, kind, self.turn.config.watch_bytes_max)
     }
 }

@@ -1,8 +1,9 @@
 //! The watches of all connections of a member.
 
 use super::ConnectionId;
+use crate::limits::Limit;
 use crate::path;
-use crate::protocol::{ErrorCode, Event, EventKind};
+use crate::protocol::{Event, EventKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -42,13 +43,13 @@ impl Watches {
         path: &str,
         kind: Kinds,
         bytes_max: usize,
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<(), Limit> {
         if self.has(id, path, kind) {
             return Ok(());
         }
         let (owned, bytes) = (self.by_connection.entry(id).or_default(), WATCH_BYTES + path.len());
         if self.bytes + bytes > bytes_max || owned.bytes + bytes > bytes_max / CONNECTION_SHARE {
-            return Err(ErrorCode::QUOTA_EXCEEDED);
+            return Err(Limit::Watches);
         }
         (self.bytes, owned.bytes) = (self.bytes + bytes, owned.bytes + bytes);
         let watchers = self.by_kind[kind.ilog2() as usize].entry(path.into());

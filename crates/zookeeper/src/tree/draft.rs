@@ -3,9 +3,9 @@
 //! Each operation checks its conditions in ZooKeeper's order, because clients see which error wins.
 
 use super::layout::{Kind, Record, corrupt, ephemeral_bytes};
-use super::sessions::EPHEMERAL_BYTES_MAX;
 use super::{Change, Failure, Tree};
 use crate::acl::{Caller, StoredAcl};
+use crate::limits::{Limit, Limits};
 use crate::path;
 use crate::protocol::{
     ANY_VERSION, Acl, Create, CreateForm, ErrorCode, Event, EventKind, Request, Response, SessionId, Zxid,
@@ -15,10 +15,6 @@ use synod_replica::model::{Context, ModelError};
 
 /// Maximum TTL of a node, as in ZooKeeper: about 35 years. A longer one is a bad argument.
 const TTL_MS_MAX: i64 = 0xff_ffff_ffff;
-/// Number of timers and sessions at which further containers and nodes with a TTL exceed the quota.
-const LEASES_MAX: usize = 1_000_000;
-/// Maximum size of the ACLs that a multi touches, in bytes. Its next operation exceeds the quota.
-const MULTI_ACL_BYTES_MAX: usize = 32 << 20;
 
 /// Changes with one zxid, on top of the tree.
 pub(super) struct Draft<'a> {
@@ -29,6 +25,19 @@ pub(super) struct Draft<'a> {
     /// Size of the ephemeral nodes that were created, in bytes.
     ephemeral_bytes: u64,
     acl_bytes: usize,
+}
+
+/// The sender of a write, with the limits of its member.
+pub(super) struct Writer<'a> {
+    pub(super) session: SessionId,
+    pub(super) caller: &'a Caller,
+    pub(super) limits: Limits,
+}
+
+impl Writer<'_> {
+    fn resolve(&self, acl: &[Acl]) -> Result<StoredAcl, Failure> {
+        Ok(self.caller.resolve(acl, self.limits.acl_bytes_max)?.ok_or(Limit::AclSize)?)
+    }
 }
 
 /// Result of a draft.
@@ -53,15 +62,11 @@ impl<'a> Draft<'a> {
         self.edits
     }
 
-    pub(super) fn execute(
-        &mut self,
-        session: SessionId,
-        caller: &Caller,
-        request: Request,
-    ) -> Result<Response, Failure> {
+    pub(super) fn execute(&mut self, writer: &Writer<'_>, request: Request) -> Result<Response, Failure> {
+        let caller = writer.caller;
         match request {
-            _ if self.acl_bytes > MULTI_ACL_BYTES_MAX => Err(ErrorCode::QUOTA_EXCEEDED.into()),
-            Request::Create(create) => self.create(session, caller, create),
+            _ if self.acl_bytes as u64 > writer.limits.result_bytes_max => Err(Limit::MultiSize.into()),
+            Request::Create(create) => self.create(writer, create),
             Request::Delete { path, version } => self.delete(caller, &path, version),
             Request::Check { path, version } => {
                 let node = self.permitted(caller, Acl::READ, valid(&path)?)?;
@@ -77,7 +82,7 @@ impl<'a> Draft<'a> {
                 self.replace(&path, old, new)
             }
             Request::SetAcl { path, acl, version } => {
-                let (path, acl) = (valid(&path)?, caller.resolve(&acl)?);
+                let (path, acl) = (valid(&path)?, writer.resolve(&acl)?);
                 let old = self.permitted(caller, Acl::ADMIN, path)?;
                 check_version(old.aversion, version)?;
                 let new = Record { aversion: next_version(old.aversion), acl, ..old.clone() };
@@ -112,25 +117,30 @@ impl<'a> Draft<'a> {
         self.edits.nodes.entry(path.to_owned()).or_insert(Edit { before, after: None }).after = after;
     }
 
-    fn create(&mut self, session: SessionId, caller: &Caller, create: Create) -> Result<Response, Failure> {
-        let kind = kind_of(&create, session)?;
+    fn create(&mut self, writer: &Writer<'_>, create: Create) -> Result<Response, Failure> {
+        let kind = kind_of(&create, writer.session)?;
         let parent_path = if create.path == path::ROOT { path::ROOT } else { parent_of(&create.path)? };
-        let acl = caller.resolve(&create.acl)?;
-        let parent = self.permitted(caller, Acl::CREATE, parent_path)?;
+        let acl = writer.resolve(&create.acl)?;
+        let parent = self.permitted(writer.caller, Acl::CREATE, parent_path)?;
         let path = match create.flags {
             Create::SEQUENTIAL | Create::EPHEMERAL_SEQUENTIAL | Create::TTL_SEQUENTIAL => {
                 format!("{}{:010}", create.path, parent.created)
             }
             _ => create.path.clone(),
         };
-        if self.get(valid(&path)?)?.is_some() {
+        if self.get(&path)?.is_some() {
             return Err(ErrorCode::NODE_EXISTS.into());
+        } else if path.len() as u64 > writer.limits.path_bytes_max {
+            return Err(Limit::PathSize.into());
+        } else if !path::is_valid(&path) {
+            return Err(ErrorCode::BAD_ARGUMENTS.into());
         } else if parent.owner().is_some() {
             return Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS.into());
         } else if parent_path == path::QUOTA {
             return Err(ErrorCode::UNIMPLEMENTED.into());
         }
-        self.reserve(kind, &path)?;
+        self.check_quota()?;
+        self.reserve(kind, &path, writer.limits)?;
         let (zxid, time, data) = (self.zxid, self.time(), create.data.into());
         let node = Record {
             czxid: zxid,
@@ -170,23 +180,31 @@ impl<'a> Draft<'a> {
     }
 
     fn replace(&mut self, path: &str, old: Record, new: Record) -> Result<Response, Failure> {
-        self.reserve(Kind::Persistent, path)?;
+        self.check_quota()?;
         let stat = new.stat();
         self.set(path, Some(old), Some(new));
         Ok(Response::Stat(stat))
     }
 
-    /// Checks the cluster's quota, and the limit for this kind of node.
-    fn reserve(&mut self, kind: Kind, path: &str) -> Result<(), ErrorCode> {
-        let fits = match kind {
-            Kind::Persistent => true,
+    fn check_quota(&self) -> Result<(), Limit> {
+        if self.context.cluster.exceeds_quota { Err(Limit::Quota) } else { Ok(()) }
+    }
+
+    /// Checks the limit for this kind of node.
+    fn reserve(&mut self, kind: Kind, path: &str, limits: Limits) -> Result<(), Limit> {
+        let (fits, limit) = match kind {
+            Kind::Persistent => return Ok(()),
             Kind::Ephemeral { owner } => {
                 self.ephemeral_bytes += ephemeral_bytes(path);
-                self.tree.ephemeral_bytes(owner) + self.ephemeral_bytes <= EPHEMERAL_BYTES_MAX
+                let bytes = self.tree.ephemeral_bytes(owner) + self.ephemeral_bytes;
+                (bytes <= limits.ephemeral_bytes_max, Limit::Ephemerals)
             }
-            Kind::Container | Kind::Ttl { .. } => self.tree.table.leases().len() < LEASES_MAX,
+            Kind::Container | Kind::Ttl { .. } => {
+                let timers = self.tree.table.leases().len().saturating_sub(self.tree.sessions.len());
+                ((timers as u64) < limits.leases_max, Limit::Timers)
+            }
         };
-        if fits && !self.context.cluster.exceeds_quota { Ok(()) } else { Err(ErrorCode::QUOTA_EXCEEDED) }
+        if fits { Ok(()) } else { Err(limit) }
     }
 
     fn permitted(&mut self, caller: &Caller, permission: i32, path: &str) -> Result<Record, Failure> {

@@ -3,8 +3,8 @@
 //! Nodes are in the ordered map, so a large tree needs no memory. Sessions are also in memory.
 //!
 //! A session is a [lease](synod_replica::leases) with the session's id. Each connection of a session begins
-//! with a command, which gives it the next [`Attachment`]. Only the latest may write. So a late write of an
-//! earlier connection is applied before the new connection's first request, or never.
+//! with a command, which gives it the next [`Attachment`](crate::Attachment). Only the latest may write. So a
+//! late write of an earlier connection is applied before the new connection's first request, or never.
 //!
 //! Containers and nodes with a TTL have a *timer* while they have no children: a lease with a negative id.
 
@@ -20,15 +20,14 @@ mod store;
 pub(crate) use changes::{Change, Changes};
 pub(crate) use layout::Record;
 pub use layout::{CONTAINER_DELAY, PREFIX};
-pub(crate) use reads::RESPONSE_BYTES_MAX;
 pub use sessions::SessionInfo;
 
-use crate::acl::Caller;
-use crate::command::{Applied, Attachment, Command, TAG, Written};
+use crate::command::{Applied, Command, TAG, Written};
+use crate::limits::Limit;
 use crate::protocol::{ErrorCode, Request, Response, SessionId, Zxid};
 use bytes::Bytes;
 use children::ChildCache;
-use draft::Draft;
+use draft::{Draft, Writer};
 use layout::{META, Meta, Session};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -60,7 +59,14 @@ pub struct Tree {
 /// Reason why a request has no response.
 pub(crate) enum Failure {
     Refused(ErrorCode),
+    Limit(Limit),
     State(ModelError),
+}
+
+impl From<Limit> for Failure {
+    fn from(limit: Limit) -> Failure {
+        Failure::Limit(limit)
+    }
 }
 
 impl From<ErrorCode> for Failure {
@@ -80,8 +86,14 @@ pub(crate) fn separate<T>(result: Result<T, Failure>) -> Result<Result<T, ErrorC
     match result {
         Ok(value) => Ok(Ok(value)),
         Err(Failure::Refused(code)) => Ok(Err(code)),
+        Err(Failure::Limit(limit)) => Ok(Err(limit.error())),
         Err(Failure::State(error)) => Err(error),
     }
+}
+
+/// Returns the limit that has refused a request, if any.
+pub(crate) fn limit_of<T>(result: &Result<T, Failure>) -> Option<Limit> {
+    if let Err(Failure::Limit(limit)) = result { Some(*limit) } else { None }
 }
 
 impl DataModel for Tree {
@@ -128,11 +140,9 @@ impl DataModel for Tree {
             Command::Connect { session, password_hash, timeout_ms, last_zxid } => {
                 self.connect(context, session, &password_hash, timeout_ms, last_zxid)
             }
-            Command::Write { attachment, caller, frames, .. } => {
-                let written = frames.into_iter().map(|frame| {
-                    let result = separate(self.write(context, attachment, &caller, frame))?;
-                    Ok(Written { zxid: self.zxid(), result })
-                });
+            Command::Write { attachment, caller, limits, frames, .. } => {
+                let writer = Writer { session: attachment.session, caller: &caller, limits };
+                let written = frames.into_iter().map(|frame| self.write(context, &writer, frame));
                 Applied::Written(written.collect::<Result<_, ModelError>>()?)
             }
             Command::Reject { attachment } => {
@@ -232,34 +242,35 @@ impl Tree {
         self.changes.iter_mut().for_each(Changes::lose);
     }
 
-    fn write(
-        &mut self,
-        context: &Context,
-        Attachment { session, .. }: Attachment,
-        caller: &Caller,
-        frame: Bytes,
-    ) -> Result<Response, Failure> {
-        let (_, request) = Request::decode(frame).map_err(|_| ErrorCode::MARSHALLING)?;
-        if !self.sessions.contains_key(&session) {
-            return Err(ErrorCode::SESSION_EXPIRED.into());
-        }
-        let mut draft = Draft::new(self, context);
-        let response = match request {
-            Request::Close => return Ok(self.end_session(context, session).map(|()| Response::Empty)?),
-            Request::Multi(operations) => {
+    fn write(&mut self, context: &Context, writer: &Writer<'_>, frame: Bytes) -> Result<Written, ModelError> {
+        let (mut draft, zxid) = (Draft::new(self, context), self.zxid());
+        let result = match Request::decode(frame) {
+            Err(_) => Err(ErrorCode::MARSHALLING.into()),
+            _ if !self.sessions.contains_key(&writer.session) => Err(ErrorCode::SESSION_EXPIRED.into()),
+            Ok((_, Request::Close)) => {
+                self.end_session(context, writer.session)?;
+                return Ok(Written { zxid: self.zxid(), result: Ok(Response::Empty), limit: None });
+            }
+            Ok((_, Request::Multi(operations))) => {
                 let (count, mut results) = (operations.len(), Vec::new());
                 for operation in operations {
-                    match separate(draft.execute(session, caller, operation))? {
-                        Err(error) => return Ok(failed_multi(count, results.len(), error)),
-                        result => results.push(result),
+                    let result = draft.execute(writer, operation);
+                    match (limit_of(&result), separate(result)?) {
+                        (limit, Err(error)) => {
+                            let result = Ok(failed_multi(count, results.len(), error));
+                            return Ok(Written { zxid, result, limit });
+                        }
+                        (_, result) => results.push(result),
                     }
                 }
-                Response::Multi(results)
+                Ok(Response::Multi(results))
             }
-            request => draft.execute(session, caller, request)?,
+            Ok((_, request)) => draft.execute(writer, request),
         };
-        self.store(context, draft.finish());
-        Ok(response)
+        if result.is_ok() {
+            self.store(context, draft.finish());
+        }
+        Ok(Written { zxid: self.zxid(), limit: limit_of(&result), result: separate(result)? })
     }
 }
 

@@ -3,14 +3,13 @@
 use super::layout::{self, Data, EPHEMERALS, Record, corrupt, numbered_key};
 use super::{Failure, Tree};
 use crate::command::Node;
+use crate::limits::Limit;
 use crate::path;
-use crate::protocol::{ErrorCode, SessionId, Stat, Zxid};
+use crate::protocol::{SessionId, Stat, Zxid};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use synod_replica::model::ModelError;
 
-/// Maximum memory of a list of children or a `multiRead`, in bytes. A larger one is a marshalling error.
-pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Number of nodes in one part of a count.
 const COUNT_PART_NODES: u64 = 4_096;
 
@@ -46,7 +45,7 @@ impl Tree {
         count_max: usize,
     ) -> Result<Vec<(String, Stat)>, ModelError> {
         let mut children = Vec::new();
-        if path::is_valid(path) && after.len() <= path::PATH_BYTES_MAX {
+        if path::is_valid(path) && path.len() + after.len() <= path::PATH_BYTES_MAX {
             self.scan(
                 &self.meta.child_key(path, ""),
                 &self.meta.child_key(path, after),
@@ -121,8 +120,13 @@ impl Tree {
         }
     }
 
-    /// Returns the names of all children, in order.
-    pub(crate) fn children(&self, path: &str, record: &Record) -> Result<Vec<String>, Failure> {
+    /// Returns the names of all children, in order, unless they need more memory than `bytes_max`.
+    pub(crate) fn children(
+        &self,
+        path: &str,
+        record: &Record,
+        bytes_max: u64,
+    ) -> Result<Vec<String>, Failure> {
         if record.children == 0 {
             return Ok(Vec::new());
         } else if let Some(names) = self.child_cache.borrow().get(path) {
@@ -133,10 +137,10 @@ impl Tree {
         self.scan(&self.meta.child_key(path, ""), &[], &mut |name, _| {
             bytes = bytes.saturating_add(name.len());
             names.push(layout::text(name)?.to_owned());
-            Ok(bytes <= RESPONSE_BYTES_MAX && (names.len() as u64) < record.children)
+            Ok(bytes as u64 <= bytes_max && (names.len() as u64) < record.children)
         })?;
-        if bytes > RESPONSE_BYTES_MAX {
-            return Err(ErrorCode::MARSHALLING.into());
+        if bytes as u64 > bytes_max {
+            return Err(Limit::ReplySize.into());
         }
         self.child_cache.borrow_mut().insert(path, &names);
         Ok(names)

@@ -12,10 +12,8 @@ use synod_protocols::Wire;
 use synod_replica::leases::LeaseTerm;
 use synod_replica::model::{Context, ModelError};
 
-/// Maximum number of sessions. The connections of further clients are closed.
-const SESSIONS_MAX: usize = 1 << 18;
-/// Maximum size of a session's ephemeral nodes, because they end in one step. More exceed the quota.
-pub(super) const EPHEMERAL_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of the ephemeral nodes that expire in one step, in bytes. A larger session expires alone.
+const EXPIRY_BYTES_MAX: u64 = 16 << 20;
 /// Number of session ids for each millisecond. Ids follow the clock, so a restored cluster repeats none.
 const IDS_PER_MS: u64 = 1 << 20;
 /// Time from which ids no longer follow the clock, so that they cannot overflow: the year 2109.
@@ -67,8 +65,6 @@ impl Tree {
                 "the client has seen a higher zxid than this cluster has. It comes from another cluster, or \
                  from before a restore: restart it",
             );
-        } else if is_new && self.sessions.len() >= SESSIONS_MAX {
-            return Applied::Refused("there are too many sessions");
         }
         if is_new {
             self.maybe_initialise(context);
@@ -113,8 +109,9 @@ impl Tree {
             if !self.table.leases().may_expire(term, id, grant) {
                 continue;
             }
+            let is_first = bytes == 0;
             bytes += self.ephemeral_bytes(SessionId(id));
-            if bytes > EPHEMERAL_BYTES_MAX {
+            if bytes > EXPIRY_BYTES_MAX && !is_first {
                 self.table.leases_mut().leave_unfinished();
                 break;
             }

@@ -113,6 +113,6 @@ fn one_read_cannot_repeat_the_check_of_a_large_acl_without_limit() {
     member.run(id, &[protect("/", &[(Acl::ALL, "x509", subject.as_str()), (Acl::ALL, "world", "anyone")])]);
     let watches = SetWatches { exist: vec!["/".to_owned(); 2], ..SetWatches::default() };
     assert_eq!(member.run(id, &[Request::SetWatches(watches)]), ["Created /", "Created /", "ok"]);
-    let reads = Request::MultiRead(vec![get("/"); 2_000]);
+    let reads = Request::MultiRead(vec![get("/"); 5_000]);
     assert_eq!(member.run(id, &[reads]), [ErrorCode::MARSHALLING.to_string()]);
 }

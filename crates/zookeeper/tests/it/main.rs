@@ -3,5 +3,6 @@
 mod access;
 mod codec;
 mod connections;
+mod limits;
 mod member;
 mod nodes;

@@ -9,7 +9,7 @@ use synod_replica::map::{AnyMap, MemoryState};
 use synod_replica::model::{Context, DataModel, SharedMap};
 use synod_zookeeper::protocol::*;
 use synod_zookeeper::service::*;
-use synod_zookeeper::{Applied, Command, Tree};
+use synod_zookeeper::{Applied, Command, Limit, Tree};
 
 pub(crate) const PASSWORD: [u8; 16] = [7; 16];
 
@@ -22,6 +22,7 @@ pub(crate) struct Member {
     pub(crate) conditions: Conditions,
     pub(crate) submitted: VecDeque<(Token, ReplicaRequest)>,
     pub(crate) closed: BTreeMap<ConnectionId, &'static str>,
+    pub(crate) refused: Vec<Limit>,
     pub(crate) unread: BTreeMap<ConnectionId, BytesMut>,
 }
 
@@ -41,6 +42,7 @@ impl Member {
             conditions: Conditions { is_trusted: true, has_leader: true, users_revision: None },
             submitted: VecDeque::new(),
             closed: BTreeMap::new(),
+            refused: Vec::new(),
             unread: BTreeMap::new(),
         }
     }
@@ -120,6 +122,7 @@ impl Member {
                 }
                 Output::Close { connection, why } => _ = self.closed.insert(connection, why),
                 Output::Submit { token, request } => self.submitted.push_back((token, request)),
+                Output::Refused(limit) => self.refused.push(limit),
                 Output::Verify { .. } => {}
             }
         }

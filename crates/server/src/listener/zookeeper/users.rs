@@ -44,7 +44,10 @@ impl Proofs {
         let credentials = Credentials::new(&self.caller, authorization);
         let client = Client { member: Rc::clone(&self.member), credentials };
         match client.permit_locally(&check_role).await {
-            Err(refusal) if refusal.is_busy() => return None,
+            Err(refusal) if refusal.is_busy() => {
+                self.caller.connection.note(&refusal);
+                return None;
+            }
             Err(refusal) => {
                 Audited::begin(&client, "ZooKeeper login", false, String::new()).refuse(&refusal.message)
             }

@@ -4,6 +4,7 @@
 
 mod differential;
 mod import;
+mod limits;
 
 use crate::support::{TIMEOUT, again_if_idle};
 use std::path::Path;
@@ -29,13 +30,20 @@ struct Server {
 
 impl Server {
     fn synod() -> Server {
+        Server::synod_with("")
+    }
+
+    /// Starts a member with these lines in its configuration file.
+    fn synod_with(options: &str) -> Server {
         Server::start(|folder, [address, endpoint, peers]| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_synod"));
             command.args(["serve", "--until-stdin-closes", "--name", "n1", "--zookeeper-listen", address]);
-            command.arg(format!("--member=n1={peers},{endpoint}")).arg("--data-dir").arg(folder.join("data"));
-            // A busy machine must not end the only leader's term, or a request.
+            command.arg(format!("--member=n1={peers},{endpoint}")).current_dir(folder);
+            // A busy machine must not end the only leader's term, a request or a session.
             let settings = folder.join("synod.toml");
-            std::fs::write(&settings, "election-timeout = '5s'\nrequest-timeout = '60s'").expect("written");
+            let times = "election-timeout = '5s'\nrequest-timeout = '120s'\nanswer-timeout = '1h'\n\
+                         zookeeper.session-timeout-min = '1h'\nzookeeper.session-timeout-max = '1h'";
+            std::fs::write(&settings, format!("{times}\n{options}")).expect("written");
             command.arg("--config").arg(settings);
             command
         })

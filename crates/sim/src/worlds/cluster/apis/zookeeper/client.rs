@@ -264,8 +264,10 @@ impl Client {
             ErrorCode::OK => Ok(Response::decode(request.opcode(), body).map_err(malformed)?),
             error => Err(error),
         };
+        // A reply does not name its limit.
+        let limit = request.is_write().then(|| ledger.written(xid)?.limit).flatten();
         let (reply, seen) =
-            (Written { zxid, result }, std::mem::replace(&mut self.handshake.last_zxid, zxid));
+            (Written { zxid, result, limit }, std::mem::replace(&mut self.handshake.last_zxid, zxid));
         ensure(zxid >= seen, "order", || {
             format!("{request:?} is answered at {zxid}, after a reply at {seen}")
         })?;

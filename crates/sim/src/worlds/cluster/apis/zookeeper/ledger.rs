@@ -100,7 +100,7 @@ impl Ledger {
     pub(super) fn apply(&mut self, run: &mut Run<'_>, context: &Context, command: Command) -> Checked {
         let mut checks = Vec::new();
         match command {
-            Command::Write { attachment, caller, users_revision, frames } => {
+            Command::Write { attachment, caller, users_revision, limits, frames } => {
                 if frames.len() > 1 {
                     run.reach(WRITES_BATCHED);
                 }
@@ -110,6 +110,7 @@ impl Ledger {
                         attachment,
                         caller: caller.clone(),
                         users_revision,
+                        limits,
                         frames: vec![frame],
                     };
                     match self.step(run, context, &part, &mut checks) {

@@ -49,6 +49,7 @@ situations! {
         CLOSED_WITHOUT_LEADER = "member without a leader closed a connection",
         CLOSED_BY_SNAPSHOT = "installed snapshot closed a connection",
         CLOSED_BY_EVENTS = "too many events closed a connection",
+        REFUSED_BY_LIMIT = "limit of one member refused a write",
     }
 }
 

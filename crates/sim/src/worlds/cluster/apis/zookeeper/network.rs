@@ -3,7 +3,9 @@
 //! A connection keeps the order of its frames, and sometimes delays them for long. So the requests of a
 //! connection can arrive after its client has moved to another member.
 
-use super::{CLOSED_BY_EVENTS, CLOSED_BY_SNAPSHOT, CLOSED_WITHOUT_LEADER, Cluster, Machine};
+use super::{
+    CLOSED_BY_EVENTS, CLOSED_BY_SNAPSHOT, CLOSED_WITHOUT_LEADER, Cluster, Machine, REFUSED_BY_LIMIT,
+};
 use crate::script::Script;
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,6 +14,7 @@ use synod_protocols::Rng;
 use synod_replica::map::StateMap;
 use synod_replica::{ClientError, Outcome};
 use synod_service::{zookeeper_reply, zookeeper_request};
+use synod_zookeeper::Limit;
 use synod_zookeeper::protocol::{Zxid, split_frame};
 use synod_zookeeper::service::{Client, Conditions, Config, ConnectionId, Output, Service, Token};
 
@@ -61,24 +64,28 @@ struct Link {
 }
 
 impl Host {
-    fn new(script: &Script) -> Host {
+    fn new(script: &Script, is_first: bool) -> Host {
         let leaderless_max = Duration::from_nanos(script.election.0 * [1, 2, 16][script.seed as usize % 3]);
         let (session_timeout_min, session_timeout_max) = (Duration::ZERO, Duration::MAX);
         let event_bytes_max = if script.seed % 5 == 1 { 500 } else { usize::MAX };
-        let config = Config {
+        let mut config = Config {
             session_timeout_min,
             session_timeout_max,
             leaderless_max,
             event_bytes_max,
             ..Config::default()
         };
+        // The others must apply this member's writes by its limit: one node for each session.
+        if is_first && script.seed % 5 == 2 {
+            config.limits.ephemeral_bytes_max = 200;
+        }
         Host { service: Service::new(config), links: BTreeMap::new(), tickets: BTreeMap::new(), wakes_at: 0 }
     }
 }
 
 impl Network {
     pub(super) fn new(script: &Script, rng: Rng) -> Network {
-        let hosts = (0..script.size()).map(|_| Host::new(script)).collect();
+        let hosts = (0..script.size()).map(|member| Host::new(script, member == 0)).collect();
         Network { hosts, links: Vec::new(), alarms: BTreeMap::new(), counter: 0, rng }
     }
 
@@ -145,7 +152,10 @@ impl Network {
             // In quarantine, the service must close its connections itself.
             return self.turn(cluster, member);
         }
-        let lost = std::mem::replace(&mut self.hosts[usize::from(member)], Host::new(cluster.run.script));
+        let lost = std::mem::replace(
+            &mut self.hosts[usize::from(member)],
+            Host::new(cluster.run.script, member == 0),
+        );
         lost.links.into_values().for_each(|link| self.respond(cluster, link, None));
     }
 
@@ -174,9 +184,6 @@ impl Network {
                     cluster.run.reach(CLOSED_WITHOUT_LEADER)
                 }
                 Output::Close { why, .. } if why.contains("lagged") => cluster.run.reach(CLOSED_BY_SNAPSHOT),
-                Output::Close { why, .. } if why.contains("many events") => {
-                    cluster.run.reach(CLOSED_BY_EVENTS)
-                }
                 _ => {}
             }
             self.on_output(cluster, member, zxid, output);
@@ -205,6 +212,9 @@ impl Network {
                 host.tickets.insert(self.counter.into(), token);
                 cluster.request(member, self.counter.into(), zookeeper_request(request));
             }
+            Output::Refused(Limit::Events) => cluster.run.reach(CLOSED_BY_EVENTS),
+            Output::Refused(Limit::Ephemerals) => cluster.run.reach(REFUSED_BY_LIMIT),
+            Output::Refused(_) => {}
             Output::Verify { .. } => unreachable!("the service is told of no users"),
         }
     }

@@ -1,0 +1,79 @@
+//! Limits that a member checks before it proposes a command.
+//!
+//! They apply only to what a request writes. So stored records can be read and deleted under any limits.
+
+use super::{Parsed, Reply};
+use crate::command::{Command, Limit, Op, Verb};
+use synod_protocols::Wire;
+
+/// Limits of the member that serves a request. Beyond them, the response has the status 413.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestLimits {
+    /// Maximum number of operations in a transaction, and of checks in a registration or a session.
+    pub ops_max: usize,
+    /// Maximum length of a key in bytes, up to [`KEY_BYTES_MAX`](crate::KEY_BYTES_MAX).
+    pub key_bytes_max: usize,
+    /// Maximum size of a value, in bytes.
+    pub value_bytes_max: usize,
+    /// Maximum size of an encoded session, node, service or check, in bytes.
+    pub record_bytes_max: usize,
+}
+
+impl Default for RequestLimits {
+    fn default() -> RequestLimits {
+        RequestLimits {
+            ops_max: 128,
+            key_bytes_max: 4 << 10,
+            value_bytes_max: 512 << 10,
+            record_bytes_max: 32 << 10,
+        }
+    }
+}
+
+impl RequestLimits {
+    pub(super) fn check(&self, command: &Command) -> Parsed<()> {
+        match command {
+            Command::Txn { ops } => ops.iter().try_for_each(|op| self.check_op(op)),
+            Command::CreateSession { session } => {
+                self.check_count("Session contains too many checks", session.checks.len())?;
+                self.check_record(&session.to_bytes())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check_count(&self, why: &str, count: usize) -> Parsed<()> {
+        if count > self.ops_max {
+            return Err(Reply::text(413, format!("{why} ({count} > {})", self.ops_max)).at(Limit::Ops.name()));
+        }
+        Ok(())
+    }
+
+    fn check_op(&self, op: &Op) -> Parsed<()> {
+        match op {
+            Op::Key { key, verb } => {
+                let Some(content) = verb.content() else { return Ok(()) };
+                // A release creates no key.
+                if !matches!(verb, Verb::Unlock { .. }) {
+                    check_size("Key", key, self.key_bytes_max, Limit::KeySize)?;
+                }
+                check_size("Value", &content.value, self.value_bytes_max, Limit::ValueSize)
+            }
+            Op::Node { verb, node } if verb.sets() => self.check_record(&node.to_bytes()),
+            Op::Service { verb, service, .. } if verb.sets() => self.check_record(&service.to_bytes()),
+            Op::Check { verb, check, .. } if verb.sets() => self.check_record(&check.to_bytes()),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_record(&self, encoded: &[u8]) -> Parsed<()> {
+        check_size("Definition", encoded, self.record_bytes_max, Limit::RecordSize)
+    }
+}
+
+fn check_size(what: &str, bytes: &[u8], max: usize, limit: Limit) -> Parsed<()> {
+    if bytes.len() > max {
+        return Err(Reply::text(413, format!("{what} exceeds {max} byte limit")).at(limit.name()));
+    }
+    Ok(())
+}
