@@ -9,6 +9,7 @@
 //! - [`reads`], [`writes`] and [`session`] serve the clients of linearizable and sequential keyspaces.
 //! - [`weak`] runs one member's replica of a causal or eventual keyspace, on a log of its own.
 
+mod limits;
 pub mod processes;
 pub mod reads;
 pub mod session;
@@ -18,6 +19,7 @@ pub mod transactions;
 pub mod weak;
 pub mod writes;
 
+pub use limits::{KEY_BYTES_MAX, Limit, Limits};
 pub use state::{
     BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, Chunk, Cursor, GROUPS_MAX, Group, GroupCommand, GroupId,
     GroupKey, GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::{Wire, wire_format};
-use synod_replica::leases::LeaseTerm;
+use synod_replica::leases::{LeaseTerm, TTL_MAX};
 use synod_replica::model::locks::{DELAY_MAX, Mode};
 
 /// First byte of a [`Command`] in the log.
@@ -15,8 +15,6 @@ pub(crate) const GUARD_TAG: u8 = 0x81;
 pub const NAME_BYTES_MAX: usize = 256;
 /// Maximum length of a claim's label and of its key, in bytes. A longer one is refused.
 pub const LABEL_BYTES_MAX: usize = 256;
-/// Maximum time to live of a claim. A longer one is refused.
-pub const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A client's request for a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,9 +94,6 @@ pub enum Refusal {
     /// The lock is in a lock-delay.
     #[error("a holder has failed, and its lock-delay has not ended: try again later, or wait for the lock")]
     Delayed,
-    /// See [`CLAIMS_MAX`](crate::CLAIMS_MAX).
-    #[error("the cluster has too many claims on locks: release some, or try again later")]
-    TooMany,
     /// Another claim has this idempotency key.
     #[error("the idempotency key was used for another claim: use a new key")]
     KeyReused,

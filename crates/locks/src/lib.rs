@@ -22,8 +22,9 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use command::{Claim, Command, LABEL_BYTES_MAX, NAME_BYTES_MAX, Refusal, TTL_MAX, check_name};
+pub use command::{Claim, Command, LABEL_BYTES_MAX, NAME_BYTES_MAX, Refusal, check_name};
 pub use estimate::{Estimate, Standing};
 pub use sequencer::{InvalidSequencer, Sequencer, mode_name};
-pub use state::{CLAIMS_MAX, HOLDERS_MAX, Locks, Status};
+pub use state::{HOLDERS_MAX, Locks, Status};
+pub use synod_replica::leases::TTL_MAX;
 pub use synod_replica::model::locks::{DELAY_MAX, Generation, Lock, Mode, Owner};

@@ -18,8 +18,6 @@ use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::locks::{self, Conflict, Generation, Owner};
 use synod_replica::model::{Context, DataModel, ModelError, ModelId, SharedMap, Table};
 
-/// Maximum number of claims and lock-delays in a cluster. Further claims are refused.
-pub const CLAIMS_MAX: usize = 100_000;
 /// Maximum number of holders of a shared lock. Further claims wait.
 pub const HOLDERS_MAX: usize = 256;
 /// Highest id that follows from the leader's clock. Beyond it, ids only count.
@@ -75,6 +73,15 @@ impl Locks {
         Ok(self.status(sequencer.claim)?.is_some_and(|status| status.sequencer.as_ref() == Some(sequencer)))
     }
 
+    /// True if fewer than `max` claims and lock-delays exist, or if the claim's key has been used.
+    pub fn has_room(&self, claim: &Claim, max: usize) -> Result<bool, ModelError> {
+        match &claim.key {
+            _ if self.table.leases().len() < max => Ok(true),
+            Some(key) => Ok(self.table.get(&idempotency_key(key))?.is_some()),
+            None => Ok(false),
+        }
+    }
+
     /// Returns the first `max` claims that wait for a lock.
     pub fn waiting(&self, lock: &str, max: usize) -> Result<Vec<Owner>, ModelError> {
         let mut ids = Vec::new();
@@ -127,9 +134,6 @@ impl Locks {
         {
             let earlier = self.status(Owner(id))?.filter(|earlier| earlier.claim == claim);
             return Ok(earlier.map(Some).ok_or(Refusal::KeyReused));
-        }
-        if self.table.leases().len() >= CLAIMS_MAX {
-            return Ok(Err(Refusal::TooMany));
         }
         // Ids follow the clock, so that the client of a lost history cannot renew a claim after a restore.
         let clock = context.time.0.saturating_mul(1_000).min(CLOCK_ID_MAX) as i64;

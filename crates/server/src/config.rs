@@ -1,11 +1,13 @@
 //! Configuration of a server, with the names of its file and its flags.
 
 mod consul;
+mod http_api;
 mod retention;
 mod units;
 mod url;
 mod zookeeper;
 
+pub use http_api::HttpApiConfig;
 pub use retention::CompactionMode;
 pub(crate) use retention::Retention;
 pub use units::{parse_duration, parse_size};
@@ -58,6 +60,8 @@ pub struct Config {
     pub listen_metrics_urls: Vec<Url>,
     /// Listen address for peers, `host:port`. Default: this member's `peers` address in `members`.
     pub listen_peers: Option<String>,
+    /// Limits of keyspaces, transactions and sagas.
+    pub http_api: HttpApiConfig,
     /// Ports for ZooKeeper's clients. Default none.
     pub zookeeper: ZooKeeperConfig,
     /// TLS of the client port, and of connections to other clusters, services and databases. Default none.
@@ -99,7 +103,8 @@ pub struct Config {
     /// disarms it, as in etcd. Default 0: no quota.
     #[serde(deserialize_with = "size")]
     pub quota_backend_bytes: u64,
-    /// Maximum number of operations in each list of a transaction. Default 128, as in etcd.
+    /// Maximum number of operations in each list of an etcd transaction, and of writes in a keyspace's batch.
+    /// Default 128, as in etcd.
     pub txn_ops_max: usize,
     /// Maximum number of keys that a transaction visits, from 1,000 to 100,000,000. Default 100,000.
     pub txn_keys_max: u64,
@@ -211,7 +216,8 @@ pub struct Config {
     /// that add memory beyond it are refused. Default 128 MiB.
     #[serde(deserialize_with = "size")]
     pub weak_keyspace_quota: u64,
-    /// Number of leases in the cluster at which this member refuses to grant more. Default 1,000,000.
+    /// Number of leases in the cluster at which this member refuses to grant more. Claims on locks have the
+    /// same limit. Default 1,000,000.
     pub leases_max: usize,
     /// Maximum estimated memory of all users, roles and permissions, in bytes, from 1 MiB to 1 GiB. Changes
     /// that add memory beyond it are refused. Default 64 MiB.
@@ -292,6 +298,7 @@ impl Default for Config {
             listen_client_urls: Vec::new(),
             listen_metrics_urls: Vec::new(),
             listen_peers: shared.listen_peers,
+            http_api: HttpApiConfig::default(),
             zookeeper: ZooKeeperConfig::default(),
             client_transport_security: Security::default(),
             certificate_login: true,
@@ -380,6 +387,7 @@ impl Config {
         self.check_consul(&mut problems);
         self.check_urls(&mut problems);
         self.check_limits(&mut problems);
+        self.http_api.check(&mut problems);
         self.client_transport_security.check("client-transport-security", &mut problems);
         self.zookeeper.check(self, &mut problems);
         let origins = self

@@ -22,7 +22,7 @@ pub use backup::{
     Founders, Remains, Restored, RestoredEtcd, SnapshotInfo, recover, restore_etcd_snapshot,
     restore_snapshot, verify_snapshot,
 };
-pub use config::{CompactionMode, Config, Url, ZooKeeperConfig, parse_duration, parse_size};
+pub use config::{CompactionMode, Config, HttpApiConfig, Url, ZooKeeperConfig, parse_duration, parse_size};
 pub use etcd::api::VERSION as ETCD_VERSION;
 pub use etcd::joining::GroupSecret;
 pub use etcd::{Access, PERMISSIONS, basic_authorization};

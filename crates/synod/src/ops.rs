@@ -7,8 +7,6 @@ use serde_json::{Value, json};
 pub const FORMS: &str = "get KEY, put KEY VALUE, delete KEY, expect KEY VALUE|none, add KEY N [min N], \
                          scan PREFIX [after KEY] [limit N], unchanged KEY|prefix PREFIX since VERSION, \
                          or at a database: sql \"STATEMENT\" [PARAMETER ...] [rows N]";
-/// Maximum number of operations in a text. The cluster may allow fewer.
-const OPS_MAX: usize = 10_000;
 
 /// A word of the text. A quoted word is never a keyword.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,10 +27,7 @@ pub fn parse(text: &str) -> Result<Vec<Value>, String> {
     let ops: Vec<Value> = sentences(text)?.iter().map(|words| operation(words)).collect::<Result<_, _>>()?;
     match ops.len() {
         0 => Err(format!("there are no operations. Use {FORMS}")),
-        1..=OPS_MAX => Ok(ops),
-        count => {
-            Err(format!("{count} operations are more than the limit of {OPS_MAX}: use several transactions"))
-        }
+        _ => Ok(ops),
     }
 }
 

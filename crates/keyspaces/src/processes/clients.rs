@@ -1,14 +1,12 @@
 //! Clients that wait for their transactions.
 
 use super::interface::{Failure, Outbox, Outcome};
+use crate::Limit;
 use litemap::LiteMap;
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, ByParticipant, Coordinator, Decision, RefusalReason, TxnId};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
-
-/// Maximum number of waiting clients. More are refused. The coordinator has its own limit on transactions.
-const CLIENTS_MAX: usize = 10_000;
 
 /// All waiting clients.
 #[derive(Debug, Default)]
@@ -41,9 +39,9 @@ pub(super) struct Late {
 }
 
 impl Clients {
-    /// Registers a client. Returns false if there are too many clients.
-    pub(super) fn take(&mut self, now: Time, ticket: Ticket, timeout: Duration) -> bool {
-        let has_room = self.waiting.len() + self.decided.len() < CLIENTS_MAX;
+    /// Registers a client. Returns false if `max` clients wait already.
+    pub(super) fn take(&mut self, now: Time, ticket: Ticket, timeout: Duration, max: usize) -> bool {
+        let has_room = self.waiting.len() + self.decided.len() < max;
         if has_room {
             let client = Client { since: now, timeout, txn: None, is_given_up: false };
             self.waiting.insert(ticket, client);
@@ -100,7 +98,8 @@ impl Clients {
         let failure = match why {
             // The abort was refused: the only participant decides by itself, and has not answered.
             RefusalReason::NotOpen if is_given_up => Failure::UnknownOutcome,
-            RefusalReason::Busy | RefusalReason::Storage => Failure::Busy,
+            RefusalReason::Busy => Failure::Busy(Limit::Commits),
+            RefusalReason::Storage => Failure::DiskFull,
             RefusalReason::Size => Failure::TooLarge,
             RefusalReason::NotOpen | RefusalReason::Deposed => Failure::Unavailable,
         };

@@ -4,6 +4,7 @@ use super::clients::Late;
 use super::hosted::Heard;
 use super::instance::Output;
 use super::{Failure, Outbox, ProcessHost, ProcessMessage};
+use crate::Limit;
 use crate::state::{KeyspaceId, ProcessId, Step};
 use std::time::Duration;
 use synod_protocols::commit::{self, Coordinator};
@@ -19,9 +20,9 @@ impl ProcessHost {
         timeout: Duration,
         out: &mut Outbox,
     ) {
-        match self.clients.take(now, ticket, timeout) {
+        match self.clients.take(now, ticket, timeout, self.config.waiting_max) {
             true => self.coordinate(now, Input::Request(request), out),
-            false => out.fail(ticket, Failure::Busy),
+            false => out.fail(ticket, Failure::Busy(Limit::Waiting)),
         }
     }
 

@@ -81,8 +81,12 @@ pub fn detach(
     let (sagas, last_saga) = (abandon_sagas(state)?, last_saga(state)?);
     state.forget_journal(ProcessId::Orchestrator)?;
     let coordinator = commit::Config::new(coordinator_of(old));
-    let mut host =
-        ProcessHost::new(HostConfig { member, coordinator, orchestrator: saga::Limits::default() });
+    let mut host = ProcessHost::new(HostConfig {
+        member,
+        coordinator,
+        orchestrator: saga::Limits::default(),
+        waiting_max: usize::MAX,
+    });
     state.exclude_other_clusters()?;
     state.go_offline();
     settle(&mut host, state, &mut applied)?;

@@ -10,7 +10,7 @@ use synod_protocols::{Checkpoint, Input, NodeId, Process, Time, Wire};
 use synod_replica::ClientError;
 
 /// Maximum number of inputs held until a process is running. More are dropped like lost messages, and
-/// repeated by their senders. Requests about sagas are refused instead.
+/// repeated by their senders. Requests about sagas are never dropped: `waiting_max` limits them.
 pub(super) const HELD_MAX: usize = 4096;
 /// Pause before a new incarnation, after one has ended or could not begin.
 const BACK_OFF: Duration = Duration::from_millis(100);
@@ -232,7 +232,9 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Hosted<P> {
         match &mut self.stage {
             Stage::Running(instance) => instance.step(now, input, &mut output),
             Stage::Idle { .. } | Stage::Beginning { .. } => {
-                if self.held.len() < HELD_MAX {
+                let is_awaited =
+                    matches!((self.process, &input), (ProcessId::Orchestrator, Input::Request(_)));
+                if is_awaited || self.held.len() < HELD_MAX {
                     self.held.push(input);
                 }
             }

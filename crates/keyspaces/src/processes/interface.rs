@@ -1,5 +1,6 @@
 //! Types that a [`ProcessHost`](super::ProcessHost) and its program exchange.
 
+use crate::Limit;
 use crate::state::{KeyspaceId, ProcessId, Step, Verdict};
 use bytes::Bytes;
 use std::time::Duration;
@@ -16,10 +17,12 @@ use synod_replica::ClientError;
 pub struct HostConfig {
     /// This member.
     pub member: NodeId,
-    /// Configuration of the coordinator, equal on all members.
+    /// Configuration of the coordinator. Its id is equal on all members.
     pub coordinator: commit::Config,
     /// Limits of the orchestrator.
     pub orchestrator: saga::Limits,
+    /// Maximum number of clients that wait for each of the two. More are refused.
+    pub waiting_max: usize,
 }
 
 /// A message between processes of transactions.
@@ -199,8 +202,10 @@ pub enum Failure {
     NotLeader,
     /// The process did not start in time.
     Unavailable,
-    /// Too many requests are in progress, or the disk is full.
-    Busy,
+    /// Too many requests are in progress.
+    Busy(Limit),
+    /// The disk is full.
+    DiskFull,
     /// The request is too large.
     TooLarge,
     /// The outcome is unknown.

@@ -1,8 +1,9 @@
 //! The orchestrator of sagas: its clients, and the execution of its effects.
 
-use super::hosted::{HELD_MAX, Heard};
+use super::hosted::Heard;
 use super::instance::Output;
 use super::{Failure, Notice, Outbox, Outcome, ProcessHost};
+use crate::Limit;
 use crate::state::{Keyspaces, ProcessId, Step};
 use litemap::LiteMap;
 use synod_protocols::log::Ticket;
@@ -16,8 +17,7 @@ const LOADED_RECORDS: usize = 2_048;
 /// Clients that wait for the orchestrator.
 #[derive(Debug, Default)]
 pub(super) struct SagaClients {
-    /// Sagas that the requests are about; the default for a new saga. At most [`HELD_MAX`], so that none of
-    /// them is dropped while the orchestrator is not running. More are refused.
+    /// Sagas that the requests are about; the default for a new saga.
     waiting: LiteMap<Ticket, SagaId>,
     /// Tickets of requests that wait until the orchestrator is running.
     held: LiteMap<Ticket, ()>,
@@ -50,8 +50,8 @@ impl SagaClients {
 impl ProcessHost {
     pub(super) fn on_saga(&mut self, now: Time, request: Request, out: &mut Outbox) {
         let Some(ticket) = request.ticket() else { return };
-        if self.saga_clients.waiting.len() >= HELD_MAX {
-            return out.fail(ticket, Failure::Busy);
+        if self.saga_clients.waiting.len() >= self.config.waiting_max {
+            return out.fail(ticket, Failure::Busy(Limit::Waiting));
         }
         let saga = match &request {
             Request::Begin { .. } | Request::Load { .. } => SagaId::default(),

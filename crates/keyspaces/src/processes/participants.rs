@@ -18,7 +18,7 @@ use synod_replica::model::ModelError;
 /// for one participant, so that transactions which wait for a lost participant leave room for others.
 const TRANSACTIONS_MAX: usize = 16_384;
 /// Maximum number of finished transactions that a keyspace remembers. One that waits for votes holds back
-/// the floor for up to a minute.
+/// the floor until its timeout.
 const ENDED_MAX: usize = 1 << 20;
 
 impl ProcessHost {

@@ -33,6 +33,7 @@ fn host_of(cluster: ClusterId, member: u64) -> ProcessHost {
         member: NodeId(member),
         coordinator,
         orchestrator: saga::Limits::default(),
+        waiting_max: hosted::HELD_MAX + 1,
     })
 }
 
@@ -342,11 +343,12 @@ fn requests_about_sagas_beyond_the_limit_are_refused_at_once() {
         let (saga, by, what) = (saga::SagaId(1), String::new(), saga::Intervention::Cancel);
         Input::Saga(saga::Request::Intervene { ticket: Ticket(ticket), saga, by, what })
     };
-    let limit = hosted::HELD_MAX as u64;
+    let limit = hosted::HELD_MAX as u64 + 1;
     for ticket in 0..limit {
         assert!(log.run(&mut leader, ask(ticket), 0).0.is_empty());
     }
-    let busy = Reply { ticket: Ticket(limit), outcome: Outcome::Failed(Failure::Busy) };
+    let busy =
+        Reply { ticket: Ticket(limit), outcome: Outcome::Failed(Failure::Busy(crate::Limit::Waiting)) };
     assert_eq!(log.run(&mut leader, ask(limit), 0).0, [busy]);
 }
 

@@ -9,9 +9,8 @@ use std::ops::ControlFlow;
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_replica::model::ModelError;
 
-/// Maximum number of coordinators in other clusters that one keyspace knows. With the coordinator of its own
-/// cluster this is the maximum of a participant.
-pub const CONTACTS_MAX: usize = 63;
+/// Highest limit for the coordinators in other clusters that one keyspace knows. A further one is refused.
+pub const CONTACTS_MAX: usize = super::EXTERNAL_PARTICIPANTS_MAX;
 /// Maximum number of endpoints of one contact.
 pub const CONTACT_ENDPOINTS_MAX: usize = 16;
 /// Maximum length of an endpoint, in bytes.
@@ -91,7 +90,11 @@ impl Keyspaces {
         Ok(self.count_contacts(space)? > 0)
     }
 
-    fn count_contacts(&self, space: KeyspaceId) -> Result<usize, ModelError> {
+    /// Returns the number of other clusters that have used the keyspace.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn count_contacts(&self, space: KeyspaceId) -> Result<usize, ModelError> {
         let mut count = 0;
         let mut visit = |_, _: &_| {
             count += 1;

@@ -8,10 +8,11 @@ use std::fmt;
 use std::str::FromStr;
 use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
 
-/// Maximum number of keyspaces of a cluster. Each weak one is a process with its own log on every member.
-pub const KEYSPACES_MAX: usize = 64;
-/// Maximum number of external participants.
-pub const EXTERNAL_PARTICIPANTS_MAX: usize = 64;
+/// Highest limit for the keyspaces of a cluster. Each weak one is a process with its own log on every member,
+/// and each linearizable one takes a range.
+pub const KEYSPACES_MAX: usize = 256;
+/// Highest limit for the external participants. The registry with all descriptions is one value of the state.
+pub const EXTERNAL_PARTICIPANTS_MAX: usize = 256;
 /// Maximum length of a name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum length of an external participant's description, in bytes.

@@ -88,6 +88,9 @@ impl Page {
     }
 }
 
+/// The start of a page: the prefix of its keys, and the last key of the previous page.
+type Start<'a> = (&'a [u8], &'a [u8]);
+
 /// The keys of a page: those with a prefix, after one key and up to another.
 #[derive(Clone, Copy)]
 pub(super) struct Range<'a> {
@@ -164,7 +167,7 @@ impl Keyspaces {
         &self,
         (own, at): (NodeId, Version),
         space: KeyspaceId,
-        (prefix, after): (&[u8], &[u8]),
+        (prefix, after): Start<'_>,
         max: usize,
     ) -> Result<Visible<Vec<(Bytes, Bytes)>>, ModelError> {
         let page = self.page_in(View::At(at), space, (prefix, after), max)?;
@@ -194,7 +197,7 @@ impl Keyspaces {
         &self,
         view: View<'_>,
         space: KeyspaceId,
-        (prefix, after): (&[u8], &[u8]),
+        (prefix, after): Start<'_>,
         max: usize,
     ) -> Result<Page, ModelError> {
         let (mut page, mut after) = (Page::new(max), Bytes::copy_from_slice(after));
@@ -212,12 +215,12 @@ impl Keyspaces {
         &self,
         view: View<'_>,
         space: KeyspaceId,
-        (prefix, after): (&[u8], &[u8]),
+        start @ (prefix, after): Start<'_>,
         room: usize,
     ) -> Result<Undone, ModelError> {
-        let stored = self.stored_page(space, (prefix, after), room)?;
+        let stored = self.stored_page(space, start, room)?;
         let at = if let View::At(at) = view { at } else { self.version() };
-        let undone = self.replaced_values(space, (prefix, after), (stored.last(), room), at)?;
+        let undone = self.replaced_values(space, start, (stored.last(), room), at)?;
         let range = Range { prefix, after, last: undone.last.as_deref() };
         let committed = match view {
             View::At(at) => self.committed_changes(space, range, at)?,
@@ -235,7 +238,7 @@ impl Keyspaces {
     fn stored_page(
         &self,
         space: KeyspaceId,
-        (prefix, after): (&[u8], &[u8]),
+        (prefix, after): Start<'_>,
         max: usize,
     ) -> Result<Page, ModelError> {
         let mut page = Page::new(max);

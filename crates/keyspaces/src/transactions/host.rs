@@ -17,10 +17,13 @@ use super::listing::{PartialListing, phase_name};
 use super::plan::ExternalKind;
 use super::queue::Queue;
 use super::steps::KeyspaceStep;
-use super::{PARTICIPANTS_MAX, StepCall, TIMEOUT_MAX, participant_names};
+use super::{PARTICIPANTS_MAX, StepCall, participant_name, participant_names};
 use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, coordinator_of};
 use crate::state::LOCKS;
-use crate::{Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, ProcessId, Receipt, Registry, Retention};
+use crate::{
+    Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, Limit, Limits, ProcessId, Receipt, Registry,
+    Retention,
+};
 use bytes::Bytes;
 use expiry::Expiry;
 use fencing::{Check, Fencing};
@@ -39,8 +42,6 @@ use synod_replica::{ClientError, ClusterId};
 const RETRY: Duration = Duration::from_millis(300);
 /// Time that the coordinator waits for votes beyond the client's timeout.
 const VOTE_MARGIN: Duration = Duration::from_secs(5);
-/// Maximum number of deferred requests. More get [`HostError::Busy`].
-const DEFERRED_MAX: usize = 10_000;
 
 /// Configuration of a [`TransactionHost`].
 #[derive(Clone, Copy, Debug)]
@@ -49,8 +50,10 @@ pub struct TransactionConfig {
     pub cluster: ClusterId,
     /// This member.
     pub member: NodeId,
-    /// Maximum size of the work for one participant, in bytes. More gets [`HostError::TooLarge`].
+    /// Maximum size of the work for one participant or of one saga, in bytes. More is refused.
     pub work_bytes_max: usize,
+    /// The other limits.
+    pub limits: Limits,
     /// Retention of versions and outcomes while this member is the leader.
     pub retention: Retention,
     /// Random number for this incarnation. It distinguishes its requests to other groups.
@@ -61,6 +64,7 @@ pub struct TransactionConfig {
 #[derive(Debug)]
 pub struct TransactionHost {
     work_bytes_max: usize,
+    limits: Limits,
     processes: ProcessHost,
     /// Inputs for the processes. Empty between two steps.
     inputs: VecDeque<processes::Input>,
@@ -115,18 +119,27 @@ impl Context<'_> {
 impl TransactionHost {
     /// Creates the host of a member that is not the leader.
     pub fn new(config: TransactionConfig) -> TransactionHost {
-        let TransactionConfig { cluster, member, work_bytes_max, retention, nonce } = config;
-        let wait = TIMEOUT_MAX + VOTE_MARGIN;
+        let TransactionConfig { cluster, member, work_bytes_max, limits, retention, nonce } = config;
+        let wait = limits.timeout_max + VOTE_MARGIN;
         let timing = Timing { retry: RETRY, vote: wait, open: wait };
         let mut coordinator = commit::Config { timing, ..commit::Config::new(coordinator_of(cluster)) };
         coordinator.limits.participants_max = PARTICIPANTS_MAX * crate::GROUPS_MAX + [LOCKS].len();
         coordinator.limits.work_bytes_max = work_bytes_max;
+        coordinator.limits.transactions_max = limits.commits_max;
+        let orchestrator = saga::Limits {
+            sagas_max: limits.sagas_max,
+            bytes_max: usize::try_from(limits.saga_bytes_max).unwrap_or(usize::MAX),
+            plan_bytes_max: work_bytes_max,
+            ..saga::Limits::default()
+        };
         TransactionHost {
             work_bytes_max,
+            limits,
             processes: ProcessHost::new(HostConfig {
                 member,
                 coordinator,
-                orchestrator: saga::Limits::default(),
+                orchestrator,
+                waiting_max: limits.waiting_max,
             }),
             inputs: VecDeque::new(),
             queue: Queue::default(),
@@ -342,9 +355,9 @@ impl TransactionHost {
             (_, Some(_)) => return Err(HostError::KeyReused),
             _ if !self.leads() => return Err(HostError::NotLeader),
             (request, _) if is_duplicate || self.must_defer(&request, state) => {
-                match self.deferred.len() < DEFERRED_MAX {
+                match self.deferred.len() < self.limits.waiting_max {
                     true => self.deferred.push((client, request)),
-                    false => return Err(HostError::Busy),
+                    false => return Err(HostError::Busy(Limit::Waiting)),
                 }
             }
             (Request::Run(transaction), _) => self.begin_transaction(client, transaction, false, context)?,
@@ -488,6 +501,14 @@ impl TransactionHost {
         };
         let result = match outcome {
             Outcome::Saga(saga) => Ok(Response::Saga(Ok(saga))),
+            Outcome::SagaRefused(saga::Refusal::Overloaded(service)) => {
+                // The reply has waited for the log, so the load may be slightly below its limit now.
+                let load = self.processes.orchestrator().map(|it| it.load(service)).unwrap_or_default();
+                let is_quota = load.bytes as u128 * self.limits.sagas_max as u128
+                    > load.sagas as u128 * u128::from(self.limits.saga_bytes_max);
+                let limit = if is_quota { Limit::SagaQuota } else { Limit::Sagas };
+                Err(HostError::Overloaded(limit, participant_name(context.state.registry(), service)))
+            }
             Outcome::SagaRefused(why) => Ok(Response::Saga(Err(why))),
             Outcome::Forgotten => Ok(Response::Resolved),
             Outcome::Failed(failure) => Err(failure.into()),
@@ -556,8 +577,11 @@ impl From<Failure> for HostError {
         match failure {
             Failure::NotLeader => HostError::NotLeader,
             Failure::Unavailable => HostError::Unavailable,
-            Failure::Busy => HostError::Busy,
-            Failure::TooLarge => HostError::TooLarge("the transaction is too large: split it".into()),
+            Failure::Busy(limit) => HostError::Busy(limit),
+            Failure::DiskFull => HostError::DiskFull,
+            Failure::TooLarge => {
+                HostError::TooLarge(Limit::RequestSize, "the transaction is too large: split it".into())
+            }
             Failure::UnknownOutcome => HostError::UnknownOutcome,
         }
     }

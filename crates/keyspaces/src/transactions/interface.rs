@@ -3,7 +3,7 @@
 use super::groups::{ClockSample, Envelope, Report};
 use super::{PartialListing, Transaction};
 use crate::processes::{self, ProcessMessage};
-use crate::{Command, GroupId, Route, Version};
+use crate::{Command, GroupId, Limit, Route, Version};
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, Decision, Found, Refusal, TxnId};
 use synod_protocols::log::{Index, Ticket};
@@ -398,8 +398,14 @@ pub enum HostError {
     #[error("the sequencer is stale, so nothing was written: stop all work that needs its lock")]
     Fenced,
     /// The request is too large.
+    #[error("{1}")]
+    TooLarge(Limit, String),
+    /// The transaction's timeout exceeds [`Limit::Timeout`].
     #[error("{0}")]
-    TooLarge(String),
+    TimeoutTooLong(String),
+    /// The log cannot grow.
+    #[error("the disk is full, so nothing was done: free some space on it")]
+    DiskFull,
     /// There is no participant with this name.
     #[error(
         "`{0}` is neither a keyspace nor a registered participant: create it at /v1/keyspaces, or register \
@@ -408,7 +414,13 @@ pub enum HostError {
     Unknown(String),
     /// Too many requests are in progress.
     #[error("too many transactions are in progress, so nothing was done: try again later")]
-    Busy,
+    Busy(Limit),
+    /// The service with this name has too many unfinished sagas.
+    #[error(
+        "too many unfinished sagas use `{1}`, so this one was not started: try again later. `synod saga list \
+         --state open --service {1}` shows them"
+    )]
+    Overloaded(Limit, String),
     /// The idempotency key belongs to another request.
     #[error("the Idempotency-Key was used for another request, so nothing was done: use a new key")]
     KeyReused,

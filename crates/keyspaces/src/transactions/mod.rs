@@ -43,12 +43,11 @@ use crate::{GroupId, Registry};
 use std::time::Duration;
 use synod_protocols::NodeId;
 
-/// Maximum timeout of a transaction. It is aborted if it is not decided by then.
-pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of participants in a transaction.
+/// Highest limit for the timeout of a transaction.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// Maximum number of participants in a transaction. More are refused. All that they read in one group is one
+/// message.
 pub const PARTICIPANTS_MAX: usize = 64;
-/// Maximum number of operations in a transaction.
-pub const OPS_MAX: usize = 10_000;
 
 /// Returns the names of all keyspaces and external participants, with their ids in messages.
 pub fn participant_names(registry: &Registry) -> impl Iterator<Item = (NodeId, &str)> {

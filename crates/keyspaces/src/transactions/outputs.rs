@@ -29,8 +29,7 @@ use litemap::LiteMap;
 use serde_json::Value;
 use synod_protocols::saga::Given;
 
-/// Maximum size of all strings in a piece of work after outputs are inserted, in bytes. A larger step is
-/// refused.
+/// Maximum size of the outputs that are inserted into a piece of work, in bytes. With more, the step fails.
 pub const FILLED_BYTES_MAX: usize = 1 << 20;
 /// Largest number up to which every integer has an exact floating-point representation: 2 to the 53rd. Larger
 /// ones may have lost digits when they were parsed.
@@ -254,15 +253,19 @@ impl Filling<'_> {
         let mut filled = Vec::new();
         for piece in pieces(text)? {
             let bytes = match piece {
-                Piece::Text(text) => Bytes::copy_from_slice(text.as_bytes()),
+                Piece::Text(text) => {
+                    filled.extend_from_slice(text.as_bytes());
+                    continue;
+                }
                 Piece::Output { shown, step, pointer } => {
                     let output = self.outputs.get(step.as_str()).and_then(|output| output.pointer(pointer));
                     plain(output.unwrap_or(&Value::Null)).map_err(|why| format!("`{shown}`: {why}"))?
                 }
             };
-            self.room = self.room.checked_sub(bytes.len()).ok_or_else(|| {
-                format!("the work is larger than {FILLED_BYTES_MAX} bytes after the outputs were inserted")
-            })?;
+            self.room = self
+                .room
+                .checked_sub(bytes.len())
+                .ok_or_else(|| format!("the inserted outputs are larger than {FILLED_BYTES_MAX} bytes"))?;
             filled.extend_from_slice(&bytes);
         }
         Ok(filled)
@@ -405,10 +408,9 @@ mod tests {
 
     #[test]
     fn inserted_outputs_are_bounded_and_keep_their_digits() {
-        // Leaves one byte of the limit unused, including the one-byte key.
-        let output = "x".repeat(FILLED_BYTES_MAX / 2 - 1);
-        assert!(filled("${a}${a}", &[("a", &output)]).is_ok());
-        let error = filled("${a}${a}!!", &[("a", &output)]).expect_err("too large");
+        let output = "x".repeat(FILLED_BYTES_MAX / 2);
+        assert!(filled("${a}${a}!", &[("a", &output)]).is_ok());
+        let error = filled("${a}${a}${b}", &[("a", &output), ("b", "x")]).expect_err("too large");
         assert!(error.contains("larger than 1048576 bytes"), "{error}");
         assert_eq!(filled("${a}", &[("a", "18446744073709551615")]), Ok(json!("18446744073709551615")));
         let error = filled("${a}", &[("a", "123456789012345678901234567890")]).expect_err("digits are lost");

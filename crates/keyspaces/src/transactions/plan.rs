@@ -1,20 +1,16 @@
 //! Validation of a transaction, and choice between a single log entry and two-phase commit.
 
-use super::{BadRequest, HostError, OPS_MAX, PARTICIPANTS_MAX, TIMEOUT_MAX};
-use crate::{ExternalParticipant, IdempotencyKey, KeyspaceId, Model, Registry, Route, Version};
+use super::{BadRequest, HostError, PARTICIPANTS_MAX};
+use crate::{
+    ExternalParticipant, IdempotencyKey, KEY_BYTES_MAX, KeyspaceId, Limit, Limits, Model, Registry, Route,
+    Version,
+};
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde_json::Value;
 use std::time::Duration;
 use synod_protocols::commit::KeyOp;
 use synod_protocols::{NodeId, Wire};
-
-/// Maximum length of a key, in bytes.
-const KEY_BYTES_MAX: usize = 4 << 10;
-
-/// Maximum size of the keys in the work of one participant, in bytes. More is refused. The entry of a prepare
-/// has them twice, and what the work has read. It may exceed the largest request by only 4 MiB.
-const NAMES_BYTES_MAX: usize = 2 << 20;
 
 /// A client's transaction.
 #[derive(Clone, Debug)]
@@ -23,7 +19,7 @@ pub struct Transaction {
     pub branches: Vec<Branch>,
     /// The requested way to run it.
     pub route: RouteChoice,
-    /// Time after which it is aborted, up to [`TIMEOUT_MAX`]. It includes the waits for locks.
+    /// Time after which it is aborted, up to [`Limits::timeout_max`]. It includes the waits for locks.
     pub timeout: Duration,
     /// Version to read, for a transaction that only reads keyspaces of this cluster. `None` for the current
     /// one.
@@ -42,7 +38,8 @@ impl Transaction {
 
     /// True if the transaction only reads a snapshot of this cluster's keyspaces. It then stores nothing.
     pub fn is_snapshot(&self, registry: &Registry) -> bool {
-        plan(registry, self.clone(), usize::MAX).is_ok_and(|planned| planned.route == Route::Snapshot)
+        plan(registry, self.clone(), &Limits::HIGHEST, usize::MAX)
+            .is_ok_and(|planned| planned.route == Route::Snapshot)
     }
 }
 
@@ -104,13 +101,14 @@ impl Planned {
 
 /// Validates a transaction and chooses the route. `bytes_max` limits the work of one participant, and that of
 /// one log entry.
-pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) -> Result<Planned, HostError> {
+pub(super) fn plan(
+    registry: &Registry,
+    asked: Transaction,
+    limits: &Limits,
+    bytes_max: usize,
+) -> Result<Planned, HostError> {
     let Transaction { branches, route: choice, timeout, at, guard, .. } = asked;
-    if timeout.is_zero() || timeout > TIMEOUT_MAX {
-        let why =
-            format!("the timeout {timeout:?} is out of range: use more than 0 and at most {TIMEOUT_MAX:?}");
-        return Err(HostError::refused("timeout", why));
-    }
+    check_timeout(timeout, limits.timeout_max)?;
     let (mut keys, mut others) = (LiteMap::<NodeId, Vec<KeyOp>>::new(), LiteMap::new());
     let (mut external, mut needs_two_phases) = (None, false);
     for Branch { participant, work } in branches {
@@ -118,8 +116,7 @@ pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) ->
         let wrong = |code, why: &str| Err(HostError::refused(code, format!("`{participant}` {why}")));
         match (kind, work) {
             (None | Some(ExternalKind::RemoteKeyspace), Work::Keys(ops)) => {
-                ops.iter().try_for_each(check_op)?;
-                keys.entry(id).or_default().extend(ops);
+                keys.entry(id).or_default().extend(ops)
             }
             (None | Some(ExternalKind::RemoteKeyspace), Work::Opaque(_)) => {
                 return wrong(
@@ -147,7 +144,7 @@ pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) ->
         let why = "the transaction is empty: name at least one participant and its work".to_owned();
         return Err(HostError::refused("empty", why));
     }
-    let fits = check_size(bytes_max, &keys, &others)? <= bytes_max;
+    let fits = check_size(limits, bytes_max, &keys, &others)? <= bytes_max;
     let only_reads = keys.values().flatten().all(|op| !op.writes() && !matches!(op, KeyOp::Unchanged { .. }));
     let route = match (external, choice) {
         (Some(name), RouteChoice::OneEntry) => {
@@ -159,7 +156,8 @@ pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) ->
         (None, _) if only_reads && guard.is_empty() => Route::Snapshot,
         (None, _) if fits => Route::OneEntry,
         (None, RouteChoice::OneEntry) => {
-            return Err(HostError::TooLarge(format!("the work has more than {bytes_max} bytes: split it")));
+            let why = format!("the work has more than {bytes_max} bytes: split it");
+            return Err(HostError::TooLarge(Limit::RequestSize, why));
         }
         (None, _) => Route::TwoPhase,
     };
@@ -177,39 +175,35 @@ pub(super) fn plan(registry: &Registry, asked: Transaction, bytes_max: usize) ->
     })
 }
 
-/// Checks the limits, and returns the size of all work in bytes.
+fn check_timeout(timeout: Duration, max: Duration) -> Result<(), HostError> {
+    let why = || format!("the timeout {timeout:?} is out of range: use more than 0 and at most {max:?}");
+    match timeout {
+        Duration::ZERO => Err(HostError::refused("timeout", why())),
+        _ if timeout > max => Err(HostError::TimeoutTooLong(why())),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the limits and the keys, and returns the size that the work counts, in bytes.
 fn check_size(
+    limits: &Limits,
     bytes_max: usize,
     keys: &LiteMap<NodeId, Vec<KeyOp>>,
     others: &LiteMap<NodeId, Bytes>,
 ) -> Result<usize, HostError> {
-    let (participants, ops) = (keys.len() + others.len(), keys.values().map(Vec::len).sum::<usize>());
-    let sizes: Vec<usize> =
-        keys.values().map(|ops| ops.to_bytes().len()).chain(others.values().map(Bytes::len)).collect();
-    let names = keys.values().map(|ops| ops.iter().map(name_bytes).sum::<usize>()).max().unwrap_or(0);
-    let why = match sizes.iter().copied().max().unwrap_or_default() {
-        _ if participants > PARTICIPANTS_MAX => {
-            format!("{participants} participants are too many: use at most {PARTICIPANTS_MAX}")
-        }
-        _ if ops > OPS_MAX => {
-            format!("{ops} operations are too many: use at most {OPS_MAX}")
-        }
-        bytes if bytes > bytes_max => {
-            format!("the work of one participant has {bytes} bytes: use at most {bytes_max}")
-        }
-        _ if names > NAMES_BYTES_MAX => {
-            format!("the keys for one participant have {names} bytes: use at most {NAMES_BYTES_MAX}")
-        }
-        _ => return Ok(sizes.iter().sum()),
+    Limit::Fixed.check(keys.len() + others.len(), PARTICIPANTS_MAX, "participants")?;
+    Limit::Operations.check(keys.values().map(Vec::len).sum(), limits.operations_max, "operations")?;
+    keys.values().try_for_each(|ops| limits.check_work(ops))?;
+    keys.values().flatten().try_for_each(check_op)?;
+    let size = |ops: &Vec<KeyOp>| match ops[..] {
+        // Each stored key can be read and deleted, also under a lower limit.
+        [KeyOp::Get { .. } | KeyOp::Scan { .. } | KeyOp::Put { value: None, .. }] if keys.len() == 1 => 0,
+        _ => ops.to_bytes().len(),
     };
-    Err(HostError::TooLarge(why))
-}
-
-fn name_bytes(op: &KeyOp) -> usize {
-    match op {
-        KeyOp::Scan { prefix, after, .. } => prefix.len() + after.len(),
-        _ => op.key().len(),
-    }
+    let sizes: Vec<usize> = keys.values().map(size).chain(others.values().map(Bytes::len)).collect();
+    let largest = sizes.iter().copied().max().unwrap_or_default();
+    Limit::RequestSize.check(largest, bytes_max, "bytes of work for one participant")?;
+    Ok(sizes.iter().sum())
 }
 
 /// Checks the key or the prefix of a client's operation.
@@ -268,26 +262,6 @@ impl ExternalKind {
             Some("http") => ExternalKind::Http { is_two_phase: description["two-phase"] == true },
             Some("cluster") => ExternalKind::RemoteKeyspace,
             _ => ExternalKind::Database,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn work_with_more_keys_than_a_prepare_can_repeat_is_refused() {
-        let check = |op: &KeyOp, count: usize| {
-            let mut keys = LiteMap::<NodeId, Vec<KeyOp>>::new();
-            keys.insert(NodeId(1), vec![op.clone(); count]);
-            check_size(usize::MAX, &keys, &LiteMap::new())
-        };
-        let (key, count) = ("k".repeat(KEY_BYTES_MAX), NAMES_BYTES_MAX / KEY_BYTES_MAX);
-        let scan = KeyOp::Scan { prefix: String::new(), after: key.clone(), limit: 1 };
-        for op in [scan, KeyOp::Put { key, value: None }] {
-            assert!(check(&op, count).is_ok());
-            assert!(matches!(check(&op, count + 1), Err(HostError::TooLarge(_))));
         }
     }
 }

@@ -23,8 +23,6 @@ use synod_protocols::commit::{AbortReason, Coordinator, Footprint, KeyOp, Messag
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time, Wire};
 
-/// Maximum number of waiting jobs. Further ones that would have to wait are refused as busy.
-const JOBS_MAX: usize = 20_000;
 /// Maximum number of waiting messages. More are dropped, and their senders repeat them.
 const MESSAGES_MAX: usize = 4_096;
 /// Time for which a waiting job keeps later ones from its keys, so that it does not starve. A job that waits
@@ -215,10 +213,6 @@ struct Contender {
 }
 
 impl Queue {
-    pub(super) fn is_full(&self) -> bool {
-        self.waiting.len() > JOBS_MAX
-    }
-
     /// Returns the next time after `now` at which a waiting job may start or expire without another event.
     pub(super) fn deadline(&self, now: Time) -> Option<Time> {
         let times = |job: &Job| [job.not_before, job.since + RESERVATION, job.deadline()];

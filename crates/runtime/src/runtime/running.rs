@@ -5,7 +5,7 @@ use super::watchdog::Watchdog;
 use super::weak::Weak;
 use super::{Listener, Runtime, Service};
 use crate::Error;
-use crate::config::{Config, Settings};
+use crate::config::{Config, REQUEST_BYTES_MAX_MAX, Settings};
 use crate::keys::random_number;
 use crate::os::clock;
 use crate::task::spawn_local;
@@ -360,8 +360,8 @@ fn replica_config(config: &Settings) -> Result<ReplicaConfig, Error> {
             scrub_interval: config.scrub_interval,
             compare_interval: config.compare_interval,
             // The size of a client's request is checked on arrival. A transaction or saga may record more
-            // than that: values read, and its own state.
-            command_bytes_max: bytes(config.request_size_max) + PROCESS_BYTES_MAX,
+            // than that: values read, and its own state. A leader with a higher limit may have begun it.
+            command_bytes_max: REQUEST_BYTES_MAX_MAX + PROCESS_BYTES_MAX,
             ..ReplicaLimits::default()
         },
         seed: match config.seed {

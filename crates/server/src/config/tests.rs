@@ -55,6 +55,7 @@ fn each_problem_is_one_line_that_names_its_option_and_remedy() {
         (problem(|c| c.consul_node = Some("a b".into())), "consul-node: \"a b\" is not a host name"),
         (problem(|c| c.consul_datacenter = "a.b".into()), "consul-datacenter: \"a.b\" is invalid"),
         (problem(|c| c.consul_check_networks = vec!["lan".into()]), "\"lan\" is not a network"),
+        (problem(|c| c.http_api.keyspaces_max = 257), "http-api.keyspaces-max: 257 is out of range"),
         (problem(|c| c.segment_size = 1), "segment-size: 1 is out of range"),
         (
             problem(|c| c.auto_compaction_retention = "1ms".into()),

@@ -4,6 +4,7 @@ use super::AskError;
 use super::session::SessionError;
 use crate::transport::http1::ApiError;
 use http::StatusCode;
+use synod_etcd::Limit;
 use synod_replica::ClientError;
 
 impl From<AskError> for ApiError {
@@ -25,12 +26,14 @@ impl From<AskError> for ApiError {
                 StatusCode::TOO_MANY_REQUESTS,
                 "busy",
                 "too many requests are pending, so nothing was done: try again later",
-            ),
+            )
+            .at(Limit::Requests.name()),
             AskError::Replica(ClientError::DiskFull) => ApiError::new(
                 StatusCode::INSUFFICIENT_STORAGE,
                 "disk-full",
                 "the disk is full, so nothing was done: free some space on it",
-            ),
+            )
+            .at(Limit::DiskReserve.name()),
             AskError::Replica(ClientError::Damaged) => ApiError::new(
                 unavailable,
                 "damaged",
@@ -41,7 +44,8 @@ impl From<AskError> for ApiError {
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "too-large",
                 "the request is too large for a log entry: split it",
-            ),
+            )
+            .at(synod_keyspaces::Limit::Fixed.name()),
             AskError::Replica(ClientError::Timeout) => ApiError::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "unknown-outcome",
@@ -69,6 +73,7 @@ impl From<SessionError> for ApiError {
             SessionError::Behind { .. } => StatusCode::SERVICE_UNAVAILABLE,
             SessionError::Busy => StatusCode::TOO_MANY_REQUESTS,
         };
-        ApiError::new(status, error.code(), error.to_string())
+        let limit = matches!(error, SessionError::Busy).then(|| Limit::Requests.name());
+        ApiError::new(status, error.code(), error.to_string()).maybe_at(limit)
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::transport::http1::ApiError;
 use http::StatusCode;
+use synod_keyspaces::Limit;
 use synod_keyspaces::transactions::{BadRequest, HostError};
 
 impl From<BadRequest> for ApiError {
@@ -12,14 +13,24 @@ impl From<BadRequest> for ApiError {
 
 impl From<HostError> for ApiError {
     fn from(error: HostError) -> ApiError {
+        let limit = match error {
+            HostError::TooLarge(limit, _) | HostError::Busy(limit) | HostError::Overloaded(limit, _) => {
+                Some(limit.name())
+            }
+            HostError::TimeoutTooLong(_) => Some(Limit::Timeout.name()),
+            HostError::DiskFull => Some(synod_etcd::Limit::DiskReserve.name()),
+            _ => None,
+        };
         let (status, code) = match error {
             HostError::Refused(error) => return error.into(),
             HostError::Fenced => (StatusCode::CONFLICT, "sequencer-stale"),
             HostError::NotLeader => (StatusCode::SERVICE_UNAVAILABLE, "no-leader"),
             HostError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "not-started"),
-            HostError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
+            HostError::TooLarge(..) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
             HostError::Unknown(_) => (StatusCode::NOT_FOUND, "participant-unknown"),
-            HostError::Busy => (StatusCode::TOO_MANY_REQUESTS, "busy"),
+            HostError::TimeoutTooLong(_) => (StatusCode::BAD_REQUEST, "timeout"),
+            HostError::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk-full"),
+            HostError::Busy(_) | HostError::Overloaded(..) => (StatusCode::TOO_MANY_REQUESTS, "busy"),
             HostError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused"),
             HostError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
             HostError::GroupUnavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "group-unavailable"),
@@ -28,7 +39,7 @@ impl From<HostError> for ApiError {
                 (StatusCode::GATEWAY_TIMEOUT, "unknown-outcome")
             }
         };
-        ApiError::new(status, code, error.to_string())
+        ApiError::new(status, code, error.to_string()).maybe_at(limit)
     }
 }
 

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::rc::Rc;
 use std::time::Duration;
-use synod_keyspaces::{Command, Done, Keyspace, Model, NAME_BYTES_MAX, Refusal};
+use synod_keyspaces::{Command, Done, Keyspace, Limit, Model, NAME_BYTES_MAX, Refusal};
 use synod_protocols::NodeId;
 use synod_replica::{Outcome, Request};
 use synod_service::Query;
@@ -60,6 +60,15 @@ pub(super) async fn create(call: &Call) -> Answer {
     let model =
         create.model.parse::<Model>().map_err(|why| bad_request("consistency-unknown", why.to_string()))?;
     let was_there = known(member, name).is_ok();
+    if !was_there {
+        let count = member.state().registry().keyspaces().count();
+        require_room(
+            Limit::Keyspaces,
+            count,
+            member.config.http_api.keyspaces_max,
+            "keyspaces exist: delete one first",
+        )?;
+    }
     let space = make(member, name, model).await?;
     let status = if was_there { StatusCode::OK } else { StatusCode::CREATED };
     Ok(json_response(status, &shown(&space)))
@@ -177,6 +186,15 @@ fn founders(member: &Member) -> Vec<NodeId> {
     members.filter(|id| *id == member.id || is_connected(id)).collect()
 }
 
+/// Refuses to add to `count` things if `max` are allowed. The message is their number, followed by `text`.
+pub(super) fn require_room(limit: Limit, count: usize, max: usize, text: &str) -> Result<(), ApiError> {
+    if count < max {
+        return Ok(());
+    }
+    let why = format!("the maximum is {max}, and {count} {text}");
+    Err(ApiError::new(StatusCode::CONFLICT, "too-many", why).at(limit.name()))
+}
+
 pub(super) fn no_randomness(error: std::io::Error) -> ApiError {
     let why = format!("the operating system did not provide random numbers ({error}): try again");
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "no-randomness", why)
@@ -215,7 +233,8 @@ pub(super) fn refusal(refusal: Refusal) -> ApiError {
         Refusal::Coordinators => (StatusCode::CONFLICT, "too-many"),
         Refusal::Malformed => (StatusCode::BAD_REQUEST, "malformed"),
     };
-    ApiError::new(status, code, refusal.to_string())
+    let is_limit = matches!(refusal, Refusal::Full(_) | Refusal::TooLong(_) | Refusal::Coordinators);
+    ApiError::new(status, code, refusal.to_string()).maybe_at(is_limit.then(|| Limit::Fixed.name()))
 }
 
 /// OpenAPI description of these paths.

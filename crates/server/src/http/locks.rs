@@ -16,7 +16,7 @@ use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
-use synod_etcd::prefix_end;
+use synod_etcd::{Limit, prefix_end};
 use synod_locks::{Claim, Command, Lock, Locks, Mode, Owner, Refusal, Sequencer, Status};
 use synod_locks::{check_name, mode_name};
 use synod_replica::expiry::DRIFT_PPM;
@@ -75,6 +75,10 @@ pub(super) async fn claim(call: &Call) -> Answer {
         key: idempotency::key_of(call)?.map(|key| key.id),
     };
     claim.check()?;
+    if !call.member().state().locks().has_room(&claim, call.member().config.leases_max).map_err(unreadable)? {
+        let why = "the cluster has too many claims on locks: release some, or try again later";
+        return Err(ApiError::new(StatusCode::CONFLICT, "too-many", why).at(Limit::Leases.name()));
+    }
     let status =
         propose(call, Command::Claim { claim, queues: form.queue }).await?.ok_or(Refusal::Unknown)?;
     let mut remaining = Duration::from_millis(status.claim.ttl_ms);
@@ -276,7 +280,6 @@ impl From<Refusal> for ApiError {
             }
             Refusal::Held => (StatusCode::CONFLICT, "lock-held"),
             Refusal::Delayed => (StatusCode::CONFLICT, "lock-delay"),
-            Refusal::TooMany => (StatusCode::CONFLICT, "too-many"),
             Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused"),
             Refusal::Unknown => (StatusCode::NOT_FOUND, "claim-unknown"),
             Refusal::Stale => (StatusCode::CONFLICT, "sequencer-stale"),

@@ -1,7 +1,7 @@
 //! Two-phase commit between clusters: messages from the coordinator of one to a keyspace of another, and
 //! back.
 
-use super::keyspaces::{change, find, reached};
+use super::keyspaces::{change, find, reached, require_room};
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, elsewhere, operation};
@@ -14,8 +14,8 @@ use http::StatusCode;
 #[cfg(test)]
 use serde_json::{Value, json};
 use synod_keyspaces::processes::{COORDINATOR_MIN, coordinator_of};
-use synod_keyspaces::transactions::{admitted, check_op};
-use synod_keyspaces::{Command, Contact, KeyspaceId};
+use synod_keyspaces::transactions::{HostError, admitted, check_op};
+use synod_keyspaces::{Command, Contact, KeyspaceId, Limit};
 use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
 use synod_protocols::{NodeId, Wire};
 
@@ -180,6 +180,11 @@ async fn know(
             format!("the state cannot be read: {error}"),
         )
     })?;
+    if known.is_none() {
+        let count = member.state().keyspaces().count_contacts(space).map_err(HostError::from)?;
+        let text = "other clusters have used this keyspace: use another one";
+        require_room(Limit::Participants, count, member.config.http_api.participants_max, text)?;
+    }
     if known.as_ref() != Some(&contact) {
         change(member, Command::Contact { space, coordinator, contact }).await?;
     }

@@ -59,8 +59,6 @@ use std::time::Duration;
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::Stream;
 
-/// Maximum body size of a fault injection request, in bytes.
-const FAULT_BYTES_MAX: usize = 64 << 10;
 /// Factor of the maximum size of a JSON body, relative to the largest request. Base64 takes four bytes for
 /// three.
 const JSON_FACTOR: usize = 2;
@@ -157,12 +155,8 @@ fn body_bytes_max(config: &Config) -> usize {
 
 /// Returns the maximum size of a request of another group, in bytes.
 fn link_bytes_max(member: &Member) -> usize {
-    body_bytes_max(&member.config)
-        + member
-            .state()
-            .keyspaces()
-            .membership()
-            .map_or(0, |it| link::reads_bytes_max(it.layout.keyspaces.len()))
+    let keyspaces = member.state().keyspaces().membership().map(|it| it.layout.keyspaces.len());
+    keyspaces.map_or(body_bytes_max(&member.config), link::request_bytes_max)
 }
 
 /// Responds to a client before the member has started, with the reason `waits`. A gRPC client sees a closed
@@ -331,7 +325,6 @@ async fn parse(
     let query = query.collect::<Result<Vec<_>, _>>()?;
     let route = openapi::check(&parts.method, path, &query)?;
     let bytes_max = match path {
-        "/fault" => FAULT_BYTES_MAX,
         link::PATH => link_bytes_max(member),
         _ => body_bytes_max(&member.config),
     };

@@ -1,7 +1,7 @@
 //! Registration of external participants.
 
 use super::access::REPLY_SCHEME;
-use super::keyspaces::{change, is_forced, no_randomness, reached};
+use super::keyspaces::{change, is_forced, no_randomness, reached, require_room};
 use super::level::bad_request;
 #[cfg(test)]
 use super::openapi::{answer as said, body, operation, path_parameter, query_parameter};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::transactions::TransactionStatus;
-use synod_keyspaces::{Command, Done, ExternalParticipant, NAME_BYTES_MAX};
+use synod_keyspaces::{Command, Done, ExternalParticipant, Limit, NAME_BYTES_MAX};
 use synod_protocols::NodeId;
 use synod_runtime::keys::new_token;
 
@@ -67,6 +67,9 @@ async fn register(
     let before = known(member, name);
     if before.is_none() {
         space::require(call)?;
+        let count = member.state().registry().external_participants().count();
+        let text = "participants are registered: remove one first";
+        require_room(Limit::Participants, count, member.config.http_api.participants_max, text)?;
     }
     look(member, name, &mut description).await?;
     let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));

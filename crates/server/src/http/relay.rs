@@ -10,7 +10,7 @@ use super::{Answer, Call, Connection, access, cluster, elections, routes};
 use crate::etcd::{Identity, Member};
 use crate::transactions::Transactions;
 use crate::transport::Caller;
-use crate::transport::http1::{ApiError, Content};
+use crate::transport::http1::{ApiError, Content, LimitReached};
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::Limit;
 use synod_protocols::NodeId;
 use synod_runtime::runtime::{PEER_CALL_BYTES_MAX, PeerCallError};
 use synod_runtime::task::spawn_local;
@@ -107,7 +108,7 @@ async fn pass_on(call: &Call, peer: NodeId) -> Answer {
     let request = encode(&question, &call.body);
     if request.len() > PEER_CALL_BYTES_MAX {
         let why = format!("the request is too large to be passed on: send it to {name} directly");
-        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why));
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(Limit::Fixed.name()));
     }
     let response = member.call_peer(peer, &request, member.config.request_timeout + REPORT_WAIT).await;
     response.and_then(|response| response_of(&response).ok_or(PeerCallError::Timeout)).map_err(|error| {
@@ -116,7 +117,7 @@ async fn pass_on(call: &Call, peer: NodeId) -> Answer {
                 let why = format!("this member has no connection to {name}, so nothing was done: try again");
                 ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "member-unreachable", why)
             }
-            PeerCallError::Busy => busy(),
+            PeerCallError::Busy => busy().at(Limit::Fixed.name()),
             PeerCallError::Timeout => unknown_outcome(&format!("{name} has not responded in time")),
         }
     })
@@ -139,15 +140,21 @@ async fn respond(transactions: &Transactions, question: Question, body: Bytes) -
     let (clients, address) = (Rc::clone(&member.service().clients), identity.address);
     let admitted = clients.admit(address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip()));
     let Some(admitted) = admitted else { return encode_response(&busy().response()) };
-    let Ok(_in_progress) = admitted.client().begin() else { return encode_response(&busy().response()) };
+    let Ok(_in_progress) = admitted.client().begin().inspect_err(|why| admitted.client().note(why)) else {
+        return encode_response(&busy().response());
+    };
     let caller = Caller::at(address, admitted.client());
     let request = Request::builder().method(method.as_str()).uri(target).extension(identity);
     let request = request.extension(Connection::new(Rc::new((transactions.clone(), caller))));
     let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-    encode_response(&match request.body(Body::from(body)) {
+    let response = match request.body(Body::from(body)) {
         Ok(request) => routes::dispatch(request).await,
         Err(error) => ApiError::malformed(error.to_string()).response(),
-    })
+    };
+    if let Some(LimitReached { option, message }) = response.extensions().get() {
+        admitted.client().note_limit(option, message);
+    }
+    encode_response(&response)
 }
 
 fn encode_response(response: &Response<Content>) -> Vec<u8> {

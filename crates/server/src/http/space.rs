@@ -1,17 +1,19 @@
 //! Refusal of requests that add data while a disk is full or a quota is exceeded.
 
 use super::{Call, idempotency};
-use crate::etcd::AskError;
-use crate::etcd::disk_alarm::is_out_of_space;
+use crate::etcd::disk_alarm::reached_limit;
 use crate::transport::http1::ApiError;
-use synod_replica::ClientError;
+use http::StatusCode;
+use synod_etcd::Limit;
 
 /// Refuses a request if the cluster is out of space.
 pub(super) fn require(call: &Call) -> Result<(), ApiError> {
-    match is_out_of_space(call.member()) {
-        true => Err(AskError::Replica(ClientError::DiskFull).into()),
-        false => Ok(()),
-    }
+    let Some(limit) = reached_limit(call.member()) else { return Ok(()) };
+    let why = match limit {
+        Limit::DiskReserve => "the disk is full, so nothing was done: free some space on it",
+        _ => "the alarm NOSPACE is raised, so nothing was done: delete data, and run `etcdctl alarm disarm`",
+    };
+    Err(ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "disk-full", why).at(limit.name()))
 }
 
 /// Same as [`require`], but accepts the repetition of a request that has an outcome.

@@ -9,7 +9,7 @@ use super::openapi::{
 use super::{Answer, Call, access, idempotency, leader, locks, space};
 use crate::participants::{Description, HttpService};
 use crate::transactions::Transactions;
-use crate::transport::http1::{ApiError, Content, json_response};
+use crate::transport::http1::{ApiError, Content, LimitReached, json_response};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde::Deserialize;
@@ -22,8 +22,8 @@ use synod_keyspaces::transactions::{
     Branch, BranchState, BranchStatus, Ended, Listing, RouteChoice, Transaction, TransactionStatus, Work,
     ops, takes_keys,
 };
-use synod_keyspaces::{Registry, Version, text};
-use synod_protocols::commit::{Decision, TxnId};
+use synod_keyspaces::{Limit, Registry, Version, text};
+use synod_protocols::commit::{Decision, Refusal, TxnId};
 
 /// Default timeout of a transaction.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,7 +90,11 @@ pub(super) async fn execute(call: &Call) -> Answer {
     leader::redirect(call.member(), call)?;
     let form: Run = call.json(FORM)?;
     let ended = run(&call.transactions, call, form).await?;
-    Ok(json_response(StatusCode::OK, &shown(&ended)))
+    let mut response = json_response(StatusCode::OK, &shown(&ended));
+    if let Some(abort) = ended.abort.filter(|abort| abort.refusal() == Some(&Refusal::TooMuch)) {
+        response.extensions_mut().insert(LimitReached { option: Limit::Fixed.name(), message: abort.why });
+    }
+    Ok(response)
 }
 
 /// Lists the open transactions.
@@ -323,7 +327,8 @@ pub(super) fn paths() -> Value {
             "route": {"type": "string", "enum": ["auto", "one-entry", "two-phase"], "default": "auto"},
             "timeout-ms": {
                 "type": "integer", "minimum": 1, "maximum": TIMEOUT_MAX.as_millis() as u64,
-                "default": TIMEOUT.as_millis() as u64
+                "default": TIMEOUT.as_millis() as u64,
+                "description": "At most the leader's `http-api.timeout-max`, 60 s by default."
             },
             "at": {
                 "type": "string",

@@ -95,6 +95,7 @@ pub(super) fn spawn(member: &Rc<Member>, databases: &Rc<RefCell<Databases>>) -> 
         member: member.id,
         nonce: groups::link::nonce(),
         work_bytes_max: usize::try_from(member.config.request_size_max).unwrap_or(usize::MAX),
+        limits: member.config.http_api.limits(),
         retention: Retention {
             versions: member.config.version_retention,
             outcomes: member.config.outcome_retention,

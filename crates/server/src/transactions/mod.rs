@@ -24,6 +24,7 @@ use host::{Event, Mailbox};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::Limit;
 use synod_keyspaces::transactions::{
     Ended, HostError, Listing, Request, Response, SagaRequest, Stats, Transaction,
 };
@@ -160,7 +161,7 @@ impl Transactions {
         read.map(drop).map_err(|error| match error {
             // Nothing was done yet.
             AskError::Replica(ClientError::NoLeader) | AskError::Stopped => HostError::NotLeader,
-            AskError::Replica(ClientError::Busy) => HostError::Busy,
+            AskError::Replica(ClientError::Busy) => HostError::Busy(Limit::Requests),
             AskError::Replica(_) => HostError::Unavailable,
         })
     }

@@ -211,10 +211,15 @@ impl ApiError {
 
     /// Names the option whose limit has refused the request: in the message, the log and the metrics.
     pub(crate) fn at(mut self, option: &'static str) -> ApiError {
-        if !self.message.contains(option) {
+        if option != synod_keyspaces::Limit::Fixed.name() && !self.message.contains(option) {
             self.message += &format!(" (the member's option {option} sets this limit)");
         }
         ApiError { limit: Some(option), ..self }
+    }
+
+    /// Same as [`ApiError::at`], if a limit has refused the request.
+    pub(crate) fn maybe_at(self, option: Option<&'static str>) -> ApiError {
+        option.into_iter().fold(self, ApiError::at)
     }
 
     /// Adds a header to the response.

@@ -10,8 +10,12 @@ use synod_runtime::os::clock;
 /// Minimum time between two lines of the log about one limit.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 /// Options of all data models. Their counters exist from the start, so that alerts see the first refusal.
-const OPTIONS: &[&[&str]] =
-    &[synod_etcd::Limit::NAMES, synod_zookeeper::Limit::NAMES, synod_consul::Limit::NAMES];
+const OPTIONS: &[&[&str]] = &[
+    synod_etcd::Limit::NAMES,
+    synod_keyspaces::Limit::NAMES,
+    synod_zookeeper::Limit::NAMES,
+    synod_consul::Limit::NAMES,
+];
 
 /// For each option: its refusals since the start, and the earliest time of its next line in the log.
 pub(crate) struct LimitCounts(RefCell<BTreeMap<&'static str, (u64, Time)>>);

@@ -11,7 +11,8 @@ use super::{Context, TransactionHost};
 use crate::processes;
 use crate::state::{Assembly, LOCKS, participant_in};
 use crate::{
-    Command, Executed, GroupId, IdempotencyKey, KeyspaceId, Keyspaces, Once, Outcome, Receipt, Route, Version,
+    Command, Executed, GroupId, IdempotencyKey, KeyspaceId, Keyspaces, Limit, Once, Outcome, Receipt, Route,
+    Version,
 };
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, ByParticipant, Found, Refusal, TxnId};
@@ -38,7 +39,7 @@ impl TransactionHost {
         context: &mut Context<'_>,
     ) -> Result<(), HostError> {
         let (key, at, timeout) = (asked.key.clone(), asked.at, asked.timeout);
-        let work = plan(context.state.registry(), asked, self.work_bytes_max)?;
+        let work = plan(context.state.registry(), asked, &self.limits, self.work_bytes_max)?;
         // A snapshot changes nothing, so it needs no receipt.
         let key = key.filter(|_| work.route != Route::Snapshot);
         self.keys.extend(key.as_ref().map(|key| key.id.clone()));
@@ -86,10 +87,10 @@ impl TransactionHost {
         let id = self.next_ticket();
         self.queue.waiting.insert(id, job);
         self.maybe_start(id, context);
-        if self.queue.is_full()
+        if self.queue.waiting.len() > self.limits.waiting_max
             && let Some(job) = self.queue.waiting.remove(&id)
         {
-            self.fail(job, HostError::Busy, context);
+            self.fail(job, HostError::Busy(Limit::Waiting), context);
         }
     }
 
@@ -329,7 +330,7 @@ impl TransactionHost {
         match job.owner {
             Owner::Step(step) => {
                 let failure = match error {
-                    HostError::TooLarge(why) => Failure::refused(why),
+                    HostError::TooLarge(_, why) => Failure::refused(why),
                     HostError::GroupUnavailable(_) | HostError::WrongClock => {
                         Failure::error(error.to_string())
                     }
@@ -339,7 +340,7 @@ impl TransactionHost {
             }
             Owner::Client { recipient, key } => {
                 key.into_iter().for_each(|key| _ = self.keys.remove(&key.id));
-                let is_final = matches!(error, HostError::KeyReused | HostError::TooLarge(_));
+                let is_final = matches!(error, HostError::KeyReused | HostError::TooLarge(..));
                 let error =
                     job.routing.forwarded.filter(|_| !is_final).map_or(error, HostError::UnknownInGroup);
                 match recipient {
@@ -453,9 +454,10 @@ fn explain(why: &AbortReason, timeout: Duration, context: &Context<'_>) -> Strin
 fn host_error(error: ClientError) -> HostError {
     match error {
         ClientError::NoLeader | ClientError::Damaged => HostError::NotLeader,
-        ClientError::Busy | ClientError::DiskFull => HostError::Busy,
+        ClientError::Busy => HostError::Busy(Limit::Requests),
+        ClientError::DiskFull => HostError::DiskFull,
         ClientError::TooLarge => {
-            HostError::TooLarge("the work is too large for a log entry: split it".into())
+            HostError::TooLarge(Limit::Fixed, "the work is too large for a log entry: split it".into())
         }
         _ => HostError::UnknownOutcome,
     }

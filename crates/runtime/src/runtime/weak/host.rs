@@ -8,7 +8,7 @@ use super::replica::{Happening, Replica, told_ticket};
 use super::wall::Wall;
 use super::{TIMING, WeakError};
 use crate::Error;
-use crate::config::Settings;
+use crate::config::{REQUEST_BYTES_MAX_MAX, Settings};
 use crate::keys::random_number;
 use crate::runtime::events::Events;
 use crate::transport::Link;
@@ -257,7 +257,9 @@ impl Weak {
             secret,
             timing: TIMING,
             limits: Limits {
-                write_bytes_max: usize::try_from(self.config.request_size_max).unwrap_or(usize::MAX),
+                // It also applies to the updates of peers. A client's request is checked on arrival.
+                write_bytes_max: REQUEST_BYTES_MAX_MAX,
+                waiting_max: self.config.requests_max,
                 store_bytes_max: usize::try_from(self.config.weak_keyspace_quota).unwrap_or(usize::MAX),
                 ..Limits::default()
             },

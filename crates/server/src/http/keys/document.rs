@@ -4,7 +4,7 @@ use super::super::idempotency;
 use super::super::openapi::{
     answer, body, elsewhere, level_parameters, operation, path_parameter, query_parameter, with_session,
 };
-use super::{BATCH_MAX, LIST_DEFAULT, LIST_MAX};
+use super::{LIST_DEFAULT, LIST_MAX};
 use crate::http::locks::document::sequencer;
 use serde_json::{Value, json};
 use synod_protocols::weak::Kind;
@@ -127,7 +127,8 @@ pub(in super::super) fn paths() -> Value {
                 json!({
                     "type": "object", "required": ["writes"], "additionalProperties": false,
                     "properties": {"writes": {
-                        "type": "array", "minItems": 1, "maxItems": BATCH_MAX, "items": write_schema(true)
+                        "type": "array", "minItems": 1, "items": write_schema(true),
+                        "description": "At most `txn-ops-max` writes, 128 by default."
                     }}
                 }),
                 json!({"writes": [{"key": "a", "value": "1"}, {"key": "b", "value": null}]}),

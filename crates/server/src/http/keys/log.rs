@@ -15,9 +15,9 @@ use std::rc::Rc;
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
 use synod_keyspaces::session::SessionError;
-use synod_keyspaces::transactions::{Abort, Branch, HostError, TIMEOUT_MAX, Transaction, Work};
+use synod_keyspaces::transactions::{Abort, Branch, HostError, Transaction, Work};
 use synod_keyspaces::writes::{Put, operations};
-use synod_keyspaces::{Keyspace, Model, Version, text};
+use synod_keyspaces::{Keyspace, Limit, Model, Version, text};
 use synod_protocols::Wire;
 use synod_protocols::commit::{KeyOp, Refusal};
 use synod_replica::ClientError;
@@ -200,7 +200,7 @@ pub(super) async fn write(
     access::catch_up(call).await?;
     access::permit_ops(call, &space.name, &work).await?;
     let branch = Branch { participant: space.name.clone(), work: Work::Keys(work) };
-    let timeout = member.config.request_timeout.min(TIMEOUT_MAX);
+    let timeout = member.config.request_timeout.min(member.config.http_api.timeout_max);
     let ended = transactions.run(Transaction { key, guard, ..Transaction::new(vec![branch], timeout) }).await;
     let ended = match ended {
         // The leader has changed since the check above.
@@ -228,6 +228,9 @@ fn aborted(abort: &Abort) -> ApiError {
                 "the value of `{key}` does not match \"if\", so nothing was written: read it, and try again"
             );
             ApiError::new(conflict, "precondition", why)
+        }
+        Some(Refusal::TooMuch) => {
+            ApiError::new(conflict, "refused", format!("nothing was written: {why}")).at(Limit::Fixed.name())
         }
         _ if abort.should_retry() => {
             ApiError::new(conflict, "locked", format!("nothing was written ({why}): try again"))

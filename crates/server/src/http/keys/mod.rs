@@ -19,21 +19,16 @@ use super::{Answer, Call, idempotency, keyspaces, session_text, space};
 use crate::etcd::Member;
 use crate::transport::http1::ApiError;
 use bytes::Bytes;
-use http::StatusCode;
 use synod_etcd::proto::authpb::permission::Type;
 use synod_keyspaces::{Keyspace, LIST_BYTES_MAX, Model};
 use synod_protocols::weak::Kind;
 use synod_runtime::os::clock;
 use watched::Does;
 
-/// Maximum length of a key, in bytes.
-pub(super) const KEY_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of keys in a list response.
 pub(super) const LIST_MAX: usize = 1_000;
 /// Default number of keys in a list response.
 pub(super) const LIST_DEFAULT: usize = 100;
-/// Maximum number of writes in a batch, and of elements in a write to a set.
-pub(super) const BATCH_MAX: usize = 128;
 
 /// Lists a page of keys with their values.
 pub(super) async fn list(call: &Call) -> Answer {
@@ -106,7 +101,7 @@ async fn keyspace(call: &Call) -> Result<(Keyspace, Model), ApiError> {
 }
 
 fn key(call: &Call) -> Result<Bytes, ApiError> {
-    checked_key(call.key().cloned().unwrap_or_default())
+    checked_key(call.member(), call.key().cloned().unwrap_or_default())
 }
 
 /// Executes writes if the user may make all of them.
@@ -139,19 +134,13 @@ pub(super) fn weak_holds_keys(member: &Member, space: &Keyspace) -> Result<bool,
 }
 
 /// Checks the length of a key.
-fn checked_key(key: Bytes) -> Result<Bytes, ApiError> {
-    match key.len() {
-        0 => Err(bad_request(
-            "key-empty",
-            "the key is empty: add it to the path behind /keys/, percent-encoded".into(),
-        )),
-        1..=KEY_BYTES_MAX => Ok(key),
-        bytes => Err(ApiError::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "too-large",
-            format!("the key has {bytes} bytes: use at most {KEY_BYTES_MAX}"),
-        )),
+fn checked_key(member: &Member, key: Bytes) -> Result<Bytes, ApiError> {
+    if key.is_empty() {
+        let why = "the key is empty: add it to the path behind /keys/, percent-encoded";
+        return Err(bad_request("key-empty", why.into()));
     }
+    member.config.http_api.limits().check_key(&key, false)?;
+    Ok(key)
 }
 
 /// Returns the object kind from the query, by default a register.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 use std::rc::Rc;
-use synod_keyspaces::{Keyspace, Model, text};
+use synod_keyspaces::{Keyspace, Limit, Model, text};
 use synod_protocols::Wire;
 use synod_protocols::weak::token::open;
 use synod_protocols::weak::{Content as Held, KeyspaceId, Kind, Name, Refusal, Write};
@@ -222,14 +222,14 @@ fn size(held: &Held) -> usize {
 
 /// Converts the error of an update that followed `done` others of the same request.
 fn failure_after(done: usize, error: WeakError) -> ApiError {
-    let why = match error {
+    let (why, limit) = match error {
         _ if done == 0 => return failure(error),
-        WeakError::Refused(why) => why.to_string(),
-        _ => "the keyspace stopped answering: repeat the request".to_owned(),
+        WeakError::Refused(why) => (why.to_string(), limit_of(&why)),
+        _ => ("the keyspace stopped answering: repeat the request".to_owned(), None),
     };
     // Other codes promise that nothing was done.
     let text = format!("{done} of the elements were changed, and then {why}");
-    ApiError::new(StatusCode::GATEWAY_TIMEOUT, "unknown-outcome", text)
+    ApiError::new(StatusCode::GATEWAY_TIMEOUT, "unknown-outcome", text).maybe_at(limit)
 }
 
 fn failure(error: WeakError) -> ApiError {
@@ -274,5 +274,15 @@ fn refusal(why: Refusal) -> ApiError {
         | Refusal::LastMember
         | Refusal::RosterFull => (StatusCode::CONFLICT, "refused"),
     };
-    ApiError::new(status, code, why.to_string())
+    ApiError::new(status, code, why.to_string()).maybe_at(limit_of(&why))
+}
+
+fn limit_of(why: &Refusal) -> Option<&'static str> {
+    match why {
+        Refusal::TooLarge { .. } => Some(Limit::RequestSize.name()),
+        Refusal::Busy => Some(Limit::Requests.name()),
+        Refusal::Full => Some(synod_etcd::Limit::DiskReserve.name()),
+        Refusal::OverQuota { .. } => Some(Limit::WeakQuota.name()),
+        _ => None,
+    }
 }

@@ -2,13 +2,14 @@
 
 use super::super::level::bad_request;
 use super::super::{Call, session_text};
-use super::{BATCH_MAX, checked_key};
+use super::checked_key;
 use crate::etcd::Member;
 use crate::transport::http1::ApiError;
 use bytes::Bytes;
 use http::StatusCode;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use synod_etcd::Limit;
 use synod_keyspaces::text;
 use synod_protocols::Wire;
 use synod_protocols::weak::{Dot, Kind};
@@ -33,6 +34,17 @@ pub(super) enum Change {
     Add(i64),
     /// Inserts and removes elements of a set.
     Set { insert: Vec<Bytes>, remove: Vec<Bytes> },
+}
+
+impl Change {
+    /// True unless the change only removes data.
+    fn stores(&self) -> bool {
+        match self {
+            Change::Put(value) | Change::Siblings { value, .. } => value.is_some(),
+            Change::Add(_) => true,
+            Change::Set { insert, .. } => !insert.is_empty(),
+        }
+    }
 }
 
 /// JSON form of a write.
@@ -99,21 +111,16 @@ pub(super) fn of_delete(call: &Call, key: Bytes, kind: Kind) -> Result<KeyWrite,
 pub(super) fn of_batch(member: &Member, call: &Call) -> Result<Vec<KeyWrite>, ApiError> {
     let form: BatchForm =
         call.json(&format!(r#"{{"writes":[{{"key":"k",...}}]}}, where ... is one of {FORMS}"#))?;
-    match form.writes.len() {
-        0 => return Err(bad_request("empty", "the batch is empty: send at least one write".into())),
-        1..=BATCH_MAX => {}
-        many => {
-            return Err(too_large(format!(
-                "{many} writes are too many for a batch: send at most {BATCH_MAX}"
-            )));
-        }
+    if form.writes.is_empty() {
+        return Err(bad_request("empty", "the batch is empty: send at least one write".into()));
     }
+    check_count(member, form.writes.len(), "writes")?;
     let write = |form: &WriteForm| {
         let key = form
             .key
             .as_ref()
             .ok_or_else(|| ApiError::malformed("\"key\" is missing in a write of the batch"))?;
-        let key = checked_key(bytes(key, "the key")?)?;
+        let key = checked_key(member, bytes(key, "the key")?)?;
         let change = change(form)?;
         if let Change::Set { insert, remove } = &change
             && insert.len() + remove.len() > 1
@@ -159,20 +166,11 @@ fn change(form: &WriteForm) -> Result<Change, ApiError> {
         ),
         Kind::Set => {
             let (insert, remove) = (elements(&form.insert)?, elements(&form.remove)?);
-            match insert.len() + remove.len() {
-                0 => {
-                    return Err(bad_request(
-                        "empty",
-                        r#"there is no element: send {"kind":"set","insert":["a"]}"#.into(),
-                    ));
-                }
-                1..=BATCH_MAX => Change::Set { insert, remove },
-                many => {
-                    return Err(too_large(format!(
-                        "{many} elements are too many for a request: send at most {BATCH_MAX}"
-                    )));
-                }
+            if insert.is_empty() && remove.is_empty() {
+                let why = r#"there is no element: send {"kind":"set","insert":["a"]}"#;
+                return Err(bad_request("empty", why.into()));
             }
+            Change::Set { insert, remove }
         }
     })
 }
@@ -202,6 +200,16 @@ fn seen(context: Option<&str>) -> Result<Vec<Dot>, ApiError> {
 }
 
 fn check_size(member: &Member, writes: &[KeyWrite]) -> Result<(), ApiError> {
+    for KeyWrite { key, change, .. } in writes {
+        member.config.http_api.limits().check_key(key, change.stores())?;
+        if let Change::Set { insert, remove } = change {
+            check_count(member, insert.len() + remove.len(), "elements")?;
+        }
+    }
+    // Data from the time of a higher limit can be removed.
+    if matches!(writes, [KeyWrite { change, .. }] if !change.stores()) {
+        return Ok(());
+    }
     let value = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
     let of = |write: &KeyWrite| {
         let change = match &write.change {
@@ -213,14 +221,25 @@ fn check_size(member: &Member, writes: &[KeyWrite]) -> Result<(), ApiError> {
     };
     let bytes: usize = writes.iter().map(of).sum();
     match bytes as u64 > member.config.request_size_max {
-        true => Err(too_large(format!(
-            "{bytes} bytes of keys and values are too many: send at most {} at a time",
-            member.config.request_size_max
-        ))),
+        true => Err(too_large(
+            Limit::RequestSize,
+            format!(
+                "{bytes} bytes of keys and values are too many: send at most {} at a time",
+                member.config.request_size_max
+            ),
+        )),
         false => Ok(()),
     }
 }
 
-fn too_large(why: String) -> ApiError {
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why)
+fn check_count(member: &Member, count: usize, what: &str) -> Result<(), ApiError> {
+    let max = member.config.txn_ops_max;
+    match count > max {
+        true => Err(too_large(Limit::TxnOps, format!("{count} {what} are too many: send at most {max}"))),
+        false => Ok(()),
+    }
+}
+
+fn too_large(limit: Limit, why: String) -> ApiError {
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(limit.name())
 }

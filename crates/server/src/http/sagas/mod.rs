@@ -18,13 +18,13 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use synod_etcd::proto::authpb::Scope;
 use synod_etcd::proto::authpb::permission::Type;
-use synod_keyspaces::Receipt;
 use synod_keyspaces::transactions::{
     HostError, SAGA_FILTERS, SagaEvent, SagaFilter, SagaRequest, SagaStatus, StepStatus, outputs,
-    participant_name, participant_names,
+    participant_names,
 };
+use synod_keyspaces::{Limit, Receipt};
 use synod_protocols::commit::one_line;
-use synod_protocols::saga::{Failure, Intervention, Message, Refusal, SagaId};
+use synod_protocols::saga::{Failure, Intervention, Message, PlanError, Refusal, SagaId};
 
 /// Default and maximum number of sagas in a page.
 const PAGE: (usize, usize) = (100, 1_000);
@@ -127,7 +127,7 @@ pub(super) async fn resolve(call: &Call) -> Answer {
         ResolveForm::Done { output } => {
             let why =
                 format!("the output has more than {OUTPUT_BYTES_MAX} bytes or {DEPTH_MAX} levels: send less");
-            let output = output_of(&output).ok_or(HostError::TooLarge(why))?;
+            let output = output_of(&output).ok_or(HostError::TooLarge(Limit::Fixed, why))?;
             Intervention::Done { step, output }
         }
         ResolveForm::Undone {} => Intervention::Undone { step },
@@ -186,7 +186,7 @@ async fn intervene(call: &Call, what: Intervention) -> Answer {
 }
 
 async fn change(call: &Call, request: SagaRequest) -> Result<SagaId, ApiError> {
-    call.transactions.change_saga(request).await?.map_err(|refusal| failure(call, refusal))
+    call.transactions.change_saga(request).await?.map_err(failure)
 }
 
 fn find(call: &Call, saga: SagaId) -> Result<SagaStatus, ApiError> {
@@ -238,27 +238,22 @@ fn unknown(saga: SagaId) -> ApiError {
     )
 }
 
-fn failure(call: &Call, refusal: Refusal) -> ApiError {
+fn failure(refusal: Refusal) -> ApiError {
     match refusal {
         Refusal::Plan(why) => ApiError::new(
             StatusCode::BAD_REQUEST,
             "plan",
             format!("{why}, so the saga was not started: correct the plan"),
-        ),
-        Refusal::Busy => HostError::Busy.into(),
-        Refusal::Overloaded(service) => {
-            let service = participant_name(call.member().state().registry(), service);
-            let why = format!(
-                "too many unfinished sagas use `{service}`, so this one was not started: try again later. \
-                 `synod saga list --state open --service {service}` shows them"
-            );
-            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", why)
-        }
+        )
+        .maybe_at((why == PlanError::Size).then(|| Limit::Fixed.name())),
+        Refusal::Busy => HostError::DiskFull.into(),
+        Refusal::Overloaded(_) => HostError::Busy(Limit::Sagas).into(),
         Refusal::Size => ApiError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             "too-large",
-            "the actions and compensations are larger than 1 MiB in total: split the saga",
-        ),
+            "the actions and compensations are too large in total: split the saga",
+        )
+        .at(Limit::RequestSize.name()),
         Refusal::Unknown => ApiError::new(
             StatusCode::NOT_FOUND,
             "saga-unknown",

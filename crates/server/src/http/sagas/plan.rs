@@ -14,7 +14,7 @@ use std::time::Duration;
 use synod_etcd::proto::authpb::Scope;
 use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
 use synod_keyspaces::transactions::{check_op, ops};
-use synod_keyspaces::{IdempotencyKey, Label};
+use synod_keyspaces::{IdempotencyKey, Label, Limits};
 use synod_protocols::saga::{Plan, Retry, Step};
 use synod_protocols::{NodeId, Wire};
 
@@ -128,7 +128,7 @@ fn plan(member: &Member, form: &SagaForm, label: &Label) -> Result<Plan, ApiErro
         let service = service(member, &step.service)?;
         keys::tell_changed_otherwise(member, &step.service);
         let work = |what: &str, work: &Value| {
-            service.check(work).map_err(|why| match why {
+            service.check(&member.config.http_api.limits(), work).map_err(|why| match why {
                 Wrong::Api(error) => error,
                 Wrong::Words(why) => wrong(format!("the {what} of {}: {why}", step.name)),
             })
@@ -171,7 +171,7 @@ impl Service {
     }
 
     /// Validates the work, and encodes it for the service.
-    fn check(&self, work: &Value) -> Result<Bytes, Wrong> {
+    fn check(&self, limits: &Limits, work: &Value) -> Result<Bytes, Wrong> {
         match self {
             Service::Keyspace(_) => {
                 let fields = work.as_object().filter(|fields| fields.len() == 1);
@@ -183,6 +183,7 @@ impl Service {
                 // References to outputs are replaced when the outputs are known. The result is validated
                 // then.
                 let ops = ops::read(&outputs::stand_in(list)).map_err(|error| Wrong::Api(error.into()))?;
+                limits.check_work(&ops).map_err(|error| Wrong::Api(error.into()))?;
                 ops.iter().try_for_each(check_op).map_err(|error| Wrong::Api(error.into()))?;
                 Ok(Bytes::from(Value::from(list.as_slice()).to_string()))
             }

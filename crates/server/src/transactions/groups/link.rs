@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
+use synod_keyspaces::transactions::PARTICIPANTS_MAX;
 use synod_keyspaces::transactions::groups::Envelope;
 use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId, GroupKey, LIST_BYTES_MAX, Layout};
 use synod_protocols::commit::{READ_BYTES_MAX, one_line};
@@ -207,10 +208,10 @@ impl Caller {
     }
 }
 
-/// Returns the size that a request may have beside two values, in bytes. It has room for a batch, and for a
-/// page or the most that a transaction reads. Small pairs are up to twice as large when they are encoded.
-pub(crate) fn reads_bytes_max(keyspaces: usize) -> usize {
-    2 * (BATCH_BYTES + LIST_BYTES_MAX.max(keyspaces * READ_BYTES_MAX))
+/// Returns the maximum size of a request, in bytes. It has room for a batch, for two values of any member,
+/// and for a page or the most that a transaction reads. Encoded small pairs are up to twice as large.
+pub(crate) fn request_bytes_max(keyspaces: usize) -> usize {
+    2 * (BODY_BYTES_MAX + LIST_BYTES_MAX.max(keyspaces.min(PARTICIPANTS_MAX) * READ_BYTES_MAX))
 }
 
 /// See [`Envelope::subject`].

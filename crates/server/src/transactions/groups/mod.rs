@@ -18,9 +18,7 @@ use bytes::Bytes;
 use link::{Caller, Question, Reply};
 use std::time::{Duration, SystemTime};
 use synod_keyspaces::transactions::groups::{Envelope, Report};
-use synod_keyspaces::transactions::{
-    Abort, Branch, HostError, Input, Request, Response, TIMEOUT_MAX, Transaction, Work,
-};
+use synod_keyspaces::transactions::{Abort, Branch, HostError, Input, Request, Response, Transaction, Work};
 use synod_keyspaces::{
     Change, Command, Group, GroupCommand, GroupId, GroupKey, GroupState, LIST_BYTES_MAX, Layout, Secret,
     Version,
@@ -62,7 +60,8 @@ impl Transactions {
         op: KeyOp,
         at: Option<Version>,
     ) -> Result<Result<Page, Abort>, HostError> {
-        let (key, timeout) = (op.key().to_owned(), self.member.config.request_timeout.min(TIMEOUT_MAX));
+        let config = &self.member.config;
+        let (key, timeout) = (op.key().to_owned(), config.request_timeout.min(config.http_api.timeout_max));
         let branches = vec![Branch { participant: keyspace.to_owned(), work: Work::Keys(vec![op]) }];
         self.catch_up().await?;
         let Response::Ended(ended) =

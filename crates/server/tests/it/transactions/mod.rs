@@ -7,6 +7,7 @@ mod database_steps;
 mod databases;
 mod judged;
 mod keyspaces;
+mod limits;
 mod lost_history;
 mod once;
 mod pair;

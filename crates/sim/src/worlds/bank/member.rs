@@ -76,6 +76,7 @@ pub(super) fn log_member(
         member: id,
         coordinator: commit::Config { addresses, ..commit::Config::new(COORDINATOR) },
         orchestrator: saga::Limits::default(),
+        waiting_max: synod_keyspaces::Limits::default().waiting_max,
     };
     let processes = Processes {
         host: ProcessHost::new(config.clone()),

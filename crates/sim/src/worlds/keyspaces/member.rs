@@ -210,6 +210,7 @@ pub(crate) fn keyspace_member(settings: MemberSettings, setup: Setup) -> Keyspac
         cluster: settings.cluster,
         member: settings.id,
         work_bytes_max: WORK_BYTES_MAX,
+        limits: synod_keyspaces::Limits::default(),
         retention: RETENTION,
         nonce: settings.id.0 << 32,
     };

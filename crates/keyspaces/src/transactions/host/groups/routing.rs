@@ -4,14 +4,13 @@
 //! with that key. So all repetitions meet in one log. The first group is the home of sagas' steps, and of
 //! transactions with a participant that is not a linearizable keyspace.
 
-use super::super::super::TIMEOUT_MAX;
 use super::super::super::groups::{Message, Rejection, RequestId};
 use super::super::super::interface::HostError;
 use super::super::super::plan::Planned;
 use super::super::super::queue::{Job, Owner, Recipient};
 use super::{Context, RETRY, TransactionHost};
 use crate::state::{LOCKS, Parts, participant_in};
-use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Membership, Outcome, Route, Version};
+use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Limit, Membership, Outcome, Route, Version};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, Refusal};
@@ -137,7 +136,7 @@ impl TransactionHost {
         let work = Planned { keys, others: Vec::new(), route, needs_two_phases: false, guard };
         let anchor = key.anchor.clone();
         let owner = Owner::Client { recipient: Recipient::Group(from, id), key: Some(key) };
-        let mut job = Job::new(context.now, owner, work, (None, timeout.min(TIMEOUT_MAX)));
+        let mut job = Job::new(context.now, owner, work, (None, timeout.min(self.limits.timeout_max)));
         job.routing.anchor = anchor;
         let Some(why) = refusal else { return self.enqueue(job, context) };
         let id = self.next_ticket();
@@ -153,7 +152,7 @@ impl TransactionHost {
     ) {
         let result = result.map_err(|error| match error {
             HostError::KeyReused => Rejection::KeyReused,
-            HostError::TooLarge(why) => Rejection::TooLarge { why },
+            HostError::TooLarge(_, why) => Rejection::TooLarge { why },
             _ => Rejection::Retry,
         });
         self.send(to, Message::Answer { id, version: context.state.version(), result }, context);
@@ -177,7 +176,9 @@ impl TransactionHost {
             Ok(outcome) if is_outcome => self.finish(job, outcome, context),
             Ok(part) => self.on_part(id, job, (from, version), part, context),
             Err(Rejection::KeyReused) => self.fail(job, HostError::KeyReused, context),
-            Err(Rejection::TooLarge { why }) => self.fail(job, HostError::TooLarge(why), context),
+            Err(Rejection::TooLarge { why }) => {
+                self.fail(job, HostError::TooLarge(Limit::RequestSize, why), context)
+            }
             Err(Rejection::Retry) => {
                 let participant = from.participant(KeyspaceId(job.work.keys[0].0.0));
                 let why = Refusal::Unavailable { why: "its leader is busy, or has a wrong clock".into() };
