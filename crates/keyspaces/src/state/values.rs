@@ -88,8 +88,14 @@ impl Page {
     }
 }
 
-/// The start of a page: the prefix of its keys, and the last key of the previous page.
-type Start<'a> = (&'a [u8], &'a [u8]);
+/// The start of a page.
+#[derive(Clone, Copy)]
+pub(super) struct Start<'a> {
+    pub(super) space: KeyspaceId,
+    pub(super) prefix: &'a [u8],
+    /// Last key of the previous page, or empty.
+    pub(super) after: &'a [u8],
+}
 
 /// The keys of a page: those with a prefix, after one key and up to another.
 #[derive(Clone, Copy)]
@@ -141,7 +147,7 @@ impl Keyspaces {
         after: &[u8],
         max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, ModelError> {
-        Ok(self.stored_page(space, (prefix, after), max)?.pairs)
+        Ok(self.stored_page(Start { space, prefix, after }, max)?.pairs)
     }
 
     /// Reads a key for a client, at a version that the state [has](Keyspaces::has_version). `own` is the id
@@ -167,10 +173,10 @@ impl Keyspaces {
         &self,
         (own, at): (NodeId, Version),
         space: KeyspaceId,
-        (prefix, after): Start<'_>,
+        (prefix, after): (&[u8], &[u8]),
         max: usize,
     ) -> Result<Visible<Vec<(Bytes, Bytes)>>, ModelError> {
-        let page = self.page_in(View::At(at), space, (prefix, after), max)?;
+        let page = self.page_in(View::At(at), Start { space, prefix, after }, max)?;
         let in_doubt =
             self.prepared.in_doubt((own, at), space, Range { prefix, after, last: page.last().as_deref() });
         Ok(Visible { found: page.pairs, in_doubt })
@@ -193,16 +199,10 @@ impl Keyspaces {
     }
 
     /// Reads stored keys part by part, and corrects each part by the differences of the view.
-    pub(super) fn page_in(
-        &self,
-        view: View<'_>,
-        space: KeyspaceId,
-        (prefix, after): Start<'_>,
-        max: usize,
-    ) -> Result<Page, ModelError> {
-        let (mut page, mut after) = (Page::new(max), Bytes::copy_from_slice(after));
+    pub(super) fn page_in(&self, view: View<'_>, start: Start<'_>, max: usize) -> Result<Page, ModelError> {
+        let (mut page, mut after) = (Page::new(max), Bytes::copy_from_slice(start.after));
         while !page.is_full() {
-            let part = self.part_in(view, space, (prefix, &after), max - page.pairs.len())?;
+            let part = self.part_in(view, Start { after: &after, ..start }, max - page.pairs.len())?;
             let _ = part.values.into_iter().try_for_each(|pair| page.push(pair));
             let Some(last) = part.last else { break };
             after = last;
@@ -214,13 +214,13 @@ impl Keyspaces {
     pub(super) fn part_in(
         &self,
         view: View<'_>,
-        space: KeyspaceId,
-        start @ (prefix, after): Start<'_>,
+        start: Start<'_>,
         room: usize,
     ) -> Result<Undone, ModelError> {
-        let stored = self.stored_page(space, start, room)?;
+        let Start { space, prefix, after } = start;
+        let stored = self.stored_page(start, room)?;
         let at = if let View::At(at) = view { at } else { self.version() };
-        let undone = self.replaced_values(space, start, (stored.last(), room), at)?;
+        let undone = self.replaced_values(space, (prefix, after), (stored.last(), room), at)?;
         let range = Range { prefix, after, last: undone.last.as_deref() };
         let committed = match view {
             View::At(at) => self.committed_changes(space, range, at)?,
@@ -235,12 +235,8 @@ impl Keyspaces {
         Ok(Undone { values: part, last: undone.last })
     }
 
-    fn stored_page(
-        &self,
-        space: KeyspaceId,
-        (prefix, after): Start<'_>,
-        max: usize,
-    ) -> Result<Page, ModelError> {
+    fn stored_page(&self, start: Start<'_>, max: usize) -> Result<Page, ModelError> {
+        let Start { space, prefix, after } = start;
         let mut page = Page::new(max);
         if self.registry.keyspace_on_log(space).is_none() {
             return Ok(page);

@@ -9,7 +9,7 @@
 
 use super::outcomes::{IdempotencyKey, Outcome, Receipt, Route};
 use super::sagas::Mark;
-use super::values::View;
+use super::values::{Start, View};
 use super::{KeyspaceId, Keyspaces, Version, is_placement};
 use bytes::Bytes;
 use std::hash::Hasher;
@@ -168,7 +168,8 @@ impl Keyspaces {
                 }
                 KeyOp::Scan { prefix, after, limit } => {
                     let max = usize::try_from(limit).unwrap_or(usize::MAX);
-                    let page = self.page_in(view, space, (prefix.as_bytes(), after.as_bytes()), max)?;
+                    let start = Start { space, prefix: prefix.as_bytes(), after: after.as_bytes() };
+                    let page = self.page_in(view, start, max)?;
                     if page.is_large() {
                         return Ok(Err(Refusal::TooMuch));
                     }
@@ -208,8 +209,8 @@ impl Keyspaces {
                 (space, value.map_or(Found::Missing, |value| Found::Value { value }))
             }
             Some((space, [KeyOp::Scan { prefix, after, limit }, ..])) => {
-                let page =
-                    self.page_in(view, space, (prefix.as_bytes(), after.as_bytes()), *limit as usize)?;
+                let start = Start { space, prefix: prefix.as_bytes(), after: after.as_bytes() };
+                let page = self.page_in(view, start, *limit as usize)?;
                 let pairs =
                     page.pairs.into_iter().map(|(key, value)| (String::from_utf8_lossy(&key).into(), value));
                 (space, Found::Pairs { pairs: pairs.collect() })

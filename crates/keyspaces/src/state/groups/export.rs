@@ -11,6 +11,7 @@
 
 use super::restore::export_key;
 use super::{Change, GroupId, Layout};
+use crate::state::values::Start;
 use crate::state::{KeyspaceId, Keyspaces, LIST_BYTES_MAX, Receipt, Version, View, value_key};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -233,7 +234,8 @@ impl Keyspaces {
             Some(range) if range.since <= at && self.has_version(at) => &range.span,
             _ => return Ok(Err(ExportError::Lapsed)),
         };
-        let mut part = self.part_in(View::At(at), space, (b"", from.as_bytes()), PART_KEYS_MAX)?;
+        let start = Start { space, prefix: b"", after: from.as_bytes() };
+        let mut part = self.part_in(View::At(at), start, PART_KEYS_MAX)?;
         part.values.insert(from.to_owned().into(), self.value_in(View::At(at), space, from.as_bytes())?);
         let mut next = part.last.into_iter().chain(span.end.clone().map(Bytes::from)).min();
         let (mut pairs, mut bytes) = (Vec::new(), 0);

@@ -1,6 +1,7 @@
 //! Moves and exports with more data than the simulator has.
 
 use super::*;
+use crate::state::values::Start;
 use crate::state::{Entry, IdempotencyKey, Once, Resolution, Secret, Step};
 use std::time::Duration;
 use synod_protocols::log::Index;
@@ -126,8 +127,9 @@ fn each_chunk_raises_the_clock_of_the_target() {
 #[test]
 fn versions_and_receipts_of_many_parts_are_moved_and_exported() {
     let (mut groups, names) = (two_groups(), || (0..2_500).map(|number| format!("m{number}")));
-    let all =
-        |state: &Keyspaces, at| state.page_in(View::At(at), BANK, (b"", b""), usize::MAX).unwrap().pairs;
+    let all = |state: &Keyspaces, at| {
+        state.page_in(View::At(at), Start { space: BANK, prefix: b"", after: b"" }, usize::MAX).unwrap().pairs
+    };
     let keys: Vec<_> = names().chain(["m".into()]).map(|name| write(&mut groups[0], &name)).collect();
     let at = groups[0].version();
     names().for_each(|name| _ = write(&mut groups[0], &name));
