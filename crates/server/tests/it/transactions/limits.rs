@@ -1,7 +1,8 @@
 //! Each limit of keyspaces, transactions, sagas and locks follows its option, and is logged and counted.
 
-use super::{surely, two_banks};
-use crate::client::{ask, exchange};
+use super::clusters::{coordinator, post, prepare};
+use super::two_banks;
+use crate::client::{Answer, ask, exchange};
 use crate::common::{CALL, Cluster, until};
 use crate::limit_options::refusals;
 use serde_json::{Value, json};
@@ -9,7 +10,8 @@ use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 use synod_keyspaces::Limits;
-use synod_server::Config;
+use synod_server::participants::{Envelope, RemoteKeyspace, To};
+use synod_server::{Config, NodeId};
 
 const RUN: &str = "POST /v1/transactions";
 const BEGIN: &str = "POST /v1/sagas";
@@ -36,8 +38,8 @@ impl Member {
 
     #[track_caller]
     fn refuses(&self, option: &str, status: u16, request: &str, body: &Value) {
-        let (before, (method, path)) = (refusals(&self.1, option), request.split_once(' ').expect("a path"));
-        let answer = surely(&self.1, method, path, body);
+        let before = refusals(&self.1, option);
+        let answer = outcome(&self.1, request, body);
         assert_eq!(answer.status, status, "{}", answer.text);
         assert_eq!(answer.text.contains(option), option != "fixed", "{}", answer.text);
         assert!(refusals(&self.1, option) > before, "{option}");
@@ -49,13 +51,20 @@ impl Member {
     }
 }
 
-/// Repeats a request until it has an outcome, which must be a success.
-fn accepted(endpoint: &str, request: &str, body: &Value) -> Value {
+/// Repeats a request until it has an outcome.
+fn outcome(endpoint: &str, request: &str, body: &Value) -> Answer {
     let ((method, path), body) = (request.split_once(' ').expect("a path"), body.to_string());
-    let answer = until("an outcome", || {
+    until("an outcome", || {
         let answer = exchange(endpoint, method, path, &[], &body)?;
-        (!matches!(answer.status, 503 | 504) && !answer.text.contains(r#""retry":true"#)).then_some(answer)
-    });
+        (!matches!(answer.status, 503 | 504)
+            && !answer.text.contains("requests-max")
+            && !answer.text.contains(r#""retry":true"#))
+        .then_some(answer)
+    })
+}
+
+fn accepted(endpoint: &str, request: &str, body: &Value) -> Value {
+    let answer = outcome(endpoint, request, body);
     assert!(answer.status < 300, "{}", answer.text);
     answer.json()
 }
@@ -130,6 +139,19 @@ fn numbers_of_keyspaces_participants_and_claims_follow_their_options() {
         member.refuses(option, 409, &format!("PUT /v1/{path}/other"), &body);
         member.accepts(&format!("PUT /v1/{path}/{path}"), &body);
     }
+    let id = NodeId(member.accepts("GET /v1/keyspaces/bank2", &Value::Null)["id"].as_u64().expect("an id"));
+    let from = |other| Envelope {
+        coordinator: NodeId(other),
+        participant: NodeId(7),
+        to: To::Keyspace(RemoteKeyspace { cluster: coordinator(&member.1), id, name: "bank2".into() }),
+        reply: vec!["http://127.0.0.1:1".into()],
+        reply_token: String::new(),
+        messages: vec![prepare(NodeId(other), 1, 1)],
+    };
+    until("one cluster is known", || (post(&member.1, &from(1 << 50)).status == 200).then_some(()));
+    until("the next is refused", || {
+        post(&member.1, &from(1 << 51)).text.contains("participants-max").then_some(())
+    });
     let longest = json!({"ttl-ms": synod_locks::TTL_MAX.as_millis()}).to_string();
     let claim = || {
         let answer = ask(&member.1, "POST", "/v1/locks/a/claims", &[("idempotency-key", "1")], &longest);
@@ -150,7 +172,7 @@ fn stored_data_follows_its_quotas() {
         ("http-api.sagas-max", paused_saga("bank1", &[put("k", 1)])),
         ("http-api.saga-quota", paused_saga("bank2", &[put("k", 10_000)])),
     ] {
-        assert!((0..3).any(|_| surely(&member.1, "POST", "/v1/sagas", &saga).status == 429));
+        assert!((0..3).any(|_| outcome(&member.1, BEGIN, &saga).status == 429));
         member.refuses(option, 429, BEGIN, &saga);
     }
     let large = json!({"value": text(1_100_000)});
@@ -172,18 +194,19 @@ fn transactions_that_wait_for_a_silent_service_are_limited() {
     let url = format!("http://{}", silent.local_addr().expect("an address"));
     member.accepts("PUT /v1/participants/shop", &json!({"kind": "http", "url": url, "two-phase": true}));
     let mut clients = Vec::new();
-    // Only the first kind has a common key. Too few are sent to reach a default limit.
+    // Only the first kind has a common key.
     for (option, work) in [("http-api.waiting-max", vec![put("k", 1)]), ("http-api.commits-max", vec![])] {
         let branches = json!([{"participant": "shop", "work": [{}]}, {"participant": "bank1", "work": work}]);
         let body = json!({"branches": branches, "timeout-ms": 60_000}).to_string();
-        for _ in 0..4 {
+        until(option, || {
             let (mut client, length) = (TcpStream::connect(&member.1).expect("it listens"), body.len());
             let request =
                 format!("{RUN} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}");
             client.write_all(request.as_bytes()).expect("sent");
-            clients.push(client);
-        }
-        until(option, || (refusals(&member.1, option) > 0).then_some(()));
+            clients.insert(0, client);
+            clients.truncate(64);
+            (refusals(&member.1, option) > 0).then_some(())
+        });
     }
 }
 
