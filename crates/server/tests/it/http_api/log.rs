@@ -192,7 +192,7 @@ fn invalid_requests_are_refused_with_advice() {
     let at = &endpoints[0];
     create(at, "log", "sequential");
     let keys = "/v1/keyspaces/log/keys";
-    let long_key = format!("{keys}/{}", "k".repeat(4_097));
+    let long_key = format!("{keys}/{}", "k".repeat(synod_keyspaces::KEY_BYTES_MAX + 1));
     let many = format!("{{\"writes\":[{}]}}", vec![r#"{"key":"a","value":"1"}"#; 129].join(","));
     let put = "/v1/keyspaces/log/keys/a";
     let cases: &[(&str, &str, &str, u16, &str)] = &[
