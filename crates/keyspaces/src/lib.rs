@@ -19,7 +19,7 @@ pub mod transactions;
 pub mod weak;
 pub mod writes;
 
-pub use limits::{KEY_BYTES_MAX, Limit, Limits};
+pub use limits::Limit;
 pub use state::{
     BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, Chunk, Cursor, GROUPS_MAX, Group, GroupCommand, GroupId,
     GroupKey, GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
@@ -32,3 +32,4 @@ pub use state::{
     Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
 };
 pub use state::{Closing, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold};
+pub use transactions::limits::{KEY_BYTES_MAX, Limits};

@@ -17,6 +17,7 @@
 pub mod groups;
 mod host;
 mod interface;
+pub(crate) mod limits;
 mod listing;
 pub mod ops;
 pub mod outputs;
