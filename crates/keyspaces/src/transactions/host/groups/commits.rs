@@ -109,6 +109,8 @@ impl TransactionHost {
                 self.groups.heard = version.max(self.groups.heard);
                 self.groups.leading.commits.insert(*txn, version);
             }
+            // The first comparison of the clocks is under way. The coordinator repeats its message.
+            Message::Prepare { .. } if self.groups.clock.samples.is_none() => return,
             Message::Prepare { txn, work, .. } => {
                 let ops = Vec::<KeyOp>::from_bytes(work.clone().unwrap_or_default()).unwrap_or_default();
                 self.groups.leading.mover.survey.count(layout, space, &ops);
