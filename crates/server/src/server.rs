@@ -39,7 +39,8 @@ impl Server {
             service.consul = ConsulState { stop: own_stop, ..ConsulState::default() }.into();
             service.groups.secret = group_secret;
             (service, port)
-        })?;
+        })
+        .map_err(joining::explain)?;
         stop.get_or_init(|| running.stop_handle());
         let clients = running.addresses.clients.expect("the API has an address");
         Ok(Server { running, clients, has_been_ready })

@@ -4,7 +4,7 @@
 use super::Host;
 use super::groups::{self, GroupRequest};
 use crate::etcd::groups::{is_first_unreachable, is_outside_first};
-use crate::etcd::{Member, Route};
+use crate::etcd::{Member, Route, joining};
 use bytes::Bytes;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{CNAME, SOA, SRV};
@@ -111,6 +111,7 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
         Lookup::Unknown | Lookup::Parent => Vec::new(),
         Lookup::Address(at) => vec![Target { name: String::new(), address: Some(*at), service: None }],
         Lookup::Catalog(..) if !host.member.has_applied_admission() => return ResponseCode::ServFail,
+        Lookup::Catalog(..) if joining::is_waiting(&host.member) => return ResponseCode::ServFail,
         Lookup::Catalog(read, tag) => match host.read_locally(read).await {
             Ok(_) if !is_permitted(&host.member) => return ResponseCode::Refused,
             Ok(Ok(answer)) if !is_outside_first(&host.member) => {

@@ -19,7 +19,9 @@ use sha2::Sha256;
 use std::path::Path;
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::{GroupId, GroupKey};
+use synod_runtime::Error;
 use synod_runtime::tls::{SECRET_BYTES_MIN, read_secret};
+use synod_storage::DirectoryError;
 
 const NAME_SUFFIX: &str = ".further-group";
 
@@ -84,11 +86,25 @@ impl GroupSecret {
 
 /// Reads the secret of a starting member, if it has one, and marks its cluster as a further group.
 pub(crate) fn prepare(config: &mut Config) -> Result<Option<GroupSecret>, String> {
-    let Some(path) = &config.group_secret_file else { return Ok(None) };
-    if !config.cluster.ends_with(NAME_SUFFIX) {
+    if config.group_secret_file.is_some() && !config.cluster.ends_with(NAME_SUFFIX) {
         config.cluster.push_str(NAME_SUFFIX);
     }
+    if config.cluster.ends_with(NAME_SUFFIX) {
+        // The backups of the first group cover all others.
+        config.backup_dir = None;
+    }
+    let Some(path) = &config.group_secret_file else { return Ok(None) };
     GroupSecret::read(path).map(Some).map_err(|why| format!("group-secret-file: {why}"))
+}
+
+/// Names the option in the refusal of a directory that was founded with another setting of it.
+pub(crate) fn explain(mut error: Error) -> Error {
+    if let Error::Storage(DirectoryError::Foreign { what, .. }) = &mut error
+        && what.matches(NAME_SUFFIX).count() == 1
+    {
+        what.push_str(" (the suffix comes from --group-secret-file)");
+    }
+    error
 }
 
 /// True if this member belongs to a further group, and does not know yet that it was added.

@@ -41,10 +41,6 @@ pub(crate) async fn run(member: Rc<Member>) {
             sleep(READY_POLL).await;
         }
         due = Instant::now() + interval;
-        // The backups of the first group cover all others.
-        if crate::etcd::groups::is_outside_first(&member) {
-            return;
-        }
         let time = SystemTime::now();
         match save(&member, series.clone(), time).await {
             _ if member.is_stopping() => return,

@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::common::joining::{add_group, give_secret, invitation, waiting_group};
-use crate::consul::{address, open_ports};
+use crate::consul::{address, dig, open_ports};
 use crate::tunnels::{half_closed, open_zookeeper};
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::RecordType;
 use synod_server::{Access, PERMISSIONS};
 
 const WAITING: &str = "until its group is added";
@@ -45,7 +47,8 @@ fn a_waiting_group_serves_only_monitoring_also_after_a_restart_without_its_secre
     });
     cluster.down(0);
     cluster.configs[0].group_secret_file = None;
-    cluster.try_up(0).expect_err("it is not an ordinary cluster");
+    let refusal = cluster.try_up(0).expect_err("it is not an ordinary cluster").to_string();
+    assert!(refusal.contains("--group-secret-file"), "{refusal}");
     cluster.configs[0].cluster = "synod.further-group".into();
     cluster.up(0);
     cluster.leader();
@@ -69,6 +72,14 @@ fn a_waiting_group_serves_only_monitoring_also_after_a_restart_without_its_secre
         ]
     );
     assert_eq!(half_closed(&cluster.configs[0], 1), 0);
+    assert_eq!(dig(&cluster.configs[0], "db.service.consul.", RecordType::A).0, ResponseCode::ServFail);
+}
+
+#[test]
+fn a_further_group_schedules_no_backups() {
+    let (_new, new) = waiting_group(|config| config.backup_dir = Some(config.data_dir.with_extension("b")));
+    let metrics = ask(&new, "GET", "/metrics", &[], "").text;
+    assert!(metrics.contains("synod_client_connections") && !metrics.contains("synod_backup_"), "{metrics}");
 }
 
 #[test]
