@@ -11,7 +11,7 @@ use synod_replica::{LogProtocol, Salvaged};
 use synod_runtime::Error;
 use synod_runtime::keys::random_number;
 use synod_runtime::runtime::weak::recover_logs;
-use synod_service::backup::{self, RevisionBump};
+use synod_service::backup::{self, FoundingError, RevisionBump};
 use synod_storage::{FileDisk, hold};
 
 /// Remaining data of a cluster, found in one member's data directory.
@@ -103,9 +103,14 @@ fn apply_all(
     };
     let protocol = LogProtocol::named(&charter.protocol).ok_or_else(unknown)?;
     let secret = Secret([random_number()?, random_number()?]);
+    let refused = |error: FoundingError| match error {
+        FoundingError::OneOfGroups => {
+            Error::State { path: path.clone(), why: error.to_string(), remedy: "See docs/groups.md" }
+        }
+        _ => state(error.to_string()),
+    };
     let (identity, Salvaged { machine, last, committed, losses }) =
-        backup::recover(protocol, (machine, &mut disk), old, (key, secret), skip(bump)?)
-            .map_err(|error| state(error.to_string()))?;
+        backup::recover(protocol, (machine, &mut disk), old, (key, secret), skip(bump)?).map_err(refused)?;
     let revision = machine.store().revision().0.unsigned_abs();
     let incomplete = recover_logs(work, (charter.cluster, identity.member), machine.registry())?;
     close_state(machine, &persisted).map_err(state)?;
