@@ -42,7 +42,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Multiple of the limit up to which headers are read. `h2` itself refuses larger ones, without a reason.
-const HEADER_READ_FACTOR: usize = 2;
+pub(crate) const HEADER_READ_FACTOR: usize = 2;
 /// Size that HTTP/2 counts for a header besides its name and value, in bytes.
 const HEADER_OVERHEAD_BYTES: usize = 32;
 const FRAME_BYTES_MAX: u32 = 1 << 20;

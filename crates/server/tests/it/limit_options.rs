@@ -222,7 +222,9 @@ fn the_size_and_number_of_http_headers_follow_their_option() {
 
 #[test]
 fn the_json_api_names_the_option_beside_the_text_of_etcd() {
-    let (_cluster, endpoints) = start(1, |config| config.txn_ops_max = 1);
+    let (_cluster, endpoints) = start(1, |config| {
+        (config.txn_ops_max, config.http_header_size_max) = (1, 1 << 20);
+    });
     let (endpoint, read) = (&endpoints[0], json!({"request_range": {"key": "YQ=="}}));
     put_surely(endpoint, "a", "1");
     let answer = ask(endpoint, "POST", "/v3/kv/txn", &[], &json!({"success": [read, read]}).to_string());
@@ -230,7 +232,7 @@ fn the_json_api_names_the_option_beside_the_text_of_etcd() {
     assert!(answer.header("synod-reason").expect("a reason").contains("txn-ops-max"));
     assert_eq!(refusals(endpoint, "txn-ops-max"), 1);
 
-    let token = "x".repeat(40 << 10);
+    let token = "x".repeat(900_000);
     let answer = ask(endpoint, "POST", "/v3/kv/put", &[("authorization", &token)], r#"{"key":"YQ=="}"#);
     assert_eq!((answer.status, refusals(endpoint, "header-size-max")), (400, 1), "{answer:?}");
 }

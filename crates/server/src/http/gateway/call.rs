@@ -3,7 +3,7 @@
 use crate::etcd::{Member, api};
 use crate::http::decoded;
 use crate::transport::Caller;
-use crate::transport::grpc::SEQUENCER;
+use crate::transport::grpc::{HEADER_READ_FACTOR, SEQUENCER};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use prost_reflect::MethodDescriptor;
@@ -82,6 +82,11 @@ impl Responses {
             let value = headers.get(&name).or_else(|| headers.get(format!("grpc-metadata-{name}")))?;
             Some((name, value.clone()))
         });
+        // HTTP/2 would close the connection for very large headers, as if the member had stopped.
+        let bytes: usize = passed_on.clone().map(|(_, value)| value.len()).sum();
+        if bytes > HEADER_READ_FACTOR * member.config.header_size_max as usize {
+            return Err(headers_too_large());
+        }
         connection.metadata.extend(passed_on);
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let frames = requests.into_iter().map(|request| frame_encoded(&request));
@@ -137,12 +142,16 @@ fn stopped(_: NoAnswer) -> Refusal {
     Refusal::STOPPED
 }
 
+fn headers_too_large() -> Refusal {
+    let why = "the request's headers are too large: send fewer";
+    Refusal::new(Code::InvalidArgument, why).at(Limit::HeaderSize)
+}
+
 /// Returns the call's error, if it has failed.
 fn outcome(headers: &HeaderMap) -> Result<(), Refusal> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let Some(number) = text("grpc-status").and_then(|number| number.parse::<u8>().ok()) else {
-        let why = "the request's headers are too large: send fewer";
-        return Err(Refusal::new(Code::InvalidArgument, why).at(Limit::HeaderSize));
+        return Err(headers_too_large());
     };
     if number == 0 {
         return Ok(());
