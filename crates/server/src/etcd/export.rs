@@ -19,8 +19,11 @@ use tokio::time::{Instant, sleep};
 /// Time without progress after which a backup is refused. Its client gets no message meanwhile.
 const BEGIN_WAIT: Duration = Duration::from_secs(3);
 
-/// Time without progress after which a backup fails. It exceeds the longest timeout of a transaction.
-const PART_WAIT: Duration = Duration::from_secs(90);
+/// Time without progress after which a backup fails, unless transactions may take longer.
+const PART_WAIT_MIN: Duration = Duration::from_secs(90);
+
+/// Time that a backup waits beyond the longest timeout of a transaction.
+const DECISION_MARGIN: Duration = Duration::from_secs(30);
 
 /// Pause before a step is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -64,7 +67,7 @@ impl<'a> Exporter<'a> {
     pub(super) async fn await_fenced(&self) -> Result<(), Refusal> {
         let (pause, since) = (Command::Groups { command: GroupCommand::PauseFenced }, Instant::now());
         while self.member.state().keyspaces().has_undecided_fenced() {
-            if since.elapsed() > PART_WAIT {
+            if since.elapsed() > self.part_wait() {
                 return Err(failed("a transaction with a sequencer is not decided"));
             }
             self.member.request(Request::Command(pause.to_log())).await.map_err(refusal_of)?;
@@ -88,10 +91,15 @@ impl<'a> Exporter<'a> {
 
     /// Sends pairs of the map, in ascending parts.
     pub(super) async fn send(&self, parts: mpsc::Sender<Vec<u8>>) -> Result<(), Refusal> {
-        self.advance(PART_WAIT, Some(&parts)).await?;
+        self.advance(self.part_wait(), Some(&parts)).await?;
         // A slow client must not hold the groups.
         self.release().await;
         Ok(())
+    }
+
+    /// Returns the time without progress after which the backup fails.
+    fn part_wait(&self) -> Duration {
+        PART_WAIT_MIN.max(self.member.config.http_api.timeout_max + DECISION_MARGIN)
     }
 
     /// Executes the steps up to the cut, or those after it.
