@@ -136,7 +136,10 @@ impl Consul {
                 draft.limit(limits);
                 items = draft.transact(&ops)?;
             }
-            Command::CreateSession { session } => items.push(draft.create_session(session)?),
+            Command::CreateSession { session } => {
+                draft.limit(limits);
+                items.push(draft.create_session(session)?);
+            }
             Command::DestroySession { id } => {
                 let lease = draft.session(id)?.map(|_| id.lease());
                 draft.staged.ending.extend(lease);

@@ -139,3 +139,12 @@ fn the_records_of_a_member_are_no_client_data() {
     member.put("kv/k", "v");
     assert!(has_data(&member) && has_data(&Member::new().with_web()));
 }
+
+#[test]
+fn the_checks_of_a_new_session_count_against_the_size_of_a_result() {
+    let mut member = Member::new();
+    let check = json!({"Name": "a", "TTL": "1m", "Status": "passing", "Notes": "n".repeat(10_000)});
+    member.put("agent/check/register", check);
+    member.limits.bytes_max = 5_000;
+    assert_eq!(member.call("PUT session/create", json!({"Checks": ["a"]})).0, 413);
+}
