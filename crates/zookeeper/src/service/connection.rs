@@ -33,6 +33,9 @@ const QUEUED_MAX: usize = 1_024;
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of the writes in one command, in bytes. A larger write is sent alone.
 const BATCH_BYTES_MAX: usize = 256 << 10;
+/// Size of the ACLs at which a command takes no further write, in bytes. Each write counts as the largest
+/// ACL, because even a short one stores its node's ACL again.
+const BATCH_ACL_BYTES_MAX: u64 = 16 << 20;
 /// Size of the unsent output at which requests wait for the client to read, in bytes.
 const CONGESTED_BYTES: usize = 256 << 10;
 /// Size of a turn's reads at which further ones pause, in bytes. The host counts replies only after the turn.
@@ -380,6 +383,9 @@ impl Connection {
                 break;
             }
             frames.push(frame.clone());
+            if frames.len() as u64 * turn.config.limits.acl_bytes_max >= BATCH_ACL_BYTES_MAX {
+                break;
+            }
         }
         let attachment = self.attachment.expect("requests run after the handshake");
         let caller = self.admission.caller.clone();

@@ -4,7 +4,7 @@ use crate::acl::StoredAcl;
 use crate::protocol::{Event, SessionId, Zxid};
 
 /// Maximum memory of the changes between two turns of the service, in bytes. With more, all count as lost.
-const CHANGE_BYTES_MAX: usize = 128 << 20;
+pub(super) const CHANGE_BYTES_MAX: usize = 128 << 20;
 
 /// A change of one node.
 #[derive(Debug)]

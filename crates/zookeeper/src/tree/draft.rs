@@ -2,7 +2,8 @@
 //!
 //! Each operation checks its conditions in ZooKeeper's order, because clients see which error wins.
 
-use super::layout::{Kind, Record, corrupt, ephemeral_bytes};
+use super::changes::CHANGE_BYTES_MAX;
+use super::layout::{Data, Kind, Record, corrupt, ephemeral_bytes};
 use super::{Change, Failure, Tree};
 use crate::acl::{Caller, StoredAcl};
 use crate::limits::{Limit, Limits};
@@ -25,6 +26,7 @@ pub(super) struct Draft<'a> {
     /// Size of the ephemeral nodes that were created, in bytes.
     ephemeral_bytes: u64,
     acl_bytes: usize,
+    change_bytes: usize,
 }
 
 /// The sender of a write, with the limits of its member.
@@ -55,7 +57,15 @@ pub(super) struct Edit {
 impl<'a> Draft<'a> {
     pub(super) fn new(tree: &'a Tree, context: &'a Context) -> Draft<'a> {
         let zxid = Zxid(tree.zxid().0 + 1);
-        Draft { tree, context, zxid, edits: Edits::default(), ephemeral_bytes: 0, acl_bytes: 0 }
+        Draft {
+            tree,
+            context,
+            zxid,
+            edits: Edits::default(),
+            ephemeral_bytes: 0,
+            acl_bytes: 0,
+            change_bytes: 0,
+        }
     }
 
     pub(super) fn finish(self) -> Edits {
@@ -102,7 +112,10 @@ impl<'a> Draft<'a> {
         };
         self.notify(EventKind::Deleted, path, &node.acl);
         self.notify(EventKind::Children, parent_path, &parent.acl);
-        self.set(path, Some(node), None);
+        // A session's nodes end together, and their ACLs may not fit into memory. Inline data shares the
+        // ACL's buffer.
+        let data = if matches!(node.data, Data::Inline { .. }) { Data::Null } else { node.data.clone() };
+        self.set(path, Some(Record { acl: StoredAcl::default(), data, ..node }), None);
         let changed = Record { pzxid: self.zxid, children: parent.children - 1, ..parent.clone() };
         self.set(parent_path, Some(parent), Some(changed));
         Ok(())
@@ -215,9 +228,12 @@ impl<'a> Draft<'a> {
     }
 
     fn notify(&mut self, kind: EventKind, path: &str, acl: &StoredAcl) {
-        if self.tree.changes.is_some() {
+        // Beyond this size, all changes count as lost when the draft is stored.
+        if self.tree.changes.is_some() && self.change_bytes <= CHANGE_BYTES_MAX {
             let event = Event { kind, path: path.to_owned() };
-            self.edits.changes.push(Change { zxid: self.zxid, event, acl: acl.clone() });
+            let change = Change { zxid: self.zxid, event, acl: acl.clone() };
+            self.change_bytes += change.bytes();
+            self.edits.changes.push(change);
         }
     }
 

@@ -42,3 +42,31 @@ fn a_connection_that_a_limit_closes_reports_it_once() {
     member.turn();
     assert_eq!((member.closed.len(), member.refused), (2, vec![Limit::Events, Limit::Disk]));
 }
+
+/// Returns a member whose root has an ACL of 250 KiB.
+fn member_with_large_acl() -> Member {
+    let mut member = member(Limits { acl_bytes_max: 256 << 10, ..Limits::default() });
+    let (id, mut acl) = (member.connect(), Acl::open());
+    acl.push(Acl { permissions: Acl::READ, id: Id::new("x509", &"=".repeat(250 << 10)) });
+    assert_eq!(member.run(id, &[Request::SetAcl { path: "/".into(), acl, version: ANY_VERSION }]), ["ok"]);
+    member
+}
+
+#[test]
+fn pipelined_writes_with_a_large_acl_close_no_connection() {
+    let mut member = member_with_large_acl();
+    let id = member.connect();
+    assert_eq!(member.run(id, &vec![set("/", ""); 600]).len(), 600);
+    assert!(member.closed.is_empty());
+}
+
+#[test]
+fn the_end_of_a_session_with_too_many_events_closes_a_watcher() {
+    let mut member = member_with_large_acl();
+    let (owner, watcher) = (member.connect(), member.connect());
+    member.run(owner, &vec![create("/e", Create::EPHEMERAL_SEQUENTIAL); 600]);
+    assert_eq!(member.run(watcher, &[watch_all()]), ["ok"]);
+    member.run(owner, &[Request::Close]);
+    assert_eq!(member.tree.node_count(), 4);
+    assert!(member.closed.contains_key(&watcher));
+}
