@@ -91,7 +91,7 @@ mod tests {
         let mut events = Events::new(NodeId(2));
         let second = Time(1_000_000_000);
         assert_eq!(events.operation_begins(second, || unreachable!("nobody watches")), None);
-        let mut watcher = events.watch(second, "raft", 1).expect("room");
+        let mut watcher = events.watch(second, "raft", (1, 4_096), || {}).expect("room");
         let number = events.operation_begins(second, || json!({"f": "get", "key": "x"})).expect("shown");
         events.operation_ends(second, number, "ok", json!({"value": null}));
         let seen = told(&mut watcher);
