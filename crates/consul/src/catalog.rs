@@ -9,6 +9,7 @@ use crate::command::{CatalogVerb, Refusal};
 use crate::draft::{Draft, Effect, Step, decrement, validate};
 use crate::layout::{CHECK, CHECK_TIMER, INSTANCE, NODE, SERVICE, SERVICE_CHECK, TIMER, leased, named};
 use crate::records::{Check, Index, Indexed, Node, Probe, Row, Service, Status};
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::time::Duration;
 
@@ -104,6 +105,7 @@ impl Draft<'_> {
 
     pub(crate) fn keep_checks(&mut self, node: &str, service: &str, kept: &[String]) -> Step {
         validate(&[node])?;
+        let kept: BTreeSet<&String> = kept.iter().collect();
         for check in self.checks(node, service)?.iter().filter(|check| !kept.contains(&check.id)) {
             self.delete_check(node, check)?;
         }
