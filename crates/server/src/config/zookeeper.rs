@@ -42,7 +42,7 @@ pub struct ZooKeeperConfig {
     /// Maximum size of a request in bytes, from 256 KiB to 16 MiB. Default 1,048,575, as `jute.maxbuffer`.
     #[serde(deserialize_with = "size")]
     pub request_size_max: u64,
-    /// Maximum size of a new ACL in bytes, from 1 KiB to 256 KiB. Default 16 KiB.
+    /// Maximum size of a new ACL in bytes, from 1 KiB to 64 KiB. Default 16 KiB.
     #[serde(deserialize_with = "size")]
     pub acl_size_max: u64,
     /// Maximum number of identities and logins of a connection, from 8 to 256. Default 64.
@@ -102,7 +102,7 @@ impl ZooKeeperConfig {
         let (option, bytes) = ("zookeeper.request-size-max", self.request_size_max);
         check_range(option, bytes, REQUEST_BYTES_MIN..=REQUEST_BYTES_MAX_MAX as u64, problems);
         member.check_request_size(option, bytes, FRAME_BYTES_MAX, problems);
-        check_range("zookeeper.acl-size-max", self.acl_size_max, 1 << 10..=256 << 10, problems);
+        check_range("zookeeper.acl-size-max", self.acl_size_max, 1 << 10..=64 << 10, problems);
         check_range("zookeeper.credentials-max", self.credentials_max as u64, 8..=256, problems);
         for Url { has_tls, address } in self.urls() {
             check_listen(

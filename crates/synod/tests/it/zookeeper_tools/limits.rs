@@ -9,7 +9,7 @@ use synod_client::zookeeper::Session;
 use synod_zookeeper::protocol::*;
 
 const HIGHEST: &str = "request-size-max = '16MiB'\nzookeeper.request-size-max = '16MiB'\n\
-                       zookeeper.acl-size-max = '256KiB'\nzookeeper.credentials-max = 256";
+                       zookeeper.acl-size-max = '64KiB'\nzookeeper.credentials-max = 256";
 const LOWEST: &str = "request-size-max = '1KiB'\nzookeeper.request-size-max = '256KiB'\n\
                       zookeeper.acl-size-max = '1KiB'\nzookeeper.credentials-max = 8\nkey-size-max = 64\n\
                       delete-buffer = '1MiB'\nresult-size-max = '32MiB'\nwatchers-max = 1\nleases-max = 50";
@@ -103,7 +103,7 @@ fn the_largest_node_is_read_watched_and_deleted_under_the_lowest_limits() {
     block_on(async {
         let server = start(HIGHEST);
         let mut session = server.session().await;
-        let writes = vec![node(&path, bytes, 256 << 10), create(&ephemeral, Create::EPHEMERAL)];
+        let writes = vec![node(&path, bytes, 64 << 10), create(&ephemeral, Create::EPHEMERAL)];
         let replies = session.pipeline(&[logins(255), writes].concat()).await.expect("replies");
         assert_eq!(replies.into_iter().find_map(Result::err), None);
         drop(server);
