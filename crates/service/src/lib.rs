@@ -26,5 +26,5 @@ mod zookeeper;
 
 pub use etcd::{etcd_reply, etcd_request};
 pub use machine::{ModelMachine, is_own};
-pub use models::{Answer, HAS_ALL_APIS, Machine, Models, Query, Response};
+pub use models::{Answer, Machine, Models, Query, Response};
 pub use zookeeper::{zookeeper_reply, zookeeper_request};

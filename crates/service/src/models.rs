@@ -17,9 +17,6 @@ use synod_replica::model::SharedMap;
 use synod_replica::model::locks::last_generation;
 use synod_zookeeper::Tree;
 
-/// False on the static site. It simulates no clients of Consul and ZooKeeper, which keeps its download small.
-pub const HAS_ALL_APIS: bool = !cfg!(target_family = "wasm");
-
 data_models! {
     /// The data models of a server.
     pub struct Models {
@@ -30,9 +27,9 @@ data_models! {
         /// The locks of `synod lock`.
         locks: Locks(Locks),
         /// Consul's keys, sessions and catalog.
-        consul: Consul(Consul) if HAS_ALL_APIS,
+        consul: Consul(Consul),
         /// ZooKeeper's tree and sessions.
-        zookeeper: ZooKeeper(Tree) if HAS_ALL_APIS,
+        zookeeper: ZooKeeper(Tree),
         /// Alarms about disk space and quotas.
         alarms: Alarms(Alarms),
     }

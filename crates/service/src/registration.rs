@@ -4,15 +4,10 @@ use std::ops::RangeInclusive;
 
 /// Defines a struct of data models that is itself a data model, and the enums `Query`, `Answer` and
 /// `Response` with one variant for each. An item of the list is `field: Variant(Type)`.
-///
-/// An item may end with `if CONSTANT`. If that is false, the model stays empty: its commands are unknown, and
-/// a query for it panics. The program is then smaller.
 macro_rules! data_models {
     (
         $(#[$doc:meta])*
-        $vis:vis struct $name:ident {
-            $($(#[$model_doc:meta])* $field:ident: $variant:ident($model:ty) $(if $is_linked:ident)?,)*
-        }
+        $vis:vis struct $name:ident { $($(#[$model_doc:meta])* $field:ident: $variant:ident($model:ty),)* }
     ) => {
         $(#[$doc])*
         #[derive(Debug)]
@@ -81,13 +76,13 @@ macro_rules! data_models {
                 }
 
                 fn apply(&mut self, context: &Context, mut command: Bytes) -> Result<Response, ModelError> {
-                    $(if $($is_linked &&)? command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
+                    $(if command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
                         command = match DataModel::guard(&self.$field, command)? {
                             ControlFlow::Continue(guarded) => guarded,
                             ControlFlow::Break(refusal) => return Ok(Response::$variant(refusal)),
                         };
                     })*
-                    $(if $($is_linked &&)? command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
+                    $(if command.first().is_some_and(|tag| <$model>::TAGS.contains(tag)) {
                         return DataModel::apply(&mut self.$field, context, command).map(Response::$variant);
                     })*
                     Ok(Response::Unknown)
@@ -95,11 +90,8 @@ macro_rules! data_models {
 
                 fn query(&self, query: Query) -> Result<Answer, ModelError> {
                     match query {
-                        $(Query::$variant(one) $(if $is_linked)? => {
-                            DataModel::query(&self.$field, one).map(Answer::$variant)
-                        })*
+                        $(Query::$variant(one) => DataModel::query(&self.$field, one).map(Answer::$variant),)*
                         Query::Reached => Ok(Answer::Reached),
-                        _ => unreachable!("a model that is not linked has no clients"),
                     }
                 }
 

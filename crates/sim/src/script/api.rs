@@ -21,7 +21,7 @@ impl Api {
     pub const ALL: &[Api] = &[Api::Locks, Api::Consul, Api::ZooKeeper];
 
     /// False on the static site, whose download would grow by the services and their clients.
-    pub(crate) const IS_LINKED: bool = synod_service::HAS_ALL_APIS;
+    pub(crate) const IS_LINKED: bool = !cfg!(target_family = "wasm");
 
     /// Name in scripts and on the command line.
     pub fn name(self) -> &'static str {
