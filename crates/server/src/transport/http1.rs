@@ -201,7 +201,7 @@ pub(crate) struct ApiError {
     /// Header that the status requires.
     header: Option<Box<(HeaderName, HeaderValue)>>,
     /// Option of the limit that has refused the request.
-    limit: Option<&'static str>,
+    pub limit: Option<&'static str>,
 }
 
 impl ApiError {

@@ -248,3 +248,15 @@ fn a_client_that_falls_behind_the_events_is_counted() {
         (refusals(endpoint, "event-backlog-max") == 1).then_some(())
     });
 }
+
+#[test]
+fn a_body_that_never_arrives_is_counted() {
+    let (_cluster, endpoints) = start(1, |config| config.answer_timeout = std::time::Duration::from_secs(1));
+    let endpoint = &endpoints[0];
+    for line in ["POST /v3/kv/put", "POST /v1/transactions"] {
+        let before = refusals(endpoint, "answer-timeout");
+        let mut client = std::net::TcpStream::connect(endpoint).expect("it listens");
+        write!(client, "{line} HTTP/1.1\r\nhost: {endpoint}\r\ncontent-length: 9\r\n\r\n").expect("sent");
+        until(line, || (refusals(endpoint, "answer-timeout") > before).then_some(()));
+    }
+}

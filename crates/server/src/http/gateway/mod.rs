@@ -20,7 +20,7 @@ use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use serde_json::json;
 use std::rc::Rc;
-use synod_etcd::{Code, Refusal};
+use synod_etcd::{Code, Limit, Refusal};
 use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc;
 
@@ -58,9 +58,11 @@ async fn forward(
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
     let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout).await.map_err(
-        |error| match error.response().status() {
-            StatusCode::PAYLOAD_TOO_LARGE => Refusal::REQUEST_TOO_LARGE,
-            _ => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time"),
+        |error| match error.limit {
+            Some(option) if option == Limit::RequestSize.name() => Refusal::REQUEST_TOO_LARGE,
+            Some(_) => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time")
+                .at(Limit::AnswerTimeout),
+            None => Refusal::new(Code::InvalidArgument, error.message().to_owned()),
         },
     )?;
     let values_max = member.config.json_values_max;
