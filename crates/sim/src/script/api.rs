@@ -5,6 +5,10 @@ use super::units::Span;
 use super::{Action, Script, Target, Timed};
 use crate::Invalid;
 
+/// Minimum size of the entries in a message, in bytes. The clients of these APIs write much. With smaller
+/// messages and a slow disk, a correct cluster catches up too late for the check of its progress.
+const MESSAGE_BYTES_MIN: u32 = 1_500;
+
 /// An API with simulated clients and checks of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Api {
@@ -55,10 +59,11 @@ impl Script {
         if api == Some(Api::ZooKeeper) && self.seed % 9 == 2 && self.nodes > 2 && self.verify.is_none() {
             self.begin_with_snapshot();
         }
-        match api {
-            None => self,
-            Some(_) => Script { api, leases: 0, watchers: 0, readers: 0, users: 0, mvcc: 0, ..self },
+        if api.is_none() {
+            return self;
         }
+        self.limits.message_bytes = self.limits.message_bytes.max(MESSAGE_BYTES_MIN);
+        Script { api, leases: 0, watchers: 0, readers: 0, users: 0, mvcc: 0, ..self }
     }
 
     /// Isolates a follower until it needs a snapshot, before all other faults. Random faults rarely do that

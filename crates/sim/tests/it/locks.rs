@@ -35,3 +35,13 @@ fn a_paused_holder_overwrites_a_deposit_unless_tokens_are_checked() {
     assert_eq!(ends, [Some(("write", 110)), Some(("refuse", 150))]);
     assert_eq!(plain, fenced);
 }
+
+#[test]
+fn a_swarm_with_slow_disks_has_the_bandwidth_for_the_clients_of_an_api() {
+    let swarm = Swarm { protocol: "viewstamped".to_owned(), nodes: 5, until: Span::secs(10), only: None };
+    for (seed, api) in [(910_022, Api::Locks), (910_033, Api::Consul)] {
+        let script = synod_sim::swarm(seed, &swarm).with_api(Some(api));
+        let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+        assert!(outcome.passed(), "{outcome}\nreplay this script with `synod sim`:\n{script}");
+    }
+}
