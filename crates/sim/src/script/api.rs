@@ -24,9 +24,6 @@ impl Api {
     /// All APIs.
     pub const ALL: &[Api] = &[Api::Locks, Api::Consul, Api::ZooKeeper];
 
-    /// False on the static site, whose download would grow by the services and their clients.
-    pub(crate) const IS_LINKED: bool = !cfg!(target_family = "wasm");
-
     /// Name in scripts and on the command line.
     pub fn name(self) -> &'static str {
         match self {
@@ -41,9 +38,6 @@ impl std::str::FromStr for Api {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Api, Invalid> {
-        if !Api::IS_LINKED {
-            return Err(Invalid("the static site cannot run `api`; use `synod lab`".into()));
-        }
         Api::ALL.iter().copied().find(|api| api.name() == text).ok_or_else(|| {
             let names: Vec<_> = Api::ALL.iter().map(|api| api.name()).collect();
             Invalid(format!("there is no API `{text}`; use one of {}", names.join(", ")))

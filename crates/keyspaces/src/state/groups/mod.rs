@@ -45,9 +45,6 @@ use synod_protocols::commit::{self, CoordinatorRecord, KeyOp, ParticipantRecord,
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_replica::model::ModelError;
 
-/// False in the static site. It never has groups, and is smaller without their code.
-const IS_LINKED: bool = !cfg!(target_family = "wasm");
-
 const MEMBERSHIP_KEY: &[u8] = b"m";
 
 /// Key prefix of the versions of unfinished commits.
@@ -157,7 +154,7 @@ fn decision_key(txn: TxnId) -> Vec<u8> {
 impl Keyspaces {
     /// Returns this group's place in its cluster, if that has ever had several groups.
     pub fn membership(&self) -> Option<&Membership> {
-        self.membership.as_ref().filter(|_| IS_LINKED)
+        self.membership.as_ref()
     }
 
     /// Same as [`Keyspaces::membership`], unless this is the only group. That one needs no clock.
@@ -288,7 +285,7 @@ impl Keyspaces {
 /// Changes of the layout.
 impl Keyspaces {
     pub(super) fn load_membership(&mut self) -> Result<(), ModelError> {
-        let stored = self.table.get(MEMBERSHIP_KEY)?.filter(|_| IS_LINKED);
+        let stored = self.table.get(MEMBERSHIP_KEY)?;
         self.membership = stored.map(decode).transpose()?;
         self.load_transfer()
     }
@@ -299,7 +296,6 @@ impl Keyspaces {
         command: GroupCommand,
     ) -> Result<Result<(), String>, ModelError> {
         match command {
-            _ if !IS_LINKED => {}
             GroupCommand::Change { change } => return self.change_layout(change),
             GroupCommand::Join { coordinator, invitation, secret } => {
                 return self.join(coordinator, *invitation, secret);

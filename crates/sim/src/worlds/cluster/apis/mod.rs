@@ -137,9 +137,6 @@ pub(super) struct ApiHost {
 
 impl ApiHost {
     pub(super) fn new(script: &Script) -> Option<ApiHost> {
-        if !Api::IS_LINKED {
-            return None;
-        }
         Some(ApiHost {
             workload: workload(script.api?, script),
             requests: Vec::new(),
@@ -159,7 +156,7 @@ impl World<'_> {
 
     /// Passes the waiting requests to a member, in one turn.
     pub(super) fn on_api_requests(&mut self, index: u8) {
-        let Some(host) = self.api_host() else { return };
+        let Some(host) = self.api.as_mut() else { return };
         let own: Vec<_> = host.requests.extract_if(.., |(member, _)| *member == index).collect();
         let member = &mut self.members[usize::from(index)];
         if member.is_up() {
@@ -172,7 +169,7 @@ impl World<'_> {
 
     pub(super) fn on_api_committed(&mut self, committed: &Committed) {
         for entry in committed.iter() {
-            let Some(ApiHost { log, .. }) = self.api_host() else { return };
+            let Some(ApiHost { log, .. }) = self.api.as_mut() else { return };
             if entry.index != log.applied.next() {
                 continue;
             }
@@ -192,7 +189,7 @@ impl World<'_> {
 
     /// Ends a member's turn, and takes the workload's replies from the outbox.
     pub(super) fn on_api_turn(&mut self, index: u8) {
-        if self.api_host().is_none() {
+        if self.api.as_mut().is_none() {
             return;
         }
         let own = TICKETS_FROM..2 * TICKETS_FROM;
@@ -220,10 +217,6 @@ impl World<'_> {
     pub(super) fn finish_api(&mut self, has_progress: bool) {
         let calm_since = has_progress.then_some(self.leases.elected_at.max(self.progress.from));
         self.with_workload(|workload, cluster| workload.finish(cluster, calm_since));
-    }
-
-    fn api_host(&mut self) -> Option<&mut ApiHost> {
-        self.api.as_mut().filter(|_| Api::IS_LINKED)
     }
 
     fn with_workload(&mut self, call: impl FnOnce(&mut dyn Workload, &mut Cluster<'_, '_>)) {
