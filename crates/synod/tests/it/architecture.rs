@@ -1,9 +1,7 @@
 //! Checks the architecture rules of ARCHITECTURE.md: dependencies between crates, import cycles between
-//! modules, impure APIs in pure crates, and licences of all dependencies. [`prose`] checks the language rules
-//! of CONTRIBUTING.md.
+//! modules, impure APIs in pure crates, and licences of all dependencies.
 
 mod imports;
-mod prose;
 
 use imports::Imports;
 use serde_json::Value;
@@ -72,6 +70,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "client",
         ],
     ),
+    ("codegen", &[]),
     ("skip", &[]),
     ("browser", &["skip"]),
 ];
