@@ -4,13 +4,13 @@
 //! exceptions and requests to other machines, are collected. [`Page::assert_clean`] fails if there are any.
 
 use serde_json::{Value, json};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
-use tungstenite::stream::MaybeTlsStream;
+use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
 
 /// Maximum time for Chromium to answer a command.
@@ -110,11 +110,24 @@ impl Chromium {
 
     /// Opens a connection that is not attached to a page yet.
     fn connect(&self) -> Page {
-        let (socket, _) = tungstenite::connect(self.address.as_str()).expect("DevTools answer");
-        if let MaybeTlsStream::Plain(stream) = socket.get_ref() {
-            let _: &TcpStream = stream;
-            stream.set_read_timeout(Some(ANSWER_MAX)).expect("a time limit");
-        }
+        let address = self.address.strip_prefix("ws://").expect("DevTools use a WebSocket");
+        let (host, path) = address.split_once('/').expect("the address has a path");
+        let mut stream = TcpStream::connect(host).expect("DevTools listen");
+        stream.set_read_timeout(Some(ANSWER_MAX)).expect("a time limit");
+
+        // The handshake of `tungstenite` enables features in dependencies of the server, which `cargo test`
+        // would then have to build a second time.
+        let request = format!(
+            "GET /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+             Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+        );
+        stream.write_all(request.as_bytes()).expect("DevTools read");
+        // Chromium sends no message before the first command, so the buffer holds only the response.
+        let lines = BufReader::new(&stream).lines().map(|line| line.expect("DevTools answer"));
+        let response: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        assert!(response.first().is_some_and(|status| status.contains(" 101 ")), "{response:?}");
+
+        let socket = WebSocket::from_raw_socket(stream, Role::Client, None);
         Page { socket, session: None, next: 0, faults: Vec::new() }
     }
 }
@@ -147,7 +160,7 @@ fn unique() -> u128 {
 
 /// A browser page.
 pub struct Page {
-    socket: WebSocket<MaybeTlsStream<TcpStream>>,
+    socket: WebSocket<TcpStream>,
     session: Option<String>,
     next: u64,
     faults: Vec<String>,

@@ -14,7 +14,6 @@ mod large_values;
 mod leases;
 mod model;
 mod parts;
-mod schema;
 mod semantics;
 mod sweep;
 mod watch;

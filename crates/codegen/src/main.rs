@@ -1,15 +1,14 @@
-//! The code in `proto/generated`, which the generator makes from the schema in `proto`.
-//!
-//! After a change of the schema, this command writes the new code:
+//! Generates `crates/etcd/proto/generated` from the schema beside it:
 //!
 //! ```text
-//! SYNOD_BLESS=1 cargo test -p synod-etcd schema
+//! cargo run -p synod-codegen --features protobuf
 //! ```
+//!
+//! An argument names another output directory. `.ci/run` uses that to check the committed files.
 
 use prost::Message;
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const FILES: [&str; 8] = [
     "kv.proto",
@@ -24,29 +23,11 @@ const FILES: [&str; 8] = [
 /// Highest number of a field that etcd may have. Synod's own fields have higher ones.
 const ETCD_FIELD_MAX: i32 = 1000;
 
-#[test]
-fn the_generated_code_matches_the_schema() {
-    let schema = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto");
-    let committed = schema.join("generated");
-    let fresh = tempfile::tempdir().expect("a temporary directory");
-    generate(&schema, fresh.path());
-    let fresh = contents(fresh.path());
-    if std::env::var_os("SYNOD_BLESS").is_some() {
-        fs::create_dir_all(&committed).expect("the directory is created");
-        for (name, content) in &fresh {
-            fs::write(committed.join(name), content).expect("the generated file is written");
-        }
-    }
-    let committed = contents(&committed);
-    let names = |files: &BTreeMap<String, Vec<u8>>| files.keys().cloned().collect::<Vec<_>>();
-    assert_eq!(names(&committed), names(&fresh), "files in proto/generated");
-    for (name, content) in &fresh {
-        assert!(
-            committed[name] == *content,
-            "proto/generated/{name} does not match the schema. Run this command, and commit the result: \
-             SYNOD_BLESS=1 cargo test -p synod-etcd schema"
-        );
-    }
+fn main() {
+    let schema = Path::new(env!("CARGO_MANIFEST_DIR")).join("../etcd/proto");
+    let target = std::env::args_os().nth(1).map_or_else(|| schema.join("generated"), PathBuf::from);
+    fs::create_dir_all(&target).expect("the directory is created");
+    generate(&schema, &target);
 }
 
 /// Writes the Rust code of all packages, and the schema for the JSON gateway.
@@ -83,15 +64,4 @@ fn generate(schema: &Path, target: &Path) {
 /// with permissions that etcd does not have.
 fn has_own_fields_in_json(message: &str) -> bool {
     message.ends_with("Request") || ["Permission", "AuthRoleGetResponse"].contains(&message)
-}
-
-/// Returns the files of a directory by name.
-fn contents(directory: &Path) -> BTreeMap<String, Vec<u8>> {
-    let entries = fs::read_dir(directory).expect("the directory exists");
-    let read = |entry: std::io::Result<fs::DirEntry>| {
-        let entry = entry.expect("an entry");
-        let content = fs::read(entry.path()).expect("the file can be read");
-        (entry.file_name().to_string_lossy().into_owned(), content)
-    };
-    entries.map(read).collect()
 }
