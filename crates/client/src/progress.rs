@@ -1,8 +1,9 @@
 //! Progress of a long command: a bar on a terminal, otherwise a line on standard error at intervals.
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::ops::Deref;
+use std::sync::LazyLock;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,14 @@ use std::time::{Duration, Instant};
 const LINE_EVERY: Duration = Duration::from_secs(10);
 /// Interval between redraws of the bar.
 const DRAW_EVERY: Duration = Duration::from_millis(100);
+
+/// Bars that are drawn on standard error.
+static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+
+/// Hides the bars while `print` writes to standard error.
+pub fn suspend(print: impl FnOnce()) {
+    BARS.suspend(print);
+}
 
 /// Progress of a command. Dropping it removes the bar.
 pub struct Progress {
@@ -36,7 +45,7 @@ impl Progress {
 
     fn shown(bar: ProgressBar, unit: &'static str) -> Progress {
         if std::io::stderr().is_terminal() {
-            bar.set_draw_target(ProgressDrawTarget::stderr());
+            let bar = BARS.add(bar);
             bar.enable_steady_tick(DRAW_EVERY);
             return Progress { bar, _lines: None };
         }

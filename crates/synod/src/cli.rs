@@ -1,17 +1,17 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    auth, cert, del, elect, etcd, flp, get, group, health, import, keyspace, lab, lease, lock, manual,
-    member, move_leader, participant, put, range, recover, replay, role, saga, serve, shrink, sim, snapshot,
-    status, txn, user, verify, watch,
+    auth, cert, del, elect, etcd, get, group, health, import, keyspace, lease, lock, manual, member,
+    move_leader, participant, put, range, recover, role, saga, serve, snapshot, status, txn, user, verify,
+    watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
 use std::fmt::Write;
-use synod_tools::{bench, check, demo, failover, test};
 
 /// Headings of `synod --help`, each with its commands.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: &[(&str, &[&str])] = &[
+    #[cfg(feature = "tools")]
     ("Try and learn", &["demo", "lab", "flp", "replay"]),
     ("Keys and coordination", &["put", "get", "del", "watch", "lease", "lock", "elect", "keyspace"]),
     ("Transactions and sagas", &["txn", "saga", "participant"]),
@@ -32,6 +32,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ),
     ("Grow a cluster", &["group", "range"]),
     ("Security", &["cert", "auth", "user", "role"]),
+    #[cfg(feature = "tools")]
     ("Test and measure", &["sim", "shrink", "check", "test", "bench", "failover"]),
     ("Shell", &["completions", "man"]),
 ];
@@ -50,21 +51,24 @@ Exit codes:
 `synod check` and `synod test` have exit codes of their own: see their help.";
 
 /// Consensus and consistency that you can watch, run and prove.
-///
-/// Without a command, `synod demo` runs: a cluster of three processes, and the laboratory page.
+#[cfg_attr(feature = "tools", doc = "")]
+#[cfg_attr(
+    feature = "tools",
+    doc = "Without a command, `synod demo` runs: a cluster of three processes, and the laboratory page."
+)]
 #[derive(Parser, Debug)]
 #[command(name = "synod", version, after_help = EXIT_CODES)]
 pub struct Cli {
     #[command(subcommand)]
-    pub command: Option<Command>,
+    pub command: Command,
 }
 
 /// Commands.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Start a cluster of three processes and the laboratory page (the default)
-    #[command(after_help = demo::EXAMPLE)]
-    Demo(demo::Demo),
+    #[cfg(feature = "tools")]
+    #[command(flatten)]
+    Tool(Box<crate::tools::Tool>),
     /// Run one member of a cluster
     #[command(after_help = serve::EXAMPLE)]
     Serve(Box<serve::Serve>),
@@ -74,21 +78,6 @@ pub enum Command {
     /// Create certificates for members and clients
     #[command(after_help = cert::EXAMPLE)]
     Cert(cert::Cert),
-    /// Serve the laboratory page without a live cluster
-    #[command(after_help = lab::EXAMPLE)]
-    Lab(lab::LabOptions),
-    /// Simulate a cluster under faults and check its guarantees
-    #[command(after_help = sim::EXAMPLE)]
-    Sim(sim::Sim),
-    /// Check which consistency models a recorded history satisfies
-    #[command(after_help = check::EXAMPLE)]
-    Check(check::Check),
-    /// Test Synod, etcd, ZooKeeper, Consul, PostgreSQL or your own system under faults
-    #[command(after_help = test::EXAMPLE)]
-    Test(Box<test::Test>),
-    /// Show a member's flight recording on the laboratory page
-    #[command(after_help = replay::EXAMPLE)]
-    Replay(replay::Replay),
     /// Write a key
     #[command(after_help = put::EXAMPLE)]
     Put(put::Put),
@@ -161,18 +150,6 @@ pub enum Command {
     /// Register PostgreSQL databases, other clusters and HTTP services for transactions and sagas
     #[command(subcommand, after_help = participant::EXAMPLE)]
     Participant(participant::ParticipantCommand),
-    /// Measure throughput and latency of any server with the API of etcd or ZooKeeper
-    #[command(after_help = bench::EXAMPLE)]
-    Bench(bench::Bench),
-    /// Reduce a failing simulation to a minimal one, and explain it
-    #[command(after_help = shrink::EXAMPLE)]
-    Shrink(shrink::Shrink),
-    /// Show the FLP impossibility result: an adversary keeps Paxos from deciding
-    #[command(after_help = flp::EXAMPLE)]
-    Flp(flp::Flp),
-    /// Measure the pause of writes after a leader crashes, hangs or is partitioned
-    #[command(after_help = failover::EXAMPLE)]
-    Failover(failover::Failover),
     /// Print a shell's completions for this program
     #[command(after_help = manual::COMPLETIONS_EXAMPLE)]
     Completions(manual::Completions),
@@ -183,7 +160,8 @@ pub enum Command {
 
 /// Returns the definition of the command line, with the commands of its help under headings.
 pub fn command() -> clap::Command {
-    let command = Cli::command();
+    // The usage shows the command as optional if there is a default.
+    let command = Cli::command().subcommand_required(!cfg!(feature = "tools"));
     let style = command.get_styles().get_header();
     let mut template = StyledStr::from("{about-with-newline}\n{usage-heading} {usage}\n");
     let width = command.get_subcommands().map(|found| found.get_name().len()).max().unwrap_or_default();

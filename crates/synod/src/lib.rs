@@ -14,8 +14,10 @@ mod auth;
 mod cert;
 mod cli;
 mod del;
+mod development_build;
 mod elect;
 mod etcd;
+#[cfg(feature = "tools")]
 mod flp;
 mod get;
 mod group;
@@ -24,6 +26,7 @@ mod holding;
 mod import;
 mod keys;
 mod keyspace;
+#[cfg(feature = "tools")]
 mod lab;
 mod lease;
 mod lock;
@@ -35,15 +38,20 @@ mod participant;
 mod put;
 mod range;
 mod recover;
+#[cfg(feature = "tools")]
 mod replay;
 mod role;
 mod saga;
 mod serve;
 mod session_file;
+#[cfg(feature = "tools")]
 mod shrink;
+#[cfg(feature = "tools")]
 mod sim;
 mod snapshot;
 mod status;
+#[cfg(feature = "tools")]
+mod tools;
 mod txn;
 mod user;
 mod verify;
@@ -53,33 +61,21 @@ use clap::FromArgMatches;
 use clap::error::ErrorKind;
 use cli::{Cli, Command};
 use std::process::ExitCode;
-use synod_tools::{bench, check, demo, failover, test};
+use synod_client::failure::Failure;
 
 /// Runs the command in the arguments of this process, and returns its exit code.
 pub fn run() -> ExitCode {
     let parsed = parse().unwrap_or_else(|error| {
-        let checks =
-            std::env::args_os().nth(1).is_some_and(|command| command == "check" || command == "test");
-        // An error in the flags of `check` or `test` must not look like a verdict on a history.
-        if checks && error.use_stderr() {
-            let _ = error.print();
-            std::process::exit(check::UNUSABLE.into());
-        }
+        #[cfg(feature = "tools")]
+        tools::maybe_exit_without_verdict(&error);
         error.exit()
     });
-    let command = parsed.command.unwrap_or_else(|| Command::Demo(demo::Demo::default()));
-    let done = match command {
-        Command::Demo(options) => demo::run(&options),
+    let done = match parsed.command {
+        #[cfg(feature = "tools")]
+        Command::Tool(tool) => return tools::run(*tool).unwrap_or_else(report),
         Command::Serve(options) => serve::run(&options),
         Command::Etcd(options) => etcd::run(&options),
         Command::Cert(options) => cert::run(&options),
-        Command::Lab(options) => lab::run(&options),
-        Command::Sim(options) => sim::run(&options),
-        Command::Check(options) => return check::run(&options),
-        Command::Test(options) => return test::run(&options),
-        Command::Shrink(options) => shrink::run(&options),
-        Command::Flp(options) => flp::run(&options),
-        Command::Replay(options) => replay::run(&options),
         Command::Put(options) => put::run(&options),
         Command::Get(options) => get::run(&options),
         Command::Del(options) => del::run(&options),
@@ -104,25 +100,27 @@ pub fn run() -> ExitCode {
         Command::Import(command) => import::run(&command),
         Command::Verify(options) => verify::run(&options),
         Command::MoveLeader(options) => move_leader::run(&options),
-        Command::Bench(options) => bench::run(&options),
-        Command::Failover(options) => failover::run(&options),
         Command::Completions(options) => manual::completions(&options, cli::command()),
         Command::Man(options) => manual::man(&options, cli::command()),
     };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            if !failure.text().is_empty() {
-                eprintln!("synod: {}", failure.text());
-            }
-            ExitCode::from(failure.code())
-        }
+    done.map_or_else(report, |()| ExitCode::SUCCESS)
+}
+
+/// Prints a failure, and returns its exit code.
+fn report(failure: Failure) -> ExitCode {
+    if !failure.text().is_empty() {
+        eprintln!("synod: {}", failure.text());
     }
+    ExitCode::from(failure.code())
 }
 
 /// Parses the command line, and sets up TLS for the command's connections.
 fn parse() -> Result<Cli, clap::Error> {
-    let matches = cli::command().try_get_matches_from(etcd::expand(std::env::args_os().collect()))?;
+    let mut arguments = etcd::expand(std::env::args_os().collect());
+    if cfg!(feature = "tools") && arguments.len() == 1 {
+        arguments.push("demo".into());
+    }
+    let matches = cli::command().try_get_matches_from(arguments)?;
     synod_client::tls::configure(&matches)
         .map_err(|why| cli::command().error(ErrorKind::ValueValidation, why))?;
     Cli::from_arg_matches(&matches)

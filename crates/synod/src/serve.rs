@@ -164,6 +164,9 @@ pub fn run(options: &Serve) -> Done {
 pub fn start(options: &Serve, config: Config, warnings: &[String]) -> Done {
     let logger = Arc::new(Logger::open(&config.name, &options.log.take_from(&mut file(options)?)?)?);
     logger.install();
+    if let Some(notice) = crate::development_build::NOTICE {
+        tracing::warn!("{notice}");
+    }
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let done = serve(config, options.until_stdin_closes, &logger);
     logger.finish();

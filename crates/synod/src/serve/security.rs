@@ -98,6 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(feature = "tools")]
     fn the_members_of_a_demo_inherit_none_of_these_options() {
         let command = Security::augment_args(clap::Command::new("serve"));
         for option in command.get_arguments() {

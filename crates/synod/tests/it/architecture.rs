@@ -5,7 +5,7 @@ mod imports;
 
 use imports::Imports;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -160,15 +160,44 @@ fn arrows_point_downwards_only() {
     }
 }
 
+/// Returns the packages that `cargo tree` selects with these options, each with its version and features.
+fn packages(options: &[&str]) -> BTreeSet<String> {
+    let tree = cargo(&[&["tree", "--locked", "--prefix", "none", "--format", "{p} {f}"], options].concat());
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+fn contains(packages: &BTreeSet<String>, name: &str) -> bool {
+    packages.iter().any(|package| package.split(' ').next() == Some(name))
+}
+
 #[test]
 fn the_library_links_no_etcd_no_grpc_and_no_storage_engine() {
-    let tree =
-        cargo(&["tree", "--locked", "--package", "synod-embed", "--edges", "normal", "--prefix", "none"]);
-    let linked: Vec<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
-    assert!(linked.contains(&"synod-replica"), "{tree}");
+    let linked = packages(&["--package", "synod-embed", "--edges", "normal"]);
+    assert!(contains(&linked, "synod-replica"), "{linked:?}");
     for name in NOT_EMBEDDED {
-        assert!(!linked.contains(&name), "synod-embed links {name}: see `cargo tree --invert {name}`");
+        assert!(!contains(&linked, name), "synod-embed links {name}: see `cargo tree --invert {name}`");
     }
+}
+
+#[test]
+fn a_server_without_default_features_links_no_tools_and_no_planted_bugs() {
+    let default = packages(&["--edges", "normal"]);
+    let server = packages(&["--edges", "normal", "--no-default-features"]);
+    for name in ["synod-lab", "synod-sim", "synod-check", "synod-mutants", "synod-tools", "synod-bench"] {
+        assert!(contains(&default, name) && !contains(&server, name), "{name}");
+    }
+}
+
+#[test]
+fn the_tests_reuse_every_package_that_cargo_run_has_built() {
+    let run = packages(&["--edges", "normal,build"]);
+    let test = packages(&["--edges", "normal,build,dev", "--workspace"]);
+    let rebuilt: Vec<_> = run.difference(&test).collect();
+    assert!(
+        rebuilt.is_empty(),
+        "The tests enable more features in {rebuilt:?}. Find the cause with \
+         `cargo tree --workspace --edges features --invert NAME`."
+    );
 }
 
 #[test]
@@ -187,20 +216,16 @@ fn shipped(source: &str) -> impl Iterator<Item = (usize, &str)> {
     source[..end].lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
 }
 
+/// Visits all Rust files in a directory, except for build results and installed packages.
 fn sources(folder: &Path, visit: &mut dyn FnMut(&Path, &str)) {
-    files(folder, "rs", visit);
-}
-
-/// Visits all files with this extension in a folder, except for build results and installed packages.
-fn files(folder: &Path, extension: &str, visit: &mut dyn FnMut(&Path, &str)) {
     for entry in std::fs::read_dir(folder).expect("a source folder") {
         let path = entry.expect("an entry").path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() {
             if !(name.starts_with('.') || name == "target" || name == "node_modules") {
-                files(&path, extension, visit);
+                sources(&path, visit);
             }
-        } else if path.extension().is_some_and(|e| e == extension) {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             visit(&path, &std::fs::read_to_string(&path).expect("a source file"));
         }
     }

@@ -23,7 +23,6 @@ use How::{Not, With};
 const SPECIAL: &[(&str, How)] = &[
     ("cargo ", Not("builds; the tests and `.ci` do the same")),
     ("bash crates/site/build.sh", Not("builds the static site; `.ci` does the same")),
-    ("bash deploy/build-pgo.sh", Not("builds the program twice; `.ci/nightly` runs it")),
     ("cd ", Not("builds an example, which has tests of its own")),
     ("synod demo", Not("runs until Ctrl-C; all tests with a cluster start it")),
     ("synod demo bank", Not("takes half a minute; bank.rs runs it")),

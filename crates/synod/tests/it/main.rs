@@ -16,6 +16,8 @@ mod check;
 mod console;
 mod demos;
 mod deploy;
+#[cfg(debug_assertions)]
+mod development_build;
 mod documents;
 mod figures;
 mod groups;
