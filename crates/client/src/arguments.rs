@@ -194,7 +194,9 @@ pub struct TlsOptions {
 /// Returns the endpoints of the latest demo that runs, or those that a demo would have.
 fn demo_endpoints() -> &'static str {
     static ENDPOINTS: OnceLock<String> = OnceLock::new();
-    ENDPOINTS.get_or_init(|| running_demos::latest().unwrap_or_else(|| DEMO_ENDPOINTS.to_owned()))
+    ENDPOINTS.get_or_init(|| {
+        running_demos::latest().map_or_else(|| DEMO_ENDPOINTS.to_owned(), |demo| demo.endpoints)
+    })
 }
 
 /// Returns the full name of a replicated log, given any of its names.

@@ -8,6 +8,7 @@ use synod_client::api::client_of;
 use synod_client::arguments::Cluster;
 use synod_client::failure::{Done, Failure};
 use synod_client::grpc::{self, CallError};
+use synod_client::running_demos;
 use synod_client::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{MemberListRequest, MemberListResponse, StatusRequest, StatusResponse};
 use synod_replica::Readiness;
@@ -74,6 +75,12 @@ pub fn run(options: &Status) -> Done {
                 print_table(rows);
             }
         }
+    }
+    if !cluster.json
+        && let Some(demo) = running_demos::latest()
+        && demo.endpoints == cluster.endpoints().join(",")
+    {
+        println!("\n{}", demo.details);
     }
     if clusters.len() > 1 {
         return Err(Failure::Usage(format!(

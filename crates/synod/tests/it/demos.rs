@@ -1,6 +1,7 @@
 //! Client commands find the demo that runs, and never mix two clusters. Benchmarks leave no keys behind.
 
 use crate::support::Demo;
+use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
@@ -13,6 +14,36 @@ fn synod(demo: &Demo, arguments: &[&str], endpoints: Option<&str>) -> (i32, Stri
     let output = command.output().expect("synod runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code().expect("an exit code"), text(&output.stdout), text(&output.stderr))
+}
+
+#[test]
+fn the_demo_names_the_page_and_a_command_that_shows_the_other_addresses() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let demo = Command::new(env!("CARGO_BIN_EXE_synod"))
+        .args(["demo", "--nodes", "1", "--any-ports", "--page", "127.0.0.1:0"])
+        .current_dir(folder.path())
+        .env("XDG_STATE_HOME", folder.path())
+        .stdout(Stdio::piped())
+        .spawn();
+    let mut demo = demo.expect("it starts");
+    let mut lines = BufReader::new(demo.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    let [open, suggestion, stop] = [(); 3].map(|()| lines.next().unwrap_or_default());
+
+    let status = Command::new("sh")
+        .args(["-c", suggestion.split_once(": ").unwrap_or_default().1])
+        .env("XDG_STATE_HOME", folder.path())
+        .env_remove("SYNOD_ENDPOINTS")
+        .output();
+    kill_process(Pid::from_child(&demo), Signal::INT).expect("it runs");
+    assert!(demo.wait().expect("it ends").success());
+
+    assert!(open.starts_with("Open http://127.0.0.1:"), "{open}");
+    assert!(stop.contains("Ctrl-C"), "{stop}");
+    assert_eq!(lines.next(), None);
+    let status = String::from_utf8(status.expect("a shell").stdout).expect("text");
+    for name in ["page", "console", "etcd", "zookeeper", "consul", "dns", "data"] {
+        assert!(status.lines().any(|line| line.starts_with(name)), "{name}: {status}");
+    }
 }
 
 #[test]

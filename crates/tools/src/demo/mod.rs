@@ -6,12 +6,12 @@ mod groups;
 use crate::supervisor::{MEMBERS_MAX, Ports, Supervisor};
 use clap::{Args, Subcommand};
 use std::io::Write;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use synod_client::arguments::protocol;
 use synod_client::failure::{Done, Failure};
-use synod_client::running_demos;
+use synod_client::running_demos::{self, RunningDemo};
 use synod_client::runtime::{asked_to_stop, block_on};
 use synod_lab::{BoundLab, Lab};
 
@@ -24,6 +24,9 @@ Examples:
 The client commands, such as `synod status` and `synod put`, use the latest
 demo that runs, unless --endpoints or SYNOD_ENDPOINTS names another cluster.";
 
+/// Default address of the page.
+const PAGE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8411);
+
 /// Options of `synod demo`.
 #[derive(Args, Debug, Clone)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -34,7 +37,7 @@ pub struct Demo {
     #[arg(long, value_name = "DIR", env = "SYNOD_DEMO_DATA_DIR", default_value = "synod-data")]
     pub data_dir: PathBuf,
     /// Address of the page; if the default port is in use, another one is chosen
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
+    #[arg(long, value_name = "HOST:PORT", default_value_t = PAGE)]
     pub page: SocketAddr,
     /// Number of members, from 1 to 9
     #[arg(long, value_name = "NUMBER", default_value_t = 3,
@@ -53,21 +56,6 @@ pub struct Demo {
     /// Print the addresses as one line of JSON
     #[arg(long)]
     pub json: bool,
-}
-
-impl Default for Demo {
-    fn default() -> Self {
-        Demo {
-            command: None,
-            data_dir: "synod-data".into(),
-            page: SocketAddr::from(([127, 0, 0, 1], 8411)),
-            nodes: 3,
-            groups: 1,
-            protocol: "raft".into(),
-            any_ports: false,
-            json: false,
-        }
-    }
 }
 
 /// Other demos.
@@ -109,9 +97,10 @@ async fn start(options: &Demo) -> Done {
     // A signal is handled from now on, also if it follows the announcement at once.
     let stop = tokio::spawn(asked_to_stop());
     tokio::task::yield_now().await;
-    let earlier = running_demos::latest();
-    let saved = running_demos::save(&supervisor.endpoints());
-    announce(options, &page.url(), &supervisor, &folder.display().to_string());
+    let earlier = running_demos::latest().map(|demo| demo.endpoints);
+    let folder = folder.display().to_string();
+    let saved = running_demos::save(&describe(&page.url(), &supervisor, &folder));
+    announce(options, &page.url(), &supervisor, &folder);
     match (&saved, earlier) {
         (Err(why), _) => eprintln!(
             "The endpoints cannot be saved for the client commands ({why}). Set them: export \
@@ -133,28 +122,51 @@ async fn start(options: &Demo) -> Done {
 async fn bind(wanted: SocketAddr, supervisor: &Supervisor) -> Result<BoundLab, String> {
     let lab = |address| Lab::new(address).with_live(Arc::new(supervisor.clone()));
     match lab(wanted).bind().await {
-        Err(_) if wanted == Demo::default().page => {
+        Err(_) if wanted == PAGE => {
             lab(SocketAddr::new(wanted.ip(), 0)).bind().await.map_err(|e| e.to_string())
         }
         other => other.map_err(|e| e.to_string()),
     }
 }
 
-/// Prints the page's address, the endpoints, the data directory and how to stop.
+/// Returns the description that the client commands read.
+fn describe(page: &str, supervisor: &Supervisor, folder: &str) -> RunningDemo {
+    let endpoints = supervisor.endpoints().join(",");
+    let mut rows =
+        vec![("page", page.to_owned()), ("console", format!("{page}ui/")), ("etcd", endpoints.clone())];
+    rows.extend(supervisor.further_endpoints());
+    rows.push(("data", folder.to_owned()));
+
+    let lines: Vec<String> = rows.iter().map(|(name, value)| format!("{name:<10} {value}")).collect();
+    RunningDemo { endpoints, details: lines.join("\n") }
+}
+
+/// Prints the next steps for a person, or all addresses for a program.
 fn announce(options: &Demo, page: &str, supervisor: &Supervisor, folder: &str) {
-    let (endpoints, further) = (supervisor.endpoints().join(","), supervisor.further_endpoints());
     if options.json {
+        let endpoints = supervisor.endpoints().join(",");
         let mut line = serde_json::json!({"page": page, "endpoints": endpoints, "data-dir": folder});
-        further.into_iter().for_each(|(name, addresses)| line[name] = addresses.into());
+        for (name, addresses) in supervisor.further_endpoints() {
+            line[name] = addresses.into();
+        }
         println!("{line}");
     } else {
-        println!("page       {page}");
-        println!("console    {page}ui/");
-        println!("endpoints  {endpoints}");
-        further.iter().for_each(|(name, addresses)| println!("{name:<10} {addresses}"));
-        println!("data       {folder}");
-        println!("stop       Ctrl-C");
+        println!("Open {page} in your browser.");
+        println!("To see the cluster and its addresses, run in another terminal: {} status", own_command());
+        println!("Press Ctrl-C to stop.");
     }
     // A program that reads this through a pipe waits for it.
     let _ = std::io::stdout().flush();
+}
+
+/// Returns a shell word that runs this binary from any directory. After `cargo run`, it is not in `PATH`.
+fn own_command() -> String {
+    let mut command = PathBuf::from(std::env::args_os().next().unwrap_or_else(|| "synod".into()));
+    if command.components().count() > 1 {
+        command = std::path::absolute(&command).unwrap_or(command);
+    }
+
+    let command = command.display().to_string();
+    let is_plain = command.chars().all(|character| character.is_alphanumeric() || "/._-".contains(character));
+    if is_plain { command } else { format!("'{}'", command.replace('\'', r"'\''")) }
 }
