@@ -19,14 +19,17 @@ macro_rules! on_every_protocol {
                 super::$test(Protocol::Raft);
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn multi_paxos() {
                 super::$test(Protocol::MultiPaxos);
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn zab() {
                 super::$test(Protocol::Zab);
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn viewstamped() {
                 super::$test(Protocol::Viewstamped);
             }

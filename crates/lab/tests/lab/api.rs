@@ -270,7 +270,9 @@ fn a_page_that_opens_late_hears_the_past_and_then_the_present() {
         .events
         .send(Arc::from("{\"t\":1,\"k\":\"note\",\"text\":\"past\"}"))
         .expect("the laboratory listens");
-    std::thread::sleep(Duration::from_millis(100));
+    while !puppet.events.is_empty() {
+        std::thread::sleep(Duration::from_millis(5));
+    }
     let mut stream = TcpStream::connect(lab.addr).expect("the laboratory listens");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time limit");
     write!(stream, "GET /api/live HTTP/1.1\r\nHost: {}\r\n\r\n", lab.addr).expect("the request is taken");

@@ -5,7 +5,15 @@ use crate::common::*;
 use std::fs;
 use std::path::Path;
 use synod_etcd::proto::etcdserverpb as pb;
-use synod_server::{Config, Error, PROTOCOLS, Start, new_token};
+use synod_server::{Config, Error, Start, new_token};
+
+on_every_protocol! {
+    a_lost_disk_is_refused_and_the_member_is_replaced_at_the_same_address;
+    a_returning_member_connects_to_members_added_meanwhile;
+    an_older_copy_of_a_directory_is_refused;
+    a_cluster_without_majority_is_recovered_from_one_member;
+    a_removed_member_cannot_start_with_its_old_directory;
+}
 
 /// Copies a directory with everything in it.
 pub(crate) fn copy(from: &Path, to: &Path) {
@@ -52,30 +60,27 @@ fn change<Request: prost::Message, Answer: prost::Message + Default>(
     })
 }
 
-#[test]
-fn a_lost_disk_is_refused_and_the_member_is_replaced_at_the_same_address() {
-    for protocol in PROTOCOLS {
-        let mut cluster = three(protocol);
-        cluster.down(2);
-        let directory = cluster.configs[2].data_dir.clone();
-        fs::remove_dir_all(&directory).expect("removed");
-        let said = refused(&mut cluster, 2).to_string();
-        assert!(
-            said.contains("the cluster already exists") && said.contains("`synod member replace n3`"),
-            "{said}"
-        );
+fn a_lost_disk_is_refused_and_the_member_is_replaced_at_the_same_address(protocol: &str) {
+    let mut cluster = three(protocol);
+    cluster.down(2);
+    let directory = cluster.configs[2].data_dir.clone();
+    fs::remove_dir_all(&directory).expect("removed");
+    let said = refused(&mut cluster, 2).to_string();
+    assert!(
+        said.contains("the cluster already exists") && said.contains("`synod member replace n3`"),
+        "{said}"
+    );
 
-        assert_eq!(replace(&mut cluster, 2, 3), 4, "ids are never used twice");
-        assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("1".into()));
-        // The token was used, and does no harm if it remains in the configuration.
-        cluster.down(2);
-        cluster.up(2);
-        assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("1".into()));
-        cluster.down(2);
-        fs::remove_dir_all(&directory).expect("removed");
-        let said = refused(&mut cluster, 2).to_string();
-        assert!(said.contains("the token is invalid"), "{said}");
-    }
+    assert_eq!(replace(&mut cluster, 2, 3), 4, "ids are never used twice");
+    assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("1".into()));
+    // The token was used, and does no harm if it remains in the configuration.
+    cluster.down(2);
+    cluster.up(2);
+    assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("1".into()));
+    cluster.down(2);
+    fs::remove_dir_all(&directory).expect("removed");
+    let said = refused(&mut cluster, 2).to_string();
+    assert!(said.contains("the token is invalid"), "{said}");
 }
 
 /// Replaces a member whose data directory is gone, and waits until its successor votes. Returns the new id.
@@ -100,53 +105,46 @@ fn replace(cluster: &mut Cluster, i: usize, id: u64) -> u64 {
     added.member.expect("it was added").id
 }
 
-#[test]
-fn a_returning_member_connects_to_members_added_meanwhile() {
-    for protocol in PROTOCOLS {
-        let mut cluster = Cluster::of(protocol, 5);
-        cluster.leader();
-        cluster.down(4);
-        // Two members are replaced, and one of the new ones becomes leader.
-        for i in [1, 2] {
-            cluster.down(i);
-            fs::remove_dir_all(&cluster.configs[i].data_dir).expect("removed");
-            assert_eq!(replace(&mut cluster, i, i as u64 + 1), i as u64 + 5);
-        }
-        put_surely(&cluster.endpoint(0), "a", "1");
-        let request = pb::MoveLeaderRequest { target_id: 6, pass_on: true };
-        until("a new member leads", || {
-            let method = "/etcdserverpb.Maintenance/MoveLeader";
-            call::<_, pb::MoveLeaderResponse>(&cluster.endpoint(0), method, &request, CALL).ok()
-        });
-        cluster.up(4);
-        assert_eq!(get_surely(&cluster.endpoint(4), "a"), Some("1".into()), "{protocol}");
+fn a_returning_member_connects_to_members_added_meanwhile(protocol: &str) {
+    let mut cluster = Cluster::of(protocol, 5);
+    cluster.leader();
+    cluster.down(4);
+    // Two members are replaced, and one of the new ones becomes leader.
+    for i in [1, 2] {
+        cluster.down(i);
+        fs::remove_dir_all(&cluster.configs[i].data_dir).expect("removed");
+        assert_eq!(replace(&mut cluster, i, i as u64 + 1), i as u64 + 5);
     }
+    put_surely(&cluster.endpoint(0), "a", "1");
+    let request = pb::MoveLeaderRequest { target_id: 6, pass_on: true };
+    until("a new member leads", || {
+        let method = "/etcdserverpb.Maintenance/MoveLeader";
+        call::<_, pb::MoveLeaderResponse>(&cluster.endpoint(0), method, &request, CALL).ok()
+    });
+    cluster.up(4);
+    assert_eq!(get_surely(&cluster.endpoint(4), "a"), Some("1".into()), "{protocol}");
 }
 
-#[test]
-fn an_older_copy_of_a_directory_is_refused() {
-    for protocol in PROTOCOLS {
-        let mut cluster = three(protocol);
-        let (directory, aside) =
-            (cluster.configs[2].data_dir.clone(), cluster.directory.path().join("aside"));
-        cluster.down(2);
-        copy(&directory, &aside);
-        cluster.up(2);
-        put_surely(&cluster.endpoint(2), "a", "2");
-        cluster.down(2);
-        let newer = cluster.directory.path().join("newer");
-        fs::rename(&directory, &newer).expect("moved");
-        fs::rename(&aside, &directory).expect("moved");
-        let said = refused(&mut cluster, 2);
-        assert!(matches!(said, Error::Distrusted { .. }), "{said}");
-        assert!(said.to_string().contains("run `synod member replace n3`"), "{said}");
-        let said = refused(&mut cluster, 2);
-        assert!(matches!(said, Error::Refused { .. }), "{said}");
-        fs::remove_dir_all(&directory).expect("removed");
-        fs::rename(&newer, &directory).expect("moved");
-        cluster.up(2);
-        assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("2".into()));
-    }
+fn an_older_copy_of_a_directory_is_refused(protocol: &str) {
+    let mut cluster = three(protocol);
+    let (directory, aside) = (cluster.configs[2].data_dir.clone(), cluster.directory.path().join("aside"));
+    cluster.down(2);
+    copy(&directory, &aside);
+    cluster.up(2);
+    put_surely(&cluster.endpoint(2), "a", "2");
+    cluster.down(2);
+    let newer = cluster.directory.path().join("newer");
+    fs::rename(&directory, &newer).expect("moved");
+    fs::rename(&aside, &directory).expect("moved");
+    let said = refused(&mut cluster, 2);
+    assert!(matches!(said, Error::Distrusted { .. }), "{said}");
+    assert!(said.to_string().contains("run `synod member replace n3`"), "{said}");
+    let said = refused(&mut cluster, 2);
+    assert!(matches!(said, Error::Refused { .. }), "{said}");
+    fs::remove_dir_all(&directory).expect("removed");
+    fs::rename(&newer, &directory).expect("moved");
+    cluster.up(2);
+    assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("2".into()));
 }
 
 #[test]
@@ -267,9 +265,8 @@ fn a_founder_without_its_disk_founds_no_second_cluster() {
     assert!(said.contains("run `synod member replace n1`"), "{said}");
 }
 
-#[test]
-fn a_removed_member_cannot_start_with_its_old_directory() {
-    for (protocol, gone) in PROTOCOLS.iter().flat_map(|protocol| [(protocol, 0), (protocol, 2)]) {
+fn a_removed_member_cannot_start_with_its_old_directory(protocol: &str) {
+    for gone in [0, 2] {
         let mut cluster = three(protocol);
         cluster.down(gone);
         remove_surely(&cluster.endpoint(1), gone as u64 + 1);
@@ -295,34 +292,31 @@ fn copies_of_a_blank_directory_cannot_found_a_cluster() {
     assert!(said.contains("n1 and n2 use copies of the same data directory"), "{said}");
 }
 
-#[test]
-fn a_cluster_without_majority_is_recovered_from_one_member() {
-    for protocol in PROTOCOLS {
-        let mut cluster = three(protocol);
-        (0..3).for_each(|i| cluster.down(i));
-        let (from, to) = (cluster.configs[2].data_dir.clone(), cluster.directory.path().join("recovered"));
-        assert!(!synod_server::recover(&from, &to, None, |_| false).expect("it is whole"), "nobody agreed");
-        assert!(!to.exists());
-        let done = synod_server::recover(&from, &to, None, |remains| {
-            assert_eq!((&*remains.cluster, &*remains.member, &*remains.protocol), ("synod", "n3", *protocol));
-            true
-        });
-        assert!(done.expect("it is whole"));
-        let said =
-            synod_server::recover(&from, &to, None, |_| true).expect_err("it is there already").to_string();
-        assert!(said.contains("already exists"), "{said}");
-        let inside = synod_server::recover(&from, &from.join("new"), None, |_| true)
-            .expect_err("it would copy itself");
-        assert!(inside.to_string().contains("choose a directory outside of it"), "{inside}");
-        let again = cluster.directory.path().join("again");
-        assert!(synod_server::recover(&to, &again, None, |_| true).expect("it has yet to start"));
-        let members = cluster.configs[2].members[2..].to_vec();
-        cluster.configs[2] = Config { data_dir: to, members, ..cluster.configs[2].clone() };
-        cluster.up(2);
-        assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("1".into()), "{protocol}");
-        put_surely(&cluster.endpoint(2), "b", "2");
-        cluster.down(2);
-        cluster.up(2);
-        assert_eq!(get_surely(&cluster.endpoint(2), "b"), Some("2".into()), "{protocol}");
-    }
+fn a_cluster_without_majority_is_recovered_from_one_member(protocol: &str) {
+    let mut cluster = three(protocol);
+    (0..3).for_each(|i| cluster.down(i));
+    let (from, to) = (cluster.configs[2].data_dir.clone(), cluster.directory.path().join("recovered"));
+    assert!(!synod_server::recover(&from, &to, None, |_| false).expect("it is whole"), "nobody agreed");
+    assert!(!to.exists());
+    let done = synod_server::recover(&from, &to, None, |remains| {
+        assert_eq!((&*remains.cluster, &*remains.member, &*remains.protocol), ("synod", "n3", *protocol));
+        true
+    });
+    assert!(done.expect("it is whole"));
+    let said =
+        synod_server::recover(&from, &to, None, |_| true).expect_err("it is there already").to_string();
+    assert!(said.contains("already exists"), "{said}");
+    let inside =
+        synod_server::recover(&from, &from.join("new"), None, |_| true).expect_err("it would copy itself");
+    assert!(inside.to_string().contains("choose a directory outside of it"), "{inside}");
+    let again = cluster.directory.path().join("again");
+    assert!(synod_server::recover(&to, &again, None, |_| true).expect("it has yet to start"));
+    let members = cluster.configs[2].members[2..].to_vec();
+    cluster.configs[2] = Config { data_dir: to, members, ..cluster.configs[2].clone() };
+    cluster.up(2);
+    assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("1".into()), "{protocol}");
+    put_surely(&cluster.endpoint(2), "b", "2");
+    cluster.down(2);
+    cluster.up(2);
+    assert_eq!(get_surely(&cluster.endpoint(2), "b"), Some("2".into()), "{protocol}");
 }

@@ -7,6 +7,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use synod_server::Error;
 
+on_every_protocol! {
+    a_truncated_segment_is_refused_and_its_entries_can_be_recovered;
+    a_recovered_member_without_its_state_is_refused_until_the_state_is_back;
+}
+
 /// Returns the files and folders below `folder`, relative to `root`.
 fn entries(root: &Path, folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -81,58 +86,51 @@ fn weak_keyspaces_without_an_identity_are_not_taken_for_a_blank_directory() {
     assert!(matches!(&error, Error::Directory { why, .. } if why.contains("no file IDENTITY")), "{error}");
 }
 
-#[test]
-fn a_truncated_segment_is_refused_and_its_entries_can_be_recovered() {
-    for protocol in synod_server::PROTOCOLS {
-        let mut cluster = member(protocol);
-        cluster.up(0);
-        put_surely(&cluster.endpoint(0), "kept", "1");
-        put_surely(&cluster.endpoint(0), "precious", "2");
-        cluster.down(0);
-        let data = cluster.configs[0].data_dir.clone();
-        // As after a crash, only the log has the writes.
-        fs::remove_dir_all(data.join("state")).expect("removed");
-        let segment = data.join("log/00000001.log");
-        let bytes = fs::read(&segment).expect("a segment");
-        let cut = bytes.windows(8).position(|bytes| bytes == b"precious").expect("it is in the log");
-        fs::write(&segment, &bytes[..cut]).expect("written");
-        let error = cluster.try_up(0).expect_err("it is refused");
-        assert!(matches!(&error, Error::Damaged { what, .. } if what.contains("truncated")), "{error}");
+fn a_truncated_segment_is_refused_and_its_entries_can_be_recovered(protocol: &str) {
+    let mut cluster = member(protocol);
+    cluster.up(0);
+    put_surely(&cluster.endpoint(0), "kept", "1");
+    put_surely(&cluster.endpoint(0), "precious", "2");
+    cluster.down(0);
+    let data = cluster.configs[0].data_dir.clone();
+    // As after a crash, only the log has the writes.
+    fs::remove_dir_all(data.join("state")).expect("removed");
+    let segment = data.join("log/00000001.log");
+    let bytes = fs::read(&segment).expect("a segment");
+    let cut = bytes.windows(8).position(|bytes| bytes == b"precious").expect("it is in the log");
+    fs::write(&segment, &bytes[..cut]).expect("written");
+    let error = cluster.try_up(0).expect_err("it is refused");
+    assert!(matches!(&error, Error::Damaged { what, .. } if what.contains("truncated")), "{error}");
 
-        let to = cluster.directory.path().join("recovered");
-        let reports_loss = |remains: &synod_server::Remains| remains.losses.concat().contains("truncated");
-        assert!(synod_server::recover(&data, &to, None, reports_loss).expect("it is recovered"));
-        cluster.configs[0].data_dir = to;
-        cluster.up(0);
-        assert_eq!(get_surely(&cluster.endpoint(0), "kept"), Some("1".into()), "{protocol}");
-    }
+    let to = cluster.directory.path().join("recovered");
+    let reports_loss = |remains: &synod_server::Remains| remains.losses.concat().contains("truncated");
+    assert!(synod_server::recover(&data, &to, None, reports_loss).expect("it is recovered"));
+    cluster.configs[0].data_dir = to;
+    cluster.up(0);
+    assert_eq!(get_surely(&cluster.endpoint(0), "kept"), Some("1".into()), "{protocol}");
 }
 
 /// Its log begins in the first segment, but not with the first entry.
-#[test]
-fn a_recovered_member_without_its_state_is_refused_until_the_state_is_back() {
-    for protocol in synod_server::PROTOCOLS {
-        let mut cluster = member(protocol);
-        cluster.up(0);
-        put_surely(&cluster.endpoint(0), "old", "1");
-        cluster.down(0);
-        let (to, aside) = (cluster.directory.path().join("new"), cluster.directory.path().join("aside"));
-        assert!(
-            synod_server::recover(&cluster.configs[0].data_dir, &to, None, |_| true)
-                .expect("it is recovered")
-        );
-        let state = to.join("state");
-        cluster.configs[0].data_dir = to;
-        cluster.up(0);
-        put_surely(&cluster.endpoint(0), "new", "2");
-        cluster.down(0);
-        fs::rename(&state, &aside).expect("moved");
-        let error = cluster.try_up(0).expect_err("it is refused").to_string();
-        assert!(error.contains("but the log begins"), "{protocol}: {error}");
-        fs::remove_dir_all(&state).and_then(|()| fs::rename(&aside, &state)).expect("moved back");
-        cluster.up(0);
-        assert_eq!(get_surely(&cluster.endpoint(0), "old"), Some("1".into()), "{protocol}");
-    }
+fn a_recovered_member_without_its_state_is_refused_until_the_state_is_back(protocol: &str) {
+    let mut cluster = member(protocol);
+    cluster.up(0);
+    put_surely(&cluster.endpoint(0), "old", "1");
+    cluster.down(0);
+    let (to, aside) = (cluster.directory.path().join("new"), cluster.directory.path().join("aside"));
+    assert!(
+        synod_server::recover(&cluster.configs[0].data_dir, &to, None, |_| true).expect("it is recovered")
+    );
+    let state = to.join("state");
+    cluster.configs[0].data_dir = to;
+    cluster.up(0);
+    put_surely(&cluster.endpoint(0), "new", "2");
+    cluster.down(0);
+    fs::rename(&state, &aside).expect("moved");
+    let error = cluster.try_up(0).expect_err("it is refused").to_string();
+    assert!(error.contains("but the log begins"), "{protocol}: {error}");
+    fs::remove_dir_all(&state).and_then(|()| fs::rename(&aside, &state)).expect("moved back");
+    cluster.up(0);
+    assert_eq!(get_surely(&cluster.endpoint(0), "old"), Some("1".into()), "{protocol}");
 }
 
 #[test]

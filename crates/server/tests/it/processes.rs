@@ -189,6 +189,5 @@ fn etcdctl_works() {
     run(&["lease", "revoke", &lease], "");
     assert_eq!(run(&["get", "leased"], ""), "");
     assert_eq!(run(&["lock", "job", "echo", "done"], ""), "done\n");
-    std::thread::sleep(Duration::from_millis(1));
     assert!(processes.directory.path().exists());
 }

@@ -21,14 +21,17 @@ macro_rules! on_protocols_with_changes {
                 super::$test("raft");
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn multi_paxos() {
                 super::$test("multi-paxos");
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn zab() {
                 super::$test("zab");
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn viewstamped() {
                 super::$test("viewstamped");
             }

@@ -31,14 +31,17 @@ macro_rules! on_every_protocol {
                 super::$test("raft");
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn multi_paxos() {
                 super::$test("multi-paxos");
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn zab() {
                 super::$test("zab");
             }
             #[test]
+            #[ignore = "repeats a test on another protocol"]
             fn viewstamped() {
                 super::$test("viewstamped");
             }

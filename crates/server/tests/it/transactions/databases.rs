@@ -154,16 +154,18 @@ fn the_next_leader_completes_prepared_transactions_at_a_database() {
             });
         }
         let _stop = Stop(&stop);
-        for _ in 0..2 {
+        let await_payments = || {
             let before = ledger.balance();
-            until("something is paid", || (ledger.balance() < before).then_some(()));
-            std::thread::sleep(std::time::Duration::from_millis(500));
+            until("several payments are made", || (ledger.balance() <= before - 5).then_some(()));
+        };
+        for _ in 0..2 {
+            await_payments();
             let leader = cluster.leader();
             cluster.down(leader);
             cluster.up(leader);
             cluster.leader();
         }
-        std::thread::sleep(std::time::Duration::from_millis(500));
+        await_payments();
     });
     until("nothing is in doubt", || (ledger.in_doubt() == 0).then_some(()));
     until("what was taken has arrived", || {
