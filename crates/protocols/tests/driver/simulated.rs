@@ -31,7 +31,7 @@ pub fn each_seed(usual: u64, mut test: impl FnMut(u64)) -> bool {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| test(seed))) {
             let (program, thread) = (env!("CARGO_CRATE_NAME"), std::thread::current());
             let name = thread.name().unwrap_or_default();
-            println!("replay: SYNOD_SEED={seed} cargo test -p synod-protocols --test {program} {name}");
+            println!("replay: SYNOD_SEED={seed} cargo test --workspace --test {program} {name}");
             resume_unwind(panic);
         }
     }

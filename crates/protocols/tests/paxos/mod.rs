@@ -1,11 +1,9 @@
 //! Paxos for one value: every interleaving of small instances, and duels that end.
 
-mod driver;
-
+use crate::driver::explore::{Budget, Found, Kept, explore};
+use crate::driver::simulated::{Run, each_seed};
+use crate::driver::{Driver, Network};
 use bytes::Bytes;
-use driver::explore::{Budget, Found, Kept, explore};
-use driver::simulated::{Run, each_seed};
-use driver::{Driver, Network};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_protocols::ballot::Ballot;

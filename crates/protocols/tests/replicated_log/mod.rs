@@ -1,11 +1,6 @@
 //! The replicated logs: golden scripts, seeded random runs, and every interleaving of small instances.
 
-// One program: everything in it that is public is public within it.
-#![allow(unreachable_pub)]
-
 mod cluster;
-#[path = "../driver/mod.rs"]
-mod driver;
 mod explore;
 mod host;
 mod hostile;

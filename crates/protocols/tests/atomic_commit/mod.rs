@@ -1,16 +1,11 @@
 //! Atomic commit: golden scripts, seeded random runs, and every interleaving of small instances.
 
-// One program: everything in it that is public is public within it.
-#![allow(unreachable_pub)]
-
 /// Modules under test. The planted bugs replace them by copies of their own.
 mod subject {
     pub use synod_protocols::commit::*;
     pub use synod_sim::bank::{Bank, BankOp};
 }
 
-#[path = "../driver/mod.rs"]
-mod driver;
 mod explore;
 mod party;
 mod random;
