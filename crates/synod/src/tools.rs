@@ -3,7 +3,6 @@
 use crate::development_build;
 use crate::{flp, lab, replay, shrink, sim};
 use clap::Subcommand;
-use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 use synod_client::failure::Failure;
@@ -78,7 +77,7 @@ pub fn maybe_exit_without_verdict(error: &clap::Error) {
 
 /// Prints the notice at once if speed affects the tool's result, and for a simulation once it takes long.
 fn warn_if_slow(tool: &Tool, notice: &'static str) {
-    let warn = move || drop(writeln!(std::io::stderr(), "synod: {notice}"));
+    let warn = move || eprintln!("synod: {notice}");
     match tool {
         Tool::Bench(_) | Tool::Check(_) | Tool::Failover(_) => warn(),
         Tool::Sim(_) | Tool::Shrink(_) | Tool::Flp(_) => {

@@ -11,7 +11,7 @@
 //! | [`either`] | worlds with two types of processes |
 //! | [`damage`] | damaged inputs for decoders, also for tests of other crates |
 
-// Each test program uses a part of it.
+// The tests of the planted bugs use only a part of it.
 #![allow(dead_code, unreachable_pub, unused_imports)]
 
 pub mod damage;

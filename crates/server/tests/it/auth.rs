@@ -1,5 +1,6 @@
 //! Permissions at members that do not know the current users and roles.
 
+use crate::client::metric;
 use crate::common::streams::{Stream, Watch};
 use crate::common::*;
 use std::time::Duration;
@@ -50,11 +51,6 @@ impl Split {
 fn put_as(endpoint: &str, authorization: &str) -> Option<crate::client::Answer> {
     let put = r#"{"key":"YQ==","value":"Mg=="}"#;
     crate::client::exchange(endpoint, "POST", "/v3/kv/put", &[("authorization", authorization)], put)
-}
-
-fn metric(endpoint: &str, name: &str) -> Option<u64> {
-    let (_, text) = crate::client::page(endpoint, "/metrics")?;
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
 #[test]

@@ -187,3 +187,9 @@ pub(crate) fn whole_body(endpoint: &str, path: &str, body: &str) -> serde_json::
     let response = std::io::read_to_string(stream).expect("a response");
     serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON")
 }
+
+/// Returns the value of a metric without labels.
+pub(crate) fn metric(endpoint: &str, name: &str) -> Option<u64> {
+    let (_, text) = page(endpoint, "/metrics")?;
+    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+}

@@ -299,7 +299,7 @@ fn a_cluster_without_majority_is_recovered_from_one_member(protocol: &str) {
     assert!(!synod_server::recover(&from, &to, None, |_| false).expect("it is whole"), "nobody agreed");
     assert!(!to.exists());
     let done = synod_server::recover(&from, &to, None, |remains| {
-        assert_eq!((&*remains.cluster, &*remains.member, &*remains.protocol), ("synod", "n3", *protocol));
+        assert_eq!((&*remains.cluster, &*remains.member, &*remains.protocol), ("synod", "n3", protocol));
         true
     });
     assert!(done.expect("it is whole"));

@@ -8,7 +8,6 @@ use crate::common::processes::Processes;
 use crate::common::*;
 use rustix::process::Signal;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::Server;
 

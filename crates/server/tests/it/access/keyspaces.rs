@@ -138,8 +138,9 @@ fn a_member_that_missed_auth_enable_changes_and_reveals_nothing() {
         let drop = scope.spawn(|| nobody.status("DELETE", "/v1/keyspaces/bank?force=true", &Value::Null));
         let compact = scope.spawn(|| nobody.status("POST", "/v3/kv/compaction", &json!({"revision": 1})));
         let grant = scope.spawn(|| nobody.status("POST", "/v3/lease/grant", &json!({"TTL": 60})));
-        // The requests wait for the leader now.
-        std::thread::sleep(Duration::from_millis(200));
+        until("the requests wait for the leader", || {
+            (client::metric(&nobody.endpoint, "synod_requests_waiting")? >= 4).then_some(())
+        });
         fault(&root, &cluster, behind, "unblock");
         assert_eq!(
             [read, drop, compact, grant].map(|thread| thread.join().expect("no panic")),

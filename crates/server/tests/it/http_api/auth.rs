@@ -4,7 +4,6 @@ use super::{cluster, surely};
 use crate::client::lines;
 use crate::common::*;
 use serde_json::{Value, json};
-use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
 /// Keys in base64.
@@ -216,8 +215,9 @@ fn a_member_that_lagged_behind_sends_no_snapshot_without_a_token() {
     };
     let answer = std::thread::scope(|scope| {
         let answer = scope.spawn(snapshot);
-        // The call waits for the leader now.
-        std::thread::sleep(Duration::from_millis(200));
+        until("the call waits for the leader", || {
+            (crate::client::metric(&endpoints[behind], "synod_requests_waiting")? > 0).then_some(())
+        });
         fault("unblock");
         answer.join().expect("an answer")
     });
