@@ -181,14 +181,14 @@ fn build(copy: &Path) -> io::Result<PathBuf> {
     println!("building the copy in {}", copy.display());
     let target = copy.join("target");
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--quiet", "-p", "synod-sim", "--example", "campaign"]);
+    cargo.args(["build", "--quiet", "--profile", "campaign", "-p", "synod-sim", "--example", "campaign"]);
     // The output is shown only after an error, because patches cause warnings.
     let output = cargo.current_dir(copy).env("CARGO_TARGET_DIR", &target).output()?;
     if !output.status.success() {
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
         return Err(io::Error::other("the copy with the bugs does not compile"));
     }
-    Ok(target.join("debug/examples/campaign"))
+    Ok(target.join("campaign/examples/campaign"))
 }
 
 /// Runs the first seeds of a campaign with a bug. Returns the first one that fails, and the reason.
