@@ -22,9 +22,10 @@ macro_rules! is_planted {
 
 /// Creates one test for each bug of a protocol, and one that checks that the list is complete.
 macro_rules! planted {
-    ($protocol:ident { $($bug:ident: $finder:expr,)* }) => {
+    ($protocol:ident { $($(#[$attribute:meta])* $bug:ident: $finder:expr,)* }) => {
         $(
             #[test]
+            $(#[$attribute])*
             fn $bug() {
                 crate::finder::find(stringify!($bug), $finder);
             }

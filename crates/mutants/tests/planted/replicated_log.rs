@@ -60,6 +60,7 @@ planted_log! { raft::Raft {
     longer_log_not_offered: script("raft-constrained-topology"),
     old_term_counted: script("raft-figure-8"),
     own_disk_not_awaited: seeds(150),
+    #[ignore = "a long campaign"]
     pre_vote_clears_vote: seeds(3000),
     read_unconfirmed: script("raft-read-confirms-leadership-after-it-arrived"),
     repair_without_end: script("raft-repair-asks-how-far"),

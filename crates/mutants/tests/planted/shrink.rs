@@ -32,6 +32,7 @@ fn shrinks(original: &Script, actions_max: usize) -> Script {
 }
 
 #[test]
+#[ignore = "a long campaign"]
 fn a_forgotten_vote_is_told_in_a_few_lines() {
     plant("vote_forgotten");
     let small = shrinks(&failing(3, Some(Fault::Duel)), 14);

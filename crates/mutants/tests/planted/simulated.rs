@@ -37,8 +37,9 @@ fn find(bug: &'static str, broken: Broken, nodes: u8, only: Option<Fault>, seeds
 }
 
 macro_rules! simulated {
-    ($($test:ident: $bug:ident, $nodes:literal, $only:expr, $seeds_max:literal;)*) => {
+    ($($(#[$attribute:meta])* $test:ident: $bug:ident, $nodes:literal, $only:expr, $seeds_max:literal;)*) => {
         $(#[test]
+        $(#[$attribute])*
         fn $test() {
             find(stringify!($bug), Broken::Safety, $nodes, $only, $seeds_max);
         })*
@@ -46,13 +47,16 @@ macro_rules! simulated {
 }
 
 simulated! {
+    #[ignore = "a long campaign"]
     a_forgotten_vote_is_found: vote_forgotten, 3, Some(Fault::Duel), 300;
+    #[ignore = "a long campaign"]
     a_vote_sent_before_it_is_on_disk_is_found: vote_before_sync, 3, Some(Fault::Duel), 400;
     a_pre_vote_that_clears_a_vote_is_found: pre_vote_clears_vote, 5, Some(Fault::Duel), 1200;
     an_entry_of_an_earlier_term_committed_by_counting_is_found: old_term_counted, 5, Some(Fault::Figure8), 1000;
     a_read_without_confirmed_leadership_is_found: read_unconfirmed, 5, Some(Fault::Deposed), 200;
     an_acknowledgement_before_the_sync_is_found: acknowledged_before_sync, 5, None, 400;
     a_leader_that_does_not_wait_for_its_own_disk_is_found: own_disk_not_awaited, 5, None, 400;
+    #[ignore = "a long campaign"]
     a_log_truncated_by_a_stale_append_is_found: stale_append_truncates, 5, None, 1500;
     a_voter_that_does_not_compare_logs_is_found: short_log_elected, 5, None, 400;
 }

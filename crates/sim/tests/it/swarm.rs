@@ -19,7 +19,7 @@ fn run(campaign: &Campaign) -> CampaignReport {
     report
 }
 
-/// `.ci/nightly` runs 2,000 seeds for each protocol.
+/// `.ci/nightly` runs 1,000 seeds for each protocol.
 #[test]
 fn five_members_keep_their_promises() {
     let campaign = settings(5, None, 0..100);

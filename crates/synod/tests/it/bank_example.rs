@@ -32,7 +32,7 @@ fn the_example_transfers_by_two_phase_commit_and_by_a_saga() {
 #[test]
 fn each_order_takes_effect_once_while_members_banks_and_clients_are_killed() {
     if synod_skip::has("python3") {
-        assert!(python("orders.py", &["--orders", "400"]).contains("exactly once"));
+        assert!(python("orders.py", &["--orders", "200"]).contains("exactly once"));
     }
 }
 

@@ -58,8 +58,13 @@ fn check_with(arguments: &[&str], input: &str) -> (i32, String, String) {
     // A command that refuses its flags does not read its input, so the write may fail.
     let _ = child.stdin.take().expect("a pipe").write_all(input.as_bytes());
     let Output { status, stdout, stderr } = child.wait_with_output().expect("synod ends");
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    (status.code().expect("an exit code"), text(stdout), text(stderr))
+    (status.code().expect("an exit code"), String::from_utf8_lossy(&stdout).into_owned(), errors(&stderr))
+}
+
+/// Returns standard error without the notice of a development build.
+fn errors(stderr: &[u8]) -> String {
+    let text = String::from_utf8_lossy(stderr);
+    text.split_inclusive('\n').filter(|line| !line.contains("development build")).collect()
 }
 
 #[test]
@@ -236,7 +241,7 @@ fn a_closed_output_does_not_change_the_exit_code() {
         .expect("synod runs");
     drop(child.stdout.take());
     let Output { status, stderr, .. } = child.wait_with_output().expect("synod ends");
-    assert_eq!((status.code(), String::from_utf8_lossy(&stderr).as_ref()), (Some(1), ""));
+    assert_eq!((status.code(), errors(&stderr).as_str()), (Some(1), ""));
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn warns(arguments: &str) -> bool {
 #[test]
 fn a_member_warns() {
     let addresses = synod_server::local_addresses(2).expect("free ports");
-    assert!(warns(&format!("serve --listen-clients {} --listen-peers {}", addresses[0], addresses[1])));
+    assert!(warns(&format!("serve --name n1 --member n1={},{}", addresses[0], addresses[1])));
 }
 
 #[test]

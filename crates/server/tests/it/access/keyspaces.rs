@@ -138,8 +138,9 @@ fn a_member_that_missed_auth_enable_changes_and_reveals_nothing() {
         let drop = scope.spawn(|| nobody.status("DELETE", "/v1/keyspaces/bank?force=true", &Value::Null));
         let compact = scope.spawn(|| nobody.status("POST", "/v3/kv/compaction", &json!({"revision": 1})));
         let grant = scope.spawn(|| nobody.status("POST", "/v3/lease/grant", &json!({"TTL": 60})));
+        // The metric counts only the last two, which are calls of etcd's API.
         until("the requests wait for the leader", || {
-            (client::metric(&nobody.endpoint, "synod_requests_waiting")? >= 4).then_some(())
+            (client::metric(&nobody.endpoint, "synod_requests_waiting")? >= 2).then_some(())
         });
         fault(&root, &cluster, behind, "unblock");
         assert_eq!(

@@ -43,7 +43,7 @@ fn random_damage_is_never_served_and_is_repaired(protocol: &str) {
         let case = Case::new(seed + position * 2 * CASES, rng);
         println!(
             "{case:?}. Replay: SYNOD_SEED={seed} SYNOD_SEEDS=1 cargo test -p synod-server --test it \
-             is_repaired::{}",
+             is_repaired::{} -- --include-ignored",
             protocol.replace('-', "_")
         );
         fixture.run(&case, rng);

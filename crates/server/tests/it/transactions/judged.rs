@@ -105,7 +105,9 @@ impl Town {
         let seed = seed.unwrap_or_else(|| {
             SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
         });
-        println!("the same again: {SEED}={seed} cargo test -p synod-server --test it transactions judged");
+        println!(
+            "the same again: {SEED}={seed} cargo test -p synod-server --test it judged -- --include-ignored"
+        );
         std::thread::scope(|scope| {
             let _end = End(&self);
             for client in 0..CLIENTS {

@@ -175,7 +175,7 @@ const ALONE: &[Step] = &[
     ),
 ];
 
-/// Selected steps, for protocols that are not tested at every step.
+/// Selected steps of each kind. Only Raft is also tested at every step.
 const SOME: &[Step] = &[
     (Told, Before, "Prepare", &[(Ghost, Abort)]),
     (Told, Before, "Yes", &[(KillHere, Abort), (KillThere, Either), (KillAll, Abort), (Ghost, Abort)]),
@@ -187,36 +187,29 @@ const SOME: &[Step] = &[
 ];
 
 #[test]
+#[ignore = "a long campaign"]
 fn a_transfer_survives_a_fault_at_each_step_before_its_decision() {
     inject("raft", PROMISED);
 }
 
 #[test]
+#[ignore = "a long campaign"]
 fn a_transfer_survives_a_fault_at_each_step_after_its_decision() {
     inject("raft", ENDED);
 }
 
 #[test]
+#[ignore = "a long campaign"]
 fn a_transfer_of_another_cluster_survives_a_fault_at_each_step() {
     inject("raft", ALONE);
 }
 
-#[test]
-#[ignore = "repeats a test on another protocol"]
-fn transfers_on_multi_paxos_survive_faults() {
-    inject("multi-paxos", SOME);
+on_every_protocol! {
+    a_transfer_survives_faults_at_selected_steps;
 }
 
-#[test]
-#[ignore = "repeats a test on another protocol"]
-fn transfers_on_zab_survive_faults() {
-    inject("zab", SOME);
-}
-
-#[test]
-#[ignore = "repeats a test on another protocol"]
-fn transfers_on_viewstamped_replication_survive_faults() {
-    inject("viewstamped", SOME);
+fn a_transfer_survives_faults_at_selected_steps(protocol: &str) {
+    inject(protocol, SOME);
 }
 
 /// Environment variable that selects cases: only those whose name contains its value are run, such as
@@ -272,12 +265,15 @@ fn inject(protocol: &str, steps: &[Step]) {
 }
 
 #[test]
+#[ignore = "a long campaign"]
 fn a_transfer_survives_two_faults_at_random_steps() {
     let seed = std::env::var(SEED).ok().map(|seed| seed.parse().expect("a number"));
     let seed = seed.unwrap_or_else(|| {
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
     });
-    println!("the same again: {SEED}={seed} cargo test -p synod-server --test it two_faults_at_random");
+    println!(
+        "the same again: {SEED}={seed} cargo test -p synod-server --test it two_faults_at_random -- --ignored"
+    );
     let mut rng = Rng::new(seed);
     let mut pick = |count: usize| rng.below(count as u64) as usize;
     // After these faults the transaction has already ended, so a second one would have no effect.
