@@ -2,7 +2,7 @@
 
 # The demo: a live cluster and the laboratory.
 demo:
-    cargo run --release
+    cargo run
 
 # The static web site, in target/site.
 site:

@@ -30,11 +30,7 @@ jobs:
       - name: Install the C library of the static program
         if: runner.os == 'Linux'
         run: sudo apt-get update && sudo apt-get install --yes musl-tools
-      - name: Build with profile-guided optimisation
-        if: runner.os == 'Linux'
-        run: rustup component add llvm-tools && bash deploy/build-pgo.sh "$TARGET" && cp target/pgo/synod .
       - name: Build
-        if: runner.os != 'Linux'
         run: cargo build --release --locked --target "$TARGET" && cp "target/$TARGET/release/synod" .
       - name: Simulate a short run, except for Intel's program on Apple's processor
         if: matrix.target != 'x86_64-apple-darwin'

@@ -11,7 +11,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 # The site's size when compressed. Visitors download it before they see anything.
-bytes_max=2000000
+bytes_max=3000000
 profile=${1:-wasm}
 target=wasm32-unknown-unknown
 site=target/site

@@ -22,8 +22,8 @@ def find_synod():
     """Returns the program in PATH, or builds it."""
     if found := shutil.which("synod"):
         return found
-    subprocess.run(["cargo", "build", "--release"], cwd=HERE, check=True)
-    return str(HERE.resolve().parents[1] / "target/release/synod")
+    subprocess.run(["cargo", "build"], cwd=HERE, check=True)
+    return str(HERE.resolve().parents[1] / "target/debug/synod")
 
 
 def free_ports(count):
