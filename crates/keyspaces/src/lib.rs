@@ -32,4 +32,5 @@ pub use state::{
     Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
 };
 pub use state::{Closing, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold};
+pub use state::{Collection, ReceiptBatch};
 pub use transactions::limits::{KEY_BYTES_MAX, Limits};

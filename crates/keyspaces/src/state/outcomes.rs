@@ -4,7 +4,7 @@
 //! coordinator's commit, or with the beginning of the saga. An entry that finds a receipt under its key has
 //! no effect. So of all requests with one key, only the first in the log takes effect, under any leaders.
 
-use super::groups::{Budget, Changed, Span};
+use super::groups::{Budget, Changed};
 use super::{KeyspaceId, Keyspaces, Version, decode};
 use bytes::Bytes;
 use std::fmt;
@@ -28,16 +28,25 @@ pub struct IdempotencyKey {
     pub id: Bytes,
     /// Digest of the request.
     pub request: Bytes,
-    /// The first key of the transaction. The receipt moves with it between groups.
+    /// The key whose owner decides the transaction. The receipt moves with it between groups.
     pub(crate) anchor: Option<(KeyspaceId, String)>,
+    /// Ids and names of the transaction's participants. A retry has the same names, but they may belong to
+    /// new keyspaces by then.
+    pub(crate) participants: Vec<(KeyspaceId, String)>,
 }
 
-wire_format!(struct IdempotencyKey { id, request, anchor });
+wire_format!(struct IdempotencyKey { id, request, anchor, participants });
 
 impl IdempotencyKey {
     /// Creates a key from its two digests.
     pub fn new(id: Bytes, request: Bytes) -> IdempotencyKey {
-        IdempotencyKey { id, request, anchor: None }
+        IdempotencyKey { id, request, anchor: None, participants: Vec::new() }
+    }
+
+    /// Returns the id under which a moved receipt is stored if another request has its usual one. That
+    /// happens if a client reuses a key in two groups, because neither of them notices it.
+    fn second_id(&self) -> Bytes {
+        [&self.id[..], &self.request].concat().into()
     }
 }
 
@@ -67,7 +76,7 @@ impl fmt::Display for Route {
 /// The outcome of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Its id, if the coordinator has run it.
+    /// Its id, if the coordinator or one of several groups has run it.
     pub txn: Option<TxnId>,
     /// The way in which it was run.
     pub route: Route,
@@ -127,11 +136,11 @@ impl Wire for Retention {
 
 /// An entry of the queue of outcomes.
 pub(super) enum Expiring {
-    Receipt { id: Bytes, anchor: Option<(KeyspaceId, String)> },
+    Receipt { key: IdempotencyKey },
     Saga { saga: SagaId },
 }
 
-wire_format!(enum Expiring { 1 => Receipt { id, anchor }, 2 => Saga { saga } });
+wire_format!(enum Expiring { 1 => Receipt { key }, 2 => Saga { saga } });
 
 /// A receipt with its key.
 pub(super) type KeptReceipt = (IdempotencyKey, Receipt);
@@ -146,9 +155,15 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map.
     pub fn receipt(&self, key: &IdempotencyKey) -> Result<Option<Receipt>, ModelError> {
-        let stored = self.table.get(&receipt_key(&key.id))?.map(decode::<(Bytes, Receipt)>).transpose()?;
-        Ok(stored
-            .map(|(request, receipt)| if request == key.request { receipt } else { Receipt::OtherRequest }))
+        let mut found = None;
+        for id in [&key.id, &key.second_id()] {
+            match self.table.get(&receipt_key(id))?.map(decode::<(Bytes, Receipt)>).transpose()? {
+                Some((request, receipt)) if request == key.request => return Ok(Some(receipt)),
+                Some(_) => found = Some(Receipt::OtherRequest),
+                None => {}
+            }
+        }
+        Ok(found)
     }
 
     /// Stores a receipt that does not expire by itself.
@@ -159,36 +174,38 @@ impl Keyspaces {
     /// Stores a receipt for the retention of outcomes.
     pub(super) fn keep_outcome(&mut self, key: &IdempotencyKey, receipt: Receipt) {
         self.put_receipt(key, receipt);
-        self.begin_retention(&Expiring::Receipt { id: key.id.clone(), anchor: key.anchor.clone() });
+        self.begin_retention(&Expiring::Receipt { key: key.clone() });
         if let Some((space, anchor)) = &key.anchor {
-            self.note_change(*space, anchor, |anchor| Changed::Receipt { id: key.id.clone(), anchor });
+            self.note_change(*space, anchor, |_| Changed::Receipt { key: key.clone() });
         }
     }
 
     /// Stores a receipt of another group. It stays true for ever, so the copies of both groups simply expire.
     pub(super) fn adopt_receipt(&mut self, (key, receipt): KeptReceipt) -> Result<(), ModelError> {
-        if self.receipt(&key)?.is_none() {
-            self.keep_outcome(&key, receipt);
-        }
+        let key = match self.receipt(&key)? {
+            None => key,
+            Some(Receipt::OtherRequest) => IdempotencyKey { id: key.second_id(), ..key },
+            Some(_) => return Ok(()),
+        };
+        self.keep_outcome(&key, receipt);
         Ok(())
     }
 
     /// Returns a receipt that has not expired, with its size.
     pub(super) fn kept_receipt(
         &self,
-        id: Bytes,
-        anchor: (KeyspaceId, String),
+        key: IdempotencyKey,
     ) -> Result<Option<(KeptReceipt, usize)>, ModelError> {
-        let Some(stored) = self.table.get(&receipt_key(&id))? else { return Ok(None) };
-        let (bytes, (request, receipt)) = (anchor.1.len() + stored.len(), decode(stored)?);
-        Ok(Some(((IdempotencyKey { id, request, anchor: Some(anchor) }, receipt), bytes)))
+        let Some(stored) = self.table.get(&receipt_key(&key.id))? else { return Ok(None) };
+        let bytes = key.to_bytes().len() + stored.len();
+        let (request, receipt) = decode(stored)?;
+        Ok(Some(((IdempotencyKey { request, ..key }, receipt), bytes)))
     }
 
-    /// Returns the first receipts at some places of the queue, and the place of the next ones. Without an
-    /// interval, those of all ranges count.
+    /// Returns the first wanted receipts at some places of the queue, and the place of the next ones.
     pub(super) fn receipts_in(
         &self,
-        span: Option<&Span>,
+        is_wanted: impl Fn(&IdempotencyKey) -> bool,
         places: RangeInclusive<Version>,
     ) -> Result<(Vec<KeptReceipt>, Option<Version>), ModelError> {
         let (mut entries, mut next, mut examined) = (Vec::new(), None, Budget::default());
@@ -204,9 +221,9 @@ impl Keyspaces {
         })?;
         let (mut found, mut budget) = (Vec::new(), Budget::default());
         for (place, entry) in entries {
-            if let Expiring::Receipt { id, anchor: Some(anchor) } = decode(entry)?
-                && span.is_none_or(|span| span.contains(anchor.0, anchor.1.as_bytes()))
-                && let Some((kept, bytes)) = self.kept_receipt(id, anchor)?
+            if let Expiring::Receipt { key } = decode(entry)?
+                && is_wanted(&key)
+                && let Some((kept, bytes)) = self.kept_receipt(key)?
             {
                 if !budget.take(bytes) {
                     return Ok((found, Some(place)));
@@ -229,7 +246,7 @@ impl Keyspaces {
             self.due(QUEUE, self.clock.outcomes_swept, retention.outcomes, EXPIRED_OUTCOMES_MAX)?;
         for (place, entry) in due {
             let id = match decode(entry)? {
-                Expiring::Receipt { id, .. } => Some(id),
+                Expiring::Receipt { key } => Some(key.id),
                 Expiring::Saga { saga } => {
                     self.clock.expired_saga = self.clock.expired_saga.max(saga);
                     self.remove_saga(saga)?.map(|key| key.id)

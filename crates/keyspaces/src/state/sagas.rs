@@ -177,7 +177,7 @@ impl Keyspaces {
     pub(crate) fn abandon_saga(&mut self, saga: SagaId) -> Result<(), ModelError> {
         self.table.remove(&saga_key(OPEN, saga));
         if let Some(key) = self.remove_saga(saga)? {
-            self.begin_retention(&Expiring::Receipt { id: key.id, anchor: None });
+            self.begin_retention(&Expiring::Receipt { key });
         }
         Ok(())
     }

@@ -13,7 +13,9 @@ use super::values::{Start, View};
 use super::{KeyspaceId, Keyspaces, Version, is_placement};
 use bytes::Bytes;
 use std::hash::Hasher;
-use synod_protocols::commit::{AbortReason, Changes, Footprint, Found, KeyOp, Refusal, Values, execute};
+use synod_protocols::commit::{
+    AbortReason, Changes, Footprint, Found, KeyOp, Refusal, TxnId, Values, execute,
+};
 use synod_protocols::saga::SagaId;
 use synod_protocols::{Fingerprint, NodeId, Wire, wire_format};
 use synod_replica::model::ModelError;
@@ -236,6 +238,12 @@ impl Keyspaces {
                 return Ok(Executed::Locked(AbortReason::No { participant: NodeId(space.0), why }));
             }
         }
+        if let Once::Key { key } = &once
+            && let Some(space) = self.closed_participant(key)
+        {
+            let why = Refusal::Unavailable { why: "the keyspace was dropped".into() };
+            return Ok(Executed::Locked(AbortReason::No { participant: NodeId(space.0), why }));
+        }
         for (space, ops) in branches.iter().take_while(|_| !self.prepared.is_empty()) {
             if let Some(why) = self.lock_against(*space, &Footprint::of(ops)) {
                 return Ok(Executed::Locked(AbortReason::No { participant: NodeId(space.0), why }));
@@ -254,7 +262,10 @@ impl Keyspaces {
             }
             Err(why) => Err(why),
         };
-        let outcome = Outcome { txn: None, route: Route::OneEntry, version, result };
+        // Two groups can use the same version, so the id names the group.
+        let txn =
+            self.membership().map(|it| TxnId { coordinator: it.coordinator, epoch: 0, number: version.0 });
+        let outcome = Outcome { txn, route: Route::OneEntry, version, result };
         self.track(once, &outcome);
         Ok(Executed::Ended(outcome))
     }
@@ -268,11 +279,6 @@ impl Keyspaces {
         }
         self.track(once, &outcome);
         Ok(Executed::Ended(outcome))
-    }
-
-    /// True if this group may store an outcome under the key now.
-    pub(crate) fn is_home_of(&self, key: &IdempotencyKey) -> bool {
-        key.anchor.as_ref().is_none_or(|(space, key)| self.serves(*space, key))
     }
 
     /// True if the record that `once` names allows the work.

@@ -278,7 +278,7 @@ impl TransactionHost {
             }
             (Proposer::Expiry, Ok((_, Expired(next)))) => return self.expiry.on_expired(context.now, next),
             (Proposer::Expiry, Err(_)) => return self.expiry.on_failed(context.now),
-            (Proposer::Layout | Proposer::Transfer | Proposer::Clock, outcome) => {
+            (Proposer::Layout | Proposer::Transfer | Proposer::Receipts | Proposer::Clock, outcome) => {
                 let has_failed = !matches!(outcome, Ok((_, crate::Response::Groups(Ok(())))));
                 return self.groups.on_proposed(context.now, proposer, has_failed);
             }

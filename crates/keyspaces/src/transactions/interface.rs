@@ -142,6 +142,8 @@ pub(super) enum Proposer {
     Layout,
     /// A chunk or a sweep.
     Transfer,
+    /// Receipts of a keyspace that is being dropped.
+    Receipts,
     /// An entry that raises the clock.
     Clock,
 }

@@ -1,6 +1,6 @@
 //! Validation of a transaction, and choice between a single log entry and two-phase commit.
 
-use super::{BadRequest, HostError, PARTICIPANTS_MAX};
+use super::{BadRequest, HostError, PARTICIPANTS_MAX, participant_name};
 use crate::{
     ExternalParticipant, IdempotencyKey, KEY_BYTES_MAX, KeyspaceId, Limit, Limits, Model, Registry, Route,
     Version,
@@ -86,16 +86,23 @@ pub(super) struct Planned {
 }
 
 impl Planned {
-    /// Returns the first key, if all participants are linearizable keyspaces of this cluster.
+    /// Returns the first key in the newest keyspace, if all participants are linearizable keyspaces of this
+    /// cluster. They must all have work, because the drop of a keyspace does not wait for an empty branch.
     pub(super) fn anchor(&self, registry: &Registry) -> Option<(KeyspaceId, String)> {
         let model = |id: &NodeId| registry.keyspace_on_log(KeyspaceId(id.0)).map(|space| space.model);
-        if !self.others.is_empty() || self.keys.iter().any(|(id, _)| model(id) != Some(Model::Linearizable)) {
+        let has_ranges =
+            |(id, ops): &(NodeId, Vec<KeyOp>)| model(id) == Some(Model::Linearizable) && !ops.is_empty();
+        if !self.others.is_empty() || !self.keys.iter().all(has_ranges) {
             return None;
         }
-        let first = |(id, ops): &(NodeId, Vec<KeyOp>)| {
-            Some((KeyspaceId(id.0), ops.iter().map(KeyOp::key).min()?.to_owned()))
-        };
-        self.keys.iter().find_map(first)
+        let (newest, ops) = self.keys.iter().max_by_key(|(id, _)| *id)?;
+        Some((KeyspaceId(newest.0), ops.iter().map(KeyOp::key).min()?.to_owned()))
+    }
+
+    /// Returns the ids and names of all participants.
+    pub(super) fn participants(&self, registry: &Registry) -> Vec<(KeyspaceId, String)> {
+        let ids = self.keys.iter().map(|(id, _)| *id).chain(self.others.iter().map(|(id, _)| *id));
+        ids.map(|id| (KeyspaceId(id.0), participant_name(registry, id))).collect()
     }
 }
 

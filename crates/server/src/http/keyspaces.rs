@@ -18,7 +18,7 @@ use synod_replica::{Outcome, Request};
 use synod_service::Query;
 use tokio::time::{Instant, sleep};
 
-/// Time in which all groups must close a keyspace. Otherwise it is not dropped.
+/// Time in which all groups must close a keyspace, or send more of its receipts. Otherwise it is not dropped.
 const CLOSE_WAIT: Duration = Duration::from_secs(3);
 
 /// Interval at which a drop checks if they have.
@@ -88,10 +88,9 @@ async fn drop_keyspace(member: &Rc<Member>, call: &Call, name: &str) -> Result<R
     if !force && !space.model.is_on_log() && super::keys::weak_holds_keys(member, &space)? {
         return Err(refusal(Refusal::HoldsKeys(space.name)));
     }
-    let deadline = Instant::now() + CLOSE_WAIT;
-    let is_closing = || {
-        member.state().keyspaces().closing().is_some_and(|it| it.space != space.id || it.has_keys.is_none())
-    };
+    let mut deadline = Instant::now() + CLOSE_WAIT;
+    let is_closing = || member.state().keyspaces().must_delay_drop(space.id, force);
+    let collection = || member.state().keyspaces().transfer().collection.clone();
     loop {
         match apply(member, Command::Drop { name: name.to_owned(), force }).await? {
             Ok(Done::Keyspace(space)) => return Ok(json_response(StatusCode::OK, &shown(&space))),
@@ -100,7 +99,11 @@ async fn drop_keyspace(member: &Rc<Member>, call: &Call, name: &str) -> Result<R
             Err(why) => return Err(refusal(why)),
         }
         while is_closing() && Instant::now() < deadline {
+            let before = collection();
             sleep(CLOSE_POLL).await;
+            if before.is_some() && collection() != before {
+                deadline = Instant::now() + CLOSE_WAIT;
+            }
         }
     }
 }

@@ -212,7 +212,7 @@ impl Keyspaces {
         (from, last): (Version, Version),
         at: Version,
     ) -> Result<ExportPart, ModelError> {
-        let ((receipts, next), mut pairs) = (self.receipts_in(None, from..=last)?, Vec::new());
+        let ((receipts, next), mut pairs) = (self.receipts_in(|_| true, from..=last)?, Vec::new());
         let prefix = from.key(&[&b"i"[..], &group.0.to_be_bytes()].concat());
         for (number, kept) in (0_u64..).zip(receipts) {
             if matches!(&kept.1, Receipt::Transaction { outcome } if outcome.version <= at) {

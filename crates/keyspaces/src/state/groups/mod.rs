@@ -22,6 +22,7 @@ mod closing;
 mod export;
 mod layout;
 mod parts;
+mod receipts;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ pub use layout::{
 };
 pub use layout::{Closing, Hold};
 pub(crate) use parts::{Assembly, Parts, participant_in};
+pub use receipts::{Collection, ReceiptBatch};
 pub(super) use transfer::{Budget, Changed};
 pub use transfer::{Chunk, Cursor, Transfer};
 
@@ -96,6 +98,11 @@ pub enum GroupCommand {
         /// The newest renewal that is too old.
         renewed: Version,
     },
+    /// Stores receipts of a keyspace that is being dropped, in the first group.
+    Collect {
+        /// The receipts.
+        batch: ReceiptBatch,
+    },
 }
 
 wire_format!(enum GroupCommand {
@@ -107,6 +114,7 @@ wire_format!(enum GroupCommand {
     6 => Sweep,
     7 => Raise { to },
     8 => Lapse { renewed },
+    9 => Collect { batch },
     127 => PauseFenced,
 });
 
@@ -125,7 +133,7 @@ wire_format!(struct Timing { floor, commit });
 /// A group's place in its cluster.
 #[derive(Clone, Debug)]
 pub struct Membership {
-    coordinator: NodeId,
+    pub(super) coordinator: NodeId,
     /// Its number. It is 0 from its join until it learns a layout that contains it.
     pub own: GroupId,
     /// Its copy of the layout.
@@ -310,6 +318,7 @@ impl Keyspaces {
             }
             GroupCommand::Freeze { id } => self.freeze(id),
             GroupCommand::Stage { chunk } => self.stage(*chunk)?,
+            GroupCommand::Collect { batch } => self.collect_receipts(batch)?,
             GroupCommand::PauseFenced => self.pauses += 1,
             GroupCommand::Sweep => self.sweep_unowned()?,
             GroupCommand::Raise { to } => self.raise(to),
@@ -409,6 +418,9 @@ impl Keyspaces {
         let own = layout.group_of(coordinator).map_or(GroupId(0), |group| group.id);
         let ended = self.own_move().filter(|old| layout.moving.as_ref() != Some(old)).cloned();
         self.raise(layout.version);
+        if own == GroupId::FIRST {
+            self.follow_closing(&layout);
+        }
         let membership = Membership { coordinator, own, layout };
         self.table.put(MEMBERSHIP_KEY, membership.to_bytes());
         self.membership = Some(membership);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::state::values::Start;
-use crate::state::{Entry, IdempotencyKey, Once, Resolution, Secret, Step};
+use crate::state::{Entry, IdempotencyKey, Once, Receipt, Resolution, Secret, Step};
 use std::time::Duration;
 use synod_protocols::log::Index;
 use synod_replica::map::{AnyMap, MemoryState, OrderedMap, WriteBatch};
@@ -43,7 +43,8 @@ fn change([first, second]: &mut [Keyspaces; 2], change: Change) {
 fn write(state: &mut Keyspaces, key: &str) -> IdempotencyKey {
     let id = state.version().to_bytes();
     let work = vec![(BANK, vec![KeyOp::Put { key: key.into(), value: Some(id.clone()) }])];
-    let key = IdempotencyKey { id, request: Bytes::new(), anchor: Some((BANK, key.into())) };
+    let anchor = Some((BANK, key.into()));
+    let key = IdempotencyKey { id, request: Bytes::new(), anchor, participants: vec![(BANK, "bank".into())] };
     state.execute_work(&work, Once::Key { key: key.clone() }).unwrap();
     key
 }
@@ -165,4 +166,40 @@ fn a_transaction_that_a_restore_reports_as_aborted_has_no_effect() {
         assert_ne!(first.value(BANK, b"a"), Ok(None));
     });
     assert_eq!(state.value(BANK, b"a"), Ok(None));
+}
+
+#[test]
+fn a_drop_waits_until_the_first_group_has_all_receipts() {
+    let mut groups = two_groups();
+    move_range(&mut groups, |_| ());
+    let keys: Vec<_> = (0..2_500).map(|_| write(&mut groups[1], "z")).collect();
+    let try_drop = |first: &mut Keyspaces| {
+        first.execute(Index(9), Command::Drop { name: "bank".into(), force: true }).unwrap();
+        first.registry().keyspace("bank").is_none()
+    };
+    assert!(!try_drop(&mut groups[0]));
+    let id = groups[0].closing().unwrap().id;
+    change(&mut groups, Change::Closed { id, has_keys: true });
+
+    let [first, second] = &mut groups;
+    assert!(!second.is_home_of(&keys[0]), "a new abort would not be collected");
+    while !try_drop(first) {
+        let batch = second.receipt_batch(first.transfer.collection.clone().unwrap()).unwrap().unwrap();
+        first.collect_receipts(batch).unwrap();
+    }
+    assert!(keys.iter().all(|key| first.receipt(key) != Ok(None)));
+}
+
+#[test]
+fn a_receipt_moves_to_a_group_where_another_request_has_its_key() {
+    let mut groups = two_groups();
+    let keys = ["one", "other"].map(|request| IdempotencyKey {
+        anchor: Some((BANK, "z".into())),
+        ..IdempotencyKey::new("reused".into(), request.into())
+    });
+    for (group, key) in groups.iter_mut().zip(keys.clone()) {
+        group.execute_work(&Vec::new(), Once::Key { key }).unwrap();
+    }
+    move_range(&mut groups, |_| ());
+    assert!(keys.iter().all(|key| matches!(groups[1].receipt(key), Ok(Some(Receipt::Transaction { .. })))));
 }

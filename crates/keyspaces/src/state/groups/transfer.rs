@@ -11,11 +11,11 @@
 //! it learns the outcome. A replaced leader of the source may answer from an old state. That is harmless,
 //! because the list of changed keys is in the log, and only a frozen state ends it.
 
-use super::{Move, Span};
+use super::{Collection, Move, Span};
 use crate::state::outcomes::KeptReceipt;
 use crate::state::values::VALUE_PREFIX_BYTES;
 use crate::state::versions::Replaced;
-use crate::state::{KeyspaceId, Keyspaces, Version, decode, value_key};
+use crate::state::{IdempotencyKey, KeyspaceId, Keyspaces, Version, decode, value_key};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -36,7 +36,7 @@ const PAIR_BYTES: usize = 128;
 /// Number of chunks in a row without a gain on the writes, after which the source freezes nevertheless.
 const ROUNDS_MAX: u64 = 64;
 
-/// A group's progress in moves.
+/// A group's progress in moves and drops.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transfer {
     /// True if new work on the moving range is refused. The target freezes with the last chunk, because its
@@ -50,9 +50,11 @@ pub struct Transfer {
     pub unowned: Vec<Span>,
     /// Number of chunks and sweeps so far.
     pub steps: u64,
+    /// In the first group: the receipts that a drop still waits for.
+    pub collection: Option<Collection>,
 }
 
-wire_format!(struct Transfer { is_frozen, changed, cursor, unowned, steps });
+wire_format!(struct Transfer { is_frozen, changed, cursor, unowned, steps, collection });
 
 /// Position in the data of a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,13 +108,13 @@ impl Default for Phase {
 pub(in crate::state) enum Changed {
     Value { key: String },
     Replaced { key: String, version: Version },
-    Receipt { id: Bytes, anchor: String },
+    Receipt { key: IdempotencyKey },
 }
 
 wire_format!(enum Changed {
     1 => Value { key },
     2 => Replaced { key, version },
-    3 => Receipt { id, anchor },
+    3 => Receipt { key },
 });
 
 /// A part of the data of a move.
@@ -215,7 +217,7 @@ impl Keyspaces {
                 next.map_or(Phase::Receipts { place: Version(0) }, |position| Phase::Replaced { position })
             }
             Phase::Receipts { place } => {
-                let (receipts, next) = self.receipts_in(Some(span), place..=began)?;
+                let (receipts, next) = self.receipts_in(|key| self.moves_with(key, span), place..=began)?;
                 chunk.receipts = receipts;
                 let changes = Phase::Changes { place: 0, left_min: u64::MAX, rounds: 0 };
                 next.map_or(changes, |place| Phase::Receipts { place })
@@ -254,8 +256,8 @@ impl Keyspaces {
                     }
                     chunk.replaced.extend(old.map(|old| (key, version, old)));
                 }
-                Changed::Receipt { id, anchor } => {
-                    let (kept, bytes) = self.kept_receipt(id, (space, anchor))?.unzip();
+                Changed::Receipt { key } => {
+                    let (kept, bytes) = self.kept_receipt(key)?.unzip();
                     if !budget.take(bytes.unwrap_or(0)) {
                         return Ok(place);
                     }
@@ -321,11 +323,11 @@ impl Keyspaces {
 
     /// Handles the end of a move, after the layout with its outcome was installed.
     pub(super) fn end_transfer(&mut self, Move { id, span, .. }: Move) -> Result<(), ModelError> {
-        let Transfer { mut unowned, steps, .. } = std::mem::take(&mut self.transfer);
+        let Transfer { mut unowned, steps, collection, .. } = std::mem::take(&mut self.transfer);
         if !self.owns(span.space, span.start.as_bytes()) && !unowned.contains(&span) {
             unowned.push(span);
         }
-        self.transfer = Transfer { unowned, steps, ..Transfer::default() };
+        self.transfer = Transfer { unowned, steps, collection, ..Transfer::default() };
         self.store_transfer();
         self.table.discard(&id.key(CHANGED))
     }
@@ -345,7 +347,7 @@ impl Keyspaces {
         Ok(())
     }
 
-    fn store_transfer(&mut self) {
+    pub(super) fn store_transfer(&mut self) {
         self.table.put(TRANSFER_KEY, self.transfer.to_bytes());
     }
 }

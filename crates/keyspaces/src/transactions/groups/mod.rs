@@ -11,7 +11,7 @@ pub(super) mod survey;
 pub use clock::ClockSample;
 pub use survey::Usage;
 
-use crate::state::{Chunk, Cursor};
+use crate::state::{Chunk, Collection, Cursor, ReceiptBatch};
 use crate::{
     Branches, Group, GroupId, GroupState, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version,
 };
@@ -48,6 +48,7 @@ impl Envelope {
             }
             Message::Forward { id, .. } | Message::Answer { id, .. } => id.to_bytes(),
             Message::Chunk { chunk } => (chunk.id, chunk.from.clone()).to_bytes(),
+            Message::Receipts { batch } => batch.from.to_bytes(),
             _ => return None,
         };
         Some((self.name(), id))
@@ -67,7 +68,7 @@ pub(super) enum Message {
         version: Version,
         message: commit::Message,
     },
-    /// A whole transaction, for the group that has its first key.
+    /// A whole transaction, for its home.
     Forward {
         id: RequestId,
         branches: Branches,
@@ -103,6 +104,13 @@ pub(super) enum Message {
     Chunk {
         chunk: Box<Chunk>,
     },
+    /// The first group asks for receipts of a keyspace that is being dropped.
+    Collect {
+        position: Collection,
+    },
+    Receipts {
+        batch: ReceiptBatch,
+    },
     Report {
         report: Report,
     },
@@ -117,6 +125,8 @@ wire_format!(enum Message {
     6 => Fetch { id, from },
     7 => Chunk { chunk },
     8 => Report { report },
+    9 => Collect { position },
+    10 => Receipts { batch },
     126 => Check { txn, guard },
     127 => Checked { txn, is_valid },
 });
@@ -198,6 +208,8 @@ impl Describe for Envelope {
             Message::Checked { .. } => "Checked",
             Message::Fetch { .. } => "Fetch",
             Message::Chunk { .. } => "Chunk",
+            Message::Collect { .. } => "Collect",
+            Message::Receipts { .. } => "Receipts",
             Message::Report { .. } => "Report",
         }
     }

@@ -46,7 +46,11 @@ impl TransactionHost {
         // A receipt may have to move later, also if there is only one group now.
         let needs_anchor = key.is_some() || context.state.membership().is_some();
         let anchor = needs_anchor.then(|| work.anchor(context.state.registry())).flatten();
-        let key = key.map(|key| IdempotencyKey { anchor: anchor.clone(), ..key });
+        let key = key.map(|key| IdempotencyKey {
+            anchor: anchor.clone(),
+            participants: work.participants(context.state.registry()),
+            ..key
+        });
         let owner = Owner::Client { recipient: Recipient::Client(ticket), key };
         let mut job = Job::new(context.now, owner, work, (at, timeout));
         (job.routing.anchor, job.routing.is_page) = (anchor, is_page);
@@ -388,8 +392,11 @@ impl TransactionHost {
             let found = Vec::from_bytes(read.clone()).unwrap_or_else(|_| vec![Found::Value { value: read }]);
             (participant_name(context.state.registry(), id), found)
         });
+        // An outcome without an id must get the same one in every group.
+        let first = context.state.membership().and_then(|it| it.layout.group(GroupId::FIRST));
+        let coordinator = first.map_or(self.coordinator_id(), |first| first.coordinator);
         Ended {
-            txn: txn.unwrap_or(TxnId { coordinator: self.coordinator_id(), epoch: 0, number: version.0 }),
+            txn: txn.unwrap_or(TxnId { coordinator, epoch: 0, number: version.0 }),
             abort,
             route,
             version: (route != Route::TwoPhase || context.state.membership().is_some() && version.0 > 0)

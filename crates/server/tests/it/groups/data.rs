@@ -129,6 +129,51 @@ fn a_keyspace_is_dropped_in_all_groups() {
 }
 
 #[test]
+fn a_retry_gets_the_first_outcome_whatever_has_happened_to_its_keyspaces() {
+    let (_clusters, endpoints) = divided::<2>();
+    let first = &endpoints[0];
+    let replace = |name: &str, model: &str| {
+        let path = format!("/v1/keyspaces/{name}");
+        send(first, "DELETE", &format!("{path}?force=true"), &Value::Null);
+        succeed(first, "PUT", &path, &json!({"model": model}));
+    };
+    let work = json!([{"put": {"key": "z", "value": "paid"}}]);
+    let branches = ["bank", "notes"].map(|name| json!({"participant": name, "work": work}));
+    let body = json!({"branches": branches}).to_string();
+    let mut outcomes = Vec::new();
+    // Sends a new request and all earlier ones through each group.
+    let mut pay = || {
+        outcomes.push(None);
+        for (number, outcome) in outcomes.iter_mut().enumerate() {
+            let key = format!("order {number}");
+            for endpoint in &endpoints {
+                let id = until("it is decided", || {
+                    let answer =
+                        ask(endpoint, "POST", "/v1/transactions", &[("idempotency-key", &key)], &body);
+                    (answer.status == 200).then(|| answer.json()["transaction"].take())
+                });
+                assert_eq!(outcome.get_or_insert(id.clone()), &id, "{key}");
+            }
+        }
+    };
+
+    replace("notes", "linearizable");
+    pay();
+    replace("bank", "linearizable");
+    move_range(first, "", 2);
+    pay();
+    // The second group has a receipt that names this keyspace, but none of its ranges.
+    replace("notes", "sequential");
+    pay();
+    replace("notes", "linearizable");
+    replace("bank", "linearizable");
+    move_range(first, "", 2);
+    pay();
+    replace("bank", "linearizable");
+    pay();
+}
+
+#[test]
 fn a_dead_group_is_removed_only_without_ranges() {
     let (mut clusters, [first, _, _]) = divided();
     for group in [2, 3] {

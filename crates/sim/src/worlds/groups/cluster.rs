@@ -52,7 +52,9 @@ impl Shape {
     pub(super) fn add_machines<A>(&self, scenario: &Scenario, hosts: &mut Hosts<'_, KeyspaceMember, A>) {
         for id in (1..=self.machines()).map(NodeId) {
             let group = self.group_of(id);
-            let keyspaces = KEYSPACES.iter().filter(|_| group == 1).map(|name| (*name, Model::Linearizable));
+            // The owners of the newer keyspace coordinate, and the workload expects that of the left one.
+            let [left, right, orders] = KEYSPACES.map(|name| (name, Model::Linearizable));
+            let keyspaces = [right, left, orders].into_iter().filter(|_| group == 1);
             let clocks = Some(Rc::clone(&self.clocks));
             let setup =
                 Setup { keyspaces: keyspaces.collect(), counters: &COUNTERS, clocks, ..Setup::default() };

@@ -14,6 +14,7 @@
 //! | a restored backup has the values, receipts and sagas of one version | by the replay |
 //! | the target of a move has reached the source's clock in the first chunk | after each applied entry |
 //! | a drop without force loses no key | after each applied entry |
+//! | a retry gets the first outcome and id, also after its keyspace was dropped | at each answer |
 //! | no lock, move, unowned key or replaced value remains | after the faults |
 //! | work with a sequencer precedes all that begins after its lock is lost | against virtual time |
 
@@ -47,6 +48,7 @@ situations! {
         BACKUP_WAITED = "backup waited for a transaction in doubt",
         BACKUP_ABANDONED = "backup left its hold behind",
         DROPPED = "keyspace dropped in another group",
+        REPEAT_AFTER_DROP = "request repeated after a drop",
         DROP_REFUSED = "drop refused for a key in another group",
         DEAD_GROUP_REMOVED = "group removed while all of its members were down",
         REMOVAL_CANCELLED = "removal of a group cancelled",

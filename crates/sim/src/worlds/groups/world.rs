@@ -11,7 +11,7 @@ use super::history::{self, Observed};
 use super::workload::{self, COUNTERS, ORDERS, Ops, pick};
 use super::{
     COMMIT_ACROSS_GROUPS, CONDITION_ACROSS_GROUPS, FENCED_COMMIT, OLD_SNAPSHOT, Outcome, REAL_TIME_LOST,
-    REPEAT_AFTER_MOVE, SAGA_DONE, Scenario, TOO_OLD, Violation, WRONG_CLOCK_REFUSED,
+    REPEAT_AFTER_DROP, REPEAT_AFTER_MOVE, SAGA_DONE, Scenario, TOO_OLD, Violation, WRONG_CLOCK_REFUSED,
 };
 use crate::engine::hosts::index;
 use crate::engine::{Hosts, Machines, World};
@@ -28,7 +28,8 @@ use std::time::Duration;
 use synod_keyspaces::transactions::{
     Ended, HostError, Request, Response, RouteChoice, SagaRequest, Transaction,
 };
-use synod_keyspaces::{Keyspaces, Layout, Route, Version};
+use synod_keyspaces::{KeyspaceId, Keyspaces, Layout, Route, Version};
+use synod_protocols::commit::TxnId;
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Rng, Time, saga};
 
@@ -148,6 +149,7 @@ struct Asked {
     /// Number of the holder on whose sequencer it depends.
     holder: Option<usize>,
     saga: Option<saga::SagaId>,
+    txn: Option<TxnId>,
     /// True time of the first attempt, and the placement then.
     since: (Version, Option<Version>),
     /// True if it has taken effect, with its version. `None` while that is unknown.
@@ -163,6 +165,8 @@ enum Kind {
     Update,
     /// An addition to the two middle counters of the orders. It has no key, and is never repeated.
     Keyless,
+    /// A write to the keyspace that is dropped, which had this id at the first attempt.
+    Scratch(KeyspaceId),
     Saga {
         must_fail: bool,
     },
@@ -234,7 +238,7 @@ impl Groups<'_> {
 
     fn begin_request(&mut self, kind: Kind, request: Request, ops: Ops, holder: Option<usize>) {
         let since = (self.true_time(), self.layout().map(|layout| layout.placement));
-        self.requests.push(Asked { kind, request, ops, holder, saga: None, since, outcome: None });
+        self.requests.push(Asked { kind, request, ops, holder, saga: None, txn: None, since, outcome: None });
         self.send(self.requests.len() - 1);
     }
 
@@ -276,6 +280,10 @@ impl Groups<'_> {
             }
             _ => {}
         }
+        // The operator has sent this one.
+        if matches!(self.requests[number].kind, Kind::Scratch(_)) {
+            return;
+        }
         let think = Duration::from_nanos(1 + self.rng.below(THINK_MAX.as_nanos() as u64));
         self.hosts.alarm(self.hosts.now() + think, Alarm::Ask);
     }
@@ -284,6 +292,17 @@ impl Groups<'_> {
         let (now, placement) = (self.true_time(), self.layout().map(|layout| layout.placement));
         let (asked, code) = (&mut self.requests[number], ended.abort.as_ref().map(|abort| abort.code()));
         let outcome = (code.is_none(), ended.version);
+        let first = *asked.txn.get_or_insert(ended.txn);
+        if first != ended.txn && asked.kind != Kind::LastRead {
+            return self.report("a repeated request has one id", format!("{first}, and then {ended:?}"));
+        }
+        if let Kind::Scratch(space) = asked.kind {
+            let is_retry = asked.outcome.replace(outcome).is_some();
+            if is_retry && self.state(1).is_some_and(|it| it.registry().keyspace_on_log(space).is_none()) {
+                self.hosts.run.reach(REPEAT_AFTER_DROP);
+            }
+            return;
+        }
         match asked.outcome {
             _ if asked.kind == Kind::LastRead && code.is_some() => return,
             Some(first) if first != outcome => {

@@ -193,10 +193,20 @@ impl TransactionHost {
             Message::Chunk { chunk } if context.state.expects(&chunk) => {
                 self.groups.propose(Proposer::Transfer, GroupCommand::Stage { chunk }, context)
             }
+            Message::Collect { position } => {
+                if let Ok(Some(batch)) = context.state.receipt_batch(position) {
+                    self.send(from, Message::Receipts { batch }, context);
+                }
+            }
+            Message::Receipts { batch }
+                if context.state.transfer().collection.as_ref() == Some(&batch.from) =>
+            {
+                self.groups.propose(Proposer::Receipts, GroupCommand::Collect { batch }, context)
+            }
             Message::Report { report } => {
                 self.groups.leading.peers.entry(from).or_default().report = Some((context.now, report))
             }
-            Message::Chunk { .. } | Message::Layout { .. } => {}
+            Message::Chunk { .. } | Message::Receipts { .. } | Message::Layout { .. } => {}
         }
     }
 

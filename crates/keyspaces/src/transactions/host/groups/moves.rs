@@ -5,7 +5,7 @@ use super::super::super::groups::survey::Survey;
 use super::super::super::groups::{Message, Report, balancer};
 use super::super::super::interface::Proposer;
 use super::{Context, RETRY, TransactionHost};
-use crate::state::Cursor;
+use crate::state::{Collection, Cursor};
 use crate::{
     Change, Closing, GroupCommand, GroupId, GroupState, HOLD_TIME, Layout, Membership, Move, Range, Version,
 };
@@ -39,6 +39,8 @@ pub(super) struct Mover {
     reported: ((Version, [bool; 2]), Time),
     /// In the first group: the move and its target's steps, and the time of their last change.
     progress: ((Version, u64), Time),
+    /// In the first group: the last request for receipts, and the time of its retry.
+    collecting: Option<(Collection, Time)>,
     balances_at: Time,
     /// The renewals of holds and the drop in the layout, each with the time when this leader first saw it.
     seen: BTreeMap<Version, Time>,
@@ -50,6 +52,7 @@ impl TransactionHost {
         if !is_clean {
             self.groups.propose(Proposer::Transfer, GroupCommand::Sweep, context);
         }
+        self.maybe_collect(context);
         self.end_abandoned(membership, context);
         if state.division().is_none() || !membership.is_live() {
             return;
@@ -86,6 +89,28 @@ impl TransactionHost {
             match context.now < seen + time {
                 true => self.groups.wake_at(seen + time),
                 false => self.groups.propose(Proposer::Layout, command, context),
+            }
+        }
+    }
+
+    /// Asks for the next receipts of a keyspace that is being dropped.
+    fn maybe_collect(&mut self, context: &mut Context<'_>) {
+        let position = context.state.transfer().collection.as_ref();
+        let mover = &mut self.groups.leading.mover;
+        if let Some((done, _)) = mover.collecting.take_if(|(asked, _)| Some(&*asked) != position) {
+            // A drop that makes progress is not abandoned.
+            mover.seen.remove(&done.id);
+        }
+        let Some(position) = position.filter(|_| !self.groups.proposed.contains(&Proposer::Receipts)) else {
+            return;
+        };
+
+        match mover.collecting {
+            Some((_, retry)) if context.now < retry => self.groups.wake_at(retry),
+            _ => {
+                mover.collecting = Some((position.clone(), context.now + RETRY));
+                self.groups.wake_at(context.now + RETRY);
+                self.send(position.group, Message::Collect { position: position.clone() }, context);
             }
         }
     }

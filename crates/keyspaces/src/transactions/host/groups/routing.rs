@@ -1,8 +1,8 @@
 //! The router: it finds the group that decides a job, and divides the job's work.
 //!
-//! A transaction's *home* is the owner of its first key. It coordinates, and stores the receipt, which moves
-//! with that key. So all repetitions meet in one log. The first group is the home of sagas' steps, and of
-//! transactions with a participant that is not a linearizable keyspace.
+//! A transaction's *home* is the owner of its first key in its newest keyspace. It coordinates and stores the
+//! receipt, and `state::groups::receipts` explains why all retries find it. The first group is the home of
+//! sagas' steps, and of transactions with a participant that is not a linearizable keyspace.
 
 use super::super::super::groups::{Message, Rejection, RequestId};
 use super::super::super::interface::HostError;
@@ -204,7 +204,7 @@ fn home(job: &Job, membership: &Membership) -> GroupId {
     job.routing.anchor.as_ref().map_or(GroupId::FIRST, owner)
 }
 
-/// True if a keyspace of the job is gone. No group is then known to have the job's receipt.
+/// True if a keyspace of the job is gone. Its anchor then no longer leads to its receipt.
 fn uses_dropped_keyspace(job: &Job, context: &Context<'_>) -> bool {
     let is_gone = |id: &NodeId| context.state.registry().keyspace_on_log(KeyspaceId(id.0)).is_none();
     (job.routing.anchor.is_some() || job.routing.planned == Route::Snapshot)

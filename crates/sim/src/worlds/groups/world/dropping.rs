@@ -3,10 +3,10 @@
 use super::super::cluster::{OPERATOR, tell};
 use super::super::workload;
 use super::super::{DROP_REFUSED, DROPPED};
-use super::{GROUPS, Groups};
+use super::{GROUPS, Groups, Kind};
 use crate::engine::World;
 use crate::worlds::keyspaces::member::ClientRequest;
-use synod_keyspaces::transactions::Request;
+use synod_keyspaces::transactions::{Request, Transaction};
 use synod_keyspaces::{Change, Command, GroupId, KeyspaceId, Keyspaces, Model, Secret};
 use synod_protocols::commit::KeyOp;
 
@@ -26,6 +26,7 @@ impl Groups<'_> {
             let create = Command::Create { name, model, founders: Vec::new(), secret };
             return tell(self, first, OPERATOR, ClientRequest::Command(create));
         };
+        self.retry_scratch();
         let owner = layout.owner(space, KEY.as_bytes());
         if owner == GroupId::FIRST && layout.closing.is_none() {
             let to = GroupId(2 + self.rng.below(GROUPS - 1));
@@ -37,10 +38,20 @@ impl Groups<'_> {
         if layout.closing.is_some() || self.rng.chance(1, 4) {
             tell(self, first, OPERATOR, ClientRequest::Command(Command::Drop { name, force: false }));
         }
-        let Some(leader) = self.shape.leader(&self.hosts, owner.0) else { return };
         let put = KeyOp::Put { key: KEY.into(), value: self.rng.chance(1, 2).then(|| "1".into()) };
-        let write = Request::Run(workload::transaction(&[(SCRATCH, vec![put])].into()));
-        tell(self, leader, OPERATOR, ClientRequest::Host(write));
+        let ops = [(SCRATCH, vec![put])].into();
+        let write = Transaction { key: workload::key(self.requests.len()), ..workload::transaction(&ops) };
+        self.begin_request(Kind::Scratch(space), Request::Run(write), ops, None);
+    }
+
+    /// Sends an earlier write again. It may be from before a drop.
+    fn retry_scratch(&mut self) {
+        let is_scratch = |number: &usize| matches!(self.requests[*number].kind, Kind::Scratch(_));
+        let earlier: Vec<usize> = (0..self.requests.len()).filter(is_scratch).collect();
+        if !earlier.is_empty() {
+            let number = workload::pick(&mut self.rng, &earlier);
+            self.send(number);
+        }
     }
 
     /// Compares two consecutive results of [`scratch`] in a group.
