@@ -131,6 +131,8 @@ fn told(remains: &Remains) -> String {
     for line in &remains.incomplete {
         text += &format!("{line}\n");
     }
+    text += "Any unfinished sagas are paused, because more of their steps may have run: see `synod saga list \
+             --state stuck` after the start.\n";
     text + "Writes that only other members acknowledged after that are lost for good."
 }
 

@@ -533,11 +533,11 @@ fn not_to_be_resolved(one: &Value, participant: &str) -> Option<String> {
 pub fn confirm(id: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::Usage(
-            "Standard input is not a terminal, so nobody can confirm: add --yes to resolve without asking."
+            "Standard input is not a terminal, so nobody can confirm: add --yes to proceed without asking."
                 .into(),
         ));
     }
-    eprint!("To resolve it, type its name: ");
+    eprint!("To proceed, type its name: ");
     let _ = std::io::stderr().flush();
     let mut said = String::new();
     let _ = std::io::stdin().read_line(&mut said);

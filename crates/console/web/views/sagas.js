@@ -32,6 +32,7 @@ const PAGE = 25;
 /** Maximum number of empty pages that a search passes by itself. */
 const EMPTY_PAGES_MAX = 5;
 const FILTERS = ['', 'stuck', 'open', 'paused', 'done', 'compensated'];
+const RESTORED = 'Steps may have run or been compensated after the backup.';
 /**
  * Tones of the states of sagas and steps, and of events.
  * @type {Record<string, import('../widgets.js').Tone>}
@@ -44,6 +45,7 @@ const TONES = {
   paused: 'warning',
   compensating: 'warning',
   undoing: 'warning',
+  restored: 'warning',
   overdue: 'warning',
   stuck: 'bad',
   refused: 'bad',
@@ -139,7 +141,7 @@ function search({ state: wanted = '', name = '', service = '', user = '', after 
 
 /** @param {Saga} saga */
 function detail(saga) {
-  const { saga: id, name, stuck, why, user, 'began-ms': began } = saga;
+  const { saga: id, name, stuck, restored, why, user, 'began-ms': began } = saga;
   const event = (
     /** @type {any} */ { event, step, attempt, status, user, why, 'time-ms': ms },
     /** @type {number} */ i,
@@ -157,15 +159,18 @@ function detail(saga) {
   const mayCancel =
     mayControl() &&
     !saga['ended-ms'] &&
-    !stuck &&
+    (!stuck || restored) &&
     !saga.history.some(({ event }) => event === 'compensating');
   return [
     heading(
       `${id} ${name}`,
       link('#sagas', 'All sagas'),
-      mayCancel && actionButton('Cancel the saga', () => cancellation(id)),
+      restored && mayControl() && actionButton('Resume the saga', () => continuation(id)),
+      mayCancel && actionButton('Cancel the saga', () => cancellation(id, restored)),
     ),
+    restored && notice('bad', 'This saga is paused after a restore.', RESTORED),
     stuck &&
+      !restored &&
       notice(
         'bad',
         'This saga needs an operator.',
@@ -213,7 +218,7 @@ function stepRow(saga, step) {
       ),
       isOpen &&
         row(
-          mayControl() && actionButton(verb, () => resumption(saga.saga, step.name, verb)),
+          mayControl() && !saga.restored && actionButton(verb, () => resumption(saga.saga, step.name, verb)),
           isAdministrator() && hasStarted && actionButton('Resolve', () => resolution(saga.saga, step.name)),
         ),
     ],
@@ -244,14 +249,27 @@ function timeline(saga, events, isOpen, name) {
 }
 
 /** @param {string} id @returns {Action} */
-const cancellation = (id) => ({
+const continuation = (id) => ({
+  title: `Resume ${id}?`,
+  verb: 'Resume',
+  isDestructive: true,
+  done: 'The saga is resumed.',
+  consequence: `${RESTORED} Let the saga go forward only if no service has compensated one of its steps.`,
+  command: () => cli('saga resume', [id]),
+  run: () => change(`/v1/sagas/${id}/resume`),
+});
+
+/** @param {string} id @param {boolean} isRestored @returns {Action} */
+const cancellation = (id, isRestored) => ({
   title: `Cancel ${id}?`,
   verb: 'Compensate',
   isDestructive: true,
   done: 'The saga is being compensated.',
-  consequence:
-    'No further step begins, and all steps so far are compensated. ' +
-    'This is refused after the pivot has started.',
+  consequence: isRestored
+    ? `${RESTORED} So all steps before the pivot are compensated. ` +
+      'Cancel the saga only if no service has executed its pivot, which cannot be compensated.'
+    : 'No further step begins, and all steps so far are compensated. ' +
+      'This is refused after the pivot has started.',
   command: () => cli('saga cancel', [id]),
   run: () => change(`/v1/sagas/${id}/cancel`),
 });

@@ -149,6 +149,7 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("GET /v1/sagas", Any(Sagas)),
     ("GET /v1/sagas/{id}", Any(Sagas)),
     ("POST /v1/sagas/{id}/cancel", Write(Sagas)),
+    ("POST /v1/sagas/{id}/resume", Write(Sagas)),
     ("POST /v1/sagas/{id}/steps/{step}/resume", Write(Sagas)),
     ("POST /v1/sagas/{id}/steps/{step}/resolve", Admin),
     ("POST /v1/saga-results", Any(Participant)),

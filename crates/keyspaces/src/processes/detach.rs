@@ -1,12 +1,12 @@
 //! Separation of a copied state from its cluster, for a backup that becomes a new cluster.
 //!
 //! The copy may contain unfinished transactions and sagas. The old cluster may have finished them since, and
-//! it may still be running. So the new cluster must not continue them under the old one's name.
+//! it may still be running. So the new cluster must not continue them on its own.
 //!
 //! [`detach`] first lets the copied processes finish what concerns only keyspaces on the log. Each
 //! transaction of the old cluster then has all of its changes there, or none. After that it removes the
 //! journals. Everything that would need a message to a database, a service or another cluster is returned
-//! instead.
+//! instead. Sagas stay in the state, and the caller [suspends](Keyspaces::suspend_sagas) them.
 
 use super::{HostConfig, Input, Notice, Outbox, ProcessHost, Proposal};
 use crate::state::{Entry, GroupId, Keyspaces, ProcessId, Step, Verdict};
@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use synod_protocols::commit::{self, Phase, TxnId};
 use synod_protocols::log::Index;
-use synod_protocols::saga::{self, Saga, SagaId, SagaRecord, StepState};
+use synod_protocols::saga::{self, SagaId, SagaRecord};
 use synod_protocols::{NodeId, Time, Wire};
 use synod_replica::ClusterId;
 use synod_replica::model::ModelError;
@@ -42,8 +42,8 @@ pub struct Unfinished {
     pub unacknowledged: Vec<(TxnId, String)>,
     /// Transactions of other clusters that were in doubt, each with its keyspace. They are aborted here.
     pub aborted: Vec<(TxnId, String)>,
-    /// Sagas, each with the steps that may have acted. They do not continue.
-    pub sagas: Vec<(SagaId, Vec<String>)>,
+    /// Number of sagas that wait for an operator, from [`Keyspaces::suspend_sagas`].
+    pub sagas: usize,
 }
 
 /// Reason why a state without a log cannot be changed. The state must then be dropped.
@@ -78,7 +78,7 @@ pub fn detach(
     member: NodeId,
     mut applied: Index,
 ) -> Result<(Unfinished, Index), OfflineError> {
-    let (sagas, last_saga) = (abandon_sagas(state)?, last_saga(state)?);
+    let last_saga = last_saga(state)?;
     state.forget_journal(ProcessId::Orchestrator)?;
     let coordinator = commit::Config::new(coordinator_of(old));
     let mut host = ProcessHost::new(HostConfig {
@@ -90,10 +90,10 @@ pub fn detach(
     state.exclude_other_clusters()?;
     state.go_offline();
     settle(&mut host, state, &mut applied)?;
-    let unfinished = Unfinished { sagas, ..remaining(&host, state)? };
+    let unfinished = remaining(&host, state)?;
     state.detach(member)?;
     if let Some(saga) = last_saga {
-        // New sagas get new numbers, because the state keeps the finished ones.
+        // New sagas get new numbers, because the state keeps the old ones.
         append(
             state,
             &mut applied,
@@ -103,23 +103,6 @@ pub fn detach(
         )?;
     }
     Ok((unfinished, applied))
-}
-
-/// Removes the unfinished sagas. Returns them in ascending order, each with the steps that may have acted.
-fn abandon_sagas(state: &mut Keyspaces) -> Result<Vec<(SagaId, Vec<String>)>, OfflineError> {
-    let (mut sagas, mut below) = (Vec::new(), SagaId(u64::MAX));
-    while let Some(id) = state.saga_below(below, true)? {
-        let saga = Saga::replay(state.saga_history(id)?.into_iter().map(|(_, record)| record));
-        let saga =
-            saga.ok_or_else(|| OfflineError::Unreadable(format!("the saga {id} has no valid plan")))?;
-        let started =
-            saga.plan.steps.iter().zip(&saga.steps).filter(|(_, step)| step.state != StepState::Pending);
-        sagas.push((id, started.map(|(planned, _)| planned.name.clone()).collect()));
-        state.abandon_saga(id)?;
-        below = id;
-    }
-    sagas.reverse();
-    Ok(sagas)
 }
 
 /// Returns the highest id that was used for a saga or skipped, if there is one.

@@ -67,6 +67,10 @@ fn saga_key(table: &[u8], saga: SagaId) -> Vec<u8> {
     [table, &(!saga.0).to_be_bytes()].concat()
 }
 
+fn records_key(saga: SagaId, index: Index) -> Vec<u8> {
+    [&saga_key(SAGAS, saga)[..], &index.0.to_be_bytes()].concat()
+}
+
 fn mark_key(saga: SagaId, step: &str) -> Vec<u8> {
     [&saga_key(SAGAS, saga)[..], &[MARK], step.as_bytes()].concat()
 }
@@ -107,6 +111,14 @@ impl Keyspaces {
         let table = if is_open { OPEN } else { SAGAS };
         let found = self.first(table, &saga_key(table, SagaId(highest)))?;
         Ok(found.map(|(key, _)| SagaId(!Version::in_key(&key, table.len()).0)))
+    }
+
+    /// True if a step has taken effect at a keyspace, and is not compensated.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn has_acted(&self, saga: SagaId, step: &str) -> Result<bool, ModelError> {
+        Ok(matches!(self.mark(saga, step)?, Some(Mark::Acted { .. })))
     }
 
     pub(crate) fn mark(&self, saga: SagaId, step: &str) -> Result<Option<Mark>, ModelError> {
@@ -152,7 +164,7 @@ impl Keyspaces {
             by_saga.entry(saga).or_default().push(record);
         }
         for (saga, records) in by_saga {
-            let place = [&saga_key(SAGAS, saga)[..], &index.0.to_be_bytes()].concat();
+            let place = records_key(saga, index);
             self.table.put(&place, (self.time.0, records).to_bytes());
         }
         Ok(journal)
@@ -162,9 +174,7 @@ impl Keyspaces {
     fn mark_resolution(&mut self, saga: SagaId, what: &Intervention) -> Result<(), ModelError> {
         match what {
             Intervention::Undone { step } => self.set_mark(saga, step, &Mark::Compensated),
-            Intervention::Done { step, .. }
-                if !matches!(self.mark(saga, step)?, Some(Mark::Acted { .. })) =>
-            {
+            Intervention::Done { step, .. } if !self.has_acted(saga, step)? => {
                 self.set_mark(saga, step, &Mark::Acted { answer: Bytes::new() });
             }
             _ => {}
@@ -172,14 +182,30 @@ impl Keyspaces {
         Ok(())
     }
 
-    /// Removes an unfinished saga that must not continue. A repetition of its request does not begin it
-    /// again.
-    pub(crate) fn abandon_saga(&mut self, saga: SagaId) -> Result<(), ModelError> {
-        self.table.remove(&saga_key(OPEN, saga));
-        if let Some(key) = self.remove_saga(saga)? {
-            self.begin_retention(&Expiring::Receipt { key });
+    /// Suspends all unfinished sagas after a restore or a recovery, and returns their number. Call it only
+    /// without a log.
+    ///
+    /// `origin` is the [name in the keys](crate::transactions::cluster_in_keys) of the lost cluster.
+    /// `applied` is the last log entry that the state covers, and advances. `time` is for the histories.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn suspend_sagas(
+        &mut self,
+        origin: &str,
+        applied: &mut Index,
+        time: WallTime,
+    ) -> Result<usize, ModelError> {
+        *applied = applied.next();
+        let mut count = 0;
+        let mut below = SagaId(u64::MAX);
+        while let Some(saga) = self.saga_below(below, true)? {
+            let records = vec![SagaRecord::Restored { saga, origin: origin.to_owned() }];
+            self.table.put(&records_key(saga, *applied), (time.0, records).to_bytes());
+            count += 1;
+            below = saga;
         }
-        Ok(())
+        Ok(count)
     }
 
     /// Removes the records and the marks of a saga. Returns its idempotency key.

@@ -560,7 +560,7 @@ impl TransactionHost {
                 self.continue_step(Box::new(KeyspaceStep::new(call, message, guard)), timeout / 2, context);
             }
         } else if matches!(external.map(ExternalKind::of), Some(ExternalKind::Http { .. })) {
-            let call = ServiceCall { call, message, timeout, traceparent };
+            let call = ServiceCall { call, message, timeout, traceparent, origin: saga.origin.clone() };
             // Only the service knows if an earlier attempt of a pivot has acted.
             match guard.is_empty() || is_pivot {
                 true => context.out.calls.push(call),

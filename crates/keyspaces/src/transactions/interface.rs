@@ -178,6 +178,8 @@ pub struct ServiceCall {
     pub timeout: Duration,
     /// Trace context of the saga's client, or empty.
     pub traceparent: String,
+    /// The cluster in the idempotency key, if the saga was restored. See [`saga::Saga::origin`].
+    pub origin: Option<String>,
 }
 
 /// Effects that the host requests. The program executes them in the order of the fields.

@@ -43,12 +43,21 @@ pub use sagas::{SAGA_EVENTS, SAGA_FILTERS, SagaEvent, SagaFilter, SagaStatus, St
 use crate::{GroupId, Registry};
 use std::time::Duration;
 use synod_protocols::NodeId;
+use synod_replica::ClusterId;
 
 /// Highest limit for the timeout of a transaction.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of participants in a transaction. More are refused. All that they read in one group is one
 /// message.
 pub const PARTICIPANTS_MAX: usize = 64;
+
+/// Returns the name of a cluster in the idempotency keys that it sends to services.
+///
+/// It includes the cluster's id. A new cluster may have the name of an old one, and also numbers its sagas
+/// from 1. A service would mistake its requests for repetitions.
+pub fn cluster_in_keys(name: &str, id: ClusterId) -> String {
+    format!("{name}-{:x}", id.0)
+}
 
 /// Returns the names of all keyspaces and external participants, with their ids in messages.
 pub fn participant_names(registry: &Registry) -> impl Iterator<Item = (NodeId, &str)> {

@@ -17,6 +17,10 @@ const EXAMINED_MAX: usize = 2_000;
 /// Size of the plans and outputs after which a page ends, in bytes.
 const EXAMINED_BYTES_MAX: usize = 4 << 20;
 
+/// Reason for the pause of a suspended saga.
+const SUSPENDED: &str = "it was restored, and steps may have run or been compensated after the backup: \
+    check its services, then resume or cancel it";
+
 /// A saga's state, for display.
 #[derive(Clone, Debug)]
 pub struct SagaStatus {
@@ -26,8 +30,12 @@ pub struct SagaStatus {
     pub label: Label,
     /// `running`, `compensating`, `paused`, `done` or `compensated`.
     pub state: &'static str,
-    /// True if a step has passed its deadline, or was refused and cannot be given up.
+    /// True if a step has passed its deadline, or was refused and cannot be given up, or if it is suspended.
     pub is_stuck: bool,
+    /// See [`Saga::is_suspended`].
+    pub is_suspended: bool,
+    /// See [`Saga::origin`].
+    pub origin: Option<String>,
     /// Reason for the compensation, the pause or the delay.
     pub why: Option<String>,
     /// The steps, in the order of the plan.
@@ -73,7 +81,7 @@ pub struct SagaEvent {
 }
 
 /// All values of [`SagaEvent::event`].
-pub const SAGA_EVENTS: [&str; 14] = [
+pub const SAGA_EVENTS: [&str; 15] = [
     "began",
     "started",
     "done",
@@ -86,6 +94,7 @@ pub const SAGA_EVENTS: [&str; 14] = [
     "output-dropped",
     "overdue",
     "paused",
+    "restored",
     "intervened",
     "ended",
 ];
@@ -173,6 +182,7 @@ impl SagaStatus {
         let (name, why) = match (saga.is_over, saga.backward.clone(), pause) {
             (true, None, _) => ("done", None),
             (true, why, _) => ("compensated", why),
+            _ if saga.is_suspended => ("paused", Some(SUSPENDED.to_owned())),
             (false, _, Some(pause)) => ("paused", Some(pause)),
             (false, None, None) => ("running", overdue),
             (false, why, None) => ("compensating", overdue.or(why)),
@@ -196,7 +206,9 @@ impl SagaStatus {
             saga: id,
             label: Label::of(&saga.plan),
             state: name,
-            is_stuck,
+            is_stuck: is_stuck || saga.is_suspended,
+            is_suspended: saga.is_suspended,
+            origin: saga.origin,
             why,
             steps,
             history,
@@ -229,6 +241,9 @@ fn event(time: WallTime, record: SagaRecord, saga: &Saga) -> SagaEvent {
         SagaRecord::Intervened { by, what, .. } => {
             user = Some(by).filter(|by| !by.is_empty());
             ("intervened", Some(what.to_string()))
+        }
+        SagaRecord::Restored { origin, .. } => {
+            ("restored", Some(format!("later events in {origin} may be lost")))
         }
         SagaRecord::Ended { .. } => ("ended", None),
     };

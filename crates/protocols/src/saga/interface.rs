@@ -102,6 +102,9 @@ pub enum Intervention {
         /// Name of the step.
         step: String,
     },
+    /// Lets a [suspended](super::Saga::is_suspended) saga continue, without approving a step. `Cancel` and
+    /// `Resume` end a suspension too.
+    Continue,
 }
 
 crate::wire_format!(enum Intervention {
@@ -109,12 +112,14 @@ crate::wire_format!(enum Intervention {
     2 => Resume { step },
     3 => Done { step, output },
     4 => Undone { step },
+    5 => Continue,
 });
 
 impl fmt::Display for Intervention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Intervention::Cancel => f.write_str("cancelled the saga"),
+            Intervention::Continue => f.write_str("resumed the saga"),
             Intervention::Resume { step } => write!(f, "resumed {step}"),
             Intervention::Done { step, .. } => write!(f, "resolved {step} as done"),
             Intervention::Undone { step } => write!(f, "resolved {step} as undone"),

@@ -287,6 +287,13 @@ pub enum SagaRecord {
         /// The change.
         what: Intervention,
     },
+    /// Later records of the saga may be lost, so it is suspended. Only a host writes this record.
+    Restored {
+        /// The saga.
+        saga: SagaId,
+        /// Name under which services knew the orchestrator that has lost the records.
+        origin: String,
+    },
     /// The saga has ended: all steps have acted, or all are compensated.
     Ended {
         /// The saga.
@@ -315,6 +322,7 @@ crate::wire_format!(enum SagaRecord {
     12 => OutputDropped { saga, step, why },
     13 => Overdue { saga, step },
     14 => Paused { saga, step, why },
+    15 => Restored { saga, origin },
 });
 
 impl SagaRecord {
@@ -324,6 +332,7 @@ impl SagaRecord {
             SagaRecord::Began { saga, .. }
             | SagaRecord::Backward { saga, .. }
             | SagaRecord::Intervened { saga, .. }
+            | SagaRecord::Restored { saga, .. }
             | SagaRecord::Ended { saga }
             | SagaRecord::Counted { saga } => (*saga, None),
             SagaRecord::Started { saga, step }
@@ -354,6 +363,7 @@ impl Describe for SagaRecord {
             SagaRecord::Overdue { .. } => "Overdue",
             SagaRecord::Paused { .. } => "Paused",
             SagaRecord::Intervened { .. } => "Intervened",
+            SagaRecord::Restored { .. } => "Restored",
             SagaRecord::Ended { .. } => "Ended",
             SagaRecord::Counted { .. } => "Counted",
         }

@@ -32,6 +32,13 @@
 //! service that is down delays only the sagas that use it. An operator can end every wait with an
 //! [`Intervention`], which is recorded with the saga.
 //!
+//! # Lost records
+//!
+//! Rule 1 no longer holds if the records come from a backup: steps may have acted or been compensated since.
+//! The host then adds [`SagaRecord::Restored`], which *suspends* the saga until an operator resumes or
+//! cancels it. Rule 3 makes it safe to repeat requests. If such a saga is compensated, so are all steps
+//! before the pivot, even those that seem not to have started.
+//!
 //! # No isolation
 //!
 //! Others see intermediate states, such as money that has left one bank and not arrived at the other, or

@@ -97,7 +97,7 @@ impl Process for Orchestrator {
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
         (self.last, self.is_loading, self.is_full, self.abstains).hash(digest);
         for (id, saga) in &self.sagas {
-            (id, &saga.plan, &saga.backward).hash(digest);
+            (id, &saga.plan, &saga.backward, &saga.origin, saga.is_suspended).hash(digest);
             for (step, Progress { state, is_agreed, paused, attempts, call, .. }) in
                 saga.steps.iter().enumerate()
             {
@@ -308,6 +308,9 @@ struct Change<'a> {
 impl Change<'_> {
     /// Starts all steps or compensations that are ready, and ends the saga if it is finished.
     fn advance(&mut self) {
+        if self.saga.is_suspended {
+            return;
+        }
         let mut steps = 0..self.saga.steps.len();
         let outcome = match self.saga.backward.clone() {
             None => {
@@ -344,14 +347,17 @@ impl Change<'_> {
     /// Starts compensations in reverse order. A step is compensated when no step after it may still have
     /// acted.
     fn go_backward(&mut self) {
-        for step in (0..self.saga.steps.len()).rev() {
-            let saga = &*self.saga;
-            let follows = |later: &usize| saga.after[*later].contains(&step);
-            let is_last = !(0..saga.steps.len()).filter(follows).any(|later| saga.is_in_question(later));
-            let may_have_acted =
-                matches!(saga.steps[step].state, StepState::Started | StepState::Done { .. });
-            if may_have_acted && is_last {
+        let in_question: Vec<usize> =
+            (0..self.saga.steps.len()).filter(|step| self.saga.is_in_question(*step)).collect();
+        let must_wait = self.saga.predecessors(in_question.clone());
+        for step in in_question.into_iter().rev() {
+            let is_last = !must_wait[step];
+            let is_undoing = matches!(self.saga.steps[step].state, StepState::Undoing { .. });
+            if !is_undoing && is_last {
                 self.commit(Record::Undoing { saga: self.id, step: step as u64 });
+            } else if !is_undoing {
+                // After a restore, an unfinished action can wait for later steps. It must not be sent again.
+                self.saga.steps[step].call = Call::Idle;
             }
         }
     }
@@ -505,7 +511,7 @@ impl Change<'_> {
         self.commit(Record::Intervened { saga, by, what: what.clone() });
         match what {
             Intervention::Cancel => self.turn_back("it was cancelled".into()),
-            Intervention::Resume { .. } => {}
+            Intervention::Resume { .. } | Intervention::Continue => {}
             Intervention::Done { output, .. } => self.commit(Record::Done { saga, step: index, output }),
             Intervention::Undone { step: name } => {
                 self.commit(Record::Undone { saga, step: index });
@@ -515,7 +521,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Checks that an intervention applies. Returns the index of its step, or 0 for a cancellation.
+    /// Checks that an intervention applies. Returns the index of its step, or 0 if it has none.
     fn check(&self, what: &Intervention) -> Result<usize, Refusal> {
         let saga = &*self.saga;
         let step = match what {
@@ -523,6 +529,8 @@ impl Change<'_> {
                 return Err(Refusal::TooLate);
             }
             Intervention::Cancel => return Ok(0),
+            Intervention::Continue if saga.is_suspended => return Ok(0),
+            Intervention::Continue => return Err(Refusal::NotPaused),
             Intervention::Resume { step }
             | Intervention::Done { step, .. }
             | Intervention::Undone { step } => step,
@@ -533,7 +541,9 @@ impl Change<'_> {
             Intervention::Undone { .. } if saga.is_past_pivot() => return Err(Refusal::TooLate),
             Intervention::Done { .. } => progress.state == StepState::Started,
             Intervention::Resume { .. } => progress.is_unfinished() || progress.paused.is_some(),
-            Intervention::Undone { .. } | Intervention::Cancel => progress.is_unfinished(),
+            Intervention::Undone { .. } | Intervention::Cancel | Intervention::Continue => {
+                progress.is_unfinished()
+            }
         };
         if applies { Ok(step) } else { Err(Refusal::NotPaused) }
     }

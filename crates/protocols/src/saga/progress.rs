@@ -13,7 +13,7 @@ use bytes::Bytes;
 /// State of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StepState {
-    /// The service has not heard of the step.
+    /// The service has not heard of the step, unless records were lost.
     Pending,
     /// The step may have acted.
     Started,
@@ -44,6 +44,10 @@ pub struct Saga {
     pub backward: Option<String>,
     /// True if the saga has ended.
     pub is_over: bool,
+    /// Name under which services know the orchestrator that began the saga, if it was restored since.
+    pub origin: Option<String>,
+    /// True from a restore until an operator resumes or cancels the saga. It sends no requests meanwhile.
+    pub is_suspended: bool,
     /// Indexes of the steps that each step follows.
     pub(super) after: Vec<Vec<usize>>,
 }
@@ -145,7 +149,15 @@ impl Saga {
             since: Time::ZERO,
             call: Call::Idle,
         };
-        Ok(Saga { steps: vec![progress; plan.steps.len()], plan, after, backward: None, is_over: false })
+        Ok(Saga {
+            steps: vec![progress; plan.steps.len()],
+            plan,
+            after,
+            backward: None,
+            is_over: false,
+            origin: None,
+            is_suspended: false,
+        })
     }
 
     pub(super) fn restore(&mut self, record: Record, now: Time) {
@@ -158,7 +170,15 @@ impl Saga {
                 pending.for_each(|progress| progress.paused = None);
             }
             (Record::Ended { .. }, _) => self.is_over = true,
+            (Record::Restored { origin, .. }, _) => {
+                self.origin.get_or_insert(origin);
+                self.is_suspended = true;
+            }
+            (Record::Intervened { what: Intervention::Cancel | Intervention::Continue, .. }, _) => {
+                self.end_suspension(now);
+            }
             (Record::Intervened { what: Intervention::Resume { step }, .. }, _) => {
+                self.end_suspension(now);
                 self.place(&step).into_iter().for_each(|step| self.resume(step, now));
             }
             (Record::Started { .. }, Some(progress)) => progress.change(StepState::Started, now),
@@ -183,6 +203,13 @@ impl Saga {
     /// Returns records that restore this saga, without its history.
     pub(super) fn checkpoint(&self, saga: SagaId) -> Vec<Record> {
         let mut records = vec![Record::Began { saga, plan: self.plan.clone() }];
+        let restored = self.origin.clone().map(|origin| Record::Restored { saga, origin });
+        if let Some(restored) = restored.clone() {
+            records.extend([
+                restored,
+                Record::Intervened { saga, by: String::new(), what: Intervention::Continue },
+            ]);
+        }
         for ((step, progress), planned) in (0..).zip(&self.steps).zip(&self.plan.steps) {
             if progress.is_agreed {
                 let what = Intervention::Resume { step: planned.name.clone() };
@@ -204,7 +231,16 @@ impl Saga {
             records.extend(progress.paused.clone().map(|why| Record::Paused { saga, step, why }));
         }
         records.extend(self.backward.clone().map(|why| Record::Backward { saga, why }));
+        records.extend(restored.filter(|_| self.is_suspended));
         records
+    }
+
+    /// Restarts the deadlines too, because the services were not asked during the suspension.
+    fn end_suspension(&mut self, now: Time) {
+        if core::mem::take(&mut self.is_suspended) {
+            let unpaused = self.steps.iter_mut().filter(|progress| progress.paused.is_none());
+            unpaused.for_each(|progress| progress.restart(now));
+        }
     }
 
     pub(super) fn resume(&mut self, step: usize, now: Time) {
@@ -243,8 +279,27 @@ impl Saga {
 
     /// True if the step may have acted and is not compensated.
     pub(super) fn is_in_question(&self, step: usize) -> bool {
-        let state = &self.steps[step].state;
-        matches!(state, StepState::Started | StepState::Done { .. } | StepState::Undoing { .. })
+        match self.steps[step].state {
+            StepState::Started | StepState::Done { .. } | StepState::Undoing { .. } => true,
+            StepState::Pending => self.origin.is_some() && self.is_before_pivot(step),
+            StepState::Refused | StepState::Undone => false,
+        }
+    }
+
+    fn is_before_pivot(&self, step: usize) -> bool {
+        let pivot = self.plan.steps.iter().position(|planned| planned.is_pivot);
+        pivot.is_none_or(|pivot| self.predecessors(vec![pivot])[step])
+    }
+
+    /// Returns true for each step that one of `steps` follows, directly or indirectly.
+    pub(super) fn predecessors(&self, mut steps: Vec<usize>) -> Vec<bool> {
+        let mut found = vec![false; self.steps.len()];
+        while let Some(step) = steps.pop() {
+            steps.extend(
+                self.after[step].iter().filter(|before| !core::mem::replace(&mut found[**before], true)),
+            );
+        }
+        found
     }
 
     /// Outputs that a step receives: those of the steps that it follows, and its own for its compensation.

@@ -18,7 +18,7 @@ pub struct Load {
     pub bytes: usize,
     /// Number of requests in progress.
     pub calls: usize,
-    /// Number of steps that are [stuck](super::Progress::is_stuck).
+    /// Number of steps that are [stuck](super::Progress::is_stuck). A suspended saga counts as one.
     pub stuck: usize,
 }
 
@@ -42,7 +42,9 @@ impl Schedule {
         for (step, planned) in saga.plan.steps.iter().enumerate() {
             let service = self.services.entry(planned.service).or_default();
             service.load = service.load.combine(load_of(saga, step), |sum, part| sum + part);
-            if let Call::Queued { since } = saga.steps[step].call {
+            if let Call::Queued { since } = saga.steps[step].call
+                && !saga.is_suspended
+            {
                 service.queue.insert((since, id, step));
             }
         }
@@ -97,11 +99,14 @@ fn load_of(saga: &Saga, step: usize) -> Load {
         sagas: usize::from(is_first),
         bytes: if is_first { saga.bytes() } else { 0 },
         calls: usize::from(matches!(progress.call, Call::Sent { .. } | Call::Cooling { .. })),
-        stuck: usize::from(progress.is_stuck()),
+        stuck: usize::from(progress.is_stuck() || is_first && saga.is_suspended),
     }
 }
 
 fn timer(saga: &Saga) -> Option<Time> {
+    if saga.is_suspended {
+        return None;
+    }
     let calls = saga.steps.iter().filter_map(|progress| match progress.call {
         Call::Backoff { until } | Call::Sent { until, .. } | Call::Cooling { until, .. } => Some(until),
         Call::Idle | Call::Queued { .. } => None,

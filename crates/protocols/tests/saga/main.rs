@@ -13,6 +13,7 @@ mod subject {
 mod driver;
 mod plans;
 mod random;
+mod restored;
 mod runs;
 mod script;
 mod scripts;

@@ -59,7 +59,7 @@ pub struct Restored {
     pub cluster_id: String,
     /// Revision of the etcd store in the new cluster.
     pub revision: u64,
-    /// Work of the old cluster that does not continue, one sentence each.
+    /// Unfinished work of the old cluster, with advice for the operator.
     pub left: Vec<String>,
 }
 
@@ -211,12 +211,12 @@ fn told(unfinished: &Unfinished) -> Vec<String> {
              here."
         ));
     }
-    for (saga, steps) in sagas {
-        let steps = match steps.is_empty() {
-            true => "none of its steps had begun".to_owned(),
-            false => format!("check the effects of its steps {}", steps.join(", ")),
-        };
-        lines.push(format!("The saga {saga} had not ended and does not continue: {steps}."));
+    if *sagas > 0 {
+        lines.push(format!(
+            "Unfinished sagas ({sagas}) are paused, because their steps may have run or been compensated \
+             after the backup. List them with `synod saga list --state stuck`, check their services, and \
+             resume or cancel each."
+        ));
     }
     lines
 }

@@ -91,6 +91,7 @@ fn router() -> Router {
         .add("GET /v1/sagas", sagas::list)
         .add("GET /v1/sagas/{id}", sagas::show)
         .add("POST /v1/sagas/{id}/cancel", sagas::cancel)
+        .add("POST /v1/sagas/{id}/resume", sagas::resume_restored)
         .add("POST /v1/sagas/{id}/steps/{step}/resume", sagas::resume)
         .add("POST /v1/sagas/{id}/steps/{step}/resolve", sagas::resolve)
         .add("POST /v1/saga-results", sagas::report);

@@ -134,8 +134,14 @@ impl HttpService {
     }
 
     /// Sends an action or a compensation, and returns the answer. Returns `None` after the timeout.
-    /// `traceparent` may be empty.
-    pub async fn handle(&self, message: Message, timeout: Duration, traceparent: &str) -> Option<Message> {
+    /// `traceparent` may be empty. `origin` replaces this cluster in the key of a restored saga.
+    pub async fn handle(
+        &self,
+        message: Message,
+        timeout: Duration,
+        traceparent: &str,
+        origin: Option<&str>,
+    ) -> Option<Message> {
         let (floor, saga, step, work, given, is_final) = match message {
             Message::Act { floor, saga, step, work, given, is_final } => {
                 (floor, saga, step, work, given, Some(is_final))
@@ -145,7 +151,8 @@ impl HttpService {
         };
         let is_compensation = is_final.is_none();
         let kind = if is_compensation { "compensate" } else { "act" };
-        let (key, floor) = (format!("{}/{saga}/{}/{kind}", self.cluster, escape(&step)), floor.0.to_string());
+        let cluster = origin.map_or_else(|| self.cluster.clone(), escape);
+        let (key, floor) = (format!("{cluster}/{saga}/{}/{kind}", escape(&step)), floor.0.to_string());
         let headers = [
             ("idempotency-key", key.as_str()),
             ("synod-floor", floor.as_str()),
@@ -223,13 +230,25 @@ fn body_of(fields: &Map<String, Value>, given: &[Given]) -> Bytes {
     format!("{{{}}}", fields.chain([field("given", &given)]).collect::<Vec<_>>().join(",")).into()
 }
 
-/// Parses an idempotency key of this cluster. Returns its saga, its step, and true for a compensation.
-pub(crate) fn parse_key(key: &str, cluster: &str) -> Option<(SagaId, String, bool)> {
+/// The parts of an idempotency key that a service has received.
+pub(crate) struct StepKey {
+    pub(crate) cluster: String,
+    pub(crate) saga: SagaId,
+    pub(crate) step: String,
+    pub(crate) is_compensation: bool,
+}
+
+pub(crate) fn parse_key(key: &str) -> Option<StepKey> {
     let [from, saga, step, kind @ ("act" | "compensate")] = key.split('/').collect::<Vec<_>>()[..] else {
         return None;
     };
-    let (saga, step) = (saga.strip_prefix('s')?.parse().ok()?, percent_decode_str(step).decode_utf8().ok()?);
-    (from == escape(cluster)).then(|| (SagaId(saga), step.into_owned(), kind == "compensate"))
+    let unescape = |name| percent_decode_str(name).decode_utf8().ok().map(String::from);
+    Some(StepKey {
+        cluster: unescape(from)?,
+        saga: SagaId(saga.strip_prefix('s')?.parse().ok()?),
+        step: unescape(step)?,
+        is_compensation: kind == "compensate",
+    })
 }
 
 /// Extracts the reason for a refusal from the common error formats.

@@ -21,7 +21,7 @@ mod remote_cluster;
 #[cfg(not(feature = "postgres"))]
 mod without_postgres;
 
-pub(crate) use self::http::{acted, parse_key};
+pub(crate) use self::http::{StepKey, acted, parse_key};
 pub(crate) use client::{Base, Client};
 pub(crate) use description::{Description, Found};
 pub(crate) use json::{DEPTH_MAX, is_too_deep};

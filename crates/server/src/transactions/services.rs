@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
-use synod_keyspaces::transactions::{ServiceCall, participant_name};
+use synod_keyspaces::transactions::{self, ServiceCall, participant_name};
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
 use synod_protocols::{Describe, NodeId};
 use synod_runtime::task::spawn_local;
@@ -37,22 +37,21 @@ struct Service {
     error: RefCell<String>,
 }
 
-/// Returns the name of the cluster in idempotency keys.
-///
-/// It includes the cluster's id. A new cluster may have the name of an old one, and also numbers its sagas
-/// from 1. A service would mistake its requests for repetitions.
+/// Returns the name of this cluster in idempotency keys.
 pub(crate) fn cluster_in_keys(member: &Member) -> String {
-    format!("{}-{:x}", member.config.cluster, member.config.cluster_id().0)
+    transactions::cluster_in_keys(&member.config.cluster, member.config.cluster_id())
 }
 
 impl Services {
     /// Sends the request of a saga, in a task of its own. The answer arrives at the mailbox.
     pub(super) fn call(&mut self, member: &Member, mailbox: &Mailbox, request: ServiceCall) {
-        let ServiceCall { call, message, timeout, traceparent } = request;
+        let ServiceCall { call, message, timeout, traceparent, origin } = request;
         let (service, mailbox) = (self.service(member, call.service), mailbox.clone());
         spawn_local(async move {
             let answer = match service {
-                Some(service) => service.adapter.handle(message, timeout, &traceparent).await,
+                Some(service) => {
+                    service.adapter.handle(message, timeout, &traceparent, origin.as_deref()).await
+                }
                 None => Some(call.unregistered()),
             };
             answer

@@ -199,7 +199,7 @@ fn members_of_the_old_cluster_refuse_a_restored_one() {
 }
 
 #[test]
-fn unfinished_sagas_do_not_continue_in_a_restored_cluster() {
+fn a_restore_reports_unfinished_sagas_and_does_not_reuse_their_ids() {
     let cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);
     put_surely(&endpoint, "a", "1");
@@ -224,7 +224,7 @@ fn unfinished_sagas_do_not_continue_in_a_restored_cluster() {
     let (new, left) = restored("raft", &file);
     let there = new.endpoint(0);
     assert_eq!(left.len(), 1, "{left:?}");
-    assert!(left[0].contains("had not ended") && left[0].contains("order"), "{left:?}");
+    assert!(left[0].contains("after the backup"), "{left:?}");
     let owner = until("the keyspace is read", || {
         let answer = ask(&there, "GET", "/v1/keyspaces/accounts/keys/owner", &[], "");
         (answer.status == 200).then(|| answer.json())

@@ -66,7 +66,7 @@ fn transfer() -> Plan {
 }
 
 async fn handle(service: &HttpService, message: Message) -> Message {
-    service.handle(message, Duration::from_secs(30), "").await.expect("the service answers")
+    service.handle(message, Duration::from_secs(30), "", None).await.expect("the service answers")
 }
 
 fn run(test: impl Future<Output = ()>) {

@@ -66,7 +66,7 @@ pub enum FoundingError {
 }
 
 /// Founds a cluster from a backup of the cluster `old`. Returns the identity of its first member, and the
-/// work of the old cluster that does not continue.
+/// unfinished work of the old cluster.
 ///
 /// `machine` has the contents of the backup, and `metadata` its log position. `highest` is the highest member
 /// id that its causal and eventual keyspaces know. They may have heard of a new member before the log.
@@ -82,8 +82,9 @@ pub fn restore(
     skip: Skip,
 ) -> Result<(Identity, Unfinished), FoundingError> {
     machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
-    let (unfinished, applied) = machine.detach(old.cluster, FIRST_MEMBER, metadata.applied)?;
+    let (mut unfinished, applied) = machine.detach(old.cluster, FIRST_MEMBER, metadata.applied)?;
     metadata.applied = applied;
+    unfinished.sagas = skip.suspend_sagas(machine, old, &mut metadata)?;
     let mut position = Default::default();
     while let Some(next) = machine.keyspaces_mut().absorb_export(position)? {
         machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
@@ -140,6 +141,7 @@ pub fn recover(
     let salvaged =
         salvage(protocol, config_of(old), log, machine, member.to_context(), |machine, metadata| {
             check(machine)?;
+            skip.suspend_sagas(machine, &old.charter, metadata)?;
             let skipped = skip.numbers(machine, old.member, metadata)?;
             skip_cluster_ids(protocol, metadata, &old.charter.founders(), skipped);
             machine.keyspaces_mut().replace_secret(secret);

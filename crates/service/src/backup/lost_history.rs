@@ -9,11 +9,13 @@ use std::str::FromStr;
 use std::time::Duration;
 use synod_etcd::Revision;
 use synod_keyspaces::processes::{beyond_lost_history, renumber};
+use synod_keyspaces::transactions::cluster_in_keys;
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
+use synod_replica::identity::Charter;
 use synod_replica::metadata::Metadata;
 use synod_replica::model::locks::{Generation, last_generation};
-use synod_replica::{LogProtocol, skip_member_ids};
+use synod_replica::{LogProtocol, WallTime, skip_member_ids};
 use synod_zookeeper::protocol::Zxid;
 
 /// Maximum number by which a revision is raised. More is refused, so that revisions cannot overflow.
@@ -85,6 +87,19 @@ impl Skip {
             RevisionBump::Clock => beyond_lost_history(last, self.clock),
         };
         if next <= 4 * BUMP_MAX { Ok(next) } else { Err(FoundingError::RevisionTooHigh(last)) }
+    }
+
+    /// Suspends the unfinished sagas of the cluster `old`, because its lost history may have continued them.
+    /// Returns their number.
+    pub(super) fn suspend_sagas(
+        self,
+        machine: &mut Machine,
+        old: &Charter,
+        metadata: &mut Metadata,
+    ) -> Result<usize, FoundingError> {
+        let origin = cluster_in_keys(&old.name, old.cluster);
+        let time = WallTime(u64::try_from(self.clock.as_millis()).unwrap_or(u64::MAX));
+        Ok(machine.keyspaces_mut().suspend_sagas(&origin, &mut metadata.applied, time)?)
     }
 
     /// Gives new numbers to new transactions and sagas. `member` is the only member. Returns the last skipped

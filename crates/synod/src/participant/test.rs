@@ -382,7 +382,7 @@ impl Tester {
     }
 
     async fn ask(&self, message: Message) -> Checked<Result<Bytes, String>> {
-        insist(async || match self.service.handle(message.clone(), TIMEOUT, "").await {
+        insist(async || match self.service.handle(message.clone(), TIMEOUT, "", None).await {
             Some(Message::Acted { output, .. }) => Ok(Ok(output)),
             Some(Message::Failed { failure: saga::Failure::Refused { why, .. }, .. }) => Ok(Err(why)),
             Some(Message::Failed { failure, .. }) => Err(failure.why().to_owned()),

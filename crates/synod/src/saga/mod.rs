@@ -59,8 +59,8 @@ pub enum SagaCommand {
     /// Show the steps of a saga, their failed attempts, and interventions
     Show(SagaName),
     /// Compensate the completed steps of a saga; refused once its pivot, the point of no return, has started
-    Cancel(SagaName),
-    /// Continue with a step that waits for a person, or retry an unfinished step at once
+    Cancel(SagaCancel),
+    /// Continue a restored saga or a step that waits for a person, or retry an unfinished step at once
     Resume(SagaResume),
     /// End an unfinished action or compensation without its service; this can lose money
     Resolve(SagaResolve),
@@ -158,14 +158,29 @@ pub struct SagaName {
     pub cluster: Cluster,
 }
 
+/// Options of `synod saga cancel`.
+#[derive(Args, Debug)]
+pub struct SagaCancel {
+    /// Name of the saga, as in s1
+    pub id: String,
+    /// Do not ask for confirmation if the saga was restored from a backup
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub cluster: Cluster,
+}
+
 /// Options of `synod saga resume`.
 #[derive(Args, Debug)]
 pub struct SagaResume {
     /// Name of the saga, as in s1
     pub id: String,
-    /// Step to continue with [default: the one that waits]
+    /// Step to continue with [default: the one that waits, unless the saga is paused after a restore]
     #[arg(long)]
     pub step: Option<String>,
+    /// Do not ask for confirmation if the saga was restored from a backup
+    #[arg(long)]
+    pub yes: bool,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -376,6 +391,7 @@ fn drawn_event(event: &Value) -> Option<String> {
             format!("{}, attempt {}: status 202: the result follows", text("step"), event["attempt"])
         }
         ("output-dropped", _) => format!("{}: {}", text("step"), text("why")),
+        ("restored", _) => format!("restored: {}", text("why")),
         ("overdue", _) => format!("{}: the deadline has passed", text("step")),
         ("intervened", _) => format!("{} {}", event["user"].as_str().unwrap_or("an operator"), text("why")),
         _ => return None,
@@ -397,7 +413,19 @@ fn mark(state: &str) -> char {
     }
 }
 
-fn cancel(options: &SagaName) -> Done {
+/// Asks for confirmation if the saga is paused after a restore, because its history may be incomplete.
+fn confirm_restored(saga: &Value, advice: &str, is_confirmed: bool) -> Done {
+    if saga["restored"] != true {
+        return Ok(());
+    }
+    eprintln!("{}\nWARNING: steps may have run or been compensated after the backup.\n{advice}", drawn(saga));
+    if is_confirmed { Ok(()) } else { txn::confirm(saga["saga"].as_str().unwrap_or("?")) }
+}
+
+fn cancel(options: &SagaCancel) -> Done {
+    let advice = "Cancel the saga only if no service has executed its pivot, which cannot be compensated.";
+    confirm_restored(&fetch(&options.cluster, &options.id)?, advice, options.yes)?;
+
     let path = format!("/v1/sagas/{}/cancel", segment(&options.id));
     let answer = api::call(&options.cluster, Method::POST, &path, Some(&json!({})))?;
     match options.cluster.json {
@@ -408,15 +436,38 @@ fn cancel(options: &SagaName) -> Done {
 }
 
 fn resume(options: &SagaResume) -> Done {
+    let saga = fetch(&options.cluster, &options.id)?;
+    let advice = "Let the saga go forward only if no service has compensated one of its steps.";
+    confirm_restored(&saga, advice, options.yes)?;
+
     let step = match &options.step {
         Some(step) => step.clone(),
-        None => waiting(&fetch(&options.cluster, &options.id)?).map_err(Failure::No)?,
+        None if saga["restored"] == true => return resume_restored(options, &saga),
+        None => waiting(&saga).map_err(Failure::No)?,
     };
     let path = format!("/v1/sagas/{}/steps/{}/resume", segment(&options.id), segment(&step));
     let answer = api::call(&options.cluster, Method::POST, &path, Some(&json!({})))?;
     match options.cluster.json {
         true => println!("{answer}"),
         false => println!("{} continues with {step}", options.id),
+    }
+    Ok(())
+}
+
+fn resume_restored(SagaResume { id, cluster, .. }: &SagaResume, saga: &Value) -> Done {
+    let answer =
+        api::call(cluster, Method::POST, &format!("/v1/sagas/{}/resume", segment(id)), Some(&json!({})))?;
+    if cluster.json {
+        println!("{answer}");
+        return Ok(());
+    }
+
+    println!("{id} is resumed.");
+    for step in saga["steps"].as_array().into_iter().flatten().filter(|step| step["state"] == "paused") {
+        let name = step["name"].as_str().unwrap_or("?");
+        println!(
+            "{name} still waits for a person: `synod saga resume {id} --step {name}` continues with it."
+        );
     }
     Ok(())
 }

@@ -156,9 +156,20 @@ pub(in super::super) fn paths() -> Value {
                 [answered(200, "The saga is being compensated.", name()), elsewhere()],
             ))
         },
+        "/v1/sagas/{id}/resume": {
+            "post": finds_nothing(operation(
+                "Resume a restored saga",
+                "Ends the pause after a restore or a recovery, and approves no step. Steps may have run or \
+                 been compensated after the backup, so check the services first.",
+                [id()],
+                [answered(200, "The saga continues.", name()), elsewhere()],
+            ))
+        },
         "/v1/sagas/{id}/steps/{step}/resume": {
             "post": finds_nothing(operation(
-                "Resume a step", "Approves a step, or repeats its unfinished action or compensation at once.",
+                "Resume a step",
+                "Approves a step, or repeats its unfinished action or compensation at once. It also ends the \
+                 pause of a restored saga.",
                 [id(), step()],
                 [answered(200, "The step continues.", name()), elsewhere()],
             ))
@@ -196,7 +207,12 @@ pub(in super::super) fn schemas() -> Value {
                     "type": "string", "enum": ["running", "compensating", "paused", "done", "compensated"]
                 },
                 "why": {"type": "string"},
-                "stuck": {"type": "boolean", "description": "True if a step needs an operator."},
+                "stuck": {"type": "boolean", "description": "True if it needs an operator."},
+                "restored": {
+                    "type": "boolean",
+                    "description": "True while it is paused after a restore or a recovery. Steps may have \
+                        run or been compensated after the backup."
+                },
                 "began-ms": time(), "ended-ms": time(),
                 "history": {"type": "array", "items": {
                     "type": "object", "required": ["time-ms", "event"], "additionalProperties": false,

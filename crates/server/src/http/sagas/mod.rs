@@ -9,7 +9,7 @@ pub(super) use document::{paths, schemas};
 
 use super::keyspaces::reached;
 use super::{Answer, Call, access, idempotency, space};
-use crate::participants::{DEPTH_MAX, OUTPUT_BYTES_MAX, acted, is_too_deep, parse_key};
+use crate::participants::{DEPTH_MAX, OUTPUT_BYTES_MAX, StepKey, acted, is_too_deep, parse_key};
 use crate::transactions::cluster_in_keys;
 use crate::transport::http1::{ApiError, json_response};
 use bytes::Bytes;
@@ -115,6 +115,11 @@ pub(super) async fn cancel(call: &Call) -> Answer {
     intervene(call, Intervention::Cancel).await
 }
 
+/// Lets a saga continue after a restore or a recovery.
+pub(super) async fn resume_restored(call: &Call) -> Answer {
+    intervene(call, Intervention::Continue).await
+}
+
 /// Approves a step, or repeats it at once.
 pub(super) async fn resume(call: &Call) -> Answer {
     intervene(call, Intervention::Resume { step: call.parameter("step").to_owned() }).await
@@ -139,9 +144,13 @@ pub(super) async fn resolve(call: &Call) -> Answer {
 pub(super) async fn report(call: &Call) -> Answer {
     let ReportForm { key, output, refused } = call.json(REPORT_FORM)?;
     let foreign = || ApiError::malformed("`key` is not the Idempotency-Key of a request from this cluster");
-    let (saga, step, is_compensation) =
-        parse_key(&key, &cluster_in_keys(call.member())).ok_or_else(foreign)?;
-    let found = find(call, saga)?;
+    let StepKey { cluster, saga, step, is_compensation } = parse_key(&key).ok_or_else(foreign)?;
+    let found = find(call, saga);
+    let origin = found.as_ref().ok().and_then(|found| found.origin.clone());
+    if cluster != origin.unwrap_or_else(|| cluster_in_keys(call.member())) {
+        return Err(foreign());
+    }
+    let found = found?;
     if !is_visible(&found, only_own(call).await.as_deref()) {
         return Err(access::denied("a permission `sagas` for reading, or a saga of the same user"));
     }
@@ -262,12 +271,12 @@ fn failure(refusal: Refusal) -> ApiError {
         Refusal::TooLate => ApiError::new(
             StatusCode::CONFLICT,
             "too-late",
-            "the saga is already being compensated, or its pivot has started: resume or resolve its steps",
+            "the saga is already being compensated, or its pivot has started: resume it, or resolve a step",
         ),
         Refusal::NotPaused => ApiError::new(
             StatusCode::CONFLICT,
             "not-paused",
-            "the step is not in a state that this applies to, so nothing was changed: show the saga",
+            "this does not apply to the current state, so nothing was changed: show the saga",
         ),
         Refusal::Damaged => ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -292,6 +301,7 @@ fn shown(saga: &SagaStatus) -> Value {
     without_nulls(json!({
         "saga": saga.saga.to_string(), "name": saga.label.name, "state": saga.state, "stuck": saga.is_stuck,
         "why": saga.why, "user": Some(&saga.label.user).filter(|user| !user.is_empty()),
+        "restored": saga.is_suspended.then_some(true),
         "began-ms": time(saga.history.first()),
         "ended-ms": time(saga.history.last().filter(|_| !saga.is_open())),
         "steps": saga.steps.iter().map(step).collect::<Vec<Value>>(),

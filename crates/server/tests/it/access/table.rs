@@ -218,6 +218,7 @@ fn routes() -> Vec<Case> {
         http("GET /v1/sagas/{id}", null(), one(scoped(Scope::Sagas, "", Read))),
         http("POST /v1/sagas/{id}/steps/{step}/resolve", json!({}), Root),
         http("POST /v1/saga-results", json!({}), AnyLike(named(Scope::Participant, "shop"))),
+        http("POST /v1/sagas/{id}/resume", null(), one(scoped(Scope::Sagas, "", Readwrite))),
         http("POST /v1/sagas/{id}/cancel", null(), one(scoped(Scope::Sagas, "", Readwrite))),
         http("POST /v1/sagas/{id}/steps/{step}/resume", null(), one(scoped(Scope::Sagas, "", Readwrite))),
     ]);

@@ -116,7 +116,7 @@ impl Host {
         for send in effects.sends {
             let (service, said) = (Arc::clone(&self.services[&send.to]), self.said.clone());
             tokio::spawn(async move {
-                if let Some(answer) = service.handle(send.message, Duration::from_secs(30), "").await {
+                if let Some(answer) = service.handle(send.message, Duration::from_secs(30), "", None).await {
                     let _ = said.send((send.to, answer));
                 }
             });

@@ -105,6 +105,38 @@ fn a_restored_cluster_above_its_quota_spreads_to_new_groups() {
 }
 
 #[test]
+fn a_restored_saga_is_compensated_or_finished_with_the_keys_of_all_groups() {
+    let (clusters, [first, _]) = divided();
+    let add = |key: &str, by: i64| json!({"ops": [{"add": {"key": key, "by": by}}]});
+    let plan = json!({"name": "pay", "steps": [
+        {"name": "take", "service": "bank", "action": add("z", -100), "compensation": add("z", 100)},
+        {"name": "give", "service": "bank", "action": add("a", 100), "compensation": add("a", -100),
+            "after": ["take"], "waits-for-person": true},
+    ]});
+    let wait_for = |endpoint: &str, path: &str, state: &str| {
+        until(state, || Some(succeed(endpoint, "GET", path, &Value::Null)).filter(|it| it["state"] == state))
+    };
+    let [cancelled, resumed] = [(); 2].map(|()| {
+        let begun = succeed(&first, "POST", "/v1/sagas", &plan);
+        let path = format!("/v1/sagas/{}", begun["saga"].as_str().expect("an id"));
+        wait_for(&first, &path, "paused");
+        path
+    });
+    let file = clusters[0].directory.path().join("backup");
+    save(&first, &file);
+
+    let (cluster, _) = restored("raft", &file);
+    let new = cluster.endpoint(cluster.leader());
+    send(&new, "POST", &format!("{cancelled}/cancel"), &Value::Null);
+    wait_for(&new, &cancelled, "compensated");
+    send(&new, "POST", &format!("{resumed}/resume"), &Value::Null);
+    assert_eq!(wait_for(&new, &resumed, "paused")["stuck"], false, "the step still needs its approval");
+    send(&new, "POST", &format!("{resumed}/steps/give/resume"), &Value::Null);
+    wait_for(&new, &resumed, "done");
+    assert_eq!(balances(&new), [100, -100]);
+}
+
+#[test]
 fn a_keyspace_is_dropped_in_all_groups() {
     let (mut clusters, [first, second]) = divided();
     let path = "/v1/keyspaces/bank";

@@ -116,6 +116,7 @@ fn recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token(protocol:
             go_back(&mut cluster, &older, name);
         }
     }
+    assert_eq!(surely(here, "GET", "/v1/sagas/s1", &Value::Null).json()["restored"], true);
     // The saga that continues keeps its key.
     let resumed = surely(here, "POST", "/v1/sagas/s1/steps/order/resume", &Value::Null);
     assert!(resumed.status < 300, "{resumed:?}");
@@ -199,4 +200,34 @@ fn restorations_of_the_same_snapshot_repeat_no_saga_and_no_revision() {
         let before = std::mem::replace(&mut revision, next_revision(here));
         assert!(revision > before, "{revision} follows {before}");
     }
+}
+
+#[test]
+fn a_saga_keeps_its_keys_through_two_restores() {
+    let (mut cluster, here) = Cluster::start(1).with_endpoints();
+    let here = &here[0];
+    let (_shop, keys) = shop(here);
+    let saga = order(here, true);
+    let approve = || surely(here, "POST", &format!("/v1/sagas/{saga}/steps/order/resume"), &Value::Null);
+    for name in ["first", "second"] {
+        let file = cluster.directory.path().join(format!("{name}.snapshot"));
+        crate::backup::save(here, &file);
+        approve();
+        wait_until_done(here, &saga);
+
+        cluster.down(0);
+        let config = &mut cluster.configs[0];
+        config.data_dir = cluster.directory.path().join(name);
+        restore_snapshot(&file, &config.data_dir, Founders::One(&config.members[0]), None, None)
+            .expect("it is restored");
+        cluster.up(0);
+        assert_eq!(surely(here, "GET", &format!("/v1/sagas/{saga}"), &Value::Null).json()["restored"], true);
+    }
+    approve();
+    wait_until_done(here, &saga);
+
+    let keys = Vec::from_iter(keys.lock().expect("no panic").clone());
+    assert_eq!(keys.len(), 1, "{keys:?}");
+    let reported = surely(here, "POST", "/v1/saga-results", &json!({"key": keys[0], "output": null}));
+    assert_eq!(reported.status, 200, "{reported:?}");
 }

@@ -6,6 +6,50 @@ use synod_protocols::{NodeId, Wire};
 use synod_server::participants::{Envelope, MESSAGES_PATH, RemoteKeyspace, To};
 
 #[test]
+fn the_console_and_the_command_line_warn_before_a_restored_saga_continues() {
+    let Some(browser) = Browser::start() else { return };
+    let mut cluster = Cluster::start(1);
+    cluster.synod("keyspace create bank --model linearizable");
+    let plan = "name = 'order'\n[[step]]\nname = 'pay'\nservice = 'bank'\naction = 'put ann 100'\n\
+        compensation = 'delete ann'\nwaits-for-person = true";
+    std::fs::write(cluster.folder.path().join("saga.toml"), plan).expect("written");
+    cluster.synod("saga run saga.toml --idempotency-key one");
+    cluster.synod("saga run saga.toml --idempotency-key two");
+    cluster.synod("snapshot save backup");
+
+    let addresses = local_addresses(2).expect("ports");
+    let member = format!("n1={},{}", addresses[0], addresses[1]);
+    cluster.synod(&format!("snapshot restore backup --data-dir restored --member {member}"));
+    let path = cluster.folder.path();
+    let config = Config {
+        name: "n1".into(),
+        members: vec![member.parse().expect("a member")],
+        data_dir: path.join("restored"),
+        client_transport_security: Security {
+            cert_file: Some(path.join("certs/member.pem")),
+            key_file: Some(path.join("certs/member.key")),
+            ..Security::default()
+        },
+        ..Config::default()
+    };
+    cluster.members = vec![Some(Server::start(config).expect("it starts"))];
+    cluster.endpoints = vec![format!("https://{}", addresses[1])];
+
+    assert!(cluster.synod("saga list --state stuck").contains("after the backup"));
+    assert!(cluster.synod("saga cancel s1 2>&1 | cat").contains("--yes"));
+    let said = cluster.synod("saga resume s1 --yes 2>&1");
+    assert!(said.contains("after the backup") && said.contains("--step pay"), "{said}");
+
+    let mut page = cluster.open(&browser, 0, "root");
+    go(&mut page, "sagas?id=s2");
+    shows(&mut page, "#view button", "Cancel the saga");
+    press(&mut page, "", "Resume the saga");
+    shows(&mut page, "dialog", "after the backup");
+    submit(&mut page, &[]);
+    shows(&mut page, "[data-row=pay] button", "Approve");
+}
+
+#[test]
 fn an_operator_resolves_a_stuck_saga_and_a_transaction_in_doubt_through_a_follower() {
     let Some(browser) = Browser::start() else { return };
     let cluster = Cluster::start(3);

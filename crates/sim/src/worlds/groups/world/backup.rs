@@ -10,7 +10,7 @@ use crate::engine::World;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::time::Duration;
-use synod_keyspaces::processes::{Unfinished, detach};
+use synod_keyspaces::processes::detach;
 use synod_keyspaces::transactions::{Ended, Request, SagaFilter, Transaction};
 use synod_keyspaces::{Export, ExportError, ExportRequest, ExportStep, GroupId, Keyspaces, Route, Version};
 use synod_protocols::commit::{Found, TxnId};
@@ -54,7 +54,6 @@ struct Cut {
 struct Restored {
     at: Version,
     state: Keyspaces,
-    unfinished: Unfinished,
 }
 
 impl Backups {
@@ -180,15 +179,14 @@ impl Groups<'_> {
         if self.hosts.now().since(time) >= SLOW {
             self.hosts.run.reach(BACKUP_OUTLIVED_RETENTION);
         }
-        let unfinished = match detach(&mut state, super::super::cluster::cluster_id(1), NodeId(1), applied) {
-            Ok((unfinished, _)) => unfinished,
-            Err(error) => return self.report("a backup can be restored", error.to_string()),
-        };
+        if let Err(error) = detach(&mut state, super::super::cluster::cluster_id(1), NodeId(1), applied) {
+            return self.report("a backup can be restored", error.to_string());
+        }
         let mut position = Bytes::new();
         while let Some(next) = state.absorb_export(position).expect(MEMORY) {
             position = next;
         }
-        self.backups.restored.push(Restored { at, state, unfinished });
+        self.backups.restored.push(Restored { at, state });
     }
 
     /// Checks the receipts and the sagas of all restored states, and adds their values to the history.
@@ -233,19 +231,17 @@ impl Restored {
         Observed { ops, ended, version: self.at, interval: None, lock_lost: None }
     }
 
-    /// Checks that each step with an effect belongs to a saga that is done, or is reported to the operator.
+    /// Checks that the sagas know of exactly the steps whose effects the backup has. Otherwise resuming or
+    /// cancelling them would lose money.
     fn check_sagas(&self) -> Result<(), Violation> {
-        let filter = SagaFilter { state: Some("done"), ..SagaFilter::default() };
-        let done = filter.page(&self.state, SagaId(u64::MAX), usize::MAX).expect(MEMORY).0.len();
-        let begun = self.unfinished.sagas.iter().filter(|(_, steps)| !steps.is_empty()).count();
+        let (sagas, _) = SagaFilter::default().page(&self.state, SagaId(u64::MAX), usize::MAX).expect(MEMORY);
+        let acted = sagas.iter().filter(|it| self.state.has_acted(it.saga, "add").expect(MEMORY)).count();
         let pairs = self.pairs(ORDERS);
         let counter =
             |key| str::from_utf8(&pairs.iter().find(|it| it.0 == key)?.1).ok()?.parse::<usize>().ok();
         match COUNTERS.map(counter) {
-            [Some(a), b, c, Some(d)] if a == d && b == c && (done..=done + begun).contains(&a) => Ok(()),
-            found => {
-                Err(("a backup has the steps of its sagas", format!("{found:?}, {done} done, {begun} begun")))
-            }
+            [Some(a), b, c, Some(d)] if a == d && b == c && a == acted => Ok(()),
+            found => Err(("a backup has the steps of its sagas", format!("{found:?} after {acted} steps"))),
         }
     }
 }
