@@ -82,10 +82,10 @@ impl Locks {
         }
     }
 
-    /// Returns the first `max` claims that wait for a lock.
-    pub fn waiting(&self, lock: &str, max: usize) -> Result<Vec<Owner>, ModelError> {
+    /// Returns the first `max` claims that wait for a lock, from the claim `from` on.
+    pub fn waiting(&self, lock: &str, from: Owner, max: usize) -> Result<Vec<Owner>, ModelError> {
         let mut ids = Vec::new();
-        self.table.scan(&queue_key(lock), &mut |_, id| {
+        self.table.scan_from(&queue_key(lock), &waiting_key(lock, from), &mut |_, id| {
             ids.push(i64::from_bytes(id.clone()).map(Owner).map_err(|_| corrupt()));
             if ids.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
@@ -138,7 +138,7 @@ impl Locks {
         // Ids follow the clock, so that the client of a lost history cannot renew a claim after a restore.
         let clock = context.time.0.saturating_mul(1_000).min(CLOCK_ID_MAX) as i64;
         let id = Owner(clock.max(self.read::<i64>(LAST_ID)?.unwrap_or(0) + 1));
-        let queue = self.waiting(&claim.lock, 1)?.first().map(|_| Refusal::Held);
+        let queue = self.waiting(&claim.lock, Owner(0), 1)?.first().map(|_| Refusal::Held);
         match self.obstacle(id, &claim)?.or(queue) {
             Some(refusal) if !queues => return Ok(Err(refusal)),
             Some(_) => self.table.put(&waiting_key(&claim.lock, id), id.0.to_bytes()),
@@ -188,7 +188,7 @@ impl Locks {
 
     /// Gives a lock to the first claims of its queue. Readers do not overtake a writer, so nobody starves.
     fn advance(&mut self, lock: &str) -> Result<(), ModelError> {
-        while let Some(id) = self.waiting(lock, 1)?.pop() {
+        while let Some(id) = self.waiting(lock, Owner(0), 1)?.pop() {
             let claim = self.claim(id)?.ok_or_else(corrupt)?;
             if self.obstacle(id, &claim)?.is_some() {
                 break;

@@ -33,6 +33,8 @@ Examples:
 /// Maximum number of keys in one answer to a list request.
 const PAGE: i64 = 1_000;
 
+const TRUNCATED: &str = "There are more keys: raise --limit, or omit it to read all of them.";
+
 /// Options of `synod get`.
 #[derive(Args, Debug)]
 pub struct Get {
@@ -87,12 +89,16 @@ fn get(options: &Get) -> Done {
             .collect();
         println!(
             "{}",
-            json!({"revision": answer.header.unwrap_or_default().revision, "count": answer.count, "kvs": pairs})
+            json!({"revision": answer.header.unwrap_or_default().revision, "count": answer.count,
+                "more": answer.more, "kvs": pairs})
         );
     } else if options.prefix {
         answer.kvs.iter().for_each(|kv| println!("{} = {}", text(&kv.key), text(&kv.value)));
     } else {
         answer.kvs.iter().for_each(|kv| println!("{}", text(&kv.value)));
+    }
+    if answer.more {
+        eprintln!("{TRUNCATED}");
     }
     match answer.count {
         0 if !options.prefix => Err(Failure::No(format!("There is no key `{}`.", options.key))),
@@ -144,9 +150,10 @@ async fn list(
         left -= keys.len() as i64;
         match answer["next"].as_str() {
             Some(more) if !keys.is_empty() => next = Some(more.to_owned()),
-            _ => break,
+            _ => return Ok(()),
         }
     }
+    eprintln!("{TRUNCATED}");
     Ok(())
 }
 

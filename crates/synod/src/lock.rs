@@ -271,6 +271,9 @@ fn list(cluster: &Cluster) -> Done {
                 println!("  {verb}  {mode:9}  {id}  {label}");
             }
         }
+        if let Some(next) = lock["next"].as_str() {
+            println!("  More claims wait: GET /v1/locks/{}?after={next} lists them.", segment(name));
+        }
     }
     Ok(())
 }

@@ -285,14 +285,18 @@ fn ended(request: &Value, answer: &Value) -> String {
         let mut answers = answer["answers"][name].as_array().into_iter().flatten();
         let reads = branch["work"].as_array().into_iter().flatten();
         for op in reads.filter(|op| op.get("get").is_some() || op.get("scan").is_some()) {
-            let pairs = match answers.next() {
-                Some(Value::Array(pairs)) => {
-                    pairs.iter().map(|pair| (&pair["key"], &pair["value"])).collect()
-                }
-                found => Vec::from_iter(found.map(|found| (&op["get"]["key"], found))),
+            let Some(found) = answers.next() else { break };
+            let pairs = match found["keys"].as_array() {
+                Some(pairs) => pairs.iter().map(|pair| (&pair["key"], &pair["value"])).collect(),
+                None => vec![(&op["get"]["key"], found)],
             };
             for (key, value) in pairs {
                 let _ = writeln!(out, "  {name:<12} {} = {}", key.as_str().unwrap_or("?"), ops::value(value));
+            }
+            if let Some(next) = found["next"].as_str() {
+                let next = next.replace('\\', r"\\").replace('"', r#"\""#);
+                let _ =
+                    writeln!(out, "  {name:<12} There are more keys: scan again with `after \"{next}\"`.");
             }
         }
         for more in answers {
@@ -586,6 +590,14 @@ mod tests {
             ended(&json!({}), &aborted),
             "1.2.4  aborted: nothing was changed  (two-phase commit)\n  because a is locked\n"
         );
+    }
+
+    #[test]
+    fn a_truncated_scan_says_how_to_continue() {
+        let request = json!({"branches": [{"participant": "bank", "work": [{"scan": {"limit": 1}}]}]});
+        let page = json!({"keys": [{"key": "a b", "value": "7"}], "more": true, "next": "a b"});
+        let text = ended(&request, &json!({"answers": {"bank": [page]}}));
+        assert!(text.contains("a b = 7") && text.contains(r#"after "a b""#), "{text}");
     }
 
     fn in_doubt() -> Value {

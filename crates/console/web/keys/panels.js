@@ -141,7 +141,8 @@ export class KeyPanel {
         values.length === 1 && button('Download', () => download('value.bin', [toArray(values[0])])),
       ),
       ...shown.map((value) => valueBox(value, format)),
-      shown.length < values.length && note(`${number(values.length - shown.length)} more are not shown.`),
+      shown.length < values.length &&
+        note(`${number(values.length - shown.length)} more: `, code('synod get'), ' prints all.'),
     );
   }
 
@@ -173,7 +174,11 @@ export class KeyPanel {
       'History',
       [],
       ...items,
-      end ? note(end) : this.wanted < HISTORY_MAX && row(button('Older versions', more)),
+      end
+        ? note(end)
+        : this.wanted < HISTORY_MAX
+          ? row(button('Older versions', more))
+          : note('Older versions are not shown: read them with ', code('synod get --revision'), '.'),
     );
   }
 }
@@ -256,6 +261,8 @@ export class SizesPanel extends Task {
             `The largest folders come first.`,
         ),
         rows.length > 0 && table(['Folder', 'Keys', 'Size'], rows),
+        this.sizes.size > ROWS_MAX &&
+          note(`${count(this.sizes.size - ROWS_MAX, 'more folder')}: choose a longer prefix.`),
       ),
     ];
   }
@@ -318,6 +325,8 @@ export class ChangesPanel extends Task {
         rows.length
           ? table(['Key', 'Value', 'Time'], rows)
           : empty('No changes yet', 'Every write below this prefix appears here.'),
+        rows.length === ROWS_MAX &&
+          note(`Only the last ${ROWS_MAX} changes are shown: `, code('synod watch'), ' prints all.'),
       ),
     ];
   }

@@ -137,7 +137,12 @@ function leaseRow({ id, keys, hasMore }, times) {
     key: id,
     cells: [
       leaseLink(id),
-      h('div', {}, ...links, muted(hasMore ? 'and more' : keys.length ? '' : 'none')),
+      h(
+        'div',
+        {},
+        ...links,
+        muted(hasMore ? 'and more: see etcdctl lease timetolive --keys' : keys.length ? '' : 'none'),
+      ),
       remaining(id, times),
       mayWrite('', keys[0]) && revokeButton(id),
     ],
@@ -168,7 +173,7 @@ function lockCard({ locks, complete }, times) {
       notice(
         'warning',
         'There are too many leased keys to read all of them.',
-        'Locks may be missing, and a waiter may be shown as the holder.',
+        'Locks may be missing, and a waiter may be shown as the holder. Look up a lock’s name under Keys.',
       ),
     rows.length
       ? table(['Lock', 'Holder', 'Revision', 'Remaining time', 'Waiters, in order'], rows)

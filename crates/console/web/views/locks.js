@@ -66,7 +66,8 @@ function lockRow({ lock, state, mode, generation, holders, waiting }) {
 /** @param {any[]} all @param {(claim:any) => Element} draw */
 function claims(all, draw) {
   if (!all.length) return muted('none');
-  return h('div', {}, ...all.slice(0, CLAIMS_MAX).map(draw), all.length > CLAIMS_MAX && muted('and more'));
+  const more = all.length > CLAIMS_MAX && muted('and more: see synod lock --list');
+  return h('div', {}, ...all.slice(0, CLAIMS_MAX).map(draw), more);
 }
 
 /** @param {string} lock @param {any} holder */
@@ -105,6 +106,7 @@ function consulCard(keys, sessions) {
     'Locks of Consul’s sessions',
     [],
     table(['Key', 'Session', 'Node', 'Time to live', 'Lock-delay', 'Lock index'], rows),
-    keys.length > KEYS_MAX && note(`And ${count(keys.length - KEYS_MAX, 'more lock')}.`),
+    keys.length > KEYS_MAX &&
+      note(`${count(keys.length - KEYS_MAX, 'more lock')}: GET /consul/v1/synod/locks lists all.`),
   );
 }

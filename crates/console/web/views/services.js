@@ -131,6 +131,7 @@ function checkList(checks) {
       badge(Status, TONES[Status]),
       Name || CheckID,
       Status !== 'passing' && muted(Output.slice(0, OUTPUT_MAX)),
+      Status !== 'passing' && Output.length > OUTPUT_MAX && muted('… (the health API has all of it)'),
     ),
   );
   return lines.length ? h('div', {}, ...lines) : muted('none');

@@ -169,10 +169,11 @@ impl Keyspaces {
                     }
                 }
                 KeyOp::Scan { prefix, after, limit } => {
-                    let max = usize::try_from(limit).unwrap_or(usize::MAX);
+                    // One more pair shows if the scan is complete. It is not returned, so it may be large.
+                    let max = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1);
                     let start = Start { space, prefix: prefix.as_bytes(), after: after.as_bytes() };
                     let page = self.page_in(view, start, max)?;
-                    if page.is_large() {
+                    if page.is_large() && page.pairs.len() < max {
                         return Ok(Err(Refusal::TooMuch));
                     }
                     for (key, value) in page.pairs {
@@ -212,10 +213,12 @@ impl Keyspaces {
             }
             Some((space, [KeyOp::Scan { prefix, after, limit }, ..])) => {
                 let start = Start { space, prefix: prefix.as_bytes(), after: after.as_bytes() };
-                let page = self.page_in(view, start, *limit as usize)?;
+                let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
+                let page = self.page_in(view, start, limit.saturating_add(1))?;
+                let more = page.is_large() || page.pairs.len() > limit;
                 let pairs =
                     page.pairs.into_iter().map(|(key, value)| (String::from_utf8_lossy(&key).into(), value));
-                (space, Found::Pairs { pairs: pairs.collect() })
+                (space, Found::Pairs { pairs: pairs.take(limit).collect(), more })
             }
             _ => return self.read_snapshot(branches, at),
         };

@@ -104,14 +104,20 @@ fn value(kind: &str, fields: &Map<String, Value>) -> Result<Bytes, BadRequest> {
     text::bytes(value, "a value").map_err(|error| BadRequest { code: "malformed", why: error.to_string() })
 }
 
-/// Converts the data that was read to JSON: a value for each `get`, and a list of pairs for each `scan`.
+/// Converts the data that was read to JSON: a value for each `get`, and a page of keys for each `scan`.
 /// `bytes` converts a value.
 pub fn shown(found: &[Found], bytes: fn(&[u8]) -> Value) -> Value {
     let one = |found: &Found| match found {
         Found::Missing => Value::Null,
         Found::Value { value } => bytes(value),
-        Found::Pairs { pairs } => {
-            pairs.iter().map(|(key, value)| json!({"key": key, "value": bytes(value)})).collect()
+        Found::Pairs { pairs, more } => {
+            let keys: Value =
+                pairs.iter().map(|(key, value)| json!({"key": key, "value": bytes(value)})).collect();
+            let mut page = json!({"keys": keys, "more": more});
+            if let Some((last, _)) = pairs.last().filter(|_| *more) {
+                page["next"] = last.as_str().into();
+            }
+            page
         }
     };
     found.iter().map(one).collect()

@@ -84,7 +84,7 @@ const FORGET_NOTE: &str = "\
 DELETE FROM synod_by_hand
 WHERE coordinator = $1 AND participant = $2 AND epoch = $3 AND number = $4 AND NOT contradicted";
 const NOTES: &str = "\
-SELECT coordinator, epoch, number, committed, contradicted FROM synod_by_hand WHERE participant = $1 ORDER BY noted LIMIT 1000";
+SELECT coordinator, epoch, number, committed, contradicted FROM synod_by_hand WHERE participant = $1 ORDER BY noted";
 
 /// Key of a transaction's branch in the tables.
 #[derive(Clone, Copy, Debug)]

@@ -123,13 +123,16 @@ pub enum Found {
     Pairs {
         /// Keys with their values, in order.
         pairs: Vec<(String, Bytes)>,
+        /// True if more keys with the prefix follow the last pair.
+        more: bool,
     },
 }
 
-crate::wire_format!(enum Found { 0 => Missing, 1 => Value { value }, 2 => Pairs { pairs } });
+crate::wire_format!(enum Found { 0 => Missing, 1 => Value { value }, 2 => Pairs { pairs, more } });
 
-/// Executes operations without locks. `values` must include all that they read. Adds their writes to
-/// `changes`, which is newer than `values`, and returns the encoded answer.
+/// Executes operations without locks. `values` must include all that they read, and one key beyond the
+/// limit of each scan. Adds their writes to `changes`, which is newer than `values`, and returns the
+/// encoded answer.
 ///
 /// # Errors
 /// The first operation that is refused. `changes` must then be dropped.
@@ -156,10 +159,12 @@ pub fn execute(ops: &[KeyOp], values: &Values, changes: &mut Changes) -> Result<
                 read.push(value.map_or(Found::Missing, |value| Found::Value { value }));
             }
             KeyOp::Scan { prefix, after, limit } => {
-                let pairs =
-                    scan(values, changes, (prefix, after), usize::try_from(*limit).unwrap_or(usize::MAX));
+                let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
+                let mut pairs = scan(values, changes, (prefix, after), limit.saturating_add(1));
+                let more = pairs.len() > limit;
+                pairs.truncate(limit);
                 charge(pairs.iter().map(|(key, value)| key.len() + value.len()).sum())?;
-                read.push(Found::Pairs { pairs });
+                read.push(Found::Pairs { pairs, more });
             }
         }
     }

@@ -35,7 +35,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 const WAIT_POLL: Duration = Duration::from_millis(20);
 /// Default and maximum number of locks in a page.
 const PAGE: (usize, usize) = (50, 200);
-/// Maximum number of waiting claims that are shown for a lock.
+/// Maximum number of waiting claims that are shown for a lock. The response says how to get the next ones.
 const WAITING_SHOWN_MAX: usize = 100;
 
 const FORM: &str = r#"{"mode":"exclusive","ttl-ms":10000,"lock-delay-ms":0,"label":"host1","queue":false}"#;
@@ -144,7 +144,9 @@ pub(super) async fn check(call: &Call) -> Answer {
 pub(super) async fn show(call: &Call) -> Answer {
     access::catch_up(call).await?;
     let name = permit(call, call.parameter("lock")).await?;
-    Ok(json_response(StatusCode::OK, &shown_lock(call.member().state().locks(), name).map_err(unreadable)?))
+    let from = call.query("after").unwrap_or("0").parse().map_err(|_| super::store::invalid_after())?;
+    let shown = shown_lock(call.member().state().locks(), name, Owner(from)).map_err(unreadable)?;
+    Ok(json_response(StatusCode::OK, &shown))
 }
 
 /// Lists the locks that are not free, and that the user may read. It needs no quorum, and may be stale.
@@ -163,7 +165,7 @@ pub(super) async fn list(call: &Call) -> Answer {
         last = String::from_utf8_lossy(&name).into_owned();
         let (first, end) = range_of(&last);
         if may_read(call, &first, &end) {
-            shown.push(shown_lock(member.state().locks(), &last).map_err(unreadable)?);
+            shown.push(shown_lock(member.state().locks(), &last, Owner(0)).map_err(unreadable)?);
         }
         yield_now().await;
     }
@@ -257,18 +259,27 @@ fn shown_status(status: &Status, remaining: Duration) -> Value {
     shown
 }
 
-fn shown_lock(model: &Locks, name: &str) -> Result<Value, ModelError> {
+/// Describes a lock, with a page of its queue that begins at the claim `from`.
+fn shown_lock(model: &Locks, name: &str, from: Owner) -> Result<Value, ModelError> {
     let Some(Lock { mode, generation, holders, failed }) = locks::get(model.table(), name.as_bytes())? else {
-        return Ok(json!({"lock": name, "state": "free", "holders": [], "waiting": []}));
+        return Ok(json!({"lock": name, "state": "free", "holders": [], "waiting": [], "more": false}));
     };
     let claims = |ids: Vec<Owner>| -> Result<Value, ModelError> {
         ids.into_iter().map(|id| Ok(model.claim(id)?.map(|claim| shown_claim(id, &claim)))).collect()
     };
-    Ok(json!({
+    let mut waiting = model.waiting(name, from, WAITING_SHOWN_MAX + 1)?;
+    let next = waiting.get(WAITING_SHOWN_MAX).copied();
+    waiting.truncate(WAITING_SHOWN_MAX);
+
+    let mut shown = json!({
         "lock": name, "state": if failed.is_empty() { "held" } else { "lock-delay" },
         "mode": mode_name(mode), "generation": generation.0.to_string(),
-        "holders": claims(holders)?, "waiting": claims(model.waiting(name, WAITING_SHOWN_MAX)?)?,
-    }))
+        "holders": claims(holders)?, "waiting": claims(waiting)?, "more": next.is_some(),
+    });
+    if let Some(next) = next {
+        shown["next"] = next.0.to_string().into();
+    }
+    Ok(shown)
 }
 
 impl From<Refusal> for ApiError {

@@ -106,7 +106,13 @@ pub(super) async fn locks(call: &Call) -> Answer {
         queue.sort_by_key(|pair| pair.create_revision);
         json!({"name": shown(&name), "queue": queue.iter().map(place).collect::<Value>()})
     });
-    Ok(json_response(StatusCode::OK, &json!({"locks": locks.collect::<Value>(), "complete": next.is_none()})))
+    let mut list = json!({"locks": locks.collect::<Value>(), "complete": next.is_none()});
+    if next.is_some() {
+        // The position would reveal a key of another user.
+        list["warning"] =
+            "the list is incomplete: GET /v1/store/keys?prefix=NAME/ lists a lock's keys".into();
+    }
+    Ok(json_response(StatusCode::OK, &list))
 }
 
 async fn read(call: &Call, measures: bool) -> Result<Listing, ApiError> {
@@ -195,7 +201,8 @@ pub(super) fn paths() -> Value {
         )},
         "/v1/store/leases": {"get": operation(
             "List leases with their first keys",
-            "Needs the permission to read one of these keys, or all keys.",
+            "Needs the permission to read one of these keys, or all keys. If `more-keys` is true, \
+             POST /v3/lease/timetolive with `keys` lists all of them.",
             [after(), limit(LEASE_PAGE)],
             page(json!({
                 "leases": list_of(json!({"id": string, "ttl": integer, "keys": texts, "more-keys": boolean}))
@@ -206,7 +213,8 @@ pub(super) fn paths() -> Value {
             "The first entry of a queue is the holder, if the list is `complete`.",
             [],
             [answer(200, "The locks.", object_with(json!({
-                "locks": list_of(json!({"name": text, "queue": queue})), "complete": boolean
+                "locks": list_of(json!({"name": text, "queue": queue})), "complete": boolean,
+                "warning": string
             })))],
         )},
     })

@@ -337,6 +337,17 @@ pub(super) fn paths() -> Value {
         }
     });
     let text = || json!({"$ref": "#/components/schemas/Text"});
+    let scanned = json!({
+        "type": "object", "required": ["keys", "more"], "additionalProperties": false,
+        "properties": {
+            "keys": {"type": "array", "items": {
+                "type": "object", "required": ["key", "value"], "additionalProperties": false,
+                "properties": {"key": {"type": "string"}, "value": text()}
+            }},
+            "more": {"type": "boolean", "description": "True if the scan's limit has left keys out."},
+            "next": {"type": "string", "description": "Value of `after` for the scan that continues."}
+        }
+    });
     let ended = json!({
         "type": "object", "additionalProperties": false,
         "required": ["transaction", "decision", "route", "answers"],
@@ -363,10 +374,7 @@ pub(super) fn paths() -> Value {
                 "description": "Values read at each participant, in the order of the operations.",
                 "type": "object", "additionalProperties": {
                     "type": "array",
-                    "items": {"oneOf": [{"type": "null"}, text(), {"type": "array", "items": {
-                        "type": "object", "required": ["key", "value"], "additionalProperties": false,
-                        "properties": {"key": {"type": "string"}, "value": text()}
-                    }}]}
+                    "items": {"oneOf": [{"type": "null"}, text(), scanned]}
                 }
             }
         }

@@ -253,7 +253,8 @@ pub(super) fn paths() -> Value {
         ),
         "/v1/zookeeper/sessions": listing(
             "List the sessions of ZooKeeper's clients",
-            "`paths` are the first ephemeral nodes.",
+            "`paths` are the first ephemeral nodes, and `ephemerals` is their total number. To find the \
+             others, list the nodes: each names its session.",
             Some(text("id", "Hexadecimal id of the only session to list.")),
             json!({"sessions": list_of(session)}),
         ),

@@ -146,6 +146,11 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
         (keys == [json!("list/0"), json!("list/1"), json!("list/2")]).then_some(())
     });
 
+    demo.eventually("the note about more keys", || {
+        let note = |limit| all(&["get", "--prefix", "list/", "--keyspace", "config", "--limit", limit]).2;
+        (note("2").contains("--limit") && note("100").is_empty()).then_some(())
+    });
+
     // Requests that must fail.
     refused(&["get", "nothing", "--keyspace", "names"], 1, "There is no key `nothing` in names");
     refused(

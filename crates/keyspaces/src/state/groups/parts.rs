@@ -99,8 +99,11 @@ impl Assembly {
 }
 
 fn merge(mut one: Found, other: Found, limit: u64) -> Found {
-    if let (Found::Pairs { pairs }, Found::Pairs { pairs: more }) = (&mut one, other) {
-        pairs.extend(more);
+    if let (Found::Pairs { pairs, more }, Found::Pairs { pairs: others, more: more_others }) =
+        (&mut one, other)
+    {
+        pairs.extend(others);
+        *more |= more_others || pairs.len() as u64 > limit;
         pairs.sort();
         pairs.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
     }

@@ -18,7 +18,7 @@ use synod_runtime::os::clock;
 const SHOWN_BYTES_MAX: usize = 200;
 /// Length of the beginning that is shown of a longer key or value, in bytes.
 const BEGINNING_BYTES: usize = 40;
-/// Maximum number of elements or siblings in an event.
+/// Maximum number of elements or siblings in an event. An event that omits some has the field `truncated`.
 const ELEMENTS_MAX: usize = 20;
 /// Maximum size of a response that is parsed for an event, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -105,7 +105,12 @@ impl Watched {
             };
             let body: Value = serde_json::from_slice(body).unwrap_or_default();
             said["value"] = match (&body["values"], &body["elements"]) {
-                (Value::Array(many), _) | (_, Value::Array(many)) => several(many),
+                (Value::Array(many), _) | (_, Value::Array(many)) => {
+                    if many.len() > ELEMENTS_MAX {
+                        said["truncated"] = true.into();
+                    }
+                    several(many)
+                }
                 _ => again(&body["value"]),
             };
         }
@@ -138,6 +143,9 @@ fn described(KeyWrite { key, change, condition }: &KeyWrite) -> Value {
         }
     };
     let mut described = json!({"kind": kind.to_string(), "f": f, "key": short(key), "value": value});
+    if matches!(change, Change::Set { insert, remove } if insert.len().max(remove.len()) > ELEMENTS_MAX) {
+        described["truncated"] = true.into();
+    }
     if let Some(expected) = condition {
         described["if"] = expected.as_deref().map_or(Value::Null, short);
     }

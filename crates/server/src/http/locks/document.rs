@@ -14,6 +14,8 @@ pub(in crate::http) fn paths() -> Value {
     let lock = object_with(json!({
         "lock": string, "state": {"type": "string", "enum": ["free", "held", "lock-delay"]}, "mode": mode(),
         "generation": string, "holders": list_of(claim_fields()), "waiting": list_of(claim_fields()),
+        "more": {"type": "boolean", "description": "True if more claims wait."},
+        "next": {"type": "string", "description": "Value of `after` with which the lock shows these."},
     }));
     let valid = object_with(json!({"lock": string, "mode": mode(), "generation": string}));
     let mut check = operation(
@@ -38,8 +40,8 @@ pub(in crate::http) fn paths() -> Value {
         )},
         "/v1/locks/{lock}": {"get": operation(
             "Show a lock",
-            &format!("Linearizable. Shows the first {WAITING_SHOWN_MAX} claims that wait."),
-            [name()],
+            &format!("Linearizable. Shows up to {WAITING_SHOWN_MAX} claims that wait."),
+            [name(), query_parameter("after", "Field `next` of the lock.", string.clone(), Value::Null)],
             [answer(200, "The lock.", lock.clone())],
         )},
         "/v1/sequencers/{sequencer}": {"get": check},

@@ -71,7 +71,7 @@ impl Transactions {
         };
         let pairs = match ended.answers.into_iter().flat_map(|(_, found)| found).next() {
             Some(Found::Value { value }) => vec![(key, value)],
-            Some(Found::Pairs { pairs }) => complete_part(pairs),
+            Some(Found::Pairs { pairs, .. }) => complete_part(pairs),
             Some(Found::Missing) | None => Vec::new(),
         };
         Ok(ended.abort.map_or(Ok((ended.version.unwrap_or_default(), pairs)), Err))

@@ -260,3 +260,22 @@ fn the_largest_values_are_routed_moved_and_backed_up() {
     let (cluster, _) = restored("raft", &file);
     assert!(read(&cluster.endpoint(cluster.leader()), "/x2")["value"] == value("2"));
 }
+
+#[test]
+fn a_truncated_scan_says_where_to_continue() {
+    let (_clusters, [first, _]) = divided();
+    let put = json!({"put": {"key": "y", "value": "0"}});
+    commit(&first, &json!([put]));
+    for (after, limit, next) in [("", 2, Some("y")), ("a", 1, Some("y")), ("y", 1, None), ("", 3, None)] {
+        let scan = json!({"scan": {"after": after, "limit": limit}});
+        for work in [json!([scan]), json!([scan, put])] {
+            let page = commit(&first, &work)["answers"]["bank"][0].take();
+            assert_eq!(page["keys"].as_array().map(Vec::len), Some(limit), "{work}");
+            assert_eq!(
+                (page["more"].as_bool(), page["next"].as_str()),
+                (Some(next.is_some()), next),
+                "{work}"
+            );
+        }
+    }
+}

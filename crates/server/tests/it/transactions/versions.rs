@@ -53,9 +53,15 @@ fn all_pages_of_a_list_and_other_keyspaces_are_read_at_one_version() {
     );
     assert_eq!(get(format!("/v1/keyspaces/bank2/keys/y?at={version}"))["value"], "100");
     let mut scan = at_bank1(json!([{"scan": {"prefix": "x"}}]));
-    assert_eq!(run(&endpoint, &scan).json()["answers"]["bank1"], json!([[{"key": "x", "value": "70"}]]));
+    assert_eq!(
+        run(&endpoint, &scan).json()["answers"]["bank1"][0]["keys"],
+        json!([{"key": "x", "value": "70"}])
+    );
     scan["at"] = version.into();
-    assert_eq!(run(&endpoint, &scan).json()["answers"]["bank1"], json!([[{"key": "x", "value": "100"}]]));
+    assert_eq!(
+        run(&endpoint, &scan).json()["answers"]["bank1"][0]["keys"],
+        json!([{"key": "x", "value": "100"}])
+    );
 }
 
 #[test]

@@ -340,7 +340,7 @@ impl Clusters<'_> {
         let snapshot = |read: &OpenRead| {
             let (_, found) =
                 ended.answers.iter().find(|(name, _)| name == KEYSPACES[read.keyspace].0).expect("read");
-            let [Found::Pairs { pairs }] = &found[..] else { unreachable!("a scan finds pairs") };
+            let [Found::Pairs { pairs, .. }] = &found[..] else { unreachable!("a scan finds pairs") };
             let pairs = pairs.iter().map(|(key, value)| (key.clone().into(), value.clone())).collect();
             Snapshot { keyspace: read.keyspace, version, pairs }
         };

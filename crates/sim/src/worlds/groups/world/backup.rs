@@ -219,7 +219,9 @@ impl Restored {
 
     fn as_read(&self) -> Observed {
         let ops = workload::everything();
-        let answers = ops.keys().map(|name| ((*name).into(), vec![Found::Pairs { pairs: self.pairs(name) }]));
+        let answers = ops
+            .keys()
+            .map(|name| ((*name).into(), vec![Found::Pairs { pairs: self.pairs(name), more: false }]));
         let ended = Ended {
             txn: TxnId { coordinator: NodeId(0), epoch: 0, number: 0 },
             abort: None,
