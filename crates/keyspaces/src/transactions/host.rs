@@ -278,7 +278,7 @@ impl TransactionHost {
             }
             (Proposer::Expiry, Ok((_, Expired(next)))) => return self.expiry.on_expired(context.now, next),
             (Proposer::Expiry, Err(_)) => return self.expiry.on_failed(context.now),
-            (Proposer::Layout | Proposer::Transfer | Proposer::Clock, outcome) => {
+            (Proposer::Layout | Proposer::Transfer | Proposer::Receipts | Proposer::Clock, outcome) => {
                 let has_failed = !matches!(outcome, Ok((_, crate::Response::Groups(Ok(())))));
                 return self.groups.on_proposed(context.now, proposer, has_failed);
             }
@@ -560,7 +560,7 @@ impl TransactionHost {
                 self.continue_step(Box::new(KeyspaceStep::new(call, message, guard)), timeout / 2, context);
             }
         } else if matches!(external.map(ExternalKind::of), Some(ExternalKind::Http { .. })) {
-            let call = ServiceCall { call, message, timeout, traceparent };
+            let call = ServiceCall { call, message, timeout, traceparent, origin: saga.origin.clone() };
             // Only the service knows if an earlier attempt of a pivot has acted.
             match guard.is_empty() || is_pivot {
                 true => context.out.calls.push(call),

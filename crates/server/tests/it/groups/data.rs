@@ -105,6 +105,38 @@ fn a_restored_cluster_above_its_quota_spreads_to_new_groups() {
 }
 
 #[test]
+fn a_restored_saga_is_compensated_or_finished_with_the_keys_of_all_groups() {
+    let (clusters, [first, _]) = divided();
+    let add = |key: &str, by: i64| json!({"ops": [{"add": {"key": key, "by": by}}]});
+    let plan = json!({"name": "pay", "steps": [
+        {"name": "take", "service": "bank", "action": add("z", -100), "compensation": add("z", 100)},
+        {"name": "give", "service": "bank", "action": add("a", 100), "compensation": add("a", -100),
+            "after": ["take"], "waits-for-person": true},
+    ]});
+    let wait_for = |endpoint: &str, path: &str, state: &str| {
+        until(state, || Some(succeed(endpoint, "GET", path, &Value::Null)).filter(|it| it["state"] == state))
+    };
+    let [cancelled, resumed] = [(); 2].map(|()| {
+        let begun = succeed(&first, "POST", "/v1/sagas", &plan);
+        let path = format!("/v1/sagas/{}", begun["saga"].as_str().expect("an id"));
+        wait_for(&first, &path, "paused");
+        path
+    });
+    let file = clusters[0].directory.path().join("backup");
+    save(&first, &file);
+
+    let (cluster, _) = restored("raft", &file);
+    let new = cluster.endpoint(cluster.leader());
+    send(&new, "POST", &format!("{cancelled}/cancel"), &Value::Null);
+    wait_for(&new, &cancelled, "compensated");
+    send(&new, "POST", &format!("{resumed}/resume"), &Value::Null);
+    assert_eq!(wait_for(&new, &resumed, "paused")["stuck"], false, "the step still needs its approval");
+    send(&new, "POST", &format!("{resumed}/steps/give/resume"), &Value::Null);
+    wait_for(&new, &resumed, "done");
+    assert_eq!(balances(&new), [100, -100]);
+}
+
+#[test]
 fn a_keyspace_is_dropped_in_all_groups() {
     let (mut clusters, [first, second]) = divided();
     let path = "/v1/keyspaces/bank";
@@ -126,6 +158,51 @@ fn a_keyspace_is_dropped_in_all_groups() {
     assert_eq!(keys(&first).len(), 0);
     assert!([200, 404].contains(&send(&first, "DELETE", path, &Value::Null).status));
     assert_eq!(layout(&first)["ranges"], json!([]));
+}
+
+#[test]
+fn a_retry_gets_the_first_outcome_whatever_has_happened_to_its_keyspaces() {
+    let (_clusters, endpoints) = divided::<2>();
+    let first = &endpoints[0];
+    let replace = |name: &str, model: &str| {
+        let path = format!("/v1/keyspaces/{name}");
+        send(first, "DELETE", &format!("{path}?force=true"), &Value::Null);
+        succeed(first, "PUT", &path, &json!({"model": model}));
+    };
+    let work = json!([{"put": {"key": "z", "value": "paid"}}]);
+    let branches = ["bank", "notes"].map(|name| json!({"participant": name, "work": work}));
+    let body = json!({"branches": branches}).to_string();
+    let mut outcomes = Vec::new();
+    // Sends a new request and all earlier ones through each group.
+    let mut pay = || {
+        outcomes.push(None);
+        for (number, outcome) in outcomes.iter_mut().enumerate() {
+            let key = format!("order {number}");
+            for endpoint in &endpoints {
+                let id = until("it is decided", || {
+                    let answer =
+                        ask(endpoint, "POST", "/v1/transactions", &[("idempotency-key", &key)], &body);
+                    (answer.status == 200).then(|| answer.json()["transaction"].take())
+                });
+                assert_eq!(outcome.get_or_insert(id.clone()), &id, "{key}");
+            }
+        }
+    };
+
+    replace("notes", "linearizable");
+    pay();
+    replace("bank", "linearizable");
+    move_range(first, "", 2);
+    pay();
+    // The second group has a receipt that names this keyspace, but none of its ranges.
+    replace("notes", "sequential");
+    pay();
+    replace("notes", "linearizable");
+    replace("bank", "linearizable");
+    move_range(first, "", 2);
+    pay();
+    replace("bank", "linearizable");
+    pay();
 }
 
 #[test]
@@ -182,4 +259,23 @@ fn the_largest_values_are_routed_moved_and_backed_up() {
     assert!(read(&second, &format!("/x2?at={old}"))["value"] == value("2"));
     let (cluster, _) = restored("raft", &file);
     assert!(read(&cluster.endpoint(cluster.leader()), "/x2")["value"] == value("2"));
+}
+
+#[test]
+fn a_truncated_scan_says_where_to_continue() {
+    let (_clusters, [first, _]) = divided();
+    let put = json!({"put": {"key": "y", "value": "0"}});
+    commit(&first, &json!([put]));
+    for (after, limit, next) in [("", 2, Some("y")), ("a", 1, Some("y")), ("y", 1, None), ("", 3, None)] {
+        let scan = json!({"scan": {"after": after, "limit": limit}});
+        for work in [json!([scan]), json!([scan, put])] {
+            let page = commit(&first, &work)["answers"]["bank"][0].take();
+            assert_eq!(page["keys"].as_array().map(Vec::len), Some(limit), "{work}");
+            assert_eq!(
+                (page["more"].as_bool(), page["next"].as_str()),
+                (Some(next.is_some()), next),
+                "{work}"
+            );
+        }
+    }
 }
