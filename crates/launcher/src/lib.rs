@@ -1,4 +1,6 @@
-//! Child processes of demos, benchmarks and tests: the members of a cluster, and other servers.
+//! Child processes: the servers of demos, benchmarks and tests, and the command of a lock.
+
+mod job;
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
 use std::fs::File;
@@ -6,10 +8,10 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
-use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 use tokio::io::BufReader;
 use tokio::signal::unix::{self, SignalKind};
 
+pub use job::{Job, JobEvent, maybe_run_helper};
 pub use rustix::process::Signal;
 
 /// A child process. Dropping it kills the process.
@@ -167,22 +169,6 @@ pub fn send_signal(id: u32, signal: Signal) -> io::Result<()> {
     Ok(kill_process(id, signal)?)
 }
 
-/// Same as [`Process::signal_tree`], for another child of this process. It can also send `TERM`.
-///
-/// # Errors
-/// Errors of the operating system.
-pub fn signal_tree(id: u32, signal: Signal) -> io::Result<()> {
-    send_signal(id, Signal::STOP)?;
-    signal_descendants(id, signal);
-    signal_stopped(id, signal)
-}
-
-/// Signals a stopped process. It is resumed after `TERM`, which it could not handle otherwise.
-fn signal_stopped(id: u32, signal: Signal) -> io::Result<()> {
-    send_signal(id, signal)?;
-    if signal == Signal::TERM { send_signal(id, Signal::CONT) } else { Ok(()) }
-}
-
 /// Signals the descendants of a stopped process. Each parent is stopped before its children are listed. It
 /// can then neither start nor reap a child, so no id in the list passes to a foreign process.
 fn signal_descendants(id: u32, signal: Signal) {
@@ -193,15 +179,13 @@ fn signal_descendants(id: u32, signal: Signal) {
         tree.extend(children.into_iter().filter(|id| send_signal(*id, Signal::STOP).is_ok()));
     }
     // Ignore errors: a descendant may have ended by itself.
-    tree[1..].iter().rev().for_each(|id| drop(signal_stopped(*id, signal)));
+    tree[1..].iter().rev().for_each(|id| drop(send_signal(*id, signal)));
 }
 
 fn children_of(parents: &[u32]) -> Vec<u32> {
-    let (mut system, wanted) = (System::new(), ProcessRefreshKind::nothing().without_tasks());
-    system.refresh_processes_specifics(ProcessesToUpdate::All, false, wanted);
     let is_child =
         |child: &&sysinfo::Process| child.parent().is_some_and(|id| parents.contains(&id.as_u32()));
-    system.processes().values().filter(is_child).map(|child| child.pid().as_u32()).collect()
+    job::list().processes().values().filter(is_child).map(|child| child.pid().as_u32()).collect()
 }
 
 #[cfg(test)]

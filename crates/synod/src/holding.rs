@@ -5,15 +5,12 @@ use clap::Args;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::os::unix::process::ExitStatusExt;
-use std::pin::pin;
-use std::process::ExitStatus;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 use synod_client::failure::{Done, Failure};
-use synod_client::runtime::asked_to_stop;
-use synod_launcher::{Signal, signal_tree};
+use synod_launcher::{Job, JobEvent};
 use synod_locks::{Estimate, Standing};
 use synod_server::{clock, parse_duration};
-use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
 /// Pause before a failed request is repeated.
@@ -67,50 +64,57 @@ pub async fn changed(estimate: &Cell<Estimate>, known: Standing) -> Standing {
     }
 }
 
-/// Runs a command to its end, while the caller [keeps](keep) the lease. In jeopardy, the command and its
-/// descendants are suspended. Its end counts only once the lease is known to have lasted until then.
+/// Runs a command until its whole process group has ended, while the caller [keeps](keep) the lease. In
+/// jeopardy, the processes are suspended. Their end counts only once the lease is known to have lasted until
+/// then.
 pub async fn supervise(
     command: &[String],
     variables: &[(&str, String)],
     estimate: &Cell<Estimate>,
 ) -> Result<ExitStatus, Failure> {
     let (program, arguments) = command.split_first().expect("clap requires a command");
-    let mut stop = pin!(asked_to_stop());
-    // The stop comes first, so that its handlers exist before the command does.
+    let mut job = Job::new().await.map_err(|error| {
+        Failure::Usage(format!(
+            "Cannot start the guard process ({error}), so `{program}` was not run. Check the limit of \
+             processes, and on Linux that /proc is mounted."
+        ))
+    })?;
     let mut standing = tokio::select! {
         biased;
-        () = &mut stop => return Err(stopped()),
+        // Without a command, the only event is a request to stop.
+        _ = job.next() => return Err(stopped()),
         standing = changed(estimate, Standing::Jeopardy) => standing,
     };
     if standing == Standing::Expired {
         return Err(Failure::Unreachable("The lease ended before the command was run. Try again.".into()));
     }
-    let child = Command::new(program).args(arguments).envs(variables.iter().cloned()).spawn();
-    let mut child = child.map_err(|error| Failure::Usage(format!("Cannot run `{program}`: {error}.")))?;
+    job.start(Command::new(program).args(arguments).envs(variables.iter().cloned()))
+        .map_err(|error| Failure::Usage(format!("Cannot run `{program}`: {error}.")))?;
+
+    let lost = |why| Failure::Unreachable(format!("Cannot wait for `{program}` ({why}), so it was killed."));
     while standing != Standing::Expired {
-        tokio::select! {
+        let event = tokio::select! {
             biased;
-            next = changed(estimate, standing) => standing = next,
-            status = child.wait(), if standing == Standing::Safe => {
-                standing = estimate.get().standing(clock::now());
-                if standing == Standing::Safe {
-                    return status.map_err(|why| Failure::Usage(format!("Lost `{program}`: {why}.")));
-                }
-            }
-            () = &mut stop => {
-                stop.set(asked_to_stop());
-                if standing == Standing::Safe {
-                    // A shell does not pass the signal on, so its children would outlast the lock.
-                    // Ignore the error: the program may have ended in the meantime.
-                    let _ = child.id().map(|id| signal_tree(id, Signal::TERM));
-                    continue;
-                }
-                standing = Standing::Expired;
-            }
+            _ = changed(estimate, standing) => None,
+            event = job.next() => Some(event.map_err(lost)?),
+        };
+        let before = std::mem::replace(&mut standing, estimate.get().standing(clock::now()));
+        match (event, standing) {
+            (Some(JobEvent::Ended(status)), Standing::Safe) => return Ok(status),
+            (Some(JobEvent::Lingering), _) => report_lingering(program),
+            (Some(JobEvent::Continued), Standing::Safe) if before == standing => job.resume(),
+            (Some(JobEvent::AskedToStop), Standing::Safe) => job.terminate(),
+            (Some(JobEvent::AskedToStop), _) => standing = Standing::Expired,
+            _ => {}
         }
-        enter(standing, &child, program);
+        if standing != before {
+            enter(standing, &mut job, program);
+        }
     }
-    let _ = child.wait().await;
+    while !matches!(job.next().await.map_err(lost)?, JobEvent::Ended(_)) {
+        // Ctrl-Z may have suspended the job again. `enter` has reported the error.
+        let _ = job.kill();
+    }
     Err(Failure::Unreachable(format!(
         "The lease has expired or could not be renewed, so `{program}` was killed. Others may have taken \
          over: check its work before you run it again."
@@ -131,20 +135,27 @@ pub fn exit(status: ExitStatus) -> Done {
 }
 
 /// Resumes, suspends or kills a program. It writes only while that does not run, because a write may block.
-fn enter(standing: Standing, child: &Child, program: &str) {
-    let signal = match standing {
+fn enter(standing: Standing, job: &mut Job, program: &str) {
+    let signalled = match standing {
         Standing::Safe => {
             eprintln!("Safe: the lease has survived. `{program}` is resumed.");
-            Signal::CONT
+            return job.resume();
         }
-        Standing::Jeopardy => Signal::STOP,
-        Standing::Expired => Signal::KILL,
+        Standing::Jeopardy => job.suspend(),
+        Standing::Expired => job.kill(),
     };
-    match child.id().map(|id| signal_tree(id, signal)) {
-        Some(Err(why)) => eprintln!("Cannot send a signal to `{program}` ({why}). It may still be running."),
-        _ if standing == Standing::Jeopardy => {
+    match signalled {
+        Err(why) => eprintln!("Cannot send a signal to `{program}` ({why}). It may still be running."),
+        Ok(()) if standing == Standing::Jeopardy => {
             eprintln!("Jeopardy: the lease was not renewed in time. `{program}` is suspended.");
         }
-        _ => {}
+        Ok(()) => {}
     }
+}
+
+/// Explains the wait. Another thread writes, because a blocked write must not delay a suspension.
+fn report_lingering(program: &str) {
+    let text = format!("`{program}` has ended. Waiting for the processes that it has started.");
+    // Ignore the error: only the message is missing.
+    let _ = std::thread::Builder::new().spawn(move || eprintln!("{text}"));
 }

@@ -27,10 +27,11 @@ Examples:
   synod lock job -- sh -c 'synod lock --check \"$SYNOD_SEQUENCER\"'
   synod lock --list
 
-If the lease cannot be renewed in time, the command and its descendants are
-suspended. They resume if the lock has survived, and are killed otherwise.
-That needs a running `synod lock`. If it is paused or killed, only a sequencer
-or a fencing token keeps late writes out.
+The lock is held until the command's whole process group has ended. If the lease
+cannot be renewed in time, these processes are suspended. They resume if the
+lock has survived, and are killed otherwise, or if `synod lock` is killed.
+If it is paused, or a process escapes as a daemon does, only a sequencer or a
+fencing token keeps late writes out.
 
 The exit code is the command's. It is 1 if the lock was not available or the
 sequencer is stale, and 3 if the lock was lost.";

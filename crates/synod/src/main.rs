@@ -6,5 +6,5 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    synod::run()
+    synod_launcher::maybe_run_helper().unwrap_or_else(synod::run)
 }

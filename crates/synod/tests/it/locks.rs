@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use synod_launcher::{Process, Signal};
 
+const HOLD: &str = "sleep 600 & echo holds $! $SYNOD_SEQUENCER; wait";
+
 /// A `synod lock` whose command starts a further process, prints its id and the sequencer, and waits.
 struct Holder {
     process: Process,
@@ -16,10 +18,14 @@ struct Holder {
 
 impl Holder {
     fn start(demo: &Demo, options: &str) -> Holder {
+        Holder::run(demo, &format!("lock --timeout 60s {options}"), HOLD)
+    }
+
+    /// Runs a script below `synod` with these arguments.
+    fn run(demo: &Demo, words: &str, script: &str) -> Holder {
         let folder = tempfile::tempdir().expect("a directory");
         let (log, mut command) = (folder.path().join("log"), Command::new(env!("CARGO_BIN_EXE_synod")));
-        command.args(["lock", "--timeout", "60s", "--endpoints", &demo.endpoints]).args(options.split(' '));
-        command.args(["--", "sh", "-c", "sleep 600 & echo holds $! $SYNOD_SEQUENCER; wait"]);
+        command.args(words.split(' ')).args(["--endpoints", &demo.endpoints, "--", "bash", "-c", script]);
         Holder {
             process: Process::start_group(&mut command, Some(&log)).expect("it runs"),
             log,
@@ -130,6 +136,56 @@ fn a_command_is_suspended_in_jeopardy_and_then_resumed_or_killed() {
     holder.signal(Signal::CONT);
     holder.reaches(&demo, "Z");
     assert_eq!(holder.exit_code(&demo), Some(NO_ANSWER));
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
+fn no_process_outlives_a_killed_holder() {
+    let demo = Demo::start("lock-guard");
+    for (words, script) in [
+        ("lock plain", HOLD),
+        ("elect boss", HOLD),
+        ("lock orphan", "sleep 600 & echo holds $!"),
+        ("lock other-group", "setsid sh -c 'echo holds $$; exec sleep 600' & wait"),
+        ("lock signalled", "trap '' TERM HUP; kill 0; kill -HUP 0; sleep 600 & echo holds $!; wait"),
+    ] {
+        let holder = Holder::run(&demo, &format!("{words} --ttl 5m"), script);
+        holder.reaches(&demo, "S");
+        holder.signal(Signal::KILL);
+        holder.reaches(&demo, "Z");
+    }
+}
+
+#[test]
+fn the_lock_is_held_until_the_whole_process_group_has_ended() {
+    let demo = Demo::start("lock-group");
+    let script = "sh -c 'trap \"\" TERM; echo holds $$ $SYNOD_SEQUENCER; exec sleep 600' & wait";
+    let mut holder = Holder::run(&demo, "lock job --timeout 60s --ttl 5m", script);
+    let check = ["lock", "--check", &holder.sequencer(&demo)];
+    holder.signal(Signal::TERM);
+    holder.says(&demo, "`bash` has ended");
+    holder.signal(Signal::USR1);
+    assert_eq!(answer(&demo, &check).0, 0);
+
+    let id = holder.says(&demo, "holds ").split(' ').next().and_then(|id| id.parse().ok());
+    synod_launcher::send_signal(id.expect("an id"), Signal::KILL).expect("it still runs");
+    assert_eq!(holder.exit_code(&demo), Some(128 + 15));
+    assert_eq!(answer(&demo, &check).0, 1);
+}
+
+#[test]
+fn an_interactive_command_has_the_terminal_and_job_control() {
+    if !synod_skip::has("python3") {
+        return;
+    }
+    let demo = Demo::start("lock-terminal");
+    let output = Command::new("python3")
+        .args(["-c", include_str!("lock_terminal.py")])
+        .env("LOCK", concat!(env!("CARGO_BIN_EXE_synod"), " lock job --timeout 60s --ttl 5m --"))
+        .env("SYNOD_ENDPOINTS", &demo.endpoints)
+        .output()
+        .expect("Python runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
