@@ -3,14 +3,17 @@
 //! A *round* has each selected fault once, in random order. One fault follows the other, and all nodes must
 //! be ready in between. Only compactions run beside the other faults.
 
-use super::cluster::{Cluster, Problem};
-use super::load::Load;
+use super::cluster::{CALL_TIMEOUT, Cluster, Problem};
+use super::load::{Band, Effect, Load};
+use super::plan::Plan;
 use super::proxy::Condition;
 use super::targets::Fault;
+use super::wait::eventually;
 use super::workload::Endpoint;
 use std::time::Duration;
 use synod_launcher::Signal;
 use synod_protocols::rng::Rng;
+use tokio::net::TcpStream;
 
 /// Time without a fault before each one.
 const QUIET: Duration = Duration::from_secs(1);
@@ -20,6 +23,9 @@ const COMPACT_EVERY: Duration = Duration::from_millis(250);
 const COMPACTIONS: usize = 24;
 /// Time between two bursts, in which watchers can catch up.
 const COMPACT_PAUSE: Duration = Duration::from_secs(2);
+/// Maximum number of injections in a round that are drawn again because they had no effect, as the partition
+/// of an idle node has.
+const RETRIES_MAX: usize = 2;
 
 /// One injection.
 #[derive(Debug, PartialEq)]
@@ -33,18 +39,25 @@ struct Step {
 /// Injects faults until the load is over.
 pub async fn run(load: &Load<'_>, cluster: &mut Cluster, mut rng: Rng) -> Result<(), Problem> {
     let mut steps = Vec::new();
+    let mut retries = 0;
     while load.stop.sleep(QUIET).await {
         cluster.check_alive()?;
         if steps.is_empty() {
             load.begin_round();
+            retries = 0;
             steps = round(&load.plan.faults, cluster.nodes.len(), &mut rng);
         }
         let Some(step) = steps.pop().filter(|_| !load.is_over()) else { continue };
         let names: Vec<&str> = step.nodes.iter().map(|node| &*cluster.nodes[*node].name).collect();
         let (fault, names) = (step.fault.to_string(), names.join(" "));
         let band = load.begin_fault(&fault, &names);
-        let injected = inject(load, cluster, step).await;
-        load.end_fault(band, matches!(injected, Ok(true)));
+        let injected = inject(load, cluster, &step).await;
+        let effect = *injected.as_ref().unwrap_or(&Effect::Applied);
+        load.end_fault(band, effect);
+        if effect == Effect::Missed && retries < RETRIES_MAX {
+            retries += 1;
+            steps.extend(round(&[step.fault], cluster.nodes.len(), &mut Rng::new(step.seed)));
+        }
         let settled = match injected {
             Ok(_) => cluster.settle().await,
             Err(problem) => Err(problem),
@@ -58,6 +71,26 @@ pub async fn run(load: &Load<'_>, cluster: &mut Cluster, mut rng: Rng) -> Result
     Ok(())
 }
 
+/// Returns the reason if a run lacks evidence of its faults. A short run need not reach all faults of a
+/// target, unless the user has named them.
+pub fn untested(plan: &Plan, bands: &[Band]) -> Option<String> {
+    let mut missing = Vec::new();
+    for fault in &plan.faults {
+        let name = fault.to_string();
+        let mut own = bands.iter().filter(|band| band.fault == name).peekable();
+        if own.peek().is_none() {
+            missing.push(fault.to_string());
+        } else if own.all(|band| band.effect == Effect::Missed) {
+            return Some(format!(
+                "the fault {fault} had no effect, because no traffic reached its proxies. Check that the \
+                 system uses the addresses that it is given, or use a longer --for"
+            ));
+        }
+    }
+    let is_needed = !missing.is_empty() && (plan.are_faults_named || missing.len() == plan.faults.len());
+    is_needed.then(|| format!("these faults were not injected: {}. Use a longer --for", missing.join(", ")))
+}
+
 /// Compacts in bursts, without end.
 pub async fn compact(load: &Load<'_>, endpoints: &[Endpoint]) {
     loop {
@@ -69,7 +102,7 @@ pub async fn compact(load: &Load<'_>, endpoints: &[Endpoint]) {
                 band.get_or_insert_with(|| load.begin_fault(&Fault::Compact.to_string(), ""));
             }
         }
-        band.into_iter().for_each(|band| load.end_fault(band, false));
+        band.into_iter().for_each(|band| load.end_fault(band, Effect::Applied));
         tokio::time::sleep(COMPACT_PAUSE).await;
     }
 }
@@ -92,9 +125,9 @@ fn round(faults: &[Fault], count: usize, rng: &mut Rng) -> Vec<Step> {
     steps
 }
 
-/// Injects a fault and ends it. Returns true if the system has refused a damaged node.
-async fn inject(load: &Load<'_>, cluster: &mut Cluster, step: Step) -> Result<bool, Problem> {
-    let (Step { fault, nodes, .. }, mut rng) = (&step, Rng::new(step.seed));
+/// Injects a fault and ends it.
+async fn inject(load: &Load<'_>, cluster: &mut Cluster, step: &Step) -> Result<Effect, Problem> {
+    let (Step { fault, nodes, .. }, mut rng) = (step, Rng::new(step.seed));
     let mut millis = |low, high| Duration::from_millis(rng.between(low, high));
     // Longer than usual election timeouts, and than the leases of the workload `lease`.
     let long = millis(2_200, 3_200);
@@ -104,6 +137,17 @@ async fn inject(load: &Load<'_>, cluster: &mut Cluster, step: Step) -> Result<bo
             nodes.iter().for_each(|node| cluster.kill(*node));
             // The children of a node need a moment to end, also if the load is over.
             tokio::time::sleep(millis(500, 2_000)).await;
+            for node in nodes {
+                let is_closed = async || TcpStream::connect(cluster.nodes[*node].client).await.is_err();
+                if !eventually(CALL_TIMEOUT, is_closed).await {
+                    // A second server could not listen, and would look like a crash.
+                    return Err(Problem::Inconclusive(format!(
+                        "{} still accepts connections, so the fault had no effect. Run the server in the \
+                         foreground, and not through a daemon",
+                        cluster.nodes[*node].name
+                    )));
+                }
+            }
             nodes.iter().try_for_each(|node| cluster.start(*node))?;
         }
         Fault::Pause => {
@@ -113,13 +157,21 @@ async fn inject(load: &Load<'_>, cluster: &mut Cluster, step: Step) -> Result<bo
         }
         Fault::Partition | Fault::Delay => {
             let delay = (*fault == Fault::Delay).then(|| millis(20, 200));
+            let before = cluster.network.affected_bytes();
             cluster.network.set(Condition { nodes: nodes.clone(), delay });
             load.stop.sleep(long).await;
             cluster.network.set(Condition::default());
+            if cluster.network.affected_bytes() == before {
+                return Ok(Effect::Missed);
+            }
         }
-        _ => return load.plan.target.inject(cluster, *fault, nodes[0], rng).await,
+        _ => {
+            if load.plan.target.inject(cluster, *fault, nodes[0], rng).await? {
+                return Ok(Effect::Refused);
+            }
+        }
     }
-    Ok(false)
+    Ok(Effect::Applied)
 }
 
 #[cfg(test)]

@@ -3,9 +3,11 @@
 use super::plan::Plan;
 use super::wait::{BACKOFF, Flag};
 use super::workload::{Client, SUCCESSES_MIN, Shared};
+use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
+use synod_check::history::Nanos;
 use synod_client::progress::Progress;
 use tokio::time::MissedTickBehavior;
 
@@ -21,8 +23,17 @@ pub struct Band {
     pub from: Duration,
     /// `None` while the fault lasts.
     pub to: Option<Duration>,
-    /// True if the system has refused a damaged node.
-    pub is_refused: bool,
+    pub effect: Effect,
+}
+
+/// Result of an injection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    Applied,
+    /// The fault was applied, and the system has refused the damaged node.
+    Refused,
+    /// A partition or a delay has met no traffic.
+    Missed,
 }
 
 pub struct Load<'a> {
@@ -39,13 +50,53 @@ impl<'a> Load<'a> {
         Load { plan, shared, stop: Flag::default(), bands: RefCell::default(), rounds_begun: Cell::new(0) }
     }
 
-    /// Runs a client until the end. All clients begin their operations together, so that these overlap.
+    /// Runs a client until the end.
     pub async fn drive(&self, client: &mut dyn Client, rate: u32) {
+        self.repeat(&self.stop, rate, async || client.step().await).await;
+    }
+
+    /// Runs the clients until a change that began at `since` or later has succeeded. Returns false if that
+    /// takes too long. They stop at the first one, because more could overwrite the traces of a loss.
+    pub async fn drive_until_change(
+        &self,
+        clients: &mut [Box<dyn Client>],
+        rate: u32,
+        since: Duration,
+    ) -> bool {
+        let has_change = |first: usize| {
+            let log = self.shared.log.borrow();
+            let since = Some(Nanos(since.as_nanos() as u64));
+            let mut recent =
+                log.so_far().operations[first..].iter().rev().take_while(|it| it.invoked.time >= since);
+            recent.any(|operation| self.plan.workload.is_change(operation))
+        };
+        if has_change(0) {
+            return true;
+        }
+
+        let stop = &Flag::default();
+        let until = self.now() + self.plan.retry;
+        let drivers = clients.iter_mut().map(|client| {
+            self.repeat(stop, rate, async move || {
+                let first = self.shared.operations();
+                let has_succeeded = client.step().await;
+                if has_change(first) || self.now() >= until || self.shared.fatal.get().is_some() {
+                    stop.set();
+                }
+                has_succeeded
+            })
+        });
+        join_all(drivers).await;
+        has_change(0)
+    }
+
+    /// Repeats a client's step. All clients begin their operations together, so that these overlap.
+    async fn repeat(&self, stop: &Flag, rate: u32, mut step: impl AsyncFnMut() -> bool) {
         let mut ticks = tokio::time::interval(Duration::from_secs(self.plan.clients as u64) / rate);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        while self.stop.unless(ticks.tick()).await.is_some() {
-            if !client.step().await {
-                self.stop.sleep(BACKOFF).await;
+        while stop.unless(ticks.tick()).await.is_some() {
+            if !step().await {
+                stop.sleep(BACKOFF).await;
             }
         }
     }
@@ -82,14 +133,14 @@ impl<'a> Load<'a> {
             nodes: nodes.into(),
             from: self.now(),
             to: None,
-            is_refused: false,
+            effect: Effect::Applied,
         });
         bands.len() - 1
     }
 
-    pub fn end_fault(&self, band: usize, is_refused: bool) {
+    pub fn end_fault(&self, band: usize, effect: Effect) {
         let band = &mut self.bands.borrow_mut()[band];
-        (band.to, band.is_refused) = (Some(self.now()), is_refused);
+        (band.to, band.effect) = (Some(self.now()), effect);
         self.note(&format!("{} ends", band.fault));
     }
 

@@ -2,11 +2,12 @@
 //!
 //! A `target` says how a system starts, and which faults and workloads it has. Everything else is the same
 //! for all systems: `cluster` has the processes, `proxy` the network, `faults` the schedule, and `run` the
-//! phases. A run without final reads, without enough successes or without its faults is *inconclusive*: it
-//! can show a violation, but not that a model holds.
+//! phases. A run without final reads, enough successes, its faults or a write after them is *inconclusive*:
+//! it can show a violation, but not that a model holds. `durability` finds lost writes under every model.
 
 mod chart;
 mod cluster;
+mod durability;
 mod faults;
 mod load;
 mod nemesis;
@@ -77,8 +78,9 @@ Exit codes:
   0  valid: the required model holds. That is --require, or else the model
      that the target promises
   1  violation: it does not hold, or a node has crashed or lost a write
-  2  inconclusive: too few operations succeeded, the final reads or the faults
-     failed, the test was interrupted, or the check reached a limit
+  2  inconclusive: too few operations succeeded, a fault was missing or had no
+     effect, no write succeeded after the last fault, the final reads failed,
+     the test was interrupted, or the check reached a limit
   3  the options are invalid, or the system did not start or answer";
 
 /// Options of `synod test`.

@@ -1,6 +1,6 @@
 //! The user's own command, which injects faults during the load.
 
-use super::load::Load;
+use super::load::{Effect, Load};
 use super::workload::Endpoint;
 use std::io;
 use std::process::{Command, ExitStatus};
@@ -32,7 +32,7 @@ pub async fn run(script: Option<&str>, endpoints: &[Endpoint], load: &Load<'_>) 
     command.args(["-c", script]).env("SYNOD_ENDPOINTS", addresses.join(","));
     let band = load.begin_fault(NAME, "");
     let ended = execute(&mut command, load).await;
-    load.end_fault(band, false);
+    load.end_fault(band, Effect::Applied);
     let why = match ended {
         Ok(Some(status)) if status.code().is_some_and(|code| NOT_RUN.contains(&code)) => {
             "`sh` did not find or execute a command".to_owned()

@@ -13,6 +13,10 @@ use synod_check::judge::Consistency;
 pub const TIME_DEFAULT: Duration = Duration::from_secs(30);
 /// Minimum number of clients without `--clients`.
 const CLIENTS_DEFAULT: usize = 6;
+/// Value of [`Plan::retry`] for a running system.
+const RETRY_RUNNING: Duration = Duration::from_secs(10);
+/// The same for nodes that the test has started. These are known to be ready.
+const RETRY_STARTED: Duration = Duration::from_secs(30);
 
 pub struct Plan {
     pub target: Rc<dyn Target>,
@@ -23,6 +27,10 @@ pub struct Plan {
     pub nodes: usize,
     pub clients: usize,
     pub faults: Vec<Fault>,
+    /// True if the user has named the faults, so that the run needs each of them.
+    pub are_faults_named: bool,
+    /// Time for which each step before and after the load is retried.
+    pub retry: Duration,
     /// Minimum duration of the load.
     pub time: Duration,
     /// Minimum number of injections of each fault.
@@ -53,6 +61,8 @@ impl Plan {
             required: check::required(&options.judging)?.unwrap_or(workload.model),
             clients: options.clients.map_or(CLIENTS_DEFAULT.max(2 * nodes), usize::from),
             seed: options.seed.unwrap_or_else(|| RandomState::new().hash_one(()) % 1_000_000),
+            are_faults_named: !options.faults.is_empty() || target.names_faults(),
+            retry: if running.is_empty() { RETRY_STARTED } else { RETRY_RUNNING },
             target,
             workload,
             running,

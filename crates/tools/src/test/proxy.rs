@@ -47,6 +47,7 @@ pub enum Source {
 pub struct Network {
     condition: watch::Sender<Condition>,
     proxies: JoinSet<()>,
+    affected_bytes: Rc<Cell<u64>>,
 }
 
 impl Network {
@@ -54,9 +55,15 @@ impl Network {
         self.condition.send_replace(condition);
     }
 
+    /// Returns the number of bytes that have arrived at a cut or delayed link so far.
+    pub fn affected_bytes(&self) -> u64 {
+        self.affected_bytes.get()
+    }
+
     /// Forwards the connections of a listener to the `address` of the node `to`.
     pub fn forward(&mut self, listener: TcpListener, source: Source, to: usize, address: SocketAddr) {
         let condition = self.condition.subscribe();
+        let affected_bytes = self.affected_bytes.clone();
         self.proxies.spawn_local(async move {
             let mut connections = JoinSet::new();
             loop {
@@ -66,7 +73,8 @@ impl Network {
                 };
                 while connections.try_join_next().is_some() {}
                 let from = Cell::new(if let Source::Node(node) = source { Some(node) } else { None });
-                let link = Link { from, to, condition: condition.clone() };
+                let link =
+                    Link { from, to, condition: condition.clone(), affected_bytes: affected_bytes.clone() };
                 connections.spawn_local(link.serve(stream, source.clone(), address));
             }
         });
@@ -77,6 +85,7 @@ struct Link {
     from: Cell<Option<usize>>,
     to: usize,
     condition: watch::Receiver<Condition>,
+    affected_bytes: Rc<Cell<u64>>,
 }
 
 impl Link {
@@ -104,6 +113,9 @@ impl Link {
                 if self.from.get().is_none() && greeting.len() < GREETING_BYTES_MAX {
                     greeting.extend(&buffer[..length]);
                     self.from.set(signer(&greeting, signatures));
+                }
+                if self.delay(&self.condition.borrow()) != Some(Duration::ZERO) {
+                    self.affected_bytes.set(self.affected_bytes.get() + length as u64);
                 }
                 if queue.send((Instant::now(), buffer[..length].to_vec())).await.is_err() || length == 0 {
                     return Ok(());

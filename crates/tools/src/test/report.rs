@@ -1,7 +1,7 @@
 //! The result of a run as text, as JSON, and as one HTML file.
 
 use super::cluster::{Problem, tail};
-use super::load::Band;
+use super::load::{Band, Effect};
 use super::plan::Plan;
 use super::run::Recording;
 use super::{Files, Test, chart};
@@ -60,7 +60,8 @@ impl Report<'_> {
                 "nodes": band.nodes.split_whitespace().collect::<Vec<_>>(),
                 "from": band.from.as_secs_f64(),
                 "to": band.to.unwrap_or_default().as_secs_f64(),
-                "refused": band.is_refused,
+                "refused": band.effect == Effect::Refused,
+                "missed": band.effect == Effect::Missed,
             })
         };
         let mut json = report::json(&self.recording.history, self.judgement);
@@ -107,6 +108,9 @@ impl Report<'_> {
     fn reason(&self) -> String {
         let model = self.plan.required;
         match (&self.recording.problem, self.judgement.of(model).map(|finding| &finding.answer)) {
+            (Some(Problem::Violation(words)), Some(Answer::No(_))) => {
+                format!("the required model, {model}, does not hold, and {words}")
+            }
             (Some(Problem::Violation(words)), _) => words.clone(),
             (_, Some(Answer::No(_))) => format!("the required model, {model}, does not hold"),
             (Some(Problem::Inconclusive(words)), _) | (_, Some(Answer::Unknown(words))) => words.clone(),
@@ -137,9 +141,11 @@ impl Report<'_> {
         let nemesis = self.options.nemesis.iter().map(|_| super::nemesis::NAME.to_owned());
         let counts = self.plan.faults.iter().map(ToString::to_string).chain(nemesis).map(|fault| {
             let bands = self.recording.bands.iter().filter(|band| band.fault == fault);
-            match bands.clone().filter(|band| band.is_refused).count() {
-                0 => format!("{} {fault}", bands.count()),
-                refused => format!("{} {fault} ({refused} refused)", bands.count()),
+            let count = |effect| bands.clone().filter(|band| band.effect == effect).count();
+            match (count(Effect::Refused), count(Effect::Missed)) {
+                (0, 0) => format!("{} {fault}", bands.count()),
+                (0, missed) => format!("{} {fault} ({missed} without effect)", bands.count()),
+                (refused, _) => format!("{} {fault} ({refused} refused)", bands.count()),
             }
         });
         counts.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(|| "none".into())

@@ -1,4 +1,4 @@
-//! The phases of a run: start, preparation, load, final reads, and cleanup.
+//! The phases of a run: start, preparation, load, recovery, final reads, and cleanup.
 
 use super::cluster::{CALL_TIMEOUT, Cluster, Problem};
 use super::load::{Band, Load};
@@ -6,20 +6,19 @@ use super::plan::Plan;
 use super::targets::Fault;
 use super::wait::{Flag, insist};
 use super::workload::{Actor, Client, Endpoint, Route, Shared};
-use super::{Files, Test, faults, nemesis};
+use super::{Files, Test, durability, faults, nemesis};
 use crate::log::Log;
 use futures_util::future::join_all;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use synod_check::history::{Header, History};
+use synod_check::judge::Consistency;
 use synod_client::progress::Progress;
 use synod_protocols::rng::{Rng, keyed};
 
-/// Time for which the preparation, each final read and the cleanup are repeated in a running system.
-const RETRY_RUNNING: Duration = Duration::from_secs(10);
-/// The same for nodes that the test has started. These are known to be ready.
-const RETRY_STARTED: Duration = Duration::from_secs(30);
+/// First pause before final reads that lack a write are repeated. It doubles each time.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(250);
 const INTERRUPTED: &str = "The test was interrupted before its first operation.";
 
 /// Result of a run.
@@ -29,7 +28,7 @@ pub struct Recording {
     pub began: String,
     pub bands: Vec<Band>,
     pub problem: Option<Problem>,
-    /// Summary of the target's own checks.
+    /// Summary of the check of durability, and of the target's own checks.
     pub audit: Option<String>,
     /// Name and log file of each node that the test has started.
     pub logs: Vec<(String, PathBuf)>,
@@ -77,7 +76,7 @@ impl Run<'_> {
             Err(lost) if unrecorded.fatal.get().is_none() => Err(lost.words),
             _ => Ok(()),
         };
-        let prepared = self.interrupt.unless(insist(self.retry_time(), prepare)).await.ok_or(INTERRUPTED)?;
+        let prepared = self.interrupt.unless(insist(self.plan.retry, prepare)).await.ok_or(INTERRUPTED)?;
         prepared.map_err(|why| {
             format!("No node accepted the first request ({why}). Check that the system runs at this address.")
         })?;
@@ -85,7 +84,7 @@ impl Run<'_> {
         let recorded = self.prepared(header, endpoints, cluster).await;
         if !self.plan.running.is_empty() {
             self.progress.set_message("the data of the test is deleted");
-            if let Err(lost) = insist(self.retry_time(), async || first.clean_up().await).await {
+            if let Err(lost) = insist(self.plan.retry, async || first.clean_up().await).await {
                 eprintln!("synod: The data of the test {} was not deleted: {}.", self.prefix, lost.words);
             }
         }
@@ -114,16 +113,13 @@ impl Run<'_> {
         shared.fatal.get().cloned().map_or(Ok(()), Err)?;
         let bands = load.take_bands();
         let lack = nemesis.or_else(|| self.plan.workload.untested(shared.log.borrow().so_far()));
-        let lack = lack.or_else(|| {
-            let is_injected = |fault: &Fault| bands.iter().any(|band| band.fault == fault.to_string());
-            let has_faults = self.plan.faults.is_empty() || self.plan.faults.iter().any(is_injected);
-            (!has_faults).then(|| "no fault was injected. Use a longer --for".to_owned())
-        });
+        let lack = lack.or_else(|| faults::untested(self.plan, &bands));
         load.note("the load ends");
         let finished = match loaded {
-            Some(Ok(())) => self.interrupt.unless(self.finish(&mut clients, cluster)).await,
+            Some(Ok(())) => self.interrupt.unless(self.finish(&load, &bands, &mut clients, cluster)).await,
             other => other.map(|failed| failed.map(|()| None)),
         };
+        shared.fatal.get().cloned().map_or(Ok(()), Err)?;
         let (audit, problem) = match finished {
             Some(Ok(audit)) => (audit, lack.map(Problem::Inconclusive)),
             Some(Err(problem)) => (None, Some(problem)),
@@ -159,28 +155,75 @@ impl Run<'_> {
         tokio::join!(faults, compactions, clients).0
     }
 
-    /// Lets every client read all data, and ends the target's own checks. Returns their summary.
+    /// Waits for a write after the last fault, makes the final reads, and ends the target's own checks.
+    /// Returns the summary of the checks.
     async fn finish(
         &self,
+        load: &Load<'_>,
+        bands: &[Band],
         clients: &mut [Box<dyn Client>],
         cluster: Option<&mut Cluster>,
     ) -> Result<Option<String>, Problem> {
-        self.progress.set_message("final reads");
+        self.progress.set_message("a write after the last fault");
         self.plan.target.settle().await;
         clients.iter_mut().for_each(|client| client.route().is_pinned = false);
-        let finished = join_all(clients.iter_mut().map(|client| client.finish(self.retry_time()))).await;
-        let mut audit = None;
+        let has_recovered = match bands.iter().filter_map(|band| band.to).max() {
+            Some(healed) => load.drive_until_change(clients, self.options.rate, healed).await,
+            None => true,
+        };
+
+        self.progress.set_message("final reads");
+        let durability = self.final_reads(clients, &load.shared).await;
+        let mut audit = Ok(None);
         if let Some(cluster) = cluster {
             cluster.check_alive()?;
-            audit = self.plan.target.end_audit(cluster).await?;
+            audit = self.plan.target.end_audit(cluster).await;
         }
-        match finished.iter().filter(|has_finished| !**has_finished).count() {
-            0 => Ok(audit),
-            failed => Err(Problem::Inconclusive(format!(
-                "the final reads of {failed} of {} clients failed or did not converge, so writes may be \
-                 lost. Read the errors in the report, and let a nemesis end its faults",
-                finished.len()
+
+        match (durability, audit) {
+            (Err(problem @ Problem::Violation(_)), _) | (_, Err(problem)) | (Err(problem), _) => Err(problem),
+            _ if !has_recovered => Err(Problem::Inconclusive(format!(
+                "no {} changed anything after the last fault, even {:?} after the load, so the system may \
+                 not have recovered. Read the errors in the report",
+                self.plan.workload.changes.join(" or "),
+                self.plan.retry
             ))),
+            (Ok(durability), Ok(audit)) => {
+                Ok(durability.into_iter().chain(audit).reduce(|first, second| format!("{first}; {second}")))
+            }
+        }
+    }
+
+    /// Lets every client read all data, and checks that no write is lost. If the model allows stale reads,
+    /// the nodes get time to catch up.
+    async fn final_reads(
+        &self,
+        clients: &mut [Box<dyn Client>],
+        shared: &Shared,
+    ) -> Result<Option<String>, Problem> {
+        let Plan { retry, required, .. } = *self.plan;
+        let may_be_stale = !matches!(required, Consistency::Linearizable | Consistency::StrictSerializable);
+        let until = Instant::now() + if may_be_stale { retry } else { Duration::ZERO };
+        let mut pause = CATCH_UP_PAUSE;
+        loop {
+            let is_last = Instant::now() >= until;
+            let first = shared.operations();
+            let finished = join_all(clients.iter_mut().map(|client| client.finish(retry))).await;
+            let failed = finished.iter().filter(|has_finished| !**has_finished).count();
+            if failed > 0 {
+                return Err(Problem::Inconclusive(format!(
+                    "the final reads of {failed} of {} clients failed or did not converge, so writes may be \
+                     lost. Read the errors in the report, and let a nemesis end its faults",
+                    finished.len()
+                )));
+            }
+
+            let checked = durability::check(shared.log.borrow().so_far(), first);
+            if checked.is_ok() || is_last {
+                return checked.map_err(Problem::Violation);
+            }
+            tokio::time::sleep(pause.min(until.saturating_duration_since(Instant::now()))).await;
+            pause *= 2;
         }
     }
 
@@ -203,8 +246,7 @@ impl Run<'_> {
         let actor = Actor { name: format!("c{number}"), rng, shared: shared.clone() };
         (self.plan.workload.client)(actor, Route::new(endpoints, number, self.options.timeout))
     }
-
-    fn retry_time(&self) -> Duration {
-        if self.plan.running.is_empty() { RETRY_STARTED } else { RETRY_RUNNING }
-    }
 }
+
+#[cfg(test)]
+mod tests;

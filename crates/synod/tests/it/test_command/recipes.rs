@@ -64,6 +64,19 @@ fn a_node_that_does_not_restart_is_a_violation_and_its_log_is_escaped() {
 }
 
 #[test]
+fn a_partition_of_nodes_that_bypass_the_proxies_is_never_valid() {
+    let more = "nodes = 2\nfaults = ['partition']";
+    let (_file, words) = recipe("true", "CLIENT", more);
+    run(&words, &[]).expect(3, "would have no effect");
+    if synod_skip::has("python3") {
+        // Each node is a store of its own, and the only client stays with the first.
+        let (file, _) = recipe("STORE", "CLIENT", more);
+        let words = format!("{} --clients 1 --timeout 60s", file.path().display());
+        run_until(2, &words, &[], |ended| ended.reason().contains("had no effect")).expect(2, "partition");
+    }
+}
+
+#[test]
 fn faulty_programs_are_errors_and_not_verdicts() {
     if !synod_skip::has("python3") {
         return;

@@ -81,8 +81,10 @@ impl Target for Groups {
         workload::keyspaces::workloads_with(true).into_iter().rev().filter(is_divided).collect()
     }
 
-    fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
-        [&Fault::COMMON[..], &[Fault::CutGroup]].concat()
+    /// The proxies are only between the members of a group.
+    fn faults(&self, _: &Workload, nodes: usize) -> Vec<Fault> {
+        let common = Fault::COMMON.into_iter().filter(|fault| nodes > GROUPS || !fault.needs_proxies());
+        common.chain([Fault::CutGroup]).collect()
     }
 
     fn nodes(&self) -> usize {

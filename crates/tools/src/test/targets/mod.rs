@@ -60,6 +60,11 @@ pub enum Fault {
 impl Fault {
     /// Faults that need no help from a target.
     const COMMON: [Fault; 5] = [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Partition, Fault::Delay];
+
+    /// True if the fault affects only traffic that passes the proxies.
+    fn needs_proxies(self) -> bool {
+        matches!(self, Fault::Partition | Fault::Delay)
+    }
 }
 
 impl fmt::Display for Fault {
@@ -75,6 +80,11 @@ pub trait Target {
 
     /// Returns the faults under which the system promises the workload's model.
     fn faults(&self, workload: &Workload, nodes: usize) -> Vec<Fault>;
+
+    /// True if [`Target::faults`] are the user's own choice.
+    fn names_faults(&self) -> bool {
+        false
+    }
 
     /// Returns the default number of nodes.
     fn nodes(&self) -> usize {

@@ -30,6 +30,17 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let (text, file) = read().map_err(|error| format!("Cannot read {}: {error}.", path.display()))?;
     let recipe = parse(&text)
         .map_err(|why| format!("{}: {}\nSee Recipes in docs/checking.md.", path.display(), why.trim_end()))?;
+    if options.endpoints.is_empty()
+        && options.faults.is_empty()
+        && !recipe.uses_proxies(options.nodes.map_or(recipe.nodes(), usize::from))
+        && let Some(fault) = recipe.faults.iter().flatten().find(|fault| fault.needs_proxies())
+    {
+        return Err(format!(
+            "{}: the fault {fault} would have no effect, because the nodes do not use the proxies. Pass \
+             {{peers}} to `start` or `init`, or remove the fault.",
+            path.display()
+        ));
+    }
     Ok(Rc::new(Recipe { folder: file.parent().unwrap_or(&file).display().to_string(), ..recipe }))
 }
 
@@ -96,11 +107,13 @@ impl Target for Recipe {
     }
 
     fn faults(&self, _: &Workload, nodes: usize) -> Vec<Fault> {
-        let mut words = self.start.iter().chain(self.init.iter().flatten());
-        let uses_proxies = nodes == 1 || words.any(|word| word.contains("{peers}"));
         let mut faults = self.faults.clone().unwrap_or(Fault::COMMON.into());
-        faults.retain(|fault| uses_proxies || !matches!(fault, Fault::Partition | Fault::Delay));
+        faults.retain(|fault| self.uses_proxies(nodes) || !fault.needs_proxies());
         faults
+    }
+
+    fn names_faults(&self) -> bool {
+        self.faults.is_some()
     }
 
     fn nodes(&self) -> usize {
@@ -134,6 +147,10 @@ impl Target for Recipe {
 }
 
 impl Recipe {
+    fn uses_proxies(&self, nodes: usize) -> bool {
+        nodes == 1 || self.start.iter().chain(self.init.iter().flatten()).any(|word| word.contains("{peers}"))
+    }
+
     /// Returns a command with its placeholders replaced. It runs in the node's data directory.
     fn filled(&self, words: &[String], nodes: &[Node], node: usize) -> Command {
         let Node { name, client, peer, peers, data, .. } = &nodes[node];

@@ -46,18 +46,20 @@ pub struct Workload {
 }
 
 impl Workload {
+    /// True if an operation has succeeded in changing data.
+    pub fn is_change(&self, Operation { call, outcome, .. }: &Operation) -> bool {
+        self.changes.contains(&&*call.op)
+            && !generated::is_read(call)
+            && matches!(outcome, Outcome::Ok(reply) if reply.value != Some(Value::Bool(false)))
+    }
+
     /// Returns the reason if the load has had too little success to test anything.
     pub fn untested(&self, history: &History) -> Option<String> {
-        let is_change = |Operation { call, outcome, .. }: &Operation| {
-            self.changes.contains(&&*call.op)
-                && !generated::is_read(call)
-                && matches!(outcome, Outcome::Ok(reply) if reply.value != Some(Value::Bool(false)))
-        };
         let all = &history.operations;
         let succeeded = all.iter().filter(|operation| matches!(operation.outcome, Outcome::Ok(_))).count();
         let lack = if succeeded < SUCCESSES_MIN || succeeded * 100 < all.len() * SUCCESSES_PERCENT_MIN {
             format!("too few operations succeeded: {succeeded} of {}", all.len())
-        } else if !all.iter().any(is_change) {
+        } else if !all.iter().any(|operation| self.is_change(operation)) {
             format!("no {} changed anything", self.changes.join(" or "))
         } else {
             return None;
@@ -98,6 +100,11 @@ impl Shared {
     pub fn new(prefix: &str, log: Log) -> Rc<Shared> {
         let (prefix, log) = (prefix.to_owned(), RefCell::new(log));
         Rc::new(Shared { prefix, log, fatal: OnceCell::new(), latest: Cell::new(0) })
+    }
+
+    /// Returns the number of operations that have begun.
+    pub fn operations(&self) -> usize {
+        self.log.borrow().so_far().operations.len()
     }
 
     fn fresh(&self) -> u64 {

@@ -1,0 +1,181 @@
+//! Comparison of the final reads with the acknowledged writes.
+//!
+//! A model without real time, such as serializability, explains a lost write by putting the final reads
+//! before it. So this check is independent of the model, and uses only rules that hold in all of them:
+//!
+//! - A list has every acknowledged element.
+//! - A key does not end with a value that its writer has since replaced at the same node, nor with the
+//!   initial value after any acknowledged write. Other writes may be ordered either way.
+//! - A balance is the result of the acknowledged transfers, give or take those of unknown outcome.
+//!
+//! The models of the other objects include real time, and find lost writes themselves.
+
+use super::workload::generated::{steps, transfer};
+use serde_json::Value;
+use std::collections::{HashMap, HashSet};
+use synod_check::history::{History, Operation, Outcome};
+use synod_check::report::counted;
+
+/// Checks the final reads, which begin at this index of the operations. Returns a summary if the object has
+/// a rule, and a loss as the error.
+pub fn check(history: &History, finals_from: usize) -> Result<Option<String>, String> {
+    let (earlier, finals) = history.operations.split_at(finals_from);
+    let finals: Vec<Read<'_>> = finals.iter().filter_map(|read| Some((read, answer(read)?))).collect();
+    match &*history.header.object {
+        "list-append" => lists(earlier, &finals).map(Some),
+        "register" | "kv" => keys(earlier, &finals).map(Some),
+        "bank" => balances(&history.header.initial, earlier, &finals).map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// A final read with its answer.
+type Read<'a> = (&'a Operation, &'a Value);
+
+fn lists(earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
+    let mut appended: HashMap<&str, Vec<&Value>> = HashMap::new();
+    for (list, element) in earlier.iter().filter(|txn| is_acknowledged(txn)).flat_map(|txn| steps(&txn.call))
+    {
+        appended.entry(list).or_default().extend(element);
+    }
+
+    let mut lost = HashSet::new();
+    let mut example = None;
+    for (read, answer) in finals {
+        for (at, (list, _)) in steps(&read.call).enumerate() {
+            let found = answer[at][2].as_array().map_or(&[][..], Vec::as_slice);
+            for element in appended.get(list).into_iter().flatten().filter(|it| !found.contains(it)) {
+                lost.insert(*element);
+                example.get_or_insert_with(|| format!("{} read {list} without {element}", read.client));
+            }
+        }
+    }
+    let all = counted(appended.values().map(|list| list.len() as u64).sum(), "acknowledged append");
+    match example {
+        Some(example) => Err(format!("the final reads lack {} of {all}: {example}", lost.len())),
+        None => Ok(format!("the final reads have all of {all}")),
+    }
+}
+
+fn keys(earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
+    // Each value of a key, with the acknowledged write that has replaced it. `None` if it may be the last.
+    let mut successors: HashMap<_, Option<&Operation>> = HashMap::new();
+    let mut last_of_writer = HashMap::new();
+    let is_write = |operation: &&Operation| ["write", "put", "cas", "delete"].contains(&&*operation.call.op);
+    for write in earlier.iter().rev().filter(is_write).filter(|write| may_have_effect(write)) {
+        let key = &write.call.key;
+        let writer = (key, &write.client, &write.node);
+        // A write of unknown outcome may take effect at any later time.
+        let successor = last_of_writer.get(&writer).copied().filter(|_| is_acknowledged(write));
+        let value = write.call.value.as_ref().unwrap_or(&Value::Null);
+        let known = successors.entry((key, value)).or_insert(successor);
+        *known = successor.and(*known);
+        if is_acknowledged(write) {
+            last_of_writer.entry(writer).or_insert(write);
+            successors.entry((key, &Value::Null)).or_insert(Some(write));
+        }
+    }
+
+    for (read, value) in finals {
+        if let Some(Some(write)) = successors.get(&(&read.call.key, *value)) {
+            return Err(format!(
+                "the final reads lack an acknowledged write: {} read {value}, which is older than `{}` of {}",
+                read.client, write.call, write.client
+            ));
+        }
+    }
+    Ok("no final read has a value that is known to be overwritten".into())
+}
+
+fn balances(initial: &Value, earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
+    for (account, balance) in initial.as_object().into_iter().flatten() {
+        let mut least = balance.as_i64().unwrap_or_default();
+        let mut most = least;
+        for operation in earlier.iter().filter(|it| &*it.call.op == "transfer" && may_have_effect(it)) {
+            let (from, to, amount) = transfer(&operation.call);
+            let change = amount * (i64::from(to == account) - i64::from(from == account));
+            least += if is_acknowledged(operation) { change } else { change.min(0) };
+            most += if is_acknowledged(operation) { change } else { change.max(0) };
+        }
+
+        for (read, balances) in finals {
+            let found = &balances[account];
+            if found.as_i64().is_none_or(|found| !(least..=most).contains(&found)) {
+                let expected = if least == most { least.to_string() } else { format!("{least} to {most}") };
+                return Err(format!(
+                    "the final reads do not match the transfers: {} read {account} = {found} instead of \
+                     {expected}",
+                    read.client
+                ));
+            }
+        }
+    }
+    Ok("the final balances are within the bounds that the transfers allow".into())
+}
+
+fn answer(operation: &Operation) -> Option<&Value> {
+    let Outcome::Ok(reply) = &operation.outcome else { return None };
+    reply.value.as_ref()
+}
+
+/// True unless a write has failed, or its condition was false.
+fn may_have_effect(write: &Operation) -> bool {
+    !matches!(write.outcome, Outcome::Fail { .. }) && answer(write) != Some(&Value::Bool(false))
+}
+
+fn is_acknowledged(write: &Operation) -> bool {
+    matches!(write.outcome, Outcome::Ok(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use synod_check::history::{Call, Header, Nanos, Recorder, Reply};
+
+    fn ok(value: impl Into<Value>) -> Outcome {
+        Outcome::Ok(Reply::value(value))
+    }
+
+    /// True if one final read shows no loss. Each write names its node.
+    fn is_durable(header: Header, writes: &[(&str, Call, Outcome)], read: Call, found: Value) -> bool {
+        let mut recorder = Recorder::new(header);
+        for (node, call, outcome) in writes.iter().cloned().chain([("n1", read, ok(found))]) {
+            let handle = recorder.invoke_on(Nanos(0), "c0", node, call);
+            recorder.complete(Nanos(0), handle, outcome);
+        }
+        check(&recorder.finish(), writes.len()).is_ok()
+    }
+
+    #[test]
+    fn a_key_may_end_with_any_value_that_is_not_known_to_be_overwritten() {
+        let mut writes = vec![
+            ("n1", Call::put("k", 1), Outcome::unknown("timeout")),
+            ("n2", Call::put("k", 2), ok(true)),
+            ("n1", Call::put("k", 3), ok(true)),
+            ("n1", Call::delete("k"), ok(true)),
+            ("n1", Call::put("k", 4), ok(true)),
+            ("n1", Call::cas("k", 0, 5), ok(false)),
+            ("n1", Call::put("k", 6), Outcome::unknown("timeout")),
+        ];
+        let may_end = |writes: &[_], value| is_durable(Header::new("kv"), writes, Call::get("k"), value);
+        assert!([1, 2, 4, 6].iter().all(|value| may_end(&writes, json!(value))));
+        assert!(!may_end(&writes, json!(3)) && !may_end(&writes, Value::Null));
+        assert!(may_end(&writes[..1], Value::Null) && !may_end(&writes[..2], Value::Null));
+        writes.insert(0, ("n3", Call::delete("k"), ok(true)));
+        assert!(may_end(&writes, Value::Null));
+    }
+
+    #[test]
+    fn a_lost_transfer_is_found_although_the_sum_is_right() {
+        let mut call = Call::new("transfer");
+        call.more = json!({"from": "a", "to": "b", "amount": 10}).as_object().expect("an object").clone();
+        let outcomes = [ok(true), ok(false), Outcome::unknown("timeout"), Outcome::fail("refused")];
+        let writes = outcomes.map(|outcome| ("n1", call.clone(), outcome));
+        let verdicts = [0, 10, 20, 30].map(|moved| {
+            let header = Header { initial: json!({"a": 100, "b": 0}), ..Header::new("bank") };
+            is_durable(header, &writes, Call::new("read"), json!({"a": 100 - moved, "b": moved}))
+        });
+        assert_eq!(verdicts, [false, true, true, false]);
+    }
+}
