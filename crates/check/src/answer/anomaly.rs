@@ -299,6 +299,11 @@ impl<'a> Few<'a> {
 
     /// Returns a key under which one member read what another one wrote.
     fn saw(&self, reader: usize, writer: usize) -> Option<&'a str> {
+        self.read_from(reader, writer).map(|read| read.key)
+    }
+
+    /// Returns a read by one member that shows a write of another one.
+    fn read_from(&self, reader: usize, writer: usize) -> Option<&Read<'a>> {
         let saw = |read: &&Read<'a>| match (self.appends, read.value) {
             (true, Value::Array(list)) => {
                 let mut elements = self.members[writer].writes.iter();
@@ -307,7 +312,7 @@ impl<'a> Few<'a> {
             (true, _) => false,
             (false, _) => read.source == Source::Of(writer),
         };
-        self.members[reader].reads.iter().find(saw).map(|read| read.key)
+        self.members[reader].reads.iter().find(saw)
     }
 
     /// Returns a read by one member that returned an older version than the one that another member wrote,
@@ -414,7 +419,7 @@ impl<'a> Few<'a> {
                     ),
                 },
                 Step::Session | Step::RealTime => {
-                    let read = self.members[reader].reads.iter().find(|read| read.key == key)?;
+                    let read = self.read_from(reader, writer)?;
                     let value = at(key, read.value);
                     Anomaly {
                         name: "future read",

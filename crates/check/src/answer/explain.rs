@@ -301,7 +301,8 @@ pub(crate) fn cut(text: &str) -> String {
     shortened(text, TEXT_CHARS_MAX)
 }
 
-/// Shortens a text by cutting out the middle, and puts it on one line.
+/// Shortens a text, and puts it on one line. The middle is cut out only if it lies within one value or flat
+/// list. Otherwise the end is cut off, because it would seem to belong to the key before the gap.
 fn shortened(text: &str, characters_max: usize) -> String {
     let text = exact::plain(text);
     let characters: Vec<char> = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
@@ -309,7 +310,29 @@ fn shortened(text: &str, characters_max: usize) -> String {
         return characters.into_iter().collect();
     }
     let half = (characters_max - 1) / 2;
+    let gap = &characters[half..characters.len() - half];
+    if gap.iter().any(|c| "[]{}\": ".contains(*c)) {
+        let start: String = characters[..characters_max - 1].iter().collect();
+        return format!("{start}…");
+    }
     let start: String = characters[..half].iter().collect();
     let end: String = characters[characters.len() - half..].iter().collect();
+    if gap.contains(&',') {
+        // The halves of two numbers would look like elements.
+        let is_digit = |c: char| c.is_ascii_digit();
+        return format!("{}…{}", start.trim_end_matches(is_digit), end.trim_start_matches(is_digit));
+    }
     format!("{start}…{end}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortened_text_joins_no_parts_of_different_values() {
+        assert_eq!(shortened("x = [100,101,102], y = [900,901,902]", 21), "x = [100,101,102], y…");
+        assert_eq!(shortened(r#"{"a":100,"b":200,"c":300}"#, 10), r#"{"a":100,…"#);
+        assert_eq!(shortened("[100,101,102,103,104]", 15), "[100,…,104]");
+    }
 }

@@ -294,3 +294,29 @@ fn labels_in_the_picture_do_not_overlap() {
         }
     }
 }
+
+/// Returns a history in which each transaction has a client of its own, and follows the one before.
+fn one_after_another(transactions: &[&str]) -> String {
+    let events = transactions.iter().enumerate().flat_map(|(client, steps)| {
+        ["invoke", "ok"].map(|kind| format!("{{:process {client} :type :{kind} :f :txn :value [{steps}]}}\n"))
+    });
+    events.collect()
+}
+
+#[test]
+fn appends_are_not_called_unread_because_the_explanation_omits_their_reader() {
+    let text = one_after_another(&[
+        "[:r :x []] [:append :y 1] [:append :z 2]",
+        "[:r :y []] [:append :x 3] [:append :z 4]",
+        "[:r :x [3]] [:r :y [1]] [:r :z [2 4]]",
+    ]);
+    let (_, words, _) = explained(&text, Consistency::SnapshotIsolation);
+    assert_eq!(words, "No order of the appends of these transactions explains all reads.");
+}
+
+#[test]
+fn a_future_read_quotes_the_read_that_saw_the_write() {
+    let text = one_after_another(&["[:r :x []] [:r :x [1]]", "[:append :x 1]"]);
+    let (_, words, _) = explained(&text, Consistency::StrictSerializable);
+    assert_eq!(words, "Future read: client 0 read x = [1] before client 1 began to write it.");
+}

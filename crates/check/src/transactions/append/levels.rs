@@ -140,7 +140,8 @@ impl Dependencies<'_> {
                 let mut all: Vec<u32> = self.unseen.iter().flatten().copied().collect();
                 all.sort_unstable();
                 all.dedup();
-                let words = "No order of these appends, which nobody read, explains all reads.".to_owned();
+                // This may be a part of a history, so the words must not claim that the appends are unread.
+                let words = "No order of the appends of these transactions explains all reads.".to_owned();
                 let operations = all.into_iter().map(|node| self.operations[node as usize]).collect();
                 Answer::No(Reason { operations, words, ..Reason::default() })
             }
