@@ -53,6 +53,10 @@ impl Session {
         timeout: Duration,
         handshake: &ConnectRequest,
     ) -> io::Result<Option<Session>> {
+        if let Some(path) = chroot(endpoint) {
+            let why = format!("the chroot path /{path} is not supported");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
         Session::over(within(timeout, tls::connect(endpoint, Protocol::Http1)).await?, timeout, handshake)
             .await
     }
@@ -123,6 +127,12 @@ impl Session {
         // Ignore the error: the session then expires.
         let _ = self.call(Request::Close).await;
     }
+}
+
+/// Returns the path at the end of a connect string, without its first slash. `None` for the root.
+pub fn chroot(address: &str) -> Option<&str> {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    rest.split_once('/').map(|(_, path)| path).filter(|path| !path.is_empty())
 }
 
 impl Input {

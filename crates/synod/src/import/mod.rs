@@ -18,6 +18,7 @@ use synod_client::arguments::{Cluster, PasswordSource};
 use synod_client::failure::{Done, Failure};
 use synod_client::progress::Progress;
 use synod_client::runtime::{asked_to_stop, block_on};
+use synod_client::zookeeper::chroot;
 use synod_protocols::Wire;
 use synod_zookeeper::protocol::{FRAME_BYTES_MAX, Stat, Zxid};
 use synod_zookeeper::{ImportStep, Node};
@@ -57,7 +58,8 @@ pub enum ImportCommand {
 /// Options of `synod import zookeeper`.
 #[derive(Args, Debug)]
 pub struct ImportZooKeeper {
-    /// Client port of one ZooKeeper server. With https:// before it, the options for TLS apply
+    /// Client port of one ZooKeeper server, without a chroot path. With https:// before it, the options for
+    /// TLS apply
     #[arg(value_name = "HOST:PORT")]
     pub source: String,
     /// User of the scheme `digest` at the source, who may read all nodes and their ACLs
@@ -70,6 +72,13 @@ pub struct ImportZooKeeper {
 }
 
 pub fn run(ImportCommand::ZooKeeper(options): &ImportCommand) -> Done {
+    if let Some(path) = chroot(&options.source) {
+        return Err(Failure::Usage(format!(
+            "Cannot import only /{path}: an import copies the whole tree, including the nodes of other \
+             applications. To do that, name one server without the path. Clients keep /{path} in their \
+             connect string."
+        )));
+    }
     let password = options.password.read().map_err(|error| Failure::Usage(error.to_string()))?;
     if password.is_some() != options.digest.is_some() {
         return Err(Failure::Usage("Use --digest together with --password-file or --password-env.".into()));

@@ -104,6 +104,17 @@ fn an_unreadable_or_changing_source_is_not_imported() {
     assert_eq!(import(&target, &source.address).0, 0);
 }
 
+#[test]
+fn a_chroot_path_is_refused_instead_of_ignored() {
+    let (source, target) = (Server::synod(), Server::synod());
+    block_on(as_ann(&source, [create("/kafka", 0), create("/other", 0)]));
+    let address = format!("{}/kafka", source.address);
+    assert_eq!(import(&target, &address).0, 2);
+    block_on(assert_empty(&target));
+    assert!(block_on(Session::open(&address, TIMEOUT)).is_err());
+    assert_eq!(import(&target, &format!("{}/", source.address)).0, 0);
+}
+
 /// Starts a proxy that changes the source before the third connection. Returns its address.
 fn changing_before_the_last_pass(source: String, change: Request) -> String {
     let (sender, address) = std::sync::mpsc::channel();
