@@ -8,9 +8,7 @@ use std::time::Duration;
 use synod_runtime::Error;
 use synod_runtime::config::{Config as RuntimeConfig, MemberAddress, Start, check_form, check_range};
 use synod_runtime::tls::Security;
-
-/// Prefix of the cluster's name. It keeps replicas apart from members and data of `synod serve`.
-const CLUSTER_PREFIX: &str = "program/";
+use synod_storage::EMBEDDED_PREFIX;
 
 /// Configuration of a replica. Create it with [`Config::new`], and then change its fields.
 ///
@@ -136,7 +134,7 @@ impl Config {
         // Before the prefix is added, which would hide an empty name.
         let mut problems = config.problems();
         check_range("subscription-capacity", self.subscription_capacity as u64, 1..=1 << 20, &mut problems);
-        config.cluster.insert_str(0, CLUSTER_PREFIX);
+        config.cluster.insert_str(0, EMBEDDED_PREFIX);
         if problems.is_empty() { Ok(config) } else { Err(Error::Config(problems)) }
     }
 }

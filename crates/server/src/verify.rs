@@ -19,7 +19,7 @@ pub fn verify_directory(data_dir: &Path, progress: &mut dyn FnMut(u64, u64)) -> 
         ));
     }
     let _lock = synod_storage::lock(data_dir)?;
-    if data_dir.join("state/snapshot").exists() {
+    if synod_storage::is_embedded(data_dir) {
         return Err(unusable(
             "it belongs to an embedded replica, which checks its files at each start".into(),
         ));

@@ -4,6 +4,7 @@
 //! DIR/LOCK               lock file (flock); holds the process id of the owner
 //! DIR/KEY                private key of this directory; created first, never copied
 //! DIR/IDENTITY           cluster and member, as text; written when the member starts for the first time
+//! DIR/member             a note in the place of etcd's directory, so that etcd cannot start here
 //! DIR/log/00000001.log   segments of the replicated log, preallocated
 //! DIR/log/spare*         removed segments that will be reused
 //! DIR/KEYSPACES          weak keyspaces that the member has taken part in, as text
@@ -23,6 +24,9 @@ use synod_replica::identity::{Admission, DATA_FORMAT, Identity, IdentityError, L
 
 /// Maximum number of levels of directories below `DIR/state`.
 const DEPTH_MAX: usize = 3;
+
+/// Prefix of the name of an embedded cluster. It keeps replicas apart from members and data of `synod serve`.
+pub const EMBEDDED_PREFIX: &str = "program/";
 
 /// The member that opens a data directory.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +62,8 @@ impl Directory {
             ))
         };
         if has_etcd_data(&path) {
-            return Err(refused(IMPORT.to_owned()));
+            let advice = if path.join("IDENTITY").exists() { MIXED } else { IMPORT };
+            return Err(refused(advice.to_owned()));
         }
         create_private(&path.join("log")).map_err(unwritable)?;
         let lock = lock(&path)?;
@@ -91,6 +96,7 @@ impl Directory {
                 .and_then(|key| sync_directory(&path).map(|()| key))
                 .map_err(unwritable)?,
         };
+        keep_etcd_out(&path).map_err(unwritable)?;
         Ok(Directory { path, _lock: lock, key, identity })
     }
 
@@ -187,6 +193,33 @@ pub fn has_etcd_data(path: &Path) -> bool {
     ["member/snap", "member/wal"].iter().any(|name| path.join(name).is_dir())
 }
 
+/// Creates the regular file `member` durably, unless it exists. etcd needs a directory of that name. Without
+/// the file, it would ignore Synod's data and serve an empty store.
+pub fn keep_etcd_out(path: &Path) -> io::Result<()> {
+    let marker = path.join("member");
+    if marker.is_file() {
+        return Ok(());
+    }
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("`member` must be a file: {error}"));
+    if marker.is_dir() {
+        // This removes only an empty directory.
+        fs::remove_dir(&marker).map_err(named)?;
+    }
+    let mut file = File::create(marker).map_err(named)?;
+    // Ignore errors: on a full disk, an empty file does as well.
+    let _ = file.write_all(MEMBER_NOTE.as_bytes()).and_then(|()| file.sync_all());
+    sync_directory(path)
+}
+
+/// True if a directory belongs to a replica of `synod-embed`, whose state only its own program can read.
+pub fn is_embedded(path: &Path) -> bool {
+    let has = |name| path.join("state").join(name).exists();
+    let identity = fs::read(path.join("IDENTITY")).ok().and_then(|bytes| parse(path, &bytes).ok());
+    // A young replica has no snapshot yet, and the name of a server's cluster may have the prefix too.
+    let has_prefix = identity.is_some_and(|identity| identity.charter.name.starts_with(EMBEDDED_PREFIX));
+    has("snapshot") || has_prefix && !has("root-a") && !has("root-b")
+}
+
 /// Locks a member's data directory without checking it against a configuration.
 pub fn hold(path: &Path) -> Result<(Lock, Identity), DirectoryError> {
     let bytes = fs::read(path.join("IDENTITY")).map_err(|error| DirectoryError::Unusable {
@@ -210,6 +243,13 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
 const IMPORT: &str = "it contains data of etcd, and was not changed. Save them with `etcdctl snapshot save \
     etcd.snapshot`, and import them with `synod snapshot restore --from-etcd etcd.snapshot --data-dir NEW`. \
     See docs/migrating-from-etcd.md";
+
+const MIXED: &str = "it contains data of both Synod and etcd, and was not changed. If etcd was started here \
+    by mistake, stop it, move the directory `member` away, and start Synod again. Writes that etcd has \
+    accepted meanwhile are only in that directory";
+
+const MEMBER_NOTE: &str = "This is a data directory of Synod. Do not delete this file: without it, etcd \
+    would start here\nand serve an empty store. See docs/migrating-from-etcd.md.\n";
 
 const REPLACE: &str = "If files of this directory were moved, move them back. If this is the only member, \
     keep its files and restore a backup (`synod snapshot restore --help`). Otherwise replace the member: run \

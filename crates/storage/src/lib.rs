@@ -22,8 +22,8 @@ mod space;
 pub mod state;
 
 pub use directory::{
-    Directory, Lock, Owner, create_private, has_etcd_data, hold, lock, sync_directory, sync_parents,
-    write_identity,
+    Directory, EMBEDDED_PREFIX, Lock, Owner, create_private, has_etcd_data, hold, is_embedded, keep_etcd_out,
+    lock, sync_directory, sync_parents, write_identity,
 };
 pub use error::DirectoryError;
 pub use histogram::Histogram;

@@ -68,7 +68,8 @@ pub fn run(options: &Etcd) -> Done {
     let own = own.and_then(|matches| Serve::from_arg_matches(&matches));
     let mut own = own.map_err(|error| Failure::Usage(error.to_string()))?;
     let config = configuration(&mut given, &mut own)?;
-    if has_etcd_data(&config.data_dir) {
+    // With data of both, an import would replace those of Synod. The start gives other advice.
+    if has_etcd_data(&config.data_dir) && !config.data_dir.join("IDENTITY").exists() {
         return Err(Failure::Storage(import_advice(&config)));
     }
     serve::start(&own, config, &given.warnings)

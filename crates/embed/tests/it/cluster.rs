@@ -229,6 +229,7 @@ fn a_program_and_the_server_do_not_share_a_cluster_name() {
     let mut cluster = Cluster::start(Protocol::Raft, 1);
     cluster.leader();
     cluster.down(0);
+    assert!(synod_storage::is_embedded(&cluster.configs[0].data_dir));
     let server = Owner { cluster: "words", protocol: "raft", member: "n1", has_started: false };
     let error = Directory::open(&cluster.configs[0].data_dir, server).expect_err("it is a program's");
     assert!(error.to_string().contains("belongs to cluster program/words"), "{error}");

@@ -14,10 +14,10 @@ use synod_service::Machine;
 use synod_service::backup::{RevisionBump, Skip};
 use synod_storage::key::DirectoryKey;
 use synod_storage::state::{FileMap, StateOptions};
-use synod_storage::{create_private, sync_directory, sync_parents, write_identity};
+use synod_storage::{create_private, keep_etcd_out, sync_directory, sync_parents, write_identity};
 
 /// Files that are not copied: they identify the old directory, or hold no part of the log.
-const OWN_FILES: [&str; 6] = ["LOCK", "KEY", "IDENTITY", "IDENTITY.new", "new", "retired"];
+const OWN_FILES: [&str; 7] = ["LOCK", "KEY", "IDENTITY", "IDENTITY.new", "member", "new", "retired"];
 /// Beginning of the names of removed segments, which are not copied either.
 const SPARE: &[u8] = b"spare";
 /// End of the temporary name.
@@ -79,6 +79,7 @@ impl Draft {
                 fs::remove_dir_all(&log)?;
             }
             fs::create_dir(&log)?;
+            keep_etcd_out(&self.work)?;
             write_identity(&self.work, identity)
         };
         finish().map_err(self.failed("the new directory cannot be completed"))?;

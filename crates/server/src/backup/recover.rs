@@ -12,7 +12,7 @@ use synod_runtime::Error;
 use synod_runtime::keys::random_number;
 use synod_runtime::runtime::weak::recover_logs;
 use synod_service::backup::{self, FoundingError, RevisionBump};
-use synod_storage::{FileDisk, hold};
+use synod_storage::{FileDisk, hold, is_embedded};
 
 /// Remaining data of a cluster, found in one member's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +60,12 @@ pub fn recover(
 ) -> Result<bool, Error> {
     let refused = |path: &Path, why: String| Error::Directory { path: path.to_owned(), why };
     let (_lock, identity) = hold(from)?;
+    if is_embedded(from) {
+        let why = "it belongs to an embedded replica (synod-embed), and only data of `synod serve` can \
+            be recovered. Nothing was changed. Keep the directory: the cluster continues if a majority of \
+            its replicas returns";
+        return Err(refused(from, why.to_owned()));
+    }
     let draft = Draft::begin(to)?;
     let parent = fs::canonicalize(parent(to));
     if parent.is_ok_and(|parent| fs::canonicalize(from).is_ok_and(|from| parent.starts_with(from))) {

@@ -21,6 +21,29 @@ fn refusal(config: Config) -> Error {
 }
 
 #[test]
+fn the_directory_of_an_embedded_replica_is_neither_recovered_nor_verified() {
+    let mut cluster = alone();
+    cluster.down(0);
+    let from = &cluster.configs[0].data_dir;
+    let to = cluster.directory.path().join("recovered");
+    let (_, mut identity) = synod_storage::hold(from).expect("a data directory");
+    identity.charter.name.insert_str(0, synod_storage::EMBEDDED_PREFIX);
+    synod_storage::write_identity(from, &identity).expect("written");
+    assert!(!synod_storage::is_embedded(from), "it has the state of a server");
+
+    // Before its first snapshot, a replica has only a log.
+    std::fs::remove_dir_all(from.join("state")).expect("removed");
+    let recovered = synod_server::recover(from, &to, None, |_| true).map(drop);
+    for result in [recovered, synod_server::verify_directory(from, &mut |_, _| {}).map(drop)] {
+        assert!(
+            matches!(&result, Err(Error::Directory { why, .. }) if why.contains("embedded")),
+            "{result:?}"
+        );
+    }
+    assert!(!to.exists());
+}
+
+#[test]
 fn foreign_or_lost_data_directories_are_refused() {
     let mut cluster = alone();
     cluster.down(0);

@@ -123,6 +123,45 @@ fn units_of_etcd_work_after_the_import_that_the_error_names() {
     machine.eventually("grep 'snapshot-count is ignored' log; grep 'peer port, which has no TLS' log");
 }
 
+#[test]
+fn etcd_cannot_start_on_any_directory_of_synod() {
+    let mut machine = Machine::new();
+    let member = "--member n1=127.0.0.1:$P0,127.0.0.1:$P1";
+    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/it/etcd/bumped.snapshot");
+    machine.run(0, "mkdir -p served/member");
+    machine.start(&format!("synod serve --data-dir served {member}"));
+    machine.eventually("export SYNOD_ENDPOINTS=127.0.0.1:$P1; synod put a 1; synod snapshot save backup");
+    let server = &mut machine.members[0];
+    server.kill().and_then(|()| server.wait()).expect("it ends");
+    machine.run(0, "synod recover served --to recovered --yes");
+    machine.run(0, &format!("synod snapshot restore backup --data-dir restored {member}"));
+    let all = "--initial-cluster n1=http://127.0.0.1:$P0,n2=http://127.0.0.1:$P2";
+    machine.run(0, &format!("synod snapshot restore --from-etcd '{snapshot}' --data-dir imported {all}"));
+    for directory in ["served", "recovered", "restored", "imported/n1", "imported/n2"] {
+        assert!(machine.path(directory).join("member").is_file(), "{directory}");
+    }
+
+    if synod_skip::has("etcd") {
+        let etcd = "rm etcd; ! etcd --data-dir served --listen-peer-urls http://127.0.0.1:$P0 \
+            --listen-client-urls http://127.0.0.1:$P1 --advertise-client-urls http://127.0.0.1:$P1";
+        let said = machine.run(0, etcd);
+        assert!(said.contains("not a directory"), "{said}");
+        machine.run(0, "test -f served/member; synod verify served");
+    }
+
+    // Without the file, etcd has started. An import of its empty store would be the wrong advice.
+    machine.run(0, "rm served/member; mkdir -p served/member/wal");
+    assert!(
+        machine
+            .run(
+                4,
+                "synod etcd --data-dir served --listen-peer-urls http://127.0.0.1:$P0 \
+        --listen-client-urls http://127.0.0.1:$P1"
+            )
+            .contains("both Synod and etcd")
+    );
+}
+
 fn with_tls(name: &str) -> String {
     format!(
         "etcd --listen-peer-urls http://127.0.0.1:$P0 --listen-client-urls https://127.0.0.1:$P1 \
