@@ -6,7 +6,8 @@
 
 use crate::blocking::Topic;
 use crate::command::{CatalogVerb, Refusal};
-use crate::draft::{Draft, Effect, Step, decrement, validate};
+use crate::draft::{Draft, Effect, Step, subtract, validate};
+use crate::footprint;
 use crate::layout::{CHECK, CHECK_TIMER, INSTANCE, NODE, SERVICE, SERVICE_CHECK, TIMER, leased, named};
 use crate::records::{Check, Index, Indexed, Node, Probe, Row, Service, Status};
 use std::collections::BTreeSet;
@@ -63,7 +64,7 @@ impl Draft<'_> {
         match (verb, old) {
             (CatalogVerb::Get | CatalogVerb::Ensure, Some(_)) => {}
             (_, old) if verb.sets() => self.set_node(old.as_ref(), node)?,
-            (_, Some(_)) => self.delete_node(&node.name)?,
+            (_, Some(old)) => self.delete_node(&old)?,
             (_, None) => {}
         }
         Ok(self.node(&node.name)?.map(|node| Row { node, ..Row::default() }))
@@ -97,7 +98,10 @@ impl Draft<'_> {
                 }
             }
             _ if verb.sets() => self.set_check(node, new.clone())?,
-            Some(old) if verb != CatalogVerb::Get => self.delete_check(node, &old)?,
+            Some(old) if verb != CatalogVerb::Get => {
+                self.delete_check(node, &old)?;
+                self.mark_checks(node, &old.service)?;
+            }
             _ => {}
         }
         self.check(node, &new.id)?.map(|check| self.check_row(node, check)).transpose()
@@ -106,10 +110,14 @@ impl Draft<'_> {
     pub(crate) fn keep_checks(&mut self, node: &str, service: &str, kept: &[String]) -> Step {
         validate(&[node])?;
         let kept: BTreeSet<&String> = kept.iter().collect();
-        for check in self.checks(node, service)?.iter().filter(|check| !kept.contains(&check.id)) {
-            self.delete_check(node, check)?;
+        let mut ids = self.list::<String>(&named(SERVICE_CHECK, node, &[service]))?;
+        ids.retain(|(_, id)| !kept.contains(id));
+        // One at a time, because the outputs of all checks may not fit into memory.
+        for (_, id) in &ids {
+            let check: Indexed<Check> = self.require(&named(CHECK, node, &[id]))?;
+            self.delete_check(node, &check)?;
         }
-        Ok(())
+        if ids.is_empty() { Ok(()) } else { self.mark_checks(node, service) }
     }
 
     pub(crate) fn update_check(
@@ -144,7 +152,7 @@ impl Draft<'_> {
         if old.is_some_and(|old| old.record == *node) {
             return Ok(());
         }
-        self.staged.header.counts.catalog += u64::from(old.is_none());
+        self.count(old.map(|old| footprint::of(&old.record)), footprint::of(node))?;
         self.put(named(NODE, &node.name, &[]), &self.indexed(old, node.clone()));
         for service in self.services(&node.name)? {
             self.mark_service(&node.name, &service.name);
@@ -153,7 +161,8 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn delete_node(&mut self, node: &str) -> Step {
+    fn delete_node(&mut self, record: &Node) -> Step {
+        let node = record.name.as_str();
         for service in self.services(node)? {
             self.delete_service(node, &service)?;
         }
@@ -161,7 +170,7 @@ impl Draft<'_> {
         self.end_dependents(node, "")?;
         self.remove(named(NODE, node, &[]));
         self.mark(&[Topic::Nodes, Topic::Node(node)]);
-        decrement(&mut self.staged.header.counts.catalog)
+        subtract(&mut self.staged.header.catalog, footprint::of(record))
     }
 
     fn set_service(&mut self, node: &str, old: Option<&Indexed<Service>>, service: &Service) -> Step {
@@ -175,8 +184,9 @@ impl Draft<'_> {
                 // Checks show the name and the tags of their service.
                 self.mark(&[Topic::NodeChecks(node), Topic::Checks]);
             }
-            None => self.staged.header.counts.catalog += 1,
+            None => {}
         }
+        self.count(old.map(|old| footprint::of(&old.record)), footprint::of(service))?;
         self.put(named(SERVICE, node, &[&service.id]), &self.indexed(old, service.clone()));
         self.put(instance_key(node, service), &(node.to_owned(), service.id.clone()));
         self.mark_service(node, &service.name);
@@ -188,7 +198,7 @@ impl Draft<'_> {
         self.remove(named(SERVICE, node, &[&service.id]));
         self.remove(instance_key(node, service));
         self.mark_service(node, &service.name);
-        decrement(&mut self.staged.header.counts.catalog)
+        subtract(&mut self.staged.header.catalog, footprint::of(service))
     }
 
     fn set_check(&mut self, node: &str, mut check: Check) -> Step {
@@ -207,26 +217,27 @@ impl Draft<'_> {
             Some(old) if old.service == check.service => {}
             Some(old) => {
                 self.remove(named(SERVICE_CHECK, node, &[&old.service, &old.id]));
-                self.mark_check(node, old)?;
+                self.mark_checks(node, &old.service)?;
             }
-            None => self.staged.header.counts.catalog += 1,
+            None => {}
         }
+        self.count(old.as_deref().map(footprint::of_check), footprint::of_check(&check))?;
         if check.status == Status::Critical {
             self.end_dependents(node, &check.id)?;
         }
-        self.mark_check(node, &check)?;
+        self.mark_checks(node, &check.service)?;
         self.put(named(SERVICE_CHECK, node, &[&check.service, &check.id]), &check.id);
         self.put(named(CHECK, node, &[&check.id]), &self.indexed(old.as_ref(), check));
         Ok(())
     }
 
+    /// Deletes a check. The caller marks the change, once for all checks of a service.
     fn delete_check(&mut self, node: &str, check: &Check) -> Step {
         self.set_timer(node, &check.id, 0)?;
         self.end_dependents(node, &check.id)?;
         self.remove(named(CHECK, node, &[&check.id]));
         self.remove(named(SERVICE_CHECK, node, &[&check.service, &check.id]));
-        self.mark_check(node, check)?;
-        decrement(&mut self.staged.header.counts.catalog)
+        subtract(&mut self.staged.header.catalog, footprint::of_check(check))
     }
 
     /// Replaces the timer of a check. With 0 milliseconds, it has none.
@@ -246,12 +257,20 @@ impl Draft<'_> {
         Ok(())
     }
 
+    /// Counts a record by its footprint, in place of the `old` one.
+    fn count(&mut self, old: Option<u64>, new: u64) -> Step {
+        let catalog = &mut self.staged.header.catalog;
+        catalog.add(new);
+        old.map_or(Ok(()), |old| subtract(catalog, old))
+    }
+
     fn mark_service(&mut self, node: &str, name: &str) {
         self.mark(&[Topic::Services, Topic::Node(node), Topic::Service(name), Topic::Health(name)]);
     }
 
-    fn mark_check(&mut self, node: &str, check: &Check) -> Step {
-        let services = match check.service.as_str() {
+    /// Marks a change of the checks of a service, or with an empty id of the node itself.
+    fn mark_checks(&mut self, node: &str, service: &str) -> Step {
+        let services = match service {
             "" => self.services(node)?,
             id => Vec::from_iter(self.service(node, id)?),
         };

@@ -9,6 +9,9 @@ use synod_replica::leases::LeaseTerm;
 /// First byte of all commands.
 pub(crate) const TAG: u8 = 0x70;
 
+/// Room for each record that [`Limits::count_max`] permits, in bytes.
+const AVERAGE_RECORD_BYTES: u64 = 1 << 10;
+
 /// A command with the inputs of the member that proposes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
@@ -53,12 +56,12 @@ synod_replica::limits! {
 pub struct Limits {
     /// Maximum number of records that it lists. With more, it is refused.
     pub records_max: u64,
-    /// Maximum size of the records that it reads, in bytes. With more, it is refused.
+    /// Maximum decoded size of the records that it reads, in bytes. With more, it is refused.
     pub bytes_max: u64,
     /// Number of [marks](crate::blocking) after which older ones are forgotten.
     pub marks_max: u64,
-    /// Maximum to which a command may raise each of the [`Counts`](crate::Counts). This bounds the work when
-    /// a node fails.
+    /// Maximum to which a command may raise each of the [`Counts`](crate::Counts). The total size of these
+    /// records is limited in proportion. This bounds the work when a node fails.
     pub count_max: u64,
 }
 
@@ -67,6 +70,13 @@ wire_format!(struct Limits { records_max, bytes_max, marks_max, count_max });
 impl Default for Limits {
     fn default() -> Limits {
         Limits { records_max: 100_000, bytes_max: 64 << 20, marks_max: 4_096, count_max: 65_536 }
+    }
+}
+
+impl Limits {
+    /// Returns the maximum footprint of each kind of counted record. A low count leaves room for large ones.
+    pub(crate) fn footprint_max(self) -> u64 {
+        self.count_max.max(Limits::default().count_max).saturating_mul(AVERAGE_RECORD_BYTES)
     }
 }
 
@@ -414,8 +424,8 @@ pub enum Refusal {
     /// The request exceeds its [`Limits`].
     #[error("The request reads or deletes too much: use longer prefixes, or raise {}", .0.name())]
     TooMuch(Limit),
-    /// The cluster has the maximum number of these records.
-    #[error("The cluster has the maximum number of {0}: remove some")]
+    /// The cluster has the maximum number or total size of these records.
+    #[error("The cluster has the maximum number or total size of {0}: remove some")]
     TooMany(&'static str),
     /// Users or roles have changed since the permissions were checked.
     #[error("Permissions have changed, and nothing was done: try again")]

@@ -2,7 +2,8 @@
 
 use crate::blocking::Topic;
 use crate::command::{Limit, Limits, Refusal};
-use crate::layout::{self, Header, NAME_BYTES_MAX};
+use crate::footprint;
+use crate::layout::{self, Header, NAME_BYTES_MAX, Usage};
 use crate::records::{Index, Indexed};
 use bytes::Bytes;
 use std::cell::Cell;
@@ -62,18 +63,20 @@ pub(crate) struct Draft<'a> {
     /// Index of the changes.
     pub(crate) index: Index,
     pub(crate) staged: Staged,
-    /// Number of records and bytes that may still be read.
-    budget: Cell<(u64, u64)>,
+    /// The reads so far.
+    pub(crate) work: Cell<Usage>,
+    /// `None` for work that cannot be refused. [`crate::footprint`] explains its bound.
+    limits: Cell<Option<Limits>>,
 }
 
 impl<'a> Draft<'a> {
     pub(crate) fn new(table: &'a Table, header: Header, index: Index) -> Draft<'a> {
         let staged = Staged { header, ..Staged::default() };
-        Draft { table, index, staged, budget: Cell::new((u64::MAX, u64::MAX)) }
+        Draft { table, index, staged, work: Cell::default(), limits: Cell::new(None) }
     }
 
     pub(crate) fn limit(&self, limits: Limits) {
-        self.budget.set((limits.records_max, limits.bytes_max));
+        self.limits.set(Some(limits));
     }
 
     pub(crate) fn get<T: Wire>(&self, key: &[u8]) -> Step<Option<T>> {
@@ -119,7 +122,7 @@ impl<'a> Draft<'a> {
     pub(crate) fn marked(&self, topic: &[u8], is_prefix: bool) -> Step<Index> {
         let Header { period, floor: mut highest, .. } = self.staged.header;
         // Marks have a bound of their own.
-        self.budget.set((u64::MAX, u64::MAX));
+        self.limits.set(None);
         for key in [period.saturating_sub(1), period].map(|period| layout::mark(period, topic)) {
             let found = match is_prefix {
                 true => self.list::<Index>(&key)?.into_iter().map(|(_, index)| index).max(),
@@ -136,7 +139,7 @@ impl<'a> Draft<'a> {
             None if key.len() > LOOKUP_BYTES_MAX => None,
             None => self.table.get(key)?,
         };
-        self.charge(0, value.as_ref().map_or(0, Bytes::len))?;
+        self.charge(0, value.as_ref().map_or(0, |value| value_bytes(key, value)))?;
         Ok(value)
     }
 
@@ -146,13 +149,14 @@ impl<'a> Draft<'a> {
             return Ok(pairs);
         }
         self.table.scan(prefix, &mut |key, value| {
-            charged = self.charge(1, key.len() + value.len());
+            charged = self.charge(1, footprint::of_encoded(&key) + value_bytes(&key, value));
             pairs.insert(key, value.clone());
             if charged.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         charged?;
         let staged = self.staged.writes.range(prefix.to_vec()..);
         for (key, value) in staged.take_while(|(key, _)| key.starts_with(prefix)) {
+            self.charge(0, value.as_ref().map_or(0, |value| value_bytes(key, value)))?;
             match value {
                 Some(value) => pairs.insert(Bytes::copy_from_slice(key), value.clone()),
                 None => pairs.remove(&key[..]),
@@ -162,12 +166,29 @@ impl<'a> Draft<'a> {
     }
 
     /// Counts records and bytes against the limits.
-    pub(crate) fn charge(&self, records: u64, bytes: usize) -> Result<(), Refusal> {
-        let (records_left, bytes_left) = self.budget.get();
-        let records_left = records_left.checked_sub(records).ok_or(Refusal::TooMuch(Limit::Keys))?;
-        let bytes_left = bytes_left.checked_sub(bytes as u64).ok_or(Refusal::TooMuch(Limit::ResultSize))?;
-        self.budget.set((records_left, bytes_left));
+    pub(crate) fn charge(&self, records: u64, bytes: u64) -> Result<(), Refusal> {
+        let before = self.work.get();
+        let work = Usage { records: before.records + records, bytes: before.bytes + bytes };
+        self.work.set(work);
+        self.limits.get().map_or(Ok(()), |limits| check_work(work, limits))
+    }
+}
+
+pub(crate) fn check_work(work: Usage, limits: Limits) -> Result<(), Refusal> {
+    if work.records > limits.records_max {
+        Err(Refusal::TooMuch(Limit::Keys))
+    } else if work.bytes > limits.bytes_max {
+        Err(Refusal::TooMuch(Limit::ResultSize))
+    } else {
         Ok(())
+    }
+}
+
+/// Returns the memory for a value of the table. The values of clients' keys are not decoded any further.
+fn value_bytes(key: &[u8], value: &[u8]) -> u64 {
+    match key {
+        [layout::ENTRY | layout::LARGE_VALUE, ..] => value.len() as u64,
+        _ => footprint::of_encoded(value),
     }
 }
 
@@ -187,8 +208,9 @@ pub(crate) fn corrupt(what: &'static str) -> ModelError {
     ModelError::Corrupt { table: "Consul's data", what }
 }
 
-/// Counts one record less.
-pub(crate) fn decrement(count: &mut u64) -> Step {
-    *count = count.checked_sub(1).ok_or(corrupt("a record was not counted"))?;
+/// Counts one record less, which has a footprint of `bytes`.
+pub(crate) fn subtract(usage: &mut Usage, bytes: u64) -> Step {
+    let rest = usage.records.checked_sub(1).zip(usage.bytes.checked_sub(bytes));
+    (usage.records, usage.bytes) = rest.ok_or(corrupt("a record was not counted"))?;
     Ok(())
 }

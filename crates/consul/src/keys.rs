@@ -2,7 +2,8 @@
 
 use crate::blocking::Topic;
 use crate::command::{Item, Refusal, Verb};
-use crate::draft::{Draft, Effect, Step, decrement};
+use crate::draft::{Draft, Effect, Step, subtract};
+use crate::footprint;
 use crate::layout::{ENTRY, KEY_BYTES_MAX, LARGE_VALUE, keyed};
 use crate::records::{Behavior, Content, Entry, Index, Indexed, SessionId};
 use bytes::Bytes;
@@ -51,6 +52,7 @@ impl Draft<'_> {
             }
             Verb::DeleteTree => {
                 for (key, old) in self.list(&keyed(ENTRY, key))? {
+                    self.charge(0, footprint::of_key(&key))?;
                     self.delete(&key, &old)?;
                 }
                 return Ok(Vec::new());
@@ -72,7 +74,7 @@ impl Draft<'_> {
     pub(crate) fn abandon(&mut self, key: &Bytes, behavior: Behavior) -> Step {
         let mut record: Record = self.require(&keyed(ENTRY, key))?;
         record.record.session = None;
-        decrement(&mut self.staged.header.counts.locks)?;
+        subtract(&mut self.staged.header.locks, footprint::of_key(key))?;
         match behavior {
             Behavior::Delete => self.delete(key, &record)?,
             Behavior::Release => self.store(key, &Record { modify_index: self.index, ..record }),
@@ -128,7 +130,7 @@ impl Draft<'_> {
         match (holder, session) {
             (None, Some(session)) => {
                 lock_index += 1;
-                self.staged.header.counts.locks += 1;
+                self.staged.header.locks.add(footprint::of_key(key));
                 self.staged.effects.push(Effect::Acquire(key.clone(), session.owner()));
             }
             (Some(holder), None) => self.release(key, holder)?,
@@ -161,7 +163,7 @@ impl Draft<'_> {
 
     fn release(&mut self, key: &Bytes, holder: SessionId) -> Step {
         self.staged.effects.push(Effect::Release(key.clone(), holder.owner()));
-        decrement(&mut self.staged.header.counts.locks)
+        subtract(&mut self.staged.header.locks, footprint::of_key(key))
     }
 
     fn value(&self, key: &[u8], record: &Record) -> Step<Bytes> {

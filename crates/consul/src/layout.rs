@@ -47,7 +47,21 @@ pub struct Counts {
     pub catalog: u64,
 }
 
-wire_format!(struct Counts { sessions, locks, catalog });
+/// Number and total [footprint](crate::footprint) of some records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+}
+
+wire_format!(struct Usage { records, bytes });
+
+impl Usage {
+    pub(crate) fn add(&mut self, bytes: u64) {
+        self.records += 1;
+        self.bytes += bytes;
+    }
+}
 
 /// The counters of the model.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,7 +70,9 @@ pub(crate) struct Header {
     /// Index with which the last restore has continued, if it has skipped any.
     pub(crate) skipped_to: Index,
     pub(crate) last_timer: i64,
-    pub(crate) counts: Counts,
+    pub(crate) sessions: Usage,
+    pub(crate) locks: Usage,
+    pub(crate) catalog: Usage,
     /// Number of the current period of marks.
     pub(crate) period: u64,
     /// Number of marks in that period.
@@ -67,7 +83,9 @@ pub(crate) struct Header {
     pub(crate) floor: Index,
 }
 
-wire_format!(struct Header { index, skipped_to, last_timer, counts, period, marks, previous_end, floor });
+wire_format!(struct Header {
+    index, skipped_to, last_timer, sessions, locks, catalog, period, marks, previous_end, floor,
+});
 
 impl Header {
     /// Returns the header of an empty model. Clients take the index 0 for "do not block".

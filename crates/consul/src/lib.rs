@@ -18,6 +18,7 @@ mod catalog;
 mod command;
 pub mod dns;
 mod draft;
+mod footprint;
 mod keys;
 mod layout;
 mod model;

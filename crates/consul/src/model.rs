@@ -3,8 +3,9 @@
 use crate::blocking::Changes;
 use crate::catalog::shortened;
 use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
-use crate::draft::{Draft, Effect, Staged, Step, Stop, corrupt, decode};
-use crate::layout::{self, Counts, HEADER, Header};
+use crate::draft::{Draft, Effect, Staged, Step, Stop, check_work, corrupt, decode};
+use crate::footprint;
+use crate::layout::{self, Counts, HEADER, Header, Usage};
 use crate::records::{Check, Index, Indexed, MEMBER_SERVICE, Probe, SESSION_LEASES, Status};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -71,9 +72,18 @@ impl Consul {
 
     /// Returns the checks that the member of a node must run, by their ids.
     pub fn probes(&self, node: &str) -> Result<BTreeMap<String, Probe>, ModelError> {
-        let checks = required(self.draft().list::<Indexed<Check>>(&layout::named(layout::CHECK, node, &[])))?;
-        let probes = checks.into_iter().map(|(_, check)| (check.record.id, check.record.probe));
-        Ok(probes.filter(|(_, probe)| matches!(probe, Probe::Connect { .. })).collect())
+        let mut probes = BTreeMap::new();
+        let mut result = Ok(());
+        // One at a time, because the outputs of all checks may not fit into memory.
+        self.table.scan(&layout::named(layout::CHECK, node, &[]), &mut |_, value| {
+            result = decode::<Indexed<Check>>(value.clone()).map(|Indexed { record, .. }| {
+                if matches!(record.probe, Probe::Connect { .. }) {
+                    probes.insert(record.id, record.probe);
+                }
+            });
+            if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        result.map(|()| probes)
     }
 
     /// Returns the index of the last change.
@@ -83,7 +93,8 @@ impl Consul {
 
     /// Returns the numbers of records.
     pub fn counts(&self) -> Counts {
-        self.header.counts
+        let Header { sessions, locks, catalog, .. } = self.header;
+        Counts { sessions: sessions.records, locks: locks.records, catalog: catalog.records }
     }
 
     /// True if there is a key, a session, or a record in the catalog beside those of the members.
@@ -123,7 +134,7 @@ impl Consul {
         let Proposal { command, users_revision, limits } = proposal;
         let (mut draft, mut items) = (self.draft(), Vec::new());
         // A member needs its node also in a full catalog: clients deregister through it.
-        let count_max = if matches!(command, Command::Join { .. }) { u64::MAX } else { limits.count_max };
+        let is_exempt = matches!(command, Command::Join { .. });
         match command {
             Command::Begin { term } => {
                 self.table.leases_mut().begin(term);
@@ -149,13 +160,15 @@ impl Consul {
             }
             Command::Join { ops } => join(&mut draft, &ops)?,
         }
-        let (old, new) = (self.header.counts, draft.staged.header.counts);
+        let (old, new) = (self.header, draft.staged.header);
         for (old, new, what) in [
             (old.sessions, new.sessions, "sessions"),
             (old.locks, new.locks, "locks"),
             (old.catalog, new.catalog, "nodes, services and checks"),
         ] {
-            if new > old.max(count_max) {
+            let fits = new.records <= old.records.max(limits.count_max)
+                && new.bytes <= old.bytes.max(limits.footprint_max());
+            if !fits && !is_exempt {
                 return Err(Refusal::TooMany(what).into());
             }
         }
@@ -164,16 +177,26 @@ impl Consul {
     }
 
     fn expire(&mut self, term: LeaseTerm, due: &[(i64, u64)], limits: Limits) -> Result<(), ModelError> {
+        let mut work = Usage::default();
         for &(lease, grant) in due {
             if !self.table.leases().may_expire(term, lease, grant) {
                 continue;
             }
+            // Each check of a node visits all its services, and thousands of checks may expire together.
+            if check_work(work, limits).is_err() {
+                self.table.leases_mut().leave_unfinished();
+                break;
+            }
             if locks::is_delay(lease) {
-                locks::end_delay(&mut self.table, lease)?;
+                for key in locks::end_delay(&mut self.table, lease)? {
+                    work.add(footprint::of_key(&key));
+                }
                 continue;
             }
             let mut draft = self.draft();
+            draft.work.set(work);
             required(if lease >= SESSION_LEASES { draft.end_session(lease) } else { draft.on_timer(lease) })?;
+            work = draft.work.get();
             self.store(draft.index, draft.staged, limits)?;
         }
         Ok(())

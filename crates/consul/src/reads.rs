@@ -3,6 +3,7 @@
 use crate::blocking::Topic;
 use crate::command::{Answer, Item, Op, Query, Refusal};
 use crate::draft::{Draft, Step, Stop};
+use crate::footprint;
 use crate::layout::{CHECK, INSTANCE, NODE, SERVICE, SESSION, leased, named};
 use crate::records::Row;
 use std::borrow::Cow;
@@ -92,7 +93,7 @@ impl Draft<'_> {
             let Some((last, _)) = page.last() else { return Ok(items) };
             from = [&last[..], &[0]].concat();
             for (key, lock) in &page {
-                self.charge(1, key.len())?;
+                self.charge(1, footprint::of_encoded(key))?;
                 // The list also has the locks in a lock-delay.
                 if !lock.holders.is_empty() {
                     items.extend(self.key(key, false)?);
@@ -133,7 +134,7 @@ impl Draft<'_> {
 
     /// Counts the tags of a result against the limits. They can be much larger than the stored records.
     fn charged(&self, row: Row) -> Step<Item> {
-        self.charge(0, row.tags_bytes())?;
+        self.charge(0, row.tags_bytes() as u64)?;
         Ok(item(row))
     }
 }

@@ -1,5 +1,6 @@
 //! The stored records.
 
+use crate::footprint;
 use bytes::Bytes;
 use std::fmt;
 use std::ops::Deref;
@@ -345,6 +346,8 @@ impl Row {
     pub(crate) fn tags_bytes(&self) -> usize {
         let tags = self.service.iter().flat_map(|service| &service.record.tags);
         let copies = 1 + self.checks.iter().filter(|check| !check.service.is_empty()).count();
-        tags.map(|tag| size_of::<String>() + tag.len()).sum::<usize>().saturating_mul(copies)
+        tags.map(|tag| size_of::<String>() + footprint::of_encoded(tag.as_bytes()) as usize)
+            .sum::<usize>()
+            .saturating_mul(copies)
     }
 }

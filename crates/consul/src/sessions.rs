@@ -2,7 +2,8 @@
 
 use crate::blocking::Topic;
 use crate::command::{Item, Refusal};
-use crate::draft::{Draft, Effect, Step, decrement, validate};
+use crate::draft::{Draft, Effect, Step, subtract, validate};
+use crate::footprint;
 use crate::layout::{DEPENDENT, SESSION, leased, named};
 use crate::records::{Indexed, Session, SessionId, Status};
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl Draft<'_> {
         }
         dependencies(&session).for_each(|key| self.put(key, &lease));
         self.mark_session(&session);
-        self.staged.header.counts.sessions += 1;
+        self.staged.header.sessions.add(footprint_of(&session));
         let session = self.indexed(None, session);
         self.put(leased(SESSION, lease), &session);
         Ok(Item::Session(Box::new(session)))
@@ -64,12 +65,16 @@ impl Draft<'_> {
         dependencies(&session).for_each(|key| self.remove(key));
         self.remove(leased(SESSION, lease));
         self.mark_session(&session);
-        decrement(&mut self.staged.header.counts.sessions)
+        subtract(&mut self.staged.header.sessions, footprint_of(&session))
     }
 
     fn mark_session(&mut self, session: &Session) {
         self.mark(&[Topic::Session(session.id), Topic::NodeSessions(&session.node), Topic::Sessions]);
     }
+}
+
+fn footprint_of(session: &Session) -> u64 {
+    footprint::of(session) + dependencies(session).map(|key| footprint::of_dependency(&key)).sum::<u64>()
 }
 
 fn dependencies(session: &Session) -> impl Iterator<Item = Vec<u8>> {

@@ -139,7 +139,7 @@ pub(super) fn service_registration(request: &Request<'_>, body: Fields<'_>) -> P
             id: or(fields.text("CheckID")?, format!("service:{}{suffix}", service.id)),
             name: or(fields.text("Name")?, format!("Service '{}' check", service.name)),
             service: service.id.clone(),
-            ..agent_check(*fields)?
+            ..agent_check(request, *fields)?
         };
         kept.push(check.id.clone());
         ops.push(Op::Check { verb: CatalogVerb::Ensure, node: request.node(), check });
@@ -154,7 +154,11 @@ pub(super) fn check_registration(request: &Request<'_>, body: Fields<'_>) -> Par
     if !body.has("Name") {
         return bad("Missing check name");
     }
-    Ok(vec![Op::Check { verb: CatalogVerb::Ensure, node: request.node(), check: agent_check(body)? }])
+    Ok(vec![Op::Check {
+        verb: CatalogVerb::Ensure,
+        node: request.node(),
+        check: agent_check(request, body)?,
+    }])
 }
 
 /// Returns the operations that begin or end the maintenance of a service, or with an empty id of the node.
@@ -273,8 +277,8 @@ fn check(fields: Fields<'_>) -> Parsed<Check> {
 }
 
 /// Parses a check that a member runs.
-fn agent_check(fields: Fields<'_>) -> Parsed<Check> {
-    let check = Check { probe: probe(fields)?, ..check(fields)? };
+fn agent_check(request: &Request<'_>, fields: Fields<'_>) -> Parsed<Check> {
+    let check = Check { probe: probe(request, fields)?, ..check(fields)? };
     Ok(match fields.millis("DeregisterCriticalServiceAfter")? {
         // The service stays, so that its operator finds the reason.
         _ if check.probe == Probe::Script => {
@@ -285,7 +289,7 @@ fn agent_check(fields: Fields<'_>) -> Parsed<Check> {
     })
 }
 
-fn probe(fields: Fields<'_>) -> Parsed<Probe> {
+fn probe(request: &Request<'_>, fields: Fields<'_>) -> Parsed<Probe> {
     let others = ["GRPC", "H2PING", "UDP", "OSService", "AliasNode", "AliasService", "TCPUseTLS"];
     if let Some(kind) = others.iter().find(|kind| fields.has(kind)) {
         return Err(unsupported(&format!("checks with {kind}")));
@@ -300,7 +304,7 @@ fn probe(fields: Fields<'_>) -> Parsed<Probe> {
         (false, _, 0) => bad("Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"),
         (false, 0, interval_ms) => Ok(Probe::Connect {
             target,
-            http: fields.has("HTTP").then(|| http_probe(fields)).transpose()?,
+            http: fields.has("HTTP").then(|| http_probe(request, fields)).transpose()?,
             interval_ms: interval_ms.max(INTERVAL_MS_MIN),
             timeout_ms: match fields.millis("Timeout")? {
                 0 => TIMEOUT_MS_DEFAULT,
@@ -312,11 +316,15 @@ fn probe(fields: Fields<'_>) -> Parsed<Probe> {
     }
 }
 
-fn http_probe(fields: Fields<'_>) -> Parsed<HttpProbe> {
+fn http_probe(request: &Request<'_>, fields: Fields<'_>) -> Parsed<HttpProbe> {
     let mut headers = Vec::new();
+    let mut bytes = 0;
     for (name, values) in fields.object("Header")?.entries() {
         for value in values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice) {
             let Some(value) = value.as_str() else { return bad("Invalid check: headers must be strings") };
+            // Each value gets a copy of the name, so the limit cannot wait for the complete check.
+            bytes += (name.len() + value.len()) as u64;
+            request.site.limits.check_record(bytes)?;
             headers.push((name.clone(), value.to_owned()));
         }
     }

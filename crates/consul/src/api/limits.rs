@@ -4,7 +4,7 @@
 
 use super::{Parsed, Reply};
 use crate::command::{Command, Limit, Op, Verb};
-use synod_protocols::Wire;
+use crate::footprint;
 
 /// Limits of the member that serves a request. Beyond them, the response has the status 413.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub struct RequestLimits {
     pub key_bytes_max: usize,
     /// Maximum size of a value, in bytes.
     pub value_bytes_max: usize,
-    /// Maximum size of an encoded session, node, service or check, in bytes.
+    /// Maximum decoded size of a session, node, service or check, in bytes.
     pub record_bytes_max: usize,
 }
 
@@ -36,7 +36,7 @@ impl RequestLimits {
             Command::Txn { ops } => ops.iter().try_for_each(|op| self.check_op(op)),
             Command::CreateSession { session } => {
                 self.check_count("Session contains too many checks", session.checks.len())?;
-                self.check_record(&session.to_bytes())
+                self.check_record(footprint::of(session))
             }
             _ => Ok(()),
         }
@@ -55,24 +55,24 @@ impl RequestLimits {
                 let Some(content) = verb.content() else { return Ok(()) };
                 // A release creates no key.
                 if !matches!(verb, Verb::Unlock { .. }) {
-                    check_size("Key", key, self.key_bytes_max, Limit::KeySize)?;
+                    check_size("Key", key.len() as u64, self.key_bytes_max, Limit::KeySize)?;
                 }
-                check_size("Value", &content.value, self.value_bytes_max, Limit::ValueSize)
+                check_size("Value", content.value.len() as u64, self.value_bytes_max, Limit::ValueSize)
             }
-            Op::Node { verb, node } if verb.sets() => self.check_record(&node.to_bytes()),
-            Op::Service { verb, service, .. } if verb.sets() => self.check_record(&service.to_bytes()),
-            Op::Check { verb, check, .. } if verb.sets() => self.check_record(&check.to_bytes()),
+            Op::Node { verb, node } if verb.sets() => self.check_record(footprint::of(node)),
+            Op::Service { verb, service, .. } if verb.sets() => self.check_record(footprint::of(service)),
+            Op::Check { verb, check, .. } if verb.sets() => self.check_record(footprint::of(check)),
             _ => Ok(()),
         }
     }
 
-    fn check_record(&self, encoded: &[u8]) -> Parsed<()> {
-        check_size("Definition", encoded, self.record_bytes_max, Limit::RecordSize)
+    pub(super) fn check_record(&self, bytes: u64) -> Parsed<()> {
+        check_size("Definition", bytes, self.record_bytes_max, Limit::RecordSize)
     }
 }
 
-fn check_size(what: &str, bytes: &[u8], max: usize, limit: Limit) -> Parsed<()> {
-    if bytes.len() > max {
+fn check_size(what: &str, bytes: u64, max: usize, limit: Limit) -> Parsed<()> {
+    if bytes > max as u64 {
         return Err(Reply::text(413, format!("{what} exceeds {max} byte limit")).at(limit.name()));
     }
     Ok(())

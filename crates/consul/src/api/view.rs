@@ -7,6 +7,10 @@ use crate::records::{Check, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs, 
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Maximum size of a response that `?pretty` indents, in bytes. A larger one stays compact, because it would
+/// have to be parsed again as a whole.
+const PRETTY_BYTES_MAX: usize = 4 << 20;
+
 /// Form of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Form {
@@ -97,6 +101,7 @@ impl View {
         };
         if self.is_pretty
             && reply.is_json
+            && reply.body.len() <= PRETTY_BYTES_MAX
             && let Ok(value) = serde_json::from_slice::<Value>(&reply.body)
         {
             reply.body = format!("{value:#}\n").into();

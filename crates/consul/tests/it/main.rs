@@ -1,6 +1,7 @@
 //! Tests of the model through its HTTP translation, on a map in memory.
 
 mod blocking;
+mod bounds;
 mod catalog;
 mod keys;
 mod requests;
