@@ -35,7 +35,7 @@ impl Limit {
             Limit::Disk => "a disk is full",
             Limit::Ephemerals => "a session has too many ephemeral nodes",
             Limit::Events => "too many events and replies are unread",
-            Limit::MultiSize => "the nodes of a multi have too large ACLs",
+            Limit::MultiSize => "the nodes of one request have too large ACLs",
             Limit::PathSize => "a path is too long",
             Limit::Quota => "the cluster is out of space",
             Limit::ReplySize => "a list of children or a multiRead is too large",

@@ -39,6 +39,12 @@ pub mod opcode {
     pub const CLOSE: i32 = -11;
     /// A failed operation in the response to a multi.
     pub const ERROR: i32 = -1;
+
+    /// True if the operation goes through the log.
+    pub fn is_write(opcode: i32) -> bool {
+        matches!(opcode, CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL)
+            || matches!(opcode, DELETE | SET_DATA | SET_ACL | MULTI | CLOSE)
+    }
 }
 
 /// Operations in a [`Request::Multi`].
@@ -184,10 +190,14 @@ impl Request {
         Ok((xid, Request::take_body(opcode, &mut frame)?))
     }
 
+    /// Returns the xid and the opcode of a frame, without decoding the rest.
+    pub(crate) fn decode_header(mut frame: Bytes) -> Result<(i32, i32), Malformed> {
+        Ok((take(&mut frame)?, take(&mut frame)?))
+    }
+
     /// True if the request goes through the log.
     pub fn is_write(&self) -> bool {
-        use Request::*;
-        matches!(self, Create(_) | Delete { .. } | SetData { .. } | SetAcl { .. } | Multi(_) | Close)
+        opcode::is_write(self.opcode())
     }
 
     /// Returns the number of the operation.

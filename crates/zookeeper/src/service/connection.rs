@@ -45,6 +45,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a costly read with a small reply, so that other connections run.
 const SCAN_PAUSE: Duration = Duration::from_millis(1);
 
+const MALFORMED: &str = "the client has sent a malformed frame";
+
 #[derive(Debug)]
 pub(super) struct Connection {
     id: ConnectionId,
@@ -96,10 +98,11 @@ enum State {
     Counting(Count),
 }
 
+/// A request without a reply. It is decoded only when it runs, because it may then be many times as large.
 #[derive(Debug)]
 struct Queued {
     xid: i32,
-    request: Request,
+    opcode: i32,
     frame: Bytes,
     arrived: Time,
 }
@@ -155,15 +158,15 @@ impl Connection {
     pub(super) fn on_frame(&mut self, now: Time, frame: Bytes) {
         let decoded = match self.state {
             State::New => ConnectRequest::decode(frame).map(|request| self.state = State::Greeted(request)),
-            _ => Request::decode(frame.clone()).map(|(xid, request)| {
+            _ => Request::decode_header(frame.clone()).map(|(xid, opcode)| {
                 self.renewal.is_owed = true;
                 self.received += 1;
                 self.queued_bytes += frame.len();
-                self.queue.push_back(Queued { xid, request, frame, arrived: now });
+                self.queue.push_back(Queued { xid, opcode, frame, arrived: now });
             }),
         };
         if decoded.is_err() {
-            self.close("the client has sent a malformed frame");
+            self.close(MALFORMED);
         }
     }
 
@@ -333,24 +336,27 @@ impl Connection {
             (State::Greeted(request), _) => self.connect(request.clone(), turn),
             (State::Busy, _) => (self.state, self.paused_until) = (State::Idle, Some(turn.now + BUSY_PAUSE)),
             (State::New | State::Connecting(_) | State::Waiting, _) | (_, None) => return Ok(false),
-            (_, Some(head)) if self.admission.is_denied() && !precedes_login(&head.request) => {
-                self.conclude(Err(ErrorCode::NO_AUTH), turn);
+            (_, Some(head)) if self.admission.is_denied() && !precedes_login(head.opcode) => {
+                self.conclude(Zxid(0), Err(ErrorCode::NO_AUTH), turn);
             }
             (_, Some(head)) if !self.renewal.covers(head.arrived) => return Ok(false),
-            (_, Some(head)) if head.request.is_write() => self.propose_writes(turn),
-            (State::Idle, Some(Queued { request: Request::Sync { .. }, .. })) => {
+            (_, Some(head)) if opcode::is_write(head.opcode) => self.propose_writes(turn),
+            (State::Idle, Some(Queued { opcode: opcode::SYNC, .. })) => {
                 self.state = State::Waiting;
                 self.submit(Purpose::Request, ReplicaRequest::Barrier, turn);
             }
-            (_, Some(Queued { request: Request::Auth { scheme, credential }, .. })) => {
-                let result = self.admission.add(self.id, scheme, credential, turn);
-                let result = self.counted(result.map(|()| Response::Empty))?;
-                self.conclude(result, turn);
-            }
-            (_, Some(head)) if *turn.read_bytes >= TURN_READ_BYTES_MAX && head.request != Request::Ping => {
+            (_, Some(head)) if *turn.read_bytes >= TURN_READ_BYTES_MAX && !precedes_login(head.opcode) => {
                 self.paused_until = Some(turn.now + SCAN_PAUSE);
             }
-            (_, Some(_)) => self.read(turn)?,
+            (_, Some(head)) => match Request::decode(head.frame.clone()) {
+                Ok((_, Request::Auth { scheme, credential })) => {
+                    let result = self.admission.add(self.id, &scheme, &credential, turn);
+                    let result = self.counted(result.map(|()| Response::Empty))?;
+                    self.conclude(Zxid(0), result, turn);
+                }
+                Ok((_, request)) => self.read(&request, turn)?,
+                Err(_) => self.close(MALFORMED),
+            },
         }
         Ok(true)
     }
@@ -376,14 +382,21 @@ impl Connection {
 
     fn propose_writes(&mut self, turn: &mut Turn<'_>) {
         let (mut frames, mut bytes) = (Vec::new(), 0);
-        for Queued { frame, arrived, .. } in self.queue.iter().take_while(|queued| queued.request.is_write())
+        for Queued { frame, arrived, .. } in
+            self.queue.iter().take_while(|queued| opcode::is_write(queued.opcode))
         {
             bytes += frame.len();
             if bytes > BATCH_BYTES_MAX && !frames.is_empty() || !self.renewal.covers(*arrived) {
                 break;
             }
+            if Request::decode(frame.clone()).is_err() {
+                return self.close(MALFORMED);
+            }
             frames.push(frame.clone());
-            if frames.len() as u64 * turn.config.limits.acl_bytes_max >= BATCH_ACL_BYTES_MAX {
+            // A client without a login gets here with `Close`, and its further writes are not decoded.
+            if self.admission.is_denied()
+                || frames.len() as u64 * turn.config.limits.acl_bytes_max >= BATCH_ACL_BYTES_MAX
+            {
                 break;
             }
         }
@@ -395,11 +408,10 @@ impl Connection {
         self.submit(Purpose::Request, ReplicaRequest::Propose(command.to_log()), turn);
     }
 
-    fn read(&mut self, turn: &mut Turn<'_>) -> Result<(), ModelError> {
+    fn read(&mut self, request: &Request, turn: &mut Turn<'_>) -> Result<(), ModelError> {
         let (now, state) = (turn.now, mem::replace(&mut self.state, State::Idle));
         let (session, caller) = (self.session().unwrap_or_default(), &self.admission.caller);
         let mut reader = Reader { id: self.id, session, caller, turn, missed: Vec::new(), acl_bytes: 0 };
-        let request = &self.queue[0].request;
         let is_scan = matches!(request, Request::CountDescendants { .. } | Request::GetEphemerals { .. });
         let result = if let Request::CountDescendants { path } = request {
             let mut count = if let State::Counting(count) = state { count } else { Count::default() };
@@ -419,7 +431,13 @@ impl Connection {
         for event in missed {
             self.output.push_event(&event, Zxid(-1), turn.stats);
         }
-        self.conclude(result, turn);
+        // The client's watches may not be set again yet, so it must not take earlier changes for seen.
+        let zxid = match request {
+            Request::SetWatches(watches) => watches.zxid.min(turn.tree.zxid()),
+            _ if self.admission.is_denied() => Zxid(0),
+            _ => turn.tree.zxid(),
+        };
+        self.conclude(zxid, result, turn);
         Ok(())
     }
 
@@ -433,25 +451,18 @@ impl Connection {
     }
 
     /// Answers the head of the queue without the log. Some errors also close the connection.
-    fn conclude(&mut self, result: Result<Response, ErrorCode>, turn: &mut Turn<'_>) {
-        let request = &self.queue[0].request;
-        // The client's watches may not be set again yet, so it must not take earlier changes for seen.
-        let zxid = match request {
-            Request::SetWatches(watches) => watches.zxid.min(turn.tree.zxid()),
-            _ if matches!(request, Request::Auth { .. }) || self.admission.is_denied() => Zxid(0),
-            _ => turn.tree.zxid(),
-        };
-        self.closing = match (request, &result) {
+    fn conclude(&mut self, zxid: Zxid, result: Result<Response, ErrorCode>, turn: &mut Turn<'_>) {
+        self.closing = match (self.queue[0].opcode, &result) {
             // After a close the client would reconnect, and so keep its session and its locks forever.
-            (Request::SetWatches(_), Err(ErrorCode::NO_AUTH)) => {
+            (opcode::SET_WATCHES | opcode::SET_WATCHES2, Err(ErrorCode::NO_AUTH)) => {
                 self.lacks_watches = true;
                 None
             }
             // Clients ignore this error, and would wait for events forever.
-            (Request::SetWatches(_), Err(_)) => {
+            (opcode::SET_WATCHES | opcode::SET_WATCHES2, Err(_)) => {
                 return self.close("the client has too many watches");
             }
-            (Request::Unsupported(opcode::SASL), _) => Some("the client wants SASL, which is not supported"),
+            (opcode::SASL, _) => Some("the client wants SASL, which is not supported"),
             (_, Err(ErrorCode::AUTH_FAILED)) => Some("the client's scheme or credential was refused"),
             (_, Err(ErrorCode::UNIMPLEMENTED)) => Some("the client has sent an unknown operation"),
             _ => None,
@@ -480,7 +491,7 @@ impl Connection {
     fn finish(&self, why: &'static str, turn: &mut Turn<'_>) {
         if let Some(attachment) = self.attachment.filter(|_| why != DETACHED) {
             // Some clients disconnect without waiting for the reply to `Close`.
-            let has_closed = self.queue.front().is_some_and(|head| head.request == Request::Close);
+            let has_closed = self.queue.front().is_some_and(|head| head.opcode == opcode::CLOSE);
             if has_closed
                 || self
                     .login_deadline()
@@ -501,6 +512,6 @@ impl Connection {
 }
 
 /// True if a client may send the request without a login. No write behind `Close` is applied.
-fn precedes_login(request: &Request) -> bool {
-    matches!(request, Request::Auth { .. } | Request::Ping | Request::Close | Request::Unsupported(_))
+fn precedes_login(operation: i32) -> bool {
+    matches!(operation, opcode::AUTH | opcode::PING | opcode::CLOSE | opcode::SASL)
 }

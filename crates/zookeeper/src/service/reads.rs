@@ -131,7 +131,12 @@ impl Reader<'_, '_> {
                     self.missed.extend(missed.map(|kind| Event { kind, path: path.clone() }));
                     continue;
                 }
-                let missed = match (self.turn.tree.record(path)?, awaited) {
+                let node = self.turn.tree.record(path)?;
+                self.acl_bytes += node.as_ref().map_or(0, |node| node.acl.bytes());
+                if self.acl_bytes as u64 > self.turn.config.limits.result_bytes_max {
+                    return Err(Limit::MultiSize.into());
+                }
+                let missed = match (node, awaited) {
                     (None, Created) => None,
                     (None, _) => Some(Deleted),
                     (Some(node), _) if !self.caller.may(Acl::READ, &node.acl) => None,

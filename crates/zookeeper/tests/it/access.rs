@@ -116,3 +116,32 @@ fn one_read_cannot_repeat_the_check_of_a_large_acl_without_limit() {
     let reads = Request::MultiRead(vec![get("/"); 5_000]);
     assert_eq!(member.run(id, &[reads]), [ErrorCode::MARSHALLING.to_string()]);
 }
+
+#[test]
+fn a_request_is_decoded_only_after_the_login() {
+    for operation in [opcode::MULTI, opcode::MULTI_READ, opcode::SET_WATCHES] {
+        for users_revision in [Some(1), None] {
+            let mut member = Member::new();
+            member.conditions.users_revision = users_revision;
+            let id = member.connect();
+            // The frame ends after its opcode, which only a decoder notices.
+            let replies = member.run(id, &[Request::Unsupported(operation)]);
+            assert_eq!(replies == [DENIED], users_revision.is_some());
+            assert_eq!(member.closed.contains_key(&id), users_revision.is_none());
+        }
+    }
+}
+
+#[test]
+fn the_acls_that_one_request_checks_for_its_watches_are_limited() {
+    let mut config = Config::default();
+    config.limits.result_bytes_max = 20_000;
+    let mut member = Member::with(config);
+    let id = member.connect();
+    for path in ["/a", "/b"] {
+        member.run(id, &[create(path, 0), protect(path, &[(Acl::ALL, "x509", &"=".repeat(16_000))])]);
+    }
+    let watches = SetWatches { data: vec!["/a".into(), "/b".into()], ..SetWatches::default() };
+    member.run(id, &[Request::SetWatches(watches)]);
+    assert_eq!(member.refused, [synod_zookeeper::Limit::MultiSize]);
+}
