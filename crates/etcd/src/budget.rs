@@ -14,6 +14,10 @@ const DELETION_OVERHEAD_BYTES: usize = 1024;
 /// Number of copies that are counted for a deleted key. Each write has one before the commit, and one after.
 const DELETED_KEY_COPIES: usize = 10;
 
+/// Size of the stored values that a command may load without returning them, as a multiple of its largest
+/// result. By default, that is enough to overwrite the largest value with each of 128 puts.
+const LOADED_FACTOR: u64 = 4;
+
 /// Limits of one command, which every member executes in one step.
 ///
 /// They are [in its log entry](crate::limited_entry), so that all members refuse the same commands. The
@@ -42,11 +46,28 @@ impl Default for CommandLimits {
 pub(crate) struct Budget {
     used: u64,
     max: u64,
+    /// See [`Budget::load`].
+    loaded: u64,
 }
 
 impl Budget {
     pub(crate) fn new(max: u64) -> Self {
-        Self { used: 0, max }
+        Self { used: 0, max, loaded: 0 }
+    }
+
+    /// Counts a stored value that is compared, sorted, copied or overwritten. A few bytes of a request can
+    /// name a large value, and can do so many times.
+    pub(crate) fn load(&mut self, bytes: usize) -> Result<(), Refusal> {
+        self.loaded += bytes as u64;
+        if self.loaded > self.max.saturating_mul(LOADED_FACTOR) {
+            let text = format!(
+                "the values that the transaction compares, sorts or overwrites exceed {LOADED_FACTOR} times \
+                 result-size-max ({} MiB): split the transaction, or raise it",
+                self.max >> 20
+            );
+            return Err(Refusal::exhausted(Limit::ResultSize, text));
+        }
+        Ok(())
     }
 
     pub(crate) fn refund(&mut self, key: usize, value: usize) {

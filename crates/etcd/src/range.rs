@@ -90,7 +90,9 @@ impl<M: OrderedMap> Store<M> {
             let span = Span::new(next.as_ref().unwrap_or(&request.key), &request.range_end);
             next = self.visit_part(span, (at, now), PART_ENTRIES, &mut |found| {
                 count += 1;
-                selection.offer(self, &found)
+                let bytes = selection.offer(self, &found)?;
+                budget.load(bytes)?;
+                Ok(bytes)
             })?;
             for Pair { key, version } in selection.take(next.is_none()) {
                 budget.spend(key.len(), version.value.len())?;

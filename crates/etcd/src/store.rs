@@ -376,6 +376,11 @@ impl<M: OrderedMap> Store<M> {
         if old.is_none() && (put.ignore_value || put.ignore_lease) {
             return Err(Refusal::KEY_NOT_FOUND.into());
         }
+        if let Some((old, _)) = &old {
+            // Only members with watchers load the old value for the event, but all must decide alike.
+            let copies = 1 + usize::from(put.ignore_value);
+            change.returned.load(copies * old.value.len())?;
+        }
         let mut prev_kv = None;
         if put.prev_kv
             && let Some((old, _)) = &old

@@ -40,8 +40,9 @@ impl<M: OrderedMap> Store<M> {
             .into());
         }
         self.check_cost(txn, limits.txn_cost_max)?;
-        let sides = self.sides(txn)?;
-        let mut response = self.answer(txn, &mut sides.iter(), &mut Budget::new(limits.result_bytes_max))?;
+        let mut budget = Budget::new(limits.result_bytes_max);
+        let sides = self.sides(txn, &mut budget)?;
+        let mut response = self.answer(txn, &mut sides.iter(), &mut budget)?;
         response.header = header(self.meta.revision);
         Ok(response)
     }
@@ -52,10 +53,10 @@ impl<M: OrderedMap> Store<M> {
         limits: CommandLimits,
     ) -> Result<TxnResponse, Error<M::Error>> {
         self.check_cost(txn, limits.txn_cost_max)?;
-        let sides = self.sides(txn)?;
+        let mut change = self.begin_change(limits);
+        let sides = self.sides(txn, &mut change.returned)?;
         let before = self.meta.clone();
         let events_before = self.events.as_ref().map_or(0, Vec::len);
-        let mut change = self.begin_change(limits);
         self.map.begin();
         match self.carry_out(txn, &mut sides.iter(), &mut change) {
             Ok(mut response) => {
@@ -76,9 +77,9 @@ impl<M: OrderedMap> Store<M> {
     }
 
     /// Evaluates all comparisons and checks the operations that will be executed.
-    fn sides(&self, txn: &TxnRequest) -> Result<Vec<bool>, Error<M::Error>> {
+    fn sides(&self, txn: &TxnRequest, budget: &mut Budget) -> Result<Vec<bool>, Error<M::Error>> {
         let mut sides = Vec::new();
-        self.choose(txn, TXN_DEPTH_MAX, &mut sides)?;
+        self.choose(txn, TXN_DEPTH_MAX, &mut sides, budget)?;
         // Same order as in etcd: errors in puts are reported before errors in ranges.
         for_each_op(txn, &mut sides.iter(), &mut |op| match op {
             Some(Request::RequestPut(put)) => self.check_put(put),
@@ -97,13 +98,14 @@ impl<M: OrderedMap> Store<M> {
         txn: &TxnRequest,
         depth_max: usize,
         sides: &mut Vec<bool>,
+        budget: &mut Budget,
     ) -> Result<(), Error<M::Error>> {
         if depth_max == 0 {
             return Err(Refusal::TXN_TOO_DEEP.into());
         }
         let mut holds = true;
         for compare in &txn.compare {
-            holds = self.compare_holds(compare)?;
+            holds = self.compare_holds(compare, budget)?;
             if !holds {
                 break;
             }
@@ -111,13 +113,13 @@ impl<M: OrderedMap> Store<M> {
         sides.push(holds);
         for RequestOp { request } in ops(txn, holds) {
             if let Some(Request::RequestTxn(nested)) = request {
-                self.choose(nested, depth_max - 1, sides)?;
+                self.choose(nested, depth_max - 1, sides, budget)?;
             }
         }
         Ok(())
     }
 
-    fn compare_holds(&self, compare: &Compare) -> Result<bool, Error<M::Error>> {
+    fn compare_holds(&self, compare: &Compare, budget: &mut Budget) -> Result<bool, Error<M::Error>> {
         check_key(&compare.key)?;
         let is_value = compare.target == CompareTarget::Value as i32;
         let mut found_any = false;
@@ -126,6 +128,7 @@ impl<M: OrderedMap> Store<M> {
             found_any = true;
             let version = found.version()?;
             let value = if is_value { self.value(&version)? } else { Bytes::new() };
+            budget.load(value.len())?;
             holds = version_meets(compare, &version, &value);
             Ok(if holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;

@@ -3,9 +3,13 @@
 use crate::large_ranges::read_in_parts;
 use crate::support::{compact, delete, op, put, put_op, range, txn, txn_op};
 use bytes::Bytes;
+use synod_etcd::proto::etcdserverpb::compare::{CompareResult, CompareTarget};
+use synod_etcd::proto::etcdserverpb::range_request::SortTarget;
 use synod_etcd::proto::etcdserverpb::request_op::Request;
-use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
-use synod_etcd::{Command, CommandLimits, Error, Limits, Refusal, Revision, Store, limited_entry, validate};
+use synod_etcd::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use synod_etcd::{
+    Command, CommandLimits, Error, Limit, Limits, Refusal, Revision, Store, limited_entry, validate,
+};
 use synod_replica::map::MemoryMap;
 
 type Memory = Store<MemoryMap>;
@@ -115,6 +119,34 @@ fn the_limits_in_an_entry_decide_a_transaction() {
     let read = txn(vec![], vec![put_op("a", ""), op(Request::RequestRange(range("k", "l")))], vec![]);
     assert!(is_applied(read.clone(), default));
     assert!(!is_applied(read, CommandLimits { result_bytes_max: 10_000, ..default }));
+}
+
+#[test]
+fn a_transaction_pays_for_the_stored_values_that_it_loads_without_returning_them() {
+    let keys = ["a", "b", "c", "d", "e"];
+    let mut store = with_keys(0, &[]);
+    for key in keys {
+        store.apply(&Command::Put(PutRequest { value: vec![7; 9_000].into(), ..put(key, "") })).unwrap();
+    }
+    let mut compare = Compare { key: "a".into(), ..Compare::default() };
+    compare.set_target(CompareTarget::Value);
+    compare.set_result(CompareResult::NotEqual);
+    let sort = RangeRequest { sort_target: SortTarget::Value.into(), keys_only: true, ..range("a", "b") };
+    let copy = |key| op(Request::RequestPut(PutRequest { ignore_value: true, ..put(key, "") }));
+
+    let before = store.fingerprint();
+    for txn in [
+        txn(vec![compare; 5], vec![], vec![]),
+        txn(vec![], vec![op(Request::RequestRange(sort)); 5], vec![]),
+        txn(vec![], ["a", "b", "c"].map(copy).into(), vec![]),
+        txn(vec![], keys.map(|key| put_op(key, "")).into(), vec![]),
+    ] {
+        let command = Command::Txn(txn);
+        let limits = CommandLimits { result_bytes_max: 10_000, ..CommandLimits::default() };
+        let result = store.apply_entry(limited_entry(&command, command.encode(), limits));
+        assert!(matches!(result, Err(Error::Refused(why)) if why.limit == Some(Limit::ResultSize)));
+        assert_eq!(store.fingerprint(), before);
+    }
 }
 
 #[test]
