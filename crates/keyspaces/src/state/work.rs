@@ -22,6 +22,9 @@ use synod_replica::model::ModelError;
 /// that is known only afterwards.
 const LOADED_BYTES_MAX: usize = 32 << 20;
 
+/// Size that a scanned pair counts besides its key and value, in bytes. It bounds the work for tiny pairs.
+const PAIR_OVERHEAD_BYTES: usize = 128;
+
 /// Maximum size of the answers in a receipt, in bytes. Work that reads more aborts. A receipt moves with its
 /// range, so it must fit into a log entry.
 const RECEIPT_BYTES_MAX: usize = 3 << 20;
@@ -174,7 +177,7 @@ impl Keyspaces {
                         return Ok(Err(Refusal::TooMuch));
                     }
                     for (key, value) in page.pairs {
-                        bytes += key.len() + value.len();
+                        bytes += PAIR_OVERHEAD_BYTES + key.len() + value.len();
                         values.insert(String::from_utf8_lossy(&key).into_owned(), value);
                     }
                 }

@@ -48,6 +48,16 @@ fn list(machine: &Keyspaces, at: Version, prefix: &str, page: usize) -> Vec<(Byt
 }
 
 #[test]
+fn scans_cannot_visit_tiny_pairs_without_limit() {
+    let mut machine = bank();
+    commit(&mut machine, (0..600).map(|key| put(&key.to_string(), Some(""))).collect()).expect("stored");
+    // Each scan loads one more pair for each deletion.
+    let scan = KeyOp::Scan { prefix: String::new(), after: String::new(), limit: 1 };
+    let ops = [vec![put("none", None); 600], vec![scan; 600]].concat();
+    assert_eq!(commit(&mut machine, ops), Err(commit::Refusal::TooMuch));
+}
+
+#[test]
 fn every_version_is_read_as_it_was_by_key_and_in_pages_of_any_size() {
     const KEYS: [&str; 8] = ["a", "a\0", "a\0\u{1}", "aa", "ab", "abc", "b", "b\0b"];
     let (mut machine, mut rng) = (bank(), Rng::new(1));

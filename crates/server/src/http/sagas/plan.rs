@@ -15,7 +15,7 @@ use synod_etcd::proto::authpb::Scope;
 use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
 use synod_keyspaces::transactions::{check_op, ops};
 use synod_keyspaces::{IdempotencyKey, Label, Limits};
-use synod_protocols::saga::{Plan, Retry, Step};
+use synod_protocols::saga::{Plan, PlanError, Retry, STEPS_MAX, Step};
 use synod_protocols::{NodeId, Wire};
 
 /// Maximum length of the name of a saga or step, in bytes.
@@ -75,6 +75,7 @@ impl StepForm {
 /// Returns the plan of a request, if its user may run it.
 pub(super) async fn of_request(call: &Call, key: Option<IdempotencyKey>) -> Result<Plan, ApiError> {
     let form: SagaForm = call.json(FORM)?;
+    check_size(&form.steps)?;
     acquainted(call.member(), form.steps.iter().map(|step| step.service.as_str())).await?;
     for step in &form.steps {
         permit_step(call, step).await?;
@@ -86,6 +87,19 @@ pub(super) async fn of_request(call: &Call, key: Option<IdempotencyKey>) -> Resu
         &form,
         &Label { name: form.name.clone(), user, traceparent, key, guard: locks::guard(call)? },
     )
+}
+
+/// Bounds the work of the later checks, and a step's input, which has an output for each name in `after`.
+fn check_size(steps: &[StepForm]) -> Result<(), ApiError> {
+    if steps.len() > STEPS_MAX {
+        return Err(wrong(PlanError::Size.to_string()));
+    }
+    for StepForm { after, .. } in steps {
+        if after.len() > STEPS_MAX || (1..after.len()).any(|at| after[..at].contains(&after[at])) {
+            return Err(wrong("`after` has repeated or too many names: name each earlier step once".into()));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the permissions for the action and the compensation of a step. They are not checked again when the

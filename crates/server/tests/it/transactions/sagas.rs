@@ -109,6 +109,7 @@ fn invalid_saga_plans_are_refused_with_a_reason() {
         (vec![], "plan", "a saga has 1 to 64 steps"),
         (vec![plain(), plain()], "plan", "two steps are called take"),
         (with("after", json!(["nothing"])), "plan", "take comes after nothing, which is not a step"),
+        (with("after", json!(["a", "a"])), "plan", "name each earlier step once"),
         (with("after", json!(["take"])), "plan", "wait for each other: take"),
         (with("compensation", Value::Null), "plan", "take has no compensation and is before the pivot"),
         (with("service", json!("nobody")), "participant-unknown", "`nobody` is neither a keyspace"),
