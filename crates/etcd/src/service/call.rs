@@ -63,8 +63,8 @@ impl Call {
     /// Decodes and classifies a request. A malformed one is refused by [`Call::step`], after its login.
     pub fn new(state: &mut ServiceState, rpc: Rpc, message: Bytes, login: Login) -> Call {
         let Decoded { body, recipe } =
-            (rpc.decoder)(message).unwrap_or_else(|why| Body::Malformed(why).into());
-        // A decoded transaction may be a hundred times as large as its message, and a call may wait.
+            rpc.decode(message, &state.config).unwrap_or_else(|why| Body::Malformed(why).into());
+        // A decoded transaction is much larger than its message, and a call may wait.
         let body = body.map(|body| body.without_invalid_txn(&state.config.limits));
         let access = rpc.route.access;
         let operation = body.map(|body| Operation::new(body, recipe.is_some()));
@@ -101,6 +101,9 @@ impl Call {
                 self.operation = None;
             }
             let (recipe, result) = &mut **self.recipe.as_mut().expect("a call has an operation or a recipe");
+            if let Err(refusal) = recipe.recheck(cx.store.auth(), &self.login) {
+                return Step::Done(Err(refusal));
+            }
             match recipe.step(cx, result.take()) {
                 Next::Execute(body) => self.operation = Some(Operation::new(body, true)),
                 Next::Step(step) => return step,
@@ -139,6 +142,11 @@ impl Call {
     /// the queue of a lock or an election. The host then drives it to its next result, and discards that.
     pub fn end(&mut self) -> bool {
         self.recipe.as_mut().is_some_and(|recipe| recipe.0.end())
+    }
+
+    /// Returns the proof of the call's user.
+    pub fn login(&self) -> &Login {
+        &self.login
     }
 
     /// Returns the stream of the call's watchers. The host [closes](ServiceState::close) it at the end.

@@ -21,6 +21,10 @@
 //! - After such a refusal nothing was done, and the call begins again.
 //!
 //! Serializable reads and renewals of leases use the member's last known users and roles.
+//!
+//! Watchers, observers, waiting candidates and ranges in parts outlast their first check. They are checked
+//! again before they read from a state with other users or roles. Those share the log with the keys, so even
+//! a lagging member sends no change that follows a revocation.
 
 mod audit;
 mod call;
@@ -35,6 +39,7 @@ mod recipes;
 mod request;
 mod response;
 mod rpc;
+mod txn_size;
 mod txn_work;
 mod users;
 mod watch_sets;
@@ -66,6 +71,10 @@ use watch_sets::WatchSets;
 
 /// Default of [`ServiceConfig::part_entries`].
 pub const PART_ENTRIES: usize = 2_000;
+
+/// Maximum size of a message that is cheap to decode whatever it contains, in bytes. A host passes a larger
+/// one on only after it has checked the client's [`Access`].
+pub const SMALL_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// Settings of a member's service.
 #[derive(Clone, Debug)]

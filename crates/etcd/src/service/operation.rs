@@ -84,6 +84,12 @@ impl Operation {
                 let query = Request::Query(Query::LeaseKeys(asked.id), Freshness::Linearizable);
                 Ok(self.send(query, Phase::ListingKeys(time)))
             }
+            // The client has a part of the response, so the read cannot begin again.
+            Phase::Reading(reading) if reading.has_responded && self.recheck(cx.store).is_err() => {
+                self.checked = cx.store.auth().checked();
+                let permitted = self.body.authorize(access, login, cx.store, &cx.state.config.limits);
+                permitted.map(|()| self.read(cx, Phase::Reading(reading)))
+            }
             phase @ (Phase::Reached | Phase::Reading(_)) => return self.read(cx, phase),
             phase => unreachable!("an operation makes no step while it waits: {phase:?}"),
         };
@@ -277,7 +283,6 @@ impl Operation {
             Phase::Reading(mut reading) => (reading.has_responded, read.read_part(cx, &mut reading), reading),
             _ => (false, read.read_if_short(cx), Reading::default()),
         };
-        // Later parts are of the same revision, so the permission for the first one covers them.
         let part = part.and_then(|part| match part {
             Some(_) if !has_responded => Ok(self.recheck(cx.store).map(|()| part)?),
             _ => Ok(part),

@@ -8,7 +8,8 @@
 
 use super::request::{Body, Decoded};
 use super::watch_sets::Polled;
-use super::{Context, Freshness, Response, ServiceState, Step, StreamId};
+use super::{Context, Freshness, Login, Response, ServiceState, Step, StreamId};
+use crate::auth::Auth;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request;
@@ -104,6 +105,22 @@ impl Recipe {
                 Some(*stream)
             }
             _ => None,
+        }
+    }
+
+    /// Checks the permissions of a recipe that waits for changes. Its operations check their own.
+    pub(super) fn recheck(&self, auth: &Auth, login: &Login) -> Result<(), Refusal> {
+        let may_read = |prefix: &[u8]| auth.check_read(login.user(auth)?, prefix, &end_of(prefix));
+        match self {
+            _ if !auth.is_enabled() => Ok(()),
+            Recipe::Candidate(candidate) if candidate.stage == Stage::Watching && !candidate.has_ended => {
+                may_read(&prefix_of(&candidate.name))?;
+                auth.check_write(login.user(auth)?, &candidate.key(), &[])
+            }
+            Recipe::Observer(observer) if observer.is_watching || !observer.ready.is_empty() => {
+                may_read(&observer.prefix)
+            }
+            _ => Ok(()),
         }
     }
 

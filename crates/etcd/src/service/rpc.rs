@@ -2,7 +2,7 @@
 
 use super::recipes;
 use super::request::{Body, Decoded, HostCall, MembersCall, UsersQuery};
-use super::{Freshness, Route};
+use super::{Freshness, Route, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, txn_size};
 use crate::kv::Query;
 use crate::proto::etcdserverpb::auth_change::Change;
 use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, MemberListRequest};
@@ -26,7 +26,7 @@ pub struct Rpc {
     pub route: Route,
     /// The method's pattern of messages.
     pub kind: RpcKind,
-    pub(super) decoder: Decoder,
+    decoder: Decoder,
 }
 
 /// Pattern of messages of a method.
@@ -76,6 +76,14 @@ impl Rpc {
             let path: String = path.chars().take(200).collect();
             Refusal::new(Code::Unimplemented, format!("{path} is not supported by this version of Synod"))
         })
+    }
+
+    /// Decodes and classifies a request, unless that would need too much memory.
+    pub(super) fn decode(self, message: Bytes, config: &ServiceConfig) -> Result<Decoded, Refusal> {
+        if message.len() > SMALL_MESSAGE_BYTES_MAX && self.route.name == "/etcdserverpb.KV/Txn" {
+            txn_size::check(&message, &config.limits, config.command_limits.txn_cost_max)?;
+        }
+        (self.decoder)(message)
     }
 }
 

@@ -28,6 +28,8 @@ pub(super) struct WatchSets {
     waiting: BTreeSet<StreamId>,
     /// Set that was woken last. The others have their turns first.
     woken: StreamId,
+    /// Users and roles after the last batch, see [`Auth::checked`](crate::auth::Auth::checked).
+    checked: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +67,12 @@ impl ServiceState {
     pub fn on_applied(&mut self, store: &mut Store<SharedMap>) {
         let woken = self.watches.watchers.update(store);
         self.watches.waiting.extend(woken.into_iter().map(|id| StreamId(id.stream)));
+
+        // Idle streams must notice a revocation too.
+        let before = mem::replace(&mut self.watches.checked, store.auth().checked());
+        if !store.auth().still_permits(before) {
+            self.watches.waiting.extend(self.watches.sets.keys());
+        }
     }
 
     /// True if [`ServiceState::next_woken`] has a stream.

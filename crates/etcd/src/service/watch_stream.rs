@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use synod_protocols::Time;
 
-/// Pause before a deferred progress request or a failed confirmation is tried again.
+/// Pause before a deferred progress request is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Pause before a stream looks again if its client has room for changes.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
@@ -20,6 +20,8 @@ const ROOM_PAUSE: Duration = Duration::from_millis(10);
 const WATCHED_BYTES: usize = 256;
 /// Maximum number of unsent responses at which a stream takes further requests.
 const READY_MAX: usize = 1_024;
+/// Number of watchers whose permissions one step checks. Then the event loop runs.
+const RECHECKED_AT_ONCE: usize = 256;
 /// Reason for the end of a watcher that needs compacted history.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// Id in responses that belong to no watcher.
@@ -36,7 +38,13 @@ pub struct WatchStream {
     ready: VecDeque<WatchStep>,
     /// A request that this member's users and roles deny. It is decided after the next catch-up.
     denied: Option<RequestUnion>,
-    confirmations: Confirmations,
+    is_catching_up: bool,
+    /// Users and roles that permit the watchers, see [`Auth::checked`](crate::auth::Auth::checked).
+    checked: Option<u64>,
+    /// Id of the first watcher that was not checked against them yet. No changes are read until all are.
+    unchecked_from: Option<i64>,
+    /// Reason why the login is no longer valid. It ends the stream once all watchers are cancelled.
+    revoked: Option<Refusal>,
     /// Number of requested progress notifications that wait until all watchers have received everything.
     progress_asked: u32,
     progress_at: Time,
@@ -71,34 +79,6 @@ struct Watch {
     has_progress: bool,
     /// True if nothing was sent since the last time for progress notifications.
     is_idle: bool,
-    /// Number of the watcher among all that its stream has created.
-    number: u64,
-    /// Users and roles by which it was permitted, see [`Auth::checked`](crate::auth::Auth::checked).
-    checked: Option<u64>,
-}
-
-/// Finds out if the watchers of a stream were permitted by current users and roles.
-///
-/// A watcher begins at once, also without a leader. A catch-up follows. If users and roles are the same after
-/// it, the watcher is confirmed. Any other watcher is checked again before each response.
-#[derive(Debug, Default)]
-struct Confirmations {
-    /// Number of watchers that were created.
-    created: u64,
-    /// Number of watchers that were created before the last successful catch-up.
-    covered: u64,
-    in_progress: Option<CatchUp>,
-    /// Earliest time of the next catch-up after a failed one.
-    retry_at: Time,
-    /// For each state of users and roles, the last watcher that was created before a catch-up that found it.
-    found: BTreeMap<Option<u64>, u64>,
-}
-
-/// The state of a stream at the beginning of a catch-up.
-#[derive(Clone, Copy, Debug)]
-struct CatchUp {
-    created: u64,
-    has_denied: bool,
 }
 
 impl WatchStream {
@@ -111,7 +91,10 @@ impl WatchStream {
             next_id: 0,
             ready: VecDeque::new(),
             denied: None,
-            confirmations: Confirmations::default(),
+            is_catching_up: false,
+            checked: None,
+            unchecked_from: None,
+            revoked: None,
             progress_asked: 0,
             progress_at: now + state.config.progress_interval,
         }
@@ -167,16 +150,8 @@ impl WatchStream {
     /// # Panics
     /// If no catch-up is in progress.
     pub fn on_caught_up(&mut self, cx: &mut Context<'_>, result: Result<(), Refusal>) -> Result<(), Refusal> {
-        let confirmations = &mut self.confirmations;
-        let begun = confirmations.in_progress.take().expect("a catch-up ends after it has begun");
-        match result {
-            Ok(()) => {
-                confirmations.found.insert(cx.store.auth().checked(), begun.created);
-                confirmations.covered = begun.created;
-            }
-            Err(_) => confirmations.retry_at = cx.now + RETRY_PAUSE,
-        }
-        let Some(request) = self.denied.take_if(|_| begun.has_denied) else { return Ok(()) };
+        assert!(std::mem::take(&mut self.is_catching_up), "a catch-up ends after it has begun");
+        let request = self.denied.take().expect("only a denied request needs a catch-up");
         let permitted = result.and_then(|()| self.authorize(cx, &request));
         self.execute(cx, request, permitted)
     }
@@ -184,14 +159,23 @@ impl WatchStream {
     /// Continues the stream. Changes are read only if the client `has_room` for them.
     ///
     /// # Errors
-    /// The refusal that ends the stream: the state cannot be read.
+    /// The refusal that ends the stream: the state cannot be read, or the login was revoked.
     pub fn step(&mut self, cx: &mut Context<'_>, has_room: bool) -> Result<WatchStep, Refusal> {
-        if self.confirmations.maybe_begin(cx.now, self.denied.is_some()) {
+        if self.denied.is_some() && !std::mem::replace(&mut self.is_catching_up, true) {
             return Ok(WatchStep::CatchUp);
+        }
+        if self.ready.is_empty() {
+            self.maybe_recheck(cx);
         }
         loop {
             if let Some(step) = self.ready.pop_front() {
                 return Ok(step);
+            }
+            if self.unchecked_from.is_some() {
+                return Ok(WatchStep::Yield);
+            }
+            if let Some(refusal) = self.revoked.take() {
+                return Err(refusal);
             }
             match cx.state.watches.poll(self.id, cx.store, has_room)? {
                 Polled::Watcher(id, Watched::Events { events, through }) => {
@@ -213,11 +197,10 @@ impl WatchStream {
                     return Ok(WatchStep::Notice(response(cx, NO_WATCHER, seen)));
                 }
                 Polled::Synced if cx.now >= self.progress_at => self.notify_progress(cx),
-                Polled::Synced => {
-                    let progress = (self.progress_asked > 0).then(|| cx.now + RETRY_PAUSE);
-                    let retries = progress.into_iter().chain(self.confirmations.due());
-                    return Ok(WatchStep::Wait(retries.fold(self.progress_at, Time::min)));
+                Polled::Synced if self.progress_asked > 0 => {
+                    return Ok(WatchStep::Wait(self.progress_at.min(cx.now + RETRY_PAUSE)));
                 }
+                Polled::Synced => return Ok(WatchStep::Wait(self.progress_at)),
             }
         }
     }
@@ -228,7 +211,7 @@ impl WatchStream {
             RequestUnion::CreateRequest(create) => {
                 auth.check_read(self.login.user(auth)?, &create.key, &create.range_end)
             }
-            // The response has the revision. Watchers that were permitted before may still ask for it.
+            // The response has the revision. A stream with watchers is permitted to know it.
             RequestUnion::ProgressRequest(_) if self.watches.is_empty() && auth.is_enabled() => {
                 auth.check_user(self.login.user(auth)?)
             }
@@ -265,14 +248,8 @@ impl WatchStream {
             Err(reason) => return self.refuse(cx, reason.to_owned()),
         };
         let added = cx.state.watches.watchers.add(self.id.watcher(id), request, cx.store);
-        self.confirmations.created += 1;
-        let watch = Watch {
-            has_fragments: request.fragment,
-            has_progress: request.progress_notify,
-            is_idle: true,
-            number: self.confirmations.created,
-            checked: cx.store.auth().checked(),
-        };
+        let watch =
+            Watch { has_fragments: request.fragment, has_progress: request.progress_notify, is_idle: true };
         self.watches.insert(id, watch);
         self.notify(WatchResponse { created: true, ..response(cx, id, None) });
         if let Err(compacted) = added {
@@ -310,7 +287,7 @@ impl WatchStream {
         Ok(self.next_id - 1)
     }
 
-    /// Returns a watcher's changes as responses, unless it has lost its permission or they are too large.
+    /// Returns a watcher's changes as responses, unless they are too large.
     fn on_events(
         &mut self,
         cx: &mut Context<'_>,
@@ -318,10 +295,6 @@ impl WatchStream {
         events: Vec<Event>,
         through: i64,
     ) -> Option<Vec<WatchResponse>> {
-        if let Err(refusal) = self.recheck(cx, id) {
-            self.cancel(cx, id, reason_of(&refusal));
-            return None;
-        }
         let response = WatchResponse { events, ..response(cx, id, Some(through)) };
         let watch = self.watches.get_mut(&id)?;
         watch.is_idle = false;
@@ -337,14 +310,31 @@ impl WatchStream {
         })
     }
 
-    /// Checks the permission of a watcher that is not confirmed.
-    fn recheck(&self, cx: &Context<'_>, id: i64) -> Result<(), Refusal> {
+    /// Checks the next watchers if users or roles have changed, and cancels those that are not permitted.
+    fn maybe_recheck(&mut self, cx: &mut Context<'_>) {
         let auth = cx.store.auth();
-        if !auth.is_enabled() || self.watches.get(&id).is_none_or(|watch| self.confirmations.confirm(watch)) {
-            return Ok(());
+        if std::mem::replace(&mut self.checked, auth.checked()) != auth.checked() {
+            self.unchecked_from = auth.is_enabled().then_some(i64::MIN);
         }
-        let (key, range_end) = cx.state.watches.watchers.keys_of(self.id.watcher(id)).unwrap_or_default();
-        auth.check_read(self.login.user(auth)?, &key, &range_end)
+        let Some(first) = self.unchecked_from else { return };
+
+        let user = self.login.user(auth).and_then(|user| auth.check_user(user).map(|()| user));
+        let mut ids = self.watches.range(first..).map(|(id, _)| *id);
+        let mut refused = Vec::new();
+        for id in ids.by_ref().take(RECHECKED_AT_ONCE) {
+            // A watcher without keys has met a compaction, and receives only that notice.
+            let Some((key, end)) = cx.state.watches.watchers.keys_of(self.id.watcher(id)) else { continue };
+            let permitted = user.clone().and_then(|user| auth.check_read(user, &key, &end));
+            refused.extend(permitted.err().map(|refusal| (id, refusal)));
+        }
+        self.unchecked_from = ids.next();
+
+        let Some((_, refusal)) = refused.first() else { return };
+        self.ready.push_back(WatchStep::Refused(refusal.clone()));
+        self.revoked = user.err();
+        for (id, refusal) in refused {
+            self.cancel(cx, id, reason_of(&refusal));
+        }
     }
 
     fn refuse(&mut self, cx: &Context<'_>, cancel_reason: String) {
@@ -391,26 +381,6 @@ impl WatchStream {
     /// a progress notification, so none may be sent until then.
     fn have_all_begun(&self, cx: &Context<'_>) -> bool {
         !cx.state.watches.has_future(self.id)
-    }
-}
-
-impl Confirmations {
-    /// Returns the time of the next catch-up for new watchers, if one is needed.
-    fn due(&self) -> Option<Time> {
-        (self.in_progress.is_none() && self.created > self.covered).then_some(self.retry_at)
-    }
-
-    /// Returns true if a catch-up begins now.
-    fn maybe_begin(&mut self, now: Time, has_denied: bool) -> bool {
-        let begins = self.in_progress.is_none() && has_denied || self.due().is_some_and(|due| due <= now);
-        if begins {
-            self.in_progress = Some(CatchUp { created: self.created, has_denied });
-        }
-        begins
-    }
-
-    fn confirm(&self, watch: &Watch) -> bool {
-        self.found.get(&watch.checked).is_some_and(|last| watch.number <= *last)
     }
 }
 

@@ -138,19 +138,6 @@ fn a_watch_that_an_outdated_member_has_permitted_receives_nothing_later() {
     assert!(ended.cancel_reason.contains("user name is empty"), "{ended:?}");
 }
 
-#[test]
-fn a_watch_that_began_before_permissions_were_enabled_continues() {
-    let cluster = Cluster::start(1);
-    let endpoint = cluster.endpoint(0);
-    put_surely(&endpoint, "b", "1");
-    let mut watch = Watch::prefix(&endpoint, "a", 0);
-    get_surely(&endpoint, "b");
-    enable(&endpoint);
-    let token = authenticate(&endpoint, "root", "secret").expect("a token");
-    put_as(&endpoint, &token);
-    assert_eq!(watch.values(1)[0].1, "2");
-}
-
 pub(crate) fn authenticate(endpoint: &str, name: &str, password: &str) -> Answer<String> {
     let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
     call(endpoint, "/etcdserverpb.Auth/Authenticate", &request, CALL)

@@ -24,6 +24,6 @@ situations! {
         AUTO_COMPACTED = "history compacted automatically",
         STALE_PERMISSIONS_REFUSED = "command refused by the log after permissions changed",
         REQUEST_DENIED = "request denied after a revocation",
-        WATCH_REVOKED = "unconfirmed watcher cancelled after a revocation",
+        WATCH_REVOKED = "watcher cancelled after a revocation",
     }
 }

@@ -5,8 +5,8 @@
 //!
 //! - No request succeeds that was forbidden from its beginning to its end.
 //! - No request is denied that was permitted for all of that time.
-//! - A watcher that was forbidden from its creation on receives no change from after the revocation. As in
-//!   etcd, an earlier watcher continues.
+//! - No watcher receives a change from after a revocation, whenever it was created.
+//! - A member that has applied a revocation cancels the user's watcher, even if its keys do not change.
 
 use super::ledger::revision_of;
 use super::{Caller, Output, ensure, root, situations};
@@ -49,6 +49,8 @@ struct User {
     /// Virtual time at which the last request began.
     began: u64,
     is_watching: bool,
+    /// True from the creation of its watcher until the cancellation.
+    has_watcher: bool,
 }
 
 /// The administrator's knowledge about a user.
@@ -65,7 +67,7 @@ enum Access {
 
 impl Users {
     pub(super) fn new(script: &Script) -> Users {
-        let user = User { access: Access::Unknown, began: 0, is_watching: false };
+        let user = User { access: Access::Unknown, began: 0, is_watching: false, has_watcher: false };
         Users { users: vec![user; script.users.into()], prepared: 0, changing: None, values: 0 }
     }
 
@@ -157,6 +159,7 @@ impl World<'_> {
 
     pub(super) fn act_as_user(&mut self, client: u16, rng: &mut Rng) {
         let (caller, login) = (Caller::User(client), Login::Certificate(name_of(client.into())));
+        self.check_idle_watcher(client);
         let user = &mut self.services.users.users[usize::from(client)];
         if self.services.host.is_busy(caller) {
             if user.is_watching && rng.chance(1, 4) {
@@ -166,6 +169,7 @@ impl World<'_> {
         }
         let choice = rng.below(7);
         (user.began, user.is_watching) = (self.run.now, choice == 0);
+        user.has_watcher = false;
         let Some(at) = self.any_member(rng).map(|index| (index, caller)) else { return };
         let put = self.services.users.new_put();
         let get = RangeRequest { key: put.key.clone(), ..RangeRequest::default() };
@@ -200,11 +204,24 @@ impl World<'_> {
         }
     }
 
+    fn check_idle_watcher(&mut self, client: u16) {
+        if let User { access: Access::Forbidden(_, revision), has_watcher: true, .. } =
+            self.services.users.users[usize::from(client)]
+            && let Some(index) = self.services.host.idle_at(Caller::User(client))
+        {
+            let checked = ensure(self.revisions_of(index).0 <= revision, || {
+                format!("n{} keeps a watcher of {} after its revocation", index + 1, name_of(client.into()))
+            });
+            self.require("permissions", checked);
+        }
+    }
+
     pub(super) fn on_user_output(&mut self, client: u16, output: Output) {
         let User { access, began, .. } = self.services.users.users[usize::from(client)];
         let (is_denied, has_succeeded) = match (&output, access) {
             (Output::Done(result), _) => (*result == Err(Refusal::PERMISSION_DENIED), result.is_ok()),
             (Output::Watched(response), access) => {
+                self.services.users.users[usize::from(client)].has_watcher = !response.canceled;
                 let is_denied = response.cancel_reason.contains(&*Refusal::PERMISSION_DENIED.message);
                 if is_denied && !response.created {
                     // The member's own users and roles have decided, which may be stale.
@@ -217,6 +234,9 @@ impl World<'_> {
         };
         let name = name_of(client.into());
         let checked = match access {
+            _ if has_succeeded && matches!(output, Output::Watched(_)) => {
+                Err(format!("a watcher of {name} received a change from after its revocation"))
+            }
             Access::Forbidden(since, _) if since < began => {
                 if is_denied {
                     self.run.reach(situations::REQUEST_DENIED);
