@@ -4,10 +4,12 @@ use super::driver::{damaged, no_space};
 use super::{Host, agent, groups};
 use crate::etcd::disk_alarm::reached_limit;
 use crate::etcd::groups::{is_outside_first, lacks_users};
-use crate::etcd::{Access, Audited, Client, Credentials, Member, Route, basic_authorization, joining};
+use crate::etcd::{
+    Access, Audited, Client, Credentials, Member, Route, basic_authorization, joining, revoked,
+};
 use crate::transport::Caller;
 use crate::transport::grpc::SEQUENCER;
-use crate::transport::http1::{self, Content, LimitReached};
+use crate::transport::http1::{self, ApiError, Content, LimitReached};
 use axum::body::Body;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION};
@@ -89,10 +91,11 @@ pub(super) fn response(reply: Reply) -> http::Response<Content> {
 
 pub(super) async fn read_body(member: &Member, body: Body) -> Result<Bytes, Reply> {
     let body = http1::body(body, member.config.request_size_max as usize, member.config.answer_timeout).await;
-    body.map_err(|error| Reply {
-        limit: error.response().extensions().get::<LimitReached>().map(|limit| limit.option),
-        ..Reply::text(error.outcome().0.as_u16(), error.message().to_owned())
-    })
+    body.map_err(reply_of)
+}
+
+fn reply_of(error: ApiError) -> Reply {
+    Reply { limit: error.limit, ..Reply::text(error.outcome().0.as_u16(), error.message().to_owned()) }
 }
 
 /// A parsed request.
@@ -122,12 +125,25 @@ impl<'a> Call<'a> {
         }
         // The model refuses the session id 0.
         let random = || synod_runtime::keys::random().map_or(0, u128::from_be_bytes);
-        let request = Request::new(host.site(), (rest, head.uri.query().unwrap_or_default()), body, &random)?;
+        let request =
+            Request::new(host.site(), (rest, head.uri.query().unwrap_or_default()), body.clone(), &random)?;
         let credentials =
             Credentials::new(caller, authorization(&head.headers, request.text("token")).as_ref());
         let client = Client { member: Rc::clone(&host.member), credentials };
-        let action = ENDPOINTS[position].parse(&request)?;
-        Ok((Call { host, client, route, target: rest.to_owned() }, Box::new(action)))
+        let call = Call { host, client, route, target: rest.to_owned() };
+
+        // The body and the filters are parsed only for a client that may use the endpoint.
+        if let Err(reply) = call.permit_subjects(Vec::new).await {
+            if reply.status == 403 {
+                let audited = Audited::begin(&call.client, route.name, false, call.target);
+                audited.refuse(&String::from_utf8_lossy(&reply.body));
+            }
+            return Err(reply);
+        }
+        if !route.name.ends_with("/v1/kv/") {
+            http1::check_json(&body, host.member.config.json_values_max).map_err(reply_of)?;
+        }
+        Ok((call, Box::new(ENDPOINTS[position].parse(&request)?)))
     }
 
     async fn run(mut self, action: Box<Action>) -> (Reply, Option<Index>) {
@@ -158,10 +174,12 @@ impl<'a> Call<'a> {
             Action::Write(command, _) => (Box::pin(self.write(&action, command)).await?, None),
             Action::Renew(id, _) => (Box::pin(self.renew(&action, *id)).await?, None),
             Action::Read(read, _) => {
+                let revoked = revoked(&host.member, async || self.permit(&action).await);
                 let answer = tokio::select! {
                     biased;
                     () = host.member.distrusted() => return Err(damaged()),
                     answer = host.read(read) => answer?,
+                    reply = revoked, if read.blocking.is_some() => return Err(reply),
                 };
                 // The permissions must be as new as the data.
                 self.permit(&action).await?;
@@ -217,13 +235,21 @@ impl<'a> Call<'a> {
     }
 
     async fn permit(&self, action: &Action) -> Result<(), Reply> {
+        self.permit_subjects(|| action.subjects()).await
+    }
+
+    /// Checks the permission of the endpoint, and those for the [subjects](Action::subjects).
+    async fn permit_subjects<'s>(
+        &self,
+        subjects: impl Fn() -> Vec<(Subject<'s>, bool)>,
+    ) -> Result<(), Reply> {
         let is_unchecked = !self.client.is_restricted() && self.host.member.is_state_trusted();
         if is_unchecked || self.route.access == Access::Open {
             return Ok(());
         }
         let permission = |auth: &Auth, user: Option<&str>| {
             self.route.access.check(auth, user)?;
-            action.subjects().into_iter().try_for_each(|(subject, writes)| {
+            subjects().into_iter().try_for_each(|(subject, writes)| {
                 let access = if writes { Type::Write } else { Type::Read };
                 match subject {
                     Subject::Key(key) => auth.check_consul_keys(user, (key, b""), access),

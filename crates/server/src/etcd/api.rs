@@ -9,7 +9,7 @@ use crate::transport::grpc::{self, Accepted, Bounds, Handling, Responder};
 use crate::transport::{Caller, policy};
 use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::{DowngradeInfo, MoveLeaderRequest, ResponseHeader, StatusResponse};
-use synod_etcd::service::{HostCall, MembersCall, Rpc, RpcKind};
+use synod_etcd::service::{HostCall, Login, MembersCall, Rpc, RpcKind};
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
 use synod_protocols::log::MembershipChange;
@@ -54,7 +54,7 @@ pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWri
 }
 
 /// Executes a call that is permitted now, and that needs files, links or secrets.
-pub(super) fn execute(member: &Rc<Member>, call: HostCall, recipient: Recipient) {
+pub(super) fn execute(member: &Rc<Member>, call: HostCall, login: Login, recipient: Recipient) {
     match call {
         HostCall::Members(MembersCall::Remove(remove))
             if has_leader(member) && removal::needs_check(member, &remove) =>
@@ -70,7 +70,7 @@ pub(super) fn execute(member: &Rc<Member>, call: HostCall, recipient: Recipient)
         },
         HostCall::Authenticate(request) => auth::serve_login(member, request, recipient),
         HostCall::Status => recipient.responder.answer(&status(member)),
-        HostCall::Snapshot => snapshot::send(member, recipient.responder),
+        HostCall::Snapshot => snapshot::send(member, login, recipient.responder),
         HostCall::Defragment => defragment::serve(member, recipient.responder),
         HostCall::Alarm(request) => alarms::serve(member, request, recipient.responder),
     }

@@ -79,8 +79,8 @@ impl Drop for Audited {
     }
 }
 
-/// Reports the refusal of a streamed call, if it is about access.
-pub(super) fn refused(client: &Client, route: &'static str, refusal: &Refusal) {
+/// Reports the refusal of a streamed or undecoded call, if it is about access.
+pub(crate) fn refused(client: &Client, route: &'static str, refusal: &Refusal) {
     Audited::begin(client, route, false, String::new()).end_call(Some(refusal));
 }
 

@@ -43,7 +43,7 @@ mod watch;
 
 pub(crate) use audit::Audited;
 pub use auth::basic_authorization;
-pub(crate) use auth::{Credentials, Identity};
+pub(crate) use auth::{Credentials, Identity, revoked};
 pub(crate) use calls::{EtcdService, Machine, ProcessEvent, refusal_of};
 pub(crate) use client::{Client, Permission};
 pub(crate) use consul::ConsulState;

@@ -65,6 +65,7 @@ impl Service for EtcdService {
         }
         member.service_mut().state.on_applied(core.state_mut().store_mut());
         watch::maybe_wake(member);
+        member.service().auth.follow(core.state().users().checked());
         // Its task runs after this turn, and so after all replies.
         member.service().zookeeper.wake.notify_one();
         Ok(())

@@ -8,7 +8,7 @@ use crate::engine::InFiles;
 use crate::etcd::api::MINOR_VERSION;
 use crate::etcd::calls::Machine;
 use crate::etcd::export::Exporter;
-use crate::etcd::{Member, integrity};
+use crate::etcd::{Member, integrity, revoked};
 use crate::transport::grpc::{Disconnected, Messages, Responder};
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
@@ -21,6 +21,7 @@ use std::rc::Rc;
 use std::sync::mpsc as replies;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_etcd::proto::etcdserverpb::SnapshotResponse;
+use synod_etcd::service::Login;
 use synod_etcd::{Code, Limit, Refusal};
 use synod_replica::disk_space::Reserve;
 use synod_replica::{Part, StateMachine};
@@ -110,14 +111,14 @@ impl Sink<'_> {
 }
 
 /// Answers a request for a snapshot, in a task of its own.
-pub(super) fn send(member: &Rc<Member>, responder: Responder) {
+pub(super) fn send(member: &Rc<Member>, login: Login, responder: Responder) {
     let member = Rc::clone(member);
     spawn_local(async move {
-        Exporter::during(&member, async |exporter| respond(&member, exporter, responder).await).await;
+        Exporter::during(&member, async |exporter| respond(&member, exporter, &login, responder).await).await;
     });
 }
 
-async fn respond(member: &Member, exporter: &Exporter<'_>, responder: Responder) {
+async fn respond(member: &Member, exporter: &Exporter<'_>, login: &Login, responder: Responder) {
     let snapshot = match open(member, exporter).await {
         Ok(opened) => opened,
         Err(refusal) => {
@@ -127,7 +128,17 @@ async fn respond(member: &Member, exporter: &Exporter<'_>, responder: Responder)
         }
     };
     let Ok(mut messages) = responder.stream() else { return };
-    match send_while_trusted(member, exporter, snapshot, Sink::Client(&mut messages)).await {
+    let permit = async || {
+        let state = member.state();
+        let auth = state.users();
+        if auth.is_enabled() { auth.check_admin(login.user(auth)?) } else { Ok(()) }
+    };
+    let sent = tokio::select! {
+        biased;
+        refusal = revoked(member, permit) => Err(Some(refusal)),
+        sent = send_while_trusted(member, exporter, snapshot, Sink::Client(&mut messages)) => sent,
+    };
+    match sent {
         Ok(()) => {
             member.service_mut().backups.last_sent = Some(SystemTime::now());
             messages.end();

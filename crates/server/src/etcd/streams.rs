@@ -34,12 +34,15 @@ pub(super) fn open(member: &Rc<Member>, call: StreamedCall<Rpc>, caller: &Caller
             }
             match rpc.kind {
                 RpcKind::Health { follows } => {
-                    health::serve(member, only_message(&mut requests).await?, follows, &mut responses).await
+                    let message = only_message(&client, rpc, &mut requests).await?;
+                    health::serve(member, message, follows, &mut responses).await
                 }
-                RpcKind::Watch => watch::serve(&client, &mut requests, &mut responses).await,
+                RpcKind::Watch => {
+                    watch::serve(&client, rpc.route.access, &mut requests, &mut responses).await
+                }
                 RpcKind::Pipelined => pipeline(&client, rpc, &mut requests, &mut responses).await,
                 RpcKind::Unary | RpcKind::Waiting => {
-                    let message = only_message(&mut requests).await?;
+                    let message = only_message(&client, rpc, &mut requests).await?;
                     serve(driver.insert(begin(&client, rpc, message, &responses)), &mut responses).await
                 }
             }
@@ -68,9 +71,10 @@ pub(super) fn open(member: &Rc<Member>, call: StreamedCall<Rpc>, caller: &Caller
     });
 }
 
-async fn only_message(requests: &mut Requests) -> Result<Bytes, Option<Refusal>> {
+async fn only_message(client: &Client, rpc: Rpc, requests: &mut Requests) -> Result<Bytes, Option<Refusal>> {
     let missing = || Refusal::new(Code::Internal, "grpc: the call has no message: send exactly one");
-    Ok(requests.next().await?.ok_or_else(missing)?)
+    let payload = requests.next().await?.ok_or_else(missing)?;
+    Ok(client.unpack(rpc.route.access, requests, payload).await?)
 }
 
 /// Waits until the member has no leader: at once if there is none now, later only if none is found for some
@@ -115,7 +119,8 @@ async fn pipeline(
     while is_open || !calls.is_empty() {
         tokio::select! {
             request = requests.next(), if is_open && calls.len() < PIPELINED_MAX => match request? {
-                Some(message) => {
+                Some(payload) => {
+                    let message = client.unpack(rpc.route.access, requests, payload).await?;
                     let mut driver = begin(client, rpc, message, responses);
                     calls.push_back(async move { next_response(&mut driver).await });
                 }

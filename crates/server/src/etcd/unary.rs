@@ -5,9 +5,10 @@
 
 use super::driver::{self, Driver, Output};
 use super::session::{self, ETCD_STORE, NEW, Seal, Session, SessionError, WAIT, draw_secret};
-use super::{Audited, Client, Credentials, Member, api, auth, integrity, refusal_of};
+use super::{Audited, Client, Credentials, Member, api, audit, auth, integrity, refusal_of};
 use crate::transport::Caller;
-use crate::transport::grpc::{self, Responder};
+use crate::transport::grpc::{self, Payload, Responder};
+use bytes::Bytes;
 use http::HeaderValue;
 use std::future::pending;
 use std::rc::Rc;
@@ -32,9 +33,45 @@ pub(super) struct Recipient {
 }
 
 /// Begins a call once its user and its session are known. Most calls need not wait for that.
-pub(super) fn begin(member: &Rc<Member>, call: grpc::Call<Rpc>, caller: &Caller) {
-    let grpc::Call { method: rpc, message, responder, deadline, session, sequencer, token } = call;
-    let client = Client { member: Rc::clone(member), credentials: Credentials::new(caller, token.as_ref()) };
+pub(super) fn begin(member: &Rc<Member>, mut call: grpc::Call<Rpc>, caller: &Caller) {
+    let credentials = Credentials::new(caller, call.token.as_ref());
+    let client = Client { member: Rc::clone(member), credentials };
+    let access = call.method.route.access;
+    let message = match call.payload.unpack_if_small().transpose() {
+        Some(message) => message,
+        None if client.check_large(access).is_ok() => call.responder.unpack(&call.payload),
+        None => {
+            spawn_local(async move {
+                let message = unpack_large(&client, access, &call.payload, &mut call.responder).await;
+                begin_unpacked(client, call, message);
+            });
+            return;
+        }
+    };
+    begin_unpacked(client, call, message);
+}
+
+async fn unpack_large(
+    client: &Client,
+    access: Access,
+    payload: &Payload,
+    responder: &mut Responder,
+) -> Result<Bytes, Refusal> {
+    responder.hold_request()?;
+    client.admit_large(access).await?;
+    responder.unpack(payload)
+}
+
+fn begin_unpacked(client: Client, call: grpc::Call<Rpc>, message: Result<Bytes, Refusal>) {
+    let grpc::Call { method: rpc, responder, deadline, session, sequencer, .. } = call;
+    let member = &client.member;
+    let message = match message {
+        Ok(message) => message,
+        Err(refusal) => {
+            audit::refused(&client, rpc.route.name, &refusal);
+            return api::refuse(member, responder, &refusal);
+        }
+    };
     let login = client.credentials.login(member);
     // A client that asks for a new token may still send its old one.
     let is_verified = rpc.route.access == Access::Open || login.user(member.state().store().auth()).is_ok();
@@ -185,6 +222,7 @@ pub(super) async fn until(deadline: Option<Time>) {
 /// Executes a permitted call that needs more than the service. It begins again if users or roles change
 /// before it has done anything.
 fn serve(member: &Rc<Member>, call: Call, served: HostCall, mut recipient: Recipient) {
+    let login = call.login().clone();
     if call.restarts() {
         let (member, Recipient { deadline, session, .. }) = (Rc::clone(member), &recipient);
         let (deadline, session) = (*deadline, *session);
@@ -192,7 +230,7 @@ fn serve(member: &Rc<Member>, call: Call, served: HostCall, mut recipient: Recip
             resume(member, call, None, Recipient { responder, deadline, session });
         });
     }
-    api::execute(member, served, recipient);
+    api::execute(member, served, login, recipient);
 }
 
 fn respond(member: &Member, recipient: Recipient, result: Result<Response, Refusal>) {

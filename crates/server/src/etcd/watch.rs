@@ -8,7 +8,7 @@ use futures_util::future::OptionFuture;
 use std::collections::HashMap;
 use std::rc::Rc;
 use synod_etcd::Refusal;
-use synod_etcd::service::{StreamId, WatchStep, WatchStream, decode};
+use synod_etcd::service::{Access, StreamId, WatchStep, WatchStream, decode};
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
 use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
@@ -76,6 +76,7 @@ fn wake_some(member: &Member) -> bool {
 /// Serves a client's stream of watches.
 pub(super) async fn serve(
     client: &Client,
+    access: Access,
     requests: &mut Requests,
     responses: &mut Messages,
 ) -> Result<(), Option<Refusal>> {
@@ -84,16 +85,22 @@ pub(super) async fn serve(
     let mut stream = WatchStream::open(&mut member.service_mut().state, login, clock::now());
     let mut subscription = Subscription::new(member, stream.id(), Some(Rc::clone(&connection)));
     let mut is_open = true;
+    let mut was_restricted = client.is_restricted();
     let mut catching_up: Option<JoinHandle<Result<(), Refusal>>> = None;
     for steps in 1_usize.. {
         if steps.is_multiple_of(STEPS_AT_ONCE) {
             yield_now().await;
         }
+        // A password that came before authentication was enabled has not been verified.
+        if !std::mem::replace(&mut was_restricted, client.is_restricted()) && was_restricted {
+            Box::pin(client.credentials.verify(member)).await?;
+            stream.log_in(client.credentials.login(member));
+        }
         let takes_requests = is_open && stream.takes_requests();
         tokio::select! {
             request = requests.next(), if takes_requests => match request? {
-                Some(message) => {
-                    let request = decode(message)?;
+                Some(payload) => {
+                    let request = decode(client.unpack(access, requests, payload).await?)?;
                     // The member may have been too far behind to know the token.
                     stream.log_in(client.credentials.login(member));
                     with_context(member, |cx| stream.on_request(cx, request))?;

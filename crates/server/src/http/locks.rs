@@ -99,6 +99,7 @@ pub(super) async fn renew(call: &Call) -> Answer {
     let (until, mut seen) = (clock::now() + wait.min(remaining / 2).min(WAIT_MAX), None);
     loop {
         if seen.replace(member.applied_index()) != Some(member.applied_index()) {
+            permit(call, call.parameter("lock")).await?;
             status = find(call)?;
         }
         if status.sequencer.is_some() || clock::now() >= until || member.is_stopping() {

@@ -207,7 +207,7 @@ async fn handle(
 /// Executes a request if its user may make it.
 async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answer {
     groups::require_added(call)?;
-    if groups::is_foreign(call) {
+    if groups::is_foreign(call).await? {
         return Box::pin(groups::pass_on(call)).await;
     }
     if let Some(answer) = relay::maybe_pass_on(call).await {
@@ -215,6 +215,11 @@ async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answ
     }
     access::admit(call).await?;
     locks::require_guarded(call)?;
+    // Synod itself writes these bodies, and cannot split them to fit this member's limit.
+    let exempt = [link::PATH, "/v1/participant/messages", "/v1/zookeeper/import"];
+    if !exempt.iter().any(|path| call.route.name.ends_with(path)) {
+        http1::check_json(&call.body, call.member().config.json_values_max)?;
+    }
     let answer = handler(call).await;
     history::count(call, &answer);
     if call.method == Method::GET {

@@ -3,7 +3,7 @@
 use super::Call;
 #[cfg(test)]
 use super::openapi::{answer, operation, page};
-use crate::etcd::Member;
+use crate::etcd::{Member, revoked};
 use crate::transactions::endpoints;
 use crate::transport::http1::{Content, text};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -97,14 +97,16 @@ pub(super) fn events(call: &Call) -> Response<Content> {
     let (client, access) = (call.client.clone(), call.route.access);
     let (permitted, receiver) = mpsc::channel(1);
     spawn_local(async move {
+        let permit = async || client.permit_locally(&|auth, user| access.check(auth, user)).await;
         let forward = async {
             while let Some(event) = events.recv().await
-                && client.permit_locally(&|auth, user| access.check(auth, user)).await.is_ok()
+                && permit().await.is_ok()
                 && permitted.send(event).await.is_ok()
             {}
         };
         tokio::select! {
             () = permitted.closed() => {}
+            _ = revoked(&client.member, &permit) => {}
             () = forward => {}
         }
     });

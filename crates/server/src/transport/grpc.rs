@@ -9,6 +9,7 @@ mod foreign;
 mod messages;
 mod requests;
 
+pub(crate) use compression::Payload;
 pub(crate) use foreign::ForeignCall;
 pub(crate) use messages::{Disconnected, Messages};
 pub(crate) use requests::{Requests, StreamedCall};
@@ -55,7 +56,7 @@ const ANSWER_AT_ONCE_BYTES: usize = 64 << 10;
 /// Minimum size in bytes of a message that counts as incomplete while its call waits. Smaller ones, such as
 /// lease renewals, need no room.
 const HELD_MESSAGE_BYTES_MIN: usize = 4 << 10;
-/// Maximum number of messages that a connection decompresses before other tasks run.
+/// Maximum number of compressed messages that a connection passes on before other tasks run.
 const DECOMPRESSIONS_MAX: usize = 4;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -88,7 +89,7 @@ pub(crate) struct Bounds {
 /// A complete incoming call.
 pub(crate) struct Call<M> {
     pub(crate) method: M,
-    pub(crate) message: Bytes,
+    pub(crate) payload: Payload,
     pub(crate) responder: Responder,
     /// Time at which the client stops waiting.
     pub(crate) deadline: Option<Time>,
@@ -346,27 +347,12 @@ impl<M> Incoming<M> {
         body_max: usize,
     ) -> Option<Call<M>> {
         let Incoming { method, respond, encoding, deadline, session, sequencer, token, counted, .. } = self;
-        let begun = frame.and_then(|frame| {
-            let (request, message) = (client.begin()?, frame.slice(PREFIX_BYTES..));
-            let is_compressed = is_compressed(&frame);
-            Ok((
-                request,
-                if is_compressed { encoding.decompress(&message, body_max)? } else { message },
-                is_compressed,
-            ))
-        });
-        match begun {
-            Ok((request, message, was_compressed)) => {
-                let held =
-                    (message.len() >= HELD_MESSAGE_BYTES_MIN).then(|| (Held::new(client), message.len()));
-                let mut responder =
+        match frame.and_then(|frame| Ok((client.begin()?, Payload::new(&frame, encoding, body_max)))) {
+            Ok((request, payload)) => {
+                let held = held_message(client, payload.bytes.len());
+                let responder =
                     Responder { respond, session: None, told: None, again: None, request, counted, held };
-                // A compressed request costs its client little, so it counts from the start.
-                if was_compressed && let Err(refusal) = responder.hold_request() {
-                    responder.refuse(&refusal);
-                    return None;
-                }
-                Some(Call { method, message, responder, deadline, session, sequencer, token })
+                Some(Call { method, payload, responder, deadline, session, sequencer, token })
             }
             Err(refusal) => {
                 refuse_counted(respond, counted, &refusal?);
@@ -444,6 +430,10 @@ impl<M> Incoming<M> {
     }
 }
 
+fn held_message(client: &Rc<ClientConnection>, bytes: usize) -> Option<(Held, usize)> {
+    (bytes >= HELD_MESSAGE_BYTES_MIN).then(|| (Held::new(client), bytes))
+}
+
 fn is_compressed(frame: &[u8]) -> bool {
     frame.first().is_some_and(|flag| *flag != 0)
 }
@@ -503,6 +493,16 @@ impl Responder {
 
     pub(crate) fn connection(&self) -> Rc<ClientConnection> {
         Rc::clone(self.request.connection())
+    }
+
+    /// Returns the call's message. A compressed one costs its client little, so it counts from now on.
+    pub(crate) fn unpack(&mut self, payload: &Payload) -> Result<Bytes, Refusal> {
+        let message = payload.unpack()?;
+        if payload.encoding.is_some() {
+            self.held = held_message(self.request.connection(), message.len());
+            self.hold_request()?;
+        }
+        Ok(message)
     }
 
     /// Counts a large request as incomplete until its response, because it may stay in memory for long.

@@ -167,6 +167,31 @@ pub(crate) async fn body(
     }
 }
 
+/// Refuses JSON with more than `values_max` values before it is parsed, because each value may take some
+/// hundred bytes of memory.
+pub(crate) fn check_json(body: &[u8], values_max: usize) -> Result<(), ApiError> {
+    if body.len() <= values_max || count_json_values(body) <= values_max {
+        return Ok(());
+    }
+    let why = format!("the body has more than {values_max} JSON values: split it, or raise json-values-max");
+    Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(Limit::JsonValues.name()))
+}
+
+fn count_json_values(json: &[u8]) -> usize {
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b'{' | b'[' | b',' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
 pub(crate) fn text(status: StatusCode, text: &str) -> Response<Content> {
     respond(status, "text/plain; charset=utf-8", format!("{text}\n"))
 }

@@ -21,7 +21,7 @@ fn member() -> (Cluster, String) {
     (cluster, endpoint)
 }
 
-fn compressed_frame(request: &impl Message) -> Bytes {
+pub(crate) fn compressed_frame(request: &impl Message) -> Bytes {
     let (plain, mut packed) = (request.encode_to_vec(), Vec::new());
     flate2::read::GzEncoder::new(&*plain, flate2::Compression::fast())
         .read_to_end(&mut packed)

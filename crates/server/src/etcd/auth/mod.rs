@@ -23,7 +23,7 @@ use synod_protocols::Time;
 use synod_runtime::os::clock;
 use synod_runtime::task::spawn_local;
 use tokens::{Token, Used};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -42,18 +42,43 @@ pub(super) struct Logins {
     used: Used,
     verified: Verified,
     hashes: Arc<Semaphore>,
+    /// The result of [`checked`] after the last turn.
+    users: watch::Sender<Option<u64>>,
+}
+
+impl Logins {
+    /// Wakes the callers of [`revoked`] if users or roles have changed.
+    pub(super) fn follow(&self, checked: Option<u64>) {
+        self.users.send_if_modified(|before| std::mem::replace(before, checked) != checked);
+    }
 }
 
 impl Default for Logins {
     fn default() -> Logins {
         let hashes = Arc::new(Semaphore::new(HASHES_AT_ONCE));
-        Logins { used: Used::default(), verified: Verified::default(), hashes }
+        Logins {
+            used: Used::default(),
+            verified: Verified::default(),
+            hashes,
+            users: watch::Sender::new(None),
+        }
     }
 }
 
 /// Returns the revision of users and roles at this member, if permissions are checked.
 pub(super) fn checked(member: &Member) -> Option<u64> {
     member.state().store().auth().checked()
+}
+
+/// Waits until `permit` fails, and returns its error. It runs now, and after each change of users or roles.
+pub(crate) async fn revoked<E>(member: &Member, permit: impl AsyncFn() -> Result<(), E>) -> E {
+    let mut users = member.service().auth.users.subscribe();
+    loop {
+        if let Err(error) = permit().await {
+            return error;
+        }
+        users.changed().await.expect("the member has the sender");
+    }
 }
 
 /// Responds with a token for a user's name and password.

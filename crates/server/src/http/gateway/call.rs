@@ -1,16 +1,17 @@
 //! gRPC client of this member, over a connection in memory.
 
-use crate::etcd::{Member, api};
+use crate::etcd::{Client, Credentials, Member, api, audit};
 use crate::http::decoded;
 use crate::transport::Caller;
 use crate::transport::grpc::{HEADER_READ_FACTOR, SEQUENCER};
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
+use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use prost_reflect::MethodDescriptor;
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::LocalKey;
+use synod_etcd::service::Rpc;
 use synod_etcd::{Code, Limit, Refusal};
 use synod_http::grpc::{Answers, Connection, Limits, NoAnswer, frame_encoded};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -77,20 +78,17 @@ impl Responses {
         let limits = Limits { stream_window, connection_window: WINDOW_BYTES, message_max: usize::MAX };
         let mut connection =
             Connection::new(near, "http://localhost".into(), limits).await.map_err(stopped)?;
-        let passed_on = PASSED_ON.into_iter().filter_map(|name| {
-            // etcd's gateway takes metadata with this prefix.
-            let value = headers.get(&name).or_else(|| headers.get(format!("grpc-metadata-{name}")))?;
-            Some((name, value.clone()))
-        });
+        let passed_on = PASSED_ON
+            .into_iter()
+            .filter_map(|name| metadata(headers, &name).map(|value| (name, value.clone())));
         // HTTP/2 would close the connection for very large headers, as if the member had stopped.
         let bytes: usize = passed_on.clone().map(|(_, value)| value.len()).sum();
         if bytes > HEADER_READ_FACTOR * member.config.header_size_max as usize {
             return Err(headers_too_large());
         }
         connection.metadata.extend(passed_on);
-        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let frames = requests.into_iter().map(|request| frame_encoded(&request));
-        let (_, answers) = connection.send(&path, frames, true).await.map_err(stopped)?;
+        let (_, answers) = connection.send(&path(method), frames, true).await.map_err(stopped)?;
         Ok(Responses {
             _room: room,
             _long_room: long_room,
@@ -115,6 +113,28 @@ impl Responses {
             None => outcome(self.answers.headers()).map(|()| None),
         }
     }
+}
+
+/// Checks that a client may have a large body parsed. The gRPC call checks its content.
+pub(super) async fn admit_large(
+    member: &Rc<Member>,
+    caller: &Caller,
+    method: &MethodDescriptor,
+    headers: &HeaderMap,
+) -> Result<(), Refusal> {
+    let route = Rpc::of(&path(method))?.route;
+    let credentials = Credentials::new(&caller.without_certificate(), metadata(headers, &AUTHORIZATION));
+    let client = Client { member: Rc::clone(member), credentials };
+    client.admit_large(route.access).await.inspect_err(|refusal| audit::refused(&client, route.name, refusal))
+}
+
+fn path(method: &MethodDescriptor) -> String {
+    format!("/{}/{}", method.parent_service().full_name(), method.name())
+}
+
+fn metadata<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
+    // etcd's gateway takes metadata with this prefix.
+    headers.get(name).or_else(|| headers.get(format!("grpc-metadata-{name}")))
 }
 
 /// Waits for a place in a room with `places_max` places.

@@ -20,6 +20,7 @@ use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use serde_json::json;
 use std::rc::Rc;
+use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
 use synod_etcd::{Code, Limit, Refusal};
 use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc;
@@ -65,6 +66,9 @@ async fn forward(
             None => Refusal::new(Code::InvalidArgument, error.message().to_owned()),
         },
     )?;
+    if body.len() > SMALL_MESSAGE_BYTES_MAX {
+        call::admit_large(member, caller, method, &head.headers).await?;
+    }
     let values_max = member.config.json_values_max;
     let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await?;
     if let Some(streamed) = range::streamed_method(method, &requests) {

@@ -1,6 +1,7 @@
 //! Conversion between JSON and protobuf, in the forms of etcd: 64-bit numbers are strings, bytes are base64,
 //! and fields with default values are omitted.
 
+use crate::transport::http1::check_json;
 use bytes::Bytes;
 use prost::Message;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions};
@@ -28,8 +29,7 @@ pub(crate) fn requests(
         let text = format!("the body has more than {limit} {what}: split it, or raise json-values-max");
         Refusal::new(Code::InvalidArgument, text).at(Limit::JsonValues)
     };
-    // Keys and values are base64, which has none of these characters.
-    if body.iter().filter(|byte| matches!(byte, b'{' | b'[' | b',')).count() > values_max {
+    if check_json(body, values_max).is_err() {
         return Err(too_many(values_max, "JSON values"));
     }
     let form = method.input();

@@ -82,24 +82,25 @@ pub(super) fn require_added(call: &Call) -> Result<(), ApiError> {
 }
 
 /// True if this member belongs to another group, and the first one must serve the request.
-pub(super) fn is_foreign(call: &Call) -> bool {
+pub(super) async fn is_foreign(call: &Call) -> Result<bool, ApiError> {
     let member = call.member();
     if !is_outside_first(member) {
-        return false;
+        return Ok(false);
     }
     let is_known = |name: &str| keyspaces::known(member, name).is_ok();
     let is_served = match call.route.name {
-        name if !name.contains("/v1/") || name.ends_with(link::PATH) => return false,
-        "GET /v1/zookeeper/connections" => return false,
-        _ if call.headers.contains_key("synod-sequencer") => false,
+        name if !name.contains("/v1/") || name.ends_with(link::PATH) => return Ok(false),
+        "GET /v1/zookeeper/connections" => return Ok(false),
+        _ if call.headers.contains_key("synod-sequencer") || lacks_users(member) || !is_live(call) => false,
         "POST /v1/transactions" => {
+            super::access::permit_route(call).await?;
             let body: Participants = serde_json::from_slice(&call.body).unwrap_or_default();
             body.branches.iter().all(|branch| is_known(&branch.participant))
         }
         name if name.contains("{keyspace}/") => is_known(call.parameter("keyspace")),
         name => name.contains(" /v1/transactions"),
     };
-    !is_served || lacks_users(member) || !is_live(call)
+    Ok(!is_served)
 }
 
 fn is_live(call: &Call) -> bool {

@@ -4,7 +4,46 @@ use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use http::HeaderMap;
 use std::io::Read;
+use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
 use synod_etcd::{Code, Limit, Refusal};
+use synod_http::grpc::PREFIX_BYTES;
+
+/// A message as it has arrived. It stays compressed until its receiver has checked the client.
+pub(crate) struct Payload {
+    pub(super) bytes: Bytes,
+    /// `None` if the message is not compressed.
+    pub(super) encoding: Option<Encoding>,
+    plain_bytes_max: usize,
+}
+
+impl Payload {
+    pub(super) fn new(frame: &Bytes, encoding: Encoding, plain_bytes_max: usize) -> Payload {
+        let encoding = super::is_compressed(frame).then_some(encoding);
+        Payload { bytes: frame.slice(PREFIX_BYTES..), encoding, plain_bytes_max }
+    }
+
+    /// Returns the message if it is so small that any client may have it decoded.
+    pub(crate) fn unpack_if_small(&self) -> Result<Option<Bytes>, Refusal> {
+        if self.bytes.len() > SMALL_MESSAGE_BYTES_MAX {
+            return Ok(None);
+        }
+        match self.unpack_up_to(SMALL_MESSAGE_BYTES_MAX) {
+            Err(refusal) if refusal.limit == Some(Limit::RequestSize) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    pub(super) fn unpack(&self) -> Result<Bytes, Refusal> {
+        self.unpack_up_to(self.plain_bytes_max)
+    }
+
+    fn unpack_up_to(&self, bytes_max: usize) -> Result<Bytes, Refusal> {
+        match self.encoding {
+            Some(encoding) => encoding.decompress(&self.bytes, bytes_max),
+            None => Ok(self.bytes.clone()),
+        }
+    }
+}
 
 /// Compression of those messages of a call that are marked as compressed.
 #[derive(Clone, Copy)]
@@ -23,7 +62,7 @@ impl Encoding {
     }
 
     /// Decompresses a message of at most `bytes_max` bytes.
-    pub(super) fn decompress(self, message: &[u8], bytes_max: usize) -> Result<Bytes, Refusal> {
+    fn decompress(self, message: &[u8], bytes_max: usize) -> Result<Bytes, Refusal> {
         let Encoding::Gzip = self else {
             let text = "grpc: the message's compression is not supported: use gzip, or none";
             return Err(Refusal::new(Code::Unimplemented, text));

@@ -1,8 +1,8 @@
 //! Calls with any number of messages in both directions.
 
 use super::{
-    Encoding, HELD_MESSAGE_BYTES_MIN, Incoming, Messages, NEEDS_LEADER, is_compressed, refuse_counted,
-    too_long,
+    Encoding, HELD_MESSAGE_BYTES_MIN, Incoming, Messages, NEEDS_LEADER, Payload, is_compressed,
+    refuse_counted, too_long,
 };
 use crate::transport::limits::{ClientConnection, Held, too_many_incomplete};
 use bytes::{Bytes, BytesMut};
@@ -72,17 +72,14 @@ impl Requests {
     /// # Errors
     /// A refusal if the message is invalid or if there are too many incomplete ones, and `None` if the client
     /// has disconnected.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Option<Refusal>> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Payload>, Option<Refusal>> {
         loop {
             if is_compressed(&self.received) {
                 // A few bytes can cause much work, so other tasks run first.
                 tokio::task::yield_now().await;
             }
             let message = self.take_message()?;
-            let kept = message.as_ref().map(Bytes::len).filter(|len| *len >= HELD_MESSAGE_BYTES_MIN);
-            if !self.held.set(self.received.len() + kept.unwrap_or(0)) {
-                return Err(Some(too_many_incomplete()));
-            }
+            self.hold(message.as_ref().map_or(0, |payload| payload.bytes.len()))?;
             if message.is_some() {
                 return Ok(message);
             }
@@ -101,7 +98,19 @@ impl Requests {
         }
     }
 
-    fn take_message(&mut self) -> Result<Option<Bytes>, Refusal> {
+    /// Returns the content of the last message.
+    pub(crate) fn unpack(&mut self, payload: &Payload) -> Result<Bytes, Refusal> {
+        let message = payload.unpack()?;
+        self.hold(message.len())?;
+        Ok(message)
+    }
+
+    fn hold(&mut self, message_bytes: usize) -> Result<(), Refusal> {
+        let kept = if message_bytes >= HELD_MESSAGE_BYTES_MIN { message_bytes } else { 0 };
+        if self.held.set(self.received.len() + kept) { Ok(()) } else { Err(too_many_incomplete()) }
+    }
+
+    fn take_message(&mut self) -> Result<Option<Payload>, Refusal> {
         let Some(prefix) = self.received.first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
         let len = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
         if let Some(refusal) = too_long(len, self.message_max) {
@@ -111,11 +120,6 @@ impl Requests {
             return Ok(None);
         }
         let frame = self.received.split_to(PREFIX_BYTES + len).freeze();
-        let message = frame.slice(PREFIX_BYTES..);
-        Ok(Some(if is_compressed(&frame) {
-            self.encoding.decompress(&message, self.message_max)?
-        } else {
-            message
-        }))
+        Ok(Some(Payload::new(&frame, self.encoding, self.message_max)))
     }
 }

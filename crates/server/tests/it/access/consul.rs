@@ -1,7 +1,7 @@
 //! Consul's tokens.
 
 use super::*;
-use crate::consul::{address, dig, open_ports};
+use crate::consul::{address, await_blocked, dig, open_ports};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use synod_consul::api::ENDPOINTS;
@@ -83,4 +83,34 @@ fn a_token_reaches_only_the_keys_of_its_user() {
     ] {
         assert_eq!(is_permitted(&cluster, "app:app", line, body), expected, "{line} {body}");
     }
+}
+
+#[test]
+fn a_body_is_parsed_only_with_the_permission_and_up_to_a_number_of_values() {
+    let (cluster, _) = start();
+    let status = |token, target, body: &str| {
+        until(target, || {
+            let answer = ask(address(&cluster.configs[0]), "PUT", target, &[("x-consul-token", token)], body);
+            Some(answer.status).filter(|status| *status != 429)
+        })
+    };
+    let statuses = ["", "app:app", "root:root"].map(|token| status(token, "/v1/agent/check/register", "{"));
+    assert_eq!(statuses, [403, 403, 400]);
+
+    let many = json!({"Unknown": vec![0; 100_001]}).to_string();
+    assert_eq!(status("root:root", "/v1/agent/check/register", &many), 413);
+    assert_eq!(status("root:root", "/v1/kv/raw", &many), 200);
+}
+
+#[test]
+fn a_revocation_ends_a_blocking_query() {
+    let (cluster, root) = start();
+    root.set("app", &[prefix("a", Type::Read)]);
+    let endpoint = address(&cluster.configs[0]).to_owned();
+    let app = root.user("app").at(&endpoint);
+    let query = std::thread::spawn(move || app.get("/v1/kv/a?index=999&wait=10m").status);
+    await_blocked(&cluster.configs[0], 1);
+    root.set("app", &[]);
+    until("the query ends", || query.is_finished().then_some(()));
+    assert_eq!(query.join().expect("an answer"), 403);
 }

@@ -7,6 +7,8 @@ mod groups;
 mod joining;
 mod keyspaces;
 mod new_member;
+mod parsing;
+mod revocation;
 mod sagas;
 mod table;
 

@@ -33,7 +33,8 @@ impl Stream {
         Stream::begin(endpoint, method, &[], Some(super::framed(request)))
     }
 
-    fn begin(
+    /// Opens a call with metadata, and with the frame of its first request if there is one.
+    pub fn begin(
         endpoint: &str,
         method: &str,
         metadata: &[(&'static str, &str)],
