@@ -51,6 +51,7 @@ fn a_scenario_is_a_pure_function_of_its_seed() {
 /// Runs the whole matrix with few seeds per cell. The next test searches for the expected violations with
 /// more seeds.
 #[test]
+#[ignore = "a long campaign"]
 fn all_commit_protocols_keep_their_guarantees_under_every_fault() {
     for protocol in Protocol::ALL {
         for fault in Faults::rows(&FAULTS) {

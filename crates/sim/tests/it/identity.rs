@@ -110,6 +110,7 @@ fn a_member_detects_a_truncated_or_missing_segment_itself() {
 
 /// `synod sim matrix`, in `.ci/nightly`, runs the same with more seeds.
 #[test]
+#[ignore = "a long campaign"]
 fn a_campaign_of_each_of_these_faults_loses_nothing() {
     for protocol in PROTOCOLS {
         for fault in [Fault::Wipe, Fault::OldCopy, Fault::CutLog, Fault::Twin] {

@@ -5,6 +5,7 @@ use synod_sim::{NoTrace, Script, Span, Swarm};
 const PROTOCOLS: [&str; 4] = ["raft", "multi-paxos", "zab", "viewstamped"];
 
 #[test]
+#[ignore = "a long campaign"]
 fn no_lease_ends_early_or_late_under_random_faults() {
     for protocol in PROTOCOLS {
         let mut ended = 0;

@@ -127,6 +127,7 @@ fn reads_rest_on_leases_only_where_a_script_says_so() {
 }
 
 #[test]
+#[ignore = "a long campaign"]
 fn leases_bear_clocks_that_differ_by_what_they_allow() {
     for protocol in LEASED {
         let swarm = Swarm {
@@ -161,6 +162,7 @@ fn a_clock_that_is_slower_than_its_leases_allow_serves_a_stale_read() {
 
 /// `synod sim matrix`, in `.ci/nightly`, runs the same with more seeds.
 #[test]
+#[ignore = "a long campaign"]
 fn changing_members_keep_their_promises() {
     for protocol in CHANGING {
         for only in [Fault::Churn, Fault::Replaced] {

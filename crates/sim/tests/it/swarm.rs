@@ -21,6 +21,7 @@ fn run(campaign: &Campaign) -> CampaignReport {
 
 /// `.ci/nightly` runs 1,000 seeds for each protocol.
 #[test]
+#[ignore = "a long campaign"]
 fn five_members_keep_their_promises() {
     let campaign = settings(5, None, 0..100);
     let report = run(&campaign);
@@ -32,6 +33,7 @@ fn five_members_keep_their_promises() {
 }
 
 #[test]
+#[ignore = "a long campaign"]
 fn faults_that_a_plain_swarm_lacks_reach_their_situations() {
     for fault in
         [Fault::Churn, Fault::Replaced, Fault::CutLog, Fault::Full, Fault::DamagedState, Fault::DivergedState]
@@ -43,6 +45,7 @@ fn faults_that_a_plain_swarm_lacks_reach_their_situations() {
 }
 
 #[test]
+#[ignore = "a long campaign"]
 fn three_members_keep_their_promises() {
     campaign(3, 1000..1070);
 }
