@@ -76,15 +76,9 @@ impl Replay {
                 log
             }
             other => {
-                if other.as_ref().is_some_and(|log| first > log.last()) {
-                    // Entries in between are missing.
-                    self.log_is_certain = false;
-                } else if first <= self.point.next() {
-                    // Earlier losses do not matter: everything after the point is here.
-                    self.log_is_certain = true;
-                } else {
-                    self.log_is_certain = false;
-                }
+                // Earlier losses and gaps do not matter if everything after the point is here. A gap need not
+                // have a `Snapshot` record, because a host may withhold records that its state covers.
+                self.log_is_certain = first <= self.point.next();
                 self.configurations.clear();
                 other.insert(Log::after(first.previous(), after_term))
             }
@@ -158,8 +152,9 @@ impl Raft {
                 true => self.rebase(replay, Term(point.epoch.0), out),
             };
         }
-        if self.log.last() < base.applied && verdict == Verdict::Whole {
-            // Applied entries were on this disk, so the log has lost them.
+        if self.log.last() < base.applied && verdict == Verdict::Whole && !self.hard.repairing {
+            // Applied entries were on this disk, so the log has lost them. A log under repair is known to be
+            // behind the state, and keeps what it has received again.
             verdict = Verdict::LogLost;
         }
         if self.hard.term < self.log.last_epoch() && self.log.last() > self.log.base() {
@@ -234,5 +229,26 @@ impl Raft {
     /// certain.
     fn abstain(&mut self) {
         self.hard.uncertain = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::{Entry, Epoch, SnapshotPoint};
+    use alloc::vec;
+
+    #[test]
+    fn a_gap_between_entries_is_no_loss_if_the_state_covers_it() {
+        for (point, is_covered) in [(3, false), (4, true), (5, true)] {
+            let point = SnapshotPoint { index: Index(point), epoch: Epoch(1), ..SnapshotPoint::default() };
+            let base = LogBase { applied: point.index, installed: point.index, snapshot: Some(point) };
+            let mut replay = Replay::new(&base, usize::MAX);
+            for (first, after_term) in [(Index(1), Term(0)), (Index(5), Term(1))] {
+                let entries = vec![Entry { epoch: Epoch(1), payload: Payload::Noop }].into();
+                replay.take(Some(Record::Entries { first, after_term, entries }));
+            }
+            assert_eq!(replay.log_is_certain, is_covered);
+        }
     }
 }

@@ -173,3 +173,29 @@ fn members_say_what_to_do_if_an_entry_has_no_intact_copy() {
         ids.into_iter().for_each(|id| await_blocked(&mut network, id));
     }
 }
+
+/// Restarts a member without new damage, and checks that it keeps its durable entries.
+fn assert_restart_keeps_entries(protocol: LogProtocol, network: &mut Network, id: NodeId) {
+    let durable = network.cluster().node(id).log_status().durable;
+    network.act(&format!("crash {id}"));
+    network.act(&format!("restart {id}"));
+    let last = network.cluster().node(id).log_status().last;
+    assert!(last >= durable, "{protocol:?}: {durable} entries were durable, and {last} are left");
+}
+
+#[test]
+fn a_member_keeps_the_entries_that_it_has_received_again_at_each_restart() {
+    for protocol in protocols() {
+        let (mut network, ids @ [_, id, _]) = cluster_with(protocol, COMMANDS);
+        network.cluster().log.message_bytes_max = 1;
+        network.cluster().log.window_messages_max = 1;
+        lose_power(&mut network, ids, [&[], &[7], &[]]);
+        for received in 1..=COMMANDS.into() {
+            network.until("another entry is durable", |cluster| {
+                (cluster.node(id).log_status().durable.0 >= received).then_some(())
+            });
+            assert_restart_keeps_entries(protocol, &mut network, id);
+        }
+        assert_recovers(protocol, &mut network, COMMANDS);
+    }
+}
