@@ -11,11 +11,17 @@
 //!
 //! A member that has installed another member's state is a *copy* until a comparison confirms it. Where
 //! digests differ, copies do not count: a wrong state and its copy must not outvote the right one.
+//!
+//! A member whose state fails its [running checksum](crate::model::RunningChecksum) reports that it is
+//! *altered*. It has then diverged whatever the others report, and disputes nothing. So it is repaired even
+//! if only one other member is up to date.
 
 use bytes::Bytes;
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Wire, wire_format};
 
+/// Reserved digest of a state that differs from what its own member has written.
+pub const DIGEST_ALTERED: u64 = u64::MAX;
 /// First byte of the log entries of comparisons. Envelopes and upgrades begin with other ones.
 const TAG: u8 = 5;
 /// Maximum number of reports in one comparison. It exceeds the size of any cluster. Further ones are ignored.
@@ -90,9 +96,10 @@ impl Comparison {
         self.majority_without(if self.is_unanimous() { &[] } else { &self.copies })
     }
 
-    /// True if a member has reported another digest than a majority.
+    /// True if a member has reported another digest than a majority, or an altered state.
     pub fn has_diverged(&self, member: NodeId) -> bool {
-        self.majority().zip(self.digest_of(member)).is_some_and(|(majority, own)| own != majority)
+        self.digest_of(member) == Some(DIGEST_ALTERED)
+            || self.majority().zip(self.digest_of(member)).is_some_and(|(majority, own)| own != majority)
     }
 
     /// True if digests differ, and none has a majority.
@@ -132,12 +139,15 @@ impl Comparison {
     }
 
     fn is_unanimous(&self) -> bool {
-        self.digests.windows(2).all(|pair| pair[0].1 == pair[1].1)
+        self.unaltered().zip(self.unaltered().skip(1)).all(|(one, next)| one.1 == next.1)
+    }
+
+    fn unaltered(&self) -> impl Iterator<Item = &(NodeId, u64)> + Clone {
+        self.digests.iter().filter(|(_, digest)| *digest != DIGEST_ALTERED)
     }
 
     fn majority_without(&self, excluded: &[NodeId]) -> Option<u64> {
-        let counted =
-            self.digests.iter().filter(|(id, _)| self.voters.contains(id) && !excluded.contains(id));
+        let counted = self.unaltered().filter(|(id, _)| self.voters.contains(id) && !excluded.contains(id));
         let votes = |digest: &u64| counted.clone().filter(|(_, other)| other == digest).count();
         counted.clone().map(|(_, digest)| *digest).find(|digest| votes(digest) > self.voters.len() / 2)
     }
@@ -194,6 +204,16 @@ mod tests {
             assert!(!comparison.has_diverged(NodeId(1)));
             assert_eq!(comparison.is_corrupt, first == Some(7));
             assert_eq!(compare(comparison, &[]).confirmed == Index(10), is_confirmed);
+        }
+    }
+
+    #[test]
+    fn altered_states_have_diverged_and_neither_dispute_nor_outvote_another_one() {
+        let reports = [(1, 7), (2, DIGEST_ALTERED), (3, DIGEST_ALTERED)];
+        for count in [2, 3] {
+            let comparison = compare(Comparison::default(), &reports[..count]);
+            assert_eq!([1, 2].map(|id| comparison.has_diverged(NodeId(id))), [false, true]);
+            assert!(!comparison.is_disputed() && !compare(comparison, &[]).is_corrupt);
         }
     }
 

@@ -116,6 +116,11 @@ pub trait StateMachine {
     /// `part` is not valid output of [`StateMachine::read`].
     fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, Self::Error>;
 
+    /// True if the staged parts, which are a whole view of one peer, differ from what that peer has written.
+    fn is_staged_altered(&self) -> bool {
+        false
+    }
+
     /// Discards the staged parts.
     fn unstage(&mut self);
 
@@ -151,7 +156,8 @@ pub trait StateMachine {
     }
 
     /// Begins a digest of the state as of the last commit, which covers all applied commands. Later commits
-    /// do not change the result. It must be equal on all members that have applied the same entries.
+    /// do not change the result. It must be equal on all members that have applied the same entries,
+    /// or [`DIGEST_ALTERED`](crate::comparison::DIGEST_ALTERED).
     ///
     /// `None` if the state machine has no such digest. Its replicas are then not compared.
     fn digest(&mut self) -> Result<Option<DigestTask<Self::Error>>, Self::Error> {

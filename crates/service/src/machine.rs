@@ -2,12 +2,16 @@
 
 use bytes::Bytes;
 use std::ops::RangeInclusive;
+use synod_etcd::{LARGE_VALUES, StoredChange};
 use synod_protocols::log::{Index, Ticket};
+use synod_replica::comparison::DIGEST_ALTERED;
 use synod_replica::leases::LeaseOwner;
 use synod_replica::map::{
     AnyMap, AnyView, MemoryState, OrderedMap, StateMap, WriteBatch, end_of_prefix, read_pairs, read_part,
 };
-use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, SharedMap, chain_digests};
+use synod_replica::model::{
+    ChecksumScan, Context, DataModel, FrozenMap, ModelError, RunningChecksum, SharedMap, chain_digests,
+};
 use synod_replica::{DigestTask, InvalidPart, Part, StagingStep, StateMachine, Stored, WallTime};
 
 /// First byte of the map keys of the replica's metadata.
@@ -18,6 +22,12 @@ pub(crate) const ENGINE_PREFIX: RangeInclusive<u8> = u8::MAX..=u8::MAX;
 const METADATA_KEY: &[u8] = b"#r";
 /// Map key of the metadata that belongs to this member alone.
 const OWN_KEY: &[u8] = b"#o";
+/// The running checksum of the data models. It omits the etcd store's old versions and large values, because
+/// each put would have to search the disk for them, and each compaction to read them.
+const CHECKSUM: RunningChecksum = RunningChecksum {
+    key: b"#s",
+    covered: &[*METADATA_PREFIX.end() + 1..StoredChange::OLD, LARGE_VALUES + 1..*ENGINE_PREFIX.start()],
+};
 
 /// Data models on an ordered map, driven by a replicated log.
 #[derive(Debug)]
@@ -26,8 +36,16 @@ pub struct ModelMachine<M> {
     map: SharedMap,
     /// Stored metadata of this member alone, kept so that it is written only on change.
     own: Bytes,
-    /// Last staged key.
-    staged: Option<Bytes>,
+    staged: Staged,
+}
+
+/// Summary of the staged pairs.
+#[derive(Debug, Default)]
+struct Staged {
+    last_key: Option<Bytes>,
+    checksum: u64,
+    /// Checksum that the sender has stored.
+    checksum_sent: u64,
 }
 
 impl<M: DataModel> ModelMachine<M> {
@@ -39,7 +57,7 @@ impl<M: DataModel> ModelMachine<M> {
     /// # Errors
     /// Other errors of the map, and a map with invalid data.
     pub fn open(map: AnyMap) -> Result<Self, ModelError> {
-        let mut map = SharedMap::new(map);
+        let mut map = SharedMap::with_checksum(map, &CHECKSUM);
         let models = match M::open(map.clone()) {
             Err(_) if map.engine().damage().is_some() => {
                 let damaged = std::mem::replace(&mut *map.engine_mut(), AnyMap::new(MemoryState::default()));
@@ -49,7 +67,7 @@ impl<M: DataModel> ModelMachine<M> {
             }
             result => result?,
         };
-        Ok(ModelMachine { models, map, own: Bytes::new(), staged: None })
+        Ok(ModelMachine { models, map, own: Bytes::new(), staged: Staged::default() })
     }
 
     /// The data models with all applied commands.
@@ -79,6 +97,21 @@ impl<M: DataModel> ModelMachine<M> {
     pub fn into_map(self) -> AnyMap {
         drop(self.models);
         self.map.into_engine().expect("only the models have shared the map")
+    }
+
+    /// Computes the running checksum from all pairs, for a map that was filled before it was opened.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn reset_checksum(&mut self) -> Result<(), ModelError> {
+        let mut scan = ChecksumScan::default();
+        loop {
+            if let Some(sum) = CHECKSUM.step(&mut scan, &self.map).map_err(ModelError::Map)? {
+                let mut writes = WriteBatch::default();
+                CHECKSUM.store(sum, &mut writes);
+                return self.map.commit(writes).map_err(ModelError::Map);
+            }
+        }
     }
 
     /// Same as [`DataModel::is_sweeping`].
@@ -145,7 +178,7 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
             writes.put(Bytes::from_static(OWN_KEY), stored.own.clone());
             self.own = stored.own;
         }
-        self.map.engine_mut().commit(writes).map_err(ModelError::Map)
+        self.map.commit(writes).map_err(ModelError::Map)
     }
 
     fn persist(&mut self, ticket: Ticket) -> Result<(), ModelError> {
@@ -161,18 +194,24 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
     }
 
     fn read(&self, view: &AnyView, from: &Bytes, bytes_max: usize) -> Result<Part, ModelError> {
-        read_part(&*self.map.engine(), view, from, bytes_max, is_own).map_err(ModelError::Map)
+        read_part(&*self.map.engine(), view, from, bytes_max, |key| key == OWN_KEY).map_err(ModelError::Map)
     }
 
     fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, ModelError> {
         if first {
-            self.staged = None;
+            self.staged = Staged::default();
         }
-        let pairs = match read_pairs(part, self.staged.clone()) {
+        let pairs = match read_pairs(part, self.staged.last_key.clone()) {
             Ok(pairs) => pairs,
             Err(why) => return Ok(Err(why)),
         };
-        self.staged = pairs.last().map(|(key, _)| key.clone()).or(self.staged.take());
+        self.staged.last_key = pairs.last().map(|(key, _)| key.clone()).or(self.staged.last_key.take());
+        for (key, value) in &pairs {
+            self.staged.checksum = CHECKSUM.with_pair(self.staged.checksum, key, value);
+            if key == CHECKSUM.key {
+                self.staged.checksum_sent = RunningChecksum::decode(value);
+            }
+        }
         self.map.engine_mut().stage(first, pairs).map_err(ModelError::Map)?;
         Ok(Ok(()))
     }
@@ -181,17 +220,22 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
         self.map.engine_mut().poll_staging(next).map_err(ModelError::Map)
     }
 
+    fn is_staged_altered(&self) -> bool {
+        self.staged.checksum != self.staged.checksum_sent
+    }
+
     fn unstage(&mut self) {
-        self.staged = None;
+        self.staged = Staged::default();
         self.map.engine_mut().unstage();
     }
 
     fn install(&mut self, stored: Stored) -> Result<(), ModelError> {
-        self.staged = None;
         self.own = stored.own.clone();
         let mut writes = WriteBatch::default();
         writes.put(Bytes::from_static(METADATA_KEY), stored.replicated);
         writes.put(Bytes::from_static(OWN_KEY), stored.own);
+        // Ranges of several members match none of their checksums, because each sweeps at its own speed.
+        CHECKSUM.store(std::mem::take(&mut self.staged).checksum, &mut writes);
         self.map.engine_mut().install(writes).map_err(ModelError::Map)?;
         self.models.reload()
     }
@@ -213,13 +257,24 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
     fn digest(&mut self) -> Result<Option<DigestTask<ModelError>>, ModelError> {
         let view = FrozenMap::of(self.map.clone()).map_err(ModelError::Map)?;
         let metadata = view.digest(METADATA_KEY, &end_of_prefix(METADATA_KEY));
-        Ok(Some(chain_digests(vec![metadata, self.models.digest(&view)])))
+        let mut digest = chain_digests(vec![metadata, self.models.digest(&view)]);
+        let mut check = Some(ChecksumScan::default());
+        Ok(Some(Box::new(move || {
+            if let Some(scan) = &mut check {
+                let Some(sum) = CHECKSUM.step(scan, &view).map_err(ModelError::Map)? else { return Ok(None) };
+                if sum != CHECKSUM.stored(&view).map_err(ModelError::Map)? {
+                    return Ok(Some(DIGEST_ALTERED));
+                }
+                check = None;
+            }
+            digest()
+        })))
     }
 }
 
 /// True if a pair of the map belongs to this member alone, so that it differs between replicas.
 pub fn is_own(key: &[u8]) -> bool {
-    key == OWN_KEY
+    key == OWN_KEY || key == CHECKSUM.key
 }
 
 #[cfg(test)]

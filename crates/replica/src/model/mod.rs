@@ -13,6 +13,7 @@
 //!
 //! Most models keep their data in a [`Table`]. The crate `synod-service` has the list of all models.
 
+mod checksum;
 mod digest;
 mod limits;
 pub mod locks;
@@ -21,6 +22,7 @@ mod table;
 
 pub use crate::map::ModelError;
 pub use crate::types::ModelId;
+pub use checksum::{ChecksumScan, RunningChecksum};
 pub use digest::{DIGEST_STEP_ENTRIES, FrozenMap, chain_digests};
 pub use shared::SharedMap;
 pub use table::Table;

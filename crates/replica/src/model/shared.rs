@@ -1,5 +1,6 @@
 //! The ordered map, shared by the data models of one replica.
 
+use super::RunningChecksum;
 use crate::map::{AnyMap, MapError, OrderedMap, VisitWrite, WriteBatch};
 use bytes::Bytes;
 use std::cell::{Ref, RefCell, RefMut};
@@ -11,6 +12,7 @@ use std::rc::Rc;
 pub struct SharedMap {
     shared: Rc<Shared>,
     prefixes: RangeInclusive<u8>,
+    checksum: Option<&'static RunningChecksum>,
 }
 
 #[derive(Debug)]
@@ -24,12 +26,17 @@ impl SharedMap {
     /// Creates the first handle. It may write all keys.
     pub fn new(engine: AnyMap) -> SharedMap {
         let shared = Shared { engine: RefCell::new(engine), collected: RefCell::new(None) };
-        SharedMap { shared: Rc::new(shared), prefixes: 0..=u8::MAX }
+        SharedMap { shared: Rc::new(shared), prefixes: 0..=u8::MAX, checksum: None }
+    }
+
+    /// Same as [`SharedMap::new`], but the commits of all handles maintain this checksum.
+    pub fn with_checksum(engine: AnyMap, checksum: &'static RunningChecksum) -> SharedMap {
+        SharedMap { checksum: Some(checksum), ..SharedMap::new(engine) }
     }
 
     /// Returns a handle for the keys that begin with one of these bytes.
     pub fn restrict(&self, prefixes: RangeInclusive<u8>) -> SharedMap {
-        SharedMap { shared: Rc::clone(&self.shared), prefixes }
+        SharedMap { prefixes, ..self.clone() }
     }
 
     /// Runs `commits`, and returns the writes that all handles commit meanwhile instead of applying them.
@@ -86,7 +93,7 @@ impl OrderedMap for SharedMap {
         self.engine().scan_with_removed(from, to, visit)
     }
 
-    fn commit(&mut self, writes: WriteBatch) -> Result<(), MapError> {
+    fn commit(&mut self, mut writes: WriteBatch) -> Result<(), MapError> {
         let is_own = |key: &Bytes| key.first().is_some_and(|first| self.prefixes.contains(first));
         assert!(
             writes.key_range().is_none_or(|(first, last)| is_own(first) && is_own(last)),
@@ -95,6 +102,9 @@ impl OrderedMap for SharedMap {
         if let Some(collected) = &mut *self.shared.collected.borrow_mut() {
             collected.merge(writes);
             return Ok(());
+        }
+        if let Some(checksum) = self.checksum {
+            checksum.update(self, &mut writes)?;
         }
         self.engine_mut().commit(writes)
     }

@@ -4,7 +4,7 @@
 use super::Replica;
 use super::repair::Cause;
 use super::requests::Proposal;
-use crate::comparison::{Comparison, ComparisonEntry};
+use crate::comparison::{Comparison, ComparisonEntry, DIGEST_ALTERED};
 use crate::integrity::IntegrityEvent;
 use crate::interface::{Notice, Outbox};
 use crate::machine::{DigestTask, StateMachine};
@@ -140,9 +140,14 @@ impl<S: StateMachine> Replica<S> {
     /// Describes the verdict if this member's current state has diverged.
     pub(super) fn divergence(&self) -> Option<String> {
         let comparison = self.comparison();
-        (comparison.has_diverged(self.config.id) && self.state.log_start.replaced < comparison.index).then(
-            || format!("it differs from that of a majority of the members at entry {}", comparison.index),
-        )
+        if !comparison.has_diverged(self.config.id) || self.state.log_start.replaced >= comparison.index {
+            return None;
+        }
+        let reference = match comparison.digest_of(self.config.id) {
+            Some(DIGEST_ALTERED) => "what this member has written",
+            _ => "that of a majority of the members",
+        };
+        Some(format!("it differs from {reference} at entry {}", comparison.index))
     }
 
     /// True if the state may be wrong, so that no other member may get a copy.
@@ -193,7 +198,7 @@ impl<S: StateMachine> Replica<S> {
         Some((*ended + pause).max(*propose_at))
     }
 
-    fn send_to_leader(&mut self, now: Time, message: PeerMessage, out: &mut Outbox<S>) {
+    pub(super) fn send_to_leader(&mut self, now: Time, message: PeerMessage, out: &mut Outbox<S>) {
         match self.log_status.leader {
             Some(leader) if leader == self.config.id => self.on_peer(now, leader, message, out),
             Some(leader) => out.send(leader, message),

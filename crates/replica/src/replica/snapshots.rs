@@ -374,11 +374,24 @@ impl<S: StateMachine> Replica<S> {
             Err(error) => return self.on_staging_error(&error, out),
         }
         let fetch = self.snapshots.fetch.as_mut().expect("it was just there");
+        if part.next.is_none() && self.state.machine.is_staged_altered() {
+            return self.refuse_altered(now, from, out);
+        }
         fetch.checksum = checksum;
         (fetch.damaged, fetch.unanswered) = (0, 0);
         fetch.pending = Some(if part.next.is_some() { StagingStep::Stage } else { StagingStep::Install });
         fetch.cursor = part.next.unwrap_or_default();
         self.continue_fetch(now, out);
+    }
+
+    /// Refuses the snapshot of an altered state, and requests a comparison so that its sender notices.
+    fn refuse_altered(&mut self, now: Time, from: NodeId, out: &mut Outbox<S>) {
+        if let Some(Fetch { begun: Some((_, metadata)), .. }) = &self.snapshots.fetch {
+            self.send_to_leader(now, PeerMessage::Compare { after: metadata.comparison.index }, out);
+        }
+        let why = "it does not match its running checksum. Check the memory of both members".to_owned();
+        out.notices.push(Notice::SnapshotRefused { from, why });
+        self.fetch_anew(now);
     }
 
     /// Decodes and checks the manifest of a snapshot.

@@ -81,6 +81,7 @@ pub fn restore(
     new: NewCluster,
     skip: Skip,
 ) -> Result<(Identity, Unfinished), FoundingError> {
+    machine.reset_checksum()?;
     machine.commit(Stored { replicated: metadata.encode(), own: LogStart::default().encode() })?;
     let (unfinished, applied) = machine.detach(old.cluster, FIRST_MEMBER, metadata.applied)?;
     metadata.applied = applied;
@@ -111,6 +112,7 @@ pub fn restore_etcd(
     new: NewCluster,
     skip: Skip,
 ) -> Result<Identity, FoundingError> {
+    machine.reset_checksum()?;
     skip.revisions(machine)?;
     // The state counts as the first entry of the new cluster's log.
     found_together(machine, Metadata { applied: Index(1), ..Metadata::default() })?;
