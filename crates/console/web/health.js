@@ -71,7 +71,9 @@ export function healthOf(cluster) {
         'members with their data, and nothing is lost. ' +
         'Only if they are lost for good, see `synod recover --help`.',
     );
-  if (alarmed('corrupt').length) return bad('Stopped', 'the members’ states differ, and no majority agrees');
+  if (members.some(({ status }) => status?.integrity.corrupt))
+    return bad('Stopped', 'the members’ states differ, and no majority agrees');
+  if (alarmed('corrupt').length) return bad('Damaged', 'a repair finds no intact copy: alarm CORRUPT');
   const leader = leaderOf(cluster);
   if (!leader)
     return bad(

@@ -10,14 +10,15 @@ pub(crate) const CORRUPT: &str = "the members' states differ, and no majority ag
 
 /// Advice for a repair that finds no intact copy.
 pub(crate) const BLOCKED: &str = "the state is damaged, and the reachable members have not provided an \
-    intact copy. This member keeps its files and tries again. Start all members that are down, and replace \
-    none. If all are damaged, restore a backup (`synod snapshot restore --help`)";
+    intact copy, so this member raises the alarm CORRUPT. It keeps its files and tries again. Start all \
+    members that are down, and replace none. If all run and the alarm stays, keep all data directories and \
+    restore a backup (`synod snapshot restore --help`)";
 
 /// Advice for a damaged log that no peer can repair.
 pub(crate) const LOG_BLOCKED: &str = "the log is damaged, and no reachable member leads or has applied the \
-    lost entries. This member keeps its files and tries again. Start all members that are down, and replace \
-    none. If all run, recover from the member with the most complete log (`synod recover --help`), or \
-    restore a backup";
+    lost entries, so this member raises the alarm CORRUPT. It keeps its files and tries again. Start all \
+    members that are down, and replace none. If all run, recover from the member with the most complete log \
+    (`synod recover --help`), or restore a backup";
 
 /// A change of the state's integrity. `Display` gives a line for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]

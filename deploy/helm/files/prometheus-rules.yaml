@@ -42,8 +42,8 @@ groups:
         expr: synod_corrupt_alarm == 1
         labels: { severity: critical }
         annotations:
-          summary: The states of the Synod cluster {{ $labels.job }} differ, and no majority agrees
-          description: No client is served. See "The alarm CORRUPT" in docs/integrity.md.
+          summary: The Synod member {{ $labels.instance }} has damaged or disputed data that it cannot repair
+          description: Its page /readyz says what to do. See "The alarm CORRUPT" in docs/integrity.md.
 
       - alert: SynodDiskFull
         expr: synod_disk_alarm == 1

@@ -37,6 +37,14 @@ pub enum Readiness {
     DiskFull,
 }
 
+impl Readiness {
+    /// True if a repair finds no intact copy. The member then raises the alarm `CORRUPT` for itself. That
+    /// alarm is not replicated, because the member applies no entries.
+    pub fn is_repair_blocked(self) -> bool {
+        matches!(self, Readiness::LogBlocked | Readiness::Repairing { is_blocked: true })
+    }
+}
+
 impl<S: StateMachine> Replica<S> {
     /// True unless the state is under repair, it waits for lost entries, or the alarm `CORRUPT` is raised.
     ///

@@ -36,8 +36,11 @@ use synod_protocols::{NodeId, Time};
 
 /// Number of failed rounds before the log is used. After a start, the peers need that time to connect.
 const ROUNDS_BEFORE_LOG: u32 = 2;
-/// Number of failed rounds after which the operator is told.
-const ROUNDS_BLOCKED: u32 = 20;
+/// Number of election timeouts after the first failed round, from which a failed round raises the alarm.
+const ELECTIONS_BLOCKED: u32 = 10;
+/// Number of failed rounds after which a leader passes the leadership on again. The next leader's log may
+/// reach back far enough for an intact member that lags, and that gets no snapshot meanwhile.
+const ROUNDS_LED_MAX: u32 = 5;
 
 /// Reason for a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,10 +77,16 @@ pub(super) struct Repair<V> {
     released: Index,
     /// Number of failed rounds.
     pub(super) rounds: u32,
+    /// End of the first failed round.
+    failed_at: Option<Time>,
+    /// True once the alarm is raised. It ends with the quarantine.
+    is_blocked: bool,
     /// Earliest time for another assembly of ranges.
     pub(super) assemble_at: Time,
     /// Time of the last request for a leadership transfer.
     transferred_at: Option<Time>,
+    /// Number of rounds that have failed since then while this member has led.
+    rounds_led: u32,
     /// Peer and minimum index of a snapshot that the protocol waits for. It is fetched afterwards.
     pub(super) deferred: Option<(NodeId, Index)>,
 }
@@ -135,7 +144,7 @@ impl<V> Repairs<V> {
 
 impl<V> Repair<V> {
     pub(super) fn is_blocked(&self) -> bool {
-        self.rounds >= ROUNDS_BLOCKED && self.is_quarantined()
+        self.is_blocked && self.is_quarantined()
     }
 
     fn is_quarantined(&self) -> bool {
@@ -229,8 +238,11 @@ impl<S: StateMachine> Replica<S> {
             target,
             released: Index::ZERO,
             rounds: 0,
+            failed_at: None,
+            is_blocked: false,
             assemble_at: Time::ZERO,
             transferred_at: None,
+            rounds_led: 0,
             deferred: self.snapshots.cancel(),
         });
         self.digests.cancel();
@@ -316,7 +328,10 @@ impl<S: StateMachine> Replica<S> {
         let Some(repair) = self.repairs.quarantine() else { return };
         repair.rounds = repair.rounds.saturating_add(1);
         repair.stage = Stage::Waiting(now + self.config.timing.election);
-        if repair.rounds == ROUNDS_BLOCKED {
+        repair.rounds_led += u32::from(self.log_status.role == Role::Leader);
+        let alarm_at = *repair.failed_at.get_or_insert(now) + self.config.timing.election * ELECTIONS_BLOCKED;
+        if alarm_at <= now && !repair.is_blocked {
+            repair.is_blocked = true;
             out.notices.push(Notice::Integrity(IntegrityEvent::Blocked));
         }
         let is_log_complete = self.state.log_start.base.is_none()
@@ -382,15 +397,18 @@ impl<S: StateMachine> Replica<S> {
         out.notices.push(Notice::Integrity(IntegrityEvent::Interrupted(format!("{what}: {error}"))));
     }
 
-    /// Gives up the leadership. Further attempts need a peer that is known to be intact, because damaged
-    /// members would otherwise pass it back and forth.
+    /// Gives up the leadership. Further attempts need a peer that is known to be intact, or
+    /// [`ROUNDS_LED_MAX`] failed rounds, because damaged members would otherwise do nothing but pass it on.
     fn maybe_transfer_leadership(&mut self, now: Time, out: &mut Outbox<S>) {
         let Some(repair) = self.repairs.quarantine().filter(|_| self.log_status.role == Role::Leader) else {
             return;
         };
         let to = self.snapshots.fetch.as_ref().and_then(|fetch| fetch.sender());
-        if repair.transferred_at.is_none_or(|at| to.is_some() && at + self.clients.resend_after <= now) {
+        if repair.rounds_led >= ROUNDS_LED_MAX
+            || repair.transferred_at.is_none_or(|at| to.is_some() && at + self.clients.resend_after <= now)
+        {
             repair.transferred_at = Some(now);
+            repair.rounds_led = 0;
             let ticket = self.ticket();
             self.drive(now, LogInput::Request(LogRequest::TransferLeadership { ticket, to }), out);
         }

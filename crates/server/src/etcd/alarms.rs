@@ -2,7 +2,8 @@
 //!
 //! A member raises and clears the alarm about its free disk space by itself, see [`disk_alarm`]. The alarms
 //! that clients raise, and those about the quota, last until a client disarms them, as in etcd. Only
-//! comparisons of the members' states raise and end the alarm `CORRUPT`.
+//! comparisons of the members' states, and repairs that find no intact copy, raise and end
+//! the alarm `CORRUPT`.
 //!
 //! [`disk_alarm`]: super::disk_alarm
 
@@ -44,11 +45,12 @@ fn no_space(id: NodeId) -> AlarmMember {
 
 /// Returns the raised alarms of a type, or all of them. As in etcd, a request cannot select a member.
 fn raised(member: &Member, wanted: AlarmType) -> Vec<AlarmMember> {
-    // As in etcd, the member is 0 if no majority shows which one is wrong.
-    let corrupt = AlarmMember { member_id: 0, alarm: AlarmType::Corrupt.into() };
+    let corrupt = |member_id| AlarmMember { member_id, alarm: AlarmType::Corrupt.into() };
     let machine = member.state();
     let alarms = machine.alarms().union(machine.lasting_alarms()).copied().map(no_space);
-    let alarms = alarms.chain(member.comparison().is_corrupt.then_some(corrupt));
+    // As in etcd, the member is 0 if no majority shows which one is wrong.
+    let alarms = alarms.chain(member.comparison().is_corrupt.then(|| corrupt(0)));
+    let alarms = alarms.chain(member.readiness().is_repair_blocked().then(|| corrupt(member.id.0)));
     alarms.filter(|alarm| [AlarmType::None, alarm.alarm()].contains(&wanted)).collect()
 }
 

@@ -40,6 +40,11 @@ pub(super) fn refusal(member: &Member) -> Refusal {
     if member.readiness() == Readiness::Corrupt { Refusal::CORRUPT } else { ClientError::Damaged.into() }
 }
 
+/// True if the alarm `CORRUPT` is raised, for the cluster or for this member.
+pub(crate) fn has_alarm(member: &Member) -> bool {
+    member.comparison().is_corrupt || member.readiness().is_repair_blocked()
+}
+
 /// Returns the number of repairs since the start: of the state, and of all other files.
 pub(crate) fn repairs(member: &Member) -> (u64, u64) {
     (member.repair_status().completed + member.state().files().healed_roots(), member.log_scrub().repairs)

@@ -117,7 +117,7 @@ pub(super) fn alarms(member: &Member) -> Vec<&'static str> {
     let alarms = [
         ("disk", member.service().disk_alarm().is_low),
         ("quota", !member.state().lasting_alarms().is_empty()),
-        ("corrupt", member.comparison().is_corrupt),
+        ("corrupt", crate::etcd::integrity::has_alarm(member)),
     ];
     alarms.into_iter().filter_map(|(name, is_raised)| is_raised.then_some(name)).collect()
 }

@@ -53,10 +53,10 @@ pub(super) fn status(member: &Member) -> Value {
     let (state_repairs, log_repairs) = integrity::repairs(member);
     // The replica notices damage only in its next turn.
     let is_damaged = member.state().files().is_damaged();
-    let blocked = [Readiness::Repairing { is_blocked: true }, Readiness::LogBlocked, Readiness::Abstaining];
+    let readiness = member.readiness();
     json!({
         "repairing": repair.is_running || log.is_repairing || is_damaged,
-        "blocked": blocked.contains(&member.readiness()),
+        "blocked": readiness.is_repair_blocked() || readiness == Readiness::Abstaining,
         "repairs": state_repairs + log_repairs,
         "cause": repair.cause,
         "state-passes": state.passes,

@@ -32,5 +32,9 @@ pub(super) fn write(member: &Member, out: &mut Metrics) {
     }
     let comparison = member.comparison();
     out.gauge("synod_comparison_index", "Log index of the latest comparison of states.", comparison.index.0);
-    out.flag("synod_corrupt_alarm", "1 if the states differ, and no majority agrees.", comparison.is_corrupt);
+    out.flag(
+        "synod_corrupt_alarm",
+        "1 if the states differ and no majority agrees, or a repair finds no intact copy.",
+        integrity::has_alarm(member),
+    );
 }

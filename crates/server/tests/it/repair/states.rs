@@ -4,7 +4,7 @@ use super::*;
 use crate::common::streams::Watch;
 use std::ops::ControlFlow;
 use synod_etcd::{CURRENT, LARGE_VALUES};
-use synod_replica::map::{OrderedMap, WriteBatch};
+use synod_replica::map::{AnyMap, OrderedMap, WriteBatch};
 use synod_storage::state::{FileMap, KeyPrefixes, StateOptions};
 
 /// Size of segments with which no member needs a snapshot. A copy would not count in a comparison.
@@ -30,8 +30,8 @@ fn filled(protocol: &str, segment_size: u64) -> (Cluster, Session) {
     (cluster, session)
 }
 
-/// Changes a value of a stopped member, with valid checksums.
-fn diverge(data_dir: &Path, byte: u8) {
+/// Changes a value of a stopped member, with valid checksums in its files.
+fn alter(data_dir: &Path, byte: u8) -> FileMap {
     let prefixes = KeyPrefixes { cached: &[CURRENT], large: LARGE_VALUES };
     let mut map =
         FileMap::open(&data_dir.join("state"), prefixes, StateOptions::default(), |_| {}).expect("opens");
@@ -45,6 +45,13 @@ fn diverge(data_dir: &Path, byte: u8) {
     .expect("readable");
     assert!(!writes.is_empty());
     map.commit(writes).expect("written");
+    map
+}
+
+/// Changes a value as if the member had written it, so that only a majority shows the error.
+fn diverge(data_dir: &Path, byte: u8) {
+    let mut machine = synod_service::Machine::open(AnyMap::new(alter(data_dir, byte))).expect("opens");
+    machine.reset_checksum().expect("written");
 }
 
 fn wait_for_line(cluster: &Cluster, text: &str) {
@@ -74,6 +81,8 @@ fn members_without_an_intact_copy_keep_their_files_and_say_what_to_do() {
     let advice =
         || page(&cluster.endpoint(0), "/readyz").filter(|(_, text)| text.contains("restore a backup"));
     assert_eq!(until("it says what to do", advice).0, 503);
+    let (_, metrics) = page(&cluster.endpoint(0), "/metrics").expect("metrics");
+    assert!(metrics.contains("\nsynod_corrupt_alarm 1"), "{metrics}");
     assert!((0..3).all(|i| read_all(&cluster.endpoint(i), &session).is_none()));
     assert!(before.iter().all(|path| path.exists()));
 }
@@ -152,6 +161,40 @@ fn a_diverged_minority_repairs_itself() {
     wait_for_all_data(&cluster, &session);
     let repairs = [0, 1, 2].map(|i| integrity(&cluster.endpoint(i)).expect("a status")["repairs"].clone());
     assert_eq!(repairs, [0, 1, 0]);
+}
+
+#[test]
+fn members_that_lose_the_same_value_while_they_run_list_the_alarm() {
+    let (mut cluster, session) = filled("raft", COMPACTED);
+    (0..3).for_each(|i| cluster.up(i));
+    wait_for_all_data(&cluster, &session);
+    let endpoint = cluster.endpoint(0);
+    (1..3).for_each(|i| cluster.down(i));
+    (0..3).for_each(|i| damage_value(&cluster.configs[i].data_dir, 2));
+    verify(&endpoint).expect("it begins");
+    until("it finds the damage", || integrity(&endpoint).filter(|now| now["repairing"] == true));
+    (1..3).for_each(|i| cluster.up(i));
+
+    let alarm = until("the alarm is listed", || {
+        let mut listed: pb::AlarmResponse =
+            call(&endpoint, "/etcdserverpb.Maintenance/Alarm", &pb::AlarmRequest::default(), CALL).ok()?;
+        listed.alarms.pop()
+    });
+    assert_eq!(alarm.alarm(), pb::AlarmType::Corrupt);
+    assert_ne!(alarm.member_id, 0);
+}
+
+#[test]
+fn an_altered_state_is_repaired_while_another_member_is_down() {
+    let (mut cluster, session) = filled("raft", COMPACTED);
+    drop(alter(&cluster.configs[1].data_dir, b'x'));
+    for i in 0..2 {
+        cluster.configs[i].compare_interval = Duration::from_millis(100);
+        cluster.up(i);
+    }
+    wait_for_line(&cluster, "repaired the state");
+    cluster.up(2);
+    wait_for_all_data(&cluster, &session);
 }
 
 #[test]
