@@ -414,8 +414,11 @@ pub enum StateFault {
     Damage,
     /// Makes all pairs unreadable.
     Loss,
-    /// Adds a pair that no checksum shows, and that no client reads. Only a comparison finds it.
+    /// Adds a pair that no client reads, with valid checksums in the storage. A comparison finds it.
     Divergence,
+    /// Adds such a pair where the running checksum does not show it either, like the result of a command that
+    /// was applied wrongly. Only a majority can tell which state is right.
+    Miswrite,
 }
 
 /// A change of the network for all members.

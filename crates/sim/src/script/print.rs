@@ -119,6 +119,7 @@ impl fmt::Display for DiskAction {
                 DiskAction::State(StateFault::Damage) => "damage-state",
                 DiskAction::State(StateFault::Loss) => "lose-state",
                 DiskAction::State(StateFault::Divergence) => "diverge-state",
+                DiskAction::State(StateFault::Miswrite) => "miswrite-state",
                 DiskAction::Wipe | DiskAction::Stall(_) => "wipe",
             }),
         }

@@ -95,10 +95,8 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
         add_service_clients(&mut script);
         state_faults::configure(&mut script, fault);
     }
-    // Members whose states differ first wait 15 election timeouts for the hashes of the others.
-    let dispute = if only == Some(Fault::DivergedState) { 15 } else { 0 };
-    script.progress = Some(Progress { elections: PROGRESS_ELECTIONS + dispute });
-    let settle = (SETTLE_ELECTIONS + u64::from(dispute)) * election.0;
+    script.progress = Some(Progress { elections: PROGRESS_ELECTIONS });
+    let settle = SETTLE_ELECTIONS * election.0;
     let end = swarm.until.0.saturating_sub(settle).max(swarm.until.0 / 4);
     let mut faults = Draft::new(rng, &script, end, only);
     match only {

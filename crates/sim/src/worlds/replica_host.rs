@@ -107,8 +107,6 @@ pub(crate) struct Options {
     pub(crate) lease: Option<Lease>,
     /// Interval at which the members compare their states.
     pub(crate) compare_interval: Option<Duration>,
-    /// Replaces [`SEGMENT_BYTES`].
-    pub(crate) segment_bytes: Option<u64>,
 }
 
 /// A member, with its disk.
@@ -214,7 +212,7 @@ impl<S: Service> ReplicaHost<S> {
             priority: 1,
             lease: self.options.lease,
             limits: ReplicaLimits {
-                segment_bytes: self.options.segment_bytes.unwrap_or(SEGMENT_BYTES),
+                segment_bytes: SEGMENT_BYTES,
                 compare_interval: self.options.compare_interval.or(ReplicaLimits::default().compare_interval),
                 ..ReplicaLimits::default()
             },

@@ -11,6 +11,7 @@ mod keyspaces;
 mod leases;
 mod locks;
 mod members;
+mod repairs;
 mod services;
 mod swarm;
 mod topologies;

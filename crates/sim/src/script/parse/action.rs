@@ -161,7 +161,7 @@ impl Line<'_> {
     fn disk_action(&mut self) -> Parsed<DiskAction> {
         let example = "at 5s disk n2 stall 500ms";
         let what = "stall, full, clear, lose-unsynced, keep-unsynced, tear, rot, fail, lie, wipe, copy, \
-                    restore, cut, truncate, damage-state, lose-state or diverge-state";
+                    restore, cut, truncate, damage-state, lose-state, diverge-state or miswrite-state";
         Ok(match self.word(what, example)? {
             "stall" => DiskAction::Stall(self.span("a stall", Span(1), DELAY_MAX, example)?),
             "full" => DiskAction::Full,
@@ -180,6 +180,7 @@ impl Line<'_> {
             "damage-state" => DiskAction::State(StateFault::Damage),
             "lose-state" => DiskAction::State(StateFault::Loss),
             "diverge-state" => DiskAction::State(StateFault::Divergence),
+            "miswrite-state" => DiskAction::State(StateFault::Miswrite),
             other => return Err(unknown(other, what, example)),
         })
     }

@@ -7,12 +7,10 @@ use crate::script::{Action, DiskAction, Script, StateFault, Target};
 /// Enables comparisons, and selects the size of segments.
 pub(super) fn configure(script: &mut Script, fault: Fault) {
     script.verify = Some(Span(script.election.0 * 2));
-    script.segment = match fault {
+    if fault == Fault::DamagedState {
         // A log that was never compacted repairs any damage, and would hide the other ways.
-        Fault::DamagedState => script.segment.min(16 << 10),
-        // Snapshots are rare then. A copy of a state can leave no majority, which prevents the repair.
-        _ => 4 << 20,
-    };
+        script.segment = script.segment.min(16 << 10);
+    }
 }
 
 impl Draft {
@@ -34,7 +32,7 @@ impl Draft {
         self.push(at, Action::Disk(target, DiskAction::State(fault)));
     }
 
-    /// The victim is always the same member, so that it cannot be repaired from another diverged one.
+    /// The victim is always the same member, so that each quorum has a right state.
     pub(super) fn diverge_state(&mut self, at: u64) {
         if let Some(victim) = self.victims.first().copied() {
             self.push(at, Action::Disk(Target::Node(victim), DiskAction::State(StateFault::Divergence)));

@@ -31,9 +31,10 @@ use synod_protocols::commit::CoordinatorRecord;
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::SagaRecord;
 use synod_protocols::{NodeId, Rng, Wire};
+use synod_replica::comparison::DIGEST_ALTERED;
 use synod_replica::identity::{Admission, Digits, Identity};
 use synod_replica::map::{AnyMap, StateMap};
-use synod_replica::{ClusterId, Input, Outcome, Request};
+use synod_replica::{ClusterId, Input, Outcome, Request, StateMachine};
 use synod_service::Query;
 use synod_service::backup::{self as decisions, FoundingError, NewCluster, RevisionBump, Skip};
 
@@ -189,6 +190,9 @@ impl World<'_> {
 
     /// Starts a new cluster, and checks the ids that it gives to clients.
     fn check_successor(&mut self, identity: Identity, map: SimMap, skip: Skip) -> Result<Spare, Broken> {
+        if is_altered(&map)? {
+            return Err("the state of a new cluster does not match its running checksum".into());
+        }
         let mut member = Member::new(self.protocol, self.run.script, 0);
         (member.identity, member.map) = (Some(identity), map);
         let mut spare = Spare::start(member, self.run.script)?;
@@ -232,5 +236,14 @@ impl Ids {
             }
         }
         Ok(ids)
+    }
+}
+
+fn is_altered(map: &SimMap) -> Result<bool, Broken> {
+    let mut task = Machine::open(AnyMap::new(map.clone()))?.digest()?.expect("data models have a digest");
+    loop {
+        if let Some(digest) = task()? {
+            return Ok(digest == DIGEST_ALTERED);
+        }
     }
 }

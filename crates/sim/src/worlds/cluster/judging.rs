@@ -68,8 +68,8 @@ impl World<'_> {
 
     fn judge_progress(&mut self) -> Option<bool> {
         self.run.script.progress?;
-        if self.is_alarm_justified() {
-            return None;
+        if self.is_beyond_repair() {
+            return self.require_alarms();
         }
         let election = self.run.script.election;
         let (from, due) = (
@@ -77,9 +77,6 @@ impl World<'_> {
             crate::report::outcome::seconds(self.progress.due),
         );
         let Some(shown) = self.progress.shown else {
-            if self.has_no_common_index() {
-                return None;
-            }
             let why = format!("no write succeeded from {from} to {due} (election timeout {election})");
             self.checkers.violation(self.run.now, "progress", why);
             self.report_violations();

@@ -27,6 +27,8 @@ const UNDO_MAX: u64 = 8;
 
 /// Key of the pair that makes a state diverge. It belongs to the etcd store, which never reads it.
 const STRAY_KEY: &[u8] = b"b";
+/// Key of such a pair beside the metadata, which comparisons cover and the running checksum does not.
+const MISWRITTEN_KEY: &[u8] = b"#r?";
 
 /// Shared handle to a machine's storage. The storage outlives the state machine that uses it.
 #[derive(Clone, Debug, Default)]
@@ -95,10 +97,11 @@ impl SimMap {
         match fault {
             StateFault::Damage => storage.bad.add(&storage.map, member, size, rng),
             StateFault::Loss => storage.bad = BadPairs::All,
-            StateFault::Divergence => {
+            StateFault::Divergence | StateFault::Miswrite => {
+                let key = if fault == StateFault::Miswrite { MISWRITTEN_KEY } else { STRAY_KEY };
                 let durable = storage.durable_state.as_mut().map(|(map, _)| map);
                 for map in durable.into_iter().chain([&mut storage.map]) {
-                    map.replace(Bytes::from_static(STRAY_KEY), Some(vec![member].into()));
+                    map.replace(Bytes::from_static(key), Some(vec![member].into()));
                 }
             }
         }
@@ -106,14 +109,24 @@ impl SimMap {
         if !storage.bad.is_empty() && rng.chance(1, 3) {
             storage.detector.detect();
         }
-        fault == StateFault::Divergence || !storage.bad.is_empty()
+        fault != StateFault::Damage || !storage.bad.is_empty()
     }
 
     /// True if the state has diverged, or has damage that every comparison finds.
     pub(crate) fn needs_repair(&self) -> bool {
         let storage = self.0.borrow();
         storage.bad.has_needed_pair(&storage.map)
-            || storage.map.get(STRAY_KEY).is_ok_and(|stray| stray.is_some())
+            || [STRAY_KEY, MISWRITTEN_KEY].iter().any(|key| matches!(storage.map.get(key), Ok(Some(_))))
+    }
+
+    /// True if a pair is unreadable.
+    pub(crate) fn is_damaged(&self) -> bool {
+        !self.0.borrow().bad.is_empty()
+    }
+
+    /// True if all pairs are unreadable.
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(self.0.borrow().bad, BadPairs::All)
     }
 
     /// Lets all reads succeed while `is_hidden`, so that checkers neither meet damage nor reveal it.
@@ -325,7 +338,7 @@ impl StateMap for SimMap {
 /// private to a member count as 0. So do old versions, which each member removes at its own speed after a
 /// compaction, and an injected divergence.
 fn pair_digest(key: &[u8], value: &[u8]) -> u64 {
-    if is_own(key) || key == STRAY_KEY || StoredChange::is_swept(key) {
+    if is_own(key) || key == STRAY_KEY || key == MISWRITTEN_KEY || StoredChange::is_swept(key) {
         return 0;
     }
     let mut digest = Fingerprint::new();

@@ -73,8 +73,8 @@ pub(crate) struct Member {
     pub(crate) has_lost_data: bool,
     /// True after a fault of the stored state.
     pub(crate) has_state_fault: bool,
-    /// True after the installation of another member's state.
-    pub(crate) has_copied_state: bool,
+    /// Last applied entry when the latest repair began.
+    pub(crate) damaged_at: u64,
     /// Number of steps in earlier incarnations.
     pub(crate) steps_before: u64,
     /// Number of reads under a lease in earlier incarnations.
@@ -143,7 +143,7 @@ impl Member {
             takes_part: false,
             has_lost_data: false,
             has_state_fault: false,
-            has_copied_state: false,
+            damaged_at: 0,
             steps_before: 0,
             leased_before: 0,
             bytes_before: 0,

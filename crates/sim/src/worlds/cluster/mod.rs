@@ -438,7 +438,6 @@ impl<'a> World<'a> {
                 }
                 Notice::Installed { point, .. } => {
                     self.run.reach(situations::SNAPSHOT_INSTALLED);
-                    self.members[usize::from(index)].has_copied_state = true;
                     self.checkers.on_installed(index, point.index.0);
                     self.run.mark("snapshot", || format!("n{} has got a snapshot", index + 1));
                 }

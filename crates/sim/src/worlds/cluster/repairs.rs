@@ -1,5 +1,6 @@
 //! Faults of stored states, and the checks of their repair.
 
+use super::member::Member;
 use super::{World, situations};
 use crate::report::event::Event;
 use crate::script::StateFault;
@@ -14,7 +15,7 @@ impl World<'_> {
         let size = self.members.len() as u8;
         let member = &mut self.members[usize::from(index)];
         member.has_state_fault = true;
-        self.has_divergence |= fault == StateFault::Divergence;
+        self.has_divergence |= matches!(fault, StateFault::Divergence | StateFault::Miswrite);
         member.map.inject(fault, index, size, &mut rng)
     }
 
@@ -30,6 +31,7 @@ impl World<'_> {
                 } else {
                     member.has_state_fault || member.has_lost_data
                 };
+                self.members[usize::from(index)].damaged_at = replica.applied().0;
                 self.run.reach(if has_diverged {
                     situations::DIVERGENCE_FOUND
                 } else {
@@ -63,23 +65,39 @@ impl World<'_> {
         }
     }
 
-    /// True if all members are under repair, each at another index. Their ranges cannot be combined then, so
-    /// no progress is required: see the limits in `docs/integrity.md`.
-    pub(super) fn has_no_common_index(&self) -> bool {
-        let replicas = self.members.iter().filter_map(|member| member.node.as_ref());
-        let repairing = replicas.filter(|replica| replica.repair_status().is_running);
-        repairing.map(|replica| replica.applied()).collect::<BTreeSet<_>>().len() == self.members.len()
+    /// True if no source of a repair is left: all current members have a damaged state and a compacted log,
+    /// and no two have found their damage at the same index, where their ranges could be combined.
+    pub(super) fn is_beyond_repair(&self) -> bool {
+        let mut indexes = BTreeSet::new();
+        self.current_members().all(|(_, member)| {
+            let Some(replica) = &member.node else { return false };
+            member.map.is_damaged()
+                && replica.repair_status().is_running
+                && replica.log_status().base.0 > 0
+                && (member.map.is_lost() || indexes.insert(member.damaged_at))
+        })
     }
 
-    /// True if the alarm `CORRUPT` is raised, and the members with a right state of their own are no
-    /// majority. Nobody can tell which state is right then, so no progress is required.
-    pub(super) fn is_alarm_justified(&self) -> bool {
-        let mut replicas = self.members.iter().filter_map(|member| member.node.as_ref());
-        let originals =
-            self.members.iter().filter(|member| !member.has_state_fault && !member.has_copied_state);
-        replicas.any(|replica| replica.comparison().is_corrupt)
-            && self.members.iter().any(|member| member.map.needs_repair())
-            && originals.count() <= self.members.len() / 2
+    /// Returns the members with their indexes, except those that lag too far to catch up from any log.
+    fn current_members(&self) -> impl Iterator<Item = (usize, &Member)> {
+        let log_of = |member: &Member| member.node.as_ref().map(|replica| replica.log_status());
+        let logs = self.members.iter().filter_map(log_of);
+        let base_max = logs.clone().map(|log| log.base).max().unwrap_or_default();
+        let base_min =
+            logs.filter(|log| log.committed >= base_max).map(|log| log.base).min().unwrap_or_default();
+        let members = self.members.iter().enumerate();
+        members.filter(move |(_, member)| log_of(member).is_none_or(|log| log.committed >= base_min))
+    }
+
+    /// Judges a cluster that is beyond repair. Instead of progress, its members must have raised the alarm.
+    pub(super) fn require_alarms(&mut self) -> Option<bool> {
+        let (silent, _) = self.current_members().find(|(_, member)| {
+            member.node.as_ref().is_some_and(|replica| !replica.readiness().is_repair_blocked())
+        })?;
+        let why = format!("n{} cannot repair its state, but has not raised the alarm CORRUPT", silent + 1);
+        self.checkers.violation(self.run.now, "progress", why);
+        self.report_violations();
+        Some(false)
     }
 
     /// Looks for states that were not repaired, at the end of a run with progress and comparisons.

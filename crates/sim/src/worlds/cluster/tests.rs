@@ -45,7 +45,7 @@ fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
 }
 
 #[test]
-fn a_divergence_beside_a_fresh_copy_raises_the_alarm_and_overwrites_nothing() {
+fn a_wrong_write_beside_a_fresh_copy_raises_the_alarm_and_overwrites_nothing() {
     let script = "
         synod-script 1
         nodes 3
@@ -55,9 +55,8 @@ fn a_divergence_beside_a_fresh_copy_raises_the_alarm_and_overwrites_nothing() {
         segment 4096
         clients 4 every 10ms keys 2 mix put:1
         verify 2s
-        expect progress within 35 elections
         at 300ms crash n3
-        at 1400ms disk n1 diverge-state
+        at 1400ms disk n1 miswrite-state
         at 1500ms restart n3
     ";
     let (script, mut sink) = (script.parse().expect("a script"), NoTrace);

@@ -66,7 +66,6 @@ impl Shape {
             };
             let mut member = Box::new(keyspace_member(settings, setup));
             member.options = Options {
-                segment_bytes: hosts.run.script.verify.map(|_| hosts.run.script.segment),
                 spare: self.spare_of(group),
                 lease: hosts.run.script.lease.map(|drift| Lease { drift_ppm: drift.0 }),
                 compare_interval: hosts.run.script.verify.map(|span| Duration::from_nanos(span.0)),

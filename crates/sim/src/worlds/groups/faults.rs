@@ -42,8 +42,6 @@ pub(super) fn script(scenario: &Scenario, nodes: u8) -> (Script, Vec<Fault>) {
     script.lease = (kinds == Fault::LeaseDrift.company()).then_some(LEASE_DRIFT);
     let has_state_faults = kinds.contains(&Fault::DamagedState) || kinds.contains(&Fault::DivergedState);
     script.verify = has_state_faults.then_some(Span::millis(500));
-    // A snapshot of a diverged state can leave no majority, which prevents the repair. Long logs avoid it.
-    script.segment = if kinds.contains(&Fault::DivergedState) { 4 << 20 } else { 4 << 10 };
     script.actions = swarm::faults(&script, &kinds, Member(rng.between(1, nodes.into()) as u8), SPAN);
     (script, kinds)
 }

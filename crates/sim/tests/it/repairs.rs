@@ -1,0 +1,105 @@
+//! Repairs of logs and states, with every protocol.
+
+use synod_protocols::catalogue::REPLICATED_LOGS;
+use synod_sim::{NoTrace, Outcome};
+
+/// Runs three members under load, whose logs are compacted several times a second.
+fn run(protocol: &str, seed: u64, lines: &str) -> Outcome {
+    let script = format!(
+        "synod-script 1
+        protocol {protocol}
+        nodes 3
+        seed {seed}
+        for 3s
+        election 50ms
+        heartbeat 15ms
+        segment 4096
+        clients 3 every 20ms keys 4 mix put:3,cas:1
+        expect progress within 20 elections
+        {lines}"
+    );
+    let outcome = synod_sim::run(&script.parse().expect("a script"), &mut NoTrace).expect("it is known");
+    assert!(outcome.passed(), "{outcome}\n{script}");
+    outcome
+}
+
+/// The simulator checks that no wrong state is left at the end of a run with progress.
+fn assert_repaired(lines: &str) {
+    for protocol in REPLICATED_LOGS {
+        let outcome = run(protocol, 1, lines);
+        assert_eq!(outcome.verdict.live, Some(true), "{protocol}: {outcome}");
+    }
+}
+
+#[test]
+fn entries_that_are_synced_during_the_repair_of_a_log_survive_a_restart() {
+    let script = include_str!("restarted_during_repair.synod").parse().expect("a script");
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    assert!(outcome.passed(), "{outcome}");
+}
+
+#[test]
+fn a_diverged_state_is_repaired_although_the_third_member_needs_a_snapshot() {
+    assert_repaired(
+        "verify 200ms
+        at 300ms crash n3
+        at 1200ms disk n1 diverge-state
+        at 1700ms restart n3",
+    );
+}
+
+#[test]
+fn a_diverged_leader_is_not_copied_and_is_repaired_before_the_next_regular_comparison() {
+    assert_repaired(
+        "verify 100s
+        at 300ms crash n3
+        at 1400ms disk leader diverge-state
+        at 1500ms restart n3",
+    );
+}
+
+#[test]
+fn a_majority_outvotes_a_wrong_write() {
+    for target in ["leader", "n3"] {
+        assert_repaired(&format!("verify 200ms\nat 1s disk {target} miswrite-state"));
+    }
+}
+
+#[test]
+fn a_wrong_write_is_outvoted_after_a_power_loss() {
+    assert_repaired(
+        "verify 200ms
+        at 1s disk n1 miswrite-state
+        at 1100ms crash all
+        at 1200ms restart all",
+    );
+}
+
+#[test]
+fn members_that_have_all_lost_their_states_raise_the_alarm() {
+    for protocol in REPLICATED_LOGS {
+        assert_eq!(run(protocol, 1, "verify 200ms\nat 1500ms disk all lose-state").verdict.live, None);
+    }
+}
+
+#[test]
+fn members_that_are_all_damaged_repair_each_other_or_raise_the_alarm() {
+    for (seed, protocol) in (1..).zip(REPLICATED_LOGS) {
+        run(protocol, seed, "verify 200ms\nmvcc 1\nat 1s disk all damage-state");
+    }
+}
+
+#[test]
+fn damaged_members_take_turns_to_lead_and_raise_the_alarm_if_no_log_reaches_the_intact_one() {
+    let lines = "verify 200ms
+        at 300ms crash n3
+        at 1300ms disk n1 lose-state
+        at 1300ms disk n2 lose-state
+        at 1500ms restart n3";
+    for protocol in REPLICATED_LOGS {
+        let outcome = run(protocol, 1, lines);
+        assert_eq!(outcome.verdict.live, None, "{protocol}");
+        // The first election, the crash and the first transfer of each damaged member explain only four.
+        assert!(outcome.counts.elections > 4, "{protocol}: {outcome}");
+    }
+}
