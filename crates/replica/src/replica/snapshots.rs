@@ -387,7 +387,12 @@ impl<S: StateMachine> Replica<S> {
     /// Refuses the snapshot of an altered state, and requests a comparison so that its sender notices.
     fn refuse_altered(&mut self, now: Time, from: NodeId, out: &mut Outbox<S>) {
         if let Some(Fetch { begun: Some((_, metadata)), .. }) = &self.snapshots.fetch {
-            self.send_to_leader(now, PeerMessage::Compare { after: metadata.comparison.index }, out);
+            let request = PeerMessage::Compare { after: metadata.comparison.index };
+            match self.log_status.leader {
+                Some(_) => self.send_to_leader(now, request, out),
+                // A follower of Zab names no leader until it has the snapshot, which that leader sends.
+                None => out.send(from, request),
+            }
         }
         let why = "it does not match its running checksum. Check the memory of both members".to_owned();
         out.notices.push(Notice::SnapshotRefused { from, why });
