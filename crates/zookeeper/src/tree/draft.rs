@@ -87,7 +87,10 @@ impl<'a> Draft<'a> {
                 let old = self.permitted(caller, Acl::WRITE, valid(&path)?)?;
                 check_version(old.version, version)?;
                 let (mzxid, mtime, version) = (self.zxid, self.time(), next_version(old.version));
-                let new = Record { mzxid, mtime, version, data: data.into(), timer: None, ..old.clone() };
+                let mut new = Record { mzxid, mtime, version, data: data.into(), timer: None, ..old.clone() };
+                if let Kind::Ttl { elapsed_ms, .. } = &mut new.kind {
+                    *elapsed_ms = 0;
+                }
                 self.notify(EventKind::Data, &path, &new.acl);
                 self.replace(&path, old, new)
             }
@@ -245,7 +248,7 @@ impl<'a> Draft<'a> {
 fn kind_of(create: &Create, owner: SessionId) -> Result<Kind, ErrorCode> {
     match (create.form, create.flags) {
         (CreateForm::Ttl(ttl @ 1..=TTL_MS_MAX), Create::TTL | Create::TTL_SEQUENTIAL) => {
-            Ok(Kind::Ttl { ttl_ms: ttl.unsigned_abs() })
+            Ok(Kind::Ttl { ttl_ms: ttl.unsigned_abs(), elapsed_ms: 0 })
         }
         (CreateForm::Ttl(_), _) | (_, ..=-1 | Create::TTL..) => Err(ErrorCode::BAD_ARGUMENTS),
         (CreateForm::Container, _) => Ok(Kind::Container),

@@ -34,12 +34,12 @@ impl Tree {
             }
             (ImportStep::Begin { zxid }, None) => {
                 self.meta.zxid = self.meta.zxid.max(zxid);
-                self.discard_nodes(context).map(|()| Running)?
+                self.discard_nodes().map(|()| Running)?
             }
             (ImportStep::Begin { .. }, Some(Running)) => Running,
             (ImportStep::Nodes { nodes }, Some(Running)) => return self.add_nodes(context, nodes),
             (ImportStep::Finish, Some(Running | Finished)) => Finished,
-            (ImportStep::Abort, Some(Running)) => self.discard_nodes(context).map(|()| Aborted)?,
+            (ImportStep::Abort, Some(Running)) => self.discard_nodes().map(|()| Aborted)?,
             (ImportStep::Abort, Some(Aborted)) => Aborted,
             _ => return Ok(Err(ImportError::NotRunning)),
         };
@@ -48,11 +48,11 @@ impl Tree {
     }
 
     /// Begins an empty tree. The old one has only built-in and imported nodes, so no ephemerals or timers.
-    fn discard_nodes(&mut self, context: &Context) -> Result<(), ModelError> {
+    fn discard_nodes(&mut self) -> Result<(), ModelError> {
         self.table.discard(&self.meta.key(&[]))?;
         (self.meta.generation, self.meta.node_count) = (self.meta.generation + 1, 0);
         self.forget_nodes();
-        self.maybe_initialise(context);
+        self.maybe_initialise();
         // The watches of an earlier session would miss nodes whose zxids are below those that it has seen.
         self.skip_to(self.zxid());
         Ok(())
@@ -70,7 +70,7 @@ impl Tree {
             return Ok(Err(ImportError::ZxidTooHigh(zxid)));
         }
         for (path, edit) in draft.finish().nodes {
-            self.store_node(context, &path, edit);
+            self.store_node(&path, edit);
         }
         self.meta.zxid = zxid;
         Ok(Ok(()))

@@ -23,7 +23,7 @@ use synod_replica::model::ModelError;
 pub const PREFIX: u8 = b'Z';
 /// Time for which a container stays after its last child. A busy lock thus keeps its container.
 pub const CONTAINER_DELAY: Duration = Duration::from_secs(10);
-/// Maximum time of a timer. An election restarts all timers, so a longer TTL is compared with the clock.
+/// Maximum time of a timer. An election restarts all timers, so a longer TTL is counted in several parts.
 pub(super) const TIMER_MAX: Duration = Duration::from_secs(600);
 /// Maximum size of data in a record, in bytes. Each new child writes its parent's record again.
 pub(super) const INLINE_BYTES_MAX: usize = 512;
@@ -91,6 +91,8 @@ pub(super) enum Kind {
     Container,
     Ttl {
         ttl_ms: u64,
+        /// Sum of the timers that have run out since the last write.
+        elapsed_ms: u64,
     },
 }
 
@@ -112,7 +114,9 @@ wire_format!(struct Session { password_hash, attachment, ephemerals, ephemeral_b
 wire_format!(struct Record {
     czxid, mzxid, pzxid, ctime, mtime, version, aversion, created, children, kind, timer, acl, data,
 });
-wire_format!(enum Kind { 0 => Persistent, 1 => Ephemeral { owner }, 2 => Container, 3 => Ttl { ttl_ms } });
+wire_format!(enum Kind {
+    0 => Persistent, 1 => Ephemeral { owner }, 2 => Container, 3 => Ttl { ttl_ms, elapsed_ms },
+});
 wire_format!(enum Data { 0 => Null, 1 => Inline { bytes }, 2 => Separate { length } });
 
 impl From<Option<Bytes>> for Data {
@@ -147,12 +151,12 @@ impl Record {
     }
 
     /// Returns the time until a container or a node with a TTL ends, unless it is changed.
-    pub(super) fn time_left(&self, now_ms: u64) -> Option<Duration> {
+    pub(super) fn time_left(&self) -> Option<Duration> {
         match self.kind {
             _ if self.children > 0 => None,
             Kind::Container if self.created > 0 => Some(CONTAINER_DELAY),
-            Kind::Ttl { ttl_ms } => {
-                Some(Duration::from_millis(ttl_ms.saturating_add_signed(self.mtime).saturating_sub(now_ms)))
+            Kind::Ttl { ttl_ms, elapsed_ms } => {
+                Some(Duration::from_millis(ttl_ms.saturating_sub(elapsed_ms)))
             }
             _ => None,
         }

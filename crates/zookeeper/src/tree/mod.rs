@@ -268,7 +268,7 @@ impl Tree {
             Ok((_, request)) => draft.execute(writer, request),
         };
         if result.is_ok() {
-            self.store(context, draft.finish());
+            self.store(draft.finish());
         }
         Ok(Written { zxid: self.zxid(), limit: limit_of(&result), result: separate(result)? })
     }

@@ -67,7 +67,7 @@ impl Tree {
             );
         }
         if is_new {
-            self.maybe_initialise(context);
+            self.maybe_initialise();
             let by_clock = (context.time.0.min(ID_TIME_MS_MAX) * IDS_PER_MS).cast_signed();
             id = SessionId(by_clock.max(self.meta.last_session.0 + 1));
             self.meta.last_session = id;
@@ -94,7 +94,7 @@ impl Tree {
         self.table.remove(&numbered_key(SESSIONS, id.0, ""));
         self.table.leases_mut().remove(id.0);
         self.changes.iter_mut().for_each(|changes| changes.sessions.push(id));
-        self.store(context, edits);
+        self.store(edits);
         Ok(())
     }
 
@@ -149,13 +149,15 @@ impl Tree {
         let (path, mut draft) = (layout::text(&path)?, Draft::new(self, context));
         let node = draft.get(path)?.filter(|node| node.timer == Some(timer));
         let node = node.ok_or(corrupt("a timer has no node"))?;
-        let is_long = matches!(node.kind, Kind::Ttl { ttl_ms } if Duration::from_millis(ttl_ms) > TIMER_MAX);
-        if is_long && node.time_left(context.time.0) > Some(Duration::ZERO) {
-            draft.set(path, Some(node.clone()), Some(Record { timer: None, ..node }));
+        if let Kind::Ttl { ttl_ms, elapsed_ms } = node.kind
+            && node.time_left() > Some(TIMER_MAX)
+        {
+            let kind = Kind::Ttl { ttl_ms, elapsed_ms: elapsed_ms + TIMER_MAX.as_millis() as u64 };
+            draft.set(path, Some(node.clone()), Some(Record { kind, timer: None, ..node }));
         } else {
             draft.remove(path)?;
         }
-        self.store(context, draft.finish());
+        self.store(draft.finish());
         Ok(())
     }
 }

@@ -11,25 +11,24 @@ use crate::protocol::{Acl, Id, SessionId};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::Wire;
-use synod_replica::model::Context;
 
-/// Minimum time of a timer. It bounds the rate of log entries while the leader's clock stands still.
+/// Minimum time of a timer. A shorter TTL is rounded up to it.
 const TIMER_MIN: Duration = Duration::from_millis(100);
 /// Usual size of an encoded record, in bytes.
 const RECORD_BYTES: usize = 192;
 
 impl Tree {
     /// Stores a draft as the next change.
-    pub(super) fn store(&mut self, context: &Context, Edits { nodes, changes }: Edits) {
+    pub(super) fn store(&mut self, Edits { nodes, changes }: Edits) {
         self.meta.zxid.0 += 1;
-        nodes.into_iter().for_each(|(path, edit)| self.store_node(context, &path, edit));
+        nodes.into_iter().for_each(|(path, edit)| self.store_node(&path, edit));
         if let Some(recorded) = &mut self.changes {
             changes.into_iter().for_each(|change| recorded.push(change));
         }
     }
 
     /// Creates the built-in nodes if the tree has none, with the values that ZooKeeper shows.
-    pub(super) fn maybe_initialise(&mut self, context: &Context) {
+    pub(super) fn maybe_initialise(&mut self) {
         if self.meta.node_count > 0 {
             return;
         }
@@ -42,11 +41,11 @@ impl Tree {
                     StoredAcl::new(vec![Acl { permissions: Acl::READ, id: Id::new("world", "anyone") }]);
                 node.aversion = -1;
             }
-            self.store_node(context, path, Edit { before: None, after: Some(node) });
+            self.store_node(path, Edit { before: None, after: Some(node) });
         }
     }
 
-    pub(super) fn store_node(&mut self, context: &Context, path: &str, Edit { before, mut after }: Edit) {
+    pub(super) fn store_node(&mut self, path: &str, Edit { before, mut after }: Edit) {
         if before.is_none() && after.is_some() {
             self.meta.node_count += 1;
             self.child_cache.get_mut().on_created(path);
@@ -56,7 +55,7 @@ impl Tree {
         }
         let before = before.unwrap_or_default();
         self.store_owner(path, before.owner(), after.as_ref().and_then(Record::owner));
-        self.store_timer(context, path, before.timer, after.as_mut());
+        self.store_timer(path, before.timer, after.as_mut());
         self.store_data(path, &before.data, after.as_mut().map(|node| &mut node.data));
         let key = self.meta.node_key(path);
         let Some(node) = after else { return self.table.remove(&key) };
@@ -86,15 +85,9 @@ impl Tree {
     }
 
     /// Starts or ends a node's timer. A draft restarts it by clearing [`Record::timer`].
-    fn store_timer(
-        &mut self,
-        context: &Context,
-        path: &str,
-        before: Option<i64>,
-        after: Option<&mut Record>,
-    ) {
+    fn store_timer(&mut self, path: &str, before: Option<i64>, after: Option<&mut Record>) {
         let after = after.and_then(|node| {
-            let left = node.time_left(context.time.0);
+            let left = node.time_left();
             node.timer = left.map(|left| node.timer.unwrap_or_else(|| self.start_timer(path, left)));
             node.timer
         });

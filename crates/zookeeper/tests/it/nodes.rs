@@ -72,7 +72,7 @@ fn a_container_ends_only_after_its_last_child() {
 }
 
 #[test]
-fn a_write_restarts_a_ttl_and_a_long_one_follows_the_clock() {
+fn a_write_restarts_a_ttl_and_a_long_one_is_counted_in_parts_whatever_the_clock_shows() {
     let mut member = Member::new();
     let id = member.connect();
     member.run(
@@ -84,8 +84,10 @@ fn a_write_restarts_a_ttl_and_a_long_one_follows_the_clock() {
     member.run(id, &[set("/short", "")]);
     member.apply(late);
     assert!(member.has("/short"));
-    for (time, stays) in [(3_599_999, true), (3_600_000, false)] {
-        member.context.time = WallTime(time);
+    member.context.time = WallTime(1 << 42);
+    member.expire(false);
+    member.run(id, &[set("/long", "")]);
+    for stays in [true, true, true, true, true, false] {
         member.expire(false);
         assert_eq!((member.has("/short"), member.has("/long")), (false, stays));
     }
