@@ -30,7 +30,7 @@ const REDIRECT_PAUSE: Duration = Duration::from_millis(20);
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// Error codes of requests that had no effect, and that may succeed at another member or later.
-const NOTHING_DONE: [&str; 11] = [
+const NOTHING_DONE: [&str; 10] = [
     "group-unavailable",
     "wrong-clock",
     "no-leader",
@@ -40,7 +40,6 @@ const NOTHING_DONE: [&str; 11] = [
     "behind",
     "not-started",
     "joining",
-    "clock-behind",
     "damaged",
 ];
 

@@ -31,5 +31,7 @@ pub use state::{
     MustRun, NAME_BYTES_MAX, Once, Outcome, ProcessId, ReadCheck, Receipt, Refusal, Registry, Resolution,
     Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
 };
-pub use state::{Closing, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold};
+pub use state::{
+    Closing, Elapsed, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold,
+};
 pub use transactions::limits::{KEY_BYTES_MAX, Limits};

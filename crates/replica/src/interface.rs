@@ -222,9 +222,9 @@ pub enum Input<S: StateMachine> {
         /// Result of [`LongSteps::begin_turn`](crate::long_steps::LongSteps::begin_turn).
         after: Duration,
     },
-    /// The reading of the host's wall clock. The replica extrapolates it until the next one. While it leads,
-    /// it writes the time into each command, see [`StateMachine::apply`]. Before the first reading, that is
-    /// 0.
+    /// The time of the host's [`Clock`](crate::clock::Clock). The replica extrapolates it until the next one.
+    /// While it leads, it writes the time into each command, see [`StateMachine::apply`]. Before the first
+    /// reading, that is 0.
     WallClock(WallTime),
     /// The replica's deadline has passed.
     Timeout,

@@ -32,6 +32,7 @@ mod any_log;
 pub mod application;
 mod asks;
 mod changes;
+pub mod clock;
 pub mod comparison;
 pub mod dedup;
 pub mod disk;

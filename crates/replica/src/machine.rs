@@ -44,8 +44,8 @@ pub trait StateMachine {
 
     /// Applies a committed command. An invalid command is answered in the response, never by an error.
     ///
-    /// `time` is the leader's clock when it proposed the command. It is equal on all members, and never
-    /// decreases from one command to the next, also across changes of leader.
+    /// `time` is the leader's clock when it proposed the command. It is equal on all members, but it can be
+    /// wrong and [go back](WallTime::followed_by), so nothing may expire by it.
     fn apply(&mut self, index: Index, time: WallTime, command: Bytes) -> Result<Self::Response, Self::Error>;
 
     /// Answers a query from the applied state, committed or not.

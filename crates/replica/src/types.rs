@@ -20,6 +20,20 @@ impl ClusterId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(pub u64);
 
+impl WallTime {
+    /// Maximum step back that the time of the log waits out, in milliseconds.
+    const WAIT_MS_MAX: u64 = 10_000;
+
+    /// Returns the time of the log after a command with the time `stamp`, which is 0 if the leader had none.
+    ///
+    /// The usual differences between leaders do not turn the time back. The correction of a wrong clock does,
+    /// because the time could otherwise stand still for years.
+    pub fn followed_by(self, stamp: WallTime) -> WallTime {
+        let is_correction = stamp.0 > 0 && self.0.saturating_sub(stamp.0) > WallTime::WAIT_MS_MAX;
+        if is_correction { stamp } else { self.max(stamp) }
+    }
+}
+
 /// Id of a data model: the first tag of its commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ModelId(pub u8);

@@ -196,4 +196,4 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The clock of the Synod member {{ $labels.instance }} disagrees with most others
-          description: It refuses work whenever it leads. Correct the clock.
+          description: Correct the clock. With several groups, the member refuses work whenever it leads.

@@ -15,9 +15,6 @@ use synod_protocols::log::Index;
 use synod_protocols::saga::{SagaId, SagaRecord};
 use synod_protocols::{NodeId, Wire};
 
-/// Number of versions that are skipped if the clock is behind them: those of one hour.
-const VERSIONS_SKIPPED: u64 = 3_600_000_000;
-
 /// Returns the value at which a counter continues. `last` is its last known value, and `clock` the time since
 /// 1970.
 ///
@@ -51,12 +48,7 @@ pub fn renumber(
         );
     let last = epochs.chain(last_saga(state)?.map(|saga| saga.0)).max();
     let skipped = beyond_lost_history(last.unwrap_or(0), clock);
-    // Versions also date the data that expires, so they must stay close to the time.
-    let version = state.version().0;
-    state.skip_versions(Version(match beyond_lost_history(0, clock) {
-        now if now > version => now,
-        _ => version.saturating_add(VERSIONS_SKIPPED),
-    }));
+    state.skip_versions(Version(beyond_lost_history(state.version().0, clock)));
     let (epoch, saga) = (CoordinatorRecord::Epoch { epoch: skipped }, SagaId(skipped));
     append(state, applied, member, ProcessId::Coordinator, epoch.to_bytes())?;
     append(state, applied, member, ProcessId::Orchestrator, SagaRecord::Counted { saga }.to_bytes())?;

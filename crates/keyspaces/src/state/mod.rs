@@ -11,6 +11,7 @@
 //! | `k`, id of a hosted process in eight bytes | index of its last checkpoint |
 //! | `c`, id of a keyspace on the log, a coordinator in another cluster in eight bytes each | a [`Contact`] |
 //! | `n` | the current [`Version`], and the progress of expiry |
+//! | `e`, a version | the state's age when it had reached this version, for expiry |
 //! | `u`, id of a keyspace, the escaped key, a version | the value that this version replaced |
 //! | `x`, a version, id of a keyspace | the keys that this version changed |
 //! | `p`, id of a prepared transaction | its version |
@@ -24,6 +25,7 @@
 //! | `w` | the [`Transfer`] |
 //! | `d`, id of a move, a number | a value, a replaced value or a receipt that was written during the move |
 
+mod age;
 mod contacts;
 mod groups;
 mod incarnations;
@@ -36,6 +38,8 @@ mod values;
 mod versions;
 mod work;
 
+pub(crate) use age::Age;
+pub use age::Elapsed;
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
 pub(crate) use groups::{Assembly, GROUP_IDS_MAX, Parts, is_placement, participant_in};
 pub use groups::{
@@ -157,6 +161,8 @@ pub enum Command {
     Expire {
         /// The leader's configuration.
         retention: Retention,
+        /// The time since the last such command.
+        elapsed: Elapsed,
     },
     /// Changes the layout, or continues a move.
     Groups {
@@ -182,7 +188,7 @@ wire_format!(enum Command {
     7 => Contact { space, coordinator, contact },
     8 => Execute { branches, once },
     9 => Abort { once, outcome },
-    10 => Expire { retention },
+    10 => Expire { retention, elapsed },
     11 => Groups { command },
     12 => Timed { timing, command },
 });
@@ -325,17 +331,13 @@ impl Keyspaces {
                 let Ok(command) = Command::from_bytes(command) else {
                     return Ok(Response::Registry(Err(Refusal::Malformed)));
                 };
-                // An expiry that raised the clock would cause the next one.
-                if !matches!(command, Command::Expire { .. }) {
-                    self.raise(timing.floor);
-                }
-                (self.timing, self.time) =
-                    (Some(timing), WallTime(self.version().max(timing.floor).0 / 1_000));
+                self.raise(timing.floor);
+                self.timing = Some(timing);
                 let response = self.execute(index, command);
                 self.timing = None;
                 response
             }
-            Command::Expire { retention } => self.expire(retention).map(Response::Expired),
+            Command::Expire { retention, elapsed } => self.expire(retention, elapsed).map(Response::Expired),
             command => self.apply_to_registry(index, command).map(Response::Registry),
         }
     }

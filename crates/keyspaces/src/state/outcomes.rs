@@ -5,7 +5,7 @@
 //! no effect. So of all requests with one key, only the first in the log takes effect, under any leaders.
 
 use super::groups::{Budget, Changed, Span};
-use super::{KeyspaceId, Keyspaces, Version, decode};
+use super::{Elapsed, KeyspaceId, Keyspaces, Version, decode};
 use bytes::Bytes;
 use std::fmt;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -223,7 +223,12 @@ impl Keyspaces {
     }
 
     /// Removes some expired data. Returns the time until more expires, if there is any left.
-    pub(super) fn expire(&mut self, retention: Retention) -> Result<Option<Duration>, ModelError> {
+    pub(super) fn expire(
+        &mut self,
+        retention: Retention,
+        elapsed: Elapsed,
+    ) -> Result<Option<Duration>, ModelError> {
+        self.advance_age(elapsed)?;
         let versions = self.expire_versions(retention.versions, EXPIRED_VERSIONS_MAX)?;
         let (due, outcomes) =
             self.due(QUEUE, self.clock.outcomes_swept, retention.outcomes, EXPIRED_OUTCOMES_MAX)?;
@@ -239,7 +244,9 @@ impl Keyspaces {
             self.table.remove(&place);
             self.clock.outcomes_swept = Version::in_key(&place, QUEUE.len());
         }
+        let oldest = [self.oldest_replaced()?, self.oldest_in(QUEUE, self.clock.outcomes_swept)?];
+        let marks = self.sweep_marks(oldest.into_iter().flatten().min())?.then_some(Duration::ZERO);
         self.store_clock();
-        Ok(versions.into_iter().chain(outcomes).min())
+        Ok([versions, outcomes, marks].into_iter().flatten().min())
     }
 }

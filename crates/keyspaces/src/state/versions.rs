@@ -10,6 +10,7 @@
 //!
 //! Expiry raises the *horizon*: the oldest version that can still be read.
 
+use super::age::Age;
 use super::groups::{Budget, Changed, Span};
 use super::{KeyspaceId, Keyspaces, LIST_BYTES_MAX, decode, value_key};
 use bytes::Bytes;
@@ -29,13 +30,12 @@ const KEY_END: [u8; 2] = [0, 1];
 /// Maximum number of changed keys that all conditions on prefixes of one keyspace examine. Beyond it the
 /// version is too old.
 const EXAMINED_MAX: usize = 100_000;
-/// Size from which on one expiry takes no further entries of a queue, in bytes.
-const DUE_BYTES_MAX: usize = 1 << 20;
 
 /// Time after which an expiry is repeated that a backup has delayed.
 const HELD_PAUSE: Duration = Duration::from_secs(1);
 
-/// A state of all keyspaces on the log. It is close to the leader's time in microseconds since 1970.
+/// A state of all keyspaces on the log. It is close to the leader's time in microseconds since 1970, unless a
+/// wrong clock has moved the versions ahead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 
@@ -83,9 +83,12 @@ pub(super) struct Clock {
     pub(super) outcomes_swept: Version,
     /// Highest id of a saga that has expired.
     pub(super) expired_saga: SagaId,
+    pub(super) age: Age,
+    /// Version of the last [mark](super::age) that was removed.
+    pub(super) marks_swept: Version,
 }
 
-wire_format!(struct Clock { now, horizon, swept, outcomes_swept, expired_saga });
+wire_format!(struct Clock { now, horizon, swept, outcomes_swept, expired_saga, age, marks_swept });
 
 /// An entry of the undo log: the key, the version that changed it, and the encoded old value.
 pub(super) type Replaced = (String, Version, Bytes);
@@ -166,11 +169,6 @@ impl Keyspaces {
         self.clock.now = self.clock.now.next().max(Version(time));
         self.store_clock();
         self.clock.now
-    }
-
-    /// Returns the time until `version` is older than `retention`, by the clock of the current entry.
-    pub(super) fn time_left(&self, version: Version, retention: Duration) -> Duration {
-        (Duration::from_micros(version.0) + retention).saturating_sub(Duration::from_millis(self.time.0))
     }
 
     /// Changes values, and keeps the old ones. `version` may be earlier than the clock, if locks have kept
@@ -329,28 +327,9 @@ impl Keyspaces {
         Ok(left)
     }
 
-    /// Returns up to `max` entries of a queue by version that are older than `retention`, from the version
-    /// `first` on. Also returns the time until the next entry is that old, if there is one.
-    #[expect(clippy::type_complexity, reason = "pairs of the map, and a time")]
-    pub(super) fn due(
-        &self,
-        queue: &[u8],
-        first: Version,
-        retention: Duration,
-        max: usize,
-    ) -> Result<(Vec<(Bytes, Bytes)>, Option<Duration>), ModelError> {
-        let (mut due, mut next, mut bytes) = (Vec::new(), None, 0);
-        self.table.scan_from(queue, &first.key(queue), &mut |place, entry| {
-            let left = self.time_left(Version::in_key(&place, queue.len()), retention);
-            if !left.is_zero() || due.len() == max || bytes >= DUE_BYTES_MAX {
-                next = Some(left);
-                return ControlFlow::Break(());
-            }
-            bytes += entry.len();
-            due.push((place, entry.clone()));
-            ControlFlow::Continue(())
-        })?;
-        Ok((due, next))
+    /// Returns the oldest version whose replaced values have not expired.
+    pub(super) fn oldest_replaced(&self) -> Result<Option<Version>, ModelError> {
+        self.oldest_in(QUEUE, self.clock.swept)
     }
 }
 

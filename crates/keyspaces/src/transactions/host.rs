@@ -161,6 +161,8 @@ impl TransactionHost {
     pub fn step(&mut self, now: Time, input: Input, applied: Index, state: &Keyspaces, out: &mut Outbox) {
         let context = &mut Context { now, applied, state, out };
         self.groups.clock.error = state.membership().map_or(0, |it| it.layout.clock_error_us);
+        self.groups.clock.lead = state.membership().map_or(0, |it| it.layout.lead_us);
+        self.expiry.observe(now, state.age());
         match input {
             Input::Role { leads } => self.on_role(leads, context),
             Input::Proposed { proposal, outcome } => self.on_proposed(proposal, outcome, context),
@@ -172,8 +174,7 @@ impl TransactionHost {
                 self.inputs.push_back(processes::Input::Served { from, message })
             }
             Input::Envelope(envelope) => self.on_envelope(envelope),
-            Input::Surroundings { clocks, endpoints, is_full } => {
-                self.groups.clock.samples = Some(clocks);
+            Input::Surroundings { endpoints, is_full } => {
                 (self.groups.endpoints, self.groups.is_full) = (endpoints, is_full);
             }
             Input::Interrupt => self.on_interrupt(context),
@@ -250,8 +251,8 @@ impl TransactionHost {
         self.retry_deferred(context);
         self.poll_fences(context);
         self.poll_groups(context);
-        if let Some(retention) = self.expiry.poll(context.now, context.state.version()) {
-            context.propose(Proposer::Expiry, self.timed(Command::Expire { retention }, context));
+        if let Some(command) = self.expiry.poll(context.now, context.state.version()) {
+            context.propose(Proposer::Expiry, command);
         }
         let first = self.processes.coordinator().and_then(Coordinator::oldest);
         self.oldest =

@@ -1,6 +1,6 @@
 //! Types that a [`TransactionHost`](super::TransactionHost) and its program exchange.
 
-use super::groups::{ClockSample, Envelope, Report};
+use super::groups::{Envelope, Report};
 use super::{PartialListing, Transaction};
 use crate::processes::{self, ProcessMessage};
 use crate::{Command, GroupId, Limit, Route, Version};
@@ -41,8 +41,6 @@ pub enum Input {
     /// The surroundings of a member in a cluster with several groups. Pass it about once a second, also to a
     /// member that does not lead.
     Surroundings {
-        /// Readings of the clocks of those members that have answered, in any groups.
-        clocks: Vec<ClockSample>,
         /// Client URLs of this group's members.
         endpoints: Vec<String>,
         /// True if this group is out of space.
@@ -433,10 +431,10 @@ pub enum HostError {
          it had an Idempotency-Key, repeat it with the same key. See also `synod group list`"
     )]
     UnknownInGroup(GroupId),
-    /// This member's clock disagrees with most others.
+    /// This member's clock is not confirmed by the others.
     #[error(
-        "this member's clock differs from most others by more than twice `clock-error-max`, so nothing was \
-         done: correct the clock, or use another member"
+        "this member's clock has jumped, or too few members confirm it to within twice `clock-error-max`, so \
+         nothing was done: check the clocks and the connections between the groups, or use another member"
     )]
     WrongClock,
     /// The state cannot be read.

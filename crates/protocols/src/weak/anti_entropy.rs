@@ -183,10 +183,7 @@ impl Replica {
         answer.covered = covered;
         let cells = parts.values().flatten().flat_map(|(_, cells)| cells);
         let latest = cells.map(|(_, cell)| cell.stamp).fold(answer.clock, Stamp::max);
-        if !self.is_due(now, latest, out) {
-            self.ignored += 1;
-            return false;
-        }
+        self.on_stamp(now, latest, out);
         let changes = self.store.merge(&self.seen, &answer, &joined(parts), &since);
         self.take_over(answer.seen, latest, changes, out);
         true

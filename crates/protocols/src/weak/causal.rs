@@ -47,7 +47,7 @@
 //! Checkpoints and merges have no dependencies, so after them the frontier is the whole context. The
 //! member's next update depends on all of it, and shortens it again. A member that only answers reads writes
 //! an empty update if its tokens would soon be refused as too long. That is a last resort: like any write, it
-//! needs the disk and a correct clock, and sessions depend on it.
+//! needs the disk, and sessions depend on it.
 //!
 //! # Logs
 //!
@@ -337,8 +337,7 @@ impl Causal {
     fn on_request(&mut self, now: Time, request: Request, out: &mut Effects<Causal>) {
         match request {
             Request::Write { ticket, token, writes } => {
-                let may =
-                    self.replica.may_write(now, &writes).and_then(|()| self.replica.opened(token.as_ref()));
+                let may = self.replica.may_write(&writes).and_then(|()| self.replica.opened(token.as_ref()));
                 self.take(now, ticket, may, Wanted::Write(writes), out);
             }
             Request::Read { ticket, token, names } => {
@@ -401,7 +400,7 @@ impl Causal {
     /// Writes an empty update if the token would be too long otherwise.
     fn maybe_shorten_frontier(&mut self, now: Time, out: &mut Effects<Causal>) {
         if self.frontier.old_origins() > self.replica.config.limits.old_origins_max
-            && self.replica.may_update(now).is_ok()
+            && self.replica.may_update().is_ok()
         {
             let update = self.replica.update(now, Vec::new(), self.frontier.context().clone(), out);
             self.broadcast(update, out);

@@ -9,9 +9,11 @@
 //! In the paper a clock also ticks when a message arrives. Here it is only raised to the received timestamp,
 //! because a received message needs no timestamp of its own. Ties between members are decided by the origin.
 //!
-//! **Limits.** A single clock that is a year ahead would advance all others. So an update that is further
-//! ahead than [`Timing::skew_max`](super::Timing::skew_max) is not accepted before its time. And a member
-//! accepts no writes while its own wall clock is that far behind the timestamps it has seen.
+//! **Wrong clocks.** The host checks the wall clock before a replica gets it. If a timestamp is nevertheless
+//! further ahead than [`Timing::skew_max`](super::Timing::skew_max), its update may have been acknowledged,
+//! so it can neither be dropped nor wait for years. Each replica that sees it counts on from that timestamp
+//! with its monotonic clock, and gossip aligns these counts. So the later of two concurrent updates still
+//! wins, which it would not if only the counters advanced.
 //!
 //! **Restarts.** The clock is recovered from the updates on disk. So if the wall clock is set back, a
 //! member's later updates are still newer than its earlier ones.

@@ -182,9 +182,7 @@ impl Eventual {
             return self.replica.maybe_repair(now, from, (&seen, root), out);
         }
         if root == self.replica.store.root() {
-            if self.replica.is_due(now, clock, out) {
-                self.replica.take_over(seen, clock, Changes::default(), out);
-            }
+            self.replica.take_over(seen, clock, Changes::default(), out);
         } else if is_asking {
             self.replica.pull(now, from, out);
         }

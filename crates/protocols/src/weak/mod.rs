@@ -147,7 +147,7 @@ pub struct Timing {
     /// Maximum time that a request waits until this member has its session's context. It is then refused.
     /// Default 2 s.
     pub wait_max: Duration,
-    /// Maximum clock skew. Updates from further ahead are not accepted before their time. Default 10 s.
+    /// Maximum clock skew. A replica counts on from a timestamp that is further ahead. Default 10 s.
     pub skew_max: Duration,
     /// Time without a part of the answer after which a pull is abandoned. Default 1 s.
     pub pull_max: Duration,
@@ -287,8 +287,7 @@ pub enum Event {
         /// Current and former members.
         roster: Roster,
     },
-    /// The clock skew is too large: updates of this origin are not accepted before their time. Repeated at
-    /// most once a minute.
+    /// A timestamp was beyond the maximum clock skew, and this replica now counts on from it.
     ClockAhead {
         /// Origin of the updates.
         origin: Origin,
@@ -333,11 +332,6 @@ pub enum Refusal {
         bytes: usize,
         /// Maximum.
         bytes_max: usize,
-    },
-    /// The local wall clock is too far behind the received timestamps.
-    ClockBehind {
-        /// Time by which the local clock is behind.
-        by: Duration,
     },
     /// The member is new and has not caught up yet. It serves neither reads nor writes.
     Joining,
@@ -386,12 +380,6 @@ impl fmt::Display for Refusal {
             Refusal::TooLarge { bytes, bytes_max } => {
                 write!(f, "the write has {bytes} bytes: use at most {bytes_max}")
             }
-            Refusal::ClockBehind { by } => write!(
-                f,
-                "this member's clock is {} ms behind the clocks of other members: synchronize the clocks, \
-                 or use another member",
-                by.as_millis()
-            ),
             Refusal::Joining => write!(f, "this member is still catching up: try again, or use another one"),
             Refusal::Removed => write!(f, "this member was removed from the cluster: use another one"),
             Refusal::Damaged => {

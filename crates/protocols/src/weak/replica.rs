@@ -17,7 +17,6 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::hash::Hash;
-use core::time::Duration;
 use litemap::LiteMap;
 
 /// Maximum sum of the members' quotas, in bytes. A checkpoint is one record, which must be below 4 GiB.
@@ -58,8 +57,8 @@ pub struct Replica {
     turn: u64,
     next_gossip: Time,
     pub(super) is_full: bool,
-    /// Time at which the host was last notified of an origin's clock skew.
-    warned: LiteMap<Origin, Time>,
+    /// Replaces [`Config::wall_at_zero`] if it is later. It follows timestamps that are far ahead.
+    followed_at_zero: WallTime,
     pub(super) ignored: u64,
 }
 
@@ -119,8 +118,7 @@ impl Replica {
         self.origin
     }
 
-    /// Number of ignored messages: malformed, from other clusters or former members, or too far ahead of the
-    /// clock.
+    /// Number of ignored messages: malformed, or from other clusters or former members.
     pub fn ignored(&self) -> u64 {
         self.ignored
     }
@@ -156,7 +154,7 @@ impl Replica {
             turn: 0,
             next_gossip: now,
             is_full: false,
-            warned: LiteMap::new(),
+            followed_at_zero: WallTime(0),
             ignored: 0,
             config,
         };
@@ -257,7 +255,7 @@ impl Replica {
 /// Writes.
 impl Replica {
     pub(super) fn wall(&self, now: Time) -> WallTime {
-        WallTime(self.config.wall_at_zero.0.saturating_add(now.0))
+        WallTime(self.config.wall_at_zero.max(self.followed_at_zero).0.saturating_add(now.0))
     }
 
     /// Checks whether this replica may answer reads.
@@ -274,21 +272,14 @@ impl Replica {
     }
 
     /// Checks whether this replica may create updates.
-    pub(super) fn may_update(&self, now: Time) -> Result<(), Refusal> {
+    pub(super) fn may_update(&self) -> Result<(), Refusal> {
         self.may_read()?;
-        let behind = self.clock.latest().wall.ahead_of(self.wall(now));
-        if self.is_full {
-            Err(Refusal::Full)
-        } else if behind > self.config.timing.skew_max {
-            Err(Refusal::ClockBehind { by: behind })
-        } else {
-            Ok(())
-        }
+        if self.is_full { Err(Refusal::Full) } else { Ok(()) }
     }
 
     /// Checks whether these writes can be accepted.
-    pub(super) fn may_write(&self, now: Time, writes: &[Write]) -> Result<(), Refusal> {
-        self.may_update(now)?;
+    pub(super) fn may_write(&self, writes: &[Write]) -> Result<(), Refusal> {
+        self.may_update()?;
         let (bytes, bytes_max) = (writes.iter().map(Write::len).sum(), self.config.limits.write_bytes_max);
         let mut names = BTreeSet::new();
         match writes.iter().map(Write::name).find(|name| !names.insert(name.clone())) {
@@ -308,7 +299,7 @@ impl Replica {
         after: CausalContext,
         out: &mut Effects<P>,
     ) -> Result<Update, Refusal> {
-        self.may_write(now, writes)?;
+        self.may_write(writes)?;
         let deltas: Vec<_> =
             writes.iter().map(|write| delta(write, self.store.object(&write.name()), self.origin)).collect();
         let bytes_max = self.quota_bytes();
@@ -345,7 +336,7 @@ impl Replica {
         out.record(Record::Shown { update });
     }
 
-    /// True if a received update is acceptable: it is not too large, and not too far ahead of the clock.
+    /// True if a received update is acceptable: it is well-formed, and from another origin.
     pub(super) fn may_show<P: WeakReplica>(
         &mut self,
         now: Time,
@@ -355,28 +346,33 @@ impl Replica {
         let slack = 64 * (1 + update.deltas.len());
         let is_fine = update.len() <= self.config.limits.write_bytes_max + slack && update.dot.count > 0;
         let is_ours = update.dot.origin == self.origin;
-        let may = is_fine && !is_ours && self.is_due(now, update.stamp, out);
+        let may = is_fine && !is_ours;
+        if may {
+            self.on_stamp(now, update.stamp, out);
+        }
         self.ignored += u64::from(!may);
         may
     }
 
-    /// True if a timestamp is within the maximum clock skew. Otherwise notifies the host.
-    pub(super) fn is_due<P: WeakReplica>(&mut self, now: Time, stamp: Stamp, out: &mut Effects<P>) -> bool {
+    /// Follows a received timestamp, and notifies the host if that makes the time jump.
+    pub(super) fn on_stamp<P: WeakReplica>(&mut self, now: Time, stamp: Stamp, out: &mut Effects<P>) {
         let ahead = stamp.wall.ahead_of(self.wall(now));
-        if ahead <= self.config.timing.skew_max {
-            return true;
-        }
-        self.warned.retain(|_, told| now.since(*told) < WARN_EVERY);
-        if !self.warned.contains_key(&stamp.origin) && self.warned.len() < ROSTER_MAX {
-            self.warned.insert(stamp.origin, now);
+        if ahead > self.config.timing.skew_max {
             out.event(Event::ClockAhead { origin: stamp.origin, ahead });
         }
-        false
+        self.maybe_follow(now, stamp.wall);
+    }
+
+    /// Counts on from `wall` if that is far ahead of the host's clock. Returns true if so.
+    fn maybe_follow(&mut self, now: Time, wall: WallTime) -> bool {
+        let at_zero = WallTime(wall.0.saturating_sub(now.0));
+        let is_far_ahead = at_zero.ahead_of(self.config.wall_at_zero) > self.config.timing.skew_max;
+        if is_far_ahead {
+            self.followed_at_zero = self.followed_at_zero.max(at_zero);
+        }
+        is_far_ahead
     }
 }
-
-/// Minimum time between notifications about the clock skew of one origin.
-const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Sessions.
 impl Replica {
@@ -523,6 +519,10 @@ impl Replica {
             return None;
         }
         self.next_gossip = now + self.config.timing.gossip;
+        if self.maybe_follow(now, self.clock.latest().wall) {
+            // The hosts' clocks no longer align the replicas, so the digests must carry the current time.
+            self.clock.witness(Stamp { wall: self.wall(now), logical: 0, origin: self.origin });
+        }
         let peers = self.peers();
         self.turn += 1;
         for (place, peer) in (0..).zip(&peers) {
@@ -565,9 +565,8 @@ impl Replica {
             return false;
         }
         self.adopt(roster, out);
-        if self.is_due(now, clock, out) {
-            self.clock.witness(clock);
-        }
+        self.on_stamp(now, clock, out);
+        self.clock.witness(clock);
         if self.roster == *roster {
             self.reports.hear(from, seen.clone(), &self.seen);
         }

@@ -206,9 +206,9 @@ impl Clients {
     fn rest<P: WeakReplica>(mut self, run: &mut Run<'_, World<P>>, has_changed: bool, total: &mut Totals) {
         let ids = run.ids();
         for id in &ids {
-            // All wall clocks agree again, and nothing is from the future any more.
+            // All wall clocks agree again, although some timestamps may be ahead of them.
             run.at(*id, |world, _| {
-                world.set_clock(*id, WallTime(TODAY.0 + 600_000_000_000 - world.network.now.0));
+                world.set_clock(*id, TODAY);
             });
         }
         run.pass(Duration::from_secs(20));

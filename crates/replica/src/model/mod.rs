@@ -114,7 +114,8 @@ pub trait DataModel: Sized {
 pub struct Context {
     /// Index of the command's log entry.
     pub index: Index,
-    /// Time at which the leader proposed the command. It never decreases from one command to the next.
+    /// Time at which the leader proposed the command. It can be wrong and
+    /// [go back](WallTime::followed_by), so use a lease for anything that expires.
     pub time: WallTime,
     /// State of the cluster before the command.
     pub cluster: ClusterState,

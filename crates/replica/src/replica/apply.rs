@@ -131,8 +131,7 @@ impl<S: StateMachine> Replica<S> {
         if self.state.metadata.dedup.admit(sender) != Verdict::Apply {
             return Ok(());
         }
-        // The clock of this entry's leader may be behind that of an earlier one.
-        self.state.metadata.time = self.state.metadata.time.max(time);
+        self.state.metadata.time = self.state.metadata.time.followed_by(time);
         let response = self.state.machine.apply(index, self.state.metadata.time, command)?;
         if sender.member == self.config.id && sender.start == self.start {
             self.clients.resend_at = Some(now + self.clients.resend_after);

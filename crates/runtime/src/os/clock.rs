@@ -3,7 +3,7 @@
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, SystemTime};
 use synod_protocols::Time;
-use synod_replica::WallTime;
+use synod_replica::clock::READING_TIME_MAX;
 
 /// Clock that also advances while the machine is suspended.
 #[cfg(not(target_vendor = "apple"))]
@@ -18,9 +18,19 @@ pub fn now() -> Time {
     Time(nanos(CLOCK))
 }
 
-/// Returns the time of the wall clock. It can jump in both directions.
-pub(crate) fn wall() -> WallTime {
-    WallTime(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
+/// Returns [`now`], and the wall clock's time since 1970 at the same moment. That one can jump.
+pub(crate) fn both() -> (Time, Duration) {
+    /// A machine that is always too slow gets an imprecise reading after this many attempts.
+    const ATTEMPTS_MAX: u32 = 100;
+    let mut attempts = 0;
+    loop {
+        let before = now();
+        let wall = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        attempts += 1;
+        if now().since(before) <= READING_TIME_MAX || attempts == ATTEMPTS_MAX {
+            return (before, wall);
+        }
+    }
 }
 
 /// Returns the processor time that all threads of this process have used.

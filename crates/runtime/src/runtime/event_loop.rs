@@ -184,7 +184,9 @@ impl<S: Service> Runtime<S> {
             // The step may have been in another task, after the leader's messages were read.
             may_time_out &= core.replica.log_status().role == Role::Leader;
         }
-        core.step(now, Input::WallClock(clock::wall()));
+        let wall_clock = self.wall_clock();
+        core.step(now, Input::WallClock(wall_clock.log_time(now)));
+        core.weak.set_clock(now, wall_clock.time(Time::ZERO));
         for reply in disk.drain(..) {
             core.step(now, Input::Disk(reply));
         }
@@ -253,13 +255,14 @@ impl<S: Service> Runtime<S> {
                 }
             }
             Event::Weak { space, request } => core.weak.request(now, space, request),
-            Event::ClockAhead(millis) => core.weak.set_clock_ahead(now, millis),
             Event::LinkUp { peer, mut connection } => {
                 self.disconnect(core, now, peer, None);
                 let Some(link) = core.links.get_mut(&peer) else { return };
                 self.start_reading(peer, &mut connection);
                 let introduction = connection.introduction.clone();
                 link.connect(Some(connection));
+                // The peer's time arrives before its vote, so a leader has compared its clock.
+                link.ping(now);
                 core.sessions += 1;
                 let session = LinkSession(core.sessions);
                 core.step(now, Input::Introduced { peer, introduction });

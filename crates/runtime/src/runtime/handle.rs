@@ -166,9 +166,9 @@ impl<S: Service> Runtime<S> {
         self.tell(Event::Fault { peer, change });
     }
 
-    /// Fault injection: sets the wall clock ahead by this many milliseconds.
-    pub fn set_clock_ahead(&self, millis: i64) {
-        self.tell(Event::ClockAhead(millis));
+    /// Fault injection: while true, weak keyspaces send only digests, so no other member gets their data.
+    pub fn withhold_weak_data(&self, withholds: bool) {
+        self.core.borrow_mut().weak.withholds_data = withholds;
     }
 
     /// Returns the recent elections that this member has seen, oldest first.

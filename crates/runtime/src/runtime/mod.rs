@@ -20,6 +20,7 @@
 //! | `integrity.rs`, `scrub.rs` | repairs and comparisons of the state; scrubbing of all other files |
 //! | `events.rs` | event stream for watchers |
 //! | `elections.rs`, `request_times.rs` | record of the recent elections; durations of requests |
+//! | `wall_clock.rs` | the wall clock, and its comparison with the peers |
 //! | `peer_calls.rs` | requests between the front ends of members |
 //! | `service.rs` | interface to the layers above: [`Service`], [`Listener`] |
 
@@ -38,6 +39,7 @@ mod request_times;
 mod running;
 mod scrub;
 mod service;
+mod wall_clock;
 mod watchdog;
 pub mod weak;
 
@@ -79,6 +81,7 @@ use synod_replica::{Change, Input, Outbox, PersistError, Replica, Request, State
 use synod_storage::key::SIGNATURE_BYTES;
 use synod_storage::{Directory, DiskThread, Recorder};
 use tokio::sync::{Notify, watch};
+use wall_clock::WallClock;
 use watchdog::Watchdog;
 use weak::Weak;
 
@@ -126,8 +129,6 @@ pub(crate) enum Event<S: Service> {
     },
     /// A request to a weak keyspace.
     Weak { space: KeyspaceId, request: WeakRequest },
-    /// Fault injection: sets the wall clock ahead by this many milliseconds.
-    ClockAhead(i64),
 }
 
 impl<S: Service> Event<S> {
@@ -209,6 +210,7 @@ pub struct Runtime<S: Service> {
     /// Tasks that wait for the outcome of a request.
     requests: Requests<S::Machine>,
     peer_calls: PeerCalls,
+    wall_clock: WallClock,
     connections: Cell<u64>,
     /// Notified once, when the record of this start is synced.
     begun: Notify,
@@ -290,6 +292,7 @@ impl<S: Service> Runtime<S> {
             applied: Applied::default(),
             requests: Requests::default(),
             peer_calls: PeerCalls::default(),
+            wall_clock: WallClock::default(),
             connections: Cell::new(0),
             begun: Notify::new(),
             has_begun: Cell::new(false),

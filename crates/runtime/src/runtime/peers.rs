@@ -14,12 +14,14 @@ use crate::transport::{
     Arriving, Connection, FrameBuffer, FrameError, HELLO_TIMEOUT, Kind, ReadHalf, Refused, Strangers, accept,
     connect, tune,
 };
+use bytes::Bytes;
 use futures_util::future::join_all;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::KeyspaceId;
 use synod_protocols::{NodeId, Reader, Wire, weak};
+use synod_replica::clock::ClockReading;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
@@ -33,10 +35,11 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 impl<S: Service> Runtime<S> {
-    /// Measures the round trips to the peers, for as long as the member runs.
+    /// Measures the round trips to the peers and reads their clocks, for as long as the member runs.
     pub(super) async fn measure_round_trips(self: Rc<Self>) {
         while !self.is_stopping() {
             sleep(PING_INTERVAL).await;
+            self.compare_clocks(&self.core.borrow());
             for (_, link) in &mut self.core.borrow_mut().links {
                 link.ping(clock::now());
             }
@@ -89,10 +92,7 @@ impl<S: Service> Runtime<S> {
                         continue;
                     }
                     Kind::Ping | Kind::Pong => {
-                        if let Some(link) = self.core.borrow_mut().links.get_mut(&peer) {
-                            link.on_probe(clock::now(), kind);
-                        }
-                        self.wake();
+                        self.on_probe(peer, kind, body);
                         continue;
                     }
                     Kind::Request | Kind::Response => {
@@ -111,6 +111,20 @@ impl<S: Service> Runtime<S> {
                 Ok(_) => {}
             }
         }
+    }
+
+    /// Handles a ping or its response.
+    fn on_probe(&self, peer: NodeId, kind: Kind, body: Bytes) {
+        let mut core = self.core.borrow_mut();
+        let Some(link) = core.links.get_mut(&peer) else { return };
+        if kind == Kind::Ping {
+            let reading = self.wall_clock().sample().reading;
+            link.send(clock::now(), Kind::Pong, |out| reading.encode(out));
+        } else {
+            link.on_pong(clock::now(), ClockReading::from_bytes(body).ok());
+            self.compare_clocks(&core);
+        }
+        self.wake();
     }
 
     pub(crate) fn wake_when_writable(self: Rc<Self>, peer: NodeId, connection: &mut Connection) {

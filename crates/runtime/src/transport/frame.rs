@@ -67,7 +67,7 @@ pub enum Kind {
     Answer,
     /// A request for a [`Kind::Pong`], to measure the round trip.
     Ping,
-    /// The answer to a [`Kind::Ping`].
+    /// The answer to a [`Kind::Ping`], with a reading of the sender's wall clock.
     Pong,
     /// A request of a front end: its number in eight bytes, and its content.
     Request,

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use synod_protocols::{NodeId, Time};
 use synod_replica::Introduction;
+use synod_replica::clock::{ClockReading, ClockSample};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
@@ -163,6 +164,8 @@ pub struct Link {
     pub round_trips: Histogram,
     /// Time of the ping that has no answer yet.
     pinged: Option<Time>,
+    /// The peer's wall clock in the latest answer.
+    pub(crate) clock: Option<ClockSample>,
 }
 
 impl Link {
@@ -181,6 +184,7 @@ impl Link {
             send_failures: 0,
             round_trips: Histogram::default(),
             pinged: None,
+            clock: None,
         }
     }
 
@@ -250,12 +254,12 @@ impl Link {
         }
     }
 
-    /// Handles a ping or its answer.
-    pub(crate) fn on_probe(&mut self, now: Time, kind: Kind) {
-        if kind == Kind::Ping {
-            self.send(now, Kind::Pong, |_| {});
-        } else if let Some(sent) = self.pinged.take() {
-            self.round_trips.observe(now.since(sent));
+    /// Handles the answer to a ping.
+    pub(crate) fn on_pong(&mut self, now: Time, reading: Option<ClockReading>) {
+        let Some(asked) = self.pinged.take() else { return };
+        self.round_trips.observe(now.since(asked));
+        if !self.fault.block_in {
+            self.clock = reading.map(|reading| ClockSample { asked, answered: now, reading });
         }
     }
 

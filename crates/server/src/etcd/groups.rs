@@ -26,8 +26,8 @@ pub(crate) struct GroupStatus {
     /// The members of the first group, by their endpoints.
     pub(crate) first: BTreeMap<String, Silence>,
     pub(crate) stats: GroupStats,
-    /// Fault injection: error of the wall clock, in milliseconds.
-    pub(crate) clock_ahead_ms: i64,
+    /// The wall clock, as compared with the members of all groups.
+    pub(crate) clock: synod_replica::clock::Clock,
     /// Fault injection: true if no message reaches or leaves other groups.
     pub(crate) is_cut_off: bool,
 }
@@ -42,8 +42,6 @@ pub(crate) struct Silence {
 /// Values for metrics.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct GroupStats {
-    pub(crate) clock_offset_seconds: f64,
-    pub(crate) has_wrong_clock: bool,
     pub(crate) moves_completed: u64,
     pub(crate) moves_undone: u64,
     pub(crate) tunnels: u64,

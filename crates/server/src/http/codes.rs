@@ -10,7 +10,6 @@ pub(super) const CODES: &[(&str, &str)] = &[
     ("busy", "Too many requests are pending. Nothing was done."),
     ("cannot-take-part", "The participant cannot be reached, or does not support what is required."),
     ("claim-unknown", "The claim on the lock has expired, was released, or never existed."),
-    ("clock-behind", "This member's clock is too far behind the timestamps of other members."),
     ("consistency-too-strong", "The consistency level is stronger than the keyspace's model."),
     ("consistency-unknown", "The consistency level is unknown."),
     ("context", "`context` is not the field `context` of an earlier read."),
@@ -100,7 +99,7 @@ pub(super) const CODES: &[(&str, &str)] = &[
         "unknown-outcome",
         "The request timed out, or only a part of it was done. It may or may not take effect.",
     ),
-    ("wrong-clock", "This member's clock disagrees with those of most others. Nothing was done."),
+    ("wrong-clock", "This member's clock has jumped, or too few members confirm it. Nothing was done."),
     ("wrong-work", "The participant does not support this kind of work."),
 ];
 

@@ -44,6 +44,8 @@ struct FaultRequest {
     clock_ahead_ms: Option<i64>,
     /// Cuts or heals the links to all other groups.
     cut_groups: Option<bool>,
+    /// Stops or resumes sending the data of causal and eventual keyspaces.
+    withhold_weak_data: Option<bool>,
     flip_bit: bool,
 }
 
@@ -67,7 +69,7 @@ pub(super) async fn fault(member: &Rc<Member>, body: &[u8]) -> Response<Content>
                 member.inject_fault(peer, change);
             }
             request.clock_ahead_ms.into_iter().for_each(|millis| member.set_clock_ahead(millis));
-            request.clock_ahead_ms.into_iter().for_each(|ms| member.service_mut().groups.clock_ahead_ms = ms);
+            request.withhold_weak_data.into_iter().for_each(|is_on| member.withhold_weak_data(is_on));
             request.cut_groups.into_iter().for_each(|is_cut| member.service_mut().groups.is_cut_off = is_cut);
         }
         Err(why) => return text(StatusCode::BAD_REQUEST, &why),
@@ -170,8 +172,11 @@ pub(super) fn paths() -> serde_json::Value {
             "cut-groups": {"type": "boolean", "description": "Cuts or heals the links to other groups."},
             "clock-ahead-ms": {
                 "type": "integer",
-                "description": "Sets the wall clock of weak keyspaces and of groups ahead by this many \
-                    milliseconds, or behind if negative."
+                "description": "Sets the wall clock ahead by this many milliseconds, or behind if negative."
+            },
+            "withhold-weak-data": {
+                "type": "boolean",
+                "description": "While true, the member sends no data of causal and eventual keyspaces."
             },
             "flip-bit": {
                 "type": "boolean",

@@ -38,9 +38,6 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Pause between the attempts of a leader with a wrong clock to hand the leadership over.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 
-/// Time in which both clocks must be read. Otherwise they are read again: a pause would look like a jump.
-const READING_MAX: Duration = Duration::from_micros(100);
-
 /// Receiver of the response to a request.
 type Client = oneshot::Sender<Result<Response, HostError>>;
 
@@ -48,7 +45,7 @@ type Client = oneshot::Sender<Result<Response, HostError>>;
 pub(super) enum Event {
     Member(ProcessEvent),
     Request(Request, Client),
-    /// An envelope of another group, or readings of clocks.
+    /// An envelope of another group, or this member's surroundings.
     Group(Input),
     /// The grace period of a planned stop is over.
     Interrupt,
@@ -195,11 +192,6 @@ impl Task {
                     mailbox.send(Event::Interrupt);
                 });
             }
-            Event::Group(input @ Input::Surroundings { .. }) => {
-                self.step(input);
-                let now = self.read_clocks();
-                self.member.service_mut().groups.stats.has_wrong_clock = self.host.has_wrong_clock(now);
-            }
             Event::Group(input) => self.step(input),
             Event::Interrupt => self.step(Input::Interrupt),
             // The end of the batch reads the new state.
@@ -266,29 +258,20 @@ impl Task {
             return;
         }
         let (now, member) = (self.read_clocks(), Rc::clone(&self.member));
-        if now >= self.hands_over_at && self.host.has_wrong_clock(now) {
+        if now >= self.hands_over_at && self.host.has_wrong_clock() {
             self.hands_over_at = now + HANDOVER_PAUSE;
-            tracing::warn!(
-                "this member refuses work, because its clock disagrees with the others: correct it"
-            );
+            tracing::warn!("this leader refuses work and tries to step down, because its clock is wrong");
             let transfer = synod_replica::Request::Change(synod_replica::Change::TransferLeadership(None));
             spawn_local(async move { drop(member.request(transfer).await) });
         }
     }
 
-    /// Gives the host the wall clock if it needs one, and returns the monotonic time of the same moment.
+    /// Gives the host the wall clock if it needs one, and returns the monotonic time.
     fn read_clocks(&mut self) -> Time {
-        let has_groups = self.member.state().keyspaces().membership().is_some();
-        loop {
-            let now = clock::now();
-            if !has_groups {
-                return now;
-            }
-            self.host.set_wall_clock(groups::wall_clock(&self.member));
-            if clock::now().since(now) <= READING_MAX {
-                return now;
-            }
+        if self.member.state().keyspaces().membership().is_some() {
+            self.host.set_wall_clock(groups::read_clock(&self.member));
         }
+        clock::now()
     }
 
     /// Passes an input to the host, and executes the effects.

@@ -7,7 +7,6 @@ use crate::common::keyspaces::{Api, Session, value};
 use crate::common::*;
 use serde_json::{Value, json};
 use std::fs;
-use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use synod_etcd::proto::etcdserverpb as pb;
@@ -218,51 +217,20 @@ fn forged_and_foreign_session_tokens_are_refused() {
 }
 
 #[test]
-fn updates_from_a_fast_clock_wait_and_a_slow_clock_refuses_writes() {
+fn a_clock_that_jumps_by_years_is_logged_and_holds_up_no_write() {
+    const YEAR_MS: i64 = 365 * 86_400_000;
     let cluster = Cluster::start(2);
     cluster.leader();
     cluster.create("feed", "causal");
-    let set = |i: usize, millis: i64| {
-        let (code, _) = post_fault(&cluster.endpoint(i), &json!({"clock-ahead-ms": millis}).to_string());
-        assert_eq!(code, 200);
-    };
-    set(0, 60_000);
-    until("the clock is read again", || {
-        cluster.api(0).put("feed", "future", "v", &mut Session::default()).ok()?;
-        cluster.said("the clock of n1 is").then_some(())
-    });
-    assert_eq!(cluster.api(1).get("feed", "future", &mut Session::default()), Ok(Value::Null));
-    set(0, 0);
-    let refused = until("its own clock is behind what it wrote", || {
-        cluster.api(0).put("feed", "now", "v", &mut Session::default()).err()
-    });
-    assert!(
-        refused.contains("this member's clock is") && refused.contains("synchronize the clocks"),
-        "{refused}"
-    );
-    cluster.api(1).put("feed", "now", "v", &mut Session::default()).expect("its clock is right");
-    set(0, 60_000);
-    set(1, 60_000);
-    cluster.converge("feed");
-}
-
-#[test]
-fn an_injected_clock_error_applies_to_a_write_in_the_same_turn() {
-    let cluster = Cluster::start(1);
-    cluster.leader();
-    cluster.create("feed", "causal");
-    cluster.api(0).put("feed", "k", "v", &mut Session::default()).expect("taken");
-    let request = |line: &str, connection: &str, body: &str| {
-        let headers =
-            format!("host: localhost\r\nconnection: {connection}\r\ncontent-length: {}", body.len());
-        format!("{line} HTTP/1.1\r\n{headers}\r\n\r\n{body}")
-    };
-    let both = request("POST /fault", "keep-alive", r#"{"clock-ahead-ms":-3600000}"#)
-        + &request("PUT /v1/keyspaces/feed/keys/k", "close", r#"{"value":"v"}"#);
-    let mut stream = std::net::TcpStream::connect(cluster.endpoint(0)).expect("it listens");
-    stream.write_all(both.as_bytes()).expect("sent");
-    let answers = std::io::read_to_string(stream).expect("two answers");
-    assert!(answers.contains("synchronize the clocks"), "{answers}");
+    for millis in [YEAR_MS, -YEAR_MS, 0] {
+        assert_eq!(post_fault(&cluster.endpoint(0), &json!({"clock-ahead-ms": millis}).to_string()).0, 200);
+        cluster.api(0).put("feed", "k", &millis.to_string(), &mut Session::default()).expect("taken");
+        cluster.converge("feed");
+    }
+    for line in ["clock has jumped by +", "clock is in use again"] {
+        until(line, || cluster.said(line).then_some(()));
+    }
+    assert!(!cluster.said("the timestamps of"), "the wrong time has reached a timestamp");
 }
 
 #[test]

@@ -91,12 +91,13 @@ fn a_lease_ends_by_its_own_models_action_within_milliseconds_of_its_last_renewal
 }
 
 #[test]
-fn commands_carry_the_leaders_time_which_a_leader_with_a_slow_clock_does_not_turn_back() {
+fn commands_carry_the_leaders_time_which_only_a_large_correction_turns_back() {
     for protocol in REPLICATED_LOGS {
         let mut cluster = Cluster::new(protocol);
         let first = cluster.leader();
-        (0..3)
-            .for_each(|at| cluster.set_clock(at, WallTime(if at == first { 2 * HOUR_MS } else { HOUR_MS })));
+        (0..3).for_each(|at| {
+            cluster.set_clock(at, WallTime(2 * HOUR_MS - if at == first { 0 } else { 9_000 }))
+        });
         acquire(&mut cluster, (first + 1) % 3, 1, 1);
         let before = released(&mut cluster, 1);
         assert!((2 * HOUR_MS..2 * HOUR_MS + 1_000).contains(&before.acquired_ms), "{protocol}: {before:?}");
@@ -108,6 +109,9 @@ fn commands_carry_the_leaders_time_which_a_leader_with_a_slow_clock_does_not_tur
         cluster.set_clock(second, WallTime(3 * HOUR_MS));
         acquire(&mut cluster, second, 3, 1);
         assert!(released(&mut cluster, 3).acquired_ms >= 3 * HOUR_MS, "{protocol}");
+        cluster.set_clock(second, WallTime(HOUR_MS));
+        acquire(&mut cluster, second, 4, 1);
+        assert!(released(&mut cluster, 4).acquired_ms < 2 * HOUR_MS, "{protocol}");
     }
 }
 

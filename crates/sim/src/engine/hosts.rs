@@ -105,6 +105,11 @@ impl<'a, M: Machine + ?Sized, A> Hosts<'a, M, A> {
         &mut self.nodes[usize::from(index)].state
     }
 
+    /// Returns the reading of a machine's monotonic clock.
+    pub(crate) fn local_time(&self, id: NodeId) -> Time {
+        self.machine_state(index(id)).clock.at(self.now().0)
+    }
+
     pub(crate) fn now(&self) -> Time {
         Time(self.run.now)
     }

@@ -82,6 +82,11 @@ impl<S: Service> Context<'_, S> {
         ticket
     }
 
+    /// Gives the replica the time for its next log entries.
+    pub(crate) fn set_wall_clock(&mut self, time: synod_replica::WallTime) {
+        self.inputs.push(Input::WallClock(time));
+    }
+
     /// Sends a message to the service or process of another machine.
     pub(crate) fn send<M: Wire + Describe>(&mut self, to: NodeId, message: &M) {
         self.out.sends.push((to, Packet::new(message, self.out.is_watched), false));

@@ -206,6 +206,9 @@ pub struct Layout {
     pub placement: Version,
     /// Declared error of all wall clocks, in microseconds.
     pub clock_error_us: u64,
+    /// Time that all members add to their clocks to get versions, in microseconds. It is 0 unless wrong
+    /// clocks have moved the versions ahead.
+    pub lead_us: u64,
     /// True if the balancer evens out size and load. It drains groups in any case.
     pub is_balancing: bool,
     /// All groups that ever were added, by id.
@@ -223,7 +226,7 @@ pub struct Layout {
 }
 
 wire_format!(struct Layout {
-    version, placement, clock_error_us, is_balancing, groups, keyspaces, ranges, moving,
+    version, placement, clock_error_us, lead_us, is_balancing, groups, keyspaces, ranges, moving,
     closing, holds
 });
 
@@ -331,6 +334,11 @@ pub enum Change {
         /// True if one of them has keys.
         has_keys: bool,
     },
+    /// Raises [`Layout::lead_us`].
+    Lead {
+        /// Lowest new value.
+        lead_us: u64,
+    },
 }
 
 wire_format!(enum Change {
@@ -349,6 +357,7 @@ wire_format!(enum Change {
     13 => Release { id },
     14 => Close { space },
     15 => Closed { id, has_keys },
+    16 => Lead { lead_us },
 });
 
 impl Wire for Box<Layout> {
@@ -368,6 +377,7 @@ impl Layout {
             version: Version(0),
             placement: Version(0),
             clock_error_us: clock_error.min(CLOCK_ERROR_MAX).as_micros() as u64,
+            lead_us: 0,
             is_balancing: true,
             groups: vec![Group {
                 id: GroupId::FIRST,
@@ -486,6 +496,7 @@ impl Layout {
             }
             Change::Cancel { id } if self.closing.is_some_and(|it| it.id == id) => self.closing = None,
             Change::Cancel { id } => _ = self.end_move(id)?,
+            Change::Lead { lead_us } => self.lead_us = self.lead_us.max(lead_us),
             Change::Balance { is_on } => self.is_balancing = is_on,
             Change::Hold { id, from, .. } => {
                 self.holds.retain(|hold| hold.id != id);
@@ -546,6 +557,7 @@ impl Layout {
         self.check_room()?;
         if self.live_groups().count() == 1 {
             self.clock_error_us = invitation.clock_error_us;
+            self.lead_us = invitation.lead_us;
         }
         let id = GroupId(self.groups.len() as u64 + 1);
         self.groups.push(Group { id, coordinator, key, endpoints, state: GroupState::Active });

@@ -90,24 +90,64 @@ fn unchanged_notices_a_value_that_came_back_and_a_new_key_with_the_prefix() {
     }
 }
 
+/// Applies two expiries with this many seconds between them. Returns the time until more expires.
+fn pass(machine: &mut Keyspaces, seconds: u64) -> Option<Duration> {
+    let [_, left] = [0, seconds].map(|seconds| {
+        let elapsed = Elapsed::new(machine.age(), Duration::from_secs(seconds));
+        machine.expire(Retention::default(), elapsed).expect("the map is in memory")
+    });
+    left
+}
+
+/// Writes a key twice, and returns the first version.
+fn overwrite(machine: &mut Keyspaces) -> Version {
+    ["1", "2"].map(|value| commit(machine, vec![put("a", Some(value))]).expect("it commits"))[0]
+}
+
+#[test]
+fn the_wall_clock_neither_hastens_nor_delays_expiry() {
+    for (written, later) in [(1, 1 << 42), (1 << 42, 1)] {
+        let mut machine = bank();
+        machine.time = WallTime(written);
+        let old = overwrite(&mut machine);
+        machine.time = WallTime(later);
+        pass(&mut machine, 300);
+        assert!(machine.has_version(old));
+        let newer = overwrite(&mut machine);
+        pass(&mut machine, 1);
+        assert!(!machine.has_version(old) && machine.has_version(newer));
+    }
+}
+
+#[test]
+fn time_that_two_leaders_have_measured_counts_once() {
+    let mut machine = bank();
+    let old = overwrite(&mut machine);
+    pass(&mut machine, 0);
+    let elapsed = Elapsed::new(machine.age(), Duration::from_secs(200));
+    for _ in 0..2 {
+        machine.expire(Retention::default(), elapsed).expect("the map is in memory");
+    }
+    assert!(machine.has_version(old));
+}
+
 #[test]
 fn a_key_is_used_once_until_its_outcome_expires() {
-    let (mut machine, retention) = (bank(), Retention::default());
+    let mut machine = bank();
     let key = |request: &'static str| IdempotencyKey::new("id".into(), request.into());
     let run = |machine: &mut Keyspaces, request| {
         execute(machine, vec![put("a", Some(request))], Once::Key { key: key(request) })
     };
     let Executed::Ended(outcome) = run(&mut machine, "first") else { panic!("it was not executed") };
-    machine.time.0 += 23 * 3_600_000;
-    assert!(machine.expire(retention).is_ok_and(|left| left >= Some(Duration::from_secs(3_600))));
+    machine.time.0 += 48 * 3_600_000;
+    assert!(pass(&mut machine, 23 * 3_600) >= Some(Duration::from_secs(3_600)));
     assert_eq!(
         [run(&mut machine, "first"), run(&mut machine, "other")],
         [Executed::Skipped, Executed::Skipped]
     );
     assert_eq!(machine.receipt(&key("first")), Ok(Some(Receipt::Transaction { outcome })));
     assert_eq!(machine.receipt(&key("other")), Ok(Some(Receipt::OtherRequest)));
-    machine.time.0 += 3_600_001;
-    assert_eq!(machine.expire(retention), Ok(None));
+    assert_eq!(pass(&mut machine, 3_700), None);
     assert!(matches!(run(&mut machine, "other"), Executed::Ended(_)));
 }
 
@@ -116,12 +156,11 @@ fn an_expired_version_is_refused_and_leaves_nothing_in_the_map() {
     let mut machine = bank();
     let [old, new] =
         ["1", "2"].map(|value| commit(&mut machine, vec![put("a", Some(value))]).expect("it commits"));
-    machine.time.0 += 300_001;
-    assert_eq!(machine.expire(Retention::default()), Ok(None));
+    assert_eq!(pass(&mut machine, 301), None);
     assert_eq!([old, new].map(|version| machine.has_version(version)), [false, true]);
     let unchanged = KeyOp::Unchanged { key: "a".into(), is_prefix: false, since: old.0 };
     assert_eq!(commit(&mut machine, vec![unchanged]), Err(commit::Refusal::TooOld));
-    for table in [b"u", b"x"] {
+    for table in [b"u", b"x", b"e"] {
         machine.table.scan(table, &mut |key, _| panic!("{key:?} is left")).expect("readable");
     }
 }

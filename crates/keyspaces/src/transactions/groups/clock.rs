@@ -1,64 +1,65 @@
-//! A member's wall clock as an interval, and its comparison with the clocks of other members.
+//! The current time as an interval of versions. [`synod_replica::clock`] decides if it can be trusted.
 //!
-//! A sample is tied to this member's monotonic clock. So a jump of the wall clock is noticed at its next use,
-//! before it can move a group's versions far ahead.
+//! If most clocks were ahead and are corrected, the versions cannot follow them back, and every commit wait
+//! would last until the time has caught up. So the first group then raises the layout's *lead*, which all
+//! members add to their clocks. Commit wait only needs a time that all groups share, and not the true one.
+//! Until a group has the new layout it acts as if its clock were behind, which never affects serializability.
+//! With correct clocks no version is far ahead, so the lead does not change.
 
+use super::Report;
 use crate::Version;
-use std::time::Duration;
-use synod_protocols::Time;
+use synod_replica::clock::{ClockReading, ClockStatus};
 
 /// Time by which a version of another group may be ahead of all correct clocks, in microseconds. Later ones
 /// are refused, because all following requests would wait for them.
 const AHEAD_US_MAX: u64 = 1_000_000;
 
-/// The monotonic clock may drift by one part in this many. That is twice the limit of NTP.
-const DRIFT_DIVISOR: u64 = 1_000;
-
-/// A reading of a member's wall clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClockSample {
-    /// Time of the request, by this member's monotonic clock.
-    pub asked: Time,
-    /// Time of the response.
-    pub answered: Time,
-    /// The reading, as time since 1970.
-    pub wall: Duration,
-}
+/// Highest version that the lead follows. No clock explains a higher one, and versions must not run out.
+const FOLLOWED_MAX: Version = Version(1 << 62);
 
 #[derive(Debug, Default)]
-pub(crate) struct Clock {
-    /// Time since 1970, in microseconds.
-    pub(crate) wall: u64,
+pub(crate) struct VersionClock {
+    pub(crate) reading: ClockReading,
     /// Declared error, in microseconds.
     pub(crate) error: u64,
-    /// The last round of readings; `None` before the first.
-    pub(crate) samples: Option<Vec<ClockSample>>,
+    /// See [`Layout::lead_us`](crate::Layout::lead_us).
+    pub(crate) lead: u64,
 }
 
-impl Clock {
+impl VersionClock {
     pub(crate) fn earliest(&self) -> Version {
-        Version(self.wall.saturating_sub(self.error))
+        Version(self.now().saturating_sub(self.error))
     }
 
     pub(crate) fn latest(&self) -> Version {
-        Version(self.wall.saturating_add(self.error))
+        Version(self.now().saturating_add(self.error))
     }
 
     pub(crate) fn is_far_ahead(&self, version: Version) -> bool {
-        version.0 > self.wall.saturating_add(3 * self.error + AHEAD_US_MAX)
+        version.0 > self.now().saturating_add(3 * self.error + AHEAD_US_MAX)
     }
 
-    /// True if most of the members that have answered agree with this clock.
-    pub(crate) fn is_trusted(&self, now: Time) -> bool {
-        let micros = |span: Duration| u64::try_from(span.as_micros()).unwrap_or(u64::MAX);
-        let agrees = |sample: &&ClockSample| {
-            let margin = 2 * self.error + micros(now.since(sample.asked)) / DRIFT_DIVISOR;
-            let [low, high] =
-                [sample.answered, sample.asked].map(|then| micros(sample.wall + now.since(then)));
-            (low.saturating_sub(margin)..=high.saturating_add(margin)).contains(&self.wall)
-        };
-        let is_majority = |all: &Vec<_>| all.is_empty() || 2 * all.iter().filter(agrees).count() > all.len();
-        self.samples.as_ref().is_some_and(is_majority)
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.reading.status == ClockStatus::Checked
+    }
+
+    /// Returns a new lead if the versions of some group are far ahead of the time.
+    pub(crate) fn needed_lead<'a>(&self, reports: impl Iterator<Item = &'a Report>) -> Option<u64> {
+        let mut newest = Version(0);
+        for Report { clock, version, .. } in reports {
+            // That leader would add the new lead to its own clock, and be just as far ahead again.
+            let time = Version(clock.wall_us.saturating_add(self.lead));
+            if clock.status == ClockStatus::Checked && self.is_far_ahead(time) {
+                return None;
+            }
+            newest = newest.max(*version);
+        }
+        let is_needed = self.is_trusted() && self.is_far_ahead(newest) && newest <= FOLLOWED_MAX;
+        is_needed.then(|| newest.0 - self.reading.wall_us)
+    }
+
+    fn now(&self) -> u64 {
+        self.reading.wall_us.saturating_add(self.lead)
     }
 }
 
@@ -66,29 +67,17 @@ impl Clock {
 mod tests {
     use super::*;
 
-    /// Compares a clock with readings that were taken a second ago. All are in milliseconds.
-    fn is_trusted(own: u64, others: &[u64]) -> bool {
-        let at = |millis| Time::ZERO + Duration::from_millis(millis);
-        let sample =
-            |wall: &u64| ClockSample { asked: at(0), answered: at(2), wall: Duration::from_millis(*wall) };
-        let samples = Some(others.iter().map(sample).collect());
-        Clock { wall: own * 1_000, error: 10_000, samples }.is_trusted(at(1_000))
-    }
-
     #[test]
-    fn two_clocks_may_differ_by_twice_the_error() {
-        assert!(is_trusted(6_020, &[5_000]) && is_trusted(5_980, &[5_000]));
-        assert!(!is_trusted(6_025, &[5_000]) && !is_trusted(5_975, &[5_000]));
-    }
-
-    #[test]
-    fn a_minority_of_wrong_clocks_is_ignored() {
-        assert!(is_trusted(6_000, &[5_000, 5_000, 9_000]));
-        assert!(!is_trusted(10_000, &[5_000, 5_000, 9_000]));
-    }
-
-    #[test]
-    fn a_clock_is_not_trusted_before_its_first_comparison() {
-        assert!(!Clock::default().is_trusted(Time::ZERO));
+    fn the_lead_follows_versions_only_after_the_checked_clocks_agree() {
+        let checked =
+            |seconds: u64| ClockReading { wall_us: seconds * 1_000_000, status: ClockStatus::Checked };
+        let lead = |reading, other, seconds: u64| {
+            let report = Report { clock: other, version: Version(seconds * 1_000_000), ..Report::default() };
+            VersionClock { reading, error: 5_000, lead: 0 }.needed_lead([&report].into_iter())
+        };
+        assert_eq!(lead(checked(10), checked(10), 70), Some(60_000_000));
+        assert_eq!(lead(checked(10), checked(10), 11), None);
+        assert_eq!(lead(checked(10), checked(70), 70), None);
+        assert_eq!(lead(ClockReading { status: ClockStatus::Jumped, ..checked(10) }, checked(10), 70), None);
     }
 }

@@ -8,7 +8,6 @@ pub(super) mod balancer;
 pub(super) mod clock;
 pub(super) mod survey;
 
-pub use clock::ClockSample;
 pub use survey::Usage;
 
 use crate::state::{Chunk, Cursor};
@@ -17,6 +16,7 @@ use crate::{
 };
 use bytes::Bytes;
 use synod_protocols::{Describe, NodeId, Wire, commit, wire_format};
+use synod_replica::clock::ClockReading;
 
 /// A message from the leader of one group to that of another.
 #[derive(Clone, Debug)]
@@ -168,8 +168,10 @@ pub struct Report {
     pub moved_bytes: u64,
     /// True if it refuses new data.
     pub is_full: bool,
-    /// True if its leader's clock disagrees with the others.
-    pub has_wrong_clock: bool,
+    /// Its leader's wall clock.
+    pub clock: ClockReading,
+    /// Version of its state.
+    pub(super) version: Version,
     /// See [`Transfer::steps`](crate::Transfer::steps).
     pub(super) steps: u64,
     /// The move for which it has all data, with the source's oldest version.
@@ -183,7 +185,7 @@ pub struct Report {
 }
 
 wire_format!(struct Report {
-    layout, endpoints, usage, moved_bytes, is_full, has_wrong_clock, steps, ready, is_drained, awaited, closed
+    layout, endpoints, usage, moved_bytes, is_full, clock, version, steps, ready, is_drained, awaited, closed
 });
 
 impl Describe for Envelope {

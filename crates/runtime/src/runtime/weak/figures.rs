@@ -44,12 +44,9 @@ const FIGURES: [Figure; 18] = [
     }),
     ("answered", true, "Answered requests.", |_, _, hosted| hosted.answered),
     ("refused", true, "Refused requests.", |_, _, hosted| hosted.refused),
-    (
-        "ignored",
-        true,
-        "Ignored messages: malformed, from strangers, or too far ahead of the clock.",
-        |_, _, hosted| hosted.replica.state().ignored(),
-    ),
+    ("ignored", true, "Ignored messages: malformed, or from strangers.", |_, _, hosted| {
+        hosted.replica.state().ignored()
+    }),
     ("messages-sent", true, "Messages sent to other members.", |_, _, hosted| hosted.sent),
     ("messages-received", true, "Messages received from other members.", |_, _, hosted| hosted.received),
     ("log-bytes", false, "Size of the log.", |_, _, hosted| hosted.replica.figures().log_bytes),

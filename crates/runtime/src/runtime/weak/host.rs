@@ -5,7 +5,6 @@ use super::disk::{Replied, WeakDisk};
 use super::queues::Queues;
 use super::repair::{Scrubs, aside, move_aside, remove_aside};
 use super::replica::{Happening, Replica, told_ticket};
-use super::wall::Wall;
 use super::{TIMING, WeakError};
 use crate::Error;
 use crate::config::{REQUEST_BYTES_MAX_MAX, Settings};
@@ -21,7 +20,7 @@ use std::time::Duration;
 use synod_keyspaces::weak::{Blank, Digests, WeakNodeConfig, WeakNotice, WeakOutbox, roster_changes};
 use synod_keyspaces::{Keyspace, KeyspaceId, Registry};
 use synod_protocols::log::{Index, MemberIds, Ticket};
-use synod_protocols::weak::{self, Contents, Event, Limits, Message, Refusal, Request, Secret};
+use synod_protocols::weak::{self, Contents, Event, Limits, Message, Refusal, Request, Secret, WallTime};
 use synod_protocols::{Incarnation, LinkSession, NodeId, Time};
 use synod_replica::{DiskFault, StartError};
 use synod_storage::{FileDisk, sync_directory};
@@ -100,7 +99,10 @@ pub struct Weak {
     pub(super) waiting: HashMap<Ticket, Waiting>,
     tickets: u64,
     queues: Queues,
-    wall: Wall,
+    /// Wall time at which the monotonic clock was zero. Each turn sets it before any input.
+    wall_at_zero: WallTime,
+    /// Fault injection: true if only digests are sent.
+    pub(crate) withholds_data: bool,
     /// Number of messages for keyspaces that do not run here.
     pub(super) unknown: u64,
     /// Log messages for the operator.
@@ -132,7 +134,8 @@ impl Weak {
             waiting: HashMap::new(),
             tickets: 0,
             queues: Queues::default(),
-            wall: Wall::default(),
+            wall_at_zero: WallTime(0),
+            withholds_data: false,
             unknown: 0,
             lines: Vec::new(),
         };
@@ -253,7 +256,7 @@ impl Weak {
             cluster: weak::ClusterId(self.config.cluster_id().0),
             keyspace: weak::KeyspaceId(id.0),
             incarnation: self.begun.unused_incarnation(id, incarnation),
-            wall_at_zero: self.wall.at_zero(),
+            wall_at_zero: self.wall_at_zero,
             secret,
             timing: TIMING,
             limits: Limits {
@@ -416,15 +419,13 @@ impl Weak {
         }
     }
 
-    /// Fault injection: sets the wall clock ahead by `millis` milliseconds, or behind if negative.
-    pub(crate) fn set_clock_ahead(&mut self, now: Time, millis: i64) {
-        self.wall.set_ahead(millis);
-        // The client's next write may be in this turn.
-        self.maybe_set_clocks(now);
-    }
-
-    fn maybe_set_clocks(&mut self, now: Time) {
-        if let Some(wall_at_zero) = self.wall.changed(now) {
+    /// Sets the time since 1970 at which the monotonic clock was zero.
+    pub(crate) fn set_clock(&mut self, now: Time, at_zero: Duration) {
+        /// Smaller changes are the noise of reading two clocks, and are ignored.
+        const STEP_NANOS_MIN: u64 = 1_000_000;
+        let wall_at_zero = WallTime(u64::try_from(at_zero.as_nanos()).unwrap_or(u64::MAX));
+        if wall_at_zero.0.abs_diff(self.wall_at_zero.0) >= STEP_NANOS_MIN {
+            self.wall_at_zero = wall_at_zero;
             for (_, hosted) in &mut self.hosted {
                 hosted.step(now, Happening::Request(Request::SetClock { wall_at_zero }));
             }
@@ -441,8 +442,7 @@ impl Weak {
         if self.hosted.is_empty() {
             return Ok(());
         }
-        self.maybe_set_clocks(now);
-        let Weak { hosted, disk, links, queues, waiting, lines, begun, scrubs, .. } = self;
+        let Weak { hosted, disk, links, queues, waiting, lines, begun, scrubs, withholds_data, .. } = self;
         for (id, hosted) in hosted {
             if !hosted.is_touched && hosted.replica.deadline().is_none_or(|due| due > now) {
                 continue;
@@ -463,7 +463,8 @@ impl Weak {
             }
             for (to, message) in hosted.out.sends.drain(..) {
                 let shown = events.shows_weak(now, to, &hosted.space.name, &message);
-                if links.contains_key(&to) {
+                let is_withheld = *withholds_data && !matches!(message, Message::Digest { .. });
+                if links.contains_key(&to) && !is_withheld {
                     hosted.sent += 1;
                     queues.push(to, *id, message, shown);
                 } else if let Some(shown) = shown {
@@ -578,8 +579,8 @@ fn said(space: &str, event: &Event) -> Option<String> {
     match event {
         Event::Members { roster } => Some(format!("the members of the keyspace `{space}` are now {roster}")),
         Event::ClockAhead { origin, ahead } => Some(format!(
-            "the clock of {} is {} ms ahead of this member's clock. Its writes to the keyspace `{space}` are \
-             delayed until this clock has caught up. Synchronize the clocks",
+            "the timestamps of {} in the keyspace `{space}` are {} ms ahead of this member's clock, so this \
+             member continues from them. Some clock is or was wrong: check the members' time service (NTP)",
             origin.node,
             ahead.as_millis()
         )),

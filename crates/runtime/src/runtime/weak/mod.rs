@@ -18,7 +18,6 @@ mod queues;
 mod repair;
 mod replica;
 mod reports;
-mod wall;
 
 pub(crate) use begun::BegunKeyspaces;
 pub(crate) use disk::Replied;

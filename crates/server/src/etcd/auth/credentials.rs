@@ -112,7 +112,7 @@ impl Credentials {
             let Proof::Token(text) = proof else { return None };
             let shown = Unverified::parse(text)?;
             let key = key_of(member, shown.issuer)?;
-            let token = member.service_mut().auth.used.open(key, shown, clock::now())?;
+            let token = member.service_mut().auth.used.open(key, shown, clock::now(), member.wall_time())?;
             let is_accepted = member.state().store().auth().accepts_token(&token.user, token.revision);
             is_accepted.then(|| self.0.accepted.borrow_mut().insert(token).clone())
         });

@@ -100,7 +100,8 @@ async fn authenticate(
     }
     drop(permit);
     let keyring = Keyring::new(seal(member).await?);
-    let token = Token::new(name, revision).signed(&keyring, own_coordinator(member), member.applied_index());
+    let token = Token::new(name, revision).created_at(member.wall_time());
+    let token = token.signed(&keyring, own_coordinator(member), member.applied_index());
     Ok(AuthenticateResponse { header: Some(header(member)), token })
 }
 

@@ -11,7 +11,7 @@ use crate::etcd::keyring::{Keyring, is_signed};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::collections::HashMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use synod_keyspaces::GroupKey;
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Time};
@@ -37,7 +37,12 @@ pub(super) struct Token {
 
 impl Token {
     pub(super) fn new(user: String, revision: u64) -> Token {
-        Token { user, revision, created: seconds_now() }
+        Token { user, revision, created: 0 }
+    }
+
+    /// Sets the time since 1970 at the creation. Only a token that is signed needs one.
+    pub(super) fn created_at(self, wall: Duration) -> Token {
+        Token { created: wall.as_secs(), ..self }
     }
 
     /// Returns the text for the client. `issuer` is the coordinator of this group, and `applied` the last log
@@ -72,29 +77,28 @@ impl Unverified {
     }
 }
 
-fn seconds_now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
-}
-
 /// Tokens that this member has verified, with their issuer's key and their last use.
 #[derive(Default)]
 pub(super) struct Used(HashMap<(GroupKey, Vec<u8>), Time>);
 
 impl Used {
     /// Returns the content of a token that was signed with `key` and has not expired. Remembers its use.
-    pub(super) fn open(&mut self, key: GroupKey, shown: Unverified, now: Time) -> Option<Token> {
-        self.open_at(key, shown, now, seconds_now())
-    }
-
-    fn open_at(&mut self, key: GroupKey, shown: Unverified, now: Time, seconds: u64) -> Option<Token> {
+    /// `wall` is the time since 1970.
+    pub(super) fn open(
+        &mut self,
+        key: GroupKey,
+        shown: Unverified,
+        now: Time,
+        wall: Duration,
+    ) -> Option<Token> {
         let (token, entry) = (shown.token, (key, shown.bytes));
         let is_recent = |last: &Time| now.since(*last) <= TTL;
         if let Some(last) = self.0.get_mut(&entry).filter(|last| is_recent(last)) {
             *last = now;
             return Some(token);
         }
-        // The clock of the member that created the token may be ahead.
-        let is_new = seconds.saturating_sub(token.created) <= TTL.as_secs();
+        // The clock of the member that created the token may be ahead, but must not make it last for years.
+        let is_new = wall.as_secs().abs_diff(token.created) <= TTL.as_secs();
         let (content, signature) = entry.1.split_last_chunk()?;
         if !is_new || !is_signed(key, &[CONTEXT, content].concat(), signature) {
             return None;
@@ -125,7 +129,7 @@ mod tests {
 
     fn open(used: &mut Used, seal: Seal, text: &str, seconds: u64) -> Option<Token> {
         let now = Time::from_millis(seconds * 1_000);
-        used.open_at(Keyring::new(seal).public(), Unverified::parse(text)?, now, seconds)
+        used.open(Keyring::new(seal).public(), Unverified::parse(text)?, now, Duration::from_secs(seconds))
     }
 
     #[test]
@@ -161,6 +165,13 @@ mod tests {
             assert!(open(used, SEAL, &text, 1_000).is_some(), "{text}");
         }
         assert_eq!(used.0.len(), 1);
+    }
+
+    #[test]
+    fn a_token_from_a_clock_far_ahead_is_refused() {
+        let (_, text) = issue();
+        assert!(open(&mut Used::default(), SEAL, &text, 900).is_some());
+        assert!(open(&mut Used::default(), SEAL, &text, 600).is_none());
     }
 
     #[test]

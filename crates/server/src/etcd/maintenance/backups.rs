@@ -41,7 +41,7 @@ pub(crate) async fn run(member: Rc<Member>) {
             sleep(READY_POLL).await;
         }
         due = Instant::now() + interval;
-        let time = SystemTime::now();
+        let time = SystemTime::UNIX_EPOCH + member.wall_time();
         match save(&member, series.clone(), time).await {
             _ if member.is_stopping() => return,
             Ok(()) => member.service_mut().backups.last_success = Some(time),

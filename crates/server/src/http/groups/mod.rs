@@ -244,7 +244,7 @@ fn divided(layout: &Layout, registry: &Registry, reports: &[(GroupId, Duration, 
         let own = || layout.ranges.iter().filter(|range| range.group == *id).map(usage);
         let problem = match report(*id) {
             None => Some("unreachable"),
-            Some(report) if report.has_wrong_clock => Some("wrong-clock"),
+            Some(report) if report.clock.status.is_wrong() => Some("wrong-clock"),
             Some(report) => report.is_full.then_some("full"),
         };
         without_nulls(json!({

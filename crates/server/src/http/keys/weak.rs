@@ -265,7 +265,6 @@ fn refusal(why: Refusal) -> ApiError {
         Refusal::Full => (StatusCode::INSUFFICIENT_STORAGE, "disk-full"),
         Refusal::OverQuota { .. } => (StatusCode::INSUFFICIENT_STORAGE, "keyspace-full"),
         Refusal::Behind { .. } => (StatusCode::SERVICE_UNAVAILABLE, "behind"),
-        Refusal::ClockBehind { .. } => (StatusCode::SERVICE_UNAVAILABLE, "clock-behind"),
         Refusal::Joining => (StatusCode::SERVICE_UNAVAILABLE, "joining"),
         Refusal::Damaged => (StatusCode::SERVICE_UNAVAILABLE, "damaged"),
         Refusal::Removed

@@ -51,17 +51,18 @@ pub(super) fn write(member: &Member, reports: &Reports, out: &mut Metrics) {
     out.counter("synod_moves_undone_total", "Moves that it has undone.", stats.moves_undone);
 
     let error = layout.map_or(0.0, |it| it.clock_error_us as f64 / 1e6);
-    let offset = layout.map_or(0.0, |_| stats.clock_offset_seconds);
+    let clock = layout.map_or_else(|| member.wall_clock(), |_| member.service().groups.clock);
+    let offset = layout.map_or(0.0, |_| clock.difference_us() as f64 / 1e6);
     out.gauge("synod_clock_error_max_seconds", "Declared error of the clocks; 0 with one group.", error);
     out.gauge(
         "synod_clock_offset_seconds",
-        "Median of the times by which this clock is certainly ahead of the others.",
+        "Time by which this clock is certainly ahead of the median clock; 0 with one group.",
         offset,
     );
     out.flag(
         "synod_clock_wrong",
-        "1 if this clock disagrees with most others.",
-        layout.is_some() && stats.has_wrong_clock,
+        "1 if this clock has jumped, or disagrees with the others.",
+        clock.status().is_wrong(),
     );
     write_reports(layout.filter(|_| !reports.is_empty()), reports, out);
 }

@@ -109,7 +109,7 @@ pub(crate) enum Reply {
     },
     /// The wall clock, and the version of the users. Other groups than the first report 0.
     Clock {
-        wall_us: u64,
+        reading: synod_replica::clock::ClockReading,
         users: u64,
         has_leader: bool,
     },
@@ -133,7 +133,7 @@ wire_format!(enum Reply {
     1 => Delivered,
     2 => NotLeader,
     3 => Refused { why },
-    4 => Clock { wall_us, users, has_leader },
+    4 => Clock { reading, users, has_leader },
     5 => Users { entry },
     6 => Joined { coordinator, endpoints, proof },
     7 => Export { part },

@@ -16,7 +16,7 @@ use crate::etcd::keyring::{FOREIGN, Keyring, Sealed};
 use crate::etcd::{Member, session};
 use bytes::Bytes;
 use link::{Caller, Question, Reply};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use synod_keyspaces::transactions::groups::{Envelope, Report};
 use synod_keyspaces::transactions::{Abort, Branch, HostError, Input, Request, Response, Transaction, Work};
 use synod_keyspaces::{
@@ -27,6 +27,7 @@ use synod_protocols::commit::{Found, KeyOp};
 use synod_protocols::log::Role;
 use synod_protocols::{NodeId, Wire};
 use synod_replica::Outcome;
+use synod_replica::clock::{ClockReading, TOLERANCE};
 
 /// Time in which another member must answer a request that needs its log.
 const CALL_WAIT: Duration = Duration::from_secs(15);
@@ -39,12 +40,11 @@ const WRONG_SECRET: &str = "the secret differs from that of the new members: use
 /// A version, and pairs in order.
 type Page = (Version, Vec<(String, Bytes)>);
 
-/// Returns the time since 1970.
-pub(super) fn wall_clock(member: &Member) -> Duration {
-    let micros = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
-    Duration::from_micros(
-        micros.saturating_add_signed(member.service().groups.clock_ahead_ms.saturating_mul(1_000)),
-    )
+/// Reads the wall clock, with the result of its comparison with all groups.
+pub(super) fn read_clock(member: &Member) -> ClockReading {
+    let error = with_layout(member, |layout| Some(Duration::from_micros(layout.clock_error_us)));
+    let (now, wall) = member.read_unchecked_clocks();
+    member.service_mut().groups.clock.read(now, wall, 2 * error.unwrap_or_default())
 }
 
 fn with_layout<T>(member: &Member, read: impl FnOnce(&Layout) -> Option<T>) -> Option<T> {
@@ -199,24 +199,21 @@ fn complete_part(mut pairs: Vec<(String, Bytes)>) -> Vec<(String, Bytes)> {
 
 /// Returns the layout with which a new group joins.
 fn invite(member: &Member, members: &[String], clock_error: Duration) -> Result<Layout, String> {
-    let (state, latest) = (member.state(), wall_clock(member) + clock_error);
+    let state = member.state();
     match state.keyspaces().division().map(|it| &it.layout) {
         Some(layout)
             if layout.live_groups().any(|it| it.endpoints.iter().any(|known| members.contains(known))) => {}
         Some(layout) => layout.check_room()?,
-        None if Duration::from_micros(state.keyspaces().version().0) > latest + Duration::from_secs(1) => {
-            return Err(
-                "this cluster's versions are ahead of its clock, and every request would wait for that: \
-                        correct the clock, or wait until it has caught up"
-                    .into(),
-            );
-        }
         None => {}
     }
     if endpoints(member).is_empty() {
         return Err("the members' addresses for clients are unknown: add them to each `--member`".into());
     }
-    Ok(Layout::new(own_coordinator(member), endpoints(member), clock_error, Keyring::of(member)?.public()))
+    let first =
+        Layout::new(own_coordinator(member), endpoints(member), clock_error, Keyring::of(member)?.public());
+    // If a wrong clock has moved the versions ahead, commit wait must not wait for them.
+    let lead = Duration::from_micros(state.keyspaces().version().0).saturating_sub(member.wall_time());
+    Ok(Layout { lead_us: if lead > TOLERANCE { lead.as_micros() as u64 } else { 0 }, ..first })
 }
 
 /// Requests of other members.
@@ -286,7 +283,7 @@ impl Transactions {
             }
             _ if sender.state == GroupState::Removed => return Err(was_removed(sender.id)),
             Question::Clock => Reply::Clock {
-                wall_us: wall_clock(member).as_micros() as u64,
+                reading: read_clock(member),
                 users: if is_outside_first(member) { 0 } else { member.state().users().version() },
                 has_leader: member.log_status().leader.is_some(),
             },

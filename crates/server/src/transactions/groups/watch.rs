@@ -3,16 +3,16 @@
 use super::super::host::Event;
 use super::super::{Transactions, endpoints};
 use super::link::{Caller, Question, Reply, ask_first};
-use super::{copy_users, wall_clock};
+use super::{copy_users, read_clock};
 use crate::etcd::Member;
 use crate::etcd::disk_alarm::is_out_of_space;
 use crate::etcd::groups::{Silence, first_group, is_outside_first};
 use futures_util::future::{LocalBoxFuture, join_all};
 use std::rc::Rc;
 use std::time::Duration;
-use synod_keyspaces::GroupKey;
 use synod_keyspaces::transactions::Input;
-use synod_keyspaces::transactions::groups::ClockSample;
+use synod_keyspaces::{GroupId, GroupKey};
+use synod_replica::clock::{Clock, ClockNotice, ClockSample, ClockStatus, Witness};
 use synod_runtime::os::clock;
 use tokio::time::{sleep, timeout};
 
@@ -28,11 +28,22 @@ const CLOCK_WAIT: Duration = Duration::from_millis(500);
 /// The same after a round in which the first group was silent. A new connection takes several round trips.
 const RECONNECT_WAIT: Duration = Duration::from_secs(2);
 
-/// Number of members from which on the clocks of further groups are not read.
+/// Number of members from which on other groups are skipped in most rounds, while the clock is checked.
 const WITNESSES_MAX: usize = 9;
+
+/// Number of rounds after which all members are asked in any case.
+const FULL_ROUND_EVERY: u64 = 10;
 
 /// Time in which the first group must send its users, and in which this group must store them.
 const USERS_WAIT: Duration = Duration::from_secs(1);
+
+/// A member of any group.
+struct Peer {
+    endpoint: String,
+    key: GroupKey,
+    group: GroupId,
+    is_in_own_group: bool,
+}
 
 /// The answer of a member in one round.
 struct Reading<'a> {
@@ -45,37 +56,36 @@ struct Reading<'a> {
 /// Runs for as long as the member does.
 pub(crate) async fn watch(transactions: Transactions) {
     let (member, caller) = (&transactions.member, &Caller::new());
-    let mut last_clocks: Vec<ClockSample> = Vec::new();
+    let mut round: u64 = 0;
     while !member.is_stopping() {
-        let Some(witnesses) = witnesses(member) else {
+        let Some(peers) = peers(member) else {
+            member.service_mut().groups.clock = Clock::default();
             sleep(IDLE_INTERVAL).await;
             continue;
         };
-        let was_live = member.state().keyspaces().membership().is_some_and(|it| it.is_live());
+        round += 1;
+        let is_full_round = round.is_multiple_of(FULL_ROUND_EVERY);
+        let asks_all = is_full_round || read_clock(member).status != ClockStatus::Checked;
+        let chosen = peers.iter().enumerate().filter(|(place, peer)| {
+            asks_all || *place < WITNESSES_MAX || peer.is_in_own_group || peer.group == GroupId::FIRST
+        });
         let was_silent = member.service().groups.first.values().min().is_some_and(|best| best.unanswered > 0);
         let wait = if was_silent { RECONNECT_WAIT } else { CLOCK_WAIT };
-        let readings = witnesses.iter().map(|(endpoint, key)| async move {
+        let readings = chosen.map(|(_, Peer { endpoint, key, .. })| async move {
             let asked = clock::now();
             let reply = caller.ask(member, (endpoint, *key), &Question::Clock, wait).await;
-            let Ok(Reply::Clock { wall_us, users, has_leader }) = reply else { return None };
-            let clock = ClockSample { asked, answered: clock::now(), wall: Duration::from_micros(wall_us) };
+            let Ok(Reply::Clock { reading, users, has_leader }) = reply else { return None };
+            let clock = ClockSample { asked, answered: clock::now(), reading };
             Some(Reading { endpoint, clock, users, has_leader })
         });
         let readings: Vec<_> = join_all(readings).await.into_iter().flatten().collect();
-        let mut clocks: Vec<_> = readings.iter().map(|reading| reading.clock).collect();
-        clocks.retain(|it| !was_silent || it.answered.since(it.asked) <= CLOCK_WAIT);
-        let offset = offset_seconds(member, &clocks);
-        member.service_mut().groups.stats.clock_offset_seconds = offset;
-        // A clock without readings is trusted, also after a jump. So a silent round keeps the last ones, and
-        // a joining group, which nobody answers yet, waits for its first ones.
-        if !clocks.is_empty() {
-            last_clocks = clocks;
+        compare_clocks(member, &peers, &readings);
+        if is_full_round {
+            maybe_log_unchecked(member);
         }
-        if was_live || !last_clocks.is_empty() {
-            let (clocks, is_full) = (last_clocks.clone(), is_out_of_space(member));
-            let surroundings = Input::Surroundings { clocks, endpoints: endpoints(member), is_full };
-            transactions.mailbox.send(Event::Group(surroundings));
-        }
+        let surroundings =
+            Input::Surroundings { endpoints: endpoints(member), is_full: is_out_of_space(member) };
+        transactions.mailbox.send(Event::Group(surroundings));
         count_silence(member, &readings);
         let users = readings.iter().map(|reading| reading.users).max().unwrap_or_default();
         if is_outside_first(member) && users > member.state().users().version() {
@@ -107,28 +117,52 @@ pub(crate) fn refresh_users(member: &Member) -> LocalBoxFuture<'_, ()> {
     })
 }
 
-/// Returns the members of the first group, of this one, and of some others.
-fn witnesses(member: &Member) -> Option<Vec<(String, GroupKey)>> {
-    let (state, mut witnesses) = (member.state(), Vec::new());
+/// Returns the members of all groups, including this one; `None` if there is only one group.
+fn peers(member: &Member) -> Option<Vec<Peer>> {
+    let state = member.state();
     let membership = state.keyspaces().division()?;
-    for group in membership.layout.live_groups() {
-        if witnesses.len() < WITNESSES_MAX || group.id == membership.own {
-            witnesses.extend(group.endpoints.iter().map(|endpoint| (endpoint.clone(), group.key)));
-        }
-    }
-    Some(witnesses)
+    let peers = membership.layout.live_groups().flat_map(|group| {
+        group.endpoints.iter().map(|endpoint| Peer {
+            endpoint: endpoint.clone(),
+            key: group.key,
+            group: group.id,
+            is_in_own_group: group.id == membership.own,
+        })
+    });
+    Some(peers.collect())
 }
 
-/// Returns the median of the times by which this member's clock is certainly ahead of the others.
-fn offset_seconds(member: &Member, samples: &[ClockSample]) -> f64 {
-    let (now, own) = (clock::now(), wall_clock(member).as_secs_f64());
-    let offset = |it: &ClockSample| {
-        let [low, high] = [it.answered, it.asked].map(|then| (it.wall + now.since(then)).as_secs_f64());
-        own - own.max(low).min(high)
+fn compare_clocks(member: &Member, peers: &[Peer], readings: &[Reading<'_>]) {
+    let own_address =
+        member.member_infos().into_iter().find(|it| it.id == member.id).and_then(|it| it.clients);
+    let own_endpoint = own_address.map(|address| format!("{}://{address}", member.config.client_scheme()));
+    read_clock(member);
+    let clock = &mut member.service_mut().groups.clock;
+    let witness = |peer: &Peer| {
+        let sample = if peer.is_in_own_group && own_endpoint.as_ref() == Some(&peer.endpoint) {
+            Some(clock.sample())
+        } else {
+            let sample = readings.iter().find(|it| it.endpoint == peer.endpoint).map(|it| it.clock);
+            sample.filter(|it| it.answered.since(it.asked) <= CLOCK_WAIT)
+        };
+        Witness { sample, is_in_own_group: peer.is_in_own_group, breaks_ties: peer.group == GroupId::FIRST }
     };
-    let mut offsets: Vec<f64> = samples.iter().map(offset).collect();
-    offsets.sort_by(f64::total_cmp);
-    offsets.get(offsets.len() / 2).copied().unwrap_or_default()
+    let witnesses: Vec<Witness> = peers.iter().map(witness).collect();
+    clock.compare(&witnesses);
+    match clock.take_notice() {
+        Some(notice @ ClockNotice::Recovered) => tracing::info!("compared with all groups, {notice}"),
+        Some(notice) => tracing::warn!("compared with all groups, {notice}"),
+        None => {}
+    }
+}
+
+fn maybe_log_unchecked(member: &Member) {
+    let is_live = member.state().keyspaces().membership().is_some_and(|it| it.is_live());
+    if is_live && read_clock(member).status == ClockStatus::Unchecked {
+        let line = "this member cannot serve linearizable keyspaces until most members of all groups confirm \
+                    its clock: check their clocks, and the connections to them";
+        member.log_once(member.id, line.to_owned());
+    }
 }
 
 fn count_silence(member: &Member, readings: &[Reading<'_>]) {

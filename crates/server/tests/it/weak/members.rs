@@ -19,8 +19,6 @@ on_every_protocol! {
 
 /// Each keyspace has the name of its model.
 const SPACES: [&str; 2] = ["causal", "eventual"];
-/// Offset of a clock whose updates other members do not accept during a test, in milliseconds.
-const FAR_AHEAD: i64 = 3_600_000;
 
 impl Cluster {
     /// Creates both keyspaces, with the key `k` at all running members.
@@ -43,8 +41,8 @@ impl Cluster {
         until("it runs", || (self.api(i).figures("causal")["status"] == "damaged").then_some(()));
     }
 
-    fn set_clock(&self, i: usize, millis: i64) {
-        assert_eq!(post_fault(&self.endpoint(i), &json!({"clock-ahead-ms": millis}).to_string()).0, 200);
+    fn withhold_data(&self, i: usize, is_on: bool) {
+        assert_eq!(post_fault(&self.endpoint(i), &json!({"withhold-weak-data": is_on}).to_string()).0, 200);
     }
 
     /// Waits until a member is ready. It must have the key `k` at once.
@@ -106,9 +104,9 @@ fn a_member_that_missed_the_creation_is_not_ready_and_serves_nothing_without_the
     let mut cluster = Cluster::start(3);
     cluster.leader();
     cluster.down(2);
-    (0..2).for_each(|i| cluster.set_clock(i, FAR_AHEAD));
     put_surely(&cluster.endpoint(0), "the others", "have noticed");
     cluster.fill();
+    (0..2).for_each(|i| cluster.withhold_data(i, true));
     cluster.up(2);
     let endpoint = cluster.endpoint(2);
     for space in SPACES {
@@ -131,7 +129,7 @@ fn a_member_that_missed_the_creation_is_not_ready_and_serves_nothing_without_the
         format!("{:?}", sent.expect_err("refused")).contains("would be incomplete").then_some(())
     });
     until("the member logs the refusal", || cluster.said("a backup has failed").then_some(()));
-    cluster.set_clock(2, FAR_AHEAD);
+    (0..2).for_each(|i| cluster.withhold_data(i, false));
     cluster.expect_data_when_ready(2);
 }
 
@@ -154,10 +152,10 @@ fn the_last_complete_replica_is_removed_only_by_force(protocol: &str) {
 fn a_member_is_not_removed_while_only_it_has_an_update() {
     let cluster = Cluster::start(3);
     cluster.fill();
-    cluster.set_clock(2, FAR_AHEAD);
+    cluster.withhold_data(2, true);
     cluster.api(2).put("eventual", "alone", "v", &mut Session::default()).expect("taken");
     cluster.expect_refusal(0, 3, "n3 has 1 updates of the keyspace `eventual`");
-    (0..2).for_each(|i| cluster.set_clock(i, FAR_AHEAD));
+    cluster.withhold_data(2, false);
     remove_surely(&cluster.endpoint(0), 3);
     let read = || cluster.api(0).get("eventual", "alone", &mut Session::default());
     until("the others have it", || (read() == value("v")).then_some(()));

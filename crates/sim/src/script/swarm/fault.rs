@@ -109,7 +109,7 @@ pub enum Fault {
     CrashCoordinator,
     /// A bank crashes after a number of steps that the seed determines. Only in the bank world.
     CrashBank,
-    /// Wall clocks jump, by up to the allowed difference and beyond. Only in the weak-consistency world.
+    /// Wall clocks jump, by seconds or by years. Only in the weak-consistency world.
     WallClock,
     /// Wall clocks differ from the start, in some runs by more than allowed. Only in the weak-consistency
     /// world.

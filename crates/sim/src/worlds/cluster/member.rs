@@ -280,11 +280,14 @@ impl Member {
         machine.store_mut().record_events(super::services::has_ledger(script));
         let local = self.state.clock.at(now);
         let mut replica = Replica::start(self.protocol, config, &mut self.disk, machine, local, out)?;
-        replica.step(
-            local,
-            synod_replica::Input::WallClock(crate::worlds::wall_clock(local, index.into())),
-            out,
-        );
+        let mut wall = crate::worlds::wall_clock(local, index.into());
+        // No guarantee of this world depends on the wall clock, so the replica gets it without any check.
+        let rng =
+            &mut dice(script.seed, Purpose::Incarnation, index.into(), 2, self.state.incarnation.into());
+        if self.state.incarnation > 1 && rng.chance(1, 2) {
+            wall.0 = wall.0.saturating_add_signed(crate::worlds::keyspaces::clocks::years_off(rng) / 1_000);
+        }
+        replica.step(local, synod_replica::Input::WallClock(wall), out);
         self.node = Some(replica);
         Ok(())
     }

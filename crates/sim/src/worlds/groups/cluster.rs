@@ -3,7 +3,8 @@
 use super::Scenario;
 use super::workload::{COUNTERS, KEYSPACES};
 use crate::engine::{Hosts, Machine as _, MachineInput, World};
-use crate::worlds::keyspaces::member::{ClientRequest, KeyspaceMember, Setup, WallClocks, keyspace_member};
+use crate::worlds::keyspaces::clocks::WallClocks;
+use crate::worlds::keyspaces::member::{ClientRequest, KeyspaceMember, Setup, keyspace_member};
 use crate::worlds::replica_host::{MemberSettings, Options};
 use std::rc::Rc;
 use std::time::Duration;

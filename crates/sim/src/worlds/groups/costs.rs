@@ -128,7 +128,7 @@ fn start<'a>(script: &'a Script, sink: &'a mut NoTrace) -> Quiet<'a> {
     };
     shape.add_machines(&Scenario::new(0), &mut world.hosts);
     world.begin();
-    world.hosts.ids().for_each(|id| tell(&mut world, id, OPERATOR, ClientRequest::Clocks(Vec::new())));
+    world.hosts.ids().for_each(|id| tell(&mut world, id, OPERATOR, ClientRequest::ClocksCompared));
     world.pass(20);
     let registry = shape.state(&world.hosts, 1).expect("it is running").registry();
     let space = registry.keyspace(KEYSPACES[0]).expect("it was created").id;

@@ -14,6 +14,8 @@
 //! | a restored backup has the values, receipts and sagas of one version | by the replay |
 //! | the target of a move has reached the source's clock in the first chunk | after each applied entry |
 //! | a drop without force loses no key | after each applied entry |
+//! | wrong clocks of one member or group never move the versions ahead | after the faults |
+//! | all groups work again, even if all clocks were wrong by years | after the faults |
 //! | no lock, move, unowned key or replaced value remains | after the faults |
 //! | work with a sequencer precedes all that begins after its lock is lost | against virtual time |
 
@@ -62,6 +64,7 @@ situations! {
         GROUP_REMOVED = "group removed",
         ALONE_AGAIN = "cluster shrunk to one group",
         WRONG_CLOCK_REFUSED = "member with a wrong clock refused work",
+        LEAD_RAISED = "versions stayed ahead of corrected clocks",
         REAL_TIME_LOST = "wrong clocks reordered two requests",
         CRASH_BEGUN = "first group's leader crashed after a move began",
         CRASH_LISTING = "source's leader crashed before the freeze",

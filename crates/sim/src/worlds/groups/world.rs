@@ -21,7 +21,7 @@ use crate::script::swarm::Fault;
 use crate::script::units::Span;
 use crate::worlds::keyspaces::member::{Answer, ClientRequest, KeyspaceMember, MemberEvent};
 use locks::{Holder, saga_in};
-use operator::{Clocks, Operator};
+use operator::Operator;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -87,6 +87,7 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
         violations: Vec::new(),
     };
     world.shape.add_machines(scenario, &mut world.hosts);
+    world.begin_clocks();
     world.begin();
     world.operate();
     if !world.operator.has_drops {
@@ -347,14 +348,15 @@ impl Groups<'_> {
         self.settle()?;
         self.check_backups()?;
         history::check_serial_order(&mut self.history)?;
-        history::check_fencing(&self.history, self.operator.clocks == Clocks::Wrong)?;
+        history::check_fencing(&self.history, self.operator.clocks.are_misleading())?;
         match history::check_real_time(&self.history) {
-            Err(_) if self.operator.clocks == Clocks::Wrong => self.hosts.run.reach(REAL_TIME_LOST),
+            Err(_) if self.operator.clocks.are_misleading() => self.hosts.run.reach(REAL_TIME_LOST),
             checked => checked?,
         }
-        if self.operator.clocks != Clocks::Wrong && self.operator.is_always_divided {
+        if !self.operator.clocks.are_misleading() && self.operator.is_always_divided {
             history::check_true_time(&self.history)?;
         }
+        self.check_lead()?;
         self.check_orders()
     }
 

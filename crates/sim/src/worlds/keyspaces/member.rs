@@ -3,19 +3,18 @@
 //! The replica, the state machine, the reads, the session tokens and the host of transactions are the
 //! server's own code. This file replaces its HTTP handlers, without users and permissions.
 
+use super::clocks::WallClocks;
 use super::{OLD_SNAPSHOT_READ, READ_OF_UNAPPLIED_COMMIT, READ_WAITED_FOR_OUTCOME, READ_WAITED_FOR_SESSION};
 use crate::report::situations::Situation;
 use crate::worlds::cluster::machine::SimMap;
 use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service, ServiceInput};
 use bytes::Bytes;
 use litemap::LiteMap;
-use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::processes::ProcessMessage;
 use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
 use synod_keyspaces::session::{Seal, Session, SessionError};
-use synod_keyspaces::transactions::groups::ClockSample;
 use synod_keyspaces::transactions::{
     self, Branch, HostError, Input, Notice, Proposal, ProposalId, Response, ServiceCall, Transaction,
     TransactionConfig, TransactionHost, Work, admitted, participant_name, participant_names,
@@ -25,7 +24,7 @@ use synod_keyspaces::{Command, IdempotencyKey, Model, Retention, Secret, Version
 use synod_protocols::commit::{KeyOp, Message};
 use synod_protocols::log::Ticket;
 use synod_protocols::{Describe, NodeId, Rng, Time, saga, wire_format};
-use synod_replica::map::AnyMap;
+use synod_replica::map::{AnyMap, OrderedMap};
 use synod_replica::{Outcome, Reply, Request, StateMachine};
 use synod_service::{Machine, Query};
 
@@ -37,7 +36,7 @@ const WORK_BYTES_MAX: usize = 1 << 20;
 const INTERRUPT_EVERY: u64 = 1_009;
 /// Versions expire within a run. Outcomes do not, because clients rely on their keys.
 const RETENTION: Retention =
-    Retention { versions: Duration::from_secs(1), outcomes: Duration::from_secs(3_600) };
+    Retention { versions: Duration::from_millis(500), outcomes: Duration::from_secs(3_600) };
 /// Ticket of the member's own requests. Those of clients are higher.
 const OWN: Ticket = Ticket(0);
 
@@ -55,30 +54,10 @@ pub(crate) struct Setup {
     pub(crate) remote_keyspaces: Vec<&'static str>,
     /// Members of that cluster.
     pub(crate) remote_members: Vec<NodeId>,
+    /// The wall clocks for log entries, if the world changes them.
+    pub(crate) log_clocks: Option<Rc<WallClocks>>,
     /// The wall clocks, in a world of groups. The endpoints of a group are the numbers of its members.
     pub(crate) clocks: Option<Rc<WallClocks>>,
-}
-
-/// The wall clocks of all members. They follow virtual time, whatever the monotonic clocks do.
-#[derive(Default)]
-pub(crate) struct WallClocks {
-    pub(crate) now: Cell<Time>,
-    /// Error of each member's clock, in microseconds.
-    pub(crate) errors_us: RefCell<Vec<i64>>,
-}
-
-impl WallClocks {
-    /// Returns the time since 1970. It is that of the replica whose own clock is the most ahead.
-    pub(crate) fn true_time(&self, now: Time) -> Duration {
-        Duration::from_millis(crate::worlds::wall_clock(Time::ZERO, 3).0) + now.since(Time::ZERO)
-    }
-
-    pub(crate) fn read(&self, member: NodeId) -> Duration {
-        let error = self.errors_us.borrow().get(member.0 as usize - 1).copied().unwrap_or(0);
-        Duration::from_micros(
-            (self.true_time(self.now.get()).as_micros() as u64).saturating_add_signed(error),
-        )
-    }
 }
 
 /// A client's request.
@@ -108,8 +87,8 @@ pub(crate) enum ClientRequest {
     Change(synod_replica::Change),
     /// The answer of a service. It has no answer.
     Served(NodeId, saga::Message),
-    /// Current readings of wall clocks. It has no answer.
-    Clocks(Vec<Duration>),
+    /// The end of a comparison of the clocks between groups. It has no answer.
+    ClocksCompared,
 }
 
 /// The answer to a [`ClientRequest`].
@@ -230,6 +209,7 @@ impl Service for KeyspaceService {
     fn crash(&mut self, rng: &mut Rng) {
         self.map.crash(rng);
         self.config.nonce += 1;
+        self.setup.clocks.iter().chain(&self.setup.log_clocks).for_each(|it| it.forget(self.config.member));
         (self.host, self.is_preparing) = (TransactionHost::new(self.config), false);
         (self.submitted, self.reads, self.writes, self.is_elected) = Default::default();
     }
@@ -276,8 +256,11 @@ impl Service for KeyspaceService {
         }
     }
 
-    /// Makes the next request of the setup, if this member leads.
+    /// Reads the wall clock, and makes the next request of the setup if this member leads.
     fn prepare(&mut self, context: &mut Context<'_, Self>) {
+        if let Some(clocks) = &self.setup.log_clocks {
+            context.set_wall_clock(clocks.read(self.config.member, context.now).log_time(context.now));
+        }
         if !self.host.leads()
             || self.is_preparing
             || context.replica.machine().keyspaces().membership().is_some()
@@ -344,6 +327,16 @@ impl KeyspaceService {
         &self.map
     }
 
+    /// True if the state has a key with this prefix, or cannot be read. See `keyspaces/src/state/mod.rs`.
+    pub(crate) fn stores(&self, prefix: &[u8]) -> bool {
+        let mut is_found = false;
+        let scanned = self.map.scan(prefix, None, &mut |key, _| {
+            is_found = key.starts_with(prefix);
+            std::ops::ControlFlow::Break(())
+        });
+        is_found || scanned.is_err()
+    }
+
     fn follow_role(&mut self, context: &mut Context<'_, Self>) {
         let leads = self.is_elected && context.replica.is_state_trusted();
         if leads != self.host.leads() {
@@ -376,12 +369,10 @@ impl KeyspaceService {
                 self.submitted.insert(context.submit(Request::Change(change)), Submitted::Command);
             }
             ClientRequest::Served(from, message) => self.step(Input::Served { from, message }, context),
-            ClientRequest::Clocks(readings) => {
-                let sample = |wall| ClockSample { asked: context.now, answered: context.now, wall };
-                let clocks = readings.into_iter().map(sample).collect();
+            ClientRequest::ClocksCompared => {
                 let endpoints =
                     context.replica.process().members().iter().map(|it| it.id.0.to_string()).collect();
-                self.step(Input::Surroundings { clocks, endpoints, is_full: false }, context);
+                self.step(Input::Surroundings { endpoints, is_full: false }, context);
             }
             _ if !self.host.leads() => {
                 let leader = context.replica.log_status().leader.filter(|id| *id != self.config.member);
@@ -503,7 +494,10 @@ impl KeyspaceService {
     /// Passes an input to the host of transactions, and executes the effects.
     fn step(&mut self, input: Input, context: &mut Context<'_, Self>) {
         let (mut out, applied) = (transactions::Outbox::default(), context.replica.applied());
-        self.setup.clocks.iter().for_each(|clocks| self.host.set_wall_clock(clocks.read(self.config.member)));
+        self.setup
+            .clocks
+            .iter()
+            .for_each(|clocks| self.host.set_wall_clock(clocks.reading(self.config.member, context.now)));
         self.host.step(context.now, input, applied, context.replica.machine().keyspaces(), &mut out);
         for proposal @ Proposal { id, .. } in out.proposals {
             let ticket = context.submit(Request::Command(proposal.to_log()));

@@ -9,7 +9,12 @@
 //!
 //! `invariants.rs` checks every read. At the end, all faults stop. All transactions and sagas must then end,
 //! each with all of its changes or none.
+//!
+//! In half of the runs with faults, any number of wall clocks are wrong by years, from the start or after
+//! jumps. No idempotency key may expire because of that. After the faults, all members must use the true time
+//! again, and old versions must expire.
 
+pub(crate) mod clocks;
 mod invariants;
 pub(crate) mod member;
 mod shop;
@@ -72,6 +77,8 @@ situations! {
         ABORT_BY_CHANGE = "transaction aborted because its snapshot had changed",
         SERVICE_MOVED = "request sent to the old address of a service",
         SERVICE_LATE = "service answered after the timeout",
+        CLOCK_REJECTED = "member replaced the time of its wrong clock",
+        VERSIONS_AHEAD = "wrong clocks moved the versions years ahead",
         RESULT_REPORTED = "service reported a result later",
     }
 }

@@ -1,5 +1,8 @@
 //! The world of two clusters: it sends the clients' requests, checks the answers, and checks the end.
 
+mod wrong_clocks;
+
+use super::clocks::WallClocks;
 use super::invariants::{COUNTERS, OpenRead, SAGA, Updates, View, Violation, numbers};
 use super::member::{Answer, ClientRequest, KeyspaceMember, MemberEvent, Setup, keyspace_member};
 use super::shop::{Course, SHOP, Shop};
@@ -12,10 +15,12 @@ use super::{
 use crate::engine::{Hosts, Machine as _, MachineInput, Machines as _, World};
 use crate::report::event::{Event, Sink};
 use crate::script::Delay;
+use crate::script::swarm::Faults;
 use crate::script::units::Span;
 use crate::worlds::replica_host::MemberSettings;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::transactions::{Ended, Request, Response, SagaRequest, ServiceCall};
 use synod_keyspaces::{Command, Model};
@@ -48,9 +53,13 @@ const OPERATOR: Ticket = Ticket(u64::MAX);
 /// Runs a scenario and writes events to `sink`.
 pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
     let script = scenario.script(2 * MEMBERS as u8, Delay::Uniform(Span::millis(1), Span::millis(20)));
+    let mut clock_faults = Rng::new(scenario.seed ^ 0xc10c);
+    let has_wrong_clocks = scenario.faults != Faults::None && clock_faults.chance(1, 2);
     let mut world = Clusters {
         hosts: Hosts::new(&script, script.nodes, sink),
         rng: Rng::new(scenario.seed ^ 0xc11e),
+        clocks: Rc::default(),
+        clock_faults: has_wrong_clocks.then_some(clock_faults),
         clients: (0..READERS + WRITERS).map(|_| Client::default()).collect(),
         open: BTreeMap::new(),
         last_ticket: Ticket(0),
@@ -65,13 +74,16 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
         violations: Vec::new(),
     };
     (0..2).for_each(|cluster| world.add_cluster(scenario, cluster));
+    world.clocks.tolerance.set(Some(synod_replica::clock::TOLERANCE));
+    world.tick_clocks();
     world.begin();
     (0..world.clients.len()).for_each(|client| world.hosts.alarm(Time::ZERO + BEGIN, Alarm::Ask(client)));
     world.hosts.alarm(Time::ZERO + OPERATOR_EVERY, Alarm::Operate);
     world.advance(Time(SPAN.0));
     let faults = world.hosts.run.counts.faults;
     world.as_machines().recover();
-    if let Err((invariant, detail)) = world.settle().and_then(|()| world.check_end()) {
+    let checked = world.settle().and_then(|()| world.check_end());
+    if let Err((invariant, detail)) = checked.and_then(|()| world.outlast_wrong_clocks()) {
         world.report(invariant, detail);
     }
     let commits = (0..world.updates.len()).filter(|number| world.updates.is_known(*number)).count() as u64;
@@ -92,6 +104,8 @@ enum Alarm {
     /// This client makes its next request.
     Ask(usize),
     GiveUp(Ticket),
+    /// The members compare their wall clocks.
+    Clocks,
     /// The operator registers new addresses.
     Operate,
     /// The request of this member arrives at its shop, or at the gateway.
@@ -102,6 +116,9 @@ struct Clusters<'a> {
     hosts: Hosts<'a, KeyspaceMember, Alarm>,
     /// Random numbers for the clients. They are separate from those for faults.
     rng: Rng,
+    clocks: Rc<WallClocks>,
+    /// Random numbers for the wall clocks; `None` if they are right.
+    clock_faults: Option<Rng>,
     clients: Vec<Client>,
     /// Requests without an answer, each with its client.
     open: BTreeMap<Ticket, (usize, Operation)>,
@@ -146,6 +163,7 @@ impl Clusters<'_> {
             counters: &COUNTERS,
             remote_keyspaces: keyspaces(1 - cluster).map(|(name, _)| name).collect(),
             remote_members: members_of(1 - cluster).collect(),
+            log_clocks: Some(Rc::clone(&self.clocks)),
             clocks: None,
         };
         for id in members_of(cluster) {
@@ -502,6 +520,7 @@ impl<'a> World<'a> for Clusters<'a> {
     }
 
     fn hosts_mut(&mut self) -> &mut Hosts<'a, KeyspaceMember, Alarm> {
+        self.clocks.now.set(self.hosts.now());
         &mut self.hosts
     }
 
@@ -533,6 +552,7 @@ impl<'a> World<'a> for Clusters<'a> {
         match alarm {
             Alarm::Ask(client) => self.ask(client),
             Alarm::GiveUp(ticket) => self.on_answer(ticket, Answer::Unknown),
+            Alarm::Clocks => self.tick_clocks(),
             Alarm::Operate => self.operate(),
             Alarm::Serve(member, call, course) => self.serve(member, *call, course),
         }

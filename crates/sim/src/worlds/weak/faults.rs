@@ -39,8 +39,9 @@ pub const FAULTS: [Fault; 29] = [
     Fault::MajorityLies,
 ];
 
-/// Maximum jump of a wall clock in either direction, in nanoseconds. Clocks may differ by 10 s.
-const JUMP: u64 = 12_000_000_000;
+/// Maximum jump of a wall clock in either direction, in nanoseconds: just beyond the 10 s by which clocks may
+/// differ, or ten years. The replicas get these clocks unchecked, as on a member that starts in a partition.
+const JUMP: [u64; 2] = [12_000_000_000, 10 * 365 * 86_400 * 1_000_000_000];
 /// Maximum deviation of a clock from the true time, in nanoseconds. With the first value, clocks stay within
 /// the allowed difference; with the second, they may exceed it.
 const APART: [u64; 2] = [5_000_000_000, 30_000_000_000];
@@ -116,7 +117,11 @@ pub(super) fn clocks(scenario: &Scenario) -> Vec<(Time, NodeId, i64)> {
             Fault::WallClock => {
                 for _ in 0..rng.between(1, 4) {
                     let at = Time(rng.below(span.as_nanos() as u64));
-                    plan.push((at, NodeId(rng.between(1, members)), either_side(&mut rng, JUMP)));
+                    plan.push((
+                        at,
+                        NodeId(rng.between(1, members)),
+                        either_side(&mut rng, JUMP[(seed / 4 % 2) as usize]),
+                    ));
                 }
             }
             Fault::ClocksApart => {

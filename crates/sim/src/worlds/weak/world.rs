@@ -45,10 +45,6 @@ pub(super) fn run_with(scenario: &Scenario, more: &[Timed], sink: &mut dyn Sink)
     }
 }
 
-/// Offset to which all wall clocks are set when the faults end, in nanoseconds after their initial time. It
-/// is so late that no earlier timestamp lies in the future.
-const TRUE_TIME: i64 = 60_000_000_000;
-
 /// A scheduled event of this world.
 #[derive(Clone, Debug)]
 pub(super) enum Alarm {
@@ -163,7 +159,7 @@ impl<'a, M: Member> Replicas<'a, M> {
         }
         let faults = self.hosts.run.counts.faults;
         self.as_machines().recover();
-        self.hosts.ids().for_each(|id| self.set_clock(id, TRUE_TIME));
+        self.hosts.ids().for_each(|id| self.set_clock(id, 0));
         let healed = self.hosts.now();
         let mut convergence = None;
         while self.hosts.now() < healed + TIMEOUT {

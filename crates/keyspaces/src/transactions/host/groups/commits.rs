@@ -9,6 +9,7 @@ use crate::state::Timing;
 use crate::{Command, Entry, GroupId, GroupState, KeyspaceId, ProcessId, Step, Version};
 use synod_protocols::commit::{Decision, KeyOp, Message, Refusal, Stamp, Vote};
 use synod_protocols::{NodeId, Wire};
+use synod_replica::clock::ClockStatus;
 
 impl TransactionHost {
     /// Adds the timestamps to an entry.
@@ -18,7 +19,7 @@ impl TransactionHost {
         }
         // With a wrong clock, no new work begins. The entries that end earlier work need no time.
         let clock = &self.groups.clock;
-        let latest = if clock.is_trusted(context.now) { clock.latest() } else { Version(0) };
+        let latest = if clock.is_trusted() { clock.latest() } else { Version(0) };
         let (floor, commit) = match &command {
             Command::Process { step: Step { process: ProcessId::Coordinator, entry, .. } } => {
                 let records = if let Entry::Records { records, .. } = entry { &records[..] } else { &[] };
@@ -110,11 +111,11 @@ impl TransactionHost {
                 self.groups.leading.commits.insert(*txn, version);
             }
             // The first comparison of the clocks is under way. The coordinator repeats its message.
-            Message::Prepare { .. } if self.groups.clock.samples.is_none() => return,
+            Message::Prepare { .. } if self.groups.clock.reading.status == ClockStatus::Unchecked => return,
             Message::Prepare { txn, work, .. } => {
                 let ops = Vec::<KeyOp>::from_bytes(work.clone().unwrap_or_default()).unwrap_or_default();
                 self.groups.leading.mover.survey.count(layout, space, &ops);
-                let why = self.obstacle(&ops, context);
+                let why = self.obstacle(&ops);
                 answer = why.map(|why| Message::Vote { txn: *txn, vote: unavailable(why.into()) });
                 contender = (!context.state.is_prepared(space, *txn)).then_some((*txn, ops));
             }
@@ -152,12 +153,12 @@ impl TransactionHost {
     }
 
     /// Returns the reason why this leader refuses another group's work.
-    pub(super) fn obstacle(&self, ops: &[KeyOp], context: &Context<'_>) -> Option<&'static str> {
+    pub(super) fn obstacle(&self, ops: &[KeyOp]) -> Option<&'static str> {
         let adds_data = |op: &KeyOp| op.writes() && !matches!(op, KeyOp::Put { value: None, .. });
         if self.groups.is_full && ops.iter().any(adds_data) {
             return Some("the group is out of space");
         }
-        (!self.groups.clock.is_trusted(context.now)).then_some("the leader's clock disagrees with the others")
+        (!self.groups.clock.is_trusted()).then_some("the leader's clock disagrees with the others")
     }
 }
 

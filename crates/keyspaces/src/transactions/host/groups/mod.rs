@@ -9,7 +9,7 @@ mod moves;
 mod routing;
 mod snapshots;
 
-use super::super::groups::clock::Clock;
+use super::super::groups::clock::VersionClock;
 use super::super::groups::{Envelope, Message, Report};
 use super::super::interface::{HostError, Proposer, Response};
 use super::fencing::Check;
@@ -21,6 +21,7 @@ use std::time::Duration;
 use synod_protocols::Time;
 use synod_protocols::commit::TxnId;
 use synod_protocols::log::Ticket;
+use synod_replica::clock::ClockReading;
 
 /// Maximum number of envelopes that wait for a layout. The oldest are dropped, and their senders repeat them.
 const INBOX_MAX: usize = 4_096;
@@ -33,7 +34,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Groups {
     /// See [`TransactionConfig::nonce`](super::TransactionConfig::nonce).
     pub(super) nonce: u64,
-    pub(super) clock: Clock,
+    pub(super) clock: VersionClock,
     pub(super) endpoints: Vec<String>,
     pub(super) is_full: bool,
     /// Highest version in the votes, decisions and answers of other groups.
@@ -116,14 +117,14 @@ impl Groups {
 
 /// Envelopes.
 impl TransactionHost {
-    /// Sets the wall clock, as time since 1970. With several groups, call this before each step.
-    pub fn set_wall_clock(&mut self, wall: Duration) {
-        self.groups.clock.wall = u64::try_from(wall.as_micros()).unwrap_or(u64::MAX);
+    /// Sets the wall clock, as compared with all groups. With several groups, call this before each step.
+    pub fn set_wall_clock(&mut self, reading: ClockReading) {
+        self.groups.clock.reading = reading;
     }
 
-    /// True if this member refuses work, because its clock disagrees with those of most others.
-    pub fn has_wrong_clock(&self, now: Time) -> bool {
-        self.groups.clock.samples.is_some() && !self.groups.clock.is_trusted(now)
+    /// True if this member refuses work, because its clock has jumped or disagrees with the others.
+    pub fn has_wrong_clock(&self) -> bool {
+        self.groups.clock.reading.status.is_wrong()
     }
 
     pub(super) fn on_envelope(&mut self, envelope: Envelope) {
@@ -256,7 +257,7 @@ impl TransactionHost {
 
     fn release_held(&mut self, context: &mut Context<'_>) {
         let (now, is_alone) = (context.now, context.state.division().is_none());
-        let earliest = Some(self.groups.clock.earliest()).filter(|_| self.groups.clock.is_trusted(now));
+        let earliest = Some(self.groups.clock.earliest()).filter(|_| self.groups.clock.is_trusted());
         while let Some(first) = self.groups.leading.held.first_entry() {
             let (version, deadline) = (first.key().0, first.get().0);
             let is_past = is_alone || earliest.is_some_and(|earliest| earliest > version);

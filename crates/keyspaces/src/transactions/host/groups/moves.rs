@@ -129,7 +129,8 @@ impl TransactionHost {
                 usage: mover.survey.usage(now, membership),
                 moved_bytes: transfer.cursor.bytes,
                 is_full: self.groups.is_full,
-                has_wrong_clock: self.has_wrong_clock(now),
+                clock: self.groups.clock.reading,
+                version: state.version(),
                 steps: transfer.steps,
                 ready,
                 // Without a range, the group is the home of no transaction. So it makes no further decision.
@@ -151,6 +152,11 @@ impl TransactionHost {
             let (time, report) = peers.get(&id)?.report.as_ref()?;
             (now.since(*time) < REPORT_AGE_MAX).then_some(report)
         };
+        if let Some(lead_us) =
+            self.groups.clock.needed_lead(layout.live_groups().filter_map(|it| report(it.id)))
+        {
+            return Some(Change::Lead { lead_us });
+        }
         if let Some(&Move { id, to, .. }) = layout.moving.as_ref() {
             if let Some((_, since)) = report(to).and_then(|it| it.ready).filter(|(ready, _)| *ready == id) {
                 return Some(Change::Finish { id, since });
@@ -179,8 +185,9 @@ impl TransactionHost {
         mover.balances_at = now + REPORT_INTERVAL / 2;
         let current = || reports().filter(|(_, report)| report.layout >= layout.placement);
         let usage: Vec<_> = current().flat_map(|(_, report)| &report.usage).collect();
-        let targets = reports()
-            .filter(|(group, it)| group.state == GroupState::Active && !it.is_full && !it.has_wrong_clock);
+        let targets = reports().filter(|(group, it)| {
+            group.state == GroupState::Active && !it.is_full && !it.clock.status.is_wrong()
+        });
         let targets: Vec<GroupId> = targets.map(|(group, _)| group.id).collect();
         let is_movable = |range: &Range| {
             report(range.group).is_some() && context.state.has_contacts(range.span.space) == Ok(false)

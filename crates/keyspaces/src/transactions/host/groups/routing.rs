@@ -28,13 +28,9 @@ impl TransactionHost {
             _ if uses_dropped_keyspace(&job, context) => {
                 Err(HostError::refused("keyspace-unknown", "a keyspace was dropped, so nothing was done"))
             }
-            _ if is_divided && !self.groups.clock.is_trusted(context.now) => {
+            _ if is_divided && !self.groups.clock.is_trusted() => {
                 // The first comparison may still be under way.
-                if is_late || self.has_wrong_clock(context.now) {
-                    Err(HostError::WrongClock)
-                } else {
-                    Ok(false)
-                }
+                if is_late || self.has_wrong_clock() { Err(HostError::WrongClock) } else { Ok(false) }
             }
             _ if job.is_reading() && (is_divided || job.routing.is_page || job.routing.is_checking) => {
                 self.gather(id, &mut job, membership, context).map(|()| false)
@@ -129,7 +125,7 @@ impl TransactionHost {
             return;
         }
         let refusal = branches.iter().filter(|_| self.groups.is_full).find_map(|(space, ops)| {
-            let (own, why) = (context.state.membership()?.own, self.obstacle(ops, context)?.into());
+            let (own, why) = (context.state.membership()?.own, self.obstacle(ops)?.into());
             Some(AbortReason::No { participant: own.participant(*space), why: Refusal::Unavailable { why } })
         });
         let keys = branches.into_iter().map(|(space, ops)| (NodeId(space.0), ops)).collect();

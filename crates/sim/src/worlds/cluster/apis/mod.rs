@@ -178,7 +178,7 @@ impl World<'_> {
                 && let Ok((sender, command)) = dedup::open(envelope.clone())
                 && log.dedup.admit(sender) == Verdict::Apply
             {
-                log.time = log.time.max(dedup::stamped(&envelope));
+                log.time = log.time.followed_by(dedup::stamped(&envelope));
                 let time = log.time;
                 self.with_workload(|workload, cluster| {
                     workload.on_command(cluster, entry.index, time, command)

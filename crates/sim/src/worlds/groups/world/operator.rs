@@ -4,21 +4,21 @@ use super::super::cluster::{OPERATOR, tell};
 use super::super::workload::{COUNTERS, KEYSPACES, ORDERS, REGISTERS, any_key, pick};
 use super::super::{
     ALONE_AGAIN, CRASH_ADOPTED, CRASH_BEGUN, CRASH_DECIDED, CRASH_FROZEN, CRASH_LISTING, CRASH_READY,
-    CRASH_STAGED, CRASH_SWEEPING, DEAD_GROUP_REMOVED, GROUP_REMOVED, MERGED, MOVE_CANCELLED, MOVED,
-    REMOVAL_CANCELLED, SPLIT, Scenario,
+    CRASH_STAGED, CRASH_SWEEPING, DEAD_GROUP_REMOVED, GROUP_REMOVED, LEAD_RAISED, MERGED, MOVE_CANCELLED,
+    MOVED, REMOVAL_CANCELLED, SPLIT, Scenario, Violation,
 };
 use super::dropping::{Scratch, scratch};
 use super::{Alarm, BEGIN, END, GROUPS, Groups, MEMBERS, WITHOUT_SNAPSHOTS};
 use crate::engine::World;
 use crate::report::situations::Situation;
 use crate::script::swarm::{Fault, Faults};
-use crate::worlds::cluster::machine::SimMap;
-use crate::worlds::keyspaces::member::ClientRequest;
+use crate::worlds::keyspaces::clocks::years_off;
+use crate::worlds::keyspaces::member::{ClientRequest, KeyspaceService};
 use std::time::Duration;
 use synod_keyspaces::{Change, GroupId, GroupState, Keyspaces, Layout, Membership, Transfer};
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Rng};
-use synod_replica::map::OrderedMap;
+use synod_replica::clock::Witness;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -31,9 +31,6 @@ const OUTAGE: Duration = Duration::from_secs(4);
 /// Maximum error of a wrong clock that the members do not notice, in microseconds.
 const WRONG_US: i64 = 150_000;
 
-/// Error of a clock that has jumped, in microseconds.
-const JUMP_US: i64 = 3_600_000_000;
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Clocks {
     /// All keep the declared error, often at its limit.
@@ -42,6 +39,17 @@ pub(super) enum Clocks {
     Jumping,
     /// All exceed the declared error, and the comparisons fail.
     Wrong,
+    /// All clocks of the second or the third group are off by the same years.
+    GroupJumping,
+    /// All are off by the same years from the start, and are corrected one by one.
+    WrongFromStart,
+}
+
+impl Clocks {
+    /// True if no check can keep the members from using a wrong time.
+    pub(super) fn are_misleading(self) -> bool {
+        matches!(self, Clocks::Wrong | Clocks::WrongFromStart)
+    }
 }
 
 pub(super) struct Operator {
@@ -70,7 +78,18 @@ impl Operator {
         // The peers that can prove an outdated log must be up.
         let may_crash = !kinds.iter().any(|it| matches!(it, Fault::OldCopy | Fault::CutLog | Fault::Twin));
         Operator {
-            clocks: pick(rng, &[Clocks::Right, Clocks::Right, Clocks::Jumping, Clocks::Wrong, Clocks::Wrong]),
+            clocks: pick(
+                rng,
+                &[
+                    Clocks::Right,
+                    Clocks::Right,
+                    Clocks::Jumping,
+                    Clocks::Wrong,
+                    Clocks::Wrong,
+                    Clocks::GroupJumping,
+                    Clocks::WrongFromStart,
+                ],
+            ),
             is_always_divided: rng.chance(3, 4),
             has_crashes: rng.chance(1, 2) && scenario.faults == Faults::All && may_crash,
             has_drops: rng.chance(1, 3),
@@ -93,7 +112,7 @@ impl Groups<'_> {
         let has_data =
             first.registry().keyspace(ORDERS).is_some_and(|it| first.value(it.id, b"a0") != Ok(None));
         let (groups, fifth) = (self.layout().map_or(1, |it| it.groups.len() as u64), (END.0 - BEGIN.0) / 5);
-        // The server also refuses a second group while the versions are ahead of the time.
+        // Versions that are ahead of the time would need a lead, and could not be checked against it.
         let may_grow = groups > 1 || has_data && first.version() <= self.true_time();
         if groups < GROUPS && may_grow && (is_steady || now.0 > BEGIN.0 + fifth / 2) {
             shape.add(self, groups + 1);
@@ -118,12 +137,40 @@ impl Groups<'_> {
         })
     }
 
+    pub(super) fn begin_clocks(&mut self) {
+        let are_compared = !matches!(self.operator.clocks, Clocks::Right | Clocks::Wrong);
+        self.shape.clocks.tolerance.set(are_compared.then_some(2 * self.shape.clock_error));
+        if self.operator.clocks == Clocks::WrongFromStart {
+            self.shape
+                .clocks
+                .errors_us
+                .replace(vec![years_off(&mut self.rng); self.shape.machines() as usize]);
+        }
+    }
+
+    /// Checks that only misleading clocks have moved the versions ahead for good.
+    pub(super) fn check_lead(&mut self) -> Result<(), Violation> {
+        // The only group of a cluster follows the log's time, which jumps with the monotonic clocks.
+        let lead = Duration::from_micros(self.layout().map_or(0, |layout| layout.lead_us));
+        if lead > Duration::from_secs(86_400) {
+            self.hosts.run.reach(LEAD_RAISED);
+            if !self.operator.clocks.are_misleading() {
+                return Err(("a minority of wrong clocks does not spread", format!("the lead is {lead:?}")));
+            }
+        }
+        Ok(())
+    }
+
     fn set_clocks(&mut self) {
         let (now, clocks) = (self.hosts.now(), self.shape.clocks.clone());
         let is_faulty = (BEGIN.0..END.0).contains(&now.0);
         let kind = if is_faulty { self.operator.clocks } else { Clocks::Right };
         let ahead = self.group_ahead().filter(|_| WITHOUT_SNAPSHOTS.contains(&now.0));
-        if !is_faulty || self.rng.chance(1, if ahead.is_some() { 2 } else { 10 }) {
+        if self.operator.clocks == Clocks::WrongFromStart && now < END {
+            if is_faulty && self.rng.chance(1, 12) {
+                clocks.errors_us.borrow_mut()[self.rng.below(GROUPS * MEMBERS) as usize] = 0;
+            }
+        } else if !is_faulty || self.rng.chance(1, if ahead.is_some() { 2 } else { 10 }) {
             let max =
                 if kind == Clocks::Wrong { WRONG_US } else { self.shape.clock_error.as_micros() as i64 };
             let error = |id| match ahead {
@@ -133,7 +180,11 @@ impl Groups<'_> {
             };
             let mut errors: Vec<i64> = self.hosts.ids().map(error).collect();
             if kind == Clocks::Jumping {
-                errors[self.rng.below(GROUPS * MEMBERS) as usize] = pick(&mut self.rng, &[-JUMP_US, JUMP_US]);
+                errors[self.rng.below(GROUPS * MEMBERS) as usize] = years_off(&mut self.rng);
+            } else if kind == Clocks::GroupJumping && self.rng.chance(2, 3) {
+                let error = years_off(&mut self.rng);
+                let group = pick(&mut self.rng, &[2, 3]);
+                self.shape.founders_of(group).for_each(|id| errors[id.0 as usize - 1] = error);
             }
             clocks.errors_us.replace(errors);
             // A member must notice a jump before its next comparison.
@@ -141,14 +192,27 @@ impl Groups<'_> {
                 return;
             }
         }
-        clocks.now.set(now);
-        let readings = self.hosts.ids().filter(|_| self.operator.clocks == Clocks::Jumping);
-        let readings: Vec<Duration> = readings.map(|id| clocks.read(id)).collect();
         for id in self.hosts.ids() {
             if self.hosts.is_awake(id) {
-                tell(self, id, OPERATOR, ClientRequest::Clocks(readings.clone()));
+                self.compare_clocks(id);
+                tell(self, id, OPERATOR, ClientRequest::ClocksCompared);
             }
         }
+    }
+
+    /// Lets a member compare its clock with the members in its own copy of the layout.
+    fn compare_clocks(&self, id: NodeId) {
+        let division = self.hosts.machine(id).replica().and_then(|it| it.machine().keyspaces().division());
+        let Some(Membership { own, layout, .. }) = division else { return self.shape.clocks.forget(id) };
+        let witnesses = layout.live_groups().flat_map(|group| {
+            let witness = Witness {
+                sample: None,
+                is_in_own_group: group.id == *own,
+                breaks_ties: group.id == GroupId::FIRST,
+            };
+            group.endpoints.iter().flat_map(|it| it.parse()).map(move |other| (NodeId(other), witness))
+        });
+        self.shape.clocks.compare(&self.hosts, id, witnesses);
     }
 
     /// Returns a group that coordinates many transactions. Its fast clock puts commits ahead of the others.
@@ -235,8 +299,7 @@ impl Groups<'_> {
             return Some(format!("a drop or a hold has not ended: {layout:?}"));
         }
         let mut leaders = (1..=GROUPS).filter_map(|group| self.shape.leader(&self.hosts, group));
-        if let Some(rest) =
-            leaders.find_map(|id| Some((id, temporary_in(self.hosts.machine(id).service().stored())?)))
+        if let Some(rest) = leaders.find_map(|id| Some((id, temporary_in(self.hosts.machine(id).service())?)))
         {
             return Some(format!("{} still stores {}", rest.0, rest.1));
         }
@@ -252,16 +315,9 @@ impl Groups<'_> {
 }
 
 /// Names stored data that must go away by itself. The prefixes are those of `keyspaces/src/state/mod.rs`.
-fn temporary_in(map: &SimMap) -> Option<&'static str> {
+fn temporary_in(member: &KeyspaceService) -> Option<&'static str> {
     let kinds = [(b"Kku", "a replaced value"), (b"Kkp", "a prepared transaction"), (b"Kkt", "a decision")];
-    kinds.into_iter().find_map(|(prefix, name)| {
-        let mut is_found = false;
-        let scanned = map.scan(prefix, None, &mut |key, _| {
-            is_found = key.starts_with(prefix);
-            std::ops::ControlFlow::Break(())
-        });
-        (is_found || scanned.is_err()).then_some(name)
-    })
+    kinds.into_iter().find_map(|(prefix, name)| member.stores(prefix).then_some(name))
 }
 
 fn any_change(layout: &Layout, rng: &mut Rng) -> Option<Change> {
