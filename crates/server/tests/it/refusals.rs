@@ -64,9 +64,9 @@ fn foreign_or_lost_data_directories_are_refused() {
     );
     let identity = config.data_dir.join("IDENTITY");
     let text = std::fs::read_to_string(&identity).expect("read");
-    std::fs::write(&identity, text.replace("synod-data 11", "synod-data 2")).expect("written");
+    std::fs::write(&identity, text.replace("synod-data 12", "synod-data 2")).expect("written");
     let said = refusal(config.clone());
-    assert!(said.to_string().contains("has format 2, but this version of Synod reads format 11"), "{said}");
+    assert!(said.to_string().contains("has format 2, but this version of Synod reads format 12"), "{said}");
     std::fs::write(&identity, text).expect("written");
 
     let key = config.data_dir.join("KEY");
