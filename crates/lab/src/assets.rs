@@ -42,6 +42,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const JSON: &str = "application/json";
 const SVG: &str = "image/svg+xml";
+const MARKDOWN: &str = "text/markdown; charset=utf-8";
 
 /// All files that the server delivers.
 pub(crate) const ASSETS: &[Asset] = assets! {
@@ -127,6 +128,7 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "course/captions.js" SCRIPT;
     "course/chapter.js" SCRIPT;
     "course/cluster.js" SCRIPT;
+    "course/essay.md" MARKDOWN;
     "course/exercise.js" SCRIPT;
     "course/glossary.js" SCRIPT;
     "course/places.js" SCRIPT;
