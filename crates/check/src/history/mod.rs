@@ -103,6 +103,17 @@ impl Call {
         Call { key: Some(key.into()), ..Call::new(op) }
     }
 
+    /// Marks a read as final: the replicas have had time to converge, so it must not be stale.
+    pub fn into_final(mut self) -> Call {
+        self.more.insert("final".to_owned(), true.into());
+        self
+    }
+
+    /// True if the call is marked as a final read.
+    pub(crate) fn is_final(&self) -> bool {
+        self.more.get("final") == Some(&Value::Bool(true))
+    }
+
     /// Reads the value of a key. The answer is null if the key does not exist.
     pub fn get(key: &str) -> Call {
         Call::on("get", key)

@@ -275,5 +275,5 @@ fn is_read(operation: &Operation) -> bool {
 }
 
 fn is_marked(operation: &Operation) -> bool {
-    is_read(operation) && operation.call.more.get("final") == Some(&Value::Bool(true))
+    is_read(operation) && operation.call.is_final()
 }

@@ -14,7 +14,7 @@
 //! memory implies them. The last two require one order for all sessions. Constraints never span several keys,
 //! because a server's contents are only visible through reads of single keys.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use serde_json::Value;
 
@@ -197,7 +197,8 @@ fn circle(history: &History, observed: &Observed, older: &[Older]) -> Option<Rea
 }
 
 /// Checks eventual consistency, as far as a history can show it. Every value read was written by an operation
-/// that did not fail. After all writes have returned, the last reads of each key in all sessions agree.
+/// that did not fail. After all writes have returned, the final reads of each key agree. Only the recorder
+/// knows which reads are final: any other may be stale, because the model has no deadline.
 pub(crate) fn eventual(history: &History) -> Answer {
     let mut written: HashMap<(&str, &Value), bool> = HashMap::new();
     let mut quiet_from = 0;
@@ -225,9 +226,8 @@ pub(crate) fn eventual(history: &History) -> Answer {
             }
         }
     }
-    let mut last: BTreeMap<(&str, &str), (&Value, usize)> = BTreeMap::new();
+    let mut finals: Vec<(&str, &Value, usize)> = Vec::new();
     for (index, operation, micros) in &parsed {
-        let session = operation.session.as_deref().unwrap_or(&operation.client);
         for micro in micros {
             let Micro::Read(key, Some(value)) = micro else { continue };
             let initial = **value == history.header.initial;
@@ -235,17 +235,17 @@ pub(crate) fn eventual(history: &History) -> Answer {
                 let words = format!("{} read {}, which nobody wrote.", client(operation), at(key, value));
                 return Answer::No(Reason::named("garbage read", &[*index], &words));
             }
-            if operation.invoked.order > quiet_from {
-                last.insert((key, session), (value, *index));
+            if operation.call.is_final() && operation.invoked.order > quiet_from {
+                finals.push((key, value, *index));
             }
         }
     }
     let mut of_key: HashMap<&str, (&Value, usize)> = HashMap::new();
-    for ((key, _), (value, index)) in &last {
+    for (key, value, index) in &finals {
         match of_key.get(key) {
             Some((other, by)) if other != value => {
                 let words = format!(
-                    "These are the last reads of {} after the last write, and they disagree.",
+                    "These are final reads of {} after the last write, and they disagree.",
                     key_name(key)
                 );
                 let mut operations = vec![OperationIndex(*by), OperationIndex(*index)];
@@ -261,11 +261,11 @@ pub(crate) fn eventual(history: &History) -> Answer {
              still take effect",
         ),
         (_, 0) => Answer::yes(
-            "every read value was written; agreement is not tested, because nothing was read after the last \
-             write",
+            "every read value was written; agreement is not tested, because no read after the last write is \
+             marked as final",
         ),
         (_, keys) => Answer::yes(format!(
-            "every read value was written, and the last reads after the last write agree (keys: {keys})"
+            "every read value was written, and the final reads after the last write agree (keys: {keys})"
         )),
     }
 }

@@ -101,6 +101,22 @@ fn a_stronger_model_is_refuted_by_a_weaker_one() {
 }
 
 #[test]
+fn only_final_reads_can_refute_the_convergence_of_a_register() {
+    for (read, converges) in [(Call::get("x"), true), (Call::get("x").into_final(), false)] {
+        let mut recorder = Recorder::new(Header::new("kv"));
+        let write = recorder.invoke(Nanos(0), "a", Call::put("x", 1));
+        recorder.complete(Nanos(0), write, Outcome::Ok(Reply::none()));
+        for (client, value) in [("b", Value::from(1)), ("c", Value::Null)] {
+            let handle = recorder.invoke(Nanos(1), client, read.clone());
+            recorder.complete(Nanos(1), handle, Outcome::Ok(Reply::value(value)));
+        }
+        let judgement = judged(&recorder.finish());
+        let answer = &judgement.of(Consistency::Eventual).expect("judged").answer;
+        assert_eq!((answer.is_yes(), answer.is_no()), (converges, !converges));
+    }
+}
+
+#[test]
 fn the_size_of_a_page_is_bounded() {
     let mut recorder = Recorder::new(Header::new("register"));
     let value = "x".repeat(1 << 20);

@@ -1,6 +1,6 @@
 //! Verdicts on the histories of a live cluster.
 
-use super::operations::{Kept, NOT_OVER};
+use super::operations::Kept;
 use crate::verdicts::{Clock, Refused, judged, judged_text, judgement};
 use serde_json::{Value, json};
 use synod_check::judge::Consistency;
@@ -25,16 +25,6 @@ pub(super) fn judged_growing(text: &[u8], clock: Clock) -> Result<Value, Refused
 /// A message for the page if the checker does not support an operation.
 pub(super) fn judged_keyspace(kept: &Kept, clock: Clock) -> Result<Value, Refused> {
     let mut view = judged(&kept.history, clock)?;
-    let is_hidden =
-        |id: &Value| id.as_u64().is_some_and(|id| *kept.history.operations[id as usize].client == *NOT_OVER);
-    if let Some(operations) = view["operations"].as_array_mut() {
-        operations.retain(|operation| !is_hidden(&operation["id"]));
-    }
-    for model in view["judgement"]["models"].as_array_mut().into_iter().flatten() {
-        if let Some(order) = model["order"].as_array_mut() {
-            order.retain(|id| !is_hidden(id));
-        }
-    }
     let own = || view["judgement"]["models"].as_array()?.iter().find(|model| model["model"] == *kept.model);
     let verdict = match kept.weaker.is_empty() {
         true => own().map_or(Value::Null, |model| model["verdict"].clone()),

@@ -29,8 +29,6 @@ const TOKENS_MAX: usize = 4 * OPERATIONS_KEPT_MAX;
 const LEVELS: [&str; 4] = ["linearizable", "sequential", "causal", "eventual"];
 /// Client name for writes that were not seen.
 const NOT_SEEN: &str = "not seen";
-/// Client of a write that may take effect at any time, so that no read counts as the last one. Not displayed.
-pub(crate) const NOT_OVER: &str = "not over";
 
 /// Histories of all keyspaces.
 #[derive(Debug, Default)]
@@ -274,10 +272,9 @@ impl Keyspace {
         });
         let mut names = Vec::new();
         let start = self.operations.iter().map(|operation| operation.begun).min().unwrap_or_default();
-        let unseen = self.unseen().into_iter().map(|call| (NOT_SEEN, call));
-        for (who, call) in unseen.chain([(NOT_OVER, Call::put(NOT_OVER, NOT_OVER))]) {
-            drop(recorder.invoke(Nanos(start), who, call));
-            names.push(format!("{who} {}", names.len()));
+        for call in self.unseen() {
+            drop(recorder.invoke(Nanos(start), NOT_SEEN, call));
+            names.push(format!("{NOT_SEEN} {}", names.len()));
         }
         // Events of different members are not ordered by time. At equal times invocations come first, which
         // claims fewer ordering constraints.
@@ -547,7 +544,7 @@ mod tests {
         script.operations.take(r#"{"k":"hole","n":"n1","id":7,"text":"transactions"}"#);
         script.put("n1", "1", None, None);
         let kept = script.operations.kept("feed").expect("kept");
-        assert!(kept.is_blind && kept.history.operations.len() == 1, "{kept:?}");
+        assert!(kept.is_blind && kept.history.operations.is_empty(), "{kept:?}");
     }
 
     #[test]

@@ -235,8 +235,8 @@ impl Clients {
             assert_eq!(replica.store().tombstones(), 0, "{id} still has tombstones");
             for key in 0..3 {
                 let name = Name { kind: Kind::Register, key: Bytes::from(format!("k{key}")) };
-                let handle =
-                    history.invoke(Nanos(self.moment), &format!("at {id}"), Call::get(&format!("k{key}")));
+                let read = Call::get(&format!("k{key}")).into_final();
+                let handle = history.invoke(Nanos(self.moment), &format!("at {id}"), read);
                 let reply = Reply::value(json(&replica.store().read(&name)));
                 history.complete(Nanos(self.moment), handle, Outcome::Ok(reply));
             }

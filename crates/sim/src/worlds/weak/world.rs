@@ -535,7 +535,7 @@ impl<M: Member> Replicas<'_, M> {
             for id in self.members_at_rest() {
                 let (replica, _) = self.hosts.machine(id).weak().expect("it counts");
                 let content = replica.store().read(&name);
-                let (now, call) = (Nanos(self.hosts.now().0), kinds::read(kind, &key));
+                let (now, call) = (Nanos(self.hosts.now().0), kinds::read(kind, &key).into_final());
                 let handle = self.recorder.invoke_on(now, &format!("at {id}"), &id.to_string(), call);
                 self.recorder.complete(now, handle, Ended::Ok(Reply::value(kinds::shown(&content))));
                 if shown.get_or_insert_with(|| content.clone()) != &content {

@@ -159,7 +159,7 @@ impl Client for Generator {
             Mix::Append => self.on_lists(),
             Mix::Bank => self.on_accounts(),
         };
-        Box::pin(self.run(call))
+        Box::pin(self.run(call, false))
     }
 
     fn finish(&mut self, timeout: Duration) -> Boxed<'_, bool> {
@@ -173,7 +173,7 @@ impl Client for Generator {
         Box::pin(async move {
             let has_converged = eventually(timeout, async || self.driver.has_converged().await).await;
             for read in reads {
-                if !eventually(timeout, async || self.run(read.clone()).await).await {
+                if !eventually(timeout, async || self.run(read.clone(), true).await).await {
                     return false;
                 }
             }
@@ -187,13 +187,14 @@ impl Client for Generator {
 }
 
 impl Generator {
-    async fn run(&mut self, call: Call) -> bool {
+    async fn run(&mut self, call: Call, is_final: bool) -> bool {
         let node = self.driver.route().node().name.clone();
         let work = async {
             let result = self.driver.execute(&call).await;
             if is_read(&call) { result.map_err(Lost::harmless) } else { result }
         };
-        let Some(reply) = self.actor.shared.record(&self.actor.name, &node, call.clone(), work).await else {
+        let recorded = if is_final { call.clone().into_final() } else { call.clone() };
+        let Some(reply) = self.actor.shared.record(&self.actor.name, &node, recorded, work).await else {
             return false;
         };
         let seen = match &*call.op {
