@@ -3,6 +3,7 @@
 //! A sample is tied to this member's monotonic clock. So a jump of the wall clock is noticed at its next use,
 //! before it can move a group's versions far ahead.
 
+use super::ClockInterval;
 use crate::Version;
 use std::time::Duration;
 use synod_protocols::Time;
@@ -36,12 +37,12 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    pub(crate) fn earliest(&self) -> Version {
-        Version(self.wall.saturating_sub(self.error))
+    pub(crate) fn interval(&self) -> ClockInterval {
+        ClockInterval::around(self.wall, self.error)
     }
 
     pub(crate) fn latest(&self) -> Version {
-        Version(self.wall.saturating_add(self.error))
+        self.interval().latest
     }
 
     pub(crate) fn is_far_ahead(&self, version: Version) -> bool {

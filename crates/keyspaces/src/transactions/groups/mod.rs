@@ -6,9 +6,11 @@
 
 pub(super) mod balancer;
 pub(super) mod clock;
+mod interval;
 pub(super) mod survey;
 
 pub use clock::ClockSample;
+pub use interval::ClockInterval;
 pub use survey::Usage;
 
 use crate::state::{Chunk, Cursor};

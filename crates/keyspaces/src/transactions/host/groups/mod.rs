@@ -256,13 +256,12 @@ impl TransactionHost {
 
     fn release_held(&mut self, context: &mut Context<'_>) {
         let (now, is_alone) = (context.now, context.state.division().is_none());
-        let earliest = Some(self.groups.clock.earliest()).filter(|_| self.groups.clock.is_trusted(now));
+        let time = Some(self.groups.clock.interval()).filter(|_| self.groups.clock.is_trusted(now));
         while let Some(first) = self.groups.leading.held.first_entry() {
             let (version, deadline) = (first.key().0, first.get().0);
-            let is_past = is_alone || earliest.is_some_and(|earliest| earliest > version);
+            let is_past = is_alone || time.is_some_and(|time| time.has_passed(version));
             if !is_past && now < deadline {
-                let left =
-                    earliest.map_or(RETRY, |earliest| Duration::from_micros(version.0 - earliest.0 + 1));
+                let left = time.map_or(RETRY, |time| Duration::from_micros(version.0 - time.earliest.0 + 1));
                 return self.groups.wake_at(deadline.min(now + left.min(WAIT_MAX)));
             }
             let (_, held) = first.remove();
