@@ -39,7 +39,7 @@
     for (const transition of document.getAnimations()) transition.finish();
     const drawn = [
       ...cluster.box.querySelectorAll('g :is(circle, line, path, rect, text):not(.hit, .halo, .hatch)'),
-    ].filter((el) => !el.closest('.label, .pips, .disk, .none') && el.checkVisibility());
+    ].filter((el) => !el.closest('.disk, .none') && el.checkVisibility());
     const caption = `<text class="caption" x="50%" y="40">${player.caption.textContent}</text>`;
     return {
       seconds,

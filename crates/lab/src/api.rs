@@ -3,10 +3,11 @@
 //! [`Api::answer`] uses no network, files or clock. The web server and the static site (`crates/site`) both
 //! call it. Only the server answers requests about a live cluster.
 
+use crate::excerpts::EXCERPTS;
 use crate::runs::{Observer, RUN_TIME_MAX, Runs};
 use crate::trace::{TRACE_VERSION, Trace};
 use crate::verdicts::{Clock, Refused};
-use crate::{cap, flp, transfer, verdicts};
+use crate::{cap, flp, timestamps, transfer, verdicts};
 use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,11 @@ impl Api {
             ("GET", "/api/about") => Ok(self.about()),
             ("GET", "/api/recorded") => self.recorded(),
             ("GET", "/api/events") => self.events(query),
+            ("GET", "/api/excerpts") => Ok(Answer::json(&EXCERPTS)),
+            ("GET", "/api/lamport") => Ok(Answer::json(&timestamps::lamport())),
+            ("POST", "/api/commit-wait") => {
+                parsed(body, "clocks").map(|clocks| Answer::json(&timestamps::commit_wait(clocks)))
+            }
             ("POST", "/api/run") => self.run(body, observer),
             ("POST", "/api/swarm") => parsed(body, "cell").and_then(swarm),
             ("POST", "/api/flp") => parsed(body, "schedule").and_then(|asked| made(flp::play(&asked))),

@@ -76,6 +76,8 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "shell/transport.js" SCRIPT;
     "shell/waiting.js" SCRIPT;
     "drawings/bars.js" SCRIPT;
+    "drawings/cluster.js" SCRIPT;
+    "drawings/logs.js" SCRIPT;
     "drawings/ring.js" SCRIPT;
     "drawings/shapes.js" SCRIPT;
     "drawings/spacetime.js" SCRIPT;
@@ -105,7 +107,6 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "transfer/transfer.js" SCRIPT;
     "transfer/recording.js" SCRIPT;
     "transfer/transfer.css" CSS;
-    "flp/flp.js" SCRIPT;
     "flp/game.js" SCRIPT;
     "flp/graph.js" SCRIPT;
     "flp/flp.css" CSS;
@@ -120,14 +121,15 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "course/history.js" SCRIPT;
     "course/landing.js" SCRIPT;
     "course/lock.js" SCRIPT;
-    "course/logs.js" SCRIPT;
+    "course/majority.js" SCRIPT;
+    "course/markdown.js" SCRIPT;
+    "course/ordering.js" SCRIPT;
     "course/models.js" SCRIPT;
     "course/partition.js" SCRIPT;
     "course/pictures.js" SCRIPT;
     "course/agreement.js" SCRIPT;
     "course/captions.js" SCRIPT;
     "course/chapter.js" SCRIPT;
-    "course/cluster.js" SCRIPT;
     "course/essay.md" MARKDOWN;
     "course/exercise.js" SCRIPT;
     "course/glossary.js" SCRIPT;

@@ -10,9 +10,11 @@
 
 mod api;
 mod cap;
+mod excerpts;
 mod flp;
 mod lessons;
 mod runs;
+mod timestamps;
 mod trace;
 mod transfer;
 mod verdicts;

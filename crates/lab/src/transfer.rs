@@ -21,6 +21,8 @@ pub(crate) struct TransferParameters {
     refused: bool,
     /// Duration of the recording.
     until: u64,
+    /// Name of the only protocol to record; all if missing.
+    only: Option<String>,
 }
 
 /// A fault with the field names of the page.
@@ -75,7 +77,9 @@ pub(crate) fn recordings(asked: &TransferParameters) -> Result<Value, String> {
         return Err(format!("the simulation is too long: use at most {} s", RECORDING_TIME_MAX.as_secs()));
     }
     let faults: Vec<Timed> = asked.faults.iter().map(AskedFault::parse).collect::<Result<_, _>>()?;
-    let recordings = COMPARED.map(|protocol| {
+    let is_wanted =
+        |protocol: &Protocol| asked.only.as_ref().is_none_or(|name| *name == protocol.to_string());
+    let recordings = COMPARED.into_iter().filter(is_wanted).map(|protocol| {
         let faults = faults.clone();
         let recording = record(&RecordingScenario { protocol, is_refused: asked.refused, faults, until });
         let price = cost(protocol, 2);
@@ -86,7 +90,7 @@ pub(crate) fn recordings(asked: &TransferParameters) -> Result<Value, String> {
     });
     let nanos = |time: Duration| time.as_nanos() as u64;
     Ok(json!({
-        "recordings": recordings,
+        "recordings": recordings.collect::<Vec<_>>(),
         "asked_at": nanos(ASKED_AT),
         "latency": nanos(LATENCY),
         "sync": nanos(SYNC),

@@ -18,7 +18,8 @@ import {
 import { FORMAT, Trace } from './data/trace.js';
 import { leaderOf, view } from './data/view.js';
 import { SINGLE, scriptTime, summary } from './data/words.js';
-import { Ring } from './drawings/ring.js';
+import { Cluster } from './drawings/cluster.js';
+import { Logs } from './drawings/logs.js';
 import { SpaceTime } from './drawings/spacetime.js';
 import { onKey } from './page/keys.js';
 import { carried, forkable, lab, state } from './page/state.js';
@@ -51,7 +52,7 @@ import { EventTable } from './sim/table.js';
 import { drawVerdict } from './sim/verdict.js';
 
 /** Tabs beside the picture. */
-const TABS = ['node', 'script', 'events'];
+const TABS = ['node', 'logs', 'script', 'events'];
 /** Time that plays before the first loss of a leader, and after the election. */
 const PRELUDE_NS = 900e6;
 const DUEL_PRELUDE_NS = 20e6;
@@ -64,7 +65,7 @@ const LOCKSTEP_PLAYS_NS = 2.3e9;
 const AFTERMATH_NS = 4e9;
 
 const waiting = new Waiting(() => toast('The simulation was cancelled.'));
-const ring = new Ring(byId('cluster'), {
+const cluster = new Cluster(byId('cluster'), {
   node: (id) => clickNode(id),
   nodeMenu: (id, at) => {
     select(id);
@@ -79,6 +80,9 @@ const ring = new Ring(byId('cluster'), {
   nodeVerb: (id) => nodeVerb(id),
   linkVerb: (a, b) => linkVerb(a, b),
 });
+const { ring } = cluster;
+const logs = new Logs(3);
+byId('panel-logs').append(logs.box);
 const spacetime = new SpaceTime(byId('spacetime'), { seek: (t) => seek(t), tip, hold: () => pause() });
 const transport = new Transport(byId('transport'), {
   toggle: () => (state.playing ? pause() : play()),
@@ -157,7 +161,7 @@ function draw() {
     state.selected =
       leaderOf(v)?.id ?? (v.byId.has(state.selected) ? state.selected : (trace.header.nodes[0] ?? ''));
   ring.selected = state.selected;
-  ring.draw(v, protocol);
+  cluster.draw(v, protocol);
   spacetime.moveTo(t);
   if (state.playing) spacetime.reveal(t, true);
   else if (t < spacetime.from || t > spacetime.to) spacetime.reveal(t, false);
@@ -174,6 +178,7 @@ function draw() {
     speed: state.speed,
   });
   if (!byId('panel-node').hidden) inspector.draw(v, state.selected, protocol, forkable());
+  if (!byId('panel-logs').hidden) logs.draw(v, protocol);
   table.draw(trace, t);
   story.draw(trace, v, {
     title: state.place === 'replay' && !carried ? 'recorded' : `seed ${trace.header.seed}`,
@@ -429,8 +434,8 @@ const DAMAGED =
 async function navigate() {
   keepAddress();
   closeMenu(false);
-  course.close();
   const view = timelessView(location.hash);
+  if (view?.place !== 'learn') course.close();
   if (view) {
     pause();
     enter(view.place);

@@ -257,7 +257,7 @@ fn every_view_of_the_site_opens() {
         ("verdicts&e=late", "#verdicts[data-judged]"),
         ("cap&m=3&cut=1", "#cap[data-refused]"),
         ("transfer&e=death", "#transfer [data-rung='2pc']"),
-        ("flp", "#flp [data-step][data-mark=bivalent]"),
+        ("learn/9", "#learn [data-step][data-mark=bivalent]"),
         ("learn/6", "#learn .node.leader"),
         ("learn/11", "#learn [href='install.html']"),
     ];
@@ -277,11 +277,11 @@ fn every_view_of_the_site_opens() {
 fn the_chapter_draws_all_its_figures() {
     let Some((_host, _browser, mut page)) = open() else { return };
     page.evaluate("location.hash = 'chapter'");
-    let figures = page.wait_for("the text", "document.querySelectorAll('.chapter-reason').length");
+    let figures = page.wait_for("the text", "document.querySelectorAll('.chapter .figure').length");
     // Each figure has a timeout of its own.
     for count in 1..=figures.as_u64().expect("a number") {
-        let explained = "document.querySelectorAll('.chapter-reason:not(:empty)').length";
-        page.wait_for("the next figure", &format!("{explained} >= {count}"));
+        let opened = "document.querySelectorAll('.figure[data-opened]').length";
+        page.wait_for("the next figure", &format!("{opened} >= {count}"));
     }
     assert_eq!(page.text("#toast"), "");
     page.assert_clean();

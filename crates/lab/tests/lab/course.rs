@@ -10,7 +10,7 @@ pub(crate) const PARTS: &[(&str, &[&str])] = &[
     ("", &[".node.leader"]),
     ("learn/1", &[]),
     ("learn/1/2", &["[data-node=n2]"]),
-    ("learn/1/3", &["[data-line^=delay]", "[data-line^=isolate]", "[data-line^=crash]"]),
+    ("learn/1/3", &["[data-line^=delay]", "[data-line^=isolate]", "[data-line*=crash]"]),
     ("learn/2", &["drag"]),
     ("learn/3", &[".history > .verb"]),
     ("learn/3/2", &[".history > .verb"]),
@@ -19,15 +19,20 @@ pub(crate) const PARTS: &[(&str, &[&str])] = &[
     ("learn/4", &["[data-verb=answer]", "[data-verb=resume]"]),
     ("learn/4/2", &["[data-verb=eventual]"]),
     ("learn/5", &[".node.leader"]),
-    ("learn/5/2", &[".node.leader"]),
-    ("learn/5/3", &["[data-verb=play]"]),
-    ("learn/5/4", &["[data-verb=play]"]),
+    ("learn/5/2", &["[data-node=n3]"]),
+    ("learn/5/3", &["[data-verb=quorum-2]", "[data-verb=quorum-5]", "[data-verb=quorum-3]"]),
+    ("learn/5/4", &[".run-verbs .verb", ".run-verbs .verb + .verb"]),
+    ("learn/5/5", &["[data-verb=play]"]),
+    ("learn/5/6", &["[data-verb=play]"]),
     ("learn/6", &["[data-line='put x 5 on n1']"]),
     ("learn/6/2", &["[data-node=n3]"]),
     ("learn/6/3", &["[data-line=heal]"]),
-    ("learn/7", &[".run-verbs .verb", ".run-verbs .verb + .verb"]),
-    ("learn/7/2", &[".run-verbs .verb", ".run-verbs .verb + .verb"]),
-    ("learn/7/3", &[".run-verbs .verb", ".run-verbs .verb + .verb"]),
+    ("learn/6/4", &["[data-verb=play]"]),
+    ("learn/6/5", &["[data-verb=play]"]),
+    ("learn/7", &[".run-verbs .verb + .verb", ".run-verbs .verb"]),
+    ("learn/7/2", &[".run-verbs .verb + .verb", ".run-verbs .verb"]),
+    ("learn/7/3", &[".run-verbs .verb + .verb", ".run-verbs .verb"]),
+    ("learn/7/4", &["[data-verb=play]"]),
     ("learn/8", &["[data-verb=play]"]),
     ("learn/8/2", &["[data-verb=play]"]),
     ("learn/8/3", &["[data-verb=play]"]),
@@ -35,17 +40,19 @@ pub(crate) const PARTS: &[(&str, &[&str])] = &[
     ("learn/8/5", &["[data-verb=play]"]),
     ("learn/8/6", &["[data-verb=play]"]),
     ("learn/8/7", &[]),
+    ("learn/8/8", &["[data-verb=play]"]),
     ("learn/9", &["[data-verb=adversary]"]),
     ("learn/9/2", &["[data-verb=timely]"]),
     ("learn/10", &["[data-verb=play]"]),
-    ("learn/10/2", &["[data-verb=play]"]),
+    ("learn/10/2", &["[data-verb=other]"]),
     ("learn/10/3", &["[data-verb=play]"]),
     ("learn/10/4", &["[data-verb=play]"]),
     ("learn/10/5", &["[data-verb=play]"]),
     ("learn/10/6", &["[data-verb=play]"]),
-    ("learn/10/7", &["[data-verb=play]"]),
-    ("learn/10/8", &[]),
-    ("learn/10/9", &["[data-switch='0']", "[data-switch='1']"]),
+    ("learn/10/7", &["[data-verb=other]"]),
+    ("learn/10/8", &["[data-verb=play]"]),
+    ("learn/10/9", &[]),
+    ("learn/10/10", &["[data-verb=play]", "[data-verb=other]"]),
     ("learn/11", &[]),
     ("challenge/lost-write", &[]),
     (
@@ -182,6 +189,13 @@ const OUTSIDE: &str = "new Promise((done) => requestAnimationFrame(() => setTime
     const found = [...outside, ...cut, ...high].map((el) => el.outerHTML.slice(0, 120)); \
     done([beyond > 0 && `${beyond} px too wide`, ...found].filter(Boolean).join('; ')) })))";
 
+/// Returns the texts that are smaller than 10 px on the screen, where drawings may be scaled.
+const TINY: &str = "[...document.querySelectorAll('#learn *')] \
+    .filter((el) => [...el.childNodes].some((child) => child.data?.trim()) && el.checkVisibility()) \
+    .filter((el) => { const { a, b } = el.getScreenCTM?.() ?? { a: 1, b: 0 }; \
+        return parseFloat(getComputedStyle(el).fontSize) * Math.hypot(a, b) < 10 }) \
+    .map((el) => el.textContent).join('; ')";
+
 /// True if all answers and a good part of the picture are visible without scrolling.
 const ANSWERS_ARE_IN_SIGHT: &str = "(() => { \
     const box = (name) => document.querySelector(`#learn .${name}`).getBoundingClientRect(); \
@@ -229,6 +243,7 @@ fn play_the_course(width: u32, height: u32, hand: Hand) {
     for (i, (place, actions)) in PARTS.iter().enumerate() {
         play(&mut page, hand, place, actions);
         assert_eq!(page.evaluate(OUTSIDE), "", "{place} at {width} px");
+        assert_eq!(page.evaluate(TINY), "", "{place} at {width} px");
         page.picture(&format!("{}-{width}", place.replace('/', "-")));
         activate(&mut page, hand, if place.is_empty() { ".landing-start" } else { ".next" });
         if let Some((next, _)) = PARTS.get(i + 1) {

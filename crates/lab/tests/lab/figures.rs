@@ -61,7 +61,7 @@ fn each_election_marks_the_messages_in_which_its_protocol_differs() {
     enter(&mut page, "learn/8/4");
     choose(&mut page, "play");
     for (protocol, marked) in [
-        ("raft", "refused term 1"),
+        ("raft", "RequestVote term 2, refused term 2"),
         ("multi-paxos", "Prepare ballot 2.n2, Promise ballot 2.n2x=1"),
         ("zab", "Diff epoch 2, Propose epoch 2x=1, NewLeader epoch 2, Ack epoch 2"),
         ("viewstamped", "StartViewChange view 2, DoViewChange view 2"),
@@ -71,7 +71,7 @@ fn each_election_marks_the_messages_in_which_its_protocol_differs() {
             marked
         );
     }
-    assert_eq!(texts(&mut page, "[data-leads]"), ["n2", "n2", "n3", "n2"]);
+    assert_eq!(texts(&mut page, "[data-leads]"), ["n3", "n2", "n3", "n2"]);
     page.assert_clean();
 }
 
@@ -82,11 +82,11 @@ fn an_isolated_node_is_available_or_linearizable() {
     let mut page = open(&browser, &lab, 1366, 768, "learn/4");
     enter(&mut page, "learn/4");
     for (choice, isolated, healed, verdict) in [
-        ("answer", "Alice", "Alice", "✗ not linearizable, ✓ available, conflict: booked twice"),
-        ("refuse", "free", "Bob", "✓ linearizable, ✗ not available"),
+        ("answer", "Ann", "Ann", "✗ not linearizable, ✓ available, paid twice"),
+        ("refuse", "bank", "Ben", "✓ linearizable, ✗ not available"),
     ] {
         choose(&mut page, choice);
-        assert_eq!(texts(&mut page, "[data-copy] .value-tag"), [isolated, "Bob", "Bob"]);
+        assert_eq!(texts(&mut page, "[data-copy] .value-tag"), [isolated, "Ben", "Ben"]);
         activate(&mut page, Hand::Mouse, "[data-verb=resume]");
         page.wait_for("the healed network", "document.querySelector('.cap-sides:not([data-split])')");
         assert_eq!(texts(&mut page, "[data-copy] .value-tag"), [healed; 3]);
@@ -118,17 +118,19 @@ fn each_transfer_has_the_events_and_balances_that_its_scene_describes() {
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/10");
     for (scene, choice, caption, (a, b)) in [
-        ("", "play", "Bank 2 sends “refused” to the client.", (0, 100)),
-        ("/2", "play", "Both banks send “yes” to the coordinator.", (0, 200)),
-        ("/2", "other", "“no” to the coordinator. The coordinator decides to abort.", (100, 100)),
-        ("/3", "play", "“decision?” to each other. It does not reach the coordinator.", (100, 100)),
-        ("/3", "other", "The coordinator sends “abort” to both banks.", (100, 100)),
-        ("/4", "play", "Bank 1 sends “state?” to bank 2.", (0, 200)),
-        ("/5", "play", "“pre-commit” to bank 1. It does not reach bank 2.", (0, 100)),
+        ("", "play", "The client receives “refused” from bank 2.", (0, 100)),
+        ("/2", "play", "The coordinator receives “yes” from both banks.", (0, 200)),
+        ("/2", "other", "“no” from bank 2. The coordinator decides to abort.", (100, 100)),
+        ("/3", "play", "“decision?” from each other. It does not reach the coordinator.", (100, 100)),
+        ("/3", "other", "Both banks receive “abort” from the coordinator.", (100, 100)),
+        ("/4", "play", "Both banks receive “pre-commit”, sent before the coordinator crashed.", (0, 200)),
+        ("/5", "play", "“pre-commit” from the coordinator. It does not reach bank 2.", (0, 100)),
         ("/5", "other", "Bank 1 has committed. Blocked: bank 2 still holds its lock.", (0, 100)),
-        ("/6", "play", "“compensate” to bank 1. A now has $100.", (100, 100)),
+        ("/6", "play", "“compensate” from the coordinator. A now has $100.", (100, 100)),
         ("/7", "play", "A now has $0, and B now has $200.", (0, 200)),
         ("/7", "other", "“no such account”", (100, 100)),
+        ("/8", "play", "is elected leader", (0, 200)),
+        ("/8", "other", "Blocked: both banks", (100, 100)),
     ] {
         if choice == "play" {
             enter(&mut page, &format!("learn/10{scene}"));
@@ -138,8 +140,45 @@ fn each_transfer_has_the_events_and_balances_that_its_scene_describes() {
         let balances = [format!("A ${a}"), format!("B ${b}"), format!("${}", a + b)];
         assert_eq!(texts(&mut page, "[data-balance]"), balances, "{scene} {choice}");
     }
-    enter(&mut page, "learn/10/8");
+    enter(&mut page, "learn/10/9");
     page.wait_for("the reason", IS_EXPLAINED);
     assert_eq!(texts(&mut page, "[data-head^=Messages]")[0], page.text("#learn .answer[data-mark=right]"));
+    page.assert_clean();
+}
+
+#[test]
+fn an_answer_is_marked_only_beside_a_frame_that_shows_it() {
+    const MARKS: &str = "document.querySelectorAll('.answer[data-mark], .guess').length";
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, 1366, 768, "learn/10/2");
+    // The answer is that A keeps its $100 after a no.
+    enter(&mut page, "learn/10/2");
+    for (choice, balance, marks) in [("play", "A $0", 0), ("other", "A $100", 2)] {
+        choose(&mut page, choice);
+        assert_eq!(texts(&mut page, "[data-balance=a]"), [balance]);
+        assert_eq!(page.evaluate(MARKS), marks, "{choice}");
+    }
+    page.press(",");
+    assert_eq!(page.evaluate(MARKS), 0);
+    page.assert_clean();
+}
+
+#[test]
+fn timestamps_alone_give_wrong_answers_which_a_log_or_commit_wait_prevents() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, 1366, 768, "learn/6/4");
+    for (place, answers) in [
+        ("learn/6/4", ["✗ tells Ben “it’s yours”", "tells Ann “it’s yours”"]),
+        ("learn/6/5", ["tells Ann “it’s yours”", "tells Ben “it’s taken”"]),
+    ] {
+        enter(&mut page, place);
+        choose(&mut page, "play");
+        assert_eq!(texts(&mut page, ".ordering-step b"), answers);
+    }
+    enter(&mut page, "learn/10/10");
+    assert!(choose(&mut page, "play").ends_with("11. ✗ That is before 14, so he misses the transfer."));
+    assert!(choose(&mut page, "other").ends_with("25. ✓ That is after 19, so he sees the transfer."));
     page.assert_clean();
 }

@@ -1,8 +1,7 @@
-//! The graph of FLP, in the course and in the lab.
+//! The graph of FLP.
 
 use crate::course::{self, Hand, IS_EXPLAINED, activate};
 use crate::host::Served;
-use crate::page::open;
 use synod_browser::{Browser, Page};
 
 /// Delivers a message that keeps both decisions possible, or else lets the proposers time out in turn.
@@ -66,8 +65,11 @@ fn a_decision_is_called_the_only_one_with_its_evidence_and_is_then_made() {
 fn a_search_that_reached_its_limit_claims_no_only_decision() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
-    let mut page = open(&browser, &lab, "#flp&d2,d4,d8,d3,w1,d10");
-    page.wait_for("the graph", "document.querySelector('[data-step]')");
+    let mut page = course::open(&browser, &lab, 1440, 900, "learn/9");
+    activate(&mut page, Hand::Keyboard, ".question .answer");
+    for step in "d2 d4 d8 d3 w1 d10".split(' ') {
+        take(&mut page, step);
+    }
     let choice = page.text("[data-step=d12]");
     assert!(choice.contains("unknown after 4000 configurations") && !choice.contains("only"), "{choice}");
     assert_eq!(page.text("[data-step=d12] .empty"), "?");
@@ -79,18 +81,15 @@ fn a_search_that_reached_its_limit_claims_no_only_decision() {
 fn the_adversary_prevents_a_decision_until_messages_arrive_on_time() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
-    let mut page = open(&browser, &lab, "#flp");
-    page.wait_for("the graph", "document.querySelector('[data-step]')");
-    page.click("[data-verb=adversary]");
-    let address = page.wait_for("its schedule", "location.hash.startsWith('#flp&d') && location.hash");
-    assert!(address.as_str().expect("an address").matches('d').count() >= 12, "{address}");
+    let mut page = course::open(&browser, &lab, 1440, 900, "learn/9/2");
+    activate(&mut page, Hand::Keyboard, ".question .answer");
+    let score = page.text(".score");
+    let delivered: u32 = score.split(' ').next().and_then(|word| word.parse().ok()).expect("a count");
+    assert!(delivered >= 12, "{score}");
     assert!(page.text(".score").contains("can still be 0 or 1"));
     let graph = page.text(".flp-graph");
     assert!(graph.contains(": searched all "), "it stops before a step that fixes the decision: {graph}");
     page.click("[data-verb=timely]");
     page.wait_for("a decision", "document.querySelector('.score').dataset.mark === 'decided'");
-    page.evaluate("history.back()");
-    page.wait_for("the earlier schedule", "document.querySelector('.score').dataset.mark === 'bivalent'");
-    assert_eq!(page.text(".flp-graph"), graph, "the address restores the path");
     page.assert_clean();
 }

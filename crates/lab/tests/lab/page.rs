@@ -309,7 +309,7 @@ pub(crate) fn with_puppet() -> (Arc<Puppet>, Served) {
 fn other_views_close_the_event_stream_of_the_live_cluster() {
     let Some(browser) = Browser::start() else { return };
     let (_puppet, lab) = with_puppet();
-    let mut page = open(&browser, &lab, "#flp");
+    let mut page = open(&browser, &lab, "#verdicts");
     page.evaluate(
         "window.streams = []; window.Plain = EventSource; \
          window.EventSource = class extends Plain { constructor(url) { super(url); streams.push(this) } }; 0",
@@ -322,5 +322,25 @@ fn other_views_close_the_event_stream_of_the_live_cluster() {
         let open = "streams.filter((stream) => stream.readyState !== EventSource.CLOSED).length";
         assert_eq!(page.evaluate(open), 0, "{place}");
     }
+    page.assert_clean();
+}
+
+#[test]
+fn a_message_has_its_name_and_dragging_it_back_delays_it() {
+    let Some(browser) = Browser::start() else { return };
+    let lab = Served::start();
+    let script = "synod-script+1~protocol+single-paxos~nodes+3~for+1s~transport+datagrams~\
+                  latency+40ms~at+10ms+propose+red+on+n1";
+    let mut page = open(&browser, &lab, &format!("#sim&v=1&s={script}&t=45"));
+    let mut centre = |selector: &str| {
+        let rect = format!("document.querySelector('#cluster {selector}').getBoundingClientRect()");
+        let point =
+            page.wait_for(selector, &format!("(r => [r.x + r.width / 2, r.y + r.height / 2])({rect})"));
+        (point[0].as_f64().expect("a number"), point[1].as_f64().expect("a number"))
+    };
+    let (message, sender) = (centre("[data-message] rect"), centre("[data-node=n1] .disc"));
+    assert_eq!(page.text("#cluster [data-message] text"), "Prepare");
+    page.drag(message, sender);
+    page.wait_for("the delay", "document.getElementById('script').value.includes(' delay m')");
     page.assert_clean();
 }

@@ -161,7 +161,7 @@ fn the_row_of_places_fits_beside_the_tools_at_every_width() {
         page.resize(width, 844);
         let beyond = page.evaluate(
             "(() => { const at = (s) => document.querySelector(s).getBoundingClientRect(), [row, tools] = [at('.places'), at('.tools')]; \
-             const last = document.querySelector('#place-flp').getBoundingClientRect(); \
+             const last = document.querySelector('#place-transfer').getBoundingClientRect(); \
              if (tools.right > innerWidth + 1) return `tools end at ${tools.right}`; \
              if (document.documentElement.scrollWidth > innerWidth) return `the page is ${document.documentElement.scrollWidth} wide`; \
              return row.top === tools.top && last.right > tools.left ? `places end at ${last.right}, tools begin at ${tools.left}` : '' })()",

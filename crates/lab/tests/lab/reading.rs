@@ -1,4 +1,4 @@
-//! Other ways through the course: wrong answers, pauses, random moves, the chapter, single figures and keys.
+//! Other ways through the course: wrong answers, pauses, random moves, the essay, single figures and keys.
 //!
 //! A scene reports an error if a run contradicts its words, so `assert_clean` also checks the statements.
 
@@ -11,14 +11,13 @@ use synod_browser::{Browser, Page};
 const READER: &str = include_str!("reader.js");
 
 /// The views of the lab, each with an element that shows that it is drawn.
-const VIEWS: [(&str, &str); 7] = [
+const VIEWS: [(&str, &str); 6] = [
     ("sim", "#lab[data-place=sim] .node"),
     ("compare", "#compare .lane[data-leader]"),
     ("matrix", "#matrix [data-cell]"),
     ("verdicts", "#verdicts[data-judged]"),
     ("cap", "#cap[data-refused]"),
     ("transfer", "#transfer [data-rung]"),
-    ("flp", "#flp .score[data-mark]"),
 ];
 
 fn go(page: &mut Page, place: &str) {
@@ -101,18 +100,37 @@ fn a_run_that_contradicts_its_scene_is_reported() {
 }
 
 #[test]
-fn the_chapter_has_every_figure_with_its_reason_and_prints_without_controls() {
+fn the_essay_has_its_figures_and_quotations_and_prints_without_controls() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1000, 700, "");
-    let scenes = PARTS.iter().filter(|(place, _)| place.starts_with("learn")).count() as u64;
+    let mut page = open(&browser, &lab, 390, 844, "");
+    let figures = lab.get("/course/essay.md").body.matches("\n![").count() as u64;
     page.evaluate("location.hash = 'chapter'");
     // Each figure has a timeout of its own.
-    for count in 1..=scenes {
-        let explained = "document.querySelectorAll('.chapter-reason:not(:empty)').length";
-        page.wait_for("the next figure", &format!("{explained} >= {count}"));
+    for count in 1..=figures {
+        let opened = "document.querySelectorAll('.figure[data-opened]').length";
+        page.wait_for("the next figure", &format!("{opened} >= {count}"));
     }
-    assert_eq!(visible(&mut page, ".chapter .figure:not(:empty)"), scenes);
+    assert_eq!(visible(&mut page, ".chapter .figure:not(:empty)"), figures);
+
+    let quotations = "[...document.querySelectorAll('.chapter details')]";
+    page.evaluate(&format!("{quotations}.forEach((one) => one.open = true)"));
+    page.wait_for(
+        "the source code",
+        &format!("{quotations}.every((one) => one.textContent.includes('fn '))"),
+    );
+    assert_eq!(
+        page.evaluate("document.documentElement.scrollWidth"),
+        page.evaluate("document.documentElement.clientWidth")
+    );
+
+    // A link within the essay scrolls, and draws nothing again.
+    page.evaluate("window.first = document.querySelector('.chapter .figure'); 0");
+    page.click(".chapter .omission-note a");
+    page.wait_for(
+        "the section",
+        "document.activeElement.textContent.startsWith('Pre-vote') && first.isConnected",
+    );
     assert_eq!(visible(&mut page, ".answer, #toast"), 0);
     page.call("Emulation.setEmulatedMedia", serde_json::json!({ "media": "print" }));
     assert_eq!(visible(&mut page, ".playback, .top"), 0);

@@ -48,7 +48,6 @@ fn changed_links_to_views_without_a_run_open_too_and_unknown_ones_say_so() {
     let shown = [
         ("learn%2F6%2F2.", "document.querySelector('#learn .eyebrow').textContent === 'Step 6 of 11'"),
         ("challenge/nowhere", "document.getElementById('toast').textContent.includes('names no challenge')"),
-        ("flp&amp;d0%2Cd1.", "document.querySelector('#flp .score').dataset.moves === '2'"),
         (
             "transfer&amp;x=70%3Acrash%3Ac%2C4500%3Astart%3Ac",
             "document.querySelectorAll('#transfer .fault-list .remove').length === 2",
@@ -143,7 +142,7 @@ fn no_screen_hides_the_header_or_the_title_and_no_drawing_is_blurred() {
         page
     };
     let mut page = opened("#sim", 1280, 720);
-    for view in ["verdicts", "compare", "matrix", "transfer", "flp", "learn/6", "sim"] {
+    for view in ["verdicts", "compare", "matrix", "transfer", "learn/6", "sim"] {
         page.evaluate(&format!("location.hash = '{view}'"));
         let place = view.split('/').next().unwrap_or_default();
         page.wait_for(view, &format!("document.getElementById('lab').dataset.place === '{place}'"));
@@ -162,7 +161,7 @@ fn no_screen_hides_the_header_or_the_title_and_no_drawing_is_blurred() {
     };
     let (title, summary) =
         (box_of(&mut page, "#story h1", "bottom"), box_of(&mut page, "#summary", "bottom"));
-    let node = box_of(&mut page, "[data-node=n1] .label", "top");
+    let node = box_of(&mut page, "#cluster .run-role", "top");
     assert!(title < summary && summary <= node, "{title}, {summary}, {node}");
 
     let metrics = json!({ "width": 1024, "height": 768, "deviceScaleFactor": 2, "mobile": false });

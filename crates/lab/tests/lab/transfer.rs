@@ -13,13 +13,13 @@ fn ends(page: &mut Page, rung: &str, kind: &str) {
 
 /// Examples of the page, and the outcomes that their descriptions name.
 const EXAMPLES: &[(&str, &[(&str, &str)])] = &[
-    ("no", &[("none", "$100 are lost"), ("2pc", "no money moved"), ("saga", "Compensated")]),
+    ("no", &[("none", "$100 is lost"), ("2pc", "no money moved"), ("saga", "Compensated")]),
     (
         "death",
         &[
-            ("none", "$100 are lost"),
+            ("none", "$100 is lost"),
             ("2pc", "Locks were held for 4."),
-            ("saga", "$100 were missing for 4."),
+            ("saga", "$100 was missing for 4."),
             ("3pc", "no money moved.\n"),
             ("2pc-replicated", "no money moved.\n"),
         ],

@@ -5,10 +5,8 @@ import { CapLane, legend } from './lane.js';
 import { request } from '../data/request.js';
 import { partsOf } from '../data/script.js';
 import { list } from '../data/words.js';
-import { Stepper } from '../drawings/stepper.js';
 import { calm, h, onWidth, put, s, update } from '../shell/dom.js';
 import { pushAddress } from '../shell/past.js';
-import { CHOICE } from './sides.js';
 import { capMeasures, capSays, share, sumOf, time } from './sums.js';
 
 /** @typedef {import('./sums.js').Recording} Recording */
@@ -73,25 +71,12 @@ export class Cap {
   /** The parts of the page that never change. */
   skeleton() {
     const play = { class: 'verb', 'data-verb': 'play', text: 'Play', onclick: () => this.play() };
-    const figure = h('div', { class: 'lab-figure' }),
-      sides = new Stepper(figure, CHOICE, { done: () => {}, complain: this.does.complain, still: calm() });
-    sides.allow();
-    sides.open();
     return [
       h(
         'header',
         { class: 'page-head' },
         h('p', { class: 'eyebrow', text: 'CAP' }),
-        h('h1', { text: 'During a partition: answer or refuse' }),
-        h('p', {
-          text: '“n1 answers” runs an eventually consistent store, and “n1 refuses” runs Raft.',
-        }),
-      ),
-      figure,
-      h(
-        'section',
-        { class: 'tables' },
-        h('h2', { text: 'Many requests, at each consistency level' }),
+        h('h1', { text: 'One partition at four consistency levels' }),
         this.about,
       ),
       this.question,

@@ -16,8 +16,8 @@ import { h, s } from '../shell/dom.js';
  */
 
 const SIDES = [
-  { client: 'Alice', nodes: ['n1'] },
-  { client: 'Bob', nodes: ['n2', 'n3'] },
+  { client: 'Ann', nodes: ['n1'] },
+  { client: 'Ben', nodes: ['n2', 'n3'] },
 ];
 const NODES = SIDES.flatMap((side) => side.nodes);
 const SPLIT_NS = 1.5e9,
@@ -25,7 +25,7 @@ const SPLIT_NS = 1.5e9,
 /** Time after an answer at which its effect is drawn: it has reached the other nodes of its side by then. */
 const SPREAD_NS = 0.2e9;
 
-/** The key `x` is the seat. @param {string} protocol @param {string[]} lines */
+/** The key `x` says who has the money. @param {string} protocol @param {string[]} lines */
 const script = (protocol, lines) => `synod-script 1
 protocol ${protocol}
 nodes 3
@@ -34,13 +34,13 @@ for 9s
 latency 20ms
 disk 2ms
 election 400ms
-at 1s put x free on n1
+at 1s put x bank on n1
 at ${SPLIT_NS / 1e9}s partition n1 | n2 n3
-at 2.5s put x Bob on n2
+at 2.5s put x Ben on n2
 ${lines.join('\n')}
 at ${HEAL_NS / 1e9}s heal
 `;
-const ANSWERS = script(EVENTUAL, ['at 3s propose read on n1', 'at 3.5s put x Alice on n1']),
+const ANSWERS = script(EVENTUAL, ['at 3s propose read on n1', 'at 3.5s put x Ann on n1']),
   REFUSES = script('raft', ['at 3s get x on n1']);
 
 /** The choice of the isolated node. @type {import('../drawings/stepper.js').Plan} */
@@ -62,13 +62,13 @@ async function sides(text) {
   const moments = [
     {
       t: SPLIT_NS - 1,
-      text: `Three nodes store who has the last seat. It is ${list(valuesAt(trace, SPLIT_NS))}.`,
+      text: `Three nodes store who has the last $100: the ${list(valuesAt(trace, SPLIT_NS))}.`,
     },
     { t: SPLIT_NS, text: 'The network splits. No message crosses the partition.' },
     ...run.calls.flatMap((call) => [
       {
         t: call.start,
-        text: `${call.client} asks ${call.node} ${call.isRead ? 'who has' : 'for'} the seat.`,
+        text: `${call.client} asks ${call.node} ${call.isRead ? 'who has' : 'for'} the $100.`,
       },
       { t: call.end + SPREAD_NS, text: answerSays(call) },
     ]),
@@ -76,8 +76,8 @@ async function sides(text) {
     {
       t: trace.until,
       text: lost
-        ? `The later write wins: ${list(after)}. ${lost.client}’s confirmed booking is gone.`
-        : `n1 catches up. All nodes have ${list(after)}, and no booking is lost.`,
+        ? `The later write wins: ${list(after)}. ${lost.client}’s confirmed withdrawal is forgotten.`
+        : `n1 catches up. All nodes agree that ${list(after)} has the money.`,
     },
   ];
   const texts = moments.map((moment) => moment.text);
@@ -100,7 +100,7 @@ function callsOf(trace) {
       isRead = e.f === 'get' || e.value === 'read',
       isRefused = answer?.phase !== 'ok',
       value = isRead ? (answer?.value?.split(' ').at(-1) ?? '') : e.value,
-      latest = calls.findLast((call) => isBooking(call) && call.end < e.t),
+      latest = calls.findLast((call) => isWithdrawal(call) && call.end < e.t),
       isStale = isRead && !isRefused && !!latest && latest.value !== value,
       client = SIDES.find((side) => side.nodes.includes(e.node))?.client ?? '';
     calls.push({
@@ -118,7 +118,7 @@ function callsOf(trace) {
 }
 
 /** True for a confirmed write. @param {Call} call */
-function isBooking({ isRead, isRefused }) {
+function isWithdrawal({ isRead, isRefused }) {
   return !isRead && !isRefused;
 }
 
@@ -127,7 +127,7 @@ function isBooking({ isRead, isRefused }) {
  * @param {Run} run @param {Call} call @param {number} t
  */
 function isOverwritten({ trace }, call, t) {
-  return isBooking(call) && call.end < t && !valuesAt(trace, t).includes(call.value);
+  return isWithdrawal(call) && call.end < t && !valuesAt(trace, t).includes(call.value);
 }
 
 /** Returns the committed value of a node. @param {Trace} trace @param {string} id @param {number} t */
@@ -146,20 +146,20 @@ function valuesAt(trace, t) {
 /** @param {Call} call */
 function answerSays({ client, node, isRead, isRefused, isStale, value, start, end }) {
   if (isRefused) return `${node} reaches no majority. After ${duration(end - start)}, it refuses to answer.`;
-  if (!isRead) return `${node} confirms ${client}’s booking. The other side does not hear of it.`;
-  return `${node} answers from its own copy: ${value}.${isStale ? ' That value is stale.' : ''}`;
+  if (!isRead) return `${node} confirms ${client}’s withdrawal. The other side does not hear of it.`;
+  return `${node} answers from its own copy: “${value}”.${isStale ? ' That value is stale.' : ''}`;
 }
 
 /** @param {Run} run @param {number} t */
 function draw(run, t) {
   const { trace, calls } = run,
     isSplit = view(trace, t).cuts.size > 0,
-    bookings = calls.filter((call) => isBooking(call) && call.end < t),
+    withdrawals = calls.filter((call) => isWithdrawal(call) && call.end < t),
     // An eventual store writes at once. The picture shows the request first.
     valueOf = (/** @type {string} */ id) => tag(valueAt(trace, id, t - 1));
   const [left, right] = SIDES.map(({ client, nodes }, i) => {
     const own = calls.filter((call) => call.client === client && call.start <= t),
-      discs = nodes.map((id) => h('p', { 'data-copy': id }, h('b', { text: id }), 'seat: ', valueOf(id)));
+      discs = nodes.map((id) => h('p', { 'data-copy': id }, h('b', { text: id }), '$100: ', valueOf(id)));
     return h(
       'div',
       { class: `cap-side ${i ? 'right' : 'left'}`, 'data-client': client },
@@ -170,7 +170,7 @@ function draw(run, t) {
   });
   const verdict = verdictOf(
     calls.filter((call) => call.end < t),
-    !isSplit && bookings.length > 1,
+    !isSplit && withdrawals.length > 1,
   );
   return h(
     'div',
@@ -186,9 +186,9 @@ function draw(run, t) {
 function arrows(run, call, t) {
   const { isRead, isRefused, isStale, value, end } = call,
     flaw = isRefused ? 'refused' : isStale ? 'stale' : isOverwritten(run, call, t) && 'lost',
-    answer = isRefused ? null : isRead ? tag(value) : h(flaw ? 's' : 'span', { text: 'booked' });
+    answer = isRefused ? null : isRead ? tag(value) : h(flaw ? 's' : 'span', { text: 'paid' });
   return [
-    h('p', { class: 'cap-call request appears' }, ...(isRead ? ['read seat'] : ['book for ', tag(value)])),
+    h('p', { class: 'cap-call request appears' }, ...(isRead ? ['who has it?'] : ['pay ', tag(value)])),
     end < t && h('p', { class: 'cap-call reply appears' }, answer, ' ', flaw && h('strong', { text: flaw })),
   ];
 }
@@ -203,7 +203,7 @@ function verdictOf(answered, hasConflict) {
     answered.every((call) => !call.isRead) && h('li', { text: 'So far:' }),
     item('linearizable', !answered.some((call) => call.isStale)),
     item('available', !answered.some((call) => call.isRefused)),
-    hasConflict && h('li', { 'data-holds': 'false', text: 'conflict: booked twice' }),
+    hasConflict && h('li', { 'data-holds': 'false', text: 'paid twice' }),
   );
 }
 

@@ -2,11 +2,11 @@
 /** One fault script on several protocols at once, with one cursor over all of them. */
 
 import { h, put, update } from '../shell/dom.js';
-import { toast } from '../shell/notices.js';
+import { omissionNote, toast } from '../shell/notices.js';
 import { elections } from './elections.js';
 import { Measures } from './measures.js';
 import { DUEL_SCRIPT, PROTOCOLS, WORDS, aboutProtocol } from '../data/protocols.js';
-import { Ring } from '../drawings/ring.js';
+import { Cluster } from '../drawings/cluster.js';
 import { DEFAULT_SCRIPT, simAddress, withProtocol } from '../data/script.js';
 import { SpaceTime } from '../drawings/spacetime.js';
 import { Trace } from '../data/trace.js';
@@ -39,7 +39,7 @@ const ABOUT =
   'on a majority of the nodes. They differ in how they elect a leader, and in their terms. Click a node ' +
   'to crash it in all of them.';
 const ELECTION =
-  'Here one node lacks a committed write. Time runs downwards, and the key difference is shaded. ';
+  'Here one node lacks a committed write. Time runs downwards, and the key difference is shaded.';
 
 /** Runs of several protocols, with the interface of a single trace. */
 export class Lockstep {
@@ -111,22 +111,17 @@ class Lane {
       words = h('div', { class: 'lane-words' }, h('h2', {}, this.link), this.says, this.cost);
     this.el = h('article', { class: 'lane', 'data-lane': id }, words, cluster, time);
     const node = (/** @type {string} */ id) => does.act(this.nodeVerb(id)),
-      link = (/** @type {string} */ a, /** @type {string} */ b) => does.act(this.linkVerb(a, b)),
-      nothing = () => {};
+      link = (/** @type {string} */ a, /** @type {string} */ b) => does.act(this.linkVerb(a, b));
     const gestures = {
       node,
-      nodeMenu: node,
       link,
       linkMenu: link,
-      select: nothing,
-      messageMenu: nothing,
-      delay: nothing,
       tip: does.tip,
       nodeVerb: (/** @type {string} */ id) => `${this.nodeVerb(id)}, with all protocols`,
       linkVerb: (/** @type {string} */ a, /** @type {string} */ b) =>
         `${this.linkVerb(a, b)}, with all protocols`,
     };
-    this.ring = new Ring(cluster, gestures, { compact: true });
+    this.cluster = new Cluster(cluster, gestures);
     this.time = new SpaceTime(time, does);
   }
 
@@ -153,7 +148,7 @@ class Lane {
     const v = view(this.trace, t),
       { protocol } = this.trace.header;
     this.t = t;
-    this.ring.draw(v, protocol);
+    this.cluster.draw(v, protocol);
     this.time.moveTo(t);
     if (playing) this.time.reveal(t, true);
     this.time.draw();
@@ -186,11 +181,10 @@ export class Compare {
       h('div', { class: 'wide', tabindex: 0 }, table),
     ];
     this.election = h('div', { class: 'stepper-drawing' });
-    this.electionLink = h('a', { text: 'Open this crash above', onclick: () => head.scrollIntoView() });
     const tables = [
       h('h2', { text: 'One election, enlarged' }),
-      h('p', {}, ELECTION, this.electionLink),
-      h('div', { class: 'lab-figure' }, this.election),
+      h('p', {}, ELECTION),
+      h('div', { class: 'lab-figure' }, this.election, omissionNote()),
       ...section('Costs up to the cursor', this.costs),
       ...section('Protocols', algorithms(true)),
       ...section('Terms', dictionary()),
@@ -213,9 +207,8 @@ export class Compare {
   }
 
   async #drawElection() {
-    const { draw, events, lab } = await elections(PROTOCOLS.map((p) => p.id));
+    const { draw, events } = await elections(PROTOCOLS.map((p) => p.id));
     draw(this.election, events.length - 1);
-    put(this.electionLink, { href: lab });
   }
 
   /** @param {string} id @param {string} text */

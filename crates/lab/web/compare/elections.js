@@ -5,7 +5,7 @@
  */
 
 import { aboutProtocol } from '../data/protocols.js';
-import { compareAddress, withProtocol } from '../data/script.js';
+import { simAddress, withProtocol } from '../data/script.js';
 import { Trace } from '../data/trace.js';
 import { view } from '../data/view.js';
 import { roleWord, sentence } from '../data/words.js';
@@ -15,7 +15,9 @@ import { h } from '../shell/dom.js';
 /** @typedef {import('../data/trace.js').TraceEvent} Send */
 /**
  * A part of an election. `says` gets its first message. `key` marks the part that the other protocols lack.
- * @typedef {{names:string, title:string, says:(first:Send) => string, key?:string}} Part
+ * With `candidate`, it has only the messages of that node's campaign.
+ * @typedef {{names:string, title:string, says:(first:Send) => string, key?:string,
+ *   candidate?:string}} Part
  * @typedef {{part:Part, sends:Send[]}} Exchange
  * @typedef {ReturnType<typeof electionOf>} Election
  */
@@ -28,7 +30,7 @@ const SCRIPT = `synod-script 1
 protocol raft
 nodes 3
 seed 2
-for 3s
+for 2650ms
 transport datagrams
 latency 20ms
 disk 2ms
@@ -39,33 +41,56 @@ at 2s put x 1 on n1
 at 2.1s clock n3 rate 0.5
 at 2.1s crash n1
 `;
+/**
+ * Makes Raft's n2 ask for real votes, as it would in the paper. A leadership transfer lets it skip the
+ * pre-vote, and its slow disk holds the request back until after the crash.
+ */
+const WITHOUT_PRE_VOTE = `at 1500ms disk n2 stall 700ms
+at 1500ms clock n2 rate 0.1
+at 1500ms transfer n2
+at 1521ms cut n1 n2
+`;
 
-/** @param {string} names @returns {Part} */
-const check = (names) => ({
-  names,
-  title: 'ask first',
-  says: (e) => `${e.from} hears no leader, and asks if ${e.to} would follow it.`,
-});
+/** @type {Part} */
+const VOTE = {
+  names: 'RequestVote Vote',
+  title: 'elected',
+  says: (e) => `${e.from}’s log is up to date, so ${e.to} votes for it.`,
+};
 
-/** Messages without a part, such as heartbeats, are not drawn. @type {Record<string, Part[]>} */
+/** @type {Part[]} */
+const EXTENDED_RAFT = [
+  {
+    names: 'RequestPreVote PreVote',
+    title: 'pre-vote',
+    says: (e) => `${e.from} asks whether it could win, without raising its term.`,
+  },
+  { names: 'LogAhead', title: 'log too old', says: (e) => `${e.from} says no, because its log is ahead.` },
+  {
+    names: 'FetchLog FetchedLog',
+    title: 'catch up',
+    key: 'Fetch the missing entries, then ask again',
+    says: (e) => `${e.from} fetches the entry that it lacks.`,
+  },
+  VOTE,
+];
+
+/**
+ * Messages without a part, such as heartbeats and pre-votes, are not drawn.
+ * @type {Record<string, Part[]>}
+ */
 const PARTS = {
   raft: [
-    check('RequestPreVote PreVote'),
     {
-      names: 'LogAhead',
+      names: 'RequestVote Vote',
+      candidate: 'n2',
       title: 'log too old',
       key: 'No vote for a node with an older log',
-      says: (e) => `${e.from} refuses, because its log is ahead. ${e.to} cannot win with its log.`,
+      says: (e) => `${e.from} asks first, but ${e.to} refuses because its own log is ahead.`,
     },
-    {
-      names: 'FetchLog FetchedLog',
-      title: 'catch up (Synod only)',
-      says: (e) => `in the paper, ${e.from} would lose. In Synod it fetches the entry.`,
-    },
-    { names: 'RequestVote Vote', title: 'vote', says: (e) => `${e.to} votes for ${e.from}: a majority.` },
+    VOTE,
   ],
   'multi-paxos': [
-    check('Probe Willing'),
     {
       names: 'Prepare Promise',
       title: 'phase 1',
@@ -88,7 +113,6 @@ const PARTS = {
     },
   ],
   viewstamped: [
-    check('PreViewChange PreViewChangeOk'),
     {
       names: 'StartViewChange DoViewChange',
       title: 'view change',
@@ -103,10 +127,16 @@ const PARTS = {
   ],
 };
 
-/** Runs the crash with these protocols. @param {string[]} protocols */
-export async function elections(protocols) {
-  const traces = await Promise.all(protocols.map((id) => Trace.whole(withProtocol(SCRIPT, id)))),
-    runs = traces.map(electionOf),
+/**
+ * Runs the crash with these protocols.
+ * @param {string[]} protocols @param {boolean} [isExtended] with Synod's additions to Raft
+ */
+export async function elections(protocols, isExtended = false) {
+  const run = async (/** @type {string} */ id) => {
+    const script = withProtocol(SCRIPT, id) + (id === 'raft' && !isExtended ? WITHOUT_PRE_VOTE : '');
+    return electionOf(await Trace.whole(script), isExtended ? EXTENDED_RAFT : PARTS[id]);
+  };
+  const runs = await Promise.all(protocols.map(run)),
     exchanges = runs.flatMap((run) => run.exchanges);
   const texts = [
     `The leader n1 has committed ${WRITE}. ${runs[0].lagging} has not received it.`,
@@ -119,12 +149,11 @@ export async function elections(protocols) {
       columns = runs.map((run) => column(run, shown, step > 0));
     return h('div', { class: 'elections', 'data-columns': runs.length }, ...columns);
   };
-  const lab = compareAddress({ script: SCRIPT, protocols, t: CRASH_NS });
-  return { ...inSteps(texts, draw), pause: 0, lab, runs };
+  return { ...inSteps(texts, draw), pause: 0, lab: runs[0].lab, runs };
 }
 
-/** @param {Trace} trace */
-function electionOf(trace) {
+/** @param {Trace} trace @param {Part[]} parts */
+function electionOf(trace, parts) {
   const { protocol } = trace.header,
     events = trace.events().filter((e) => e.t > CRASH_NS),
     won = events.find((e) => e.k === 'state' && e.s.role === 'leader');
@@ -138,7 +167,10 @@ function electionOf(trace) {
     sends = events.filter((e) => e.k === 'send' && SURVIVORS.includes(e.to) && arrival(e) <= won.t);
   /** @type {Exchange[]} */ const exchanges = [];
   for (const e of sends) {
-    const part = PARTS[protocol].find(({ names }) => names.split(' ').includes(e.name));
+    const asking = e.name === 'Vote' ? e.to : e.from,
+      part = parts.find(
+        ({ names, candidate = asking }) => names.split(' ').includes(e.name) && candidate === asking,
+      );
     if (!part) continue;
     if (exchanges.at(-1)?.part !== part) exchanges.push({ part, sends: [] });
     const exchange = exchanges[exchanges.length - 1],
@@ -149,6 +181,7 @@ function electionOf(trace) {
   return {
     protocol,
     name: aboutProtocol(protocol)?.name ?? protocol,
+    lab: simAddress({ script: trace.header.script, t: CRASH_NS }),
     exchanges,
     has,
     lagging,
@@ -168,8 +201,13 @@ function column(run, shown, hasCrashed) {
     h('div', { class: 'election-nodes' }, ...SURVIVORS.map((id) => node(id, run.has(id, t), id === leader)));
   return h(
     'div',
-    { class: 'election', 'data-election': run.protocol },
-    h('b', { class: 'election-name', text: run.name.replace(' Replication', '') }),
+    { class: 'election', 'data-election': run.protocol, 'data-short': run.exchanges.length < 3 },
+    h('a', {
+      class: 'election-name',
+      href: run.lab,
+      title: 'Open this run in the lab',
+      text: run.name.replace(' Replication', ''),
+    }),
     h(
       'p',
       { class: 'election-old', 'data-crashed': hasCrashed },

@@ -78,10 +78,6 @@ export class Agreement {
   }
 
   stop() {}
-
-  lab() {
-    return '#sim';
-  }
 }
 
 /** @param {Subject} subject */

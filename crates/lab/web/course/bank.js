@@ -22,22 +22,26 @@ import { faultMenu } from '../transfer/transfer.js';
  * @property {string} protocol
  * @property {Fault[]} [faults]
  * @property {boolean} [refused] true if the account to credit does not exist
+ * @property {boolean} [isBrief] leaves out the messages that `OMITTED` names
  * @property {number} pause end of the first play
  * @property {number} end end of the recording
  */
 /** @typedef {Awaited<ReturnType<typeof transfer>>} Run */
+
+export const OMITTED = 'Not drawn: retries, the banks’ questions, and most of Raft.';
 
 const MS = 1e6;
 /** Maximum number of the reader's faults. A further one replaces the oldest. */
 const FAULTS_MAX = 8;
 
 /** Records a transfer. @param {Plan} plan @param {import('../transfer/ladder.js').Inject} [inject] */
-export async function transfer({ protocol, faults = [], refused = false, pause, end }, inject) {
+export async function transfer({ protocol, faults = [], refused = false, isBrief, pause, end }, inject) {
   const until = end * MS,
-    body = { faults: faults.map((one) => ({ ...one, at: one.at * MS })), refused, until },
+    body = { faults: faults.map((one) => ({ ...one, at: one.at * MS })), refused, until, only: protocol },
     /** @type {{recordings:{recording:Recording}[]}} */ answer = await request('/api/transfer', { body }),
-    [{ recording }] = answer.recordings.filter((one) => one.recording.protocol === protocol),
-    knots = withoutSilence(messagesOf(recording), until);
+    [{ recording }] = answer.recordings;
+  if (isBrief) recording.events = recording.events.filter(isEssential);
+  const knots = withoutSilence(messagesOf(recording), until);
   /** @type {Ladder|undefined} */ let ladder;
   const draw = (/** @type {HTMLElement} */ box, /** @type {number} */ t) => {
     const { width, height } = sizeOf(box);
@@ -57,6 +61,13 @@ export async function transfer({ protocol, faults = [], refused = false, pause, 
     spans: spansOf(recording, until),
     outcome: outcomeOf(recording, until),
   };
+}
+
+/** @param {Recording['events'][0]} e @param {number} at @param {Recording['events']} all */
+function isEssential(e, at, all) {
+  if (e.kind !== 'send' || e.what === 'AppendEntries') return true;
+  const first = all.findIndex((one) => one.what === e.what && one.who === e.who && one.to === e.to);
+  return e.what !== 'Ask' && at === first;
 }
 
 /** A transfer into which the reader injects faults. */

@@ -5,9 +5,10 @@ import { CHOICE } from '../cap/sides.js';
 import { Stepper } from '../drawings/stepper.js';
 import { partition } from './partition.js';
 
-const ANSWERS = `If n1 answers, it is **available**, but Alice reads a stale value and books the seat again.
-  After the partition, the two bookings **conflict**. The **last writer wins**, and nobody tells Bob.`;
-const REFUSES = `If n1 refuses, the store stays linearizable, and the seat is sold once. But Alice gets only
+const ANSWERS = `If n1 answers, it is **available**, but Ann reads a stale value and withdraws the $100 again.
+  After the partition, the two withdrawals **conflict**. The **last writer wins**, and the bank forgets that
+  it paid Ben.`;
+const REFUSES = `If n1 refuses, the store stays linearizable, and the $100 is paid once. But Ann gets only
   an error, although n1 is running.`;
 
 /** @type {import('./course.js').Step} */
@@ -18,13 +19,14 @@ export const CAP = {
   scenes: [
     {
       title: 'Answer or refuse',
-      text: 'Bob books the last seat on one side. On the other side, Alice asks n1 if it is free.',
-      ask: 'Can n1 find out that the seat is taken?',
+      text: `Ann and Ben share an account. Ben withdraws its last $100 on one side. On the other side, Ann
+        asks n1 if the money is still there.`,
+      ask: 'Can n1 find out that the money is gone?',
       answers: ['Yes, with exact clocks', 'Not before the partition heals'],
       right: 1,
       todo: 'Decide for n1, then heal the partition. Try both choices.',
       picture: (box, does) => new Stepper(box, CHOICE, does),
-      holds: ({ calls: [, read], lost }) => (lost ? read.isStale && lost.client === 'Bob' : read.isRefused),
+      holds: ({ calls: [, read], lost }) => (lost ? read.isStale && lost.client === 'Ben' : read.isRefused),
       why: ({ lost }) => (lost ? [ANSWERS, REFUSES] : [REFUSES, ANSWERS]),
     },
     {

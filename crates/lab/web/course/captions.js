@@ -11,7 +11,7 @@ import { list } from '../data/words.js';
  * @typedef {import('../data/trace.js').Trace} Trace @typedef {import('../data/trace.js').TraceEvent} Event
  * @typedef {import('../data/trace.js').NodeState} NodeState
  * @typedef {'heartbeats'|'election'|'replication'|'commits'} Topic events that a picture shows on request
- * @typedef {{id:number, node:string, t:number, asks:string, end:number, answer:string}} Request
+ * @typedef {import('../drawings/cluster.js').Request} Request
  */
 
 /** Topic of each kind of message. All other kinds belong to replication. @type {Record<string, Topic>} */
@@ -69,8 +69,10 @@ export class Narration {
     const causes = [...this.#faults(of('fault')), ...operations(true)],
       effects = [...of('state').map((e) => this.#onState(e)), ...operations(false)],
       sent = of('send').map((e) => this.#onSend(e, of('send')));
+    const senders = [...new Set(of('send').map((e) => e.from))],
+      firstOfEachSender = senders.map((id) => sent.find((text, i) => text && of('send')[i].from === id));
     // A message gets the caption only if nothing more important happens.
-    const said = [...causes, ...(effects.some(Boolean) ? effects : [sent.find(Boolean)])].filter(Boolean);
+    const said = [...causes, ...(effects.some(Boolean) ? effects : firstOfEachSender)].filter(Boolean);
     for (const violation of this.trace.header.verdict.violations) {
       const words = violation.t === t && BROKEN.find(([promise]) => promise.test(violation.promise))?.[1];
       if (words) said.splice(effects.some(Boolean) ? 1 : 0, Infinity, `Broken: ${words}.`);
@@ -87,15 +89,17 @@ export class Narration {
       const found = faults.flatMap((e) => line.exec(e.text)?.slice(1, 2) ?? []);
       return found.length ? (found.length > 1 ? many : one).replace('%', list(found)) : '';
     };
+    // A cut that heals in the same moment only makes a crash silent.
+    const isSilentCrash = !v.cuts.size && faults.some((e) => e.text.startsWith('isolate'));
     const running = v.nodes.filter((n) => n.up).length;
     return [
       say(/^crash (n\d+)/, '% crashes.', '% crash.'),
       say(/^restart (n\d+)/, '% restarts from its disk.', '% restart from their disks.'),
       running > 0 && running < v.quorum && say(/^(crash|restart)/, 'No majority is running.'),
-      say(/^isolate (n\d+)/, 'A partition cuts % off.'),
+      !isSilentCrash && say(/^isolate (n\d+)/, 'A partition cuts % off.'),
       say(/^(partition)/, 'A partition splits the network.'),
       say(/^(cut)/, 'A link fails.', 'Links fail.'),
-      say(/^(heal)/, 'The network heals.'),
+      !isSilentCrash && say(/^(heal)/, 'The network heals.'),
       say(/^(delay)/, 'The network delays a message.', 'The network delays messages.'),
       say(/^disk (n\d+) stall/, 'The disk of % is slow.', 'The disks of % are slow.'),
     ];
@@ -170,7 +174,8 @@ export class Narration {
 }
 
 /**
- * Returns the essential content of a message, and its caption if it deserves one.
+ * Returns the essential content of a message, and its caption if it deserves one. A message without content
+ * is not drawn.
  * @param {Event} e @param {string} to all receivers of equal messages @param {NodeState['log']} log
  */
 function describe(e, to, log) {
@@ -179,9 +184,7 @@ function describe(e, to, log) {
     isGranted = /granted/.test(detail);
   switch (e.name) {
     case 'RequestPreVote':
-      return ['could I win?', `The timeout of ${from} expires. It asks if it could win an election.`];
-    case 'PreVote':
-      return [isGranted ? 'yes' : 'no'];
+      return ['', `The election timeout of ${from} expires.`];
     case 'RequestVote':
       return [term, `${from} starts ${term}, votes for itself, and asks for votes.`];
     case 'Vote':

@@ -310,7 +310,7 @@ export const CHALLENGES = [
         text: 'Here the client simply asks one bank after the other.',
         todo: 'End with a sum of $100.',
         hints: ['Only the client knows that the two steps belong together.', 'Crash the client at 60 ms.'],
-        picture: bank('none', ({ outcome }) => /are lost/.test(outcome.says)),
+        picture: bank('none', ({ outcome }) => /is lost/.test(outcome.says)),
         why: () => [
           'Bank 1 has done the debit. Nobody repeats the credit, and nobody compensates the debit.',
         ],

@@ -1,46 +1,71 @@
 // @ts-check
-/** The course without questions: all steps as one page, or one figure alone. */
+/** Scenes without their questions: as the figures of the essay, or one figure alone. */
 
-import { h, put, update } from '../shell/dom.js';
+import { request } from '../data/request.js';
+import { calm, h, put } from '../shell/dom.js';
 import { glossary } from './glossary.js';
-import { PARTS, figureAddress, firstParts } from './places.js';
-import { costs, drawPicture, figureBox, labLink, paragraph, reasons } from './scene.js';
+import { code, inline, markdown, slug } from './markdown.js';
+import { PARTS, figureAddress } from './places.js';
+import { check, drawPicture, figureBox, labLink } from './scene.js';
 
 /** @typedef {import('./places.js').Part} Part @typedef {import('./course.js').Notices} Notices */
 
 /** Height of a figure on paper, in pixels. Two scenes fit on a page. */
 const PRINTED_HEIGHT = 300;
 
-const ABOUT = `This page follows the chapter “Consistency and Consensus” of Martin Kleppmann’s book Designing
-  Data-Intensive Applications: chapter 9 of the first edition, and chapter 10 of the second. The figures are
-  live. They show runs of Synod’s own protocols, and verdicts of its checker.`;
-
 /**
- * Draws all steps.
- * @param {HTMLElement} box @param {string} section number of the step to show first, or `glossary`
+ * Draws the essay.
+ * @param {HTMLElement} box @param {string} section the heading to show first, as in its address
  * @param {Notices} notices @returns {import('./course.js').Shown}
  */
 export function chapter(box, section, notices) {
-  const figures = PARTS.filter((part) => part.kind === 'step').map((part) => new Figure(part, notices));
-  const sections = firstParts('step').map(({ step, number }) => {
-    const scenes = figures.filter(({ part }) => part.step === step).flatMap(withText);
-    return sectionOf(`${number}`, `${number}. ${step.title}`, paragraph(step.words), ...scenes, costs(step));
-  });
-  sections.push(sectionOf('glossary', 'Glossary', glossary()));
-  const printer = h('button', { type: 'button', class: 'soft', disabled: true, onclick: () => print() });
-  box.replaceChildren(
-    h(
+  /** @type {Figure[]} */ const figures = [];
+  const article = h(
       'article',
       { class: 'chapter' },
       h('h1', { tabindex: -1, text: 'Consistency and consensus' }),
-      paragraph(ABOUT),
-      h('p', { class: 'chapter-tools' }, h('a', { href: '#learn/1' }, 'Take it as a course'), printer),
-      h('nav', { class: 'chapter-contents', 'aria-label': 'Contents' }, ...sections.map(linkTo)),
-      ...sections,
     ),
-  );
-  sections.find((one) => one.dataset.section === section)?.scrollIntoView();
-  return { opened: openAll(figures, printer), stop: () => figures.forEach((one) => one.picture?.stop()) };
+    contents = h('ol', { class: 'chapter-contents' }),
+    printer = h('button', { type: 'button', class: 'soft', disabled: true, onclick: () => print() }),
+    tools = h(
+      'p',
+      { class: 'chapter-tools' },
+      h('a', { href: '#learn/1' }, 'Take the course instead'),
+      printer,
+    );
+  /** @param {boolean} showsResult @returns {import('./markdown.js').Embed} */
+  const figure = (showsResult) => (name, caption) => {
+    const part = PARTS.find(({ scene }) => slug(scene.title ?? '') === name);
+    if (!part) throw new Error(`The essay names the scene “${name}”, which does not exist.`);
+    const one = new Figure(part, notices, showsResult);
+    figures.push(one);
+    return withCaption(one, figures.length, caption);
+  };
+  /** @type {Record<string, import('./markdown.js').Embed>} */
+  const embeds = {
+    scene: figure(false),
+    result: figure(true),
+    source: (name, title) => quotation(name, title, notices),
+    insert: (name) =>
+      name === 'glossary' ? glossary() : h('nav', { 'aria-label': 'Contents' }, contents, tools),
+  };
+  const scrollTo = (/** @type {string} */ name) => {
+    const heading = article.querySelector(name ? `[data-section="${slug(name)}"]` : 'h1');
+    heading?.scrollIntoView();
+    heading?.focus({ preventScroll: true });
+  };
+  const open = async () => {
+    const response = await fetch('course/essay.md').catch(() => null);
+    if (!response?.ok) return notices.complain('The essay could not be loaded. Reload the page.');
+    // The title is already there, and may have the focus.
+    article.append(...markdown(await response.text(), embeds).slice(1));
+    for (const { dataset, textContent } of article.querySelectorAll('h2'))
+      contents.append(h('li', {}, h('a', { href: `#chapter/${dataset.section}` }, textContent)));
+    if (section) scrollTo(section);
+    await openAll(figures, printer);
+  };
+  box.replaceChildren(article);
+  return { opened: open(), scrollTo, stop: () => figures.forEach((one) => one.picture?.stop()) };
 }
 
 /**
@@ -48,7 +73,7 @@ export function chapter(box, section, notices) {
  * @param {HTMLElement} box @param {Part} part @param {Notices} notices @returns {import('./course.js').Shown}
  */
 export function embedded(box, part, notices) {
-  const figure = new Figure(part, notices),
+  const figure = new Figure(part, notices, true),
     title = h('h1', { tabindex: -1, text: [part.step.title, part.scene.title].filter(Boolean).join(' · ') }),
     source = h('a', { href: part.address, target: '_blank', text: 'Explained in Synod' });
   box.replaceChildren(
@@ -57,15 +82,16 @@ export function embedded(box, part, notices) {
   return { opened: figure.open(), stop: () => figure.picture?.stop() };
 }
 
-/** The picture of a scene after its action, and the reason. */
+/** The picture of a scene without its question. */
 class Figure {
-  /** @param {Part} part @param {Notices} notices */
-  constructor(part, notices) {
+  /** @param {Part} part @param {Notices} notices @param {boolean} showsResult opens after the action */
+  constructor(part, notices, showsResult) {
+    this.showsResult = showsResult;
     this.part = part;
     this.notices = notices;
     this.box = figureBox(part.scene);
     this.note = h('p', { class: 'figure-note', role: 'status' });
-    this.reason = h('div', { class: 'chapter-reason' });
+    this.lab = labLink(() => this.picture);
     /** @type {import('./course.js').Picture|null} */ this.picture = null;
     new ResizeObserver(() => this.#measure()).observe(this.box);
   }
@@ -85,14 +111,17 @@ class Figure {
       say = (/** @type {string} */ text) => put(this.note, { text });
     const done = (/** @type {unknown} */ run, /** @type {unknown} */ t) => {
       say('');
-      update(this.reason, ...reasons(scene, run, t));
+      check(scene, run, t);
     };
     this.picture = drawPicture(scene, this.box, { ...this.notices, still: true, done, say });
     await this.picture.open();
     if (!this.box.isConnected) return;
     this.picture.allow();
-    await this.picture.show?.();
-    if (!scene.todo && !this.reason.firstChild) done(undefined, 0);
+    if (this.showsResult) await this.picture.show?.();
+    // Nothing moves while the reader reads, but the reader's own actions are played.
+    if (this.picture.player) this.picture.player.still = calm();
+    this.lab.hidden = !this.picture.lab?.();
+    this.box.dataset.opened = '';
   }
 }
 
@@ -111,39 +140,30 @@ async function openAll(figures, printer) {
   put(printer, { text: 'Print', disabled: false });
 }
 
-/** @param {Figure} figure */
-function withText(figure) {
-  const { part } = figure;
-  const caption = h(
-    'figcaption',
-    {},
-    h('b', { text: `Figure ${part.number}.${part.part}` }),
-    h('a', { class: 'quiet', href: part.address, text: 'Try it' }),
-    h('a', { class: 'quiet', href: figureAddress(part), text: 'Alone' }),
-    labLink(() => figure.picture?.lab() ?? '#sim'),
+/** @param {Figure} figure @param {number} number @param {string} text */
+function withCaption({ part, box, note, lab }, number, text) {
+  const caption = h('figcaption', {}, h('b', {}, `Figure ${number}. `), ...inline(text));
+  const links = h(
+    'p',
+    { class: 'figure-links' },
+    h('a', { class: 'quiet', href: part.address, text: 'As an exercise' }),
+    h('a', { class: 'quiet', href: figureAddress(part), text: 'Enlarge' }),
+    lab,
   );
-  return [
-    part.scene.title && h('h3', { text: part.scene.title }),
-    paragraph(part.scene.text),
-    h('figure', {}, figure.box, figure.note, caption),
-    figure.reason,
-  ];
+  return h('figure', {}, caption, box, note, links);
 }
 
-/** @param {string} name @param {string} title @param {import('../shell/dom.js').Child[]} children */
-function sectionOf(name, title, ...children) {
-  return h('section', { 'data-section': name }, h('h2', { tabindex: -1, text: title }), ...children);
-}
-
-/** Returns a link that scrolls to a section, and keeps the figures as they are. @param {any} section */
-function linkTo(section) {
-  const href = `#chapter/${section.dataset.section}`;
-  const onclick = (/** @type {MouseEvent} */ e) => {
-    if (e.ctrlKey || e.metaKey) return;
-    e.preventDefault();
-    history.pushState(null, '', href);
-    section.scrollIntoView();
-    section.firstChild.focus({ preventScroll: true });
+/**
+ * Returns folded source code, which is loaded when the reader unfolds it.
+ * @param {string} name @param {string} title @param {Notices} notices
+ */
+function quotation(name, title, { complain }) {
+  const body = h('div');
+  const load = async () => {
+    /** @type {{name:string, file:string, code:string}[]} */ const all = await request('/api/excerpts');
+    const own = all.filter((one) => one.name === name);
+    body.replaceChildren(...own.flatMap((one) => [h('p', {}, one.file), code(one.code, /(\/\/.*)/)]));
   };
-  return h('a', { href, onclick, text: section.firstChild.textContent });
+  const ontoggle = () => body.firstChild || load().catch((error) => complain(error.message));
+  return h('details', { ontoggle }, h('summary', {}, h('b', {}, 'In the code: '), ...inline(title)), body);
 }

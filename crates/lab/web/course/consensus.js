@@ -2,13 +2,16 @@
 /** Steps 5 to 7: how nodes agree on a leader and on a log. Scripts name times in the run's own seconds. */
 
 import { lessonOf } from '../data/lessons.js';
-import { THREE_NODES, threeNodes, withProtocol } from '../data/script.js';
+import { THREE_NODES, TIMEOUTS_ONLY, silentCrash, threeNodes, withProtocol } from '../data/script.js';
 import { leaderOf, view } from '../data/view.js';
 import { election, why } from '../sim/story.js';
 import { Narration } from './captions.js';
 import { elected } from './landing.js';
 import { PAUSED_HOLDER } from './lock.js';
+import { MAJORITY } from './majority.js';
+import { ORDERING } from './ordering.js';
 import { run } from './pictures.js';
+import { RESTRICTION } from './protocols.js';
 
 /** @typedef {import('./course.js').Step} Step @typedef {import('./course.js').Scene} Scene */
 /** @typedef {import('../data/trace.js').Trace} Trace */
@@ -19,7 +22,7 @@ import { run } from './pictures.js';
 /** @type {NonNullable<import('./run.js').Plan['click']>} */
 function crashLeader(id, v) {
   if (id !== leaderOf(v)?.id) return `${id} does not lead. Click ${leaderOf(v)?.id}.`;
-  return { label: `crash ${id}`, line: `crash ${id}` };
+  return { label: `crash ${id}`, line: silentCrash(id).join('; ') };
 }
 
 /**
@@ -30,7 +33,18 @@ function sentAfter(trace, t, name) {
   return trace.events().filter((e) => e.k === 'send' && e.name === name && e.t >= t);
 }
 
-const ONE_LEFT = `${THREE_NODES}at 1.500s crash n1\n`;
+/** Returns lines of a script. @param {string} time @param {string[]} actions */
+const at = (time, actions) => actions.map((action) => `at ${time} ${action}\n`).join('');
+
+const BOTH_TIME_OUT = ['timeout n2', 'timeout n3'];
+const SPLIT_VOTE = `${THREE_NODES}detect 10s
+at 1.2s latency 5ms
+${at('1.3s', silentCrash('n1'))}${at('1.66s', BOTH_TIME_OUT)}`;
+
+/** Returns the votes that were refused. @param {Trace} trace */
+function refusals(trace) {
+  return sentAfter(trace, 1.3e9, 'Vote').filter((e) => /refused/.test(e.detail));
+}
 
 /** @type {Step} */
 export const ELECTION = {
@@ -47,42 +61,64 @@ export const ELECTION = {
       right: (trace) => election(trace, Infinity)?.winner ?? 'nobody',
       todo: 'Click the leader to crash it.',
       picture: run({
-        script: THREE_NODES,
+        script: TIMEOUTS_ONLY,
         from: 1.3,
         at: 1.52,
         topics: ['heartbeats', 'election'],
         click: crashLeader,
         until: elected,
       }),
-      why: (trace) => [
-        'n1 crashed, and its connections closed. Synod takes that as a hint, and shortens the timeouts.',
-        ...why(trace, election(trace, Infinity)),
-      ],
+      holds: (trace, t) => new Set(sentAfter(trace, t, 'RequestPreVote').map((e) => e.from)).size === 1,
+      why: (trace) => why(trace, election(trace, Infinity)),
     },
     {
       title: 'Two crashes',
-      text: 'n1 is down, and one of the other two leads. The cluster has no node to spare.',
-      ask: 'Now the new leader crashes too. What does the last node do?',
-      answers: ['It becomes leader', 'It stops', 'It tries, without success'],
+      text: 'n1 is down, and n2 is asking for votes. The cluster has no node to spare.',
+      ask: 'n3 crashes before it can vote. What becomes of n2?',
+      answers: ['It leads, as the only node left', 'It shuts down', 'It cannot win'],
       right: 2,
-      todo: 'Click the new leader to crash it.',
+      todo: 'Click n3 to crash it.',
       picture: run({
-        script: ONE_LEFT,
-        from: 2.3,
-        at: 2.4,
+        script: TIMEOUTS_ONLY + at('1.52s', silentCrash('n1')),
+        from: 2.1,
+        at: 2.28,
         topics: ['election'],
-        click: crashLeader,
-        // Each attempt asks two nodes. The picture ends with the second attempt.
-        until: (trace, t) => sentAfter(trace, t, 'RequestPreVote')[2]?.t ?? null,
+        click: (id) => (id === 'n3' ? { label: 'crash n3', line: 'crash n3' } : 'Click n3.'),
+        until: (_, t) => t + 0.3e9,
       }),
-      holds: (trace, t) => elected(trace, t) === null && sentAfter(trace, t, 'RequestVote').length === 0,
+      holds: (trace, t) => elected(trace, t) === null && view(trace, t).nodes[1].voted === 'n2',
       why: () => [
-        `A leader needs the votes of a **majority**: two of three. After a second crash, the last node never
-          gets them, however long it tries.`,
-        `Each node votes once in a term, and any two majorities share a node. This prevents two leaders in one
-          term, even if the others are only cut off.`,
-        `The node first asks if it could win (**pre-vote**). Safety does not depend on that. It only keeps a
-          lone node from raising its term, and from disturbing a leader later.`,
+        `A leader needs the votes of a **majority** of all nodes, not just of those that answer. n2 cannot
+          tell whether the others have crashed, or are cut off from it and have elected a leader of their
+          own.`,
+      ],
+    },
+    MAJORITY,
+    {
+      title: 'A split vote',
+      text: `n1 has crashed, and the timeouts of n2 and n3 expire together. Each votes for itself, so neither
+        can win this term: a **split vote**.`,
+      ask: 'What keeps this from happening in every term?',
+      answers: ['Longer timeouts', 'Random timeouts', 'A second vote for each node'],
+      right: 1,
+      todo: 'Try equal timeouts, and then random ones.',
+      picture: run({
+        script: SPLIT_VOTE,
+        from: 1.66,
+        at: 1.68,
+        topics: ['election'],
+        verbs: () => [
+          { label: 'Equal timeouts', script: SPLIT_VOTE + at('2.4s', BOTH_TIME_OUT) },
+          { label: 'Random timeouts' },
+        ],
+        until: (trace, t) => refusals(trace)[2]?.t ?? elected(trace, t),
+      }),
+      holds: (trace) => refusals(trace).length === trace.header.script.match(/timeout/g)?.length,
+      why: (trace) => [
+        refusals(trace).length > 2
+          ? 'With equal timeouts, the next term splits in the same way, and so would every later one.'
+          : 'With random timeouts, one node asked for votes before the other had become a candidate again.',
+        'Raft draws a new timeout for each attempt, so a long series of split votes is very unlikely.',
       ],
     },
     ...PAUSED_HOLDER,
@@ -94,7 +130,9 @@ export const ELECTION = {
 
 /* 6: log replication */
 
+/** The slow clock keeps n1 from stepping down by itself, which the paper's leader never does. */
 const OLD_LEADER = `${THREE_NODES.replace('for 4s', 'for 5s')}at 1.300s isolate n1
+at 1.300s clock n1 rate 0.1
 at 1.400s put x 9 on n1
 at 2.400s put x 2 on n2
 `;
@@ -193,6 +231,7 @@ export const REPLICATION = {
       ask: 'The network heals. Which entry ends up at index 3 of n1’s log?',
       answers: ['Its own x = 9', 'Both, merged', 'The new leader’s no-op'],
       right: 2,
+      shows: /drops x = 9/,
       todo: 'Press “Heal the network”.',
       picture: run({
         script: OLD_LEADER,
@@ -218,6 +257,7 @@ export const REPLICATION = {
           leader, which appends it as entry 5.`,
       ],
     },
+    ...ORDERING,
   ],
   cost: 'Each write takes one round trip to a majority, and a disk sync there.',
   uses: 'Replicated databases and configuration stores: etcd, Consul, CockroachDB, TiKV.',
@@ -259,6 +299,7 @@ function withoutRule({ breaks, end, ...plan }, { why, holds, ...words }) {
     trace.header.verdict.violations.find((/** @type {any} */ one) => breaks.test(one.promise));
   return {
     ...words,
+    shows: /Broken: /,
     todo: 'Continue without the rule. Then run the same faults with it.',
     picture: run({
       ...plan,
@@ -355,6 +396,7 @@ export const RULES = {
         ],
       },
     ),
+    RESTRICTION,
   ],
   cost: 'The rules cost one disk sync for each vote and each batch of entries.',
   uses: 'Every implementation of Raft needs them. Synod’s tests remove each, and expect the failure.',

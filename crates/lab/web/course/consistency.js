@@ -2,7 +2,7 @@
 /** Steps 1 to 3: what readers of several copies see. Scripts name times in the run's own seconds. */
 
 import { EXAMPLES, SECOND } from '../data/histories.js';
-import { THREE_NODES } from '../data/script.js';
+import { TIMEOUTS_ONLY, silentCrash } from '../data/script.js';
 import { leaderOf, view } from '../data/view.js';
 import { duration } from '../data/words.js';
 import { Agreement, OUTCOMES } from './agreement.js';
@@ -45,11 +45,13 @@ function arrival(trace) {
 /** Returns three ways in which the heartbeats of n1 fail to arrive. @param {import('./run.js').View} v */
 function silences(v) {
   // Later messages on the same connection wait behind a delayed one.
-  const delays = v.messages.filter((m) => m.from === 'n1').map((m) => `delay m${m.m} 900ms`);
+  const delays = v.messages.filter((m) => m.from === 'n1').map((m) => `delay m${m.m} 1500ms`);
+  // Unlike the paper's leader, n1 would soon step down by itself.
+  const keepsLeading = 'clock n1 rate 0.2';
   return [
-    { label: 'Split the network', line: 'isolate n1' },
-    { label: 'Delay messages', line: delays.join('; ') },
-    { label: 'Crash n1', line: 'crash n1' },
+    { label: 'Split the network', line: `isolate n1; ${keepsLeading}` },
+    { label: 'Delay messages', line: [...delays, keepsLeading].join('; ') },
+    { label: 'Crash n1', line: silentCrash('n1').join('; ') },
   ];
 }
 
@@ -108,8 +110,7 @@ export const CONSENSUS = {
       right: 2,
       todo: 'Try the three faults, and watch n2 and n3.',
       picture: run({
-        // The nodes get no notice of a cut link.
-        script: `${THREE_NODES}detect 10s\n`,
+        script: TIMEOUTS_ONLY,
         from: 1.08,
         at: 1.235,
         topics: ['heartbeats', 'election'],
@@ -146,10 +147,11 @@ export const LINEARIZABLE = {
       every later read returns it, or something newer.`,
   scenes: [
     {
+      title: 'A stale read',
       text: `Each bar is an operation, from the request to the answer. Client 1 writes x = 1; clients 2 and
         3 read x.`,
-      ask: 'Client 3 gets no value. Can this store be linearizable?',
-      answers: ['Yes', 'No'],
+      ask: 'May a linearizable store give client 3 no value?',
+      answers: ['Yes, at any time', 'Only if the read begins before the write ends', 'Never'],
       right: 1,
       todo: `Drag client 3’s read to the left until the checker accepts it. With keys: Shift and ← move its
         beginning.`,
@@ -200,6 +202,7 @@ export const WEAKER = {
       ask: 'May client 2 read “no value” again after that?',
       answers: ['No', 'Yes, it may be late'],
       right: 0,
+      shows: /Not sequential/,
       todo: 'Add that read, and let the checker decide.',
       picture: history({
         held: example('late'),

@@ -1,7 +1,7 @@
 // @ts-check
 /**
  * The course: a landing view, eleven steps and some challenges. The same scenes appear in three forms: with
- * a question (`#learn/6/2`), in one scrolling page (`#chapter`), and as a picture alone (`#figure/6/2`).
+ * a question (`#learn/6/2`), in the essay (`#chapter`), and as a picture alone (`#figure/6/2`).
  */
 
 import { byId } from '../shell/dom.js';
@@ -16,7 +16,8 @@ import { Exercise } from './exercise.js';
  * @property {() => void} allow lets the reader act
  * @property {() => void|Promise<void>} [show] performs the reader's action, where no question is asked
  * @property {() => void} stop
- * @property {() => string} lab address of the same run in the lab
+ * @property {() => string|undefined} [lab] address of the same run in the lab, if the lab can show it
+ * @property {import('../shell/player.js').Player} [player]
  */
 /**
  * The functions of a scene get the values that its picture has passed to `done`.
@@ -32,10 +33,12 @@ import { Exercise } from './exercise.js';
  * @property {boolean} [flow] the picture is as high as its content
  * @property {(run:any, t:any) => string[]} why
  * @property {(run:any, t:any) => boolean} [holds] true if the scene's fixed sentences describe this run
+ * @property {RegExp} [shows] the caption, verdict or balances of the frames that the answer describes. Beside
+ *   other frames, the answer is not marked
  * @property {(box:HTMLElement, does:import('./run.js').Does) => Picture} picture
  */
 /** @typedef {{title:string, words:string, scenes:Scene[], cost?:string, uses?:string}} Step */
-/** @typedef {{opened:Promise<unknown>, stop:() => void}} Shown */
+/** @typedef {{opened:Promise<unknown>, stop:() => void, scrollTo?:(section:string) => void}} Shown */
 /** @typedef {Pick<import('./run.js').Does, 'complain'|'tip'>} Notices */
 
 /** The control that each key activates. @type {Record<string, string>} */
@@ -60,6 +63,8 @@ export class Course {
   open(place) {
     const { box } = this,
       isFirst = box.dataset.kind === undefined;
+    // A link within the essay keeps the figures as they are.
+    if (place.kind === 'chapter' && this.shown?.scrollTo) return this.shown.scrollTo(place.section);
     this.close();
     box.dataset.kind = place.kind;
     // On a phone the window scrolls, otherwise the box.

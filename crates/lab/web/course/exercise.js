@@ -8,9 +8,12 @@ import { calm, h, put, update } from '../shell/dom.js';
 import { glossary } from './glossary.js';
 import { PARTS, figureAddress, firstParts, partsIn } from './places.js';
 import { progress, saveProgress } from './progress.js';
-import { costs, drawPicture, figureBox, labLink, paragraph, reasons } from './scene.js';
+import { check, costs, drawPicture, figureBox, labLink, paragraph, showsAnswer } from './scene.js';
 
 /** @typedef {import('./places.js').Part} Part */
+
+const OTHER_FRAME = `The picture is not showing the case in the question. Play that case to its end to check
+  your answer.`;
 
 export class Exercise {
   /** @param {HTMLElement} box @param {Part} part @param {import('./course.js').Notices} notices */
@@ -19,6 +22,8 @@ export class Exercise {
     this.box = box;
     this.part = part;
     /** @type {string|null} */ this.guess = null;
+    /** The right answer, once the run is explained. @type {string|undefined} */ this.right = undefined;
+    this.verdict = h('p', { key: 'verdict' });
     this.figure = figureBox(scene);
     this.reason = h('section', { class: 'reason', hidden: true, 'aria-live': 'polite' });
     this.todo = h('p', { class: 'todo', role: 'status', hidden: true });
@@ -29,17 +34,23 @@ export class Exercise {
     const answers = h('div', { class: 'answers', role: 'group', 'aria-label': 'Answers' }, ...this.answers),
       question = scene.ask && h('div', { class: 'question' }, h('h2', { text: scene.ask }), answers),
       words = h('div', { class: 'step-words' }, question, this.todo, hints(scene.hints), this.reason),
-      lab = labLink(() => this.picture.lab());
+      lab = labLink(() => this.picture);
     box.replaceChildren(h('article', { class: 'step' }, head(part), this.figure, words), foot(part, lab));
     box.dataset.state = 'ask';
     saveProgress(part.address, false);
+    /** @type {import('./course.js').Picture} */
     this.picture = drawPicture(scene, this.figure, {
       ...notices,
       still: calm(),
+      begin: () => this.#withdraw(),
       done: (run, t) => this.#explain(run, t),
       say: (text) => put(this.todo, { text, hidden: !text }),
     });
-    this.opened = Promise.resolve(this.picture.open());
+    this.opened = Promise.resolve(this.picture.open()).then(() =>
+      put(lab, { hidden: !this.picture.lab?.() }),
+    );
+    if (scene.shows)
+      new MutationObserver(() => this.#mark()).observe(this.figure, { subtree: true, childList: true });
     if (!question) this.#act();
     else if (scene.free) this.picture.allow();
   }
@@ -68,32 +79,54 @@ export class Exercise {
 
   /** @param {unknown} run @param {unknown} t */
   #explain(run, t) {
-    const { scene, step, address, kind } = this.part,
+    const { scene, step, address } = this.part,
       { guess } = this;
     // An answer of the simulator can arrive after the reader has left.
     if (!this.figure.isConnected || (scene.ask && guess === null)) return;
-    const right = typeof scene.right === 'function' ? scene.right(run) : scene.answers?.[scene.right ?? 0],
-      isWrong = guess !== null && guess !== right,
-      praise = guess === null ? kind === 'challenge' && 'You have reached the goal.' : 'That is right.',
-      text = isWrong ? `Not quite. The answer is “${right}”.` : praise;
-    for (const button of this.answers) {
-      const own = button.textContent;
-      put(button, { 'data-mark': own === right ? 'right' : own === guess && 'wrong' });
-    }
+    check(scene, run, t);
+    this.right = typeof scene.right === 'function' ? scene.right(run) : scene.answers?.[scene.right ?? 0];
     update(
       this.reason,
-      text && h('p', { class: `guess ${isWrong ? 'wrong' : 'right'}`, text }),
-      ...reasons(scene, run, t),
+      this.verdict,
+      ...scene.why(run, t).map(paragraph),
       scene === step.scenes.at(-1) && costs(step),
     );
     put(this.todo, { hidden: true });
-    if (!this.reason.hidden) return;
+    if (!this.reason.hidden) return this.#mark();
     this.reason.hidden = false;
     this.box.dataset.state = 'why';
+    this.#mark();
     saveProgress(address, true);
     // Below the picture, the whole reason would push the result off the screen.
     const isBeside = this.reason.getBoundingClientRect().right < this.figure.getBoundingClientRect().left;
-    reveal(isBeside ? this.reason : this.reason.firstChild);
+    reveal(isBeside ? this.reason : this.reason.querySelector('p:not([hidden])'));
+  }
+
+  /** Judges the prediction, but only beside a frame that shows the answer. */
+  #mark() {
+    const { guess, right } = this,
+      { scene, kind } = this.part,
+      isShown = !this.reason.hidden && showsAnswer(scene, this.figure),
+      isWrong = guess !== null && guess !== right,
+      praise = guess === null ? (kind === 'challenge' ? 'You have reached the goal.' : '') : 'That is right.',
+      text = !isShown ? OTHER_FRAME : isWrong ? `Not quite. The answer is “${right}”.` : praise;
+    for (const button of this.answers) {
+      const own = button.textContent;
+      put(button, { 'data-mark': isShown && (own === right ? 'right' : own === guess && 'wrong') });
+    }
+    put(this.verdict, {
+      text,
+      hidden: !text,
+      class: isShown ? `guess ${isWrong ? 'wrong' : 'right'}` : 'quiet-text',
+    });
+  }
+
+  /** Removes the explanation of a run that is no longer on screen. */
+  #withdraw() {
+    if (this.reason.hidden) return;
+    this.reason.hidden = true;
+    this.#mark();
+    this.#act();
   }
 }
 
@@ -175,7 +208,7 @@ function showContents(dialog, here) {
     h(
       'div',
       { class: 'contents-head' },
-      h('a', { href: '#chapter', text: 'Read as one page' }),
+      h('a', { href: '#chapter', text: 'Read the essay' }),
       here.kind === 'step' && h('a', { href: figureAddress(here), text: 'This figure alone' }),
       h('button', { type: 'button', class: 'soft', text: 'Close', onclick: () => dialog.close() }),
     ),

@@ -16,7 +16,6 @@ import { h, put } from '../shell/dom.js';
  * @property {{yes?:string, no?:string}} [says] the verdicts in the words of the example
  * @property {{label:string, change:(held:Held) => void}} [verb] a button that changes the history; without
  *   one, the bars can be dragged
- * @property {{labels:string[], run:(on:boolean[]) => Held}} [switches] buttons that select the history
  */
 
 /** Least length of an operation. */
@@ -39,11 +38,6 @@ export class History {
     put(this.verb, { text: plan.verb?.label, hidden: !plan.verb });
     this.isChanged = false;
     this.box = h('div', { class: 'history' }, this.verdict, bars, this.verb);
-    this.switches = (plan.switches?.labels ?? []).map((text, at) => {
-      const looks = { type: 'button', class: 'verb', 'data-switch': String(at), 'aria-pressed': 'false' };
-      return h('button', { ...looks, text, disabled: true, onclick: () => this.#toggle([at]) });
-    });
-    if (plan.switches) this.box.append(h('div', { class: 'verb-list' }, ...this.switches));
     box.replaceChildren(this.box);
     const doesBars = {
       move: (/** @type {number} */ id, /** @type {number} */ start, /** @type {number|null} */ end) =>
@@ -63,28 +57,16 @@ export class History {
 
   allow() {
     this.allowed = true;
-    for (const button of [this.verb, ...this.switches]) put(button, { disabled: false });
+    put(this.verb, { disabled: false });
     this.draw();
   }
 
   async show() {
     if (this.plan.verb) await this.#change();
-    else if (this.plan.switches) await this.#toggle([...this.switches.keys()]);
     else this.does.done(this.finding, 0);
   }
 
   stop() {}
-
-  /** @param {number[]} places */
-  async #toggle(places) {
-    const on = this.switches.map((button, at) => (button.ariaPressed === 'true') !== places.includes(at));
-    this.switches.forEach((button, at) => put(button, { 'aria-pressed': String(on[at]) }));
-    this.held = this.plan.switches?.run(on) ?? this.held;
-    this.isChanged = true;
-    this.finding = null;
-    this.draw();
-    await this.#judge();
-  }
 
   /** Makes the change of the button, or takes it back. */
   async #change() {
@@ -138,7 +120,7 @@ export class History {
         own: finding?.operations ?? [],
         links: finding?.because ?? [],
       },
-      this.allowed && !verb && !this.plan.switches,
+      this.allowed && !verb,
     );
     put(this.verdict, {
       class: `course-verdict ${isOpen ? '' : holds ? 'good' : 'bad'}`,

@@ -57,15 +57,19 @@ function draw(box, { complain, tip }) {
       h('h1', { tabindex: -1, text: title }),
       place,
       todo,
-      h('a', {
-        class: 'landing-start',
-        href: last || '#learn/1',
-        text: `${last ? 'Continue' : 'Start'} the course`,
-      }),
+      h(
+        'p',
+        { class: 'landing-ways' },
+        h('a', { class: 'landing-read', href: '#chapter', text: 'Read the essay' }),
+        h('a', {
+          class: 'landing-start',
+          href: last || '#learn/1',
+          text: `${last ? 'Continue' : 'Take'} the course`,
+        }),
+      ),
       h(
         'p',
         { class: 'landing-more' },
-        h('a', { href: '#chapter', text: 'Read as one page' }),
         h('a', { href: '#sim', text: 'Open the lab' }),
         h('a', { href: '#verdicts', text: 'Check a history' }),
       ),

@@ -107,7 +107,7 @@ export const PAUSED_HOLDER = [
     picture: deposits(false),
     holds: ({ run }) => lostAt(run) === 50,
     why: () => [
-      `Ben’s $50 are lost, although the lock never had two holders. A paused process notices nothing, so Ann
+      `Ben’s $50 is lost, although the lock never had two holders. A paused process notices nothing, so Ann
         wrote without the lock.`,
       `A longer lease only needs a longer pause. A check before the write does not help either: the pause can
         come between the two.`,

@@ -4,6 +4,7 @@
 import { ballots } from '../compare/ballots.js';
 import { elections } from '../compare/elections.js';
 import { Stepper } from '../drawings/stepper.js';
+import { omissionNote } from '../shell/notices.js';
 import { Protocols } from './tables.js';
 
 /** @typedef {import('./course.js').Scene} Scene */
@@ -42,12 +43,15 @@ function paxos(common, ...choices) {
 /** @param {...string} protocols @returns {Scene['picture']} */
 function crash(...protocols) {
   const choices = [{ id: 'play', label: 'Crash n1', load: () => elections(protocols) }];
-  return (box, does) => new Stepper(box, { choices }, does);
+  return (box, does) =>
+    new Stepper(box, { choices, note: protocols.join() === 'zab' ? undefined : omissionNote() }, does);
 }
 
 /** Lists the new leaders, each with the message that brought x=1 to n2. @param {Elections} elections */
 function results({ runs }) {
-  return runs.map((run) => run.isKept && run.lagging === 'n2' && `${run.winner} ${run.carrier?.name}`).join();
+  return runs
+    .map((run) => run.isKept && run.lagging === 'n2' && `${run.winner} ${run.carrier?.name ?? 'none'}`)
+    .join();
 }
 
 /** @type {Scene[]} */
@@ -94,6 +98,7 @@ const SINGLE_DECREE = [
     ask: 'What if both always retry at once, with a higher ballot?',
     answers: ['Two values are chosen', 'Perhaps no value is ever chosen', 'The first proposer wins'],
     right: 1,
+    shows: /^(?!.*is chosen)/,
     todo: 'Choose what n3 does next. Try both.',
     picture: paxos(5, ['n3 retries at once', `${DUEL}\nat 115ms timeout n3`], ['n3 waits', DUEL]),
     holds: (/** @type {Ballots} */ { phases, chosen }) =>
@@ -115,16 +120,15 @@ const LOGS = [
     title: 'One crash, four protocols',
     text: `Four protocols lose their leader at the same moment. n2 lacks the committed write x=1. Time runs
       downwards, and the shaded messages are the key difference.`,
-    ask: 'Can x=1 be lost if n2 becomes the next leader?',
+    ask: 'Can x=1 be lost in the change of leader?',
     answers: ['In none of them', 'Only in Multi-Paxos', 'In all but Raft'],
     right: 0,
     todo: 'Press “Crash n1”, and follow x=1.',
     picture: crash('raft', 'multi-paxos', 'zab', 'viewstamped'),
-    holds: (run) => results(run) === 'n2 FetchedLog,n2 Promise,n3 Propose,n2 NewState',
+    holds: (run) => results(run) === 'n3 none,n2 Promise,n3 Propose,n2 NewState',
     why: () => [
       `Raft and Zab elect a node that has the write. Multi-Paxos and Viewstamped Replication can pick a node
         that lacks it, and then send it the write.`,
-      'In the Raft paper, n2 would lose to n3. Synod lets it fetch the entry and ask again.',
     ],
   },
   {
@@ -155,7 +159,6 @@ const LOGS = [
     why: () => [
       `The nodes take turns, so view 2 belongs to n2. It hears from a majority, and continues with the best
         log.`,
-      'PreViewChange is an addition of Synod, with the purpose of Raft’s pre-vote.',
     ],
   },
   {
@@ -172,11 +175,49 @@ const LOGS = [
   },
 ];
 
+/** Raft's election restriction. It belongs to the step on Raft's rules. @type {Scene} */
+export const RESTRICTION = {
+  title: 'Who may lead',
+  text: `This time all rules are in place. A node refuses to vote for a candidate whose log is behind its own,
+    and n2 lacks the committed write x=1.`,
+  ask: 'The leader crashes, and n2 is the first to ask for votes. Who wins?',
+  answers: ['n2', 'n3', 'nobody'],
+  right: 1,
+  todo: 'Press “Crash n1”.',
+  picture: crash('raft'),
+  holds: (run) => results(run) === 'n3 none' && /refused/.test(run.runs[0].exchanges[0].sends[1].detail),
+  why: () => [
+    `A committed entry is on a majority, so every majority of voters includes a node that has it. Here that is
+      n3, and n2 cannot win without its vote.`,
+  ],
+};
+
+/** @type {Scene} */
+const EXTENSIONS = {
+  title: 'What production systems add',
+  text: `In the Raft paper, a node that is cut off keeps raising its term, and deposes the leader when it
+    returns. With **pre-vote**, it first asks whether it could win. Synod also lets it fetch missing
+    entries.`,
+  ask: 'n2 lacks x=1 again. Can it become the leader now?',
+  answers: ['Yes, without x=1', 'Yes, after it has fetched x=1', 'No'],
+  right: 1,
+  todo: 'Press “Crash n1”.',
+  picture: (box, does) => {
+    const choices = [{ id: 'play', label: 'Crash n1', load: () => elections(['raft'], true) }];
+    return new Stepper(box, { choices }, does);
+  },
+  holds: (run) => results(run) === 'n2 FetchedLog',
+  why: () => [
+    `The paper’s rule still holds, because n2 gets its vote only once its log is up to date. Catching up helps
+      in a partly broken network, where n2 may be the only node that reaches a majority.`,
+  ],
+};
+
 /** @type {import('./course.js').Step} */
 export const OTHERS = {
   title: 'Paxos, Zab and Viewstamped Replication',
   words: 'Raft has older relatives. The simplest one is Paxos, which agrees on a single value.',
-  scenes: [...SINGLE_DECREE, ...LOGS],
+  scenes: [...SINGLE_DECREE, ...LOGS, EXTENSIONS],
   cost: 'All four logs need a majority. With a stable leader, a write takes one round trip.',
   uses: 'Paxos: Chubby, Spanner. Raft: etcd, Consul. Zab: ZooKeeper. Viewstamped Replication: TigerBeetle.',
 };

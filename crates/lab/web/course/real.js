@@ -4,17 +4,16 @@
 import { installation } from '../data/ask.js';
 import { request } from '../data/request.js';
 import { leaderOf, view } from '../data/view.js';
-import { epochNumber, epochWord, summary } from '../data/words.js';
+import { summary } from '../data/words.js';
 import { LiveTrace, act } from '../data/live.js';
+import { Cluster } from '../drawings/cluster.js';
 import { h, put } from '../shell/dom.js';
-import { Cluster } from './cluster.js';
 
 /** @typedef {import('./run.js').Does} Does */
 
-const COMMANDS = `# if Synod is installed
-synod demo
-# in the folder of its sources
-cargo run --release`;
+const COMMANDS = `# in the directory of Synod’s sources
+cargo install --locked --path crates/synod
+synod demo`;
 
 export class Real {
   /** @param {HTMLElement} box @param {Does} does */
@@ -57,10 +56,9 @@ export class Real {
     this.says = h('p', { class: 'playback-caption run-says', role: 'status' });
     this.live = new LiveTrace();
     this.live.connect();
-    this.cluster = new Cluster({
-      inside: (n) => `${epochWord(this.live?.header.protocol ?? '')} ${epochNumber(n.epoch)}`,
-      click: (node) => this.#click(node),
-      verb: (node) => (this.#refusal(node) ? node : `${this.#verb(node)} ${node}`),
+    this.cluster = new Cluster(h('div', { class: 'ring-box run-ring' }), {
+      node: (node) => this.#click(node),
+      nodeVerb: (node) => (this.#refusal(node) ? node : `${this.#verb(node)} ${node}`),
       tip: this.does.tip,
     });
     this.box.replaceChildren(this.says, this.cluster.box);
@@ -106,7 +104,6 @@ export class Real {
     this.shown = v;
     this.cluster?.draw(v, live.header.protocol, {
       label: (m) => (/ask|vote/.test(m.kind) ? [m.name] : undefined),
-      count: (n) => (n.up && n.votes.length ? { nodes: n.votes, what: 'votes' } : null),
     });
     put(this.says, { text: summary(v, live.header.protocol) });
     const leader = leaderOf(v),

@@ -5,18 +5,21 @@ import { lasting, nanoseconds, simAddress, withLine } from '../data/script.js';
 import { Trace } from '../data/trace.js';
 import { view } from '../data/view.js';
 import { scriptTime, summary } from '../data/words.js';
+import { Cluster } from '../drawings/cluster.js';
+import { Logs } from '../drawings/logs.js';
 import { h, put, update } from '../shell/dom.js';
 import { Player } from '../shell/player.js';
+import { omissionNote } from '../shell/notices.js';
 import { Narration } from './captions.js';
-import { Cluster } from './cluster.js';
-import { Logs } from './logs.js';
 
 /** @typedef {import('../data/view.js').View} View @typedef {import('../data/view.js').NodeView} NodeView */
 /**
  * Callbacks of a picture: `done` after an action at `t` of a run, `finish` where there is no run. If `still`
- * is true, the picture starts no animation by itself.
+ * is true, the picture starts no animation by itself. `begin` announces that another run replaces the last
+ * one.
  * @typedef {{done:(run:any, t:any) => void, finish:(score?:number) => void, say:(text:string) => void,
- *   complain:(text:string) => void, tip:(text:string|null, at?:DOMRect) => void, still:boolean}} Does
+ *   complain:(text:string) => void, tip:(text:string|null, at?:DOMRect) => void, still:boolean,
+ *   begin?:() => void}} Does
  * @typedef {{label:string, line?:string, script?:string}} Verb adds actions to the script, separated by
  *   semicolons, or replaces the script
  * @typedef {object} Plan
@@ -64,13 +67,16 @@ export class Run {
     /** Number of the latest request. The answers to earlier ones are ignored. */ this.asked = 0;
     const speed = plan.topics.includes('heartbeats') ? HEARTBEAT_SPEED : Infinity;
     this.player = new Player((t) => this.#draw(t), does.still, speed);
-    this.cluster = new Cluster({
-      inside: plan.inside ?? ((n) => `term ${n.epoch}`),
-      click: (id) => this.#click(id),
-      verb: (id) => /** @type {Verb} */ (this.#effect(id)).label ?? id,
-      tip: does.tip,
-    });
-    this.logs = plan.logs ? new Logs() : null;
+    this.cluster = new Cluster(
+      h('div', { class: 'ring-box run-ring' }),
+      {
+        node: (id) => this.#click(id),
+        nodeVerb: (id) => /** @type {Verb} */ (this.#effect(id)).label ?? id,
+        tip: does.tip,
+      },
+      plan.inside,
+    );
+    this.logs = plan.logs ? new Logs(5) : null;
     this.verbs = h('div', { class: 'verb-list run-verbs', hidden: !plan.verbs });
     const { caption, controls } = this.player,
       again = { text: '↺', title: 'Start again', 'aria-label': 'Start again', onclick: () => this.open() };
@@ -81,12 +87,14 @@ export class Run {
       caption,
       h('div', { class: 'run-body' }, this.cluster.box, this.logs?.box),
       h('div', { class: 'run-controls' }, this.verbs, controls),
+      plan.topics.includes('election') && omissionNote(),
     );
     box.replaceChildren(this.box);
   }
 
   /** Plays the first part, and stops at the interesting moment. */
   async open() {
+    this.does.begin?.();
     const { script, from, at } = this.plan,
       trace = await this.#load(script);
     if (!trace) return;
@@ -177,6 +185,7 @@ export class Run {
       added = (line?.split('; ') ?? []).map((one) => ({ t: now, line: `at ${time} ${one}` })),
       actions = [...earlier, ...added],
       whole = actions.reduce((text, action) => withLine(text, action.line), script);
+    if (!plan.anyTime) this.does.begin?.();
     const trace = await this.#load(line || plan.anyTime ? lasting(whole, now + AFTER_NS) : whole);
     if (!trace) return;
     const end = plan.until(trace, now),
@@ -220,7 +229,7 @@ export class Run {
       return h('button', { ...looks, onclick: () => this.#act(verb) }, verb.label);
     });
     update(this.verbs, ...verbs);
-    this.logs?.draw(v, run);
+    this.logs?.draw(v, run.trace.header.protocol, run.replaced);
     this.cluster.draw(v, run.trace.header.protocol, {
       // A lost message stays until the next event.
       label: (m) => (m.dying && Number(m.end) < since ? undefined : run.labels.get(m.m)),
@@ -234,11 +243,12 @@ export class Run {
 
 /**
  * Returns what a node counts towards a majority: its votes, or the acknowledgements of a leader's entry.
- * @param {NodeView} n @param {Narration} run @param {number} t @returns {import('./cluster.js').Count|null}
+ * @param {NodeView} n @param {Narration} run @param {number} t
+ * @returns {import('../drawings/cluster.js').Count|null}
  */
 function countOf(n, run, t) {
   if (!n.up || !/leader|candidate/.test(n.role)) return null;
-  if (n.pre) return { nodes: n.granted, what: 'willing' };
+  if (n.pre) return null;
   const index = Math.min(n.last, n.committed + 1),
     entry = n.log.find(([at]) => at === index)?.[2] ?? 'no-op',
     isNew = run.votes.some((vote) => vote.to === n.id && vote.t === t);

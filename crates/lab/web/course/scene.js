@@ -1,7 +1,7 @@
 // @ts-check
-/** The pieces of a scene that exercises and the chapter share: its picture, its reason and its text. */
+/** The pieces of a scene that exercises and the essay share: its picture, its checks and its text. */
 
-import { h } from '../shell/dom.js';
+import { h, put } from '../shell/dom.js';
 import { definition } from './glossary.js';
 
 /** @typedef {import('./course.js').Scene} Scene */
@@ -20,19 +20,30 @@ export function drawPicture(scene, box, does) {
 }
 
 /**
- * Returns the paragraphs that explain a run. Reports an error if the run contradicts the scene's words: that
- * fails every browser test which plays the scene.
+ * Reports an error if a run contradicts the scene's words. That fails every browser test which plays the
+ * scene.
  * @param {Scene} scene @param {unknown} run @param {unknown} t
  */
-export function reasons(scene, run, t) {
+export function check(scene, run, t) {
   if (scene.holds && !scene.holds(run, t))
     reportError(new Error(`The run contradicts the scene “${scene.title ?? scene.text}”.`));
-  return scene.why(run, t).map(paragraph);
 }
 
-/** Returns a link that names the picture's run as it is when the link is used. @param {() => string} lab */
-export function labLink(lab) {
-  const refresh = () => link.setAttribute('href', lab()),
+/**
+ * True if the frame on screen is one that the scene's answer describes.
+ * @param {Scene} scene @param {HTMLElement} box
+ */
+export function showsAnswer({ shows }, box) {
+  const parts = box.querySelectorAll('.playback-caption, .course-verdict, [data-balance]');
+  return !shows || shows.test([...parts].map((part) => part.textContent).join(' '));
+}
+
+/**
+ * Returns a link that names the picture's run as it is when the link is used.
+ * @param {() => import('./course.js').Picture|null} picture @returns {HTMLElement}
+ */
+export function labLink(picture) {
+  const refresh = () => link.setAttribute('href', picture()?.lab?.() ?? '#sim'),
     events = { onpointerdown: refresh, onfocus: refresh, onclick: refresh },
     link = h('a', { class: 'quiet', href: '#sim', 'data-lab': '', text: 'Open in the lab', ...events });
   return link;
@@ -47,9 +58,19 @@ export function costs({ cost, uses }) {
 
 /** Returns a paragraph. In its text, `**` marks a term. @param {string} text */
 export function paragraph(text) {
-  const term = (/** @type {string} */ name) => h('strong', { text: name, title: definition(name) });
-  // A line does not break within an equation.
-  const plain = (/** @type {string} */ words) =>
-    words.split(/(\w+\s+=\s+\w+)/).map((part, i) => (i % 2 ? h('span', { class: 'equation' }, part) : part));
-  return h('p', {}, ...text.split('**').flatMap((part, i) => (i % 2 ? term(part) : plain(part))));
+  return h('p', {}, ...text.split('**').flatMap((part, i) => (i % 2 ? term(part) : withEquations(part))));
+}
+
+/** Returns a term, with its definition as a tooltip. @param {(Node|string)[]} name */
+export function term(...name) {
+  const el = h('strong', {}, ...name);
+  put(el, { title: definition(el.textContent) });
+  return el;
+}
+
+/** Marks the equations in a text, so that no line breaks within one. @param {string} text */
+export function withEquations(text) {
+  return text
+    .split(/(\w+\s+=\s+\w+)/)
+    .map((part, i) => (i % 2 ? h('span', { class: 'equation' }, part) : part));
 }

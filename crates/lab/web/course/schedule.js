@@ -40,8 +40,4 @@ export class Schedule {
   stop() {
     this.game.stop();
   }
-
-  lab() {
-    return this.game.lab();
-  }
 }

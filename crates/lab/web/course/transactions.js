@@ -3,7 +3,8 @@
 
 import { duration } from '../data/words.js';
 import { Stepper } from '../drawings/stepper.js';
-import { transfer } from './bank.js';
+import { h } from '../shell/dom.js';
+import { OMITTED, transfer } from './bank.js';
 import { Costs } from './tables.js';
 import { COMMIT_WAIT } from './timestamps.js';
 
@@ -28,7 +29,12 @@ function runs(plan, ...choices) {
     load: async () => ({ ...(await transfer({ ...plan, ...choice.with })), choice }),
   }));
   return {
-    picture: (box, does) => new Stepper(box, { choices: buttons }, does),
+    picture: (box, does) =>
+      new Stepper(
+        box,
+        { choices: buttons, note: plan.isBrief && h('p', { class: 'omission-note' }, OMITTED) },
+        does,
+      ),
     why: (run) => run.choice.why(run),
     holds: (run) => run.choice.ends.test(run.outcome.says),
   };
@@ -39,15 +45,16 @@ const NO_PROTOCOL = {
   title: 'No protocol',
   text: `A client moves $100 in two steps: a **debit** of account A at bank 1, then a **credit** of account B
     at bank 2. The sum should stay $200.`,
-  ask: 'The debit is done. Bank 2 refuses the credit. Where are the $100?',
+  ask: 'The debit is done. Bank 2 refuses the credit. Where is the $100?',
   answers: ['Back at bank 1', 'At bank 2', 'Nowhere'],
   right: 2,
+  shows: /is lost/,
   todo: 'Press “Send the credit”.',
   ...runs(
     { protocol: 'none', refused: true, pause: 85, end: 170 },
     {
       label: 'Send the credit',
-      ends: /^\$100 are lost/,
+      ends: /^\$100 is lost/,
       why: () => ['Bank 2 refuses its half. Nobody tells bank 1 to undo the debit, so the money is gone.'],
     },
   ),
@@ -61,6 +68,7 @@ const TWO_PHASES = {
   ask: 'Suppose that bank 1 votes yes, and bank 2 votes no. What happens to A?',
   answers: ['It keeps its $100', 'It is debited', 'It is debited, then refunded'],
   right: 0,
+  shows: /no money moved.*A \$100/,
   todo: 'Choose the vote of bank 2. Try both.',
   ...runs(
     { protocol: '2pc', pause: 40, end: 170 },
@@ -69,8 +77,8 @@ const TWO_PHASES = {
       ends: /^Transferred/,
       why: ({ outcome }) => [
         'Both vote yes, so the coordinator decides to commit. After a single no, no balance would change.',
-        `The accounts were locked for ${duration(outcome.locked)}. A reader waits, and never sees half of a
-          transfer.`,
+        `The accounts were locked for ${duration(outcome.locked)}. A reader who locks both never
+          sees half of a transfer.`,
       ],
     },
     {
@@ -92,6 +100,7 @@ const BLOCKING = {
   ask: 'What can the banks do without it?',
   answers: ['Commit, both voted yes', 'Only wait', 'Abort, to be safe'],
   right: 1,
+  shows: /Blocked/,
   todo: 'Crash the coordinator.',
   ...runs(
     { protocol: '2pc', faults: [CRASH], pause: 85, end: 800 },
@@ -120,6 +129,7 @@ const THREE_PHASES = {
   ask: 'What do the banks do now?',
   answers: ['They finish without it', 'They wait for it'],
   right: 0,
+  shows: /Transferred/,
   todo: 'Press “Crash the coordinator”.',
   ...runs(
     { protocol: '3pc', faults: [CRASH], pause: 85, end: 1000 },
@@ -143,6 +153,7 @@ const PARTITION = {
   ask: 'Bank 1 gets pre-commit, and bank 2 does not. What does bank 2 do?',
   answers: ['It waits', 'It commits', 'It aborts'],
   right: 2,
+  shows: /bank 2 aborted/,
   todo: 'Press “Cut bank 2 off”. Then compare with two phases.',
   ...runs(
     { protocol: '3pc', faults: [CUT], pause: 85, end: 2000 },
@@ -150,7 +161,7 @@ const PARTITION = {
       label: 'Cut bank 2 off',
       ends: /^Bank 1 committed, but bank 2 aborted/,
       why: () => [
-        'Each side assumes that the other has crashed. Bank 1 commits, bank 2 aborts, and $100 are gone.',
+        'Each side assumes that the other has crashed. Bank 1 commits, bank 2 aborts, and $100 is gone.',
         'Two-phase commit would block here, but stay atomic. That is why three-phase commit is hardly used.',
       ],
     },
@@ -182,7 +193,7 @@ const SAGA = {
       ends: /^Compensated/,
       why: ({ outcome }) => [
         'Step 2, the credit, fails. So the coordinator compensates step 1, the debit.',
-        `For ${duration(outcome.missing)}, every reader could see that $100 were missing. A saga is not
+        `For ${duration(outcome.missing)}, every reader could see that $100 was missing. A saga is not
           isolated: it is only eventually consistent.`,
       ],
     },
@@ -199,6 +210,7 @@ const AVOID = {
   ask: 'Can this also pay C, whose account is at another bank?',
   answers: ['No', 'Yes, but more slowly'],
   right: 0,
+  shows: /no money moved/,
   todo: 'Try both payments.',
   ...runs(
     { protocol: 'avoid', pause: 20, end: 100 },
@@ -215,6 +227,36 @@ const AVOID = {
       with: { refused: true },
       ends: /no money moved/,
       why: () => ['Bank 1 has no such account, and refuses the whole transfer.', ONE_SYSTEM],
+    },
+  ),
+};
+
+/** @type {Scene} */
+const REPLICATED = {
+  title: 'A replicated coordinator',
+  text: `The coordinator now runs on three nodes, and keeps its decisions in a Raft log. Its leader crashes at
+    the moment that blocked the banks before.`,
+  ask: 'How long do the banks stay in doubt?',
+  answers: ['Until that machine is repaired', 'Until a new leader takes over', 'Not at all'],
+  right: 1,
+  shows: /Transferred/,
+  todo: 'Crash the leader. Then compare with a single coordinator.',
+  ...runs(
+    { protocol: '2pc-replicated', faults: [CRASH], pause: 85, end: 600, isBrief: true },
+    {
+      label: 'Crash the leader',
+      ends: /^Transferred/,
+      why: ({ outcome }) => [
+        `The new leader finds the decision in its log, commits that entry, and announces it. The locks are
+          released after ${duration(outcome.locked)}. Without a decision in the log, it would abort.`,
+        'Two-phase commit gives each bank a veto, and consensus keeps the decision available.',
+      ],
+    },
+    {
+      label: 'A single coordinator',
+      with: { protocol: '2pc' },
+      ends: /^Blocked: both banks/,
+      why: () => [IN_DOUBT],
     },
   ),
 };
@@ -240,7 +282,18 @@ export const TRANSFER = {
   title: 'Moving $100 between two banks',
   words: `A **distributed transaction** changes independent systems. An **atomic commit** changes all of them,
     or none. Unlike consensus, it needs the yes of every participant, not only of a majority.`,
-  scenes: [NO_PROTOCOL, TWO_PHASES, BLOCKING, THREE_PHASES, PARTITION, SAGA, AVOID, COMPARISON, COMMIT_WAIT],
+  scenes: [
+    NO_PROTOCOL,
+    TWO_PHASES,
+    BLOCKING,
+    THREE_PHASES,
+    PARTITION,
+    SAGA,
+    AVOID,
+    REPLICATED,
+    COMPARISON,
+    COMMIT_WAIT,
+  ],
   cost: `Two-phase commit blocks while its coordinator is down. A coordinator on a replicated log continues
     while a majority of its nodes run.`,
   uses: `Two-phase commit: databases with several partitions. Sagas: orders, payments and travel across

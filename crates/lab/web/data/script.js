@@ -32,6 +32,15 @@ disk 10ms
 /** Three nodes of Raft, and one write. It is the first run that a visitor sees. */
 export const THREE_NODES = `${threeNodes('raft')}at 700ms put x 1 on n1\n`;
 
+/**
+ * The same nodes, which notice faults only by their timeouts, as in the Raft paper. The slow clock keeps n3
+ * out of the next election.
+ */
+export const TIMEOUTS_ONLY = `${THREE_NODES}detect 10s\nat 1s clock n3 rate 0.6\n`;
+
+/** Returns the actions of a crash that closes no connections, like a power failure. @param {string} id */
+export const silentCrash = (id) => [`isolate ${id}`, `crash ${id}`, 'heal'];
+
 /** Returns the script with one more line. @param {string} script @param {string} line */
 export function withLine(script, line) {
   return `${script.replace(/\s+$/, '')}\n${line}\n`;
@@ -85,7 +94,7 @@ export function nanoseconds(text) {
 }
 
 /** Views that an address can open. */
-const PLACES = ['sim', 'replay', 'compare', 'matrix', 'flp', 'verdicts', 'cap', 'transfer'];
+const PLACES = ['sim', 'replay', 'compare', 'matrix', 'verdicts', 'cap', 'transfer'];
 
 /**
  * Splits an address into its view and its parameters. Chat programs change addresses: they write `&amp;` for

@@ -1,83 +1,62 @@
 // @ts-check
 /**
- * The cluster at one moment: nodes on a ring, links between them, messages in flight.
+ * The nodes of a cluster and the links between them: the bottom layer of `cluster.js`.
  *
  * Each role has its own shape: a leader has a double ring, a candidate a dashed one, a crashed node a hatch
  * and a cross, a paused one two bars. Colours only repeat this.
  */
 
 import { s, put } from '../shell/dom.js';
-import { EARLY, SINGLE, epochNumber, epochWord, roleWord } from '../data/words.js';
+import { SINGLE, epochNumber, epochWord, roleWord } from '../data/words.js';
 
-const LOG_CELLS = 6;
-/** Maximum width of the label next to a node, in pixels. */
-const SIDE_LABEL = 118;
-/** Maximum length of the text below a node's log. */
-const LOG_TEXT_MAX = 28;
-/** Below this height, labels are shorter and nodes smaller, in pixels. */
-const LOW_MAX = 340;
+/** Approximate width of a letter in a node. */
+const LETTER = 7;
 const LONG_PRESS_MS = 500;
 /** Number of rings on the page. Each has a hatch of its own, because that of a hidden ring is not drawn. */
 let rings = 0;
-/** Distance of a message's lane from its link, in pixels. */
-const LANE = 7;
 
-/** @typedef {{width:number, height:number, r:number, points:{x:number, y:number}[]}} Layout */
+/**
+ * @typedef {{width:number, height:number, r:number, points:{x:number, y:number}[]}} Layout
+ * @typedef {object} Gestures
+ * @property {(id:string) => void} node
+ * @property {(id:string) => string} nodeVerb names the effect of a click
+ * @property {(id:string, at:DOMRect) => void} [nodeMenu] without it, the gesture counts as a click
+ * @property {(id:string) => void} [select]
+ * @property {(a:string, b:string) => void} [link]
+ * @property {(a:string, b:string) => string} [linkVerb]
+ * @property {(a:string, b:string, at:DOMRect) => void} [linkMenu]
+ * @property {(text:string|null, at?:DOMRect) => void} tip
+ */
 
 export class Ring {
   /**
-   * @param {HTMLElement} box
-   * @param {{node:(id:string)=>void, nodeMenu:(id:string, at:DOMRect)=>void, select:(id:string)=>void,
-   *   link:(a:string,b:string)=>void, linkMenu:(a:string,b:string,at:DOMRect)=>void,
-   * messageMenu:(m:any, at:DOMRect)=>void, delay:(m:any, ns:number)=>void, tip:(text:string|null,
-   * at?:DOMRect)=>void,
-   *   nodeVerb:(id:string)=>string, linkVerb:(a:string,b:string)=>string}} does
-   * @param {{compact?:boolean, inside?:(n:import('../data/view.js').NodeView) => string,
-   * layout?:(count:number) => Layout}} [how] compact: without the label and the log of each node; inside:
-   * nodes contain this text, and have no label; layout: replaces the circle
+   * @param {Gestures} does
+   * @param {(n:import('../data/view.js').NodeView) => string} [inside] text in a node, instead of its term
    */
-  constructor(box, does, { compact = false, inside, layout } = {}) {
-    this.layout = layout;
-    this.compact = compact;
+  constructor(does, inside) {
     this.inside = inside;
-    this.box = box;
-    this.does = does;
-    this.svg = s('svg', {
-      class: `ring${compact ? ' compact' : ''}${inside ? ' large' : ''}`,
-      role: 'group',
-      'aria-label': 'Cluster',
-    });
+    this.does = { ...does, nodeMenu: does.nodeMenu ?? does.node };
+    this.hasMenus = !!does.nodeMenu;
+    this.svg = s('svg', { class: 'ring', role: 'group', 'aria-label': 'Cluster' });
     this.hatching = `hatching-${++rings}`;
     this.svg.append(defs(this.hatching));
     this.linkLayer = s('g', { class: 'links' });
-    this.messageLayer = s('g', { class: 'messages' });
     this.nodeLayer = s('g', { class: 'nodes' });
-    this.svg.append(this.linkLayer, this.messageLayer, this.nodeLayer);
-    box.append(this.svg);
+    this.svg.append(this.linkLayer, this.nodeLayer);
     /** @type {Map<string, any>} */ this.nodes = new Map();
     /** @type {Map<string, any>} */ this.links = new Map();
-    /** @type {Map<string, any>} */ this.messages = new Map();
     /** @type {string[]} */ this.ids = [];
-    /** @type {any} */ this.dragged = null;
     this.selected = '';
-    new ResizeObserver(() => {
-      this.#place();
-      if (this.view) this.draw(this.view, this.protocol ?? '');
-    }).observe(box);
   }
 
   /** Creates the nodes and links. @param {string[]} ids */
   #build(ids) {
     this.ids = ids;
-    for (const layer of [this.linkLayer, this.messageLayer, this.nodeLayer]) layer.replaceChildren();
+    for (const layer of [this.linkLayer, this.nodeLayer]) layer.replaceChildren();
     this.nodes.clear();
     this.links.clear();
-    this.messages.clear();
     for (const [i, a] of ids.entries()) for (const b of ids.slice(i + 1)) this.#link(a, b);
     for (const id of ids) this.#node(id);
-    // Without a size, the new nodes have no positions until the view is shown.
-    this.r = 0;
-    this.#place();
   }
 
   /** @param {string} a @param {string} b */
@@ -93,10 +72,12 @@ export class Ring {
     const rect = () => parts.g.getBoundingClientRect();
     this.#press(
       parts.hit,
-      () => this.does.link(a, b),
-      () => this.does.linkMenu(a, b, rect()),
+      () => this.does.link?.(a, b),
+      () => this.does.linkMenu?.(a, b, rect()),
     );
-    parts.hit.addEventListener('pointerenter', () => this.does.tip(this.does.linkVerb(a, b), rect()));
+    parts.hit.addEventListener('pointerenter', () =>
+      this.does.tip(this.does.linkVerb?.(a, b) ?? null, rect()),
+    );
     parts.hit.addEventListener('pointerleave', () => this.does.tip(null));
     this.linkLayer.append(parts.g);
     this.links.set(`${a}>${b}`, parts);
@@ -109,7 +90,7 @@ export class Ring {
       role: 'button',
       tabindex: this.nodes.size ? -1 : 0,
       'data-node': id,
-      'aria-haspopup': !this.inside && 'menu',
+      'aria-haspopup': this.hasMenus && 'menu',
     });
     const parts = {
       g,
@@ -125,11 +106,6 @@ export class Ring {
       bars: s('path', { class: 'bars' }),
       name: s('text', { class: 'name' }),
       epoch: s('text', { class: 'epoch' }),
-      label: s('g', { class: 'label' }),
-      role: s('text', { class: 'role' }),
-      log: s('g', { class: 'log' }),
-      more: s('text', { class: 'more' }),
-      pips: s('g', { class: 'pips' }),
       disk: s(
         'g',
         { class: 'disk' },
@@ -139,21 +115,8 @@ export class Ring {
             '7-3-3.100-3-7-3-7 1.200-7 3Z',
         }),
       ),
-      cells: /** @type {any[]} */ ([]),
-      pipList: /** @type {any[]} */ ([]),
     };
-    for (let i = 0; i < LOG_CELLS; i++) {
-      const cell = {
-        g: s('g'),
-        box: s('rect', { width: 15, height: 15, rx: 3 }),
-        text: s('text', { class: 'cell' }),
-      };
-      cell.g.append(cell.box, cell.text);
-      parts.log.append(cell.g);
-      parts.cells.push(cell);
-    }
     parts.hatch.style.fill = `url(#${this.hatching})`;
-    parts.label.append(parts.role, parts.log, parts.more);
     g.append(
       parts.halo,
       parts.track,
@@ -166,8 +129,6 @@ export class Ring {
       parts.name,
       parts.epoch,
       parts.disk,
-      parts.pips,
-      parts.label,
     );
     const rect = () => parts.disc.getBoundingClientRect();
     this.#press(
@@ -176,11 +137,11 @@ export class Ring {
       () => this.does.nodeMenu(id, rect()),
     );
     g.addEventListener('pointerenter', () => {
-      this.does.select(id);
+      this.does.select?.(id);
       this.does.tip(this.does.nodeVerb(id), rect());
     });
     g.addEventListener('pointerleave', () => this.does.tip(null));
-    g.addEventListener('focus', () => this.does.select(id));
+    g.addEventListener('focus', () => this.does.select?.(id));
     g.addEventListener('keydown', (/** @type {KeyboardEvent} */ e) => this.#key(e, id, rect));
     this.nodeLayer.append(g);
     this.nodes.set(id, parts);
@@ -228,59 +189,16 @@ export class Ring {
     });
   }
 
-  /** Computes all positions, in pixels of the box. */
-  #place() {
-    const w = this.box.clientWidth,
-      height = this.box.clientHeight;
-    if (!w || !height) return;
-    if (this.layout) return this.#placeAs(this.layout(this.ids.length));
-    this.narrow = this.compact || w < 520;
-    this.brief = this.narrow || height < LOW_MAX;
-    put(this.svg, { viewBox: `0 0 ${w} ${height}` });
-    this.r = this.compact ? 22 : this.brief ? 28 : Math.max(32, Math.min(44, height / 11));
-    const n = this.ids.length,
-      side = this.compact ? 38 : this.narrow ? 56 : this.r + 20 + SIDE_LABEL;
-    const above = this.compact ? 22 : this.brief ? 58 : 68,
-      below = this.compact ? 20 : this.brief ? 56 : 72;
-    const room = height - 2 * this.r - above - below,
-      rx = Math.min(w / 2 - side, height * 0.52);
-    // With an odd number of nodes, the lowest one is above the bottom of the circle. The radius uses that
-    // space.
-    const start = n === 2 ? Math.PI : -Math.PI / 2,
-      lowest = Math.max(...this.ids.map((_, i) => Math.sin(start + (i * 2 * Math.PI) / n)));
-    const isFlat = n < 3,
-      ry = isFlat ? 0 : room / (1 + lowest),
-      cx = w / 2,
-      cy = above + this.r + (isFlat ? room / 2 : ry);
-    for (const [i, id] of this.ids.entries()) {
-      const angle = start + (i * 2 * Math.PI) / n,
-        node = this.nodes.get(id);
-      node.x = cx + rx * Math.cos(angle);
-      node.y = cy + ry * Math.sin(angle);
-      const where =
-        this.narrow || Math.abs(Math.cos(angle)) < 0.7
-          ? Math.sin(angle) < 0.1
-            ? 'above'
-            : 'below'
-          : Math.cos(angle) > 0
-            ? 'right'
-            : 'left';
-      this.#placeNode(node, where);
-    }
-    for (const [key, link] of this.links) this.#placeLink(key, link);
-  }
-
   /** @param {Layout} layout */
-  #placeAs({ width, height, r, points }) {
+  #place({ width, height, r, points }) {
     put(this.svg, { viewBox: `0 0 ${width} ${height}` });
     this.r = r;
-    for (const [i, id] of this.ids.entries())
-      this.#placeNode(Object.assign(this.nodes.get(id), points[i]), 'below');
+    for (const [i, id] of this.ids.entries()) this.#placeNode(Object.assign(this.nodes.get(id), points[i]));
     for (const [key, link] of this.links) this.#placeLink(key, link);
   }
 
-  /** @param {any} node @param {string} where */
-  #placeNode(node, where) {
+  /** @param {any} node */
+  #placeNode(node) {
     const r = this.r ?? 40,
       arc = r + 10;
     put(node.g, { transform: `translate(${node.x.toFixed(1)} ${node.y.toFixed(1)})` });
@@ -292,17 +210,8 @@ export class Ring {
     put(node.cross, { d: `M${-x} ${-x}L${x} ${x}M${x} ${-x}L${-x} ${x}` });
     put(node.bars, { d: `M-6 ${r * 0.34}v12M6 ${r * 0.34}v12` });
     put(node.name, { y: -2 });
-    put(node.epoch, { y: this.compact ? 11 : r * (this.brief ? 0.54 : 0.42) });
+    put(node.epoch, { y: r * 0.42 });
     put(node.disk, { transform: `translate(${r * 0.78} ${r * 0.78})` });
-    const at = {
-      above: [0, -r - (this.brief ? 43 : 58)],
-      below: [0, r + 31],
-      right: [r + 22, -8],
-      left: [-r - 22, -8],
-    }[where] ?? [0, 0];
-    node.align = where === 'right' ? 'start' : where === 'left' ? 'end' : 'middle';
-    put(node.label, { transform: `translate(${at[0]} ${at[1]})` });
-    for (const text of [node.role, node.more]) put(text, { 'text-anchor': node.align });
   }
 
   /** @param {string} key @param {any} link */
@@ -313,17 +222,14 @@ export class Ring {
     put(link.hit, { x1: a.x, y1: a.y, x2: b.x, y2: b.y });
   }
 
-  /** @param {import('../data/view.js').View} v @param {string} protocol */
-  draw(v, protocol) {
-    this.view = v;
+  /** @param {import('../data/view.js').View} v @param {string} protocol @param {Layout} layout */
+  draw(v, protocol, layout) {
     this.protocol = protocol;
     const ids = v.nodes.map((n) => n.id);
     if (ids.join() !== this.ids.join()) this.#build(ids);
-    if (!this.r) this.#place();
-    if (!this.r) return;
+    this.#place(layout);
     for (const [key, link] of this.links) this.#drawLink(key, link, v);
     for (const n of v.nodes) this.#drawNode(n, v, epochWord(protocol));
-    this.#drawMessages(v);
   }
 
   /** @param {string} key @param {any} link @param {import('../data/view.js').View} v */
@@ -380,15 +286,13 @@ export class Ring {
       // The visible text is the name, so that voice control can use it.
       'aria-description':
         `${n.id}: ${said}, ${word} ${epochNumber(n.epoch)}, ${n.last} entries, ${n.committed} committed. ` +
-        `Enter: ${this.does.nodeVerb(n.id)}.${this.inside ? '' : ' M: menu.'}`,
+        `Enter: ${this.does.nodeVerb(n.id)}.${this.hasMenus ? ' M: menu.' : ''}`,
     });
     put(parts.name, { text: n.id });
-    const epoch = `${this.brief ? word[0] : `${word} `}${epochNumber(n.epoch)}`;
-    put(parts.epoch, { text: this.inside ? this.inside(n) : epoch });
-    put(parts.role, { text: roleText(n, this.protocol ?? '') });
+    const epoch = `${word} ${epochNumber(n.epoch)}`;
+    const fits = epoch.length * LETTER < 2 * r;
+    put(parts.epoch, { text: this.inside?.(n) ?? (fits ? epoch : epochNumber(n.epoch)) });
     this.#drawTimer(parts, n, v.t, r + 10);
-    this.#drawPips(parts, n, v, r);
-    this.#drawLog(parts, n);
   }
 
   /** @param {any} parts @param {import('../data/view.js').NodeView} n @param {number} t @param {number} r */
@@ -410,177 +314,10 @@ export class Ring {
     put(parts.timer, { d, class: `timer${left < 0.2 && n.role !== 'leader' ? ' soon' : ''}` });
   }
 
-  /**
-   * Draws the votes of a candidate or leader: one dot for each voter. @param {any} parts
-   * @param {import('../data/view.js').NodeView} n @param {import('../data/view.js').View} v @param {number} r
-   */
-  #drawPips(parts, n, v, r) {
-    const shown = n.up && (n.role === 'candidate' || (n.role === 'leader' && n.votes.length > 0)),
-      has = (n.role === 'candidate' ? n.granted : n.votes).length;
-    put(parts.pips, { class: `pips${shown ? '' : ' none'}` });
-    if (!shown) return;
-    while (parts.pipList.length < v.voters) {
-      const pip = s('circle', { r: 3.6 });
-      parts.pips.append(pip);
-      parts.pipList.push(pip);
-    }
-    const step = Math.min(11, (r * 1.3) / v.voters),
-      start = (-(v.voters - 1) * step) / 2,
-      size = Math.min(3.6, step * 0.36);
-    for (const [i, pip] of parts.pipList.entries())
-      put(pip, { cx: start + i * step, cy: -r * 0.55, r: size, class: i < has ? 'has' : '' });
-  }
-
-  /**
-   * Draws the last entries of the log, each with its epoch. @param {any} parts
-   * @param {import('../data/view.js').NodeView} n
-   */
-  #drawLog(parts, n) {
-    const room = this.narrow ? 5 : LOG_CELLS,
-      entries = n.log.slice(-room),
-      step = 18;
-    const width = entries.length * step - 3;
-    const left = parts.align === 'start' ? 0 : parts.align === 'end' ? -width : -width / 2;
-    for (const [i, cell] of parts.cells.entries()) {
-      const entry = entries[i];
-      put(cell.g, {
-        class: entry
-          ? `entry${entry[0] <= n.committed ? ' committed' : ''}${entry[0] <= n.durable ? ' durable' : ''}`
-          : 'none',
-        transform: `translate(${left + i * step} 8)`,
-      });
-      // A ballot is too long for the cell, so the letter is left out.
-      const epoch = entry ? epochNumber(entry[1]).replace('n', '') : '';
-      if (entry)
-        put(cell.text, {
-          text: epoch,
-          class: epoch.length > 2 ? 'cell long' : 'cell',
-          x: 7.5,
-          y: epoch.length > 2 ? 10.4 : 11.2,
-        });
-    }
-    put(parts.more, { text: this.brief ? '' : logText(n, this.protocol ?? ''), y: 39 });
-  }
-
-  /** @param {import('../data/view.js').View} v */
-  #drawMessages(v) {
-    const present = new Set();
-    for (const m of v.messages) {
-      const a = this.nodes.get(m.from),
-        b = this.nodes.get(m.to);
-      if (!a || !b || a === b) continue;
-      const key = `${m.m ?? `${m.sent} ${m.from}>${m.to}`}/${m.dying}`;
-      present.add(key);
-      let el = this.messages.get(key);
-      if (!el) {
-        el = this.#message(m);
-        this.messages.set(key, el);
-      }
-      el.message = m;
-      const progress = this.dragged?.m === m.m ? this.dragged.progress : m.progress;
-      const [x, y, angle] = along(a, b, this.r ?? 40, progress);
-      put(el, {
-        transform: `translate(${x.toFixed(1)} ${y.toFixed(1)})`,
-        class: `message ${m.kind}${m.dying ? ' dying' : ''}`,
-      });
-      put(el.glyph, { transform: /entries|beat/.test(m.kind) ? `rotate(${angle.toFixed(0)})` : null });
-    }
-    for (const [key, el] of this.messages)
-      if (!present.has(key)) {
-        el.remove();
-        this.messages.delete(key);
-      }
-  }
-
-  /** @param {any} m */
-  #message(m) {
-    const glyph = s('path', { class: 'glyph', d: GLYPH[m.dying ? 'dying' : m.kind] ?? GLYPH.other }),
-      label = { role: 'img', 'aria-label': `${m.name} from ${m.from} to ${m.to}` },
-      el = s('g', label, s('circle', { class: 'hit', r: 15 }), glyph);
-    el.glyph = glyph;
-    el.addEventListener('pointerenter', () =>
-      this.does.tip(messageText(el.message), el.getBoundingClientRect()),
-    );
-    el.addEventListener('pointerleave', () => this.does.tip(null));
-    el.addEventListener('contextmenu', (/** @type {Event} */ e) => {
-      e.preventDefault();
-      this.does.messageMenu(el.message, el.getBoundingClientRect());
-    });
-    this.#drag(el);
-    this.messageLayer.append(el);
-    return el;
-  }
-
-  /** Dragging a message back delays it. A click opens its menu. @param {any} el */
-  #drag(el) {
-    el.addEventListener('pointerdown', (/** @type {PointerEvent} */ e) => {
-      if (e.button !== 0 || el.message.dying) return;
-      const m = el.message,
-        a = this.nodes.get(m.from),
-        b = this.nodes.get(m.to),
-        box = this.svg.getBoundingClientRect();
-      const drag = { m: m.m, progress: m.progress, moved: false };
-      el.setPointerCapture(e.pointerId);
-      const move = (/** @type {PointerEvent} */ at) => {
-        const dx = b.x - a.x,
-          dy = b.y - a.y;
-        const p =
-          ((at.clientX - box.left - a.x) * dx + (at.clientY - box.top - a.y) * dy) / (dx * dx + dy * dy);
-        drag.moved ||= Math.abs(p - m.progress) > 0.04;
-        drag.progress = Math.max(0, Math.min(m.progress, p));
-        if (drag.moved) {
-          this.dragged = drag;
-          this.does.tip(
-            `delay by ${Math.round(this.#delay(m, drag.progress) / 1e6)} ms`,
-            el.getBoundingClientRect(),
-          );
-        }
-        if (this.view) this.#drawMessages(this.view);
-      };
-      const up = () => {
-        el.removeEventListener('pointermove', move);
-        this.dragged = null;
-        this.does.tip(null);
-        if (!drag.moved) this.does.messageMenu(m, el.getBoundingClientRect());
-        else if (m.progress - drag.progress > 0.03) this.does.delay(m, this.#delay(m, drag.progress));
-      };
-      el.addEventListener('pointermove', move);
-      el.addEventListener('pointerup', up, { once: true });
-    });
-  }
-
-  /** @param {any} m @param {number} progress */
-  #delay(m, progress) {
-    return Math.max(1e6, ((m.end ?? m.sent + 1e7) - m.sent) * (m.progress - progress));
-  }
-
-  /** @param {string} id */
-  select(id) {
-    this.selected = id;
-    for (const [other, parts] of this.nodes) parts.g.classList.toggle('selected', other === id);
-  }
-
   /** @param {string} id */
   focus(id) {
     this.nodes.get(id)?.g.focus();
   }
-}
-
-/** @param {any} message */
-function messageText({ name, from, to, detail, why, early }) {
-  const lines = [`${name}, ${from} to ${to}`, detail, why && `lost: ${why}`, early && EARLY];
-  return lines.filter(Boolean).join('\n');
-}
-
-/** Describes the log of a node. @param {import('../data/view.js').NodeView} n @param {string} protocol */
-function logText(n, protocol) {
-  if (protocol === SINGLE) return n.last ? `accepted ${n.log[0]?.[2] ?? ''}` : 'nothing accepted';
-  if (!n.last) return 'log empty';
-  if (!n.up) return `${n.durable} on disk`;
-  const committed = n.committed === n.last ? `${n.last} committed` : `${n.committed} of ${n.last} committed`;
-  const text = `${committed}${n.base ? `, ${n.base} in snapshot` : ''}`;
-  // There is room for short logs only. The table of the node has all figures.
-  return text.length > LOG_TEXT_MAX ? committed : text;
 }
 
 /** Describes the role of a member of single-decree Paxos. @param {import('../data/view.js').NodeView} n */
@@ -603,36 +340,6 @@ export function roleText(n, protocol) {
   if (n.role !== 'leader' && n.voted && n.voted !== n.id && !n.leader) return `voted for ${n.voted}`;
   return roleWord(n.role, protocol);
 }
-
-/**
- * Returns a point on the lane from a to b, and its direction in degrees. @param {any} a @param {any} b
- * @param {number} r @param {number} p
- */
-function along(a, b, r, p) {
-  const dx = b.x - a.x,
-    dy = b.y - a.y,
-    length = Math.hypot(dx, dy) || 1,
-    ux = dx / length,
-    uy = dy / length;
-  const start = r + 14,
-    at = start + (length - 2 * start) * p;
-  return [a.x + ux * at - uy * LANE, a.y + uy * at + ux * LANE, (Math.atan2(dy, dx) * 180) / Math.PI];
-}
-
-/** @type {Record<string,string>} */
-const GLYPH = {
-  entries: 'M-8-5.500H4L9 0 4 5.500H-8Z',
-  beat: 'M-4-3H1L5 0 1 3H-4Z',
-  ack: 'M0-3.800A3.800 3.800 0 1 1 0 3.800 3.800 3.800 0 1 1 0-3.800Z',
-  ask: 'M0-8 8 0 0 8-8 0Z',
-  vote: 'M0-8 8 0 0 8-8 0ZM-3.400 0-.8 2.800 3.600-2.600',
-  'pre-ask': 'M0-6 6 0 0 6-6 0Z',
-  'pre-vote': 'M0-6 6 0 0 6-6 0ZM-2.600 0-.6 2.200 2.800-2',
-  gossip: 'M-8 0-4-6.500H4L8 0 4 6.500H-4Z',
-  digest: 'M-4.500 0-2.200-3.800H2.200L4.500 0 2.200 3.800H-2.200Z',
-  other: 'M-5-5H5V5H-5Z',
-  dying: 'M-6-6 6 6M6-6-6 6',
-};
 
 /** The hatch of a crashed node. @param {string} id */
 function defs(id) {

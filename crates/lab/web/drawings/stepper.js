@@ -12,12 +12,15 @@ import { Player } from '../shell/player.js';
  * @property {{t:number, text:string}[]} events in order of time
  * @property {number} pause last moment that all choices have in common
  * @property {number} [stop] moment at which the run waits for the plan's `resume` button
- * @property {string} lab address of the run in the lab
+ * @property {string} [lab] address of the run in the lab
  * @property {(box:HTMLElement, t:number) => void} draw
  */
 /** @typedef {{id:string, label:string, load:() => Promise<Timeline>}} Choice */
-/** @typedef {{choices:Choice[], resume?:string}} Plan */
-/** @typedef {{done:(run:any, t:number) => void, complain:(text:string) => void, still:boolean}} Does */
+/** @typedef {{choices:Choice[], resume?:string, note?:Element}} Plan */
+/**
+ * @typedef {{done:(run:any, t:number) => void, complain:(text:string) => void, still:boolean, begin?:() =>
+ *   void}} Does
+ */
 
 /** Units of a drawing in one em. */
 const EM = 16;
@@ -35,7 +38,7 @@ export class Stepper {
     this.resume = verb('resume', plan.resume ?? '', () => this.#finish(this.timeline?.stop ?? 0));
     this.verbs = h('div', { class: 'stepper-verbs' }, ...this.buttons, !!plan.resume && this.resume);
     const foot = h('div', { class: 'stepper-foot' }, this.verbs, this.player.controls);
-    this.box = h('div', { class: 'stepper' }, this.player.caption, this.drawing, foot);
+    this.box = h('div', { class: 'stepper' }, this.player.caption, this.drawing, foot, plan.note);
     box.replaceChildren(this.box);
     new ResizeObserver(() => this.timeline?.draw(this.drawing, this.player.t)).observe(this.drawing);
   }
@@ -61,11 +64,12 @@ export class Stepper {
   }
 
   lab() {
-    return this.timeline?.lab ?? '#sim';
+    return this.timeline?.lab;
   }
 
   /** Loads a run, and plays it from its pause. @param {Choice} choice */
   async choose(choice) {
+    this.does.begin?.();
     const timeline = await this.#load(choice);
     if (!timeline) return;
     put(this.box, { 'data-choice': choice.id, 'data-resumable': false });

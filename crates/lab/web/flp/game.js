@@ -62,11 +62,6 @@ export class Game {
     this.asked += 1;
   }
 
-  /** Address of the schedule in the lab. */
-  lab() {
-    return this.steps.length ? `#flp&${this.steps.join(',')}` : '#flp';
-  }
-
   /** Number of delivered messages. */
   get delivered() {
     return this.steps.filter((step) => step.startsWith('d')).length;

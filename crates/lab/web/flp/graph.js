@@ -101,7 +101,7 @@ function visited(view, step, { x, y, stride }) {
   const neighbours = others.flatMap((one, i) => {
     const at = y + (i % 2 ? 1 : -1) * (54 + Math.floor(i / 2) * gap),
       d = `M${x} ${y}Q${x} ${at} ${middle - 10} ${at}`;
-    return [s('path', { class: 'flp-edge', d }), configuration(one, middle, at, 0.68)];
+    return [s('path', { class: 'flp-edge', d }), configuration(one, middle, at, 0.8)];
   });
   return s(
     'g',

@@ -5,7 +5,6 @@ import { Cap } from '../cap/cap.js';
 import { Course } from '../course/course.js';
 import { coursePlace } from '../course/places.js';
 import { readAddress } from '../data/script.js';
-import { Flp, scheduleOf } from '../flp/flp.js';
 import { drawMatrix } from '../matrix/matrix.js';
 import { byId } from '../shell/dom.js';
 import { say, tip, toast } from '../shell/notices.js';
@@ -13,12 +12,11 @@ import { Transfer } from '../transfer/transfer.js';
 import { Verdicts } from '../verdicts/verdicts.js';
 import { lab, state } from './state.js';
 
-const PLACES = ['learn', 'sim', 'compare', 'matrix', 'verdicts', 'cap', 'transfer', 'flp', 'replay'];
+const PLACES = ['learn', 'sim', 'compare', 'matrix', 'verdicts', 'cap', 'transfer', 'replay'];
 
 const does = { complain: toast, say, tip };
 const cap = new Cap(byId('cap'), does);
 export const course = new Course(byId('learn'), does);
-const flp = new Flp(byId('flp'), toast);
 const transfer = new Transfer(byId('transfer'), does);
 const verdicts = new Verdicts(byId('verdicts'), does);
 
@@ -28,7 +26,6 @@ const VIEWS = /** @type {Record<string, (fragment:string) => void>} */ ({
   verdicts: (fragment) => verdicts.open(fragment),
   cap: (fragment) => cap.open(fragment),
   transfer: (fragment) => transfer.open(fragment),
-  flp: (fragment) => flp.show(scheduleOf(fragment)),
 });
 export const TIMELESS = ['learn', ...Object.keys(VIEWS)];
 

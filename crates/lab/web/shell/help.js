@@ -37,10 +37,8 @@ const ARROWS = [
   ['digest', 'list of the updates that a node has', '2 3'],
 ];
 
-const DETAILS =
-  'The arc around a node is its timer. The dots in a node are its votes. The cells next to it are the ' +
-  'last entries of its log, each with the term that created it. A committed entry is filled. A solid ' +
-  'border means that the entry is on disk; a dashed one, only in memory.';
+const DETAILS = `The arc around a node is its election timeout. The boxes beside a candidate or leader are its
+  votes, and the line between them marks a majority. The arrows above are those of the timeline.`;
 
 /** @param {any} dialog */
 export function showHelp(dialog) {

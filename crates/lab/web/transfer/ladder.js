@@ -14,6 +14,7 @@ import {
   machineName,
   messagesOf,
   outcomeOf,
+  replicationOf,
   spansOf,
 } from './recording.js';
 
@@ -43,8 +44,6 @@ const CONTENT_LETTERS = 7;
 const TICK_GAP = 58;
 /** A longer time without a message in flight is drawn as wide as this. */
 const SILENCE_NS = 22e6;
-/** The replicas of a coordinator exchange heartbeats all the time. They are drawn up to this time. */
-const INTERNAL_NS = 0.15e9;
 /** Part of its way after which a lost message ends. */
 const LOST_AT = 0.8;
 const PADLOCK = 'M-5 -1h10v8h-10zM-3 -1v-3a3 3 0 0 1 6 0v3h-1.4v-3a1.6 1.6 0 0 0 -3.2 0v3z';
@@ -59,8 +58,7 @@ export function withoutSilence(messages, until) {
     const [t, x] = knots[knots.length - 1];
     if (to > t) knots.push([to, x + Math.min(most, to - t)]);
   };
-  for (const { t, at, isInternal } of [...messages].sort((a, b) => a.t - b.t)) {
-    if (isInternal) continue;
+  for (const { t, at } of [...messages].sort((a, b) => a.t - b.t)) {
     extend(t, SILENCE_NS);
     extend(Math.min(at, until), Infinity);
   }
@@ -86,7 +84,7 @@ export class Ladder {
     this.later = s('rect', { class: 'rung-later', y: 0, height: height - AXIS });
     const ids = recording.machines.map(([id]) => id),
       lines = [...ids.flatMap((id) => this.#machine(id)), ...this.#sum(), ...this.#messages()];
-    for (const e of recording.events) this.#sign(e);
+    for (const e of [...recording.events, ...replicationOf(recording)]) this.#sign(e);
     this.box = s(
       'svg',
       { key: this, viewBox: `0 0 ${width} ${height}`, class: 'rung-svg', role: 'img' },
@@ -197,14 +195,14 @@ export class Ladder {
 
   #messages() {
     const { x } = this.scale,
-      messages = messagesOf(this.recording).filter((one) => !one.isInternal || one.t < INTERNAL_NS);
+      messages = messagesOf(this.recording);
     return messages.map((one) => {
       const [x1, y1] = [x(one.t), this.#edge(one.from)],
         [dx, dy] = [x(one.at) - x1, this.#edge(one.to) - y1],
         length = Math.hypot(dx, dy) * (one.isLost ? LOST_AT : 1) * (one.isLost && isAcross(one) ? 0.5 : 1),
         angle = (Math.atan2(dy, dx) * 180) / Math.PI;
-      if (!one.isInternal) this.#label(one, [x1, y1, dx, dy], angle);
-      const kind = one.isInternal ? 'internal' : one.isLost ? 'gone' : '';
+      this.#label(one, [x1, y1, dx, dy], angle);
+      const kind = one.isLost ? 'gone' : '';
       return s(
         'g',
         { class: `rung-message ${kind}`, transform: `translate(${x1} ${y1}) rotate(${angle})` },
@@ -241,7 +239,9 @@ export class Ladder {
   /** Marks a fault or a decision. @param {import('./recording.js').Event} e */
   #sign({ t, kind, who, what }) {
     const isDecision = (kind === 'applied' || kind === 'decided') && hasVotes(this.recording),
-      text = isDecision ? `${what}s` : { crash: 'crashes', start: 'restarts', cut: 'cut off' }[kind];
+      text = isDecision
+        ? `${what}s`
+        : { crash: 'crashes', start: 'restarts', cut: 'cut off', leads: 'leads' }[kind];
     if (!text) return;
     const width = text.length * LETTER + 10,
       x = Math.min(this.scale.x(t), this.scale.to - width),
@@ -303,8 +303,9 @@ function rowsOf({ machines }, height) {
     [b1, b2] = [TOP + BAND / 2, sum - BAND - 18],
     coordinators = machines.filter(([, part]) => part === 'coordinator'),
     middle = machines.length - coordinators.length > 1 ? (b1 + b2) / 2 : b2,
+    gap = Math.max(22, (b2 - b1) / 6),
     /** @type {Record<string, number>} */ rows = { b1, b2, sum };
-  coordinators.forEach(([id], i) => (rows[id] = middle + (i - (coordinators.length - 1) / 2) * 22));
+  coordinators.forEach(([id], i) => (rows[id] = middle + (i - (coordinators.length - 1) / 2) * gap));
   return rows;
 }
 

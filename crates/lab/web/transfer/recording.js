@@ -9,8 +9,8 @@ import { duration, list, sentence } from '../data/words.js';
  * @typedef {{protocol:string, machines:[string, 'coordinator'|'bank'][], asked:string|null, events:Event[],
  *   states:State[], told:[number, string]|null, messages:number, violations:string[]}} Recording
  * @typedef {{at:number, kind:'crash'|'start'|'cut'|'heal', whom:'c'|'b1'|'b2'}} Fault
- * @typedef {{t:number, at:number, from:string, to:string, name:string, content:string, isLost:boolean,
- *   isInternal:boolean}} Message
+ * @typedef {{t:number, at:number, from:string, to:string, name:string, content:string, isLost:boolean}}
+ *   Message
  * @typedef {{kind:'good'|'bad'|'open', says:string, locked:number, missing:number}} Outcome
  */
 /**
@@ -42,6 +42,7 @@ const MESSAGES = {
   PreCommitted: 'ack',
   OnePhase: 'debit and credit',
   Ask: 'decision?',
+  AppendEntries: 'decision',
   Tell: 'decision',
   StateAsk: 'state?',
 };
@@ -78,8 +79,19 @@ export function spansOf(recording, until) {
   return spans.filter((span) => span.end > span.t || span === spans.at(-1));
 }
 
-/** @param {Recording} recording @returns {Message[]} */
-export function messagesOf({ events }) {
+/**
+ * Returns the messages to draw. Between the nodes of a coordinator, these are only the decision and the
+ * votes.
+ * @param {Recording} recording @returns {Message[]}
+ */
+export function messagesOf(recording) {
+  const { events } = recording,
+    decision = replicationOf(recording).find((e) => e.kind === 'logs');
+  const isDrawn = (/** @type {Event} */ { t, who, to, what }) =>
+    who.startsWith('b') ||
+    to?.startsWith('b') ||
+    what === 'Vote' ||
+    (what === 'AppendEntries' && t === decision?.t);
   const lost = new Set(events.filter((e) => e.kind === 'lost').map((e) => `${e.who}>${e.to}@${e.t}`));
   const wordsOf = (/** @type {Event} */ { what, to }) => {
     const step = to === 'b1' ? 'debit' : 'credit',
@@ -90,12 +102,24 @@ export function messagesOf({ events }) {
     return { name, content: name === 'prepare' ? step : '' };
   };
   return events
-    .filter((e) => e.kind === 'send')
+    .filter((e) => e.kind === 'send' && isDrawn(e))
     .map((e) => {
-      const [from, to, at] = [e.who, String(e.to), Number(e.at)],
-        isInternal = from.startsWith('c') && to.startsWith('c');
-      return { t: e.t, at, from, to, ...wordsOf(e), isLost: lost.has(`${from}>${to}@${at}`), isInternal };
+      const [from, to, at] = [e.who, String(e.to), Number(e.at)];
+      return { t: e.t, at, from, to, ...wordsOf(e), isLost: lost.has(`${from}>${to}@${at}`) };
     });
+}
+
+/**
+ * Returns the steps of a replicated coordinator, as its messages show them: `logs` when it replicates a
+ * decision to commit, and `leads` when another node takes over.
+ * @param {Recording} recording @returns {Event[]}
+ */
+export function replicationOf({ events, asked }) {
+  const appends = events.filter((e) => e.kind === 'send' && e.what === 'AppendEntries'),
+    votes = ['b1', 'b2'].map((id) => events.find((e) => e.who === id && e.what === 'Yes')?.at ?? Infinity),
+    decisions = appends.filter((e) => e.t === Math.max(...votes)).slice(0, 1),
+    firsts = appends.filter((e) => e.who !== asked && e === appends.find((one) => one.who === e.who));
+  return [...decisions.map((e) => ({ ...e, kind: 'logs' })), ...firsts.map((e) => ({ ...e, kind: 'leads' }))];
 }
 
 /** True if a reader of both accounts gets a wrong sum. @param {Span} span */
@@ -115,7 +139,7 @@ export function outcomeOf(recording, until) {
     [kind, end] = endOf(recording, spans);
   const waits = [
     locked > LONG_NS ? ` Locks were held for ${duration(locked)}.` : '',
-    missing > LONG_NS ? ` $100 were missing for ${duration(missing)}.` : '',
+    missing > LONG_NS ? ` $100 was missing for ${duration(missing)}.` : '',
   ];
   const says = kind === 'good' ? end + waits.join('') : end;
   return { kind, says, locked, missing: kind === 'bad' ? Infinity : missing };
@@ -142,8 +166,8 @@ function endOf(recording, spans) {
       'open',
       last.down.length > 1 ? 'Both banks are down.' : sentence(`${name(last.down[0])} is down.`),
     ];
-  if (off && protocol === 'saga' && !told) return ['open', `Stalled: $${off} are debited, and not credited.`];
-  if (off) return ['bad', off > 0 ? `$${off} are lost.` : `$${-off} too much.`];
+  if (off && protocol === 'saga' && !told) return ['open', `Stalled: $${off} is debited, and not credited.`];
+  if (off) return ['bad', off > 0 ? `$${off} is lost.` : `$${-off} too much.`];
   if (last.a !== spans[0].a) return ['good', 'Transferred.'];
   if (spans.every((span) => span.a === last.a)) return ['good', 'Not transferred: no money moved.'];
   const isCompensated = events.some((e) => e.what === 'Compensated' && e.who === 'b1');
@@ -159,7 +183,7 @@ function endOf(recording, spans) {
  */
 export function captionsOf(recording, until) {
   const spans = spansOf(recording, until),
-    messages = messagesOf(recording).filter((one) => !one.isInternal),
+    messages = messagesOf(recording),
     arrivals = [...new Set(messages.map((one) => one.at))];
   const arrivalsAt = (/** @type {number} */ t) => messages.filter((one) => one.at === t);
   const said = (/** @type {Event[]} */ some) => some.map((e) => ({ t: e.t, text: eventSays(recording, e) }));
@@ -167,6 +191,7 @@ export function captionsOf(recording, until) {
     { t: 0, text: `A has $${spans[0].a}, and B has $${spans[0].b}. A wants to pay $100.` },
     ...arrivals.map((t) => ({ t, text: messagesSay(recording, arrivalsAt(t)) })),
     ...said(recording.events.filter((e) => e.kind === 'decided')),
+    ...said(replicationOf(recording)),
     ...spans.slice(1).map((span, i) => ({ t: span.t, text: changeSays(spans[i], span) })),
     // A fault takes effect after all other events of its moment.
     ...said(recording.events.filter((e) => e.kind in HAPPENS)),
@@ -188,24 +213,29 @@ function named(recording, ids) {
   );
 }
 
-/** @param {Recording} recording @param {Message[]} messages that end at the same moment */
+/**
+ * Describes arrivals, not sending, because a sender may have crashed while its message was in flight.
+ * @param {Recording} recording @param {Message[]} messages that end at the same moment
+ */
 function messagesSay(recording, messages) {
-  const sentences = [...new Set(messages.map((one) => one.name))].flatMap((name) => {
+  const who = (/** @type {Message[]} */ some, /** @type {'from'|'to'} */ end) =>
+    named(
+      recording,
+      some.map((one) => one[end]),
+    );
+  const outlivesSender = (/** @type {Message} */ { from, t, at }) =>
+    recording.events.some((e) => e.kind === 'crash' && e.who === from && e.t >= t && e.t < at);
+  const sentences = [...new Set(messages.map((one) => one.name))].map((name) => {
     const same = messages.filter((one) => one.name === name),
-      who = (/** @type {Message[]} */ some, /** @type {'from'|'to'} */ end) =>
-        named(
-          recording,
-          some.map((one) => one[end]),
-        ),
-      [lost, arrived] = [same.filter((one) => one.isLost), same.filter((one) => !one.isLost)],
-      [from, to] = [who(same, 'from'), who(arrived, 'to')],
-      sends = sentence(
-        `${from} ${same.every((one) => one.from === same[0].from) ? 'sends' : 'send'} “${name}”`,
-      );
-    return [
-      arrived.length ? `${sends} to ${from === to ? 'each other' : to}.` : `${sends}.`,
-      ...(lost.length ? [`It does not reach ${who(lost, 'to')}.`] : []),
-    ];
+      [lost, arrived] = [same.filter((one) => one.isLost), same.filter((one) => !one.isLost)];
+    if (!arrived.length) return `The “${name}” from ${who(lost, 'from')} does not reach ${who(lost, 'to')}.`;
+    const [from, to] = [who(arrived, 'from'), who(arrived, 'to')],
+      verb = arrived.every((one) => one.to === arrived[0].to) ? 'receives' : 'receive',
+      source = arrived.every(outlivesSender)
+        ? `, sent before ${from} crashed`
+        : ` from ${from === to ? 'each other' : from}`,
+      missed = lost.length ? ` It does not reach ${who(lost, 'to')}.` : '';
+    return sentence(`${to} ${verb} “${name}”${source}.${missed}`);
   });
   return sentences.join(' ');
 }
@@ -213,6 +243,8 @@ function messagesSay(recording, messages) {
 /** @param {Recording} recording @param {Event} e */
 function eventSays(recording, { kind, who, what }) {
   const subject = sentence(named(recording, [who]));
+  if (kind === 'logs') return 'It sends its decision to the other coordinators.';
+  if (kind === 'leads') return `${subject} is elected leader, and recovers from the log.`;
   if (kind === 'heal') return `${sentence(HAPPENS.heal)}.`;
   if (kind === 'crash' || kind === 'start' || kind === 'cut') return `${subject} ${HAPPENS[kind]}.`;
   return hasVotes(recording) ? `${subject} decides to ${what}.` : '';

@@ -50,7 +50,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service", "check"],
     ),
     ("mutants", &["protocols"]),
-    ("lab", &["sim", "check", "mutants", "http", "console"]),
+    ("lab", &["protocols", "keyspaces", "sim", "check", "mutants", "http", "console"]),
     ("site", &["lab"]),
     ("bench", &[]),
     ("launcher", &[]),

@@ -4,65 +4,147 @@
  * partitions.
  */
 
-import { Ring, roleText } from '../drawings/ring.js';
-import { h, s, update } from '../shell/dom.js';
+import { EARLY, SINGLE } from '../data/words.js';
+import { s, update } from '../shell/dom.js';
+import { Ring, roleText } from './ring.js';
 
 /**
  * @typedef {import('../data/view.js').View} View @typedef {import('../data/view.js').NodeView} NodeView
  * @typedef {import('../data/view.js').MessageView} MessageView @typedef {{x:number, y:number}} Point
- * @typedef {import('../drawings/ring.js').Layout} Layout
+ * @typedef {import('./ring.js').Layout} Layout
  * @typedef {{nodes:string[], what:string}} Count
+ * @typedef {{id:number, node:string, t:number, asks:string, end:number, answer:string}} Request
+ * @typedef {import('./ring.js').Gestures & {messageMenu?:(m:MessageView, at:DOMRect) => void,
+ *   delay?:(m:MessageView, ns:number) => void}} Gestures
  * @typedef {object} Notes
- * @property {(m:MessageView) => string[]|undefined} label name and content; nothing hides the message
+ * @property {(m:MessageView) => string[]|undefined} [label] name and content; nothing hides the message
  * @property {(n:NodeView) => Count|null} [count]
- * @property {import('./captions.js').Request[]} [requests]
+ * @property {Request[]} [requests]
  */
 
 /** The drawing is enlarged as long as it has this many units. */
 const ROOM = { width: 600, height: 340 };
 /** Smaller drawings would have unreadable labels. */
-const SCALE_MIN = 0.86;
+const SCALE_MIN = 0.88;
 const CLIENT = { width: 108, height: 62 };
 /** Distance between a link and the messages on it. */
 const LANE = 9;
 /** Approximate width of a letter in a message's label. */
 const LETTER = 6.9;
+/** A shorter drag of a message is a click, as a share of its link. */
+const DRAG_MIN = 0.04;
 
 export class Cluster {
   /**
-   * @param {{inside:(n:NodeView) => string, click:(id:string) => void, verb:(id:string) => string,
-   *   tip:import('./run.js').Does['tip']}} does `verb` names the effect of a click
+   * @param {HTMLElement} box @param {Gestures} does
+   * @param {(n:NodeView) => string} [inside] text in a node, instead of its term
    */
-  constructor({ inside, click, verb, tip }) {
-    const nothing = () => {},
-      unused = { select: nothing, link: nothing, linkMenu: nothing, messageMenu: nothing, delay: nothing },
-      gestures = { ...unused, node: click, nodeMenu: click, nodeVerb: verb, linkVerb: () => '', tip };
-    this.box = h('div', { class: 'ring-box run-ring' });
-    /** @type {Layout|null} */ this.layout = null;
-    const layout = (/** @type {number} */ count) => (this.layout = layoutOf(this.box, count));
-    this.ring = new Ring(this.box, gestures, { inside, layout });
-    // The caption says the same to a screen reader.
+  constructor(box, does, inside) {
+    this.box = box;
+    this.does = does;
+    this.ring = new Ring(does, inside);
+    /** The message that the user holds, where it is now. @type {MessageView|null} */ this.dragged = null;
+    // A caption or the table of events says the same to a screen reader.
     this.layer = s('g', { class: 'run-notes', 'aria-hidden': 'true' });
     this.ring.svg.append(this.layer);
-    this.redraw = nothing;
-    new ResizeObserver(() => this.redraw()).observe(this.box);
+    box.append(this.ring.svg);
+    this.redraw = () => {};
+    new ResizeObserver(() => this.redraw()).observe(box);
   }
 
-  /** @param {View} v @param {string} protocol @param {Notes} notes */
-  draw(v, protocol, notes) {
+  /** @param {View} v @param {string} protocol @param {Notes} [notes] */
+  draw(v, protocol, notes = {}) {
     this.redraw = () => this.draw(v, protocol, notes);
-    this.ring.draw({ ...v, messages: [] }, protocol);
-    const { layout } = this;
-    if (layout?.points.length !== v.nodes.length) return;
-    const at = (/** @type {string} */ id) => layout.points[v.nodes.findIndex((n) => n.id === id)];
+    if (!this.box.clientWidth) return;
+    const { label = nameOf, count = protocol === SINGLE ? () => null : votesOf, requests = [] } = notes,
+      layout = layoutOf(this.box, v.nodes.length),
+      at = (/** @type {string} */ id) => layout.points[v.nodes.findIndex((n) => n.id === id)],
+      shown = {
+        ...v,
+        messages: v.messages.map((m) => (this.dragged && m.m === this.dragged.m ? this.dragged : m)),
+      };
+    this.ring.draw(v, protocol, layout);
     update(
       this.layer,
       s('g', {}, partition(v, layout)),
-      s('g', {}, ...clients(notes.requests ?? [], v.t, at, layout)),
-      s('g', {}, ...v.nodes.map((n) => role(n, protocol, notes.count?.(n), v, at(n.id), layout))),
-      s('g', {}, ...messages(v, notes.label, at, layout.r)),
+      s('g', {}, ...clients(requests, v.t, at, layout)),
+      s('g', {}, ...v.nodes.map((n) => role(n, protocol, count(n), v, at(n.id), layout))),
+      s('g', {}, ...messages(shown, label, at, layout.r, (m) => this.#listeners(m, at))),
     );
   }
+
+  /** @param {MessageView} m @param {(id:string) => Point} at */
+  #listeners(m, at) {
+    const { messageMenu, tip } = this.does;
+    if (!messageMenu) return {};
+    return {
+      'data-message': m.m,
+      onpointerenter: (/** @type {PointerEvent} */ e) => tip(messageText(m), pointer(e)),
+      onpointerleave: () => tip(null),
+      onpointerdown: (/** @type {PointerEvent} */ e) => this.#drag(e, m, at(m.from), at(m.to)),
+      oncontextmenu: (/** @type {PointerEvent} */ e) => {
+        e.preventDefault();
+        messageMenu(m, pointer(e));
+      },
+    };
+  }
+
+  /**
+   * Dragging a message back delays it. A click opens its menu.
+   * @param {PointerEvent} start @param {MessageView} m @param {Point} from @param {Point} to
+   */
+  #drag(start, m, from, to) {
+    if (start.button !== 0 || m.dying) return;
+    const { does } = this,
+      scale = this.ring.svg.getScreenCTM().a,
+      [dx, dy] = [(from.x - to.x) * scale, (from.y - to.y) * scale],
+      listening = new AbortController();
+    let delay = 0;
+    const move = (/** @type {PointerEvent} */ e) => {
+      const back = ((e.x - start.x) * dx + (e.y - start.y) * dy) / (dx * dx + dy * dy);
+      delay = back < DRAG_MIN ? 0 : Math.max(1e6, back * ((m.end ?? m.sent + 1e7) - m.sent));
+      this.dragged = delay ? { ...m, progress: Math.max(0, m.progress - back) } : null;
+      does.tip(delay ? `delay by ${Math.round(delay / 1e6)} ms` : null, pointer(e));
+      this.redraw();
+    };
+    const end = (/** @type {PointerEvent} */ e) => {
+      listening.abort();
+      this.dragged = null;
+      does.tip(null);
+      this.redraw();
+      if (e.type === 'pointercancel') return;
+      if (delay) does.delay?.(m, delay);
+      else does.messageMenu?.(m, pointer(e));
+    };
+    const options = { signal: listening.signal };
+    addEventListener('pointermove', move, options);
+    addEventListener('pointerup', end, options);
+    addEventListener('pointercancel', end, options);
+  }
+}
+
+/** @param {PointerEvent} e */
+function pointer({ x, y }) {
+  return new DOMRect(x, y - 10, 1, 20);
+}
+
+/** @param {MessageView} m */
+function nameOf({ name, kind }) {
+  return [
+    name === 'AppendEntries' && kind === 'beat' ? 'heartbeat' : name.replace('AppendEntriesReply', 'Reply'),
+  ];
+}
+
+/** @param {NodeView} n @returns {Count|null} */
+function votesOf(n) {
+  const nodes = n.role === 'candidate' ? n.granted : n.role === 'leader' ? n.votes : [];
+  return n.up && nodes.length ? { nodes, what: n.pre ? 'willing' : 'votes' } : null;
+}
+
+/** @param {MessageView} message */
+function messageText({ name, from, to, detail, why, early }) {
+  const lines = [`${name}, ${from} to ${to}`, detail, why && `lost: ${why}`, early && EARLY];
+  return lines.filter(Boolean).join('\n');
 }
 
 /** Spreads the nodes over the box. The upper corners stay free for clients. @returns {Layout} */
@@ -90,8 +172,8 @@ function layoutOf(/** @type {HTMLElement} */ box, /** @type {number} */ count) {
  * @param {NodeView} n @param {string} protocol @param {Count|null|undefined} count @param {View} v
  * @param {Point} at @param {Layout} layout
  */
-function role(n, protocol, count, v, at, { r, points, width }) {
-  const side = points.length > 2 && at === points[0] ? -1 : 1,
+function role(n, protocol, count, v, at, { r, width, height }) {
+  const side = at.y < height / 2 ? -1 : 1,
     g = s('g', { class: `run-role ${n.up ? n.role : 'crashed'}`, transform: moved(at, 0, side * (r + 22)) }),
     word = roleText(n, protocol);
   g.append(s('text', { text: word === 'pre-vote' ? 'timed out' : word }));
@@ -125,9 +207,10 @@ function role(n, protocol, count, v, at, { r, points, width }) {
 
 /**
  * Draws each message as an arrow with a label. Of labels that would overlap, a late or new one is drawn.
- * @param {View} v @param {Notes['label']} labelOf @param {(id:string) => Point} at @param {number} r
+ * @param {View} v @param {NonNullable<Notes['label']>} labelOf @param {(id:string) => Point} at
+ * @param {number} r @param {(m:MessageView) => object} listeners
  */
-function messages(v, labelOf, at, r) {
+function messages(v, labelOf, at, r, listeners) {
   /** @type {(Point & {width:number, height:number})[]} */ const taken = [];
   const arrows = [],
     labels = [];
@@ -137,14 +220,14 @@ function messages(v, labelOf, at, r) {
     const lines = labelOf(m);
     if (!lines || !at(m.from) || !at(m.to) || m.from === m.to) continue;
     const [from, to] = lane(at(m.from), at(m.to), r + 15, r + 15, LANE),
-      kind = { class: `run-message ${m.kind}${m.dying ? ' lost' : ''}` },
+      kind = { class: `run-message ${m.kind}${m.dying ? ' lost' : ''}`, ...listeners(m) },
       shown = m.dying ? [lines[0], '✗ lost'] : isLate(m) ? [lines[0], 'delayed'] : lines,
       width = Math.max(...shown.map((line) => line.length)) * LETTER + 14,
       height = shown.length * 14 + 7;
     // The label covers neither the nodes nor the tip of its arrow.
     const clear = Math.min((width / 2 + 12) / Math.abs(to.x - from.x), 34 / Math.abs(to.y - from.y), 0.45),
       place = between(from, to, clear + (1 - 2 * clear) * (m.dying ? 0.1 : m.progress));
-    arrows.push(s('g', kind, arrow(from, m.dying ? between(from, to, 0.5) : to)));
+    arrows.push(s('g', { ...kind, key: `arrow ${m.m}` }, arrow(from, m.dying ? between(from, to, 0.5) : to)));
     const covers = (/** @type {typeof taken[0]} */ other) =>
       Math.abs(other.x - place.x) < (other.width + width) / 2 &&
       Math.abs(other.y - place.y) < (other.height + height) / 2;
@@ -153,7 +236,7 @@ function messages(v, labelOf, at, r) {
     labels.push(
       s(
         'g',
-        { ...kind, transform: moved(place) },
+        { ...kind, key: m.m, transform: moved(place) },
         s('rect', { x: -width / 2, y: -height / 2, width, height, rx: 7 }),
         ...shown.map((text, i) => s('text', { y: (i - (shown.length - 1) / 2) * 14, text })),
       ),
@@ -164,7 +247,7 @@ function messages(v, labelOf, at, r) {
 
 /**
  * Draws the latest request in each upper corner. Its arrow turns round when the answer comes.
- * @param {import('./captions.js').Request[]} requests @param {number} t @param {(id:string) => Point} at
+ * @param {Request[]} requests @param {number} t @param {(id:string) => Point} at
  * @param {Layout} layout
  */
 function clients(requests, t, at, { width, r, points }) {
