@@ -42,6 +42,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const JSON: &str = "application/json";
 const SVG: &str = "image/svg+xml";
+const MARKDOWN: &str = "text/markdown; charset=utf-8";
 
 /// All files that the server delivers.
 pub(crate) const ASSETS: &[Asset] = assets! {
@@ -75,6 +76,8 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "shell/transport.js" SCRIPT;
     "shell/waiting.js" SCRIPT;
     "drawings/bars.js" SCRIPT;
+    "drawings/cluster.js" SCRIPT;
+    "drawings/logs.js" SCRIPT;
     "drawings/ring.js" SCRIPT;
     "drawings/shapes.js" SCRIPT;
     "drawings/spacetime.js" SCRIPT;
@@ -104,7 +107,6 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "transfer/transfer.js" SCRIPT;
     "transfer/recording.js" SCRIPT;
     "transfer/transfer.css" CSS;
-    "flp/flp.js" SCRIPT;
     "flp/game.js" SCRIPT;
     "flp/graph.js" SCRIPT;
     "flp/flp.css" CSS;
@@ -119,14 +121,16 @@ pub(crate) const ASSETS: &[Asset] = assets! {
     "course/history.js" SCRIPT;
     "course/landing.js" SCRIPT;
     "course/lock.js" SCRIPT;
-    "course/logs.js" SCRIPT;
+    "course/majority.js" SCRIPT;
+    "course/markdown.js" SCRIPT;
+    "course/ordering.js" SCRIPT;
     "course/models.js" SCRIPT;
     "course/partition.js" SCRIPT;
     "course/pictures.js" SCRIPT;
     "course/agreement.js" SCRIPT;
     "course/captions.js" SCRIPT;
     "course/chapter.js" SCRIPT;
-    "course/cluster.js" SCRIPT;
+    "course/essay.md" MARKDOWN;
     "course/exercise.js" SCRIPT;
     "course/glossary.js" SCRIPT;
     "course/places.js" SCRIPT;

@@ -6,7 +6,7 @@
 //! Until a group has the new layout it acts as if its clock were behind, which never affects serializability.
 //! With correct clocks no version is far ahead, so the lead does not change.
 
-use super::Report;
+use super::{ClockInterval, Report};
 use crate::Version;
 use synod_replica::clock::{ClockReading, ClockStatus};
 
@@ -27,12 +27,12 @@ pub(crate) struct VersionClock {
 }
 
 impl VersionClock {
-    pub(crate) fn earliest(&self) -> Version {
-        Version(self.now().saturating_sub(self.error))
+    pub(crate) fn interval(&self) -> ClockInterval {
+        ClockInterval::around(self.now(), self.error)
     }
 
     pub(crate) fn latest(&self) -> Version {
-        Version(self.now().saturating_add(self.error))
+        self.interval().latest
     }
 
     pub(crate) fn is_far_ahead(&self, version: Version) -> bool {

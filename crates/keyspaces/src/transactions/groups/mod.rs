@@ -6,8 +6,10 @@
 
 pub(super) mod balancer;
 pub(super) mod clock;
+mod interval;
 pub(super) mod survey;
 
+pub use interval::ClockInterval;
 pub use survey::Usage;
 
 use crate::state::{Chunk, Collection, Cursor, ReceiptBatch};
