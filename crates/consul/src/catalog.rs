@@ -221,7 +221,7 @@ impl Draft<'_> {
             }
             None => {}
         }
-        self.count(old.as_deref().map(footprint::of_check), footprint::of_check(&check))?;
+        self.count(old.as_deref().map(check_footprint), check_footprint(&check))?;
         if check.status == Status::Critical {
             self.end_dependents(node, &check.id)?;
         }
@@ -237,7 +237,7 @@ impl Draft<'_> {
         self.end_dependents(node, &check.id)?;
         self.remove(named(CHECK, node, &[&check.id]));
         self.remove(named(SERVICE_CHECK, node, &[&check.service, &check.id]));
-        subtract(&mut self.staged.header.catalog, footprint::of_check(check))
+        subtract(&mut self.staged.header.catalog, check_footprint(check))
     }
 
     /// Replaces the timer of a check. With 0 milliseconds, it has none.
@@ -313,4 +313,9 @@ fn timer_ms(check: &Check) -> u64 {
 
 fn instance_key(node: &str, service: &Service) -> Vec<u8> {
     named(INSTANCE, &service.name, &[&node.to_ascii_lowercase(), &service.id])
+}
+
+/// Omits the output, which has its own limit, so that a result is stored even if the catalog is full.
+fn check_footprint(check: &Check) -> u64 {
+    footprint::of(check) - footprint::of(&check.output)
 }

@@ -4,7 +4,6 @@
 //! refused, and they may visit all services, sessions and locks of a node. So the model limits the total
 //! footprint of these records when they are written. The way of counting is part of the replicated semantics.
 
-use crate::records::Check;
 use synod_protocols::Wire;
 
 /// Additional size of each byte below 32, in bytes. See [`of_encoded`].
@@ -24,11 +23,6 @@ pub(crate) fn of_encoded(encoded: &[u8]) -> u64 {
 
 pub(crate) fn of(record: &impl Wire) -> u64 {
     of_encoded(&record.to_bytes())
-}
-
-/// Omits the output, which has its own limit, so that a result is stored even if the catalog is full.
-pub(crate) fn of_check(check: &Check) -> u64 {
-    of(check) - of(&check.output)
 }
 
 pub(crate) fn of_key(key: &[u8]) -> u64 {
