@@ -1,7 +1,7 @@
 //! The static site in a real browser.
 //!
 //! The tests are ignored by default, because they need the built site. Run `bash crates/site/build.sh`, and
-//! then `cargo test -p synod-site -- --ignored`.
+//! then `cargo test --workspace --test site -- --ignored`.
 
 use axum::Router;
 use axum::http::{Method, StatusCode, Uri, header};

@@ -243,7 +243,7 @@ impl World {
     }
 }
 
-/// To repeat one seed: `SYNOD_SEED=<seed> cargo test -p synod-replica founding`.
+/// To repeat one seed: `SYNOD_SEED=<seed> cargo test --workspace --lib founding`.
 #[test]
 fn two_clusters_never_both_have_a_majority() {
     let one = std::env::var("SYNOD_SEED").ok().and_then(|seed| seed.parse().ok());

@@ -6,7 +6,7 @@
 //! could lose the gain unnoticed. After a change on purpose, write the new figures, and commit them:
 //!
 //! ```text
-//! SYNOD_BLESS=1 cargo test -p synod-replica --test costs
+//! SYNOD_BLESS=1 cargo test --workspace --test costs
 //! ```
 
 #[path = "../../benches/cluster/mod.rs"]
@@ -101,6 +101,6 @@ fn a_put_costs_what_it_did() {
             record.add(format!("{name} {outstanding}"), measure(name, outstanding, PUTS));
         }
     }
-    let command = "SYNOD_BLESS=1 cargo test -p synod-replica --test costs";
+    let command = "SYNOD_BLESS=1 cargo test --workspace --test costs";
     record.compare(FIGURES_FILE, TOLERANCE, command);
 }

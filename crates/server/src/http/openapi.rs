@@ -6,7 +6,7 @@
 //! this command writes the document:
 //!
 //! ```text
-//! SYNOD_BLESS=1 cargo test -p synod-server openapi
+//! SYNOD_BLESS=1 cargo test --workspace --lib openapi
 //! ```
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
         assert!(
             serde_json::from_str::<Value>(WRITTEN).is_ok_and(|written| written == described),
             "schema/openapi.json does not match the descriptions. Run this command, and commit the result: \
-             SYNOD_BLESS=1 cargo test -p synod-server openapi"
+             SYNOD_BLESS=1 cargo test --workspace --lib openapi"
         );
     }
 

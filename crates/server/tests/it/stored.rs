@@ -5,7 +5,7 @@
 //! after the release:
 //!
 //! ```text
-//! SYNOD_BLESS=1 cargo test -p synod-server --test it stored
+//! SYNOD_BLESS=1 cargo test --workspace --test it stored
 //! ```
 
 use crate::common::keyspaces::{Api, Session, value};
@@ -133,7 +133,7 @@ fn stored_data_of_every_release_are_read() {
     }
     assert!(
         current.exists(),
-        "{} is missing. Write it, and commit it: SYNOD_BLESS=1 cargo test -p synod-server --test it stored",
+        "{} is missing. Write it, and commit it: SYNOD_BLESS=1 cargo test --workspace --test it stored",
         current.display()
     );
     for release in fs::read_dir(stored()).expect("a directory") {

@@ -9,7 +9,7 @@ use synod_sim::bank::{
 use synod_sim::script::Timed;
 use synod_sim::{Fault, Faults, Lines, NoTrace};
 
-/// Returns the seeds to run. `SYNOD_SEEDS=200 cargo test -p synod-sim --test it bank` runs more of them.
+/// Returns the seeds to run. `SYNOD_SEEDS=200 cargo test --workspace --test it bank` runs more.
 fn seeds(usual: u64) -> std::ops::Range<u64> {
     0..std::env::var("SYNOD_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(usual)
 }

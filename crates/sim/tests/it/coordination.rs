@@ -23,7 +23,7 @@ fn setting(name: &str, usual: u64) -> u64 {
 }
 
 /// A longer campaign:
-/// `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test -p synod-sim --test it locks_leases`.
+/// `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test --workspace --test it locks_leases`.
 #[test]
 fn locks_leases_and_watches_keep_their_guarantees_under_random_faults() {
     let (first, count) = (setting("SYNOD_SEED", 0), setting("SYNOD_SEEDS", 12));

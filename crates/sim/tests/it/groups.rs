@@ -3,7 +3,7 @@
 use synod_sim::groups::{CAMPAIGN_SEEDS_MIN, Cost, SITUATIONS, Scenario, contention, cost, run};
 use synod_sim::{NoTrace, Situations};
 
-/// `SYNOD_SEEDS=200 cargo test -p synod-sim --test it groups` runs more seeds.
+/// `SYNOD_SEEDS=200 cargo test --workspace --test it groups` runs more seeds.
 #[test]
 fn transactions_stay_serializable_while_ranges_move_under_all_faults() {
     let seeds = std::env::var("SYNOD_SEEDS").map_or(12, |text| text.parse().expect("a number"));

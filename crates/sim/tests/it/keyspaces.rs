@@ -3,7 +3,7 @@
 use synod_sim::keyspaces::{CAMPAIGN_SEEDS_MIN, SITUATIONS, Scenario, run};
 use synod_sim::{Lines, NoTrace, Situations};
 
-/// `SYNOD_SEEDS=200 cargo test -p synod-sim --test it keyspaces` runs more seeds.
+/// `SYNOD_SEEDS=200 cargo test --workspace --test it keyspaces` runs more seeds.
 #[test]
 fn random_faults_violate_no_invariant_and_reach_every_situation() {
     let seeds = std::env::var("SYNOD_SEEDS").ok().and_then(|count| count.parse().ok());

@@ -2,7 +2,7 @@
 
 use synod_sim::{NoTrace, PROTOCOLS, Script, Situation, Situations, Span, Swarm};
 
-/// A longer campaign: `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test -p synod-sim --test it services`.
+/// A longer campaign: `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test --workspace --test it services`.
 #[test]
 fn all_clients_of_the_service_together_keep_their_guarantees() {
     let setting = |name, usual| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual);

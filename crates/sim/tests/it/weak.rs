@@ -12,7 +12,7 @@ use synod_sim::weak::{
 };
 use synod_sim::{Fault, Faults, Lines, NoTrace, Situations, Trace};
 
-/// Runs the matrix of these levels and all faults. `SYNOD_SEEDS=200 cargo test -p synod-sim --test it weak`
+/// Runs the matrix of these levels and all faults. `SYNOD_SEEDS=200 cargo test --workspace --test it weak`
 /// runs more seeds. Every promise must be kept, every fault must occur, and each run must answer a minimum
 /// number of requests.
 fn all_kept(levels: &[Level], seeds: u64, answered_min: u64) {

@@ -106,7 +106,7 @@ impl Town {
             SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
         });
         println!(
-            "the same again: {SEED}={seed} cargo test -p synod-server --test it judged -- --include-ignored"
+            "the same again: {SEED}={seed} cargo test --workspace --test it judged -- --include-ignored"
         );
         std::thread::scope(|scope| {
             let _end = End(&self);
