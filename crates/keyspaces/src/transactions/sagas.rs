@@ -273,7 +273,7 @@ fn explain_pause(why: &PauseReason) -> String {
     match why {
         PauseReason::Planned => "the saga's plan says that a person starts this step: resume it".to_owned(),
         PauseReason::Forward { why } => format!(
-            "a step after the pivot was refused ({why}), and the saga can no longer be undone: fix the \
+            "a step was refused ({why}), and the saga is not undone because its pivot may have run: fix the \
              cause, then resume the step"
         ),
         PauseReason::Backward { why } => {

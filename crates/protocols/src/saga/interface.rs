@@ -193,7 +193,8 @@ pub enum Refusal {
 pub enum PauseReason {
     /// The plan requires approval.
     Planned,
-    /// The service refused the step after the pivot, when the saga cannot be compensated any more.
+    /// The service refused the step after the pivot, when the saga cannot be compensated any more, or
+    /// after a restore, when the pivot may have acted.
     Forward {
         /// The service's reason.
         why: String,

@@ -388,7 +388,7 @@ impl Change<'_> {
         let (name, given) = (planned.name.clone(), self.saga.given(step));
         let message = match (&self.saga.steps[step].state, planned.compensation.clone()) {
             (StepState::Started, _) => {
-                let (work, is_final) = (planned.action.clone(), !self.saga.is_past_pivot());
+                let (work, is_final) = (planned.action.clone(), !self.saga.may_be_past_pivot());
                 Message::Act { floor, saga, step: name, work, given, is_final }
             }
             (_, work) => {
@@ -433,7 +433,7 @@ impl Change<'_> {
         if self.saga.steps[step].state != StepState::Started {
             return self.pause(step, PauseReason::Backward { why });
         }
-        if self.saga.is_past_pivot() {
+        if self.saga.may_be_past_pivot() {
             return self.pause(step, PauseReason::Forward { why });
         }
         // The step has not acted, and never will.
@@ -494,7 +494,7 @@ impl Change<'_> {
     /// Gives up an action if it can be compensated. It may have acted.
     fn on_deadline(&mut self, step: usize) {
         let (planned, progress) = (&self.saga.plan.steps[step], &self.saga.steps[step]);
-        if progress.state != StepState::Started || planned.is_pivot || self.saga.is_past_pivot() {
+        if progress.state != StepState::Started || planned.is_pivot || self.saga.may_be_past_pivot() {
             return self.commit(Record::Overdue { saga: self.id, step: step as u64 });
         }
         let last = progress.failure.as_ref().map_or("no response", Failure::why);

@@ -270,6 +270,15 @@ impl Saga {
         (0..self.steps.len()).any(|step| self.plan.steps[step].is_pivot && self.is_done(step))
     }
 
+    /// True if the pivot has acted, or may have acted in lost records. Compensating the saga could then
+    /// refund money that was paid out, so that never happens automatically.
+    pub(super) fn may_be_past_pivot(&self) -> bool {
+        let is_pending_pivot =
+            |step: usize| self.plan.steps[step].is_pivot && self.steps[step].state == StepState::Pending;
+        let is_resumed = self.origin.is_some() && self.backward.is_none();
+        self.is_past_pivot() || is_resumed && (0..self.steps.len()).any(is_pending_pivot)
+    }
+
     pub(super) fn is_pivot_started(&self) -> bool {
         let is_begun = |step: usize| {
             !matches!(self.steps[step].state, StepState::Pending | StepState::Refused | StepState::Undone)

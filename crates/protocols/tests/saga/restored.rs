@@ -29,7 +29,7 @@ fn recover(records: Vec<SagaRecord>) -> Orchestrator {
 }
 
 /// Intervenes long after all deadlines, and runs the saga to its end. Returns its requests.
-fn finish(what: Intervention, refused: Option<&str>) -> Vec<String> {
+fn finish(what: Intervention) -> Vec<String> {
     let mut orchestrator = restored();
     let now = Time::ZERO + Duration::from_secs(86_400);
     let mut next =
@@ -47,9 +47,6 @@ fn finish(what: Intervention, refused: Option<&str>) -> Vec<String> {
         let step = sent.message.step().1.to_owned();
         requests.push(format!("{} {step}", sent.message.name()));
         let message = match sent.message {
-            Message::Act { .. } if refused == Some(&step) => {
-                Message::Failed { saga: SAGA, step, is_compensation: false, failure: Failure::refused("no") }
-            }
             Message::Act { .. } => Message::Acted { saga: SAGA, step, output: Bytes::new() },
             _ => Message::Compensated { saga: SAGA, step },
         };
@@ -70,11 +67,37 @@ fn a_restored_saga_waits_for_an_operator_even_after_a_late_result() {
 
 #[test]
 fn a_resumed_saga_repeats_its_unfinished_step_with_a_new_deadline() {
-    assert_eq!(finish(Intervention::Continue, None), ["Act b", "Act c", "Act d"]);
+    assert_eq!(finish(Intervention::Continue), ["Act b", "Act c", "Act d"]);
 }
 
 #[test]
 fn steps_that_may_have_run_after_the_backup_are_compensated_in_reverse_order() {
-    assert_eq!(finish(Intervention::Cancel, None), ["Compensate c", "Compensate b", "Compensate a"]);
-    assert_eq!(finish(Intervention::Continue, Some("b")), ["Act b", "Compensate c", "Compensate a"]);
+    assert_eq!(finish(Intervention::Cancel), ["Compensate c", "Compensate b", "Compensate a"]);
+}
+
+#[test]
+fn only_an_operator_compensates_a_saga_whose_pivot_may_have_run_after_the_backup() {
+    let intervention =
+        |what| Input::Request(Request::Intervene { ticket: Ticket(1), saga: SAGA, by: String::new(), what });
+    let failure = Failure::refused("no");
+    let message = Message::Failed { saga: SAGA, step: "b".into(), is_compensation: false, failure };
+    let after_deadline = Time::ZERO + Duration::from_secs(86_400);
+
+    for (now, trouble) in
+        [(Time::ZERO, Input::Message { from: SERVICE, message }), (after_deadline, Input::Timeout)]
+    {
+        let mut orchestrator = restored();
+        let mut out = Effects::default();
+        let compensates =
+            |out: &Effects<Orchestrator>| out.sends.iter().any(|sent| sent.message.name() == "Compensate");
+        orchestrator.step(Time::ZERO, intervention(Intervention::Continue), &mut out);
+        orchestrator.step(now, trouble, &mut out);
+        orchestrator.step(now, Input::Timeout, &mut out);
+        assert!(!compensates(&out));
+        assert_eq!(orchestrator.load(SERVICE).stuck, 1);
+
+        orchestrator.step(now, intervention(Intervention::Cancel), &mut out);
+        orchestrator.step(now, Input::Timeout, &mut out);
+        assert!(compensates(&out));
+    }
 }

@@ -141,6 +141,11 @@ impl TransactionHost {
                 self.send(group, GroupMessage::Checked { txn, is_valid }, context)
             }
             (Check::Call(it), Some(true)) => context.out.calls.push(*it),
+            // A restored saga may be past its pivot, so only an operator may cancel it.
+            (Check::Call(it), Some(false)) if it.origin.is_some() => {
+                let message = it.call.failed(Failure::error("the sequencer is stale"));
+                self.inputs.push_back(processes::Input::Served { from: it.call.service, message });
+            }
             // An earlier attempt may have acted. So the step is not refused, but compensated too.
             (Check::Call(it), Some(false)) => {
                 let (ticket, saga) = (self.register(Waiter::Nobody), it.call.saga);
