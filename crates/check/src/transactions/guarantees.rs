@@ -14,7 +14,7 @@
 //! memory implies them. The last two require one order for all sessions. Constraints never span several keys,
 //! because a server's contents are only visible through reads of single keys.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use serde_json::Value;
 
@@ -226,7 +226,8 @@ pub(crate) fn eventual(history: &History) -> Answer {
             }
         }
     }
-    let mut finals: Vec<(&str, &Value, usize)> = Vec::new();
+    // A client may retry its final reads while the nodes catch up, so only the last one at each node counts.
+    let mut finals = BTreeMap::new();
     for (index, operation, micros) in &parsed {
         for micro in micros {
             let Micro::Read(key, Some(value)) = micro else { continue };
@@ -236,12 +237,12 @@ pub(crate) fn eventual(history: &History) -> Answer {
                 return Answer::No(Reason::named("garbage read", &[*index], &words));
             }
             if operation.call.is_final() && operation.invoked.order > quiet_from {
-                finals.push((key, value, *index));
+                finals.insert((*key, &operation.client, &operation.node), (*value, *index));
             }
         }
     }
     let mut of_key: HashMap<&str, (&Value, usize)> = HashMap::new();
-    for (key, value, index) in &finals {
+    for ((key, ..), (value, index)) in &finals {
         match of_key.get(key) {
             Some((other, by)) if other != value => {
                 let words = format!(

@@ -117,6 +117,19 @@ fn only_final_reads_can_refute_the_convergence_of_a_register() {
 }
 
 #[test]
+fn a_retry_replaces_a_stale_final_read() {
+    let mut recorder = Recorder::new(Header::new("kv"));
+    let write = recorder.invoke(Nanos(0), "a", Call::put("x", 1));
+    recorder.complete(Nanos(0), write, Outcome::Ok(Reply::none()));
+    // The writer's own stale read refutes all stronger models.
+    for value in [Value::Null, Value::from(1)] {
+        let read = recorder.invoke(Nanos(1), "a", Call::get("x").into_final());
+        recorder.complete(Nanos(1), read, Outcome::Ok(Reply::value(value)));
+    }
+    assert!(judged(&recorder.finish()).of(Consistency::Eventual).expect("judged").answer.is_yes());
+}
+
+#[test]
 fn the_size_of_a_page_is_bounded() {
     let mut recorder = Recorder::new(Header::new("register"));
     let value = "x".repeat(1 << 20);

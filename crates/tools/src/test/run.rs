@@ -219,7 +219,8 @@ impl Run<'_> {
             }
 
             let checked = durability::check(shared.log.borrow().so_far(), first);
-            if checked.is_ok() || is_last {
+            let has_converged = durability::keys_agree(shared.log.borrow().so_far(), first);
+            if checked.is_ok() && has_converged || is_last {
                 return checked.map_err(Problem::Violation);
             }
             tokio::time::sleep(pause.min(until.saturating_duration_since(Instant::now()))).await;
