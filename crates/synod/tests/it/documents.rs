@@ -87,8 +87,8 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod sim --trace", With("--for 5s", &[0])),
     ("synod sim costs", With("--commands 20", &[0])),
     ("synod sim failover", With("--seeds 2", &[0])),
-    ("synod sim matrix", With("--seeds 1 --for 1s --faults crash-leader", &[0])),
     // With so few runs, a fault that exceeds the protocol's tolerance may do no harm, which is an error.
+    ("synod sim matrix", With("--seeds 1 --for 1s --faults crash-leader", &[0, 1])),
     ("synod sim bank --matrix", With("--seeds 1", &[0, 1])),
     ("synod sim weak --matrix", With("--seeds 1", &[0, 1])),
     ("synod sim bank --figures", Not("takes half a minute; crates/sim tests the figures")),
