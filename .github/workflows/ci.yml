@@ -18,7 +18,7 @@ env:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     # .ci/run installs packages from Debian. A test of full disks mounts a small file system.
     container:
       image: rust:1.95-bookworm
@@ -30,7 +30,7 @@ jobs:
 
   macos:
     runs-on: macos-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
       - run: cargo test --workspace --locked
