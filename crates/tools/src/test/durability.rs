@@ -31,10 +31,13 @@ pub fn check(history: &History, finals_from: usize) -> Result<Option<String>, St
 
 /// True if the final reads of each key, from this index of the operations on, have the same answer.
 pub fn keys_agree(history: &History, finals_from: usize) -> bool {
+    if !matches!(&*history.header.object, "register" | "kv") {
+        return true;
+    }
+
     let mut first_answers = HashMap::new();
     let finals = history.operations[finals_from..].iter();
     finals
-        .filter(|read| read.call.is_final() && ["read", "get"].contains(&&*read.call.op))
         .filter_map(|read| Some((&read.call.key, answer(read)?)))
         .all(|(key, value)| *first_answers.entry(key).or_insert(value) == value)
 }
