@@ -327,14 +327,19 @@ impl KeyspaceService {
         &self.map
     }
 
-    /// True if the state has a key with this prefix, or cannot be read. See `keyspaces/src/state/mod.rs`.
+    /// True if the state has a key with this prefix, or cannot be read.
     pub(crate) fn stores(&self, prefix: &[u8]) -> bool {
-        let mut is_found = false;
+        !matches!(self.first_key(prefix), Ok(None))
+    }
+
+    /// Returns the first key of the state with this prefix. See `keyspaces/src/state/mod.rs`.
+    pub(crate) fn first_key(&self, prefix: &[u8]) -> Result<Option<Vec<u8>>, <SimMap as OrderedMap>::Error> {
+        let mut first = None;
         let scanned = self.map.scan(prefix, None, &mut |key, _| {
-            is_found = key.starts_with(prefix);
+            first = key.starts_with(prefix).then(|| key.to_vec());
             std::ops::ControlFlow::Break(())
         });
-        is_found || scanned.is_err()
+        scanned.map(|()| first)
     }
 
     fn follow_role(&mut self, context: &mut Context<'_, Self>) {

@@ -60,6 +60,7 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
         rng: Rng::new(scenario.seed ^ 0xc11e),
         clocks: Rc::default(),
         clock_faults: has_wrong_clocks.then_some(clock_faults),
+        first_outcomes: [None, None],
         clients: (0..READERS + WRITERS).map(|_| Client::default()).collect(),
         open: BTreeMap::new(),
         last_ticket: Ticket(0),
@@ -119,6 +120,8 @@ struct Clusters<'a> {
     clocks: Rc<WallClocks>,
     /// Random numbers for the wall clocks; `None` if they are right.
     clock_faults: Option<Rng>,
+    /// Key of the first outcome that each cluster has stored.
+    first_outcomes: [Option<Vec<u8>>; 2],
     clients: Vec<Client>,
     /// Requests without an answer, each with its client.
     open: BTreeMap<Ticket, (usize, Operation)>,

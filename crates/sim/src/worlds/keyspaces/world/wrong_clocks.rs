@@ -19,6 +19,7 @@ impl Clusters<'_> {
     pub(super) fn tick_clocks(&mut self) {
         let now = self.hosts.now();
         self.hosts.alarm(now + INTERVAL, Alarm::Clocks);
+        self.check_retention();
         for id in self.hosts.ids() {
             if self.hosts.is_awake(id) {
                 let witnesses = members_of(cluster_of_member(id)).map(|other| (other, Witness::peer(None)));
@@ -59,6 +60,18 @@ impl Clusters<'_> {
             self.advance(self.hosts.now() + Duration::from_secs(1));
         }
         self.clock_damage().map_or(Ok(()), |detail| Err(("a wrong clock does no lasting damage", detail)))
+    }
+
+    /// The retention of outcomes is longer than a run, so their queue must always begin with the same one.
+    /// Retries alone would rarely notice an early expiry, because they follow their request so soon.
+    fn check_retention(&mut self) {
+        for id in self.hosts.ids() {
+            let Ok(Some(oldest)) = self.hosts.machine(id).service().first_key(b"Kky") else { continue };
+            let previous = self.first_outcomes[cluster_of_member(id)].replace(oldest.clone());
+            if previous.is_some_and(|previous| previous != oldest) {
+                self.report("no outcome expires early", format!("{id} has lost its oldest outcome"));
+            }
+        }
     }
 
     fn clock_damage(&self) -> Option<String> {
