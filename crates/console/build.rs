@@ -5,7 +5,8 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=web");
-    let (mut entries, mut folders) = (Vec::new(), vec![PathBuf::from("web")]);
+    let mut entries = Vec::new();
+    let mut folders = vec![PathBuf::from("web")];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();

@@ -39,7 +39,8 @@ fn main() {
     println!("cargo::rerun-if-changed={}", patches.display());
     println!("cargo::rerun-if-changed={}", protocols.display());
     let shared = files(&protocols);
-    let (mut lessons, mut planted) = (String::new(), String::new());
+    let mut lessons = String::new();
+    let mut planted = String::new();
     // The published package has neither tests nor the simulator beside it.
     let is_needed =
         |protocol: &&str| here.join("tests").exists() || LESSONS.iter().any(|(name, _)| name == protocol);
@@ -49,7 +50,8 @@ fn main() {
             add_bank(&mut own, protocol, &here.join(bank));
         }
         let all: Sources = shared.clone().into_iter().chain(own.clone()).collect();
-        let (mut bugs, mut list) = (Vec::new(), String::new());
+        let mut bugs = Vec::new();
+        let mut list = String::new();
         for (file, text) in files(&patches.join(protocol)) {
             let name = file.strip_suffix(".txt").unwrap_or_else(|| panic!("bugs/{file} must end in .txt"));
             let (about, changes) = text.split_once('\n').unwrap_or_default();

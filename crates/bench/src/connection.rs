@@ -324,7 +324,8 @@ impl Connection {
         let mut rest = bytes;
         while let Some((header, after)) = rest.split_at_checked(FRAME_HEADER_BYTES) {
             let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
-            let (kind, flags) = (header[3], header[4]);
+            let kind = header[3];
+            let flags = header[4];
             let id = be32(&header[5..9]) & STREAM_ID_MAX;
             if !self.ready && (kind != frame::SETTINGS || flags & frame::ACK != 0) {
                 return fault(code::PROTOCOL_ERROR, not_http2(bytes));

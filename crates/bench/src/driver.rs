@@ -235,7 +235,8 @@ impl<'a> Driver<'a> {
     ) -> Result<Option<String>, Error> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut now = Instant::now();
-        let (mut next_tick, mut next_progress) = (now, now);
+        let mut next_tick = now;
+        let mut next_progress = now;
         loop {
             if let Some(ended_early) = over(&self.shared.stats, now) {
                 progress(self.progress(phase, now));

@@ -145,7 +145,10 @@ fn huffman_decode(bytes: &[u8]) -> Result<Vec<u8>, Malformed> {
     let mut decoded = Vec::with_capacity(bytes.len() * 8 / 5);
     // Canonical Huffman decoding. `code` has the bits since the last symbol. `first` is the smallest code of
     // this length, and `index` its position among the symbols, sorted by length and value.
-    let (mut code, mut first, mut index, mut length) = (0_u32, 0_u32, 0_usize, 0_usize);
+    let mut code = 0_u32;
+    let mut first = 0_u32;
+    let mut index = 0_usize;
+    let mut length = 0_usize;
     for byte in bytes {
         for shift in (0..8).rev() {
             length += 1;

@@ -382,7 +382,8 @@ mod tests {
     #[test]
     fn the_same_seed_gives_the_same_requests() {
         let mix = Mix { put: 1, get: 1, serializable_get: 0 };
-        let (mut one, mut two) = (requests(mix), requests(mix));
+        let mut one = requests(mix);
+        let mut two = requests(mix);
         for _ in 0..100 {
             let operation = one.draw();
             assert_eq!(operation, two.draw());

@@ -46,7 +46,8 @@ mod tests {
     #[test]
     fn our_own_use_is_readable_and_grows() {
         // The usage of the process is counted in steps of 10 ms.
-        let (before, start) = (thread_processor_time(), std::time::Instant::now());
+        let before = thread_processor_time();
+        let start = std::time::Instant::now();
         while thread_processor_time() < before + Duration::from_millis(60) {
             assert!(start.elapsed() < Duration::from_secs(60), "the processor time does not grow");
         }

@@ -366,7 +366,8 @@ impl Page {
 /// Decodes standard Base64, the encoding of screenshots.
 fn base64(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() * 3 / 4);
-    let (mut bits, mut count) = (0u32, 0);
+    let mut bits = 0u32;
+    let mut count = 0;
     for byte in text.bytes() {
         let value = match byte {
             b'A'..=b'Z' => byte - b'A',

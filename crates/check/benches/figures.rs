@@ -42,7 +42,8 @@ fn concurrent(
     let mut recorder = Recorder::new(Header::new(object));
     let mut open: Vec<Open> = (0..clients).map(|_| Open::Idle).collect();
     let names: Vec<String> = (0..clients).map(|client| format!("c{client}")).collect();
-    let (mut started, mut lost) = (0, lost);
+    let mut started = 0;
+    let mut lost = lost;
     while started < operations || open.iter().any(|open| !matches!(open, Open::Idle)) {
         let client = random.below(clients) as usize;
         open[client] = match std::mem::replace(&mut open[client], Open::Idle) {
@@ -239,7 +240,8 @@ fn causal(sessions: u64, events: u64, keys: u64) -> History {
 /// Generates the text of transactions with two reads and two writes each, in the format of PolySI. Each reads
 /// the latest values.
 fn session_lines(transactions: u64, sessions: u64, keys: u64) -> String {
-    let (mut random, mut text) = (Random(7), String::new());
+    let mut random = Random(7);
+    let mut text = String::new();
     let mut latest = vec![0; keys as usize];
     for transaction in 0..transactions {
         let session = random.below(sessions);
@@ -522,7 +524,8 @@ fn recorded(folder: &Path, wanted: &dyn Fn(&str) -> bool) {
         row(name, started.elapsed(), &format!("{verdicts:?}"));
     };
     for name in ["c10-ok", "c50-ok", "c50-bad"] {
-        let (path, name) = (folder.join(format!("kv/{name}.txt")), format!("Porcupine's {name}"));
+        let path = folder.join(format!("kv/{name}.txt"));
+        let name = format!("Porcupine's {name}");
         if wanted(&name) && path.exists() {
             let history = [read(&path)];
             time(&name, &history, false);
@@ -558,7 +561,8 @@ fn snapshot_isolation(paths: &[PathBuf], read: &dyn Fn(&Path) -> History) {
     let mut verdicts: BTreeMap<&str, u32> = BTreeMap::new();
     for path in paths {
         let history = read(path);
-        let (started, mut calls) = (Clock::now(), 0u32);
+        let started = Clock::now();
+        let mut calls = 0u32;
         let mut stop = || {
             calls += 1;
             calls.is_multiple_of(64) && started.elapsed().1 > Duration::from_secs(20)

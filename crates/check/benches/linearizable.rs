@@ -107,7 +107,8 @@ fn record(workload: &Workload) -> History {
     let mut store: std::collections::BTreeMap<String, Value> = Default::default();
     let mut clients: Vec<Open> = (0..workload.clients).map(|_| Open::Idle).collect();
     let mut recorder = Recorder::new(Header::new("kv"));
-    let (mut started, mut time) = (0, 0);
+    let mut started = 0;
+    let mut time = 0;
     while started < workload.operations || clients.iter().any(|open| !matches!(open, Open::Idle)) {
         time += 1;
         let client = random.below(workload.clients) as usize;

@@ -392,7 +392,8 @@ impl Judge<'_, '_> {
     }
 
     fn rw_register(&mut self, model: Consistency) -> Answer {
-        let (history, limits) = (self.history, &{ self.limits });
+        let history = self.history;
+        let limits = &{ self.limits };
         let why = self.observed().err();
         let stop = &mut *self.stop;
         match (&mut self.observed, why) {
@@ -450,7 +451,8 @@ impl Judge<'_, '_> {
                 return self.answer(Consistency::StrictSerializable);
             }
         }?;
-        let (parts, operations) = (report.parts, report.operations);
+        let parts = report.parts;
+        let operations = report.operations;
         Ok(match report.verdict {
             Verdict::Yes(witness) => {
                 let operations = counted(operations as u64, "operation");

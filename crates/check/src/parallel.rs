@@ -20,7 +20,8 @@ pub(crate) fn map<'a, T: Sync, R: Send>(
         let all: Vec<R> = items.iter().enumerate().map(|(at, item)| each(at, item)).collect();
         return vec![all].into_iter().flatten();
     }
-    let (size, each) = (items.len().div_ceil(threads), &each);
+    let size = items.len().div_ceil(threads);
+    let each = &each;
     let parts: Vec<Vec<R>> = std::thread::scope(|scope| {
         let spawn = |(part, items): (usize, &'a [T])| {
             let first = part * size;

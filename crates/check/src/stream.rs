@@ -391,7 +391,8 @@ impl Watcher {
                     self.invoke(id, &operation);
                 }
                 Some(Waiting::Return(id, line)) => {
-                    let (id, line) = (*id, *line);
+                    let id = *id;
+                    let line = *line;
                     self.waiting.pop_front();
                     self.returns(id, line);
                 }
@@ -417,7 +418,8 @@ impl Watcher {
 
     fn returns(&mut self, id: u64, line: u64) {
         let Some(operation) = self.open.get(&id) else { return };
-        let (number, name) = (operation.number, operation.part.clone());
+        let number = operation.number;
+        let name = operation.part.clone();
         let Some(part) = self.parts.get(&name) else { return };
         let next = extend(self.objects.as_mut(), &self.open, part, id, self.limits.configurations_max);
         let Some(mut next) = next else {

@@ -420,7 +420,8 @@ mod tests {
 
     #[test]
     fn a_call_follows_the_redirect_to_the_leader_and_stays_there() {
-        let ((follower, one), (leader, two)) = (listen(), listen());
+        let (follower, one) = listen();
+        let (leader, two) = listen();
         let location = format!("location: http://{two}/v1/sagas\r\n");
         let follower = member(follower, vec![response("307 Temporary Redirect", &location, "")]);
         let leader = member(leader, vec![response("201 Created", "", r#"{"saga":"s1"}"#)]);
@@ -435,12 +436,14 @@ mod tests {
 
     #[test]
     fn members_that_redirect_to_each_other_are_not_asked_without_a_pause() {
-        let ((first, one), (second, two)) = (listen(), listen());
+        let (first, one) = listen();
+        let (second, two) = listen();
         let redirect = |to: &str| {
             let location = format!("location: http://{to}/v1/sagas\r\n");
             response("307 Temporary Redirect", &location, "")
         };
-        let (to_one, to_two) = (redirect(&one), redirect(&two));
+        let to_one = redirect(&one);
+        let to_two = redirect(&two);
         let asked = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
         for (listener, answer) in [(first, to_two), (second, to_one)] {
             let asked = std::sync::Arc::clone(&asked);
@@ -464,7 +467,9 @@ mod tests {
 
     #[test]
     fn a_member_that_is_gone_or_knows_no_leader_is_passed_over() {
-        let ((gone, one), (lost, two), (well, three)) = (listen(), listen(), listen());
+        let (gone, one) = listen();
+        let (lost, two) = listen();
+        let (well, three) = listen();
         drop(gone);
         let no_leader = r#"{"error":{"code":"no-leader","message":"no leader is known"}}"#;
         let lost = member(lost, vec![response("503 Service Unavailable", "", no_leader)]);
@@ -477,7 +482,8 @@ mod tests {
 
     #[test]
     fn a_read_that_timed_out_at_one_member_is_repeated_at_another() {
-        let ((slow, one), (well, two)) = (listen(), listen());
+        let (slow, one) = listen();
+        let (well, two) = listen();
         let body = r#"{"error":{"code":"timeout","message":"the request timed out"}}"#;
         let slow = member(slow, vec![response("504 Gateway Timeout", "", body)]);
         let well = member(well, vec![response("200 OK", "", r#"{"sagas":[]}"#)]);
@@ -489,7 +495,8 @@ mod tests {
 
     #[test]
     fn an_unknown_outcome_names_the_refusal_before_it() {
-        let ((refuses, one), (slow, two)) = (listen(), listen());
+        let (refuses, one) = listen();
+        let (slow, two) = listen();
         let body = r#"{"error":{"code":"group-unavailable","message":"group 3 is silent"}}"#;
         let _refuses = member(refuses, vec![response("503 Service Unavailable", "", body)]);
         let _slow = member(slow, vec![response("504 Gateway Timeout", "", "no answer in time")]);
@@ -510,7 +517,8 @@ mod tests {
 
     #[test]
     fn a_change_without_an_answer_is_unknown_and_not_repeated() {
-        let ((dies, one), (well, two)) = (listen(), listen());
+        let (dies, one) = listen();
+        let (well, two) = listen();
         let dies = member(dies, vec![String::new()]);
         let mut session = Session::new(&[one, two], 0, Duration::from_secs(10));
         let error = block_on(session.call(Method::POST, "/v1/transactions", None)).expect_err("no answer");

@@ -22,7 +22,8 @@ pub async fn in_batches(
     // One more key is read: the first one of the next batch.
     let limit = i64::from(batch.get()) + 1;
     let mut rest = RangeRequest { key, range_end, limit, keys_only: true, ..RangeRequest::default() };
-    let (progress, mut deleted) = (Progress::spinner(), 0);
+    let progress = Progress::spinner();
+    let mut deleted = 0;
     loop {
         let failed = |error| Failure::from(error).with(&format!("at least {deleted} keys were deleted"));
         let read = grpc::call_by(login, endpoints, timeout, "/etcdserverpb.KV/Range", &rest).await;

@@ -169,7 +169,8 @@ pub fn write_from<Request: Message, Answer: Message + Default>(
     method: &str,
     request: &Request,
 ) -> Result<Answer, CallError> {
-    let (mut metadata, endpoints) = (HeaderMap::new(), cluster.endpoints());
+    let mut metadata = HeaderMap::new();
+    let endpoints = cluster.endpoints();
     if let Some(sequencer) = sequencer {
         metadata.insert("synod-sequencer", sequencer.try_into().expect("a sequencer is printable ASCII"));
     }
@@ -320,7 +321,10 @@ mod tests {
 
     #[test]
     fn a_write_without_an_answer_is_not_sent_to_another_member_and_a_read_is() {
-        let (closed, waiting, first, second) = ("127.0.0.1:1".to_owned(), waiting(), silent(), silent());
+        let closed = "127.0.0.1:1".to_owned();
+        let waiting = waiting();
+        let first = silent();
+        let second = silent();
         let endpoints = [closed, waiting, first.clone(), second.clone()];
         let timeout = Duration::from_millis(500);
         let put: Result<PutResponse, _> =

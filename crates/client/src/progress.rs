@@ -50,7 +50,8 @@ impl Progress {
             return Progress { bar, _lines: None };
         }
         let (end, ended) = channel();
-        let (seen, begun) = (bar.clone(), Instant::now());
+        let seen = bar.clone();
+        let begun = Instant::now();
         std::thread::spawn(move || {
             while ended.recv_timeout(LINE_EVERY) == Err(RecvTimeoutError::Timeout) {
                 eprintln!("{}", line(&seen, unit, begun.elapsed()));

@@ -47,7 +47,8 @@ fn save_in(folder: &Path, demo: &RunningDemo) -> io::Result<Entry> {
     fs::create_dir_all(folder)?;
     // No two demos have the same port.
     let name = demo.endpoints.rsplit(':').next().unwrap_or_default();
-    let (path, hidden) = (folder.join(name), folder.join(format!(".{name}")));
+    let path = folder.join(name);
+    let hidden = folder.join(format!(".{name}"));
     let mut file = File::create(&hidden)?;
     file.lock()?;
     write!(file, "{}\n{}", demo.endpoints, demo.details)?;

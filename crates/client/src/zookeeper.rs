@@ -100,7 +100,8 @@ impl Session {
 
     /// Sends all requests without waiting, and returns one reply for each.
     pub async fn pipeline(&mut self, requests: &[Request]) -> io::Result<Vec<Reply>> {
-        let (mut frames, mut xids) = (Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut xids = Vec::new();
         for request in requests {
             self.xid = self.xid % i32::MAX + 1;
             let xid = match request {

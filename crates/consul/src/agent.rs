@@ -37,7 +37,8 @@ pub enum Heartbeat {
 impl Agent {
     /// Returns the command that registers the member as healthy.
     pub fn join(&self) -> Command {
-        let (verb, node) = (CatalogVerb::Set, || self.node.clone());
+        let verb = CatalogVerb::Set;
+        let node = || self.node.clone();
         let ops = vec![
             Op::Node { verb, node: self.record() },
             Op::Service { verb, node: node(), service: self.service() },
@@ -51,7 +52,8 @@ impl Agent {
     /// # Errors
     /// Those of the state.
     pub fn heartbeat(&self, consul: &Consul) -> Result<Heartbeat, ModelError> {
-        let (draft, node) = (consul.draft(), &self.node);
+        let draft = consul.draft();
+        let node = &self.node;
         let is_registered = required(draft.node(node))?.as_deref() == Some(&self.record())
             && required(draft.service(node, MEMBER_SERVICE))?.as_deref() == Some(&self.service())
             && required(draft.check(node, MEMBER_CHECK))?.as_deref() == Some(&self.check());

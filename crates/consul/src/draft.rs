@@ -144,7 +144,8 @@ impl<'a> Draft<'a> {
     }
 
     fn list_bytes(&self, prefix: &[u8]) -> Step<BTreeMap<Bytes, Bytes>> {
-        let (mut pairs, mut charged) = (BTreeMap::new(), Ok(()));
+        let mut pairs = BTreeMap::new();
+        let mut charged = Ok(());
         if prefix.len() > LOOKUP_BYTES_MAX {
             return Ok(pairs);
         }

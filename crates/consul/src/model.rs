@@ -99,7 +99,8 @@ impl Consul {
 
     /// True if there is a key, a session, or a record in the catalog beside those of the members.
     pub fn has_client_data(&self) -> Result<bool, ModelError> {
-        let (mut has_keys, mut members) = (false, 0_u64);
+        let mut has_keys = false;
+        let mut members = 0_u64;
         self.table.scan(&[layout::ENTRY], &mut |_, _| {
             has_keys = true;
             ControlFlow::Break(())
@@ -132,7 +133,8 @@ impl Consul {
 
     fn execute(&mut self, context: &Context, proposal: Proposal) -> Step<Vec<Item>> {
         let Proposal { command, users_revision, limits } = proposal;
-        let (mut draft, mut items) = (self.draft(), Vec::new());
+        let mut draft = self.draft();
+        let mut items = Vec::new();
         // A member needs its node also in a full catalog: clients deregister through it.
         let is_exempt = matches!(command, Command::Join { .. });
         match command {
@@ -160,7 +162,8 @@ impl Consul {
             }
             Command::Join { ops } => join(&mut draft, &ops)?,
         }
-        let (old, new) = (self.header, draft.staged.header);
+        let old = self.header;
+        let new = draft.staged.header;
         for (old, new, what) in [
             (old.sessions, new.sessions, "sessions"),
             (old.locks, new.locks, "locks"),

@@ -15,7 +15,8 @@ const LOCKS_PAGE: usize = 1_024;
 impl Draft<'_> {
     /// Executes all operations, so that a refusal lists all that have failed.
     pub(crate) fn transact(&mut self, ops: &[Op]) -> Step<Vec<Item>> {
-        let (mut items, mut failures) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut failures = Vec::new();
         for (position, op) in ops.iter().enumerate() {
             match self.execute(op) {
                 Ok(results) => items.extend(results),
@@ -87,7 +88,8 @@ impl Draft<'_> {
     }
 
     fn held(&self) -> Step<Vec<Item>> {
-        let (mut items, mut from) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut from = Vec::new();
         loop {
             let page = locks::list(self.table, &from, LOCKS_PAGE)?;
             let Some((last, _)) = page.last() else { return Ok(items) };

@@ -15,7 +15,8 @@ impl Draft<'_> {
     }
 
     pub(crate) fn create_session(&mut self, session: Session) -> Step<Item> {
-        let (lease, invalid) = (session.id.lease(), |why: String| Err(Refusal::Invalid(why).into()));
+        let lease = session.id.lease();
+        let invalid = |why: String| Err(Refusal::Invalid(why).into());
         validate(&[&session.node])?;
         let is_used = self.get::<Indexed<Session>>(&leased(SESSION, lease))?.is_some()
             || !locks::owned(self.table, session.id.owner(), 1)?.is_empty();
@@ -78,6 +79,7 @@ fn footprint_of(session: &Session) -> u64 {
 }
 
 fn dependencies(session: &Session) -> impl Iterator<Item = Vec<u8>> {
-    let (checks, lease) = (session.checks.iter().map(String::as_str), session.id.lease().to_be_bytes());
+    let checks = session.checks.iter().map(String::as_str);
+    let lease = session.id.lease().to_be_bytes();
     checks.chain([""]).map(move |check| [&named(DEPENDENT, &session.node, &[check])[..], &lease].concat())
 }

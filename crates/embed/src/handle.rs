@@ -93,7 +93,8 @@ impl<M: StateMachine> Handle<M> {
     }
 
     fn propose_entry(&self, id: Option<RequestId>, command: &M::Command) -> Pending<M::Response> {
-        let (entry, bytes_max) = (entry(id, command), self.0.request_size_max);
+        let entry = entry(id, command);
+        let bytes_max = self.0.request_size_max;
         if entry.len() as u64 > bytes_max {
             return Pending::refused(RequestError::TooLarge { bytes_max });
         }
@@ -194,7 +195,8 @@ impl<M: StateMachine> Handle<M> {
     }
 
     fn add(&self, peers: &Address, clients: Option<&Address>, promote: bool) -> Pending<MemberInfo> {
-        let (peers, clients) = (peers.to_string(), clients.map(Address::to_string));
+        let peers = peers.to_string();
+        let clients = clients.map(Address::to_string);
         for text in std::iter::once(&peers).chain(&clients) {
             if let Err(why) = check_advertised(text) {
                 let invalid = InvalidAddress { text: text.clone(), why: why.to_string() };

@@ -124,7 +124,9 @@ impl<M: StateMachine> Machine<M> {
                 _ => {}
             }
         }
-        let (mut application, mut stored, mut snapshot_bytes) = (Application::new(machine), None, 0);
+        let mut application = Application::new(machine);
+        let mut stored = None;
+        let mut snapshot_bytes = 0;
         let current = match Snapshot::open(&directory.join(CURRENT)) {
             Ok(Some((snapshot, metadata))) => {
                 application.restore(&mut snapshot.state()).map_err(MachineError::Restore)?;

@@ -232,7 +232,9 @@ fn response_of<R: Wire>(execution: Execution<R>) -> Result<R, RequestError> {
 }
 
 fn metrics<M: StateMachine>(member: &Runtime<EmbeddedService<M>>) -> Metrics {
-    let (status, state, counters) = (member.status(), member.state(), &member.counters);
+    let status = member.status();
+    let state = member.state();
+    let counters = &member.counters;
     Metrics {
         status: Status { role: status.log.role, term: status.log.epoch, leader: status.log.leader },
         last_index: status.log.last,

@@ -93,7 +93,8 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// Errors of the map.
     pub fn list_part(&self, listing: &mut Listing) -> Result<(), Error<M::Error>> {
-        let (end, mut entries) = (prefix_end(&listing.prefix), 0);
+        let end = prefix_end(&listing.prefix);
+        let mut entries = 0;
         while let Some(first) = listing.next.take() {
             let (from, to) = Span::new(&first, &end).in_current();
             let mut stops = false;
@@ -121,7 +122,10 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// Errors of the map.
     pub fn first_lease_keys(&self, id: i64, limit: usize) -> Result<(Vec<Bytes>, bool), Error<M::Error>> {
-        let (prefix, mut keys, mut entries, mut has_more) = (attached_key(id, b""), Vec::new(), 0, false);
+        let prefix = attached_key(id, b"");
+        let mut keys = Vec::new();
+        let mut entries = 0;
+        let mut has_more = false;
         self.scan_with_removed(&prefix, &end_of_prefix(&prefix), &mut |entry, record| {
             entries += 1;
             has_more = entries > PART_ENTRIES || record.is_some() && keys.len() == limit;
@@ -146,7 +150,8 @@ impl<M: OrderedMap> Store<M> {
     ) -> Result<Option<Bytes>, Error<M::Error>> {
         let range = (position.max(&[ATTACHED]), &[ATTACHED + 1][..]);
         self.scan_part(range, &mut Work::new(PART_ENTRIES), &mut |entry, record| {
-            let (lease, key) = (entry.slice(1..).try_get_i64().unwrap_or_default(), key_of_attached(entry));
+            let lease = entry.slice(1..).try_get_i64().unwrap_or_default();
+            let key = key_of_attached(entry);
             // Go's clients write a sign.
             let sign = if lease < 0 { "-" } else { "" };
             if record.is_some()
@@ -183,7 +188,8 @@ mod tests {
     fn pages_of_any_length_list_each_key_and_folder_once_in_one_part() {
         let store = store();
         for limit in 1..8 {
-            let (mut names, mut next) = (Vec::new(), Some(Bytes::new()));
+            let mut names = Vec::new();
+            let mut next = Some(Bytes::new());
             while let Some(from) = next {
                 let mut listing = Listing::new(Bytes::new(), from, limit, false);
                 store.list_part(&mut listing).expect("read");
@@ -209,7 +215,9 @@ mod tests {
 
     #[test]
     fn sizes_add_up_over_several_parts() {
-        let (store, mut listing, mut parts) = (store(), Listing::new("a".into(), Bytes::new(), 9, true), 0);
+        let store = store();
+        let mut listing = Listing::new("a".into(), Bytes::new(), 9, true);
+        let mut parts = 0;
         while !listing.is_complete() {
             store.list_part(&mut listing).expect("read");
             parts += 1;

@@ -108,7 +108,8 @@ impl DeletionBudget {
         let key = key.len() + key.iter().filter(|byte| **byte == 0).count();
         self.memory += (DELETION_OVERHEAD_BYTES + DELETED_KEY_COPIES * key + value) as u64;
         if self.memory > self.memory_max && self.keys > 0 {
-            let (mebibytes, keys) = (self.memory_max >> 20, self.keys);
+            let mebibytes = self.memory_max >> 20;
+            let keys = self.keys;
             let text = format!(
                 "the deletion needs more memory than delete-buffer ({mebibytes} MiB), which has room for \
                  {keys} of these keys: delete smaller ranges, as `synod del --prefix --batch` does. \

@@ -96,7 +96,8 @@ impl<M: OrderedMap> Store<M> {
             self.pace.due = 0;
             return Ok(());
         }
-        let (overdue, added) = (self.pace.due, ENTRIES_PER_VERSION * versions);
+        let overdue = self.pace.due;
+        let added = ENTRIES_PER_VERSION * versions;
         self.pace.due += added;
         if self.map.pending_len() == 0 || self.pace.due >= STEP_ENTRIES_DUE {
             self.pace.has_stepped = true;

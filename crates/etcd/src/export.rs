@@ -72,7 +72,8 @@ impl StoredChange {
     }
 
     fn put(key: Bytes, version: Version) -> StoredChange {
-        let (revision, sub) = (Revision(version.modified.main), version.modified.sub);
+        let revision = Revision(version.modified.main);
+        let sub = version.modified.sub;
         let (value, large_value) = match &version.value {
             Value::Inline(value) => (value.clone(), None),
             Value::Large(_) => (Bytes::new(), Some(large_value_key(version.modified))),

@@ -139,7 +139,8 @@ impl<M: OrderedMap> Store<M> {
         id: i64,
         budget: &mut DeletionBudget,
     ) -> Result<LeaseDeletions, Error<M::Error>> {
-        let (prefix, mut keys) = (attached_key(id, b""), Vec::new());
+        let prefix = attached_key(id, b"");
+        let mut keys = Vec::new();
         let scanned = self.scan(&prefix, &end_of_prefix(&prefix), &mut |entry, _| {
             keys.extend(self.deletions(Span::One(&key_of_attached(entry)), budget)?);
             Ok(ControlFlow::Continue(()))
@@ -162,7 +163,8 @@ impl<M: OrderedMap> Store<M> {
         memory_max: u64,
     ) -> Result<LeaseRevokeResponse, Error<M::Error>> {
         let decided_in = LeaseTerm { epoch: expire.epoch, incarnation: expire.incarnation };
-        let (mut budget, mut is_first) = (DeletionBudget::new(memory_max), true);
+        let mut budget = DeletionBudget::new(memory_max);
+        let mut is_first = true;
         let keys_before = self.key_count();
         for (id, grant) in expire.ids.iter().zip(&expire.grants) {
             if !self.leases.may_expire(decided_in, *id, *grant) {

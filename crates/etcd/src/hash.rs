@@ -124,7 +124,8 @@ impl<M: OrderedMap> Store<M> {
         first: &[u8],
         entries_max: usize,
     ) -> Result<(), Error<M::Error>> {
-        let (mut current, mut work) = (Vec::new(), Work::new(entries_max));
+        let mut current = Vec::new();
+        let mut work = Work::new(entries_max);
         let next =
             self.scan_part((&current_key(first), &[CURRENT + 1]), &mut work, &mut |entry, record| {
                 let Some(record) = record else { return Ok(0) };

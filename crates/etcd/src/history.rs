@@ -111,7 +111,9 @@ impl<M: OrderedMap> Store<M> {
         with_previous: bool,
     ) -> Result<(Vec<Event>, i64), Error<M::Error>> {
         let Oldest { events: changes, through, limits, .. } = reader.oldest;
-        let (mut events, mut bytes, mut last) = (Vec::with_capacity(changes.len()), 0, 0);
+        let mut events = Vec::with_capacity(changes.len());
+        let mut bytes = 0;
+        let mut last = 0;
         for ((revision, _), Change { mut event, .. }) in changes {
             // Previous values count towards the limit too.
             if revision != last && bytes > limits.bytes {
@@ -197,7 +199,8 @@ impl Oldest {
     /// Drops the changes of the newest revision. Returns false if there is only one revision.
     fn drop_newest(&mut self) -> bool {
         let revision = |pair: Option<(&(i64, u32), &Change)>| pair.map(|((main, _), _)| *main);
-        let (first, last) = (revision(self.events.first_key_value()), revision(self.events.last_key_value()));
+        let first = revision(self.events.first_key_value());
+        let last = revision(self.events.last_key_value());
         let Some(last) = last.filter(|last| first != Some(*last)) else { return false };
         for (_, change) in self.events.split_off(&(last, 0)) {
             self.bytes -= change.bytes();

@@ -168,7 +168,8 @@ impl LeaseOwner for Store<SharedMap> {
     }
 
     fn expire_command(&self, term: LeaseTerm, due: Vec<(i64, u64)>, memory_bytes_max: u64) -> Bytes {
-        let (LeaseTerm { epoch, incarnation }, (ids, grants)) = (term, due.into_iter().unzip());
+        let LeaseTerm { epoch, incarnation } = term;
+        let (ids, grants) = due.into_iter().unzip();
         let command = Command::LeaseExpire(LeaseExpire { epoch, incarnation, ids, grants });
         let limits = CommandLimits { deletion_bytes_max: memory_bytes_max, ..CommandLimits::default() };
         limited_entry(&command, command.encode(), limits)

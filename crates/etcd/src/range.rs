@@ -84,7 +84,8 @@ impl<M: OrderedMap> Store<M> {
         check_range(request)?;
         let at = self.revision_to_read(request.revision, now)?;
         let mut selection = Selection::new(Cow::Borrowed(request), budget.clone());
-        let (mut count, mut kvs) = (0, Vec::new());
+        let mut count = 0;
+        let mut kvs = Vec::new();
         let mut next: Option<Bytes> = None;
         loop {
             let span = Span::new(next.as_ref().unwrap_or(&request.key), &request.range_end);
@@ -212,8 +213,10 @@ impl<M: OrderedMap> Store<M> {
         let key_of =
             |prefix: &[u8]| unescape_version_prefix(prefix).map_err(corrupt::<M::Error>(OLD_VERSIONS));
         let (first, to) = span.in_versions();
-        let (mut past, mut seek) = (Past::default(), Some(first));
-        let (mut prefix, mut is_settled) = (Bytes::new(), false);
+        let mut past = Past::default();
+        let mut seek = Some(first);
+        let mut prefix = Bytes::new();
+        let mut is_settled = false;
         while let Some(from) = seek.take().filter(|from| *from < to) {
             let mut passed = 0;
             self.scan_with_removed(&from, &to, &mut |entry, record| {

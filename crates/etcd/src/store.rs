@@ -147,8 +147,9 @@ impl<M: OrderedMap> Store<M> {
     /// # Errors
     /// Errors of the map, and [`Error::Corrupt`] if it has invalid data.
     pub fn open(map: M) -> Result<Self, Error<M::Error>> {
-        let (meta, leases, auth) =
-            (stored_meta(&map)?, Leases::load(&map, Bytes::from_static(&[LEASES]))?, Auth::load(&map)?);
+        let meta = stored_meta(&map)?;
+        let leases = Leases::load(&map, Bytes::from_static(&[LEASES]))?;
+        let auth = Auth::load(&map)?;
         Ok(Self::new(map, meta, leases, auth))
     }
 
@@ -158,7 +159,8 @@ impl<M: OrderedMap> Store<M> {
     }
 
     fn new(map: M, meta: Meta, leases: Leases, auth: Auth) -> Self {
-        let (map, committed_meta) = (Overlay::new(map), meta.clone());
+        let map = Overlay::new(map);
+        let committed_meta = meta.clone();
         Self {
             map,
             meta,
@@ -522,7 +524,8 @@ impl<M: OrderedMap> Store<M> {
             let Some(record) = self.map.get(&key).map_err(Error::Map)? else { return Ok(Vec::new()) };
             return Ok(Vec::from([Deletion::new(key, record, budget)?]));
         }
-        let ((from, to), mut deletions) = (span.in_current(), Vec::new());
+        let (from, to) = span.in_current();
+        let mut deletions = Vec::new();
         self.scan(&from, &to, &mut |key, record| {
             deletions.push(Deletion::new(key.clone(), record.clone(), budget)?);
             Ok(ControlFlow::Continue(()))

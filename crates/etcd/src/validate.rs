@@ -115,7 +115,8 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
 
 /// Checks a key that is stored.
 pub(crate) fn check_new_key(key: &[u8], bytes_max: usize) -> Result<(), Refusal> {
-    let (length, zeros) = (key.len(), || key.iter().filter(|byte| **byte == 0).count());
+    let length = key.len();
+    let zeros = || key.iter().filter(|byte| **byte == 0).count();
     if length <= bytes_max / 2 || length + zeros() <= bytes_max {
         return check_key(key);
     }

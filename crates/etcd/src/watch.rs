@@ -201,7 +201,8 @@ impl Watchers {
     }
 
     fn take_events<M: OrderedMap>(&mut self, store: &mut Store<M>) {
-        let (now, events) = (store.revision().0, store.take_events());
+        let now = store.revision().0;
+        let events = store.take_events();
         // Every revision has at least one change. So there is a gap if the next revision is missing: nothing
         // was recorded, or a snapshot was installed.
         let next = events.first().map_or(now + 1, revision_of);
@@ -350,7 +351,8 @@ impl Watchers {
     /// Reads a watcher's changes from the buffer.
     fn recent_changes(&self, watcher: &Watcher, from: i64) -> (Vec<Event>, i64) {
         let first = self.recent.partition_point(|event| revision_of(event) < from);
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         let mut last = from - 1;
         for event in self.recent.range(first..) {
             let revision = revision_of(event);

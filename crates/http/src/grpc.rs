@@ -66,7 +66,8 @@ impl Connection {
             .handshake(stream)
             .await?;
         let pings = connection.ping_pong().expect("nothing else has taken it");
-        let (driver, message_max) = (tokio::spawn(connection), limits.message_max);
+        let driver = tokio::spawn(connection);
+        let message_max = limits.message_max;
         Ok(Connection { url, requests, pings, driver, message_max, token: None, metadata: HeaderMap::new() })
     }
 
@@ -311,7 +312,8 @@ fn error_text(headers: &HeaderMap) -> String {
         let value = headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
         percent_decode(value).decode_utf8_lossy().into_owned()
     };
-    let (message, reason) = (text("grpc-message"), text("synod-reason"));
+    let message = text("grpc-message");
+    let reason = text("synod-reason");
     if reason.is_empty() { message } else { format!("{message}: {reason}") }
 }
 
@@ -330,7 +332,8 @@ mod tests {
     fn messages_are_found_wherever_the_pieces_end() {
         let bytes = b"\0\0\0\0\x02ab\0\0\0\0\0\0\0\0\0\x01c";
         for len in 1..=bytes.len() {
-            let (mut received, mut messages) = (BytesMut::new(), Vec::new());
+            let mut received = BytesMut::new();
+            let mut messages = Vec::new();
             for piece in bytes.chunks(len) {
                 received.extend_from_slice(piece);
                 while let Some(message) = next_message(&mut received, 9).expect("they are valid") {

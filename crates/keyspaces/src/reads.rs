@@ -196,7 +196,8 @@ impl Read {
     }
 
     fn look_up(&self, state: &Keyspaces, at: Version) -> Result<Visible<Vec<(Bytes, Bytes)>>, ReadError> {
-        let (space, own) = (self.request.space, (self.coordinator, at));
+        let space = self.request.space;
+        let own = (self.coordinator, at);
         if state.registry().keyspace_on_log(space).is_none() {
             return Err(ReadError::Dropped);
         }

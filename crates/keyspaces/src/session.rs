@@ -117,7 +117,8 @@ impl Seal {
     /// # Errors
     /// The token is invalid, or belongs to another cluster or keyspace.
     pub fn open_log_token(&self, space: KeyspaceId, text: &str) -> Result<Index, SessionError> {
-        let (Seal { secret, cluster }, space) = (*self, weak::KeyspaceId(space.0));
+        let Seal { secret, cluster } = *self;
+        let space = weak::KeyspaceId(space.0);
         let opened = token::open_as(Format::Index, &from_text(text)?, secret, cluster, space);
         opened.map(Index).map_err(SessionError::Token)
     }

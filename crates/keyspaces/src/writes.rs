@@ -29,7 +29,8 @@ pub fn operations(writes: Vec<Put>) -> Result<Vec<KeyOp>, BadRequest> {
         let why = format!("the key `{}` is written twice: write each key once", key.escape_debug());
         return Err(BadRequest { code: "twice", why });
     }
-    let (mut conditions, mut puts) = (Vec::new(), Vec::new());
+    let mut conditions = Vec::new();
+    let mut puts = Vec::new();
     for Put { key, value, condition } in writes {
         let key = String::from_utf8(key.into()).map_err(|_| {
             let why =

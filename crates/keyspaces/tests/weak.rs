@@ -158,7 +158,8 @@ impl<P: WeakReplica> Host<P> {
 #[test]
 fn updates_are_acknowledged_and_sent_only_after_a_shared_sync() {
     let mut host = Host::<Causal>::running(MemoryDisk::default(), config(3));
-    let (syncs, sent) = (host.disk.syncs, host.sent);
+    let syncs = host.disk.syncs;
+    let sent = host.sent;
     let tickets: Vec<Ticket> = (0..10).map(|i| host.put(&format!("k{i}"), "v")).collect();
     host.flush();
     assert!(tickets.iter().all(|ticket| !host.is_written(*ticket)) && host.sent == sent);
@@ -446,7 +447,8 @@ fn a_lost_connection_drops_only_the_messages_to_its_peer() {
 
 /// Identifies the log that [`config`] describes, for a member of a cluster.
 fn log_of(cluster: u64, member: u64) -> WeakLog {
-    let (id, model) = (synod_keyspaces::KeyspaceId(0), synod_keyspaces::Model::Causal);
+    let id = synod_keyspaces::KeyspaceId(0);
+    let model = synod_keyspaces::Model::Causal;
     let space = synod_keyspaces::Keyspace { id, name: "feed".into(), model, founders: Vec::new() };
     WeakLog::new(ClusterId(cluster), &space, NodeId(member))
 }

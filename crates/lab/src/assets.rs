@@ -165,7 +165,8 @@ mod tests {
     #[test]
     fn every_file_of_the_page_is_served() {
         let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
-        let (mut on_disk, mut folders) = (BTreeSet::new(), vec![web.clone()]);
+        let mut on_disk = BTreeSet::new();
+        let mut folders = vec![web.clone()];
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).expect("a folder of the page") {
                 let path = entry.expect("an entry").path();

@@ -132,7 +132,8 @@ fn simulate_observed(text: &str, observer: Observer<'_>, bytes_max: usize) -> Re
         );
         return Err(ScriptError { error, line: line_of(text, "for") });
     }
-    let (events, until) = (synod_sim::Trace::new(), script.until);
+    let events = synod_sim::Trace::new();
+    let until = script.until;
     let mut recorder = Recorder { events, observer, until, percent: 0, bytes_max };
     let outcome = lessons::run(&script, &mut recorder)
         .map_err(|error| ScriptError { error: error.to_string(), line: line_of(text, "protocol") })?;

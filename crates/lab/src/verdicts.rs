@@ -263,7 +263,8 @@ mod tests {
     fn a_long_history_is_drawn_where_it_breaks() {
         let mut text = String::from("{\"synod-history\":1,\"object\":\"kv\"}\n");
         for id in 0..2_000_u64 {
-            let (start, end) = (id * 10, id * 10 + 5);
+            let start = id * 10;
+            let end = id * 10 + 5;
             let what = if id % 2 == 0 {
                 format!("\"op\":\"put\",\"key\":\"x\",\"value\":{id}")
             } else {

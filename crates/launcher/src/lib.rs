@@ -172,7 +172,8 @@ pub fn send_signal(id: u32, signal: Signal) -> io::Result<()> {
 /// Signals the descendants of a stopped process. Each parent is stopped before its children are listed. It
 /// can then neither start nor reap a child, so no id in the list passes to a foreign process.
 fn signal_descendants(id: u32, signal: Signal) {
-    let (mut tree, mut listed) = (vec![id], 0);
+    let mut tree = vec![id];
+    let mut listed = 0;
     while listed < tree.len() {
         let children = children_of(&tree[listed..]);
         listed = tree.len();

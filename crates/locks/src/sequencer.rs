@@ -62,7 +62,8 @@ impl FromStr for Sequencer {
         let parse = || {
             let mut parts = text.rsplitn(4, ':');
             let claim = Owner(parts.next()?.parse().ok()?);
-            let (generation, name) = (Generation(parts.next()?.parse().ok()?), parts.next()?);
+            let generation = Generation(parts.next()?.parse().ok()?);
+            let name = parts.next()?;
             let mode = [Mode::Exclusive, Mode::Shared].into_iter().find(|mode| mode_name(*mode) == name)?;
             let lock = parts.next().filter(|lock| check_name(lock).is_ok())?.to_owned();
             Some(Sequencer { lock, mode, generation, claim })

@@ -41,7 +41,8 @@ impl Locks {
 
     fn expire(&mut self, lease: i64) {
         let leases = self.table().leases();
-        let (term, due) = (leases.term(), vec![(lease, leases.grant(lease).expect("a lease"))]);
+        let term = leases.term();
+        let due = vec![(lease, leases.grant(lease).expect("a lease"))];
         assert_eq!(self.run(Command::Expire { term, due }), Ok(None));
     }
 
@@ -93,7 +94,8 @@ fn a_reader_beyond_the_limit_waits() {
 fn only_the_unchanged_sequencer_of_a_holder_passes_the_guard() {
     let mut locks = Locks::empty();
     let [failed, held] = [Shared, Shared].map(|mode| locks.queue(mode)).map(|id| locks.sequencer(id));
-    let (failed, held) = (failed.expect("a holder"), held.expect("a holder"));
+    let failed = failed.expect("a holder");
+    let held = held.expect("a holder");
     locks.expire(failed.claim.0);
     let guard = |sequencer: &Sequencer| locks.guard([&sequencer.guard()[..], b"\0put"].concat().into());
     assert_eq!(guard(&held), Ok(ControlFlow::Continue(Bytes::from("\0put"))));
@@ -105,7 +107,8 @@ fn only_the_unchanged_sequencer_of_a_holder_passes_the_guard() {
 
 #[test]
 fn a_repetition_gets_the_same_claim() {
-    let (mut locks, claim) = (Locks::empty(), Claim { key: Some("key".into()), ..request(Exclusive) });
+    let mut locks = Locks::empty();
+    let claim = Claim { key: Some("key".into()), ..request(Exclusive) };
     let first = locks.attempt(claim.clone()).expect("it is free");
     assert_eq!(locks.attempt(claim.clone()), Ok(first));
     assert_eq!(locks.attempt(Claim { mode: Shared, ..claim }), Err(Refusal::KeyReused));

@@ -145,7 +145,8 @@ fn read_search(name: &str, text: &str, sources: &Sources) -> Search {
 
 /// Reads the files of [`COPIED`] that exist in a folder.
 fn read_copied(root: &Path) -> io::Result<Files> {
-    let (mut files, mut paths) = (Files::new(), COPIED.map(String::from).to_vec());
+    let mut files = Files::new();
+    let mut paths = COPIED.map(String::from).to_vec();
     while let Some(path) = paths.pop() {
         let full = root.join(&path);
         if full.is_file() {

@@ -120,7 +120,8 @@ impl Function<'_> {
 /// like the line on which the function begins.
 fn functions(source: &str) -> Vec<Function<'_>> {
     let part = |head, body| Function { added: String::new(), head, body, patched: Vec::new() };
-    let (mut functions, mut rest) = (Vec::new(), source);
+    let mut functions = Vec::new();
+    let mut rest = source;
     while let Some((head, body, after)) = next_function(rest) {
         functions.push(part(head, body));
         rest = after;
@@ -131,7 +132,8 @@ fn functions(source: &str) -> Vec<Function<'_>> {
 
 /// The next function's head, its body, and what follows it.
 fn next_function(source: &str) -> Option<(&str, &str, &str)> {
-    let (mut end, mut closing) = (0, None);
+    let mut end = 0;
+    let mut closing = None;
     for line in source.split_inclusive('\n') {
         end += line.len();
         // `pub(in path)` is two words.

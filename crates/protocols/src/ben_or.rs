@@ -189,7 +189,8 @@ impl BenOr {
                 return;
             };
             let count = |wanted| heard.values().filter(|value| **value == Some(wanted)).count();
-            let (zeros, ones) = (count(false), count(true));
+            let zeros = count(false);
+            let ones = count(true);
             if !step.proposing {
                 let majority = self.config.members.len() / 2;
                 let proposal = if zeros > majority { Some(false) } else { (ones > majority).then_some(true) };

@@ -266,7 +266,8 @@ impl<T: Copy + Ord + From<Epoch>> EpochLog<T> {
     /// Returns the last entries of the log with the position before them: those from `from` on, but at most
     /// `bytes_max`.
     pub fn suffix(&self, from: Index, bytes_max: usize) -> (Index, Entries) {
-        let (mut cost, mut after) = (0, self.last());
+        let mut cost = 0;
+        let mut after = self.last();
         for entry in self.tail.range(Index::ZERO, self.last()).rev() {
             cost += entry.cost();
             if after < from || cost > bytes_max {
@@ -346,9 +347,12 @@ mod tests {
     #[test]
     fn the_sizes_of_appended_lists_change_no_result() {
         for seed in 0..300 {
-            let (mut rng, mut log, mut plain) = (Rng::new(seed), log(&[]), Vec::new());
+            let mut rng = Rng::new(seed);
+            let mut log = log(&[]);
+            let mut plain = Vec::new();
             for _ in 0..40 {
-                let (last, committed) = (log.last().0, log.committed().0);
+                let last = log.last().0;
+                let committed = log.committed().0;
                 match rng.below(6) {
                     0 => log.evict_first(),
                     1 => log.commit_to(Index(rng.below(last + 1))),
@@ -374,7 +378,8 @@ mod tests {
 
     /// Compares a log with a list of all its entries, in total and in the range `from..=to`.
     fn assert_equals(log: &Log, plain: &[Entry], from: u64, to: u64, seed: u64) {
-        let (first, last) = (log.first_in_memory().0, plain.len() as u64);
+        let first = log.first_in_memory().0;
+        let last = plain.len() as u64;
         let part = |from: u64, to: u64| (from.max(first)..=to.min(last)).map(|at| &plain[at as usize - 1]);
         let cost = |from| part(from, last).map(Entry::cost).sum::<usize>();
         let sizes = (log.last().0, log.bytes(), log.uncommitted_bytes());

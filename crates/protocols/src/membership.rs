@@ -123,7 +123,9 @@ impl Configuration {
             && [a, b, c].iter().all(|member| member.part == MemberPart::Voter)
         {
             // The usual cluster needs only the median of three values.
-            let (a, b, c) = (value(a.id), value(b.id), value(c.id));
+            let a = value(a.id);
+            let b = value(b.id);
+            let c = value(c.id);
             return a.min(b).max(a.max(b).min(c));
         }
         self.reached_in_both(value)
@@ -170,7 +172,8 @@ impl Configuration {
     }
 
     fn is_majority(&self, half: Half, holds: &dyn Fn(NodeId) -> bool) -> bool {
-        let (mut voters, mut count) = (0, 0);
+        let mut voters = 0;
+        let mut count = 0;
         for id in self.half(half) {
             voters += 1;
             count += usize::from(holds(id));
@@ -559,7 +562,8 @@ mod tests {
         }
         let three = Configuration::founding(&ids(&[1, 2, 3]));
         let update = |id| {
-            let (before, context) = (Bytes::new(), Bytes::from_static(b"host"));
+            let before = Bytes::new();
+            let context = Bytes::from_static(b"host");
             MembershipChange::Update { id: NodeId(id), before, context }
         };
         let Plan::Append(next) = three.plan(update(2), 9, &Nobody) else { panic!("it is a change") };

@@ -149,7 +149,8 @@ impl<P: Process> MemoryHost<P> {
             let records = core::mem::take(&mut self.effects.records);
             self.write(records, false);
         }
-        let (written, synced) = (self.written, self.synced);
+        let written = self.written;
+        let synced = self.synced;
         for send in self.effects.sends.drain(..) {
             if send.to == self.id {
                 self.released.extend(self.held.give_back(send.message, written, synced).map(Local::Return));

@@ -386,7 +386,8 @@ impl Paxos {
                 false => Phase::Prepare,
             },
         });
-        let (accepted, chosen) = (self.accepted.as_ref(), self.chosen.as_ref());
+        let accepted = self.accepted.as_ref();
+        let chosen = self.chosen.as_ref();
         Status { promised: self.promised, accepted, chosen, attempt }
     }
 

@@ -218,7 +218,8 @@ impl Tail {
     #[inline(always)]
     pub fn append(&mut self, entries: Entries) {
         if !entries.is_empty() {
-            let (first, bytes_before) = (self.last.next(), self.bytes_appended);
+            let first = self.last.next();
+            let bytes_before = self.bytes_appended;
             self.last.0 += entries.len() as u64;
             self.bytes_appended += entries.cost() as u64;
             self.chunks.push_back(Chunk { first, bytes_before, entries });
@@ -243,7 +244,8 @@ impl Tail {
         while let Some(chunk) = self.chunks.front_mut()
             && chunk.first <= index
         {
-            let (count, cost) = (chunk.count_before(index.next()), chunk.entries.cost());
+            let count = chunk.count_before(index.next());
+            let cost = chunk.entries.cost();
             if count == chunk.entries.len() {
                 self.bytes_evicted += cost as u64;
                 self.chunks.pop_front();
@@ -296,7 +298,9 @@ mod tests {
     #[test]
     fn a_tail_equals_a_map_of_its_entries_after_any_changes() {
         for seed in 0..500 {
-            let (mut rng, mut tail, mut plain) = (Rng::new(seed), Tail::after(Index(3)), BTreeMap::new());
+            let mut rng = Rng::new(seed);
+            let mut tail = Tail::after(Index(3));
+            let mut plain = BTreeMap::new();
             for _ in 0..60 {
                 let index = Index(rng.between(1, tail.last().0 + 2));
                 match rng.below(10) {

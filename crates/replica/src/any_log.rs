@@ -253,7 +253,8 @@ impl Clone for AnyMessage {
 
 impl PartialEq for AnyMessage {
     fn eq(&self, other: &AnyMessage) -> bool {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
         self.encode(&mut own);
         other.encode(&mut others);
         own == others

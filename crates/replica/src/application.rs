@@ -143,7 +143,8 @@ impl<M: StateMachine> Application<M> {
     /// # Errors
     /// As [`StateMachine::restore`]. The state must not be used afterwards.
     pub fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        let (mut len, mut responses) = ([0; 8], Vec::new());
+        let mut len = [0; 8];
+        let mut responses = Vec::new();
         input.read_exact(&mut len)?;
         input.take(u64::from_le_bytes(len)).read_to_end(&mut responses)?;
         self.responses = Responses::from_bytes(responses.into())
@@ -188,7 +189,8 @@ mod tests {
     }
 
     fn restored(from: &Application<Sum>) -> Application<Sum> {
-        let (mut snapshot, mut to) = (Vec::new(), Application::new(Sum::default()));
+        let mut snapshot = Vec::new();
+        let mut to = Application::new(Sum::default());
         from.snapshot(&mut snapshot).expect("written");
         to.restore(&mut &snapshot[..]).expect("restored");
         to
@@ -196,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_repeated_request_gets_the_first_response_also_after_a_snapshot() {
-        let (mut sum, id) = (Application::new(Sum::default()), RequestId::new(Index(0), [1; 16]));
+        let mut sum = Application::new(Sum::default());
+        let id = RequestId::new(Index(0), [1; 16]);
         assert_eq!(sum.apply(Index(1), entry(Some(id), &5_u64)), Ok(Execution::Applied(5)));
         assert_eq!(sum.apply(Index(2), entry(None, &1_u64)), Ok(Execution::Applied(6)));
         assert_eq!(sum.apply(Index(3), entry(None, &1_u64)), Ok(Execution::Applied(7)));
@@ -233,7 +236,8 @@ mod tests {
 
     #[test]
     fn the_formats_of_entries_and_snapshots_are_unchanged() {
-        let (mut sum, mut snapshot) = (Application::new(Sum::default()), Vec::new());
+        let mut sum = Application::new(Sum::default());
+        let mut snapshot = Vec::new();
         let request = entry(Some(RequestId::new(Index(2), [7; 16])), &5_u64);
         assert_eq!(request, [&[1, 2][..], &[7; 16], &[5]].concat());
         sum.apply(Index(3), request).expect("applied");

@@ -53,7 +53,8 @@ impl DiskSpace {
 
 /// True if a cluster with these voters must refuse writes, because too few of them have free space.
 pub fn must_refuse_writes(voters: impl IntoIterator<Item = NodeId>, is_low: impl Fn(NodeId) -> bool) -> bool {
-    let (mut all, mut low) = (0, 0);
+    let mut all = 0;
+    let mut low = 0;
     for voter in voters {
         all += 1;
         low += usize::from(is_low(voter));

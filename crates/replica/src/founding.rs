@@ -212,7 +212,8 @@ pub fn decide(me: &Applicant, answers: &[(String, Option<Answer>)], cluster: Clu
     for (name, answer) in answers {
         match answer {
             Some(Answer::Member { charter, id, members }) => {
-                let (charter, members) = (charter.clone(), members.clone());
+                let charter = charter.clone();
+                let members = members.clone();
                 return Decision::Join(Identity { charter, member: *id, members, log: LogState::New });
             }
             Some(Answer::Refused(why)) => refusal = Some(why.clone()),
@@ -325,9 +326,10 @@ impl Wire for Applicant {
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let (cluster, protocol) = (text(input, "a cluster's name")?, text(input, "a protocol's name")?);
-        let (record, founders) =
-            (record(input)?, input.list("founding members", |input| text(input, "a name"))?);
+        let cluster = text(input, "a cluster's name")?;
+        let protocol = text(input, "a protocol's name")?;
+        let record = record(input)?;
+        let founders = input.list("founding members", |input| text(input, "a name"))?;
         let token = input.bytes("a token")?;
         let token = match token.len() {
             0 => None,

@@ -48,7 +48,8 @@ impl Fragments {
         mut scanner: Scanner<'_>,
         applied: Index,
     ) -> Result<Option<Fragments>, StartError> {
-        let (mut all, mut earlier_bytes) = (Fragments::default(), 0);
+        let mut all = Fragments::default();
+        let mut earlier_bytes = 0;
         while let Some(scanned) = scanner.next_frame()? {
             let frame = match scanned {
                 Scanned::Frame(found) => found.frame,
@@ -84,7 +85,8 @@ impl Fragments {
     }
 
     fn take(&mut self, protocol: LogProtocol, frame: &Frame, applied: Index) -> Result<(), DecodeError> {
-        let (fragment, mut body) = (&mut self.last, Reader::new(frame.body.clone()));
+        let fragment = &mut self.last;
+        let mut body = Reader::new(frame.body.clone());
         fragment.extent.take(protocol, frame)?;
         fragment.bytes += frame.body.len();
         match frame.kind {

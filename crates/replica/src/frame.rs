@@ -103,7 +103,9 @@ pub fn decode_segment_header(
              version of Synod that wrote it"
         ));
     }
-    let (cluster, node, number) = (le64(header, 16), le64(header, 24), le64(header, 32));
+    let cluster = le64(header, 16);
+    let node = le64(header, 24);
+    let number = le64(header, 32);
     if cluster != identity.cluster.0 {
         return foreign(format!(
             "it belongs to cluster {cluster:x}, but this member belongs to cluster {:x}",
@@ -247,11 +249,13 @@ pub fn peek_frame_header(bytes: &[u8]) -> Result<FrameHeader, &'static str> {
         let is_zero = *header == [0; FRAME_HEADER_BYTES];
         return Err(if is_zero { "there are zeros instead of a frame" } else { NO_FRAME });
     };
-    let (sequence, unsynced) = (le64(header, 16), u64::from(le32(header, 24)));
+    let sequence = le64(header, 16);
+    let unsynced = u64::from(le32(header, 24));
     if !(1..=sequence).contains(&unsynced) {
         return Err(NO_FRAME);
     }
-    let (salt, body_len) = (le64(header, 0), le32(header, 8) as usize);
+    let salt = le64(header, 0);
+    let body_len = le32(header, 8) as usize;
     Ok(FrameHeader { salt, kind, body_len, sequence, synced: sequence - unsynced })
 }
 

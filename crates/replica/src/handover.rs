@@ -113,10 +113,13 @@ mod tests {
     /// Returns the seconds that lease 7 has left after a transfer at the age of `age` seconds. `meanwhile`
     /// runs at the new leader before the message arrives.
     fn left_after(age: u32, predecessor: LeaseTerm, meanwhile: fn(Time, &mut Leases, &mut Expiry)) -> u64 {
-        let (mut known, mut old, mut new) = (Leases::default(), Handovers::default(), Handovers::default());
+        let mut known = Leases::default();
+        let mut old = Handovers::default();
+        let mut new = Handovers::default();
         known.insert(7, TTL);
         known.take_changed();
-        let (counted, now) = (Expiry::begin(Time(0), known.iter()), Time(0) + SECOND * age);
+        let counted = Expiry::begin(Time(0), known.iter());
+        let now = Time(0) + SECOND * age;
         old.plan(Time(0) + 2 * TTL);
         old.maybe_prepare(now, TERM, (MODEL, &mut known), &counted);
         assert_eq!(old.take_unsent(Epoch(1)).count(), 0, "the term could resume");

@@ -344,7 +344,8 @@ mod tests {
     fn identity() -> Identity {
         let key = |byte| Admission::Key(Digits([byte; 32]));
         let founders = vec![(NodeId(1), record("north sea", key(0xA1))), (NodeId(2), record("süd", key(2)))];
-        let (name, protocol) = ("a cluster".to_owned(), "raft".to_owned());
+        let name = "a cluster".to_owned();
+        let protocol = "raft".to_owned();
         let charter = Charter { cluster: ClusterId(0xC1), name, protocol, founders };
         Identity { charter, member: NodeId(2), members: Vec::new(), log: LogState::Started }
     }

@@ -150,7 +150,8 @@ impl Incarnations {
     /// Checks whether messages of a peer may be counted. `Ok(true)` if its start is not recorded yet.
     pub(crate) fn judge(&self, peer: NodeId, theirs: &Introduction) -> Result<bool, Distrust> {
         let Some(met) = self.met.iter().find(|met| met.peer == peer) else { return Ok(true) };
-        let (started, last) = (theirs.start.incarnation, met.start.incarnation);
+        let started = theirs.start.incarnation;
+        let last = met.start.incarnation;
         if started < last {
             return Err(Distrust::Older { started, met: last });
         }

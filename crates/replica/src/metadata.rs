@@ -175,7 +175,8 @@ pub(crate) fn decode_base(input: &mut Reader) -> Result<(Option<SnapshotPoint>, 
         0 => Ok((None, Index::ZERO)),
         1 => Ok((Some(decode_point(input)?), Index::ZERO)),
         2 => {
-            let (point, installed) = (decode_point(input)?, input.varint("the installed index")?);
+            let point = decode_point(input)?;
+            let installed = input.varint("the installed index")?;
             if !(1..=point.index.0).contains(&installed) {
                 return Err(DecodeError::Invalid { what: "the installed index", value: installed });
             }

@@ -473,7 +473,8 @@ fn decode_request(input: &mut Cursor) -> Result<LogRequest, DecodeError> {
         return Ok(LogRequest::Compact { point: decode_point(input)? });
     }
     let word = input.varint("a request's ticket or index")?;
-    let (ticket, index) = (Ticket(word), Index(word));
+    let ticket = Ticket(word);
+    let index = Index(word);
     Ok(match kind {
         0 => LogRequest::Propose {
             ticket,

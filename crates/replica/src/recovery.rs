@@ -296,7 +296,8 @@ impl<'d> Scanner<'d> {
         let is_next = self.at + 1 < self.segments.len()
             && self.first_sequence_of(self.at + 1)? == Some(self.next_sequence);
         if is_next {
-            let ((segment, len), end) = (self.segments[self.at], self.offset);
+            let (segment, len) = self.segments[self.at];
+            let end = self.offset;
             self.move_to(self.at + 1, SEGMENT_HEADER_BYTES as u64)?;
             // The segment may be truncated behind its last frame, which loses nothing.
             let has_room = end + FRAME_HEADER_BYTES as u64 <= len;
@@ -536,7 +537,8 @@ fn last_non_zero(
     from: u64,
     len: u64,
 ) -> Result<Option<(u64, u8)>, DiskFault> {
-    let (mut offset, mut last) = (from, None);
+    let mut offset = from;
+    let mut last = None;
     while offset < len {
         let chunk = disk.read(segment, offset, CHUNK_BYTES)?;
         if chunk.is_empty() {

@@ -395,7 +395,8 @@ impl<S: StateMachine> Replica<S> {
         if !self.effects.records.is_empty() {
             self.log.writer.push_records(&mut self.effects.records);
         }
-        let (emitted, durable) = (self.log.writer.last_sequence(), self.log.writer.durable());
+        let emitted = self.log.writer.last_sequence();
+        let durable = self.log.writer.durable();
         for send in self.effects.sends.drain(..) {
             if send.to == self.config.id {
                 if let Some(message) = self.log.held.give_back(send.message, emitted, durable) {

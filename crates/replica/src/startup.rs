@@ -186,7 +186,8 @@ impl Plan {
         bootstrap: Bootstrap,
         source: &Source<'_>,
     ) -> Result<RecoveryKind, StartError> {
-        let (lived, has_state) = (source.incarnation > Incarnation(0), self.applied > Index::ZERO);
+        let lived = source.incarnation > Incarnation(0);
+        let has_state = self.applied > Index::ZERO;
         Ok(match bootstrap {
             Bootstrap::Refused => return Err(StartError::Refused),
             _ if self.is_damaged => RecoveryKind::Damaged,
@@ -212,7 +213,8 @@ fn replay(
     source: &mut Source<'_>,
     now: Time,
 ) -> Result<(Box<dyn AnyLog>, LogEffects), StartError> {
-    let (protocol, start) = (source.protocol, &plan.start);
+    let protocol = source.protocol;
+    let start = &plan.start;
     while source.losses < plan.losses_covered && source.next_record()?.is_some() {}
     source.load()?;
     let kind = plan.recovery_kind(purpose, config.bootstrap, source)?;
@@ -280,7 +282,8 @@ pub(crate) fn intact_runs(
 ) -> Result<Vec<IntactRun>, StartError> {
     let identity = LogIdentity { cluster: config.cluster, node: config.id, protocol: protocol.name() };
     let mut source = Source::new(protocol, Scanner::open(disk, identity, start.first)?);
-    let (mut runs, mut is_after_loss) = (Vec::<IntactRun>::new(), false);
+    let mut runs = Vec::<IntactRun>::new();
+    let mut is_after_loss = false;
     while let Some(record) = source.next_record()? {
         is_after_loss |= record.is_none();
         let Some(record) = record else { continue };

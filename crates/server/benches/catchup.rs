@@ -47,7 +47,8 @@ fn main() -> Done<()> {
         return member(name, data_dir, members);
     }
     let number = |i: usize, default: u64| arguments.get(i).map_or(Ok(default), |text| text.parse());
-    let (megabytes, rate) = (number(0, 1000)?, number(1, 200)?);
+    let megabytes = number(0, 1000)?;
+    let rate = number(1, 200)?;
     let directory = std::env::current_dir()?.join(format!("catchup-{}.tmp", std::process::id()));
     std::fs::create_dir_all(&directory)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -88,8 +89,8 @@ async fn measure(directory: &Path, megabytes: u64, rate: u64) -> Done<()> {
     let begun = Instant::now();
     let caught_up = Arc::new(OnceLock::new());
     // Poll in a separate thread, so that this does not delay the writes.
-    let (told, addresses) =
-        (Arc::clone(&caught_up), [cluster.clients[2].clone(), cluster.clients[leader].clone()]);
+    let told = Arc::clone(&caught_up);
+    let addresses = [cluster.clients[2].clone(), cluster.clients[leader].clone()];
     std::thread::spawn(move || {
         while begun.elapsed() < TIMEOUT {
             let applied = |address: &String| status(address)?["applied"].as_u64();

@@ -85,7 +85,9 @@ async fn without(servers: &[Server], clients: u64, length: Duration) -> Stats {
             connections.push((connection, statement));
         }
         running.spawn(async move {
-            let (mut rng, mut latencies, begun) = (Rng::new(client), Vec::new(), Instant::now());
+            let mut rng = Rng::new(client);
+            let mut latencies = Vec::new();
+            let begun = Instant::now();
             while begun.elapsed() < length {
                 let start = Instant::now();
                 let amounts = [-1_i64, 1];
@@ -135,7 +137,9 @@ async fn with(servers: &[Server], clients: u64, length: Duration) -> Result<Stat
     for client in 0..clients {
         let coordinator = Arc::clone(&coordinator);
         running.spawn(async move {
-            let (mut rng, mut stats, begun) = (Rng::new(client), Stats::default(), Instant::now());
+            let mut rng = Rng::new(client);
+            let mut stats = Stats::default();
+            let begun = Instant::now();
             while begun.elapsed() < length {
                 let start = Instant::now();
                 let outcome = coordinator.transact(transfer(&mut rng)).await.expect("it lives");

@@ -282,8 +282,10 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let (shared, state) = (RuntimeConfig::default(), StateOptions::default());
-        let (limits, auth) = (Limits::default(), AuthLimits::default());
+        let shared = RuntimeConfig::default();
+        let state = StateOptions::default();
+        let limits = Limits::default();
+        let auth = AuthLimits::default();
         let consul = synod_consul::api::RequestLimits::default();
         Config {
             cluster: shared.cluster,
@@ -551,7 +553,8 @@ impl Config {
     /// Returns the client address that the member tells clients and other clusters: its address in `members`,
     /// or else its listen address. A wildcard is replaced by the host of its address for peers.
     pub fn advertised_client_address(&self) -> Option<String> {
-        let (me, listen) = (self.me()?, self.client_address());
+        let me = self.me()?;
+        let listen = self.client_address();
         if me.clients.is_some() || !is_wildcard(listen) {
             return Some(me.clients.as_deref().unwrap_or(listen).to_owned());
         }

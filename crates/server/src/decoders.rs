@@ -123,7 +123,8 @@ fn log_command(input: &[u8]) -> bool {
 /// Decodes what a data directory contains. The first byte chooses the format.
 fn data_directory(input: &[u8]) -> bool {
     let Some((kind, rest)) = input.split_first() else { return false };
-    let (text, bytes) = (String::from_utf8_lossy(rest), Bytes::copy_from_slice(rest));
+    let text = String::from_utf8_lossy(rest);
+    let bytes = Bytes::copy_from_slice(rest);
     match kind {
         0 => Identity::parse(&text).is_ok(),
         1 => Charter::parse(&text).is_some_and(|charter| {

@@ -84,7 +84,8 @@ impl Listener<EtcdService> for ClientPorts {
         let security = &config.client_transport_security;
         let tls =
             client_port(security).map_err(|why| Error::Config(vec![format!("clients: {why}")]))?.map(Rc::new);
-        let (mut ports, mut first) = (Vec::new(), None);
+        let mut ports = Vec::new();
+        let mut first = None;
         for (urls, api, what) in wanted_ports(config) {
             for Url { has_tls, address } in &urls {
                 let (listener, address) = listen(address, what).await?;
@@ -144,7 +145,9 @@ async fn reject_clients(OpenPort { listener, tls, api, .. }: &OpenPort, waits: &
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (tls, api, waits) = (tls.clone(), *api, waits.borrow().clone());
+                let tls = tls.clone();
+                let api = *api;
+                let waits = waits.borrow().clone();
                 spawn_local(async move { reject_client((tls.as_deref(), api), stream, waits).await });
             }
             Err(_) => sleep(Duration::from_millis(100)).await,
@@ -166,7 +169,9 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
                     continue;
                 }
                 let Some(admitted) = clients.admit(address.ip()) else { continue };
-                let (member, transactions, tls) = (Rc::clone(&member), transactions.clone(), tls.clone());
+                let member = Rc::clone(&member);
+                let transactions = transactions.clone();
+                let tls = tls.clone();
                 spawn_local(async move {
                     let port = (tls.as_deref(), api);
                     // A connection without a request is idle, also before and during its handshake.
@@ -253,8 +258,8 @@ async fn serve_api(
 async fn await_admission(member: &Member) -> bool {
     let deadline = Instant::now() + ADMISSION_WAIT;
     while !member.has_applied_admission() {
-        let (next, left) =
-            (member.applied_index().next(), deadline.saturating_duration_since(Instant::now()));
+        let next = member.applied_index().next();
+        let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() || member.wait_for_index(next, left).await.is_err() {
             return false;
         }

@@ -294,7 +294,8 @@ mod tests {
     }
 
     fn put(machine: &mut Machine, value: &'static [u8]) {
-        let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(value));
+        let key = Bytes::from_static(b"k");
+        let value = Bytes::from_static(value);
         let command = Command::Put(PutRequest { key, value, ..PutRequest::default() });
         let outcome = apply(machine, command.encode());
         assert!(matches!(outcome, Response::Store(Ok(_))), "{outcome:?}");
@@ -325,7 +326,8 @@ mod tests {
 
     fn numbered(machine: &mut Machine, count: u64) {
         for i in 0..count {
-            let (key, value) = (Bytes::from(format!("{i:04}")), Bytes::from(vec![b'.'; i as usize % 50]));
+            let key = Bytes::from(format!("{i:04}"));
+            let value = Bytes::from(vec![b'.'; i as usize % 50]);
             let put = Command::Put(PutRequest { key, value, ..PutRequest::default() });
             assert!(matches!(apply(machine, put.encode()), Response::Store(Ok(_))));
         }
@@ -334,7 +336,8 @@ mod tests {
 
     /// Returns all parts of a view.
     fn parts(machine: &Machine, view: &AnyView, bytes_max: usize) -> Vec<Bytes> {
-        let (mut parts, mut from) = (Vec::new(), Bytes::new());
+        let mut parts = Vec::new();
+        let mut from = Bytes::new();
         loop {
             let part = machine.read(view, &from, bytes_max).expect("memory does not fail");
             assert_eq!(

@@ -38,7 +38,8 @@ fn campaign(name: &str) -> Option<Run> {
             Some(Box::new(move |seed| weak_keyspace(seed, faults)))
         }
         api => {
-            let (api, only) = (api.parse().ok()?, fault.map(str::parse).transpose().ok()?);
+            let api = api.parse().ok()?;
+            let only = fault.map(str::parse).transpose().ok()?;
             Some(Box::new(move |seed| cluster(seed, only, 0, Some(api))))
         }
     }

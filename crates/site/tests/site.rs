@@ -214,7 +214,8 @@ fn a_visitor_crashes_the_leader_and_the_others_elect_a_new_one() {
     ask(&mut page, "GET", "/api/live", "");
     page.click(".node.leader .disc");
     let mut number = |name: &str| page.wait_for(name, name).as_f64().expect("a number");
-    let (first, next) = (number("window.firstPicture"), number("window.nextPicture"));
+    let first = number("window.firstPicture");
+    let next = number("window.nextPicture");
     let frames = page.evaluate(FRAMES);
     println!(
         "first picture after {first:.0} ms, next one {next:.0} ms after a click, {frames} frames a second"

@@ -34,7 +34,8 @@ impl Histogram {
     /// percentile is the upper bound of its bucket.
     pub fn since(&self, earlier: &Histogram) -> Option<[Duration; 2]> {
         let mut counts = self.buckets.iter().zip(&earlier.buckets).map(|(now, then)| now.get() - then.get());
-        let (total, mut seen) = (counts.clone().sum::<u64>(), 0);
+        let total = counts.clone().sum::<u64>();
+        let mut seen = 0;
         let mean =
             self.sum.get().saturating_sub(earlier.sum.get()).checked_div(u32::try_from(total).ok()?)?;
         let bucket = counts.position(|count| {

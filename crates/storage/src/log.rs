@@ -185,7 +185,8 @@ impl FileDisk {
         self.files.remove(&segment);
         let mut is_ready = false;
         if let Some(next) = self.next.take() {
-            let (prepared, size) = (next.segment, next.bytes);
+            let prepared = next.segment;
+            let size = next.bytes;
             // If the thread failed, the segment is prepared again here, which returns the reason.
             let exists = next.finish().is_ok() && segments::has_size(&self.path(prepared), size);
             is_ready = exists && (prepared, size) == (segment, bytes);
@@ -209,7 +210,8 @@ impl FileDisk {
         self.files.remove(&segment);
         if self.removing.is_none() {
             let (queue, mut waiting) = async_mpsc::unbounded_channel::<Removal>();
-            let (directory, spares) = (self.directory.clone(), self.spares);
+            let directory = self.directory.clone();
+            let spares = self.spares;
             // In order, so that a crash never leaves a gap between the remaining segments. On one thread,
             // because there may be hundreds of them.
             let work = move || {

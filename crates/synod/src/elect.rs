@@ -107,7 +107,8 @@ struct Lease<'a> {
 
 impl<'a> Lease<'a> {
     async fn grant(options: &'a Elect) -> Result<Lease<'a>, Failure> {
-        let (endpoints, ttl) = (&options.at.endpoints, options.holding.ttl.max(Duration::from_secs(1)));
+        let endpoints = &options.at.endpoints;
+        let ttl = options.holding.ttl.max(Duration::from_secs(1));
         let token = grpc::authenticate(&options.login, endpoints, ttl).await?;
         let request = LeaseGrantRequest { id: 0, ttl: i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX) };
         let answer: LeaseGrantResponse =
@@ -118,8 +119,10 @@ impl<'a> Lease<'a> {
 
     async fn renew(&mut self) -> Renewal {
         let Elect { at: Endpoints { endpoints, .. }, login, .. } = self.options;
-        let (endpoint, timeout) = (&endpoints[self.failures % endpoints.len()..][..1], self.ttl / 4);
-        let (method, request) = ("/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id: self.id });
+        let endpoint = &endpoints[self.failures % endpoints.len()..][..1];
+        let timeout = self.ttl / 4;
+        let method = "/etcdserverpb.Lease/LeaseKeepAlive";
+        let request = LeaseKeepAliveRequest { id: self.id };
         match grpc::call_as(self.token.as_ref(), endpoint, timeout, method, &request).await {
             Ok(LeaseKeepAliveResponse { ttl, .. }) => Ok((ttl > 0).then_some(self.ttl)),
             Err(error) => {
@@ -136,7 +139,8 @@ impl<'a> Lease<'a> {
     /// Ends the lease, and with it the leadership. If no member answers, it ends by itself.
     async fn revoke(&self) {
         let Elect { at, login, .. } = self.options;
-        let (method, request) = ("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest { id: self.id });
+        let method = "/etcdserverpb.Lease/LeaseRevoke";
+        let request = LeaseRevokeRequest { id: self.id };
         let _: Result<LeaseRevokeResponse, _> =
             grpc::call_by(login, &at.endpoints, self.ttl / 2, method, &request).await;
     }

@@ -106,7 +106,8 @@ fn import_advice(config: &Config) -> String {
     let scheme = if config.allows_plain_peers { "http" } else { "https" };
     let members: Vec<_> =
         config.known().map(|member| format!("{}={scheme}://{}", member.name, member.peers)).collect();
-    let (directory, name) = (config.data_dir.display(), &config.name);
+    let directory = config.data_dir.display();
+    let name = &config.name;
     format!(
         "{directory} contains data of etcd, and was not changed. Stop all clients, and import them once for \
          the whole cluster, while etcd runs:\n  etcdctl snapshot save etcd.snapshot\n  synod snapshot \

@@ -100,7 +100,8 @@ pub fn follow(
     mut layout: Value,
     pending: impl Fn(&Value) -> Option<String>,
 ) -> Result<Value, Failure> {
-    let (progress, mut session) = (Progress::spinner(), Session::of(cluster)?);
+    let progress = Progress::spinner();
+    let mut session = Session::of(cluster)?;
     block_on(async {
         while let Some(message) = pending(&layout) {
             let problem =
@@ -120,7 +121,8 @@ pub fn follow(
 /// Describes the move in progress.
 pub fn moving(layout: &Value) -> Option<String> {
     let it = layout.get("moving")?;
-    let (keyspace, copied) = (it["keyspace"].as_str()?, size(&it["copied-bytes"]));
+    let keyspace = it["keyspace"].as_str()?;
+    let copied = size(&it["copied-bytes"]);
     Some(format!(
         "moving {keyspace} {} from group {} to group {}: {copied} copied",
         it["start"], it["from"], it["to"]
@@ -202,8 +204,8 @@ fn table(layout: &Value) -> String {
         let [id, ranges] = ["id", "ranges"].map(|field| group[field].to_string());
         lines.push(format!("{id:<6} {state:<12} {ranges:>6} {}  {}", usage(group), endpoints.join(",")));
     }
-    let (error, balancer) =
-        (layout["clock-error-max-us"].as_u64(), if layout["balancer"] == true { "on" } else { "off" });
+    let error = layout["clock-error-max-us"].as_u64();
+    let balancer = if layout["balancer"] == true { "on" } else { "off" };
     lines.extend(
         error.map(|us| format!("clock-error-max {:?}, balancer {balancer}", Duration::from_micros(us))),
     );

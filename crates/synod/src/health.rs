@@ -75,7 +75,8 @@ async fn check(options: &Health, address: &str) -> Result<(), String> {
     if answer.status.is_success() {
         return Ok(());
     }
-    let (json, text) = (answer.json(), String::from_utf8_lossy(&answer.body));
+    let json = answer.json();
+    let text = String::from_utf8_lossy(&answer.body);
     let failed: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("[-]")).collect();
     Err(format!("is not ready: {}", json["error"]["message"].as_str().unwrap_or(&failed.join("; "))))
 }

@@ -55,7 +55,8 @@ pub async fn keep(estimate: &Cell<Estimate>, mut renew: impl AsyncFnMut() -> Ren
 /// Waits until the standing is another one than `known`, and returns it.
 pub async fn changed(estimate: &Cell<Estimate>, known: Standing) -> Standing {
     loop {
-        let (now, estimate) = (clock::now(), estimate.get());
+        let now = clock::now();
+        let estimate = estimate.get();
         match estimate.standing(now) {
             standing if standing != known => return standing,
             Standing::Safe => sleep(estimate.jeopardy_at().since(now).min(TICK)).await,

@@ -50,7 +50,8 @@ impl Fencing {
         body: &Value,
         key: Option<&str>,
     ) -> Result<Value, CallError> {
-        let (mut session, key) = (Session::of(cluster)?, key.map_or_else(new_key, str::to_owned));
+        let mut session = Session::of(cluster)?;
+        let key = key.map_or_else(new_key, str::to_owned);
         session.set_sequencer(self.sequencer());
         synod_client::runtime::block_on(session.call_once(Method::POST, path, Some(body), &key))
     }

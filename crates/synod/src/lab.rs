@@ -50,7 +50,8 @@ pub fn run(options: &LabOptions) -> Done {
 }
 
 fn export(options: &Export) -> Done {
-    let (from, to) = (options.script.display(), options.out.display());
+    let from = options.script.display();
+    let to = options.out.display();
     let script = std::fs::read_to_string(&options.script)
         .map_err(|e| Failure::Usage(format!("Cannot read {from}: {e}.")))?;
     let trace = synod_lab::simulate(&script).map_err(|e| match e.line {

@@ -81,7 +81,8 @@ fn grant(options: &LeaseGrant) -> Done {
     let request = LeaseGrantRequest { id: options.id.unwrap_or(0), ttl };
     let granted: LeaseGrantResponse =
         grpc::call_from(&options.cluster, "/etcdserverpb.Lease/LeaseGrant", &request)?;
-    let (id, ttl) = (format!("{:x}", granted.id), granted.ttl);
+    let id = format!("{:x}", granted.id);
+    let ttl = granted.ttl;
     match options.cluster.json {
         true => println!("{}", json!({"lease": id, "ttl": ttl})),
         false => println!("lease {id} ends in {ttl} s"),
@@ -108,7 +109,9 @@ fn show(lease: &Lease) -> Done {
         return Err(Failure::No(format!("There is no lease {:x}.", lease.id)));
     }
     let keys: Vec<_> = found.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
-    let (id, left, granted) = (format!("{:x}", lease.id), found.ttl, found.granted_ttl);
+    let id = format!("{:x}", lease.id);
+    let left = found.ttl;
+    let granted = found.granted_ttl;
     if lease.cluster.json {
         println!("{}", json!({"lease": id, "ttl": granted, "left": left, "keys": keys}));
     } else {

@@ -142,7 +142,9 @@ impl Client<'_> {
     /// Waits for the lock. If the claim expires meanwhile, it makes a new one.
     async fn acquire(&mut self, request: &Value) -> Result<(Sequencer, Estimate), Failure> {
         let Holding { ttl, grace } = self.options.holding;
-        let (mut key, mut has_waited, mut failures) = (new_key(), false, 0);
+        let mut key = new_key();
+        let mut has_waited = false;
+        let mut failures = 0;
         loop {
             let sent = clock::now();
             let answer = match &self.path {
@@ -177,7 +179,8 @@ impl Client<'_> {
     }
 
     async fn run(&mut self, sequencer: &Sequencer, estimate: Estimate) -> Result<ExitStatus, Failure> {
-        let (estimate, command) = (Cell::new(estimate), &self.options.command);
+        let estimate = Cell::new(estimate);
+        let command = &self.options.command;
         let token = sequencer.generation.0.to_string();
         let variables = [("SYNOD_SEQUENCER", sequencer.to_string()), ("SYNOD_FENCING_TOKEN", token)];
         let renew = async || Ok(self.renew(Duration::ZERO).await?.as_ref().map(remaining));
@@ -239,7 +242,9 @@ fn check(cluster: &Cluster, sequencer: &Sequencer) -> Done {
         Err(CallError::Refused { code, .. }) if code == "sequencer-stale" => false,
         Err(error) => return Err(error.into()),
     };
-    let (lock, mode, generation) = (&sequencer.lock, mode_name(sequencer.mode), sequencer.generation.0);
+    let lock = &sequencer.lock;
+    let mode = mode_name(sequencer.mode);
+    let generation = sequencer.generation.0;
     if cluster.json {
         let generation = generation.to_string();
         println!("{}", json!({"valid": is_valid, "lock": lock, "mode": mode, "generation": generation}));
@@ -250,7 +255,8 @@ fn check(cluster: &Cluster, sequencer: &Sequencer) -> Done {
 }
 
 fn list(cluster: &Cluster) -> Done {
-    let (mut locks, mut after) = (Vec::new(), Some(String::new()));
+    let mut locks = Vec::new();
+    let mut after = Some(String::new());
     while let Some(name) = after {
         let page = api::call(cluster, Method::GET, &format!("/v1/locks?after={}", segment(&name)), None)?;
         locks.extend(page["locks"].as_array().into_iter().flatten().cloned());

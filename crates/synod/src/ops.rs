@@ -151,7 +151,8 @@ fn whole(word: &Word, said: &str) -> Result<i64, String> {
 /// Splits a text into operations, and operations into words. Single or double quotes hold a word together. A
 /// backslash escapes the next character, except within single quotes.
 fn sentences(text: &str) -> Result<Vec<Vec<Word>>, String> {
-    let (mut all, mut words): (Vec<Vec<Word>>, Vec<Word>) = (Vec::new(), Vec::new());
+    let mut all: Vec<Vec<Word>> = Vec::new();
+    let mut words: Vec<Word> = Vec::new();
     let mut word: Option<Word> = None;
     let mut quote: Option<char> = None;
     let mut characters = text.chars();

@@ -86,7 +86,8 @@ fn read_value(input: &mut impl Read) -> Result<Bytes, Failure> {
 }
 
 fn put(options: &Put, value: Bytes) -> Done {
-    let (key, lease) = (Bytes::from(options.key.clone()), options.lease.unwrap_or(0));
+    let key = Bytes::from(options.key.clone());
+    let lease = options.lease.unwrap_or(0);
     let request = PutRequest { key, value, lease, ..PutRequest::default() };
     let answer: PutResponse =
         grpc::write_from(&options.cluster, options.fencing.sequencer(), "/etcdserverpb.KV/Put", &request)?;

@@ -148,7 +148,8 @@ fn confirmed(cluster: &str) -> bool {
 pub fn start_command(data_dir: &Path, member: &MemberAddress, cluster: &str, protocol: &str) -> String {
     let MemberAddress { name, peers, clients } = member;
     let clients = clients.as_ref().map_or(String::new(), |clients| format!(",{clients}"));
-    let (member, to) = (format!("{name}={peers}{clients}"), data_dir.display().to_string());
+    let member = format!("{name}={peers}{clients}");
+    let to = data_dir.display().to_string();
     let mut pairs = vec![("name", name.as_str()), ("data-dir", &to)];
     let others = [("cluster", cluster, "synod"), ("protocol", protocol, "raft")];
     pairs.extend(

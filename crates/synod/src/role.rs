@@ -201,7 +201,8 @@ fn permission(Subject { kind, name, prefix, key, for_cluster, .. }: &Subject) ->
         (_, Some(prefix), None) => (prefix.to_owned().into(), prefix_end(prefix.as_bytes())),
         (_, None, None) => (Bytes::new(), Bytes::new()),
     };
-    let (scope, name) = (kind.scope().into(), name.clone().unwrap_or_default());
+    let scope = kind.scope().into();
+    let name = name.clone().unwrap_or_default();
     Ok(Permission { key, range_end, scope, name, ..Permission::default() })
 }
 

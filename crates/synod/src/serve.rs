@@ -181,7 +181,8 @@ fn serve(config: Config, until_stdin_closes: bool, logger: &Logger) -> Done {
         true => logger.report(why),
         false => why,
     })?;
-    let (clients, peers) = (server.client_address(), server.peer_address());
+    let clients = server.client_address();
+    let peers = server.peer_address();
     tracing::info!("clients at {clients}, peers at {peers}");
     block_on(async {
         let planned = async {

@@ -37,7 +37,9 @@ pub fn run(options: &Shrink) -> Done {
     simulate(&original, &mut NoTrace)?;
     let run = |candidate: &_| synod_sim::run(candidate, &mut NoTrace).expect("the protocol is known");
     let shrunk = synod_sim::shrink(&original, run, |best, runs| {
-        let (nodes, lines, until) = (best.nodes, best.actions.len(), best.until);
+        let nodes = best.nodes;
+        let lines = best.actions.len();
+        let until = best.until;
         progress.set_message(format!("{nodes} nodes, {lines} lines, {until} after {runs} runs"));
         true
     });

@@ -154,7 +154,9 @@ async fn fetch(
     unwritten: impl Fn(io::Error) -> Failure,
 ) -> Result<SnapshotInfo, Failure> {
     let token = authenticate(&cluster.login, cluster.endpoints(), cluster.timeout).await?;
-    let (mut tried, mut refused, mut is_damaged) = (Vec::new(), None, false);
+    let mut tried = Vec::new();
+    let mut refused = None;
+    let mut is_damaged = false;
     for endpoint in cluster.endpoints() {
         // Discard what another member sent before it failed.
         file.set_len(0).and_then(|()| file.rewind()).map_err(&unwritten)?;
@@ -249,7 +251,8 @@ fn restore(options: &SnapshotRestore) -> Done {
         return Ok(());
     }
     if let Some(is_enabled) = snapshot["authentication"].as_bool() {
-        let (users, roles) = (&snapshot["users"], &snapshot["roles"]);
+        let users = &snapshot["users"];
+        let roles = &snapshot["roles"];
         let state = if is_enabled { "enabled" } else { "disabled" };
         println!("Imported users ({users}) and roles ({roles}). Authentication is {state}, as before.");
     }

@@ -40,7 +40,8 @@ struct Found {
 pub fn run(options: &Status) -> Done {
     let cluster = &options.cluster;
     let mut clusters: Vec<Found> = Vec::new();
-    let (mut waiting, mut failed): (Vec<Value>, Vec<Value>) = (Vec::new(), Vec::new());
+    let mut waiting: Vec<Value> = Vec::new();
+    let mut failed: Vec<Value> = Vec::new();
     for endpoint in cluster.endpoints() {
         let begun = Instant::now();
         match ask(cluster, endpoint)? {
@@ -100,7 +101,8 @@ pub fn run(options: &Status) -> Done {
 
 /// Returns the status of one member. The inner error is one line. A refused login ends the command.
 fn ask(cluster: &Cluster, endpoint: &str) -> Result<Result<StatusResponse, String>, Failure> {
-    let (endpoints, request) = ([endpoint.to_owned()], StatusRequest::default());
+    let endpoints = [endpoint.to_owned()];
+    let request = StatusRequest::default();
     let asked = grpc::call_without_quorum(
         &cluster.login,
         &endpoints,
@@ -124,7 +126,8 @@ fn why_not_started(endpoint: &str, timeout: Duration) -> Option<String> {
     block_on(async {
         let asked = client.ask(&Method::GET, "/readyz", &[], String::new());
         let answer = tokio::time::timeout(timeout, asked).await.ok()?.ok()?;
-        let (error, text) = (&answer.json()["error"], String::from_utf8_lossy(&answer.body));
+        let error = &answer.json()["error"];
+        let text = String::from_utf8_lossy(&answer.body);
         let damage = text.lines().find_map(|line| line.strip_prefix("[-]data_corruption failed: "));
         damage.or(error["message"].as_str().filter(|_| error["code"] == "not-started")).map(str::to_owned)
     })

@@ -205,7 +205,8 @@ fn execute(options: &TxnRun) -> Done {
 }
 
 fn from_file(path: &Path) -> Result<Value, Failure> {
-    let (shown, mut text) = (path.display(), String::new());
+    let shown = path.display();
+    let mut text = String::new();
     let opened: Result<Box<dyn Read>, _> = match path.as_os_str() == "-" {
         true => Ok(Box::new(std::io::stdin())),
         false => std::fs::File::open(path).map(|file| Box::new(file) as Box<dyn Read>),
@@ -490,7 +491,8 @@ fn resolve(options: &TxnResolve) -> Done {
         return Err(Failure::No(format!("{} {why}. Nothing was changed.", options.id)));
     }
     eprint!("{}", drawn(&one));
-    let (id, participant) = (&options.id, &options.participant);
+    let id = &options.id;
+    let participant = &options.participant;
     match options.forget {
         true => eprintln!(
             "\nWARNING: the commit of {id} is no longer sent to {participant}. Apply its changes there\n\

@@ -102,7 +102,8 @@ pub fn run(command: &UserCommand) -> Done {
             print_names(cluster, "roles", &user.roles);
         }
         UserCommand::Passwd(Passwd { name, password, cluster }) => {
-            let (name, password) = (name.clone(), required(password)?);
+            let name = name.clone();
+            let password = required(password)?;
             let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
             change(cluster, "UserChangePassword", &request)?;
             report(cluster, &format!("{} has a new password", request.name));

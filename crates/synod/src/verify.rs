@@ -147,7 +147,8 @@ async fn verify_cluster(cluster: &Cluster) -> Result<Vec<(String, Verdict)>, Fai
     for check in &mut checks {
         check.targets = call(&mut check.session, Method::POST, "/verify").await?;
     }
-    let (progress, mut worked_at) = (Progress::new(0, "MiB"), Instant::now());
+    let progress = Progress::new(0, "MiB");
+    let mut worked_at = Instant::now();
     // Any member may need the others' digests, so time counts only while all of them wait.
     while checks.iter().any(|check| check.verdict.is_none()) && worked_at.elapsed() < cluster.timeout {
         tokio::time::sleep(POLL).await;
@@ -181,8 +182,11 @@ async fn verify_cluster(cluster: &Cluster) -> Result<Vec<(String, Verdict)>, Fai
 /// Reads the status at the given endpoints, and then at those of further members. Also returns the endpoints
 /// that have failed, with their errors.
 async fn find_members(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, String)>), Failure> {
-    let (login, mut queue) = (Session::of(cluster)?, VecDeque::from(cluster.endpoints().to_vec()));
-    let (mut checks, mut failures, mut tried) = (Vec::<Check>::new(), Vec::new(), Vec::new());
+    let login = Session::of(cluster)?;
+    let mut queue = VecDeque::from(cluster.endpoints().to_vec());
+    let mut checks = Vec::<Check>::new();
+    let mut failures = Vec::new();
+    let mut tried = Vec::new();
     while let Some(address) = queue.pop_front().map(|address| endpoint(&address)) {
         if tried.contains(&address) || checks.first().is_some_and(|one| checks.len() > one.first.peers.len())
         {
@@ -258,7 +262,8 @@ impl Check {
     }
 
     fn is_scrubbing(&self) -> bool {
-        let (counters, targets) = (self.last.integrity.counters, self.targets);
+        let counters = self.last.integrity.counters;
+        let targets = self.targets;
         counters.state_passes < targets.state_passes || counters.log_passes < targets.log_passes
     }
 

@@ -58,7 +58,8 @@ async fn watch(options: &Watch) -> Done {
     let login = || authenticate(&options.cluster.login, endpoints, options.cluster.timeout);
     let mut token = login().await?;
     let mut left = options.count.unwrap_or(u64::MAX);
-    let (mut failed, mut tried) = (0, 0);
+    let mut failed = 0;
+    let mut tried = 0;
     while left > 0 {
         let endpoint = &endpoints[tried % endpoints.len()];
         tried += 1;
@@ -128,7 +129,9 @@ fn print(options: &Watch, response: &WatchResponse, max: u64) -> Result<u64, Fai
 fn print_event(as_json: bool, event: &Event) {
     let kv = event.kv.clone().unwrap_or_default();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (revision, key, value) = (kv.mod_revision, text(&kv.key), text(&kv.value));
+    let revision = kv.mod_revision;
+    let key = text(&kv.key);
+    let value = text(&kv.value);
     match (event.r#type(), as_json) {
         (EventType::Put, false) => println!("{revision} put {key} {value}"),
         (EventType::Delete, false) => println!("{revision} delete {key}"),

@@ -151,7 +151,8 @@ enum Progress {
 
 /// Reads and judges on another thread, so that neither a silent pipe nor a long step exceeds `--time`.
 fn check(options: &Check) -> Result<u8, String> {
-    let (judging, began) = (&options.judging, Instant::now());
+    let judging = &options.judging;
+    let began = Instant::now();
     let model = named(options.model.as_deref(), "model", Consistency::named, Consistency::names)?;
     let object = named(options.object.as_deref(), "object", Object::named, Object::names)?;
     // Reports a mistake in the flags before a long file is read.
@@ -159,7 +160,9 @@ fn check(options: &Check) -> Result<u8, String> {
     let subject = Subject { shown: options.file.display().to_string(), object, model, ..Subject::default() };
     let (sender, results) = channel();
     let work = {
-        let (file, subject, judging) = (options.file.clone(), subject.clone(), judging.clone());
+        let file = options.file.clone();
+        let subject = subject.clone();
+        let judging = judging.clone();
         move || read_and_judge(&file, &subject, &judging, began, &sender)
     };
     let worker = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
@@ -325,7 +328,8 @@ fn conclude(
     judging: &Judging,
     started: Instant,
 ) -> Result<Decision, String> {
-    let (millis, required) = (started.elapsed().as_secs_f64() * 1e3, judgement.required);
+    let millis = started.elapsed().as_secs_f64() * 1e3;
+    let required = judgement.required;
     if let Some(why) = inconclusive {
         judgement.mark_inconclusive(why);
     }
@@ -399,7 +403,8 @@ fn follow(options: &Check) -> Result<u8, String> {
     let mut input = open(&options.file)?;
     let mut follower = Follower::new(FollowLimits::default());
     let mut partial = Vec::new();
-    let (mut quiet_since, mut told) = (Instant::now(), Instant::now());
+    let mut quiet_since = Instant::now();
+    let mut told = Instant::now();
     let stdin = options.file.as_os_str() == "-";
     while follower.standing() == Standing::Yes {
         let bound = ReadLimits::default().line_bytes_max;

@@ -101,7 +101,9 @@ async fn rows(options: &Failover, supervisor: &Supervisor) -> Done {
             bar.inc(1);
         }
         gaps.sort_by(f64::total_cmp);
-        let (least, median, most) = (gaps[0], gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+        let least = gaps[0];
+        let median = gaps[gaps.len() / 2];
+        let most = gaps[gaps.len() - 1];
         if options.json {
             println!("{}", json!({"protocol": options.protocol, "fault": name, "gaps-ms": gaps}));
         } else {

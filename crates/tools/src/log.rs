@@ -49,7 +49,8 @@ impl Log {
 
     /// Records the start of an operation. Must be called before the request is sent.
     pub fn invoke(&mut self, client: &str, node: &str, call: Call) -> Ticket {
-        let (id, time) = (self.recorder.history().operations.len() as u64, self.now());
+        let id = self.recorder.history().operations.len() as u64;
+        let time = self.now();
         if let Some(file) = &mut self.file {
             let asked = InvocationMetadata { id, client, node: Some(node), session: None, time: Some(time) };
             let written = file.invoke(&asked, &call);

@@ -15,7 +15,8 @@ mod tests {
 
     #[test]
     fn random_prefixes_differ_and_have_one_length() {
-        let (one, other) = (random_prefix("sb-"), random_prefix("sb-"));
+        let one = random_prefix("sb-");
+        let other = random_prefix("sb-");
         assert_ne!(one, other);
         assert_eq!((one.len(), other.len()), (12, 12), "{one} {other}");
     }

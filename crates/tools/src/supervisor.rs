@@ -170,7 +170,8 @@ impl Supervisor {
         options: &[String],
     ) -> Result<(Supervisor, Vec<String>), String> {
         let blocks = choose_ports(ports, count)?;
-        let (clients, peers) = (blocks[0].clone(), blocks[1].clone());
+        let clients = blocks[0].clone();
+        let peers = blocks[1].clone();
         let addresses = peers.iter().zip(&clients);
         let list =
             (1..=count).zip(addresses).flat_map(|(i, (p, c))| ["--member".into(), format!("n{i}={p},{c}")]);

@@ -75,7 +75,9 @@ impl Caller {
     /// Validates the list of a request. Removes duplicates, and replaces `auth` by the proven identities.
     /// Returns `None` if the result is larger than `bytes_max`.
     pub(crate) fn resolve(&self, requested: &[Acl], bytes_max: u64) -> Result<Option<StoredAcl>, ErrorCode> {
-        let (mut entries, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        let mut entries = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut bytes = 0;
         for Acl { permissions, id } in requested.iter().filter(|entry| seen.insert(*entry)) {
             let ids: Vec<&Id> = match id.scheme.as_str() {
                 "auth" => self.ids.iter().filter(|own| own.scheme != "ip").collect(),

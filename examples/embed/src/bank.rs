@@ -151,7 +151,9 @@ mod tests {
 
     #[test]
     fn a_snapshot_restores_the_same_bank_and_nothing_else_does() {
-        let (mut bank, mut other, mut snapshot) = (Bank::default(), Bank::default(), Vec::new());
+        let mut bank = Bank::default();
+        let mut other = Bank::default();
+        let mut snapshot = Vec::new();
         apply(&mut bank, "deposit ann 100").expect("accepted");
         bank.snapshot(&mut snapshot).expect("written");
         other.restore(&mut &snapshot[..]).expect("restored");

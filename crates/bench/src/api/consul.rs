@@ -26,7 +26,9 @@ impl Codec for Consul {
             Operation::Get => ("GET", "?consistent", &[][..]),
             Operation::SerializableGet => ("GET", "?stale", &[][..]),
         };
-        let (key, host, length) = (String::from_utf8_lossy(key), &self.host, body.len());
+        let key = String::from_utf8_lossy(key);
+        let host = &self.host;
+        let length = body.len();
         write!(out, "{method} /v1/kv/{key}{query} HTTP/1.1\r\nHost: {host}\r\n").expect("memory");
         write!(out, "Content-Length: {length}\r\n\r\n").expect("memory");
         out.extend_from_slice(body);

@@ -10,7 +10,8 @@ use synod_bench::{Limit, Mix, Options, Tls, run};
 
 /// Waits until etcd accepts a put. Before its election, it refuses them.
 fn wait_for_leader(options: &Options) {
-    let (mix, limit) = (Mix::default(), Limit::Operations(1));
+    let mix = Mix::default();
+    let limit = Limit::Operations(1);
     let one = Options { clients: 1, outstanding_per_connection: 1, mix, limit, ..options.clone() };
     let began = Instant::now();
     while run(&one, &mut |_| {}).unwrap().failures() > 0 {
@@ -58,7 +59,8 @@ fn puts_over_tls_are_measured_on_etcd() {
         generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("a certificate");
     let dir = std::env::temp_dir().join(format!("synod-bench-certificate-{}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
-    let (certificate, key) = (dir.join("server.pem"), dir.join("server.key"));
+    let certificate = dir.join("server.pem");
+    let key = dir.join("server.key");
     std::fs::write(&certificate, cert.pem()).unwrap();
     std::fs::write(&key, signing_key.serialize_pem()).unwrap();
     let files = [certificate.to_str().unwrap(), key.to_str().unwrap()];

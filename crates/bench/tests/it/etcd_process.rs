@@ -46,10 +46,12 @@ impl Etcd {
 
     fn spawn(scheme: &str, options: &[&str]) -> Self {
         let free_port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let (client, peer) = (free_port(), free_port());
+        let client = free_port();
+        let peer = free_port();
         let number = LAST.fetch_add(1, Ordering::Relaxed);
         let directory = std::env::temp_dir().join(format!("synod-etcd-{}-{number}", std::process::id()));
-        let (client_url, peer_url) = (format!("{scheme}://{client}"), format!("http://{peer}"));
+        let client_url = format!("{scheme}://{client}");
+        let peer_url = format!("http://{peer}");
         let mut command = Command::new("etcd");
         command
             .args(["--name", "one", "--initial-cluster", &format!("one={peer_url}"), "--data-dir"])

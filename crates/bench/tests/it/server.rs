@@ -113,7 +113,9 @@ async fn connection(socket: tokio::net::TcpStream, manner: Manner, seen: Arc<See
         accepted += 1;
         let now_open = open.fetch_add(1, Ordering::Relaxed) + 1;
         seen.open_max.fetch_max(now_open, Ordering::Relaxed);
-        let (manner, seen, open) = (manner.clone(), Arc::clone(&seen), Arc::clone(&open));
+        let manner = manner.clone();
+        let seen = Arc::clone(&seen);
+        let open = Arc::clone(&open);
         if manner.goodbye_after == accepted {
             connection.graceful_shutdown();
         }

@@ -179,7 +179,9 @@ fn accesses(operation: &Operation) -> Option<Accesses<'_>> {
         Outcome::Fail { .. } | Outcome::Unknown { .. } => None,
     };
     let answer = reply.and_then(|reply| reply.value.as_ref());
-    let (mut reads, mut writes, mut appends) = (Vec::new(), Vec::new(), false);
+    let mut reads = Vec::new();
+    let mut writes = Vec::new();
+    let mut appends = false;
     match &*call.op {
         "get" | "read" => reads.extend(answer.map(|value| (key, value))),
         "put" | "write" => writes.push((key, call.value.as_ref()?)),
@@ -193,7 +195,8 @@ fn accesses(operation: &Operation) -> Option<Accesses<'_>> {
         "txn" => {
             let requested = call.more.get("ops")?;
             for op in answer.unwrap_or(requested).as_array()? {
-                let (key, value) = (op[1].as_str()?, &op[2]);
+                let key = op[1].as_str()?;
+                let value = &op[2];
                 match op[0].as_str()? {
                     "r" => {
                         if reply.is_some() && !writes.iter().any(|(written, _)| *written == key) {
@@ -227,7 +230,8 @@ impl<'a> Few<'a> {
         if operations.is_empty() || operations.len() > OPERATIONS_MAX {
             return None;
         }
-        let (mut members, mut appends) = (Vec::new(), false);
+        let mut members = Vec::new();
+        let mut appends = false;
         for index in operations {
             let operation = &history.operations[index.0];
             let (reads, writes, has_appends) = accesses(operation)?;
@@ -442,9 +446,11 @@ impl<'a> Few<'a> {
             };
             first.reads.iter().filter(|read| second.reads.iter().any(|other| is_same(read, other))).find_map(
                 |read| {
-                    let (one_value, other_value) = (wrote(first, read.key)?, wrote(second, read.key)?);
+                    let one_value = wrote(first, read.key)?;
+                    let other_value = wrote(second, read.key)?;
                     let [one, other] = self.names([one, other]);
-                    let (value, verb) = (at(read.key, read.value), if self.appends { "appended to" } else { "wrote" });
+                    let value = at(read.key, read.value);
+                    let verb = if self.appends { "appended to" } else { "wrote" };
                     let words = format!(
                         "Lost update: {one} and {other} both read {value}, and both then {verb} it ({} and {}). \
                          One of them must fail.",
@@ -470,9 +476,12 @@ impl<'a> Few<'a> {
             is_forbidden.then_some((path, read, newer))
         });
         let (path, read, newer) = missed.min_by_key(|(path, ..)| path.len())?;
-        let (writer, reader) = (path[0], *path.last()?);
+        let writer = path[0];
+        let reader = *path.last()?;
         let [who, by] = [reader, writer].map(|member| client(self.members[member].operation));
-        let (seen, newer, key) = (at(read.key, read.value), cut(&newer.to_string()), key_name(read.key));
+        let seen = at(read.key, read.value);
+        let newer = cut(&newer.to_string());
+        let key = key_name(read.key);
         let stale =
             |words: String| Some(Anomaly { name: "stale read", words: format!("Stale read: {words}") });
         match path[..] {

@@ -82,7 +82,8 @@ impl<'a> Few<'a> {
         if value.is_null() {
             return self.empty(take);
         }
-        let (taker, shown) = (client(take), cut(&value.to_string()));
+        let taker = client(take);
+        let shown = cut(&value.to_string());
         let puts = self.puts_of(take, value);
         let Some(put) = puts.first() else {
             return anomaly("garbage read", format!("{taker} took out {shown}, which nobody had put in."));
@@ -159,7 +160,8 @@ impl<'a> Few<'a> {
                 _ => (other.answer()?.as_array()?.iter().find(stays), "read"),
             };
             if let Some(missing) = missing {
-                let (shown, by) = (cut(&missing.to_string()), client(other));
+                let shown = cut(&missing.to_string());
+                let by = client(other);
                 let words = format!("{reader} read the set without the {shown} that {by} had {verb} before.");
                 return anomaly("stale read", words);
             }

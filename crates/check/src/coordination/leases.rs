@@ -91,7 +91,8 @@ impl Times {
     fn of(log: &Log<'_>, seen: &Seen<'_>) -> Times {
         let mut times = Times { returned: Vec::new(), invoked: Vec::new(), succeeded: Vec::new() };
         for write in &log.writes {
-            let (at, revision) = (write.operation, write.revision);
+            let at = write.operation;
+            let revision = write.revision;
             if let (Some(invoked), Some(returned)) = (log.invoked(at), log.returned(at)) {
                 times.returned.push((revision, (returned, at)));
                 times.invoked.push((revision, (invoked, at)));
@@ -128,7 +129,8 @@ impl Times {
 
     /// Returns the time at which a lease must have ended. `None` if no write has succeeded after it was over.
     fn due(&self, log: &Log<'_>, renewed: u64, ttl: u64) -> Option<u64> {
-        let (mut since, longest) = (renewed, log.longest(ttl));
+        let mut since = renewed;
+        let longest = log.longest(ttl);
         for elected in &log.terms {
             let latest = since.saturating_add(longest).saturating_add(log.grace);
             if (since..=latest).contains(elected) {

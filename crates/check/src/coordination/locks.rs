@@ -108,7 +108,8 @@ pub(super) fn replay<'a>(log: &Log<'a>, seen: &Seen<'a>) -> Result<Vec<Held<'a>>
                 continue;
             };
             if let Some(Some(at)) = before {
-                let (first, second) = (log.client(held[at].operation), log.client(acquire.operation));
+                let first = log.client(held[at].operation);
+                let second = log.client(acquire.operation);
                 let words = format!(
                     "{second} acquired {} with token {revision} while {first} held it with token {}.",
                     event.key, held[at].token

@@ -147,7 +147,8 @@ impl<'a> Log<'a> {
                 }
             }
             "acquire" => {
-                let (key, value) = (key(call)?, text("the `value`", call.value.as_ref())?);
+                let key = key(call)?;
+                let value = text("the `value`", call.value.as_ref())?;
                 let lease = text("the `lease`", call.more.get("lease"))?;
                 if self.acquires.insert(value, Acquire { operation: index, key, lease }).is_some() {
                     return Err(format!("each `acquire` writes another value, but {value:?} occurs again"));
@@ -156,7 +157,8 @@ impl<'a> Log<'a> {
                 self.take_write(index, key, call.value.as_ref(), reply)?;
             }
             "release" => {
-                let (key, value) = (key(call)?, text("`expect`", call.expect.as_ref())?);
+                let key = key(call)?;
+                let value = text("`expect`", call.expect.as_ref())?;
                 if is_unknown {
                     self.maybe_released.insert(value);
                 }

@@ -57,7 +57,8 @@ fn check(log: &Log<'_>) -> Result<Answer, Reason> {
 
 /// Describes a change that the operation `witness` shows, and that the answer of `watch` lacks.
 fn lost_event(log: &Log<'_>, event: &log::Event<'_>, witness: usize, watch: usize) -> Reason {
-    let (client, change) = (log.client(watch), if event.value.is_null() { "deletion" } else { "put" });
+    let client = log.client(watch);
+    let change = if event.value.is_null() { "deletion" } else { "put" };
     let words =
         format!("{client} received revision {} without the {change} of {}.", event.revision, event.key);
     Reason::named("lost event", &[witness, watch], &words)

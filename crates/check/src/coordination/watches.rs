@@ -53,7 +53,8 @@ impl Seen<'_> {
         let mut ranges: Vec<(u64, u64)> =
             self.stretches.iter().map(|stretch| (stretch.from, stretch.next)).collect();
         ranges.sort_unstable();
-        let (mut gaps, mut reached) = (Vec::new(), 0);
+        let mut gaps = Vec::new();
+        let mut reached = 0;
         for (from, next) in ranges {
             if from > reached {
                 gaps.push(from);
@@ -85,7 +86,8 @@ pub(super) fn received<'a>(log: &Log<'a>) -> Result<Seen<'a>, Reason> {
         let at = match seen.last.get(client).copied() {
             Some(at) if !begins_anew => at,
             _ => {
-                let (from, received) = (watch.from, Vec::new());
+                let from = watch.from;
+                let received = Vec::new();
                 seen.stretches.push(Stretch { client, from, next: from, received });
                 seen.last.insert(client, seen.stretches.len() - 1);
                 seen.stretches.len() - 1
@@ -111,7 +113,8 @@ fn take<'a>(
     operation: usize,
     together: &[Event<'a>],
 ) -> Result<(), Reason> {
-    let (revision, stretch) = (together[0].revision, &mut seen.stretches[at]);
+    let revision = together[0].revision;
+    let stretch = &mut seen.stretches[at];
     let client = stretch.client;
     if revision < stretch.next {
         let Some((last, earlier)) = stretch.received.last().copied() else {
@@ -135,7 +138,8 @@ fn take<'a>(
             entry.insert(Changes { operation, events: together.to_vec() });
         }
         Entry::Occupied(entry) if entry.get().events != together => {
-            let (first, second) = ((entry.get().operation, &entry.get().events[..]), (operation, together));
+            let first = (entry.get().operation, &entry.get().events[..]);
+            let second = (operation, together);
             for ((witness, all), (watch, some)) in [(first, second), (second, first)] {
                 if let Some(event) = all.iter().find(|event| some.iter().all(|other| other.key != event.key))
                 {

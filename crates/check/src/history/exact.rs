@@ -70,7 +70,9 @@ pub(crate) fn json_text(text: &str) -> Cow<'_, str> {
     if !has_long_number(bytes) {
         return Cow::Borrowed(text);
     }
-    let (mut whole, mut copied, mut at) = (String::new(), 0, 0);
+    let mut whole = String::new();
+    let mut copied = 0;
+    let mut at = 0;
     while at < bytes.len() {
         match bytes[at] {
             b'"' => at = end_of_string(bytes, at),

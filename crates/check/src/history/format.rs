@@ -149,7 +149,8 @@ impl History {
             }
         };
         let mut reader = Reader { recorder: Recorder::new(header), elsewhere: HashMap::new() };
-        let (number, input) = (lines.number, lines.input);
+        let number = lines.number;
+        let input = lines.input;
         blocks::each_event(input, number, limits, &mut |line, parsed| {
             reader.recorder.line = line;
             let outcome = parsed.and_then(|(time, event)| reader.event(time, event));
@@ -463,11 +464,13 @@ impl<'a> Event<'a> {
         let client = fields
             .text(Name::Client)?
             .ok_or("`client` is missing: the name of the client that invokes the operation")?;
-        let (node, session) = (fields.text(Name::Node)?, fields.text(Name::Session)?);
+        let node = fields.text(Name::Node)?;
+        let session = fields.text(Name::Session)?;
         let op =
             fields.text(Name::Op)?.ok_or("`op` is missing: the name of the operation, such as \"get\"")?;
         let key = fields.text(Name::Key)?;
-        let (value, expect) = (fields.value(Name::Value), fields.value(Name::Expect));
+        let value = fields.value(Name::Value);
+        let expect = fields.value(Name::Expect);
         let request = Request { op, key, value, expect, more: fields.rest() };
         Ok(Event::Invoke { id, client, node, session, request })
     }

@@ -60,7 +60,8 @@ fn read(document: &Value, sessions: &mut Sessions, transactions_max: u64) -> Res
             if sessions.len() as u64 >= transactions_max {
                 return Err(Error::TooLarge { line: 1, limit: "operations_max", value: transactions_max });
             }
-            let (session, name) = (number.to_string(), place.to_string());
+            let session = number.to_string();
+            let name = place.to_string();
             let at = sessions.transaction(&session, &name);
             if ["committed", "success"].iter().any(|field| transaction[*field] == false) {
                 sessions.abort(at);

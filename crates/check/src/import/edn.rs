@@ -233,7 +233,9 @@ fn whole_map(line: &str) -> Option<&str> {
     if !map.starts_with('{') {
         return None;
     }
-    let (mut depth, mut in_text, mut escaped) = (0usize, false, false);
+    let mut depth = 0usize;
+    let mut in_text = false;
+    let mut escaped = false;
     for (at, byte) in map.bytes().enumerate() {
         match byte {
             _ if escaped => escaped = false,

@@ -44,7 +44,9 @@ const BATCH_BYTES: usize = 4 << 20;
 pub fn jepsen_edn(input: impl BufRead, limits: ReadLimits) -> Result<History, Error> {
     let mut operations = Operations::new(BareFailure::OfAnything);
     let mut lines = Lines::new(input, limits);
-    let (mut forms, mut found, mut unnamed) = (Forms::default(), Vec::new(), Unnamed::default());
+    let mut forms = Forms::default();
+    let mut found = Vec::new();
+    let mut unnamed = Unnamed::default();
     let mut bytes = 0;
     loop {
         let length = next_line(&mut lines, &mut forms, &mut found, limits);
@@ -72,7 +74,8 @@ fn next_line(
 ) -> Result<Option<usize>, Error> {
     let number = lines.number + 1;
     let Some((text, _)) = lines.next()? else { return Ok(None) };
-    let (length, outcome) = (text.len() + 1, forms.line(number, text, found));
+    let length = text.len() + 1;
+    let outcome = forms.line(number, text, found);
     outcome.map_err(|problem| lines.malformed(problem))?;
     if forms.pending_bytes() as u64 > limits.line_bytes_max {
         let value = limits.line_bytes_max;

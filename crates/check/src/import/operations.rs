@@ -272,7 +272,8 @@ impl Operations {
                 Some(key) => format!("{function} {key}"),
                 None => function.to_owned(),
             };
-            let (returns, invoked) = (named(&function, &key), named(&open.function, &open.key));
+            let returns = named(&function, &key);
+            let invoked = named(&open.function, &open.key);
             return Err(format!(
                 "process {process} returns from {returns}, but it invoked {invoked} in line {}",
                 open.line
@@ -462,7 +463,8 @@ fn call(function: &str, has_key: bool, value: &Edn) -> Result<Call, String> {
         "broadcast" => with_value("add"),
         "cas" => match value {
             Edn::Sequence(pair) if pair.len() == 2 && pair[1] != Edn::Nil => {
-                let (expect, value) = (Some(pair[0].json()), Some(pair[1].json()));
+                let expect = Some(pair[0].json());
+                let value = Some(pair[1].json());
                 Ok(Call { expect, value, ..Call::new("cas") })
             }
             other => Err(format!("expected [old new] for :cas, found {}", other.json())),

@@ -42,10 +42,12 @@ impl Judgement {
     /// check of the history. Counting ends early if `stop` returns true.
     pub fn count_anomalies(&mut self, history: &History, limits: &Limits, stop: &mut dyn FnMut() -> bool) {
         let Some(finding) = self.verdict().filter(|finding| finding.answer.is_no()) else { return };
-        let (model, mut answer) = (finding.follows_from.unwrap_or(finding.model), finding.answer.clone());
+        let model = finding.follows_from.unwrap_or(finding.model);
+        let mut answer = finding.answer.clone();
         let limits = Limits { bytes_max: limits.bytes_max.saturating_sub(history.bytes()), ..*limits };
         let mut left = (OPERATIONS_MAX / history.operations.len().max(1)).min(ANOMALIES_MAX - 1);
-        let (mut kinds, mut rest): (Vec<(&str, usize)>, _) = (Vec::new(), None);
+        let mut kinds: Vec<(&str, usize)> = Vec::new();
+        let mut rest = None;
         while let Answer::No(reason) = &answer {
             let name = reason.anomaly.unwrap_or("unnamed contradiction");
             match kinds.iter_mut().find(|(other, _)| *other == name) {

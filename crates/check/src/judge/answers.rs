@@ -46,7 +46,8 @@ pub(crate) fn impossible(object: Object, operation: &Operation) -> Option<(&'sta
             let branch = call.more.get(if *held { "then" } else { "else" });
             let asked = branch.map_or(Some(0), |branch| branch.as_array().map(Vec::len))?;
             let results = reply.more.get("results")?.as_array().filter(|all| all.len() != asked)?.len();
-            let (results, asked) = (counted(results as u64, "result"), counted(asked as u64, "operation"));
+            let results = counted(results as u64, "result");
+            let asked = counted(asked as u64, "operation");
             (MISMATCHED, format!("received {results} for {asked}."))
         }
         (Object::ListAppend | Object::RwRegister, "txn", Value::Array(answered)) => {
@@ -106,7 +107,8 @@ pub(super) fn uniqueness(history: &History) -> Result<Answer, Error> {
     for (index, operation) in history.operations.iter().enumerate() {
         let Some(id) = operation.answer() else { continue };
         if let Some(first) = ids.insert(id, index as u32) {
-            let (earlier, later) = (client(&history.operations[first as usize]), client(operation));
+            let earlier = client(&history.operations[first as usize]);
+            let later = client(operation);
             let words = format!("{later} received {}, which {earlier} had received too.", shown(id));
             return Ok(Answer::No(Reason::named("duplicate id", &[first as usize, index], &words)));
         }

@@ -42,7 +42,8 @@ pub(super) fn is_intended(history: &History, object: Object) -> bool {
 pub(super) fn decide(history: &History, object: Object) -> Result<Answer, Error> {
     validate(history, object)?;
     let has_marks = history.operations.iter().any(is_marked);
-    let (mut undecided, mut reads) = (None, 0);
+    let mut undecided = None;
+    let mut reads = 0;
     for operations in by_key(history) {
         let finals = final_reads(&operations, has_marks);
         let found = match object {
@@ -63,7 +64,8 @@ pub(super) fn decide(history: &History, object: Object) -> Result<Answer, Error>
 }
 
 fn validate(history: &History, object: Object) -> Result<(), Error> {
-    let (set, counter) = (Set::of(history), Counter::of(history));
+    let set = Set::of(history);
+    let counter = Counter::of(history);
     for (index, operation) in history.operations.iter().enumerate() {
         let problem = match object {
             _ if has_failed(operation) || is_read(operation) && operation.answer().is_some() => None,
@@ -192,7 +194,8 @@ fn counter(history: &History, operations: &[Indexed<'_>], finals: &[Indexed<'_>]
     let model = Counter::of(history);
     let mut adds: Vec<(&Operation, i128)> = Vec::new();
     let initial = i128::from(model.init());
-    let (mut least, mut most) = (initial, initial);
+    let mut least = initial;
+    let mut most = initial;
     for (_, operation) in operations.iter().filter(|(_, operation)| !has_failed(operation)) {
         if let Ok((CounterOp::Add(_, amount), _)) = model.decode(&operation.call, None) {
             adds.push((operation, amount.into()));
@@ -203,7 +206,8 @@ fn counter(history: &History, operations: &[Indexed<'_>], finals: &[Indexed<'_>]
     let mut undecided = None;
     for (index, read) in finals {
         let Some(seen) = sum_of(read) else { continue };
-        let (mut certain, mut optional) = (initial, Vec::new());
+        let mut certain = initial;
+        let mut optional = Vec::new();
         for (add, amount) in adds.iter().filter(|(add, _)| add.invoked.order < acknowledged(read)) {
             match acknowledged(add) < read.invoked.order {
                 true => certain += amount,

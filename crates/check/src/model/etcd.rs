@@ -168,7 +168,8 @@ pub(super) fn optional(fields: &Map<String, Value>, name: &str) -> Result<Option
 }
 
 pub(super) fn seen(key: Option<String>, value: Value, fields: &Map<String, Value>) -> Result<Seen, String> {
-    let (create, modified) = (optional(fields, "create")?, optional(fields, "mod")?);
+    let create = optional(fields, "create")?;
+    let modified = optional(fields, "mod")?;
     Ok(Seen { key, value, create, modified, version: optional(fields, "version")? })
 }
 

@@ -147,7 +147,8 @@ impl EtcdTxn {
         };
         let branch = self.branch(*held);
         if results.len() != branch.len() {
-            let (found, expected) = (results.len(), branch.len());
+            let found = results.len();
+            let expected = branch.len();
             return Err(format!("a `txn` of {expected} operations cannot have {found} `results`"));
         }
         let results = branch.iter().zip(results).map(|(op, result)| result_of(op, result));

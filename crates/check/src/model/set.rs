@@ -135,14 +135,16 @@ impl Model for Set {
         };
         match op {
             SetOp::Add(value) => {
-                let (found, mut after) = (state.binary_search(value), state.clone());
+                let found = state.binary_search(value);
+                let mut after = state.clone();
                 if let Err(at) = found {
                     after.insert(at, value.clone());
                 }
                 fits(found.is_err()).then_some(after)
             }
             SetOp::Remove(value) => {
-                let (found, mut after) = (state.binary_search(value), state.clone());
+                let found = state.binary_search(value);
+                let mut after = state.clone();
                 if let Ok(at) = found {
                     after.remove(at);
                 }
@@ -189,7 +191,8 @@ impl Model for Set {
             };
             entries.iter().filter_map(value).collect()
         };
-        let (named, left_out) = (of(&kept), of(part));
+        let named = of(&kept);
+        let left_out = of(part);
         let is_left_out = |value: &String| left_out.contains(value) && !named.contains(value);
         for entry in &mut kept {
             if let Some(SetAnswer::All(seen)) = &mut entry.answer {

@@ -17,7 +17,8 @@ const ORDER_MAX: usize = 100_000;
 /// Formats a judgement as text.
 pub fn text(judgement: &Judgement) -> String {
     let Judgement { object, operations, events, .. } = judgement;
-    let (operations, events) = (counted(*operations as u64, "operation"), counted(*events as u64, "event"));
+    let operations = counted(*operations as u64, "operation");
+    let events = counted(*events as u64, "event");
     let mut text = format!("{operations} on {}, from {events}\n", object.noun());
     let width = judgement.findings.iter().map(|finding| finding.model.name().len()).max().unwrap_or(0);
     for finding in &judgement.findings {
@@ -118,7 +119,10 @@ pub fn json(history: &History, judgement: &Judgement) -> Value {
 /// If `required` is empty, every model is a test case, and violated or undecided ones count as skipped.
 pub fn junit(judgement: &Judgement, name: &str, required: &[crate::judge::Consistency]) -> String {
     let mut cases = String::new();
-    let (mut count, mut failures, mut errors, mut skipped) = (0, 0, 0, 0);
+    let mut count = 0;
+    let mut failures = 0;
+    let mut errors = 0;
+    let mut skipped = 0;
     let all = judgement.findings.iter().map(|finding| (finding.model, finding));
     let asked = required.iter().filter_map(|model| Some((*model, judgement.of(*model)?)));
     let cases_of: Vec<_> = if required.is_empty() { all.collect() } else { asked.collect() };
@@ -160,7 +164,8 @@ pub fn junit(judgement: &Judgement, name: &str, required: &[crate::judge::Consis
 
 /// Formats a JUnit report with one error, for a check that ended before it had a judgement.
 pub fn junit_undecided(name: &str, why: &str) -> String {
-    let (class, error) = (escaped(name), format!("<error message=\"unknown: {}\"/>", escaped(why)));
+    let class = escaped(name);
+    let error = format!("<error message=\"unknown: {}\"/>", escaped(why));
     suite(
         name,
         [1, 0, 1, 0],

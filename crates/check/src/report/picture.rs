@@ -168,7 +168,8 @@ fn is_cycle(reason: &Reason) -> bool {
 
 /// Draws the transactions of a cycle below each other, with an arrow from each to the next.
 fn cycle(history: &History, reason: &Reason) -> String {
-    let (left, step) = (90.0, 44.0);
+    let left = 90.0;
+    let step = 44.0;
     let y = |at: usize| 30.0 + step * at as f64;
     let labels: Vec<String> = reason
         .links
@@ -177,12 +178,14 @@ fn cycle(history: &History, reason: &Reason) -> String {
         .map(|operation| format!("{}: {}", cut(&operation.client), label(operation)))
         .collect();
     let widest = labels.iter().map(|label| width_of(label)).fold(0.0, f64::max);
-    let (width, height) = ((left + 20.0 + widest).max(WIDTH_MIN), y(labels.len()));
+    let width = (left + 20.0 + widest).max(WIDTH_MIN);
+    let height = y(labels.len());
     let mut svg = format!(
         "<svg viewBox=\"0 0 {width:.0} {height:.0}\" role=\"img\" aria-label=\"the cycle\"><defs><marker id=\"h\" viewBox=\"0 0 8 8\" refX=\"7\" refY=\"4\" markerWidth=\"8\" markerHeight=\"8\" orient=\"auto\"><path class=\"head\" d=\"M0 0L8 4L0 8z\"/></marker></defs>\n"
     );
     for (at, (label, link)) in labels.iter().zip(&reason.links).enumerate() {
-        let (from, is_last) = (y(at), at + 1 == labels.len());
+        let from = y(at);
+        let is_last = at + 1 == labels.len();
         let dependency = link.dependency.name();
         // The last arrow leads back to the first transaction, on the left of the others.
         let (path, x) = match is_last {
@@ -221,23 +224,25 @@ fn timeline(history: &History, own: &[OperationIndex]) -> String {
     let operation = |index: &OperationIndex| &history.operations[index.0];
     let mut events: Vec<u64> = drawn.iter().map(|index| operation(index).invoked.order).collect();
     events.extend(drawn.iter().filter_map(|index| returned(operation(index))));
-    let (first, last) =
-        (events.iter().min().copied().unwrap_or(0), events.iter().max().copied().unwrap_or(0));
+    let first = events.iter().min().copied().unwrap_or(0);
+    let last = events.iter().max().copied().unwrap_or(0);
     let notes = history.notes.iter().filter(|note| (first..=last).contains(&note.moment.order));
     let notes: Vec<_> = notes.take(NOTES_MAX).collect();
     events.extend(notes.iter().map(|note| note.moment.order));
     events.sort_unstable();
     events.dedup();
     let clients = drawn.iter().map(|index| width_of(&cut(&operation(index).client)));
-    let (left, step) =
-        (clients.fold(100.0, f64::max) + 10.0, (1060.0 / events.len() as f64).clamp(14.0, 110.0));
+    let left = clients.fold(100.0, f64::max) + 10.0;
+    let step = (1060.0 / events.len() as f64).clamp(14.0, 110.0);
     let x = |event: u64| left + step * events.partition_point(|other| *other < event) as f64;
     let mut width = left + step * (events.len() as f64 + 0.6);
 
     // An operation uses the first lane of its client in which neither its bar nor its label overlaps another.
-    let (mut lanes, mut lane_of): (Vec<Lane<'_>>, Vec<usize>) = (Vec::new(), Vec::new());
+    let mut lanes: Vec<Lane<'_>> = Vec::new();
+    let mut lane_of: Vec<usize> = Vec::new();
     for index in &drawn {
-        let (client, from) = (&*operation(index).client, x(operation(index).invoked.order));
+        let client = &*operation(index).client;
+        let from = x(operation(index).invoked.order);
         let label_end = from + 4.0 + width_of(&label(operation(index)));
         width = width.max(label_end);
         let bar_end = returned(operation(index)).map_or(f64::INFINITY, &x);
@@ -250,10 +255,12 @@ fn timeline(history: &History, own: &[OperationIndex]) -> String {
         lane_of.push(lane);
     }
     // Notes are above the lanes, in as many rows as their texts need.
-    let (mut rows, mut placed): (Vec<f64>, Vec<(usize, f64, String)>) = (Vec::new(), Vec::new());
+    let mut rows: Vec<f64> = Vec::new();
+    let mut placed: Vec<(usize, f64, String)> = Vec::new();
     for note in notes {
         let node = note.node.as_deref().map_or(String::new(), |node| format!(" {node}"));
-        let (at, words) = (x(note.moment.order), cut(&format!("{}{node}", note.text)));
+        let at = x(note.moment.order);
+        let words = cut(&format!("{}{node}", note.text));
         let row = rows.iter().position(|free_from| *free_from < at).unwrap_or(rows.len());
         if row == rows.len() {
             rows.push(0.0);
@@ -262,8 +269,10 @@ fn timeline(history: &History, own: &[OperationIndex]) -> String {
         width = width.max(rows[row]);
         placed.push((row, at, words));
     }
-    let (top, lane_height) = (20.0 + LINE_HEIGHT * rows.len() as f64, 46.0);
-    let (width, height) = (width.max(WIDTH_MIN), top + lane_height * lanes.len() as f64);
+    let top = 20.0 + LINE_HEIGHT * rows.len() as f64;
+    let lane_height = 46.0;
+    let width = width.max(WIDTH_MIN);
+    let height = top + lane_height * lanes.len() as f64;
     let mut svg =
         format!("<svg viewBox=\"0 0 {width:.0} {height:.0}\" role=\"img\" aria-label=\"timeline\">\n");
     for (number, lane) in lanes.iter().enumerate() {
@@ -291,7 +300,8 @@ fn timeline(history: &History, own: &[OperationIndex]) -> String {
     }
     for (index, lane) in drawn.iter().zip(&lane_of) {
         let y = top + lane_height * *lane as f64;
-        let (from, to) = (x(operation(index).invoked.order), returned(operation(index)).map_or(width, &x));
+        let from = x(operation(index).invoked.order);
+        let to = returned(operation(index)).map_or(width, &x);
         let class = if returned(operation(index)).is_some() { "own" } else { "own open" };
         add(
             &mut svg,

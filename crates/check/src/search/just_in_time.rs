@@ -196,7 +196,8 @@ impl<'a> Search<'a> {
         );
         let mut by_invocation: Vec<u32> = (0..entries.len() as u32).collect();
         sort_by_time(&mut by_invocation, |index| entries[index as usize].invoke);
-        let (mut required, mut optional) = (Vec::new(), Vec::new());
+        let mut required = Vec::new();
+        let mut optional = Vec::new();
         let mut twins: FxHashMap<u32, u32> = FxHashMap::default();
         for index in by_invocation {
             let Timed { invoke, ret, read_only, kind } = entries[index as usize];

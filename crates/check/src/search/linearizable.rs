@@ -236,8 +236,10 @@ fn verdict(
             last => decided.push(last),
         }
     }
-    let (mut points, mut proved) = (Vec::new(), Vec::new());
-    let (mut unfinished, mut untouched) = (None, 0);
+    let mut points = Vec::new();
+    let mut proved = Vec::new();
+    let mut unfinished = None;
+    let mut untouched = 0;
     for (part, decided) in parts.iter().zip(decided) {
         match decided {
             Some(Decided::Order(order, _)) => {

@@ -183,8 +183,9 @@ fn on_threads(
     threads: usize,
     stop: &mut dyn FnMut() -> bool,
 ) -> Results {
-    let (next, first_no, stopped) =
-        (AtomicUsize::new(0), AtomicUsize::new(usize::MAX), AtomicBool::new(false));
+    let next = AtomicUsize::new(0);
+    let first_no = AtomicUsize::new(usize::MAX);
+    let stopped = AtomicBool::new(false);
     let mut results = Results::new();
     results.resize_with(parts.len(), || None);
     let results = Mutex::new(results);

@@ -243,7 +243,9 @@ impl Search<'_> {
         if after.is_some_and(|(other, length)| self.at[other] < length) {
             return false;
         }
-        let (entry, part, optional) = (*entry, *part, *optional);
+        let entry = *entry;
+        let part = *part;
+        let optional = *optional;
         let before = self.states[part];
         let Some(next) = self.table.step(before, entry) else { return false };
         let replaced = if next == before {

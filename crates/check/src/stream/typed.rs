@@ -50,7 +50,9 @@ pub(super) struct Typed<M: Model> {
 
 impl<M: Model + 'static> Typed<M> {
     pub(super) fn boxed(model: M) -> Box<dyn Objects> {
-        let (open, free, states) = (Vec::new(), Vec::new(), Vec::new());
+        let open = Vec::new();
+        let free = Vec::new();
+        let states = Vec::new();
         Box::new(Typed { model, open, free, states, numbers: FxHashMap::default() })
     }
 }
@@ -104,7 +106,8 @@ impl<M: Model> Objects for Typed<M> {
         if let Some(known) = self.numbers.get(&after) {
             return Some(*known);
         }
-        let (number, after) = (states.len() as u32, Rc::new(after));
+        let number = states.len() as u32;
+        let after = Rc::new(after);
         states.push(after.clone());
         self.numbers.insert(after, number);
         Some(number)

@@ -78,7 +78,9 @@ pub(super) fn solve(
     stop: &mut dyn FnMut() -> bool,
 ) -> Solved {
     let mut solver = Solver::new(Ordered::new(order, fixed), constraints);
-    let (mut conflicts, mut restart_after, mut next_stop) = (0, RESTART_AFTER, STOP_INTERVAL);
+    let mut conflicts = 0;
+    let mut restart_after = RESTART_AFTER;
+    let mut next_stop = STOP_INTERVAL;
     loop {
         let visited = solver.visited + solver.graph.visited;
         if visited >= next_stop {
@@ -131,12 +133,14 @@ impl Ordered {
         let count = order.len();
         let mut position = vec![0; count];
         (0..).zip(order).for_each(|(at, node)| position[*node as usize] = at);
-        let (mut next, mut previous) = (vec![Vec::new(); count], vec![Vec::new(); count]);
+        let mut next = vec![Vec::new(); count];
+        let mut previous = vec![Vec::new(); count];
         for (from, to) in fixed {
             next[from as usize].push((to, FIXED));
             previous[to as usize].push(from);
         }
-        let (seen, came_from) = (vec![0; count], vec![(0, 0); count]);
+        let seen = vec![0; count];
+        let came_from = vec![(0, 0); count];
         Ordered {
             position,
             next,
@@ -182,7 +186,9 @@ impl Ordered {
     fn reached(&mut self, from: u32, to: u32, literal: u32) -> Result<Vec<u32>, Vec<u32>> {
         self.round += 1;
         self.seen[to as usize] = self.round;
-        let (last, mut reached, mut at) = (self.position[from as usize], vec![to], 0);
+        let last = self.position[from as usize];
+        let mut reached = vec![to];
+        let mut at = 0;
         while at < reached.len() {
             let node = reached[at];
             at += 1;
@@ -220,7 +226,9 @@ impl Ordered {
     fn move_behind(&mut self, from: u32, to: u32, mut after: Vec<u32>) {
         self.round += 1;
         self.seen[from as usize] = self.round;
-        let (first, mut moved, mut at) = (self.position[to as usize], vec![from], 0);
+        let first = self.position[to as usize];
+        let mut moved = vec![from];
+        let mut at = 0;
         while at < moved.len() {
             let node = moved[at];
             at += 1;
@@ -404,7 +412,9 @@ impl<'a> Solver<'a> {
     fn learn(&mut self, mut clause: Vec<u32>) {
         let current = self.levels.len() as u32;
         self.conflicts += 1;
-        let (mut learned, mut open, mut at) = (vec![0], 0, self.trail.len());
+        let mut learned = vec![0];
+        let mut open = 0;
+        let mut at = self.trail.len();
         let last = loop {
             for literal in &clause {
                 let constraint = *literal as usize / 2;

@@ -92,9 +92,12 @@ impl Graph {
     /// Returns the first strongly connected component that has a cycle.
     fn component(&self) -> Option<Vec<u32>> {
         const NEW: u32 = u32::MAX;
-        let (mut index, mut low) = (vec![NEW; self.nodes()], vec![0; self.nodes()]);
+        let mut index = vec![NEW; self.nodes()];
+        let mut low = vec![0; self.nodes()];
         let mut on_stack = vec![false; self.nodes()];
-        let (mut stack, mut calls, mut counter) = (Vec::new(), Vec::new(), 0);
+        let mut stack = Vec::new();
+        let mut calls = Vec::new();
+        let mut counter = 0;
         for root in 0..self.nodes() as u32 {
             if index[root as usize] != NEW {
                 continue;

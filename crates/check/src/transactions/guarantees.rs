@@ -173,7 +173,8 @@ fn circle(history: &History, observed: &Observed, older: &[Older]) -> Option<Rea
     let own = edges.iter().find(|(from, to)| from == to).map(|(node, _)| vec![*node]);
     let cycle = own.or_else(|| Graph::new(names.len(), edges.iter().copied()).cycle())?;
     let operation = |node: u32| observed.transactions[names[node as usize] as usize].operation;
-    let (mut links, mut operations) = (Vec::new(), Vec::new());
+    let mut links = Vec::new();
+    let mut operations = Vec::new();
     for (from, to) in cycle.iter().zip(cycle.iter().cycle().skip(1)) {
         let pair = older.iter().zip(&edges).find(|(_, edge)| **edge == (*from, *to)).map(|(pair, _)| pair);
         let (dependency, why) = match pair.and_then(|pair| pair.reader) {

@@ -120,7 +120,8 @@ impl Writers {
 
     /// Returns the chains that write a key.
     pub(crate) fn chains(&self, key: u32) -> impl Iterator<Item = Chain<'_>> {
-        let (first, end) = (self.keys[key as usize] as usize, self.keys[key as usize + 1] as usize);
+        let first = self.keys[key as usize] as usize;
+        let end = self.keys[key as usize + 1] as usize;
         self.groups[first..=end].windows(2).map(|group| Chain {
             id: group[0].0,
             writers: (group[0].1, group[1].1),
@@ -203,7 +204,8 @@ pub(crate) fn pass(
     let readers = if rules.anti_dependency { readers(observed) } else { ReadersOf::default() };
     let mut ready: BinaryHeap<Reverse<u32>> =
         (0..known.nodes() as u32).filter(|node| waits[*node as usize] == 0).map(Reverse).collect();
-    let (mut done, before) = (0usize, inferred.len());
+    let mut done = 0usize;
+    let before = inferred.len();
     while let Some(Reverse(node)) = ready.pop() {
         done += 1;
         if done.is_multiple_of(STOP_INTERVAL) && stop() {
@@ -387,7 +389,8 @@ fn why(
     to: u32,
     inferred: &Inferred,
 ) -> (Dependency, String) {
-    let (first, second) = (&observed.transactions[from as usize], &observed.transactions[to as usize]);
+    let first = &observed.transactions[from as usize];
+    let second = &observed.transactions[to as usize];
     let key = |key: u32| key_name(&observed.keys[key as usize]);
     if let Some(read) = second.reads.iter().find(|read| read.from == Some(from)) {
         let why = format!("the second read what the first wrote to {}", key(read.key));

@@ -126,7 +126,8 @@ fn minimise(
     stop: Stop<'_>,
     contradicts: &mut Attempt<'_>,
 ) -> Option<(Vec<u32>, bool)> {
-    let (mut left, mut unsure) = (WORK_MAX, false);
+    let mut left = WORK_MAX;
+    let mut unsure = false;
     let mut attempt = |kept: &[u32]| {
         let work = kept.len().saturating_mul(width) + WORK_EACH;
         let affordable = work <= left && !stop();

@@ -325,9 +325,11 @@ impl Polygraph<'_> {
     /// Executes the transactions in this order of events, and checks every read and every conflict.
     fn replayed(&self, order: &[u32], wanted: Wanted) -> Decided {
         let transactions = &self.observed.transactions;
-        let (mut begun, mut committed) = (vec![0; transactions.len()], vec![0; transactions.len()]);
+        let mut begun = vec![0; transactions.len()];
+        let mut committed = vec![0; transactions.len()];
         let mut latest: Vec<Option<u32>> = vec![None; self.observed.keys.len()];
-        let (mut commits, mut latest_invoke) = (Vec::with_capacity(transactions.len()), 0);
+        let mut commits = Vec::with_capacity(transactions.len());
+        let mut latest_invoke = 0;
         let events =
             (1u64..).zip(order).filter_map(|(at, node)| Some((at, *node, self.events.transaction(*node)?)));
         for (at, node, index) in events {
@@ -366,7 +368,8 @@ fn path(next: &[Vec<Edge>], from: u32, to: u32, before: u32) -> Option<Vec<Edge>
         return Some(Vec::new());
     }
     let mut came_from: HashMap<u32, Edge> = HashMap::new();
-    let (mut queue, mut at) = (vec![from], 0);
+    let mut queue = vec![from];
+    let mut at = 0;
     while at < queue.len() {
         let node = queue[at];
         at += 1;
@@ -376,7 +379,8 @@ fn path(next: &[Vec<Edge>], from: u32, to: u32, before: u32) -> Option<Vec<Edge>
             }
             came_from.insert(edge.to, *edge);
             if edge.to == to {
-                let (mut path, mut node) = (vec![*edge], edge.from);
+                let mut path = vec![*edge];
+                let mut node = edge.from;
                 while node != from {
                     let edge = came_from[&node];
                     path.push(edge);

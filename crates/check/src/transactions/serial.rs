@@ -129,7 +129,8 @@ fn saturate(
     let writers = Writers::of(observed);
     let mut inferred = Inferred::default();
     let moments = if wanted.real_time { real_time(observed) } else { (0, Vec::new()) };
-    let (nodes, moments) = (count + moments.0, moments.1);
+    let nodes = count + moments.0;
+    let moments = moments.1;
     let rules = Rules { arbitration: Readers::All, anti_dependency: !wanted.snapshots };
     for _ in 0..PASSES_MAX {
         let edges = observed.causes().chain(moments.iter().copied()).chain(inferred.keys().copied());
@@ -259,10 +260,12 @@ impl Search {
             reads.iter().for_each(|(_, version)| pending[*version as usize] += 1);
             let writes =
                 transaction.writes.iter().map(|key| (*key, versions[&(Some(index), *key)])).collect();
-            let (invoke, ret) = (transaction.invoke, transaction.ret);
+            let invoke = transaction.invoke;
+            let ret = transaction.ret;
             let begin = Step { reads, writes, holds: Vec::new(), frees: Vec::new(), invoke, ret };
             if wanted.snapshots {
-                let (keys, writes) = (transaction.writes.clone(), begin.writes);
+                let keys = transaction.writes.clone();
+                let writes = begin.writes;
                 steps.push(Step { writes: Vec::new(), holds: keys.clone(), ..begin });
                 steps.push(Step { reads: Vec::new(), writes, holds: Vec::new(), frees: keys, invoke, ret });
             } else {
@@ -270,7 +273,8 @@ impl Search {
             }
         }
         let each = if wanted.snapshots { 2 } else { 1 };
-        let (mut after, mut waits) = (vec![Vec::new(); steps.len()], vec![0; steps.len()]);
+        let mut after = vec![Vec::new(); steps.len()];
+        let mut waits = vec![0; steps.len()];
         let mut edge = |from: u32, to: u32| {
             after[from as usize].push(to);
             waits[to as usize] += 1;
@@ -324,7 +328,8 @@ impl Search {
     }
 
     fn run(&mut self, limits: &Limits, stop: &mut dyn FnMut() -> bool) -> Outcome {
-        let (mut tried, mut spent) = (vec![0u32], 0u64);
+        let mut tried = vec![0u32];
+        let mut spent = 0u64;
         loop {
             if self.placed.len() == self.steps.len() {
                 return Outcome::Found;

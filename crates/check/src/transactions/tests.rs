@@ -24,16 +24,19 @@ impl Random {
 
 #[test]
 fn choices_agree_with_trying_all_combinations() {
-    let (mut possible, mut impossible) = (0, 0);
+    let mut possible = 0;
+    let mut impossible = 0;
     for seed in 1..6_000u64 {
         let random = &mut Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let (nodes, count) = (4 + random.below(4), 2 + random.below(7));
+        let nodes = 4 + random.below(4);
+        let count = 2 + random.below(7);
         let mut fixed = Vec::new();
         for _ in 0..random.below(4) {
             let from = random.below(nodes - 1);
             fixed.push((from, from + 1 + random.below(nodes - 1 - from)));
         }
-        let (mut constraints, mut sides) = (Constraints::new(), Vec::new());
+        let mut constraints = Constraints::new();
+        let mut sides = Vec::new();
         for _ in 0..count * 2 {
             let length = 1 + random.below(3);
             let side: Vec<(u32, u32)> =
@@ -68,7 +71,8 @@ fn choices_agree_with_trying_all_combinations() {
 
 /// Generates transactions of which most read the latest version. Some read any version.
 fn transactions(random: &mut Random, overlap: bool) -> Observed {
-    let (count, keys) = (2 + random.below(6), 1 + random.below(4));
+    let count = 2 + random.below(6);
+    let keys = 1 + random.below(4);
     let writes: Vec<Vec<u32>> =
         (0..count).map(|_| (0..keys).filter(|_| random.below(2) == 0).collect()).collect();
     let mut transactions: Vec<Transaction> = Vec::new();
@@ -117,7 +121,8 @@ fn observed(transactions: Vec<Transaction>, keys: u32) -> Observed {
 fn orders_exist_exactly_if_the_search_finds_one() {
     for (real_time, snapshots) in [(false, false), (true, false), (false, true), (true, true)] {
         let wanted = Wanted { real_time, snapshots };
-        let (mut yes, mut no) = (0, 0);
+        let mut yes = 0;
+        let mut no = 0;
         for seed in 1..6_000u64 {
             let observed = transactions(&mut Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), real_time);
             let expected = has_order(&observed, wanted);
@@ -153,7 +158,8 @@ fn mostly_writes(random: &mut Random) -> Observed {
     let mut commits: Vec<Vec<u32>> = vec![Vec::new(); KEYS as usize];
     let mut transactions = Vec::new();
     for commit in 0..TRANSACTIONS {
-        let (mut reads, mut writes) = (BTreeSet::new(), BTreeSet::new());
+        let mut reads = BTreeSet::new();
+        let mut writes = BTreeSet::new();
         for _ in 0..15 {
             let key = random.below(KEYS);
             let keys = if random.below(4) == 0 { &mut reads } else { &mut writes };

@@ -41,7 +41,8 @@ const ABANDONED: [Told; 5] = [
 fn text(told: &[(&str, u64, &str, &str)]) -> String {
     let mut text = r#"{"synod-history":1,"object":"watch"}"#.to_owned();
     for (id, (client, ms, call, answer)) in told.iter().enumerate() {
-        let (invoked, returned) = (ms * 1_000_000, (ms + 5) * 1_000_000);
+        let invoked = ms * 1_000_000;
+        let returned = (ms + 5) * 1_000_000;
         text += &format!(
             "\n{{\"event\":\"invoke\",\"id\":{id},\"client\":\"{client}\",\"time\":{invoked},{call}}}\n\
              {{\"event\":\"ok\",\"id\":{id},\"time\":{returned},{answer}}}"
@@ -211,7 +212,8 @@ fn a_lock_that_was_refused_or_never_seen_is_not_held() {
 fn a_lease_is_not_blamed_for_what_clients_did_or_missed() {
     let [grant, acquire, first, second, _] = ABANDONED;
     let watch = |from, received| ("c", 9100, from, received);
-    let (from_2, acquired) = (r#""op":"watch","value":2"#, r#""value":[[[2,"lock","a1"]]]"#);
+    let from_2 = r#""op":"watch","value":2"#;
+    let acquired = r#""value":[[[2,"lock","a1"]]]"#;
     let compacted = ("c", 9200, r#""op":"watch","value":3"#, r#""value":false"#);
     let resumed = ("c", 9300, r#""op":"watch","value":5"#, r#""value":[]"#);
     let told = [grant, acquire, first, second, watch(from_2, acquired), compacted, resumed];

@@ -207,7 +207,8 @@ fn deep_nesting_and_long_forms_are_refused() {
 /// Cuts, duplicates, swaps and overwrites bytes. The result must be a history or an error, never a panic.
 #[test]
 fn no_bytes_make_an_importer_panic() {
-    let (mut read, mut refused) = (0, 0);
+    let mut read = 0;
+    let mut refused = 0;
     // As in the tests of other decoders.
     let factor: u64 = std::env::var("SYNOD_FUZZ_FACTOR").map_or(1, |text| text.parse().expect("a number"));
     for (sample, (text, _)) in SAMPLES.iter().enumerate() {

@@ -55,7 +55,8 @@ fn repeating(
     let mut store: Vec<Vec<Value>> = vec![vec![if append { json!([]) } else { Value::Null }]; keys];
     let mut txns: Vec<Txn> = Vec::new();
     let mut open: Vec<Option<Open>> = (0..sessions).map(|_| None).collect();
-    let (mut time, mut next_value) = (0, 0);
+    let mut time = 0;
+    let mut next_value = 0;
     while txns.len() < count || open.iter().any(Option::is_some) {
         time += 1;
         let session = random.below(sessions as u64) as usize;
@@ -152,7 +153,8 @@ type Store = BTreeMap<usize, Value>;
 /// Returns the store after a transaction, or `None` if one of its reads does not match the snapshot.
 fn apply(txn: &Txn, snapshot: &Store, onto: &Store, append: bool) -> Option<Store> {
     let initial = if append { json!([]) } else { Value::Null };
-    let (mut view, mut after) = (snapshot.clone(), onto.clone());
+    let mut view = snapshot.clone();
+    let mut after = onto.clone();
     for (function, key, value) in &txn.ops {
         let written = |store: &Store| {
             let now = store.get(key).unwrap_or(&initial);
@@ -166,7 +168,8 @@ fn apply(txn: &Txn, snapshot: &Store, onto: &Store, append: bool) -> Option<Stor
             }
         };
         if *function == 'w' {
-            let (seen, stored) = (written(&view), written(&after));
+            let seen = written(&view);
+            let stored = written(&after);
             view.insert(*key, seen);
             after.insert(*key, stored);
         } else if txn.known && view.get(key).unwrap_or(&initial) != value {
@@ -455,7 +458,8 @@ fn transactions_that_read_anything_are_judged_as_brute_force_does() {
 fn weaker_levels_follow_from_stronger_ones() {
     for seed in 0..1_500 {
         let random = &mut Random(seed + 70_000);
-        let (append, single) = (random.one_in(2), random.one_in(3));
+        let append = random.one_in(2);
+        let single = random.one_in(3);
         let (history, _) = transactions(random, 6, append && !single, single);
         let judgement =
             judge(&history, None, None, &Limits::default(), &mut || false).expect("known operations");

@@ -113,7 +113,8 @@ impl<M: Model> Campaign<'_, M> {
         let mut counts = Counts::default();
         for seed in self.seeds.clone() {
             let random = &mut Random(seed);
-            let (clients, operations) = (2 + random.below(3) as usize, 3 + random.below(5) as usize);
+            let clients = 2 + random.below(3) as usize;
+            let operations = 3 + random.below(5) as usize;
             let lossy = random.one_in(2);
             let mut history = simulated(
                 &self.model,
@@ -452,7 +453,8 @@ fn etcd_with_transactions() {
                         2 => json!([[key, "mod", ">", 1 + random.below(4)]]),
                         _ => json!([[key, "value", "!=", number]]),
                     };
-                    let (then, otherwise) = (ops(random, number), ops(random, number));
+                    let then = ops(random, number);
+                    let otherwise = ops(random, number);
                     let more = [("compare", compare), ("then", then), ("else", otherwise)];
                     let more = more.into_iter().map(|(name, value)| (name.to_owned(), value));
                     Call { more: more.collect(), ..Call::new("txn") }
@@ -663,7 +665,8 @@ fn a_bank_with_refused_transfers_needs_no_search_and_a_stale_read_has_short_evid
         let read = |from: usize| {
             (from..3_000).find(|at| &*history.operations[*at].call.op == "read").expect("a read")
         };
-        let (old, stale) = (read(1_960), read(2_000));
+        let old = read(1_960);
+        let stale = read(2_000);
         history.operations[stale].outcome = history.operations[old].outcome.clone();
         let verdict = check(&model, &history, &limits, &mut || false).expect("a bank").verdict;
         let Verdict::No(no) = &verdict else { panic!("seed {seed}: {verdict}") };

@@ -956,9 +956,11 @@ fn answer(text: &str, model: Consistency) -> Answer {
 
 #[test]
 fn a_written_zero_hides_no_lost_update() {
-    let (zero, first) = ("w(1,0,0,0)\n", "r(1,0,1,1)\nw(1,1,1,1)\n");
+    let zero = "w(1,0,0,0)\n";
+    let first = "r(1,0,1,1)\nw(1,1,1,1)\n";
     // Key 2 is never written, and starts at zero.
-    let (lost, kept) = ("r(1,0,2,2)\nr(2,0,2,2)\nw(1,2,2,2)\n", "r(1,1,2,2)\nr(2,0,2,2)\nw(1,2,2,2)\n");
+    let lost = "r(1,0,2,2)\nr(2,0,2,2)\nw(1,2,2,2)\n";
+    let kept = "r(1,1,2,2)\nr(2,0,2,2)\nw(1,2,2,2)\n";
     for model in [Consistency::Serializable, Consistency::SnapshotIsolation] {
         for lines in [[zero, first, lost], [first, lost, zero], ["w(3,0,0,0)\n", first, lost]] {
             assert!(answer(&lines.concat(), model).is_no(), "{model}: {lines:?}");
@@ -973,8 +975,9 @@ fn a_failure_that_reports_a_missing_value_is_an_observation() {
     let failed = |function, asked, error| ("1", function, asked, ":fail", error);
     let written = |asked, error| format!("{asked} :error {error}");
     for error in [":key-does-not-exist", ":not-found", "[:key-does-not-exist \"no\"]"] {
-        let (read, cas, other) =
-            (written("[0 nil]", error), written("[0 [2 3]]", error), written("[7 nil]", error));
+        let read = written("[0 nil]", error);
+        let cas = written("[0 [2 3]]", error);
+        let other = written("[7 nil]", error);
         assert_all(&[
             (edn(&[WROTE, ("1", "read", "[0 nil]", ":fail", &read)]), Violated),
             (edn(&[WROTE, ("1", "cas", "[0 [2 3]]", ":fail", &cas)]), Violated),
@@ -1028,7 +1031,8 @@ fn a_transaction_that_misses_its_own_write_violates_read_your_writes() {
 fn conservation_needs_two_sums() {
     let transfer = ("a", r#""op":"transfer","from":"x","to":"y","amount":1"#, "");
     let read = ("a", r#""op":"read""#, r#","value":{"x":4,"y":1}"#);
-    let (known, unknown) = (r#""object":"bank","initial":{"x":5}"#, r#""object":"bank","initial":"unknown""#);
+    let known = r#""object":"bank","initial":{"x":5}"#;
+    let unknown = r#""object":"bank","initial":"unknown""#;
     for (header, told, holds) in [
         (known, &[transfer][..], false),
         (known, &[transfer, read], true),
@@ -1061,7 +1065,8 @@ fn a_read_without_an_answer_satisfies_no_model() {
 #[test]
 fn returns_that_repeat_or_contradict_their_invocations() {
     let acquires = |process, value| (process, "acquire", value, ":ok", value);
-    let (smile, frown) = (r#""\uD83D\uDE00""#, r#""\uD83D\uDE21""#);
+    let smile = r#""\uD83D\uDE00""#;
+    let frown = r#""\uD83D\uDE21""#;
     in_both(&[
         (&[acquires("1", "1"), acquires("2", "2")], Violated),
         (&[acquires("1", "7"), ("1", "release", "7", ":ok", "7"), acquires("2", "7")], Holds),
@@ -1118,7 +1123,8 @@ fn a_campaign_of_unknown_outcome_may_win_a_later_term() {
         )
     };
     assert_all(&[(after(r#","value":1"#), Holds), (after(""), Violated)]);
-    let (lost, sees) = (r#""event":"unknown""#, |who| ("c", r#""op":"leader""#, who));
+    let lost = r#""event":"unknown""#;
+    let sees = |who| ("c", r#""op":"leader""#, who);
     let runs = |who| (who, r#""op":"campaign""#, lost);
     let told = [runs("a"), sees(r#","value":"a""#), runs("b"), sees(r#","value":"b""#)];
     assert_all(&[(ours(r#""object":"election""#, &told), Holds)]);
@@ -1135,10 +1141,14 @@ fn etcd_operations_that_the_model_cannot_express_are_refused() {
 
 #[test]
 fn a_write_of_unknown_outcome_follows_the_earlier_operations_of_its_session() {
-    let (write_1, write_2, read) =
-        (r#""op":"write","value":1"#, r#""op":"write","value":2"#, r#""op":"read""#);
-    let (one, two, unknown) = (r#","value":1"#, r#","value":2"#, r#""event":"unknown""#);
-    let (reads, follows) = (Consistency::MonotonicReads, Consistency::WritesFollowReads);
+    let write_1 = r#""op":"write","value":1"#;
+    let write_2 = r#""op":"write","value":2"#;
+    let read = r#""op":"read""#;
+    let one = r#","value":1"#;
+    let two = r#","value":2"#;
+    let unknown = r#""event":"unknown""#;
+    let reads = Consistency::MonotonicReads;
+    let follows = Consistency::WritesFollowReads;
     for (model, told, holds) in [
         (
             reads,

@@ -83,7 +83,8 @@ fn simulated(random: &mut Random, clients: usize, operations: usize, keys: u64, 
     let mut store = [Value::Null, Value::Null];
     let mut open: Vec<Option<Open>> = (0..clients).map(|_| None).collect();
     let mut recorder = Recorder::new(Header::new("kv"));
-    let (mut started, mut time) = (0, 0);
+    let mut started = 0;
+    let mut time = 0;
     while started < operations || open.iter().any(Option::is_some) {
         time += 1;
         let client = random.below(clients as u64) as usize;
@@ -226,7 +227,8 @@ fn corrupted_histories_are_judged_as_brute_force_does() {
 #[test]
 fn corrupted_histories_with_unknown_outcomes_are_judged_as_brute_force_does() {
     campaign(30_000, 8_000, true, |random| {
-        let (clients, keys) = (2 + random.below(4) as usize, 1 + random.below(2));
+        let clients = 2 + random.below(4) as usize;
+        let keys = 1 + random.below(2);
         let mut history = simulated(random, clients, 7, keys, true);
         corrupt(random, &mut history);
         if random.one_in(2) {

@@ -42,14 +42,16 @@ impl Store {
 
     /// Returns a random call of a client that has seen these values.
     fn call(&mut self, seen: &Map<String, Value>) -> Call {
-        let (key, other) = (self.key(), self.key());
+        let key = self.key();
+        let other = self.key();
         let expect = seen.get(&key).cloned().unwrap_or_default();
         let with = |call: Call, more: Value| Call { more: more.as_object().cloned().unwrap(), ..call };
         match self.random.below(100) {
             0..10 => with(Call { key: Some("k0".into()), ..Call::new("range") }, json!({"end": "k7"})),
             10..45 if self.run.varied && key != other => {
                 let compare: Vec<Value> = (0..self.random.below(3)).map(|_| self.comparison()).collect();
-                let (then, otherwise) = (self.branch(&key, &other), self.branch(&other, &key));
+                let then = self.branch(&key, &other);
+                let otherwise = self.branch(&other, &key);
                 with(Call::new("txn"), json!({"compare": compare, "then": then, "else": otherwise}))
             }
             10..20 if key != other => {
@@ -141,7 +143,8 @@ fn history(run: Run) -> History {
     let mut seen = vec![Map::new(); run.clients];
     // Requests that the server has received, with the handle if the client still waits.
     let mut queue: Vec<(usize, Call, Option<Handle>)> = Vec::new();
-    let (mut idle, mut time): (Vec<usize>, u64) = ((0..run.clients).collect(), 0);
+    let mut idle: Vec<usize> = (0..run.clients).collect();
+    let mut time: u64 = 0;
     let period = 20 * run.clients;
     for step in 1..period * (run.pauses + 1) {
         time += 1;

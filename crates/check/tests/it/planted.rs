@@ -41,7 +41,8 @@ impl Store {
     /// Adds valid transactions of at most `length` operations. Some of them abort.
     fn run(&mut self, random: &mut Random, length: u64) {
         for _ in 0..random.below(8) {
-            let (before, has_committed) = (self.values, !random.one_in(5));
+            let before = self.values;
+            let has_committed = !random.one_in(5);
             let ops = (0..1 + random.below(length)).map(|_| match random.below(KEYS as u64) as usize {
                 key if random.one_in(2) => Read(key, self.values[key]),
                 key => {
@@ -57,7 +58,10 @@ impl Store {
 
     /// Adds transactions whose last read is wrong if `is_planted`, and right otherwise.
     fn plant(&mut self, violation: &str, is_planted: bool) {
-        let ([x, y, _], one, two, other) = (self.values, self.fresh(0), self.fresh(0), self.fresh(1));
+        let [x, y, _] = self.values;
+        let one = self.fresh(0);
+        let two = self.fresh(0);
+        let other = self.fresh(1);
         let read = |wrong, right| Read(0, if is_planted { wrong } else { right });
         let (first, second) = match violation {
             "stale read" => (vec![Write(0, one)], vec![read(x, Some(one))]),
@@ -185,7 +189,8 @@ fn violations_are_found_in_jepsens_formats() {
 fn violations_are_found_in_porcupines_format() {
     let line = |(txn, kind): (&Txn, &str)| {
         let (function, key, value) = parts(&txn.ops[0], kind == "ok");
-        let (process, function) = (txn.session, if function == "r" { "get" } else { "put" });
+        let process = txn.session;
+        let function = if function == "r" { "get" } else { "put" };
         let value = value.map_or(String::new(), |value| value.to_string());
         format!("{{:process {process}, :type :{kind}, :f :{function}, :key \"{key}\", :value {value:?}}}\n")
     };

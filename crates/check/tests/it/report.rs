@@ -152,8 +152,8 @@ fn the_required_model_is_decided_first_and_explained() {
         (Consistency::SnapshotIsolation, "Why it is not strict-serializable"),
         (Consistency::Serializable, "Why it is not serializable:\nWrite skew"),
     ] {
-        let (question, mut steps) =
-            (Question { required: Some(required), ..Question::default() }, Vec::new());
+        let question = Question { required: Some(required), ..Question::default() };
+        let mut steps = Vec::new();
         let progress = &mut |judgement: Judgement| steps.push(judgement);
         let last =
             decide(&skew(), question, &Limits::default(), &mut || false, Some(progress)).expect("lists");

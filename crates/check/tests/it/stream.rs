@@ -34,7 +34,8 @@ fn campaign<M: Model>(
     call: &dyn Fn(&mut Random, usize) -> Call,
     answer: &dyn Fn(&M::State, &Call) -> Reply,
 ) {
-    let (mut yes, mut no) = (0, 0);
+    let mut yes = 0;
+    let mut no = 0;
     for seed in 0..1_000 {
         let random = &mut Random(seed);
         let lossy = random.one_in(2);

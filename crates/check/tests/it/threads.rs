@@ -29,7 +29,8 @@ fn many_keys(random: &mut Random, wrong_one_in: u64) -> History {
             _ => Reply::none(),
         };
         let call = |random: &mut Random, _| call(random, &key);
-        let (size, header) = ((5, 300 + number as usize), Header::new("kv"));
+        let size = (5, 300 + number as usize);
+        let header = Header::new("kv");
         let mut own = simulated(&KeyValue::new(), header, random, size, true, &call, &answer).operations;
         if random.one_in(wrong_one_in) {
             let read = own.iter_mut().filter(|operation| &*operation.call.op == "get").nth(60);

@@ -91,7 +91,9 @@ pub(super) fn op(value: &Value) -> Parsed<Op> {
 
 pub(super) fn catalog_registration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
     request.check_datacenter(&body.text("Datacenter")?)?;
-    let (record, skips, verb) = (node(body, "NodeMeta")?, body.flag("SkipNodeUpdate")?, CatalogVerb::Set);
+    let record = node(body, "NodeMeta")?;
+    let skips = body.flag("SkipNodeUpdate")?;
+    let verb = CatalogVerb::Set;
     let node = provided(record.name.clone(), "node")?;
     if !skips {
         provided(record.address.clone(), "address if SkipNodeUpdate is not set")?;
@@ -114,7 +116,8 @@ pub(super) fn catalog_registration(request: &Request<'_>, body: Fields<'_>) -> P
 
 pub(super) fn catalog_deregistration(request: &Request<'_>, body: Fields<'_>) -> Parsed<Vec<Op>> {
     request.check_datacenter(&body.text("Datacenter")?)?;
-    let (node, verb) = (provided(body.text("Node")?, "node")?, CatalogVerb::Delete);
+    let node = provided(body.text("Node")?, "node")?;
+    let verb = CatalogVerb::Delete;
     Ok(vec![if body.has("ServiceID") {
         service_op(verb, node, body.text("ServiceID")?)
     } else if body.has("CheckID") {
@@ -196,7 +199,8 @@ fn key_op(fields: Fields<'_>) -> Parsed<Op> {
     let value =
         STANDARD.decode(fields.text("Value")?).or_else(|_| bad("Failed to parse body: illegal base64"))?;
     let content = Content { value: value.into(), flags: fields.number("Flags")? };
-    let (index, session) = (Index(fields.number("Index")?), SessionId::parse(&fields.text("Session")?));
+    let index = Index(fields.number("Index")?);
+    let session = SessionId::parse(&fields.text("Session")?);
     let verb = match fields.text("Verb")?.as_str() {
         "set" => Verb::Set { content },
         "cas" => Verb::Cas { content, index },
@@ -258,7 +262,8 @@ fn service(fields: Fields<'_>, name: &str) -> Parsed<Service> {
 /// Returns the checks of a registration. Each gets a copy of the `names`, so these must not be long.
 fn checks<'a>(request: &Request<'_>, body: Fields<'a>, names: &[&str]) -> Parsed<Vec<Fields<'a>>> {
     validate(names).map_err(|why| Reply::text(500, why.to_string()))?;
-    let (first, more) = (body.has("Check").then(|| body.get("Check")), body.list("Checks")?);
+    let first = body.has("Check").then(|| body.get("Check"));
+    let more = body.list("Checks")?;
     let count = more.len() + usize::from(first.is_some());
     request.site.limits.check_count("Registration contains too many checks", count)?;
     first.into_iter().chain(more).map(Fields::of).collect()

@@ -195,7 +195,9 @@ fn txn(request: &Request<'_>) -> Parsed<Action> {
 }
 
 fn report(request: &Request<'_>, status: Status, output: &str) -> Parsed<Action> {
-    let (node, id, output) = (request.node(), request.named("check ID")?, output.to_owned());
+    let node = request.node();
+    let id = request.named("check ID")?;
+    let output = output.to_owned();
     write(request, Command::UpdateCheck { node, id, status, output, probe: None }, Form::Empty)
 }
 

@@ -104,7 +104,8 @@ pub(super) fn duration(mut text: &str) -> Option<Duration> {
     if text.len() < 2 {
         return (text == "0").then_some(Duration::ZERO);
     }
-    let (is_numeric, mut nanos) = (|c: char| c.is_ascii_digit() || c == '.', 0.0);
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut nanos = 0.0;
     while !text.is_empty() {
         let (number, rest) = text.split_at(text.find(|c| !is_numeric(c))?);
         let (unit, rest) = rest.split_at(rest.find(is_numeric).unwrap_or(rest.len()));

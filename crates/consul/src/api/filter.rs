@@ -117,7 +117,8 @@ impl Parser<'_> {
             return if self.take(")") { Ok(inner) } else { Err("expected `)`".to_owned()) };
         }
         let (path, test, is_negated) = self.comparison()?;
-        let (mut field, name) = (self.sample, path.join("."));
+        let mut field = self.sample;
+        let name = path.join(".");
         for key in &path {
             let outer = field.get(0).unwrap_or(field);
             field =
@@ -181,7 +182,8 @@ fn any(value: &Value, path: &[String], holds: &dyn Fn(&Value) -> bool) -> bool {
 }
 
 fn tokens(text: &str) -> Result<Vec<Token<'_>>, String> {
-    let (mut tokens, mut rest) = (Vec::new(), text.trim_start());
+    let mut tokens = Vec::new();
+    let mut rest = text.trim_start();
     let is_word = |c: char| c.is_alphanumeric() || "_-/".contains(c);
     while let Some(first) = rest.chars().next() {
         let (token, length) = match first {

@@ -261,7 +261,8 @@ fn sample() -> Row {
         Indexed { record, ..Indexed::default() }
     }
     let any = || ANY_KEY.to_owned();
-    let (pairs, tagged_addresses) = (vec![(any(), any())], vec![(any(), any(), 0)]);
+    let pairs = vec![(any(), any())];
+    let tagged_addresses = vec![(any(), any(), 0)];
     let node = Node { tagged_addresses: pairs.clone(), meta: pairs.clone(), ..Node::default() };
     let service =
         Service { id: any(), tags: vec![any()], tagged_addresses, meta: pairs, ..Service::default() };

@@ -14,7 +14,8 @@ fn every_change_of_a_result_raises_its_index_and_wakes_its_query() {
     queries.extend(of_node.map(|query| query("m".into())));
     let mut changed = BTreeSet::new();
     for seed in 0..8 {
-        let (mut member, mut random) = (Member::new(), seed);
+        let mut member = Member::new();
+        let mut random = seed;
         member.limits.marks_max = [1, 5, 20, 4_096][seed as usize % 4];
         let mut known: Vec<_> = queries.iter().map(|query| member.read(query)).collect();
         for step in 0..400 {
@@ -41,7 +42,8 @@ fn every_change_of_a_result_raises_its_index_and_wakes_its_query() {
 
 #[test]
 fn other_keys_and_equal_registrations_disturb_no_query() {
-    let (mut member, mut waiters) = (Member::new().with_web(), Waiters::default());
+    let mut member = Member::new().with_web();
+    let mut waiters = Waiters::default();
     let queries = [Query::Key("a".into()), Query::Tree("a/".into()), Query::Health("web".into())];
     let before = queries.each_ref().map(|query| member.read(query));
     queries.iter().for_each(|query| drop(waiters.insert(query, ())));
@@ -55,7 +57,8 @@ fn other_keys_and_equal_registrations_disturb_no_query() {
 
 #[test]
 fn an_index_of_a_lost_history_does_not_block() {
-    let (mut member, query) = (Member::new(), Query::Key("k".into()));
+    let mut member = Member::new();
+    let query = Query::Key("k".into());
     member.put("kv/k", "v");
     member.consul.skip_to(Index(100)).expect("memory");
     member.restart();
@@ -74,7 +77,9 @@ fn change(member: &mut Member, state: &mut u64) {
         *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         choices[(*state >> 33) as usize % choices.len()]
     };
-    let (node, id, check) = (pick(&["m", "M", "n"]), pick(&["", "x", "y"]), pick(&["", "c", "d"]));
+    let node = pick(&["m", "M", "n"]);
+    let id = pick(&["", "x", "y"]);
+    let check = pick(&["", "c", "d"]);
     let session = SessionId(member.last_id.get()).to_string();
     let path = pick(&[
         "txn",

@@ -50,7 +50,9 @@ fn a_silent_ttl_check_becomes_critical_and_then_removes_its_service() {
 fn a_stale_member_cannot_renew_a_check_whose_result_has_changed() {
     let mut member = Member::new();
     member.put("agent/check/register", json!({"Name": "c", "TTL": "1s", "Status": "passing"}));
-    let (node, id, output) = ("m".into(), "c".into(), String::new());
+    let node = "m".into();
+    let id = "c".into();
+    let output = String::new();
     let pass = Command::UpdateCheck { node, id, status: Status::Passing, output, probe: None };
     let lease = member.consul.renewal_for(&pass).expect("memory").expect("nothing changes");
     member.put("agent/check/warn/c", "");
@@ -117,7 +119,8 @@ fn dns_keeps_warnings_and_drops_critical_instances() {
 fn the_tags_that_checks_repeat_count_against_the_size_of_a_result() {
     let mut member = Member::new();
     member.site.limits.ops_max = 16;
-    let (tags, checks) = (vec![""; 1_000], vec![json!({"TTL": "1m"}); 16]);
+    let tags = vec![""; 1_000];
+    let checks = vec![json!({"TTL": "1m"}); 16];
     member.put("agent/service/register", json!({"Name": "web", "Tags": tags, "Checks": checks}));
     member.limits.bytes_max = 100_000;
     assert_eq!(member.call("GET catalog/service/web", "").0, 200);

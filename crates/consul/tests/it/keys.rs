@@ -102,7 +102,8 @@ fn the_log_refuses_outdated_permissions_and_growth_beyond_the_quota() {
 
 #[test]
 fn a_put_has_these_bytes_in_the_log_and_in_the_table() {
-    let (mut member, content) = (Member::new(), Content { value: "v".into(), flags: 7 });
+    let mut member = Member::new();
+    let content = Content { value: "v".into(), flags: 7 };
     let command = Command::Txn { ops: vec![Op::Key { key: "k".into(), verb: Verb::Set { content } }] };
     member.apply(command.clone()).expect("applied");
     let limits = Limits { records_max: 4, bytes_max: 5, marks_max: 6, count_max: 8 };

@@ -29,7 +29,8 @@ struct Member {
 
 impl Member {
     fn new() -> Member {
-        let (node, address) = ("m".to_owned(), "127.0.0.1".to_owned());
+        let node = "m".to_owned();
+        let address = "127.0.0.1".to_owned();
         let agent = Agent { member: NodeId(1), node, address, port: 1, ttl: MEMBER_TTL };
         let mut member = Member {
             consul: Consul::open(SharedMap::new(AnyMap::new(MemoryState::default()))).expect("empty"),
@@ -65,7 +66,8 @@ impl Member {
         let leases = self.consul.table().leases();
         let ids = leases.iter().filter(|(_, own)| *own == ttl);
         let due: Vec<_> = ids.map(|(id, _)| (id, leases.grant(id).expect("granted"))).collect();
-        let (term, count) = (leases.term(), due.len());
+        let term = leases.term();
+        let count = due.len();
         self.apply(Command::Expire { term, due }).expect("never refused");
         count
     }
@@ -74,7 +76,8 @@ impl Member {
     fn action(&self, line: &str, body: Bytes) -> Result<Action, Reply> {
         let (method, target) = line.split_once(' ').unwrap_or_default();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let (path, random) = (format!("/v1/{path}"), || self.last_id.replace(self.last_id.get() + 1) + 1);
+        let path = format!("/v1/{path}");
+        let random = || self.last_id.replace(self.last_id.get() + 1) + 1;
         let (position, rest) = Endpoint::find(method, &path)?;
         ENDPOINTS[position].parse(&Request::new(&self.site, (rest, query), body, &random)?)
     }

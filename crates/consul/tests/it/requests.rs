@@ -36,7 +36,8 @@ fn bad_requests_get_a_status_and_a_reason() {
 
 #[test]
 fn an_unknown_filter_is_an_error_even_without_results() {
-    let (mut member, deep) = (Member::new(), "(".repeat(40_000));
+    let mut member = Member::new();
+    let deep = "(".repeat(40_000);
     for filter in [
         "Nothing == 1",
         "Node.Node matches x",

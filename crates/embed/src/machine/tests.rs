@@ -67,7 +67,8 @@ fn reopened(path: &Path) -> (Option<Stored>, String) {
 
 /// Stages a view in parts of four bytes, and waits until it can be installed. Returns the number of parts.
 fn stage(from: &Machine<Text>, view: &Snapshot, to: &mut Machine<Text>) -> usize {
-    let (mut next, mut parts) = (Some(Bytes::new()), 0);
+    let mut next = Some(Bytes::new());
+    let mut parts = 0;
     while let Some(start) = next {
         let part = from.read(view, &start, 4).expect("a part");
         assert_eq!(to.stage(parts == 0, part.bytes).expect("staged"), Ok(()));
@@ -131,7 +132,8 @@ fn a_snapshot_that_the_program_refuses_leaves_the_old_one_on_disk() {
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let (mut theirs, _told) = open(directories[0].path()).expect("opened");
     append(&mut theirs, "!");
-    let (view, (mut ours, _told)) = (theirs.view().expect("a view"), persist(directories[1].path(), "ours"));
+    let view = theirs.view().expect("a view");
+    let (mut ours, _told) = persist(directories[1].path(), "ours");
     stage(&theirs, &view, &mut ours);
     let error = ours.install(stored("installed")).expect_err("it is refused").to_string();
     assert!(error.contains("cannot restore its state from a snapshot: an exclamation mark"), "{error}");
@@ -182,7 +184,8 @@ fn scrubbing_replaces_a_damaged_missing_or_foreign_snapshot() {
         |path| drop(persist(path.parent().expect("a directory"), &"b".repeat(100_000))),
     ];
     for damage in damages {
-        let (directory, text) = (tempfile::tempdir().expect("a directory"), "a".repeat(300_000));
+        let directory = tempfile::tempdir().expect("a directory");
+        let text = "a".repeat(300_000);
         let (mut machine, _told) = persist(directory.path(), &text);
         while !machine.syncer.is_idle() {
             thread::yield_now();

@@ -83,9 +83,11 @@ fn a_replica_with_a_truncated_segment_is_refused() {
 #[test]
 fn a_replica_without_its_snapshot_is_refused_until_the_snapshot_is_back() {
     let mut cluster = Cluster::start(Protocol::Raft, 1);
-    let (data, (long, said)) = (cluster.configs[0].data_dir.clone(), cluster.truncate_logs(0));
+    let data = cluster.configs[0].data_dir.clone();
+    let (long, said) = cluster.truncate_logs(0);
     cluster.down(0);
-    let (snapshot, aside) = (data.join("state/snapshot"), cluster.directory.path().join("aside"));
+    let snapshot = data.join("state/snapshot");
+    let aside = cluster.directory.path().join("aside");
     std::fs::rename(&snapshot, &aside).expect("moved");
     let error = cluster.try_up(0).expect_err("it is refused").to_string();
     assert!(error.contains("but the log begins"), "{error}");
@@ -123,7 +125,8 @@ fn results_and_leader_changes_can_be_awaited() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(async {
         assert_eq!(handle.propose(&"word".to_owned()).await.expect("said").0, 1);
-        let (mut watch, begun) = (handle.watch(), Instant::now());
+        let mut watch = handle.watch();
+        let begun = Instant::now();
         // On a busy machine, a transfer may take longer than its timeout. Then it is repeated.
         let to = loop {
             let leader = cluster.leader();

@@ -7,9 +7,11 @@ use synod_embed::{Event, Index, Protocol, RequestError, Role};
 #[test]
 fn a_subscriber_gets_the_commands_of_all_members_once_and_in_order() {
     let mut cluster = Cluster::start(Protocol::Raft, 3);
-    let (handle, word) = (cluster.handle(0), "word".to_owned());
+    let handle = cluster.handle(0);
+    let word = "word".to_owned();
     let mut subscription = handle.subscribe();
-    let (mut expected, mut last) = (Vec::new(), Index(0));
+    let mut expected = Vec::new();
+    let mut last = Index(0);
     for i in 0..3 {
         let id = until("there is an id", || handle.request_id().wait().ok());
         for _ in 0..2 {

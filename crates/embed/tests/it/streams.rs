@@ -37,7 +37,8 @@ impl StateMachine for Generated {
     }
 
     fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        let (mut blocks, mut found) = ([0; 8], block(0));
+        let mut blocks = [0; 8];
+        let mut found = block(0);
         input.read_exact(&mut blocks)?;
         self.blocks = u64::from_le_bytes(blocks);
         for number in 0..self.blocks {
@@ -51,7 +52,8 @@ impl StateMachine for Generated {
 
 /// Writes a snapshot of this size, sends it to a replica that was down, and restores it after a restart.
 fn replicate(bytes: u64) {
-    let (mut cluster, blocks) = (Cluster::<Generated>::with(3, |_| {}), bytes / BLOCK_BYTES);
+    let mut cluster = Cluster::<Generated>::with(3, |_| {});
+    let blocks = bytes / BLOCK_BYTES;
     cluster.leader();
     cluster.down(2);
     until("the logs are truncated", || {

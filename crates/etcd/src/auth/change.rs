@@ -73,7 +73,10 @@ impl Auth {
             }
             Change::RoleRevokePermission(revoke) => {
                 let role = self.roles.get_mut(&revoke.role).ok_or(Refusal::ROLE_NOT_FOUND)?;
-                let (key, range_end, scope, name) = (revoke.key, revoke.range_end, revoke.scope, revoke.name);
+                let key = revoke.key;
+                let range_end = revoke.range_end;
+                let scope = revoke.scope;
+                let name = revoke.name;
                 revoke_permission(role, &Permission { key, range_end, scope, name, perm_type: 0 })?;
                 writes.push(stored(ROLES, &revoke.role, role));
                 true

@@ -153,7 +153,8 @@ impl<M: OrderedMap> Store<M> {
         Survey { next, mut selection, counter }: Survey,
         mut entries_max: usize,
     ) -> Result<Option<Survey>, Error<M::Error>> {
-        let (range_end, spacing) = (&reader.request.range_end, entries_max / MARKS_PER_PART);
+        let range_end = &reader.request.range_end;
+        let spacing = entries_max / MARKS_PER_PART;
         let mut counter = counter.unwrap_or_else(|| {
             let counter = self.counts.counter(&next, range_end, *reader.at, spacing);
             if counter.has_marks() {
@@ -184,7 +185,8 @@ impl<M: OrderedMap> Store<M> {
         let Some((first, count)) = reader.rest.take() else { return Ok(()) };
         let request = RangeRequest { limit: count as i64, ..reader.request.clone() };
         let mut selection = Selection::new(Cow::Borrowed(&request), Budget::new(reader.sorted_bytes_max));
-        let (span, revisions) = (Span::new(&first, &request.range_end), (*reader.at, self.meta.revision));
+        let span = Span::new(&first, &request.range_end);
+        let revisions = (*reader.at, self.meta.revision);
         let next =
             self.visit_part(span, revisions, entries_max, &mut |found| selection.offer(self, &found))?;
         reader.queue = selection.take(true).into();
@@ -198,7 +200,8 @@ impl<M: OrderedMap> Store<M> {
         reader: &mut RangeReader,
         entries_max: usize,
     ) -> Result<RangeProgress, Error<M::Error>> {
-        let (mut work, mut kvs) = (Work::new(entries_max), Vec::new());
+        let mut work = Work::new(entries_max);
+        let mut kvs = Vec::new();
         while !work.is_spent()
             && let Some(Pair { key, version }) = reader.queue.pop_front()
         {

@@ -101,7 +101,8 @@ impl<'a> Selection<'a> {
             version.value = Value::Inline(store.value(&version)?);
         }
         let pair = Pair { key: found.key(), version };
-        let (key_bytes, value_bytes) = (pair.key.len(), pair.loaded_value().len());
+        let key_bytes = pair.key.len();
+        let value_bytes = pair.loaded_value().len();
         if self.is_sorted() {
             self.maybe_cut(self.limit.max(SORTED_EXCESS_MIN));
             if self.budget.spend(key_bytes, value_bytes).is_err() {

@@ -17,7 +17,8 @@ pub(super) fn target(body: &Body) -> String {
             HostCall::Members(call) => of_members(call),
             HostCall::Authenticate(login) => format!("user {}", login.name),
             HostCall::Alarm(request) => {
-                let (action, alarm) = (request.action().as_str_name(), request.alarm().as_str_name());
+                let action = request.action().as_str_name();
+                let alarm = request.alarm().as_str_name();
                 format!("{action} {alarm} of member {}", request.member_id)
             }
             HostCall::Status | HostCall::Defragment | HostCall::Snapshot => String::new(),
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn changes_of_users_and_roles_are_described_without_passwords() {
-        let (name, password) = (|| "ann".to_owned(), || "hunter2".to_owned());
+        let name = || "ann".to_owned();
+        let password = || "hunter2".to_owned();
         let add = AuthUserAddRequest { name: name(), password: password(), ..Default::default() };
         assert_eq!(of_users(&Change::UserAdd(add)), "user ann");
         let change =

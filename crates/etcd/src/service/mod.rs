@@ -174,7 +174,8 @@ pub enum Reply {
 impl ServiceState {
     /// Creates the service of a member that starts.
     pub fn new(config: ServiceConfig) -> ServiceState {
-        let (txn_work, watches) = (TxnWork::default(), WatchSets::default());
+        let txn_work = TxnWork::default();
+        let watches = WatchSets::default();
         ServiceState { config, txn_work, auth_bytes_proposed: 0, watches }
     }
 

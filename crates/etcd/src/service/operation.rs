@@ -317,8 +317,8 @@ fn check_space(cx: &Context<'_>, command: &Command) -> Result<(), Refusal> {
 /// Checks the cost of a transaction before it is executed, here or on every member. Returns the time until
 /// which it has to wait, if it has to.
 fn admit_cost(cx: &mut Context<'_>, txn: &TxnRequest) -> Result<Option<Time>, Refusal> {
-    let (limit, busy_until) =
-        (cx.state.config.command_limits.txn_cost_max, cx.state.txn_work.busy_until(cx.now));
+    let limit = cx.state.config.command_limits.txn_cost_max;
+    let busy_until = cx.state.txn_work.busy_until(cx.now);
     let (cost, result) = match cx.store.cost(txn, if busy_until.is_some() { CHEAP } else { limit }) {
         Ok(cost) => (cost, Ok(None)),
         Err(Error::Refused(_)) if busy_until.is_some() => return Ok(busy_until),

@@ -251,7 +251,9 @@ impl Candidate {
     }
 
     fn enter(&mut self) -> Next {
-        let (key, value, lease) = (self.key(), self.value.clone().unwrap_or_default(), self.lease);
+        let key = self.key();
+        let value = self.value.clone().unwrap_or_default();
+        let lease = self.lease;
         let put = Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() });
         let failure = vec![op(Request::RequestRange(only(key.clone()))), op(put.clone())];
         self.execute(Stage::Entering, txn(TxnRequest { failure, ..if_created_at(key, 0, put) }))
@@ -286,7 +288,8 @@ impl Candidate {
             if own.mod_revision == self.written {
                 return Ok(self.succeed(cx, read_at));
             }
-            let (key, value) = (own.key.clone(), own.value.clone());
+            let key = own.key.clone();
+            let value = own.value.clone();
             let put = Request::RequestPut(PutRequest { key, value, lease: own.lease, ..Default::default() });
             return Ok(self.execute(Stage::TakingOver, txn(if_created_at(self.key(), self.created, put))));
         };
@@ -321,7 +324,8 @@ impl Candidate {
     /// Ends the wait. The key remains.
     fn succeed(&mut self, cx: &Context<'_>, revision: i64) -> Next {
         self.owns_key = false;
-        let (header, key) = (Some(cx.header_at(revision)), self.key());
+        let header = Some(cx.header_at(revision));
+        let key = self.key();
         done(match self.value {
             None => Response::Lock(LockResponse { header, key }),
             Some(_) => {
@@ -490,7 +494,8 @@ fn hex(lease: i64) -> String {
 }
 
 fn all_of(prefix: &Bytes) -> RangeRequest {
-    let (key, range_end) = (prefix.clone(), end_of(prefix));
+    let key = prefix.clone();
+    let range_end = end_of(prefix);
     RangeRequest {
         key,
         range_end,

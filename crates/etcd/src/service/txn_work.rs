@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn costly_transactions_are_spread_over_time_and_cheap_ones_are_always_accepted() {
-        let (mut work, now) = (TxnWork::default(), Time(1 << 40));
+        let mut work = TxnWork::default();
+        let now = Time(1 << 40);
         let accepted = (0..1_000).filter(|_| {
             let has_room = work.busy_until(now).is_none();
             work.add(now, if has_room { 100_000 } else { CHEAP });

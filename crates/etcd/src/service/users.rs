@@ -35,7 +35,8 @@ pub(super) fn look_up(query: &UsersQuery, auth: &Auth, header: ResponseHeader) -
     let header = Some(header);
     Ok(match query {
         UsersQuery::Status => {
-            let (enabled, auth_revision) = (auth.is_enabled(), auth.revision());
+            let enabled = auth.is_enabled();
+            let auth_revision = auth.revision();
             Response::AuthStatus(AuthStatusResponse { header, enabled, auth_revision })
         }
         UsersQuery::Users => Response::Users(AuthUserListResponse { header, users: auth.users() }),
@@ -46,7 +47,8 @@ pub(super) fn look_up(query: &UsersQuery, auth: &Auth, header: ResponseHeader) -
         }
         UsersQuery::Role(asked) => {
             let role = auth.role(&asked.role).ok_or(Refusal::ROLE_NOT_FOUND)?;
-            let (perm, scoped_perm) = (role.key_permission.clone(), role.scoped_permission.clone());
+            let perm = role.key_permission.clone();
+            let scoped_perm = role.scoped_permission.clone();
             Response::Role(AuthRoleGetResponse { header, perm, scoped_perm })
         }
     })

@@ -368,7 +368,8 @@ impl WatchStream {
     /// Reports the progress of the watchers that had no changes since the last time. None is behind.
     fn notify_progress(&mut self, cx: &Context<'_>) {
         self.progress_at = cx.now + cx.state.config.progress_interval;
-        let (seen, have_all_begun) = (cx.state.watches.watchers.seen(), self.have_all_begun(cx));
+        let seen = cx.state.watches.watchers.seen();
+        let have_all_begun = self.have_all_begun(cx);
         for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.has_progress) {
             if watch.is_idle && have_all_begun {
                 self.ready.push_back(WatchStep::Notice(response(cx, *id, Some(seen))));

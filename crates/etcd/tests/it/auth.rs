@@ -83,7 +83,8 @@ fn a_request_permitted_before_permissions_were_enabled_is_refused_afterwards() {
     let mut store = Store::open(MemoryMap::new()).unwrap();
     change(&mut store, add_user(ROOT)).unwrap();
     change(&mut store, give_role(ROOT, ROOT)).unwrap();
-    let (checked, revision) = (store.auth().checked(), store.auth().revision());
+    let checked = store.auth().checked();
+    let revision = store.auth().revision();
     assert!(store.auth().still_permits(checked));
     change(&mut store, Change::Enable(AuthEnableRequest {})).unwrap();
     assert_eq!(store.auth().revision(), revision, "as in etcd");
@@ -178,8 +179,8 @@ fn a_command_is_refused_if_users_or_roles_have_changed_since_its_check() {
 #[test]
 fn a_lease_needs_permissions_for_all_its_keys_and_expires_without_a_user() {
     let mut store = enabled(&[(Type::Write, "a", "")]);
-    let (revision, grant) =
-        (store.auth().revision(), Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9 }));
+    let revision = store.auth().revision();
+    let grant = Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9 });
     assert_eq!(apply(&mut store, grant.encode()), Err(Refusal::USER_EMPTY), "it was never checked");
     apply(&mut store, checked_entry(revision, &grant.encode())).unwrap();
     let put_in_txn = RequestOp {
@@ -276,7 +277,8 @@ fn listing_the_leases_needs_read_access_to_all_their_keys() {
     let mut store = enabled(&[(Type::Read, "b", "d")]);
     let revision = store.auth().revision();
     for (id, key, is_permitted) in [(1, "c", true), (2, "b", true), (3, "d", false)] {
-        let (grant, put) = (LeaseGrantRequest { id, ttl: 9 }, PutRequest { lease: id, ..put(key, "1") });
+        let grant = LeaseGrantRequest { id, ttl: 9 };
+        let put = PutRequest { lease: id, ..put(key, "1") };
         for command in [Command::LeaseGrant(grant), Command::Put(put)] {
             apply(&mut store, checked_entry(revision, &command.encode())).unwrap();
         }
@@ -299,7 +301,8 @@ fn a_permission_counts_only_in_its_scope_and_for_its_name() {
     change(&mut store, scoped(Scope::Keyspace, "bank", Some("a/"), Type::Read)).unwrap();
     change(&mut store, scoped(Scope::Keyspace, "bank", Some("a/w"), Type::Write)).unwrap();
     change(&mut store, scoped(Scope::Participant, "ledger", None, Type::Read)).unwrap();
-    let (auth, u) = (store.auth(), Some("u"));
+    let auth = store.auth();
+    let u = Some("u");
     let may = |name, key: &str, access| auth.check_keyspace(u, name, (key.as_bytes(), b""), access).is_ok();
     assert!(may("bank", "a/1", Type::Read) && may("bank", "a/w", Type::Readwrite));
     assert!(!may("bank", "a/1", Type::Readwrite) && !may("bank", "a0", Type::Read));

@@ -109,7 +109,8 @@ fn ranges_at_earlier_revisions_have_a_fixed_cost_and_pay_for_the_current_keys() 
 
 #[test]
 fn the_limits_in_an_entry_decide_a_transaction() {
-    let (mut store, default) = (with_keys(1000, &["k"]), CommandLimits::default());
+    let mut store = with_keys(1000, &["k"]);
+    let default = CommandLimits::default();
     let mut is_applied = |txn, limits| {
         let command = Command::Txn(txn);
         store.apply_entry(limited_entry(&command, command.encode(), limits)).is_ok()

@@ -77,7 +77,8 @@ fn imported_keys_belong_to_their_last_lease() {
     let mut store = Store::open(MemoryMap::new()).unwrap();
     store.apply(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })).unwrap();
     for (revision, key, lease) in [(2, "a", 7), (3, "b", 7), (4, "c", 7), (5, "b", 0)] {
-        let (key, version) = (Bytes::from(key), 1);
+        let key = Bytes::from(key);
+        let version = 1;
         let put = KeyValue {
             key,
             create_revision: 2,

@@ -19,7 +19,8 @@ pub(crate) fn read_in_parts<M: OrderedMap>(
     entries_max: usize,
     mut meanwhile: impl FnMut(&mut Store<M>, usize),
 ) -> Result<RangeResponse, Error<M::Error>> {
-    let (mut reader, mut kvs) = (store.begin_range(request, SORTED_BYTES_MAX, 8)?, Vec::new());
+    let mut reader = store.begin_range(request, SORTED_BYTES_MAX, 8)?;
+    let mut kvs = Vec::new();
     loop {
         match store.read_part(&mut reader, entries_max)? {
             RangeProgress::Pending => {}
@@ -36,7 +37,8 @@ pub(crate) fn read_in_parts<M: OrderedMap>(
 }
 
 fn put(store: &mut Store<Engine>, number: usize, value_bytes: usize) {
-    let (key, value) = (format!("k{number:05}").into(), vec![7; value_bytes].into());
+    let key = format!("k{number:05}").into();
+    let value = vec![7; value_bytes].into();
     store.apply(&Command::Put(PutRequest { key, value, ..Default::default() })).unwrap();
 }
 
@@ -62,7 +64,8 @@ fn key_after(response: &RangeResponse) -> Bytes {
 #[test]
 fn random_ranges_are_the_same_in_parts_and_at_once() {
     each_seed(20, |seed| {
-        let (random, mut store) = (&mut Random(seed), with_keys(0, 0));
+        let random = &mut Random(seed);
+        let mut store = with_keys(0, 0);
         for _ in 0..300 {
             drop(store.apply(&random.command(store.revision().0)));
             let mut request = random.range(store.revision().0);

@@ -58,7 +58,8 @@ fn counting_overwriting_deleting_and_compacting_do_not_read_values() {
 fn a_sorted_range_reads_only_the_values_within_its_limit() {
     let mut store = without_the_value();
     store.apply(&large_put("z")).unwrap();
-    let (sort_order, sort_target) = (SortOrder::Descend as i32, SortTarget::Mod as i32);
+    let sort_order = SortOrder::Descend as i32;
+    let sort_target = SortTarget::Mod as i32;
     let newest = RangeRequest { limit: 1, sort_order, sort_target, ..range("a", "zz") };
     let response = store.range(&newest).unwrap();
     assert_eq!((response.count, response.more, response.kvs.len()), (2, true, 1));
@@ -71,7 +72,8 @@ fn a_store_of_the_first_format_has_the_same_contents_and_hash() {
     let mut map = MemoryMap::new();
     map.replace("m".into(), Some(Bytes::from_static(&[1, 2, 0, 1])));
     map.replace("ck".into(), Some([&[1, 2, 2, 0, 1, 0], VALUE].concat().into()));
-    let (mut old, mut new) = (Store::open(map).unwrap(), after_one_put());
+    let mut old = Store::open(map).unwrap();
+    let mut new = after_one_put();
     let keep = Command::Put(PutRequest { ignore_value: true, prev_kv: true, ..put("k", "") });
     for command in [keep, compact(3), large_put("k")] {
         assert_eq!(old.range(&range("k", "")), new.range(&range("k", "")));
@@ -82,7 +84,8 @@ fn a_store_of_the_first_format_has_the_same_contents_and_hash() {
 
 #[test]
 fn the_first_watcher_of_previous_values_gets_them_for_earlier_changes_too() {
-    let (mut store, mut watchers) = (after_one_put(), Watchers::default());
+    let mut store = after_one_put();
+    let mut watchers = Watchers::default();
     let [first, second] = [1, 2].map(|watch| WatcherId { stream: 1, watch });
     let watch = WatchCreateRequest { key: "k".into(), start_revision: 3, ..WatchCreateRequest::default() };
     watchers.add(first, &watch, &mut store).unwrap();
@@ -108,7 +111,8 @@ fn a_watcher_reads_only_the_values_of_its_batch() {
     let newer = map.iter().map(|(key, _)| key.clone()).filter(|key| key[0] == LARGE_VALUES).last();
     map.replace(newer.unwrap(), None);
     let mut store = Store::open(map).unwrap();
-    let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 1, watch: 0 });
+    let mut watchers = Watchers::default();
+    let id = WatcherId { stream: 1, watch: 0 };
     let all = WatchCreateRequest { range_end: "zz".into(), start_revision: 2, ..Default::default() };
     watchers.add(id, &all, &mut store).unwrap();
     assert!(matches!(watchers.next(id, &store), Ok(Watched::Events { through: 2, .. })));

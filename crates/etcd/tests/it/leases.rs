@@ -237,7 +237,8 @@ fn a_small_lease_expires_as_a_whole_beside_a_large_one() {
     let mut store = with_leases();
     let value = Bytes::from(vec![7; 1024 * 1024]);
     for i in 0..258 {
-        let (key, lease) = (Bytes::from(format!("k{i:03}")), if i < 254 { 7 } else { -1 });
+        let key = Bytes::from(format!("k{i:03}"));
+        let lease = if i < 254 { 7 } else { -1 };
         apply(&mut store, Command::Put(PutRequest { key, value: value.clone(), lease, ..put("", "") }))
             .unwrap();
     }

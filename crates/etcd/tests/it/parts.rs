@@ -35,7 +35,8 @@ fn stores() -> impl Iterator<Item = Store<Engine>> {
 /// Calls `part` until it returns true, and checks the work of each call. Returns the number of calls.
 fn short_parts(store: &Store<Engine>, mut part: impl FnMut() -> bool) -> usize {
     let mut is_last = || {
-        let (is_last, passed) = (part(), store.map().passed.take());
+        let is_last = part();
+        let passed = store.map().passed.take();
         assert!(passed <= 3 * PART, "a part has passed {passed} entries");
         is_last
     };
@@ -68,8 +69,11 @@ fn each_part_of_a_hash_passes_few_entries() {
 #[test]
 fn each_part_of_the_history_passes_few_entries() {
     for mut store in stores() {
-        let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 1, watch: 0 });
-        let (key, range_end, start_revision) = ("a".into(), "z".into(), store.revision().0);
+        let mut watchers = Watchers::default();
+        let id = WatcherId { stream: 1, watch: 0 };
+        let key = "a".into();
+        let range_end = "z".into();
+        let start_revision = store.revision().0;
         let request = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         watchers.add(id, &request, &mut store).unwrap();
         let mut reading = None;

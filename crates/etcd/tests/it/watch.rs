@@ -15,7 +15,8 @@ const ONE: WatcherId = WatcherId { stream: 1, watch: 0 };
 const TWO: WatcherId = WatcherId { stream: 1, watch: 1 };
 
 fn watch(key: &'static str, range_end: &'static str, start_revision: i64) -> WatchCreateRequest {
-    let (key, range_end) = (Bytes::from(key), Bytes::from(range_end));
+    let key = Bytes::from(key);
+    let range_end = Bytes::from(range_end);
     WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
 }
 
@@ -313,9 +314,11 @@ fn previous_values_count_towards_the_size_of_a_batch() {
 
 #[test]
 fn previous_values_are_those_before_the_revision_also_if_it_changes_a_key_twice() {
-    let (put, delete) = (|| put_op("b", "new"), || delete_op("a", "\0"));
+    let put = || put_op("b", "new");
+    let delete = || delete_op("a", "\0");
     for (ops, expected) in [([put(), delete()], [Some(2), Some(2)]), ([delete(), put()], [Some(2), None])] {
-        let (mut store, mut watchers) = (with(&["b"]), Watchers::default());
+        let mut store = with(&["b"]);
+        let mut watchers = Watchers::default();
         let request = WatchCreateRequest { prev_kv: true, ..watch("b", "", 3) };
         watchers.add(ONE, &request, &mut store).unwrap();
         store.apply(&Command::Txn(txn(vec![], ops.into(), vec![]))).unwrap();

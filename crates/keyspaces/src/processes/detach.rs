@@ -116,9 +116,11 @@ pub(super) fn last_saga(state: &Keyspaces) -> Result<Option<SagaId>, OfflineErro
 
 /// Runs the processes until they only wait for somebody who is not on the log. Drops all other messages.
 fn settle(host: &mut ProcessHost, state: &mut Keyspaces, applied: &mut Index) -> Result<(), OfflineError> {
-    let (mut now, mut first) = (Time(1), Input::Role { leads: true });
+    let mut now = Time(1);
+    let mut first = Input::Role { leads: true };
     for _ in 0..ROUNDS_MAX {
-        let (mut proposals, mut next) = (VecDeque::new(), Some(first));
+        let mut proposals = VecDeque::new();
+        let mut next = Some(first);
         while let Some(input) = next {
             let mut out = Outbox::default();
             host.step(now, input, state, &mut out);
@@ -166,7 +168,8 @@ fn apply(state: &mut Keyspaces, applied: &mut Index, step: Step) -> Result<(Inde
 
 /// Returns the transactions that the processes could not finish.
 fn remaining(host: &ProcessHost, state: &Keyspaces) -> Result<Unfinished, OfflineError> {
-    let (registry, mut unfinished) = (state.registry(), Unfinished::default());
+    let registry = state.registry();
+    let mut unfinished = Unfinished::default();
     // The backup's export has the outcomes in other groups.
     let is_external = |id: &NodeId| {
         GroupId::of_participant(*id).is_none()

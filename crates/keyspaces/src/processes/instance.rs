@@ -58,7 +58,8 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Instance<P> {
         output: &mut Output<P>,
     ) -> Self {
         let mut effects = Effects::new();
-        let (is_first, count) = (records.is_empty(), records.len());
+        let is_first = records.is_empty();
+        let count = records.len();
         let mut records = records.into_iter();
         let from = match is_first {
             true => Recovery::First,
@@ -121,7 +122,8 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Instance<P> {
         }
         // An early effect stays true if its sender crashes and loses its records. So it also stays true if
         // the sender is replaced.
-        let (proposed, accepted) = (self.proposed, self.accepted);
+        let proposed = self.proposed;
+        let accepted = self.accepted;
         let mut returned = Vec::new();
         for send in effects.sends {
             if send.to == self.id {

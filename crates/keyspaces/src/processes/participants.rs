@@ -75,7 +75,8 @@ impl ProcessHost {
         out: &mut Outbox,
     ) {
         let hosted = self.keyspace(space);
-        let (from, incarnation) = (hosted.id, hosted.incarnation());
+        let from = hosted.id;
+        let incarnation = hosted.incarnation();
         let mut changes = Changes::new();
         let mut resolution = Resolution::Settled;
         if let Some(instance) = hosted.instance() {
@@ -165,7 +166,8 @@ fn values_in_doubt(
     state: &Keyspaces,
     space: KeyspaceId,
 ) -> Result<Values, ModelError> {
-    let (mut prepared, mut values) = (BTreeMap::new(), Values::new());
+    let mut prepared = BTreeMap::new();
+    let mut values = Values::new();
     for record in records {
         match record {
             ParticipantRecord::Prepared { txn, work, .. } => _ = prepared.insert(txn, work),

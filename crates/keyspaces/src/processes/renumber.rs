@@ -49,7 +49,8 @@ pub fn renumber(
     let last = epochs.chain(last_saga(state)?.map(|saga| saga.0)).max();
     let skipped = beyond_lost_history(last.unwrap_or(0), clock);
     state.skip_versions(Version(beyond_lost_history(state.version().0, clock)));
-    let (epoch, saga) = (CoordinatorRecord::Epoch { epoch: skipped }, SagaId(skipped));
+    let epoch = CoordinatorRecord::Epoch { epoch: skipped };
+    let saga = SagaId(skipped);
     append(state, applied, member, ProcessId::Coordinator, epoch.to_bytes())?;
     append(state, applied, member, ProcessId::Orchestrator, SagaRecord::Counted { saga }.to_bytes())?;
     Ok(skipped)

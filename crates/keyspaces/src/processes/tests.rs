@@ -43,7 +43,8 @@ impl Log {
         let state = Keyspaces::open(SharedMap::new(AnyMap::new(MemoryState::default()))).expect("empty");
         let mut log = Log { state, index: Index::ZERO, now: Time::from_millis(1), notices: Vec::new() };
         for name in ["one", "two"] {
-            let (model, secret) = (Model::Linearizable, Secret([1, 2]));
+            let model = Model::Linearizable;
+            let secret = Secret([1, 2]);
             log.apply(&Command::Create { name: name.into(), model, founders: vec![NodeId(1)], secret });
         }
         let mut leader = host(1);
@@ -74,7 +75,9 @@ impl Log {
         input: Input,
         entries_max: usize,
     ) -> (Vec<Reply>, VecDeque<Proposal>) {
-        let (mut replies, mut proposals, mut next) = (Vec::new(), VecDeque::new(), Some(input));
+        let mut replies = Vec::new();
+        let mut proposals = VecDeque::new();
+        let mut next = Some(input);
         let mut entries = 0;
         while let Some(input) = next {
             let mut out = Outbox::default();
@@ -164,7 +167,8 @@ fn decision(replies: &[Reply]) -> Option<Decision> {
 
 #[test]
 fn another_member_can_take_over_after_every_entry() {
-    let (mut moved, mut unmoved) = (0, 0);
+    let mut moved = 0;
+    let mut unmoved = 0;
     for entries in 0.. {
         let (mut log, mut old) = Log::new();
         let (replies, late) = log.run(&mut old, run(2, transfer(30)), entries);
@@ -215,7 +219,8 @@ fn the_deletion_of_a_keyspace_leaves_no_commit_open_for_the_next_leader() {
 
 #[test]
 fn a_detached_state_has_every_transaction_completely_or_not_at_all() {
-    let (mut moved, mut unmoved) = (0, 0);
+    let mut moved = 0;
+    let mut unmoved = 0;
     for entries in 0.. {
         let (mut log, mut leader) = Log::new();
         let (_, late) = log.run(&mut leader, run(2, transfer(30)), entries);
@@ -357,7 +362,8 @@ fn a_participant_is_removed_only_after_the_end_of_its_commits() {
     use commit::CoordinatorRecord::{Committed, Ended};
     let (mut log, _) = Log::new();
     log.apply(&Command::Register { name: "ledger".into(), description: "{}".into() });
-    let (process, participants) = (ProcessId::Coordinator, vec![NodeId(log.index.0)]);
+    let process = ProcessId::Coordinator;
+    let participants = vec![NodeId(log.index.0)];
     let txn = TxnId { coordinator: coordinator_of(CLUSTER), epoch: 1, number: 9 };
     for (record, remaining) in [(Committed { txn, participants }, 1), (Ended { txn }, 0)] {
         let Journal { incarnation, entries } = log.state.journal(process).expect("it is in memory");
@@ -391,7 +397,8 @@ fn work_sees_earlier_commits_that_are_not_applied_yet() {
         vec![add(2)],
     ];
     for unapplied_max in 0..works.len() {
-        let ((mut log, mut leader), mut proposals) = (Log::new(), VecDeque::new());
+        let (mut log, mut leader) = Log::new();
+        let mut proposals = VecDeque::new();
         for (ticket, work) in (2..).map(Ticket).zip(&works) {
             let branches = [(NodeId(SPACES[0].0), work.to_bytes())].into_iter().collect();
             proposals.extend(log.run(&mut leader, Input::Run { ticket, branches, timeout: TIMEOUT }, 0).1);
@@ -408,13 +415,14 @@ fn work_sees_earlier_commits_that_are_not_applied_yet() {
 
 #[test]
 fn a_replaced_participant_does_not_read_the_values_of_its_successor() {
-    let ((mut log, mut old), mut new) = (Log::new(), host(2));
+    let (mut log, mut old) = Log::new();
+    let mut new = host(2);
     log.run(&mut new, Input::Role { leads: true }, usize::MAX);
     assert_eq!(log.decision(&mut new, 1, transfer(30)), Some(Decision::Commit));
     let from = coordinator_of(ClusterId(CLUSTER.0 + 1));
     let txn = TxnId { coordinator: from, epoch: 1, number: 1 };
-    let (stamp, work) =
-        (commit::Stamp { epoch: 1, floor: txn }, vec![KeyOp::Get { key: "account".into() }].to_bytes());
+    let stamp = commit::Stamp { epoch: 1, floor: txn };
+    let work = vec![KeyOp::Get { key: "account".into() }].to_bytes();
     let message = commit::Message::Work { stamp, txn, sequence: 0, addresses: vec![from], work };
     log.run(&mut old, Input::Message(ProcessMessage { from, to: NodeId(SPACES[0].0), message }), 0);
     assert!(old.participants().all(|(space, _)| space != SPACES[0]));
@@ -427,8 +435,8 @@ fn work_that_a_keyspace_refuses_at_once_is_not_sent_to_other_participants() {
     for (ticket, amount, messages) in [(2, 1_000, 0), (3, 1, 1)] {
         let participants = [NodeId(SPACES[0].0), NodeId(log.index.0)];
         let branches = participants.into_iter().zip(transfer(amount).map(|ops| ops.to_bytes())).collect();
-        let (input, mut out) =
-            (Input::Run { ticket: Ticket(ticket), branches, timeout: TIMEOUT }, Outbox::default());
+        let input = Input::Run { ticket: Ticket(ticket), branches, timeout: TIMEOUT };
+        let mut out = Outbox::default();
         leader.step(log.now, input, &log.state, &mut out);
         assert_eq!((out.messages.len(), out.replies.len()), (messages, 1 - messages));
     }
@@ -437,7 +445,8 @@ fn work_that_a_keyspace_refuses_at_once_is_not_sent_to_other_participants() {
 #[test]
 fn work_is_refused_before_it_has_loaded_too_many_values() {
     let (mut log, mut leader) = Log::new();
-    let (keys, large) = ((0..80).map(|key| format!("k{key}")), Bytes::from(vec![0; 1 << 19]));
+    let keys = (0..80).map(|key| format!("k{key}"));
+    let large = Bytes::from(vec![0; 1 << 19]);
     let mut decide = |work| log.decision(&mut leader, 2, [work, transfer(0)[1].clone()]);
     for key in keys.clone() {
         assert_eq!(decide(vec![KeyOp::Put { key, value: Some(large.clone()) }]), Some(Decision::Commit));
@@ -492,7 +501,8 @@ fn reads_see_a_transaction_in_all_keyspaces_from_the_entry_with_its_decision() {
 #[test]
 fn reads_name_a_transaction_of_another_cluster_while_it_may_change_their_result() {
     let (mut log, mut leader) = Log::new();
-    let (from, to) = (coordinator_of(ClusterId(CLUSTER.0 + 1)), NodeId(SPACES[0].0));
+    let from = coordinator_of(ClusterId(CLUSTER.0 + 1));
+    let to = NodeId(SPACES[0].0);
     let txn = TxnId { coordinator: from, epoch: 1, number: 1 };
     let stamp = commit::Stamp { epoch: 1, floor: txn };
     let work = Some(vec![KeyOp::Get { key: "account".into() }, put("new", Some("1"))].to_bytes());

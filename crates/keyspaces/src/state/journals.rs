@@ -182,7 +182,8 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map, and [`ModelError::Corrupt`] if a record cannot be decoded.
     pub fn records(&self, process: ProcessId) -> Result<Vec<Bytes>, ModelError> {
-        let (mut records, mut is_readable) = (Vec::new(), true);
+        let mut records = Vec::new();
+        let mut is_readable = true;
         let mut visit = |_: Bytes, value: &Bytes| {
             match Vec::<Bytes>::from_bytes(value.clone()) {
                 Ok(more) => records.extend(more),
@@ -224,7 +225,8 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map.
     pub fn journals_size(&self) -> Result<(u64, u64), ModelError> {
-        let (mut entries, mut bytes) = (0, 0);
+        let mut entries = 0;
+        let mut bytes = 0;
         let mut visit = |key: Bytes, value: &Bytes| {
             entries += 1;
             bytes += (key.len() + value.len()) as u64;
@@ -254,7 +256,8 @@ impl Keyspaces {
 
     /// Finds the processes that must run, after the state was loaded or installed.
     pub(super) fn load_must_run(&mut self) -> Result<(), ModelError> {
-        let (mut must_run, mut is_readable) = (MustRun::new(), true);
+        let mut must_run = MustRun::new();
+        let mut is_readable = true;
         let mut visit = |key: Bytes, value: &Bytes| {
             match (process_of(&key), Head::from_bytes(value.clone())) {
                 (Some(process), Ok(head)) if head.must_run(process) => {

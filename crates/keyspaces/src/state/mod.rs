@@ -418,8 +418,10 @@ impl DataModel for Keyspaces {
     type Response = Response;
 
     fn open(map: SharedMap) -> Result<Self, ModelError> {
-        let (table, registry) = (Table::open(map, PREFIX)?, Registry::default());
-        let (must_run, prepared) = (MustRun::new(), Prepared::default());
+        let table = Table::open(map, PREFIX)?;
+        let registry = Registry::default();
+        let must_run = MustRun::new();
+        let prepared = Prepared::default();
         let (clock, time, timing, membership, transfer) = Default::default();
         let mut keyspaces = Keyspaces {
             table,

@@ -208,7 +208,9 @@ impl Keyspaces {
         is_wanted: impl Fn(&IdempotencyKey) -> bool,
         places: RangeInclusive<Version>,
     ) -> Result<(Vec<KeptReceipt>, Option<Version>), ModelError> {
-        let (mut entries, mut next, mut examined) = (Vec::new(), None, Budget::default());
+        let mut entries = Vec::new();
+        let mut next = None;
+        let mut examined = Budget::default();
         let first = self.clock.outcomes_swept.max(*places.start()).key(QUEUE);
         self.table.scan_from(QUEUE, &first, &mut |place, entry| {
             let place = Version::in_key(&place, QUEUE.len());
@@ -219,7 +221,8 @@ impl Keyspaces {
             entries.push((place, entry.clone()));
             ControlFlow::Continue(())
         })?;
-        let (mut found, mut budget) = (Vec::new(), Budget::default());
+        let mut found = Vec::new();
+        let mut budget = Budget::default();
         for (place, entry) in entries {
             if let Expiring::Receipt { key } = decode(entry)?
                 && is_wanted(&key)

@@ -112,7 +112,8 @@ impl Keyspaces {
             self.prepared.at(space).filter(|(_, promise, _)| promise.is_committed && promise.version <= at)
         {
             // The transaction's locks have kept these values unchanged since it was prepared.
-            let (work, mut values) = (branch.writes_to(range), Values::new());
+            let work = branch.writes_to(range);
+            let mut values = Values::new();
             for key in work.iter().filter(|op| matches!(op, KeyOp::Add { .. })).map(KeyOp::key) {
                 values.extend(self.value(space, key.as_bytes())?.map(|value| (key.to_owned(), value)));
             }

@@ -81,7 +81,9 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map, and [`ModelError::Corrupt`] if a record cannot be decoded.
     pub fn saga_history(&self, saga: SagaId) -> Result<History, ModelError> {
-        let (prefix, mut entries, mut history) = (saga_key(SAGAS, saga), Vec::new(), History::new());
+        let prefix = saga_key(SAGAS, saga);
+        let mut entries = Vec::new();
+        let mut history = History::new();
         self.table.scan(&prefix, &mut |key, entry| {
             if key.get(prefix.len()) == Some(&MARK) {
                 return ControlFlow::Break(());
@@ -139,7 +141,8 @@ impl Keyspaces {
         index: Index,
         records: Vec<Bytes>,
     ) -> Result<Vec<Bytes>, ModelError> {
-        let (mut journal, mut by_saga) = (Vec::new(), BTreeMap::<SagaId, Vec<SagaRecord>>::new());
+        let mut journal = Vec::new();
+        let mut by_saga = BTreeMap::<SagaId, Vec<SagaRecord>>::new();
         for encoded in records {
             // The orchestrator's host reports unreadable records.
             let record = SagaRecord::from_bytes(encoded.clone()).ok();

@@ -169,7 +169,8 @@ fn only_records_of_the_current_incarnation_are_added_and_they_survive_a_restart(
 fn values_are_written_with_the_records_that_count_and_with_no_others() {
     let mut machine = empty();
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
-    let (space, process) = (KeyspaceId(1), ProcessId::Keyspace(KeyspaceId(1)));
+    let space = KeyspaceId(1);
+    let process = ProcessId::Keyspace(KeyspaceId(1));
     let put = |machine: &mut Keyspaces, index, incarnation, sequence, value: &'static str| {
         let writes = vec![("k".to_owned(), Some(Bytes::from(value)))];
         let entry = records(incarnation, sequence, false, &["r"]);
@@ -232,7 +233,8 @@ fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
         coordinator: NodeId(coordinator),
         contact: contact.clone(),
     };
-    let (first, moved) = (contact(&["http://a:1"]), contact(&["http://b:1", "http://b:2"]));
+    let first = contact(&["http://a:1"]);
+    let moved = contact(&["http://b:1", "http://b:2"]);
     assert_eq!(apply(&mut machine, 3, &keep(1, 100, &first)), Ok(Done::Contact));
     assert_eq!(apply(&mut machine, 4, &keep(1, 100, &moved)), Ok(Done::Contact), "the latest counts");
     for (space, contact, refusal) in [

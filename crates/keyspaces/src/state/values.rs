@@ -200,7 +200,8 @@ impl Keyspaces {
 
     /// Reads stored keys part by part, and corrects each part by the differences of the view.
     pub(super) fn page_in(&self, view: View<'_>, start: Start<'_>, max: usize) -> Result<Page, ModelError> {
-        let (mut page, mut after) = (Page::new(max), Bytes::copy_from_slice(start.after));
+        let mut page = Page::new(max);
+        let mut after = Bytes::copy_from_slice(start.after);
         while !page.is_full() {
             let part = self.part_in(view, Start { after: &after, ..start }, max - page.pairs.len())?;
             let _ = part.values.into_iter().try_for_each(|pair| page.push(pair));
@@ -241,7 +242,8 @@ impl Keyspaces {
         if self.registry.keyspace_on_log(space).is_none() {
             return Ok(page);
         }
-        let (first, stored_prefix) = ([after, &[0]].concat(), value_key(space, prefix));
+        let first = [after, &[0]].concat();
+        let stored_prefix = value_key(space, prefix);
         for span in self.own_spans(space) {
             let from = first.as_slice().max(prefix).max(span.start.as_bytes());
             if page.is_full() || !from.starts_with(prefix) || !span.contains(space, from) {

@@ -118,7 +118,8 @@ fn undo_entries(space: KeyspaceId, key: &[u8]) -> Vec<u8> {
 /// Returns the key of an undo entry.
 fn key_of(entry: &[u8]) -> Bytes {
     let end = entry.len().saturating_sub(KEY_END.len() + size_of::<u64>());
-    let (mut key, mut bytes) = (Vec::new(), entry.get(1 + size_of::<u64>()..end).unwrap_or_default().iter());
+    let mut key = Vec::new();
+    let mut bytes = entry.get(1 + size_of::<u64>()..end).unwrap_or_default().iter();
     while let Some(byte) = bytes.next() {
         key.push(*byte);
         if *byte == 0 {
@@ -242,8 +243,10 @@ impl Keyspaces {
         (last, max): (Option<Bytes>, usize),
         at: Version,
     ) -> Result<Undone, ModelError> {
-        let (mut undone, mut bytes) = (Undone { values: BTreeMap::new(), last }, 0);
-        let (prefix, mut after) = (undo_prefix(space, prefix), Bytes::copy_from_slice(after));
+        let mut undone = Undone { values: BTreeMap::new(), last };
+        let mut bytes = 0;
+        let prefix = undo_prefix(space, prefix);
+        let mut after = Bytes::copy_from_slice(after);
         while at < self.clock.now
             && let Some((entry, _)) =
                 self.first(&prefix, &Version(u64::MAX).key(&undo_entries(space, &after)))?
@@ -314,8 +317,8 @@ impl Keyspaces {
             if removed >= keys_max {
                 return Ok(Some(Duration::ZERO));
             }
-            let (version, (space, keys)): (_, (KeyspaceId, Vec<String>)) =
-                (Version::in_key(&place, QUEUE.len()), decode(entry)?);
+            let version = Version::in_key(&place, QUEUE.len());
+            let (space, keys): (KeyspaceId, Vec<String>) = decode(entry)?;
             if held.is_some_and(|from| version > from) {
                 return Ok(Some(HELD_PAUSE));
             }
@@ -343,10 +346,14 @@ impl Keyspaces {
         position: &[u8],
         last: Version,
     ) -> Result<(Vec<Replaced>, Option<Bytes>), ModelError> {
-        let (mut found, mut next, mut budget) = (Vec::new(), None, Budget::default());
-        let (all, first) = (undo_prefix(span.space, b""), undo_prefix(span.space, span.start.as_bytes()));
+        let mut found = Vec::new();
+        let mut next = None;
+        let mut budget = Budget::default();
+        let all = undo_prefix(span.space, b"");
+        let first = undo_prefix(span.space, span.start.as_bytes());
         self.table.scan_from(&all, position.max(&first[..]), &mut |entry, old| {
-            let (key, version) = (key_of(&entry), Version::in_key(&entry, entry.len() - size_of::<u64>()));
+            let key = key_of(&entry);
+            let version = Version::in_key(&entry, entry.len() - size_of::<u64>());
             if !span.contains(span.space, &key) {
                 return ControlFlow::Break(());
             }

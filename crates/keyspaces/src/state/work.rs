@@ -158,13 +158,16 @@ impl Keyspaces {
         space: KeyspaceId,
         ops: &[KeyOp],
     ) -> Result<Result<Values, Refusal>, ModelError> {
-        let (mut values, mut bytes, mut examined) = (Values::new(), 0, 0);
+        let mut values = Values::new();
+        let mut bytes = 0;
+        let mut examined = 0;
         for read in reads_of(ops) {
             match read {
                 _ if bytes > LOADED_BYTES_MAX => return Ok(Err(Refusal::TooMuch)),
                 _ if is_placement(&read) => {}
                 KeyOp::Unchanged { key, is_prefix, since } => {
-                    let (name, since) = ((key.as_str(), is_prefix), Version(since));
+                    let name = (key.as_str(), is_prefix);
+                    let since = Version(since);
                     if let Err(why) =
                         self.check_unchanged(space, name, since, view.pending(), &mut examined)?
                     {
@@ -255,7 +258,8 @@ impl Keyspaces {
                 return Ok(Executed::Locked(AbortReason::No { participant: NodeId(space.0), why }));
             }
         }
-        let (evaluated, version) = (self.evaluate(View::Stored, branches)?, self.tick());
+        let evaluated = self.evaluate(View::Stored, branches)?;
+        let version = self.tick();
         let result = match evaluated {
             Ok((answers, _)) if matches!(once, Once::Key { .. }) && exceeds_receipt(&answers) => {
                 Err(AbortReason::No { participant: answers[0].0, why: Refusal::TooMuch })
@@ -327,9 +331,11 @@ impl Keyspaces {
         view: View<'_>,
         branches: &Branches,
     ) -> Result<Result<(Vec<(NodeId, Bytes)>, Vec<Changes>), AbortReason>, ModelError> {
-        let (mut answers, mut all_changes) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut all_changes = Vec::new();
         for (space, ops) in branches {
-            let (participant, mut changes) = (NodeId(space.0), Changes::new());
+            let participant = NodeId(space.0);
+            let mut changes = Changes::new();
             let values = match view {
                 _ if self.registry.keyspace_on_log(*space).is_none() => {
                     Err(Refusal::Unknown { name: "the keyspace".into() })

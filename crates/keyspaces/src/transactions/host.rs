@@ -340,7 +340,8 @@ impl TransactionHost {
         request: Request,
         context: &mut Context<'_>,
     ) -> Result<Option<Response>, HostError> {
-        let (state, registry) = (context.state, context.state.registry());
+        let state = context.state;
+        let registry = context.state.registry();
         let key = match &request {
             Request::Run(transaction) => transaction.key.clone(),
             Request::Saga(SagaRequest::Begin(plan)) => Label::of(plan).key,
@@ -544,12 +545,14 @@ impl TransactionHost {
 
     /// Passes a request of the orchestrator to a keyspace or an HTTP service.
     fn call_service(&mut self, service: NodeId, message: saga::Message, context: &mut Context<'_>) {
-        let (call, registry) = (StepCall::of(service, &message), context.state.registry());
+        let call = StepCall::of(service, &message);
+        let registry = context.state.registry();
         // The saga may have ended while the request waited for the log.
         let saga =
             self.processes.orchestrator().and_then(|orchestrator| orchestrator.sagas().get(&call.saga));
         let Some((saga, step)) = saga.and_then(|saga| Some((saga, saga.place(&call.step)?))) else { return };
-        let (timeout, is_pivot) = (saga.plan.steps[step].retry.timeout, saga.plan.steps[step].is_pivot);
+        let timeout = saga.plan.steps[step].retry.timeout;
+        let is_pivot = saga.plan.steps[step].is_pivot;
         let Label { traceparent, guard, .. } = Label::of(&saga.plan);
         // A saga must be able to end. So compensations, and the steps after the pivot, need no lock.
         let is_fenced = matches!(message, saga::Message::Act { is_final: true, .. });

@@ -213,7 +213,8 @@ pub struct StepCall {
 impl StepCall {
     /// Returns the call that a message makes.
     pub(super) fn of(service: NodeId, message: &Message) -> StepCall {
-        let ((saga, step), is_compensation) = (message.step(), matches!(message, Message::Compensate { .. }));
+        let (saga, step) = message.step();
+        let is_compensation = matches!(message, Message::Compensate { .. });
         StepCall { service, saga, step: step.to_owned(), is_compensation }
     }
 

@@ -103,7 +103,8 @@ mod tests {
     #[test]
     fn work_with_more_keys_than_a_prepare_can_repeat_is_refused() {
         let check = |op: &KeyOp, count| Limits::HIGHEST.check_work(&vec![op.clone(); count]);
-        let (key, count) = ("k".repeat(KEY_BYTES_MAX), NAMES_BYTES_MAX / KEY_BYTES_MAX);
+        let key = "k".repeat(KEY_BYTES_MAX);
+        let count = NAMES_BYTES_MAX / KEY_BYTES_MAX;
         let scan = KeyOp::Scan { prefix: String::new(), after: key.clone(), limit: 1 };
         for op in [scan, KeyOp::Put { key, value: None }] {
             assert!(check(&op, count).is_ok());

@@ -116,8 +116,10 @@ pub(super) fn plan(
 ) -> Result<Planned, HostError> {
     let Transaction { branches, route: choice, timeout, at, guard, .. } = asked;
     check_timeout(timeout, limits.timeout_max)?;
-    let (mut keys, mut others) = (LiteMap::<NodeId, Vec<KeyOp>>::new(), LiteMap::new());
-    let (mut external, mut needs_two_phases) = (None, false);
+    let mut keys = LiteMap::<NodeId, Vec<KeyOp>>::new();
+    let mut others = LiteMap::new();
+    let mut external = None;
+    let mut needs_two_phases = false;
     for Branch { participant, work } in branches {
         let (id, kind) = find(registry, &participant)?;
         let wrong = |code, why: &str| Err(HostError::refused(code, format!("`{participant}` {why}")));

@@ -334,7 +334,8 @@ impl Queue {
         ops: &[KeyOp],
         sent: ProcessMessage,
     ) -> Option<ProcessMessage> {
-        let (place, claims) = ((arrival, txn, sent.to), Claims(vec![(sent.to, Footprint::of(ops))]));
+        let place = (arrival, txn, sent.to);
+        let claims = Claims(vec![(sent.to, Footprint::of(ops))]);
         match self.contenders.get(&place) {
             Some(Contender { waiting: Some(_), .. }) => None,
             None if self.contenders.len() < MESSAGES_MAX => {
@@ -353,8 +354,8 @@ impl Queue {
 
     /// Returns each `Prepare` whose wait is over. An error is the no vote that answers one.
     pub(super) fn take_contenders(&mut self, now: Time) -> Vec<Result<ProcessMessage, ProcessMessage>> {
-        let (waiting, mut taken) =
-            (self.contenders.iter().filter(|(_, it)| it.waiting.is_some()), Vec::new());
+        let waiting = self.contenders.iter().filter(|(_, it)| it.waiting.is_some());
+        let mut taken = Vec::new();
         for place @ (arrival, txn, _) in waiting.map(|(place, _)| *place).collect::<Vec<_>>() {
             let mut it = self.contenders.remove(&place).expect("it was just found");
             let sent = it.waiting.take().expect("it waits");
@@ -408,7 +409,9 @@ mod tests {
     use super::*;
 
     fn job(route: Route, guard: &'static str) -> Job {
-        let (keys, others, guard) = (Vec::new(), Vec::new(), Bytes::from(guard));
+        let keys = Vec::new();
+        let others = Vec::new();
+        let guard = Bytes::from(guard);
         let work = Planned { keys, others, route, needs_two_phases: false, guard };
         let owner = Owner::Client { recipient: Recipient::Client(Ticket(1)), key: None };
         Job::new(Time::ZERO, owner, work, (None, RESERVATION))

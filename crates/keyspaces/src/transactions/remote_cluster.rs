@@ -13,7 +13,8 @@ pub fn admitted(coordinator: NodeId, is_for_coordinator: bool, message: Message)
     let is_own = |stamp: &Stamp, txn: &TxnId| {
         (stamp.floor.coordinator, txn.coordinator) == (coordinator, coordinator) && !is_for_coordinator
     };
-    let (addresses, peers) = (vec![coordinator], Vec::new());
+    let addresses = vec![coordinator];
+    let peers = Vec::new();
     Some(match message {
         Prepare { stamp, txn, incarnation, work, .. } if is_own(&stamp, &txn) => {
             Prepare { stamp, txn, addresses, peers, incarnation, work }

@@ -137,7 +137,9 @@ impl SagaFilter<'_> {
         limit: usize,
     ) -> Result<(Vec<SagaStatus>, Option<SagaId>), ModelError> {
         let only_open = self.state.is_some_and(|state| !matches!(state, "done" | "compensated"));
-        let (mut page, mut examined, mut bytes) = (Vec::new(), 0, 0);
+        let mut page = Vec::new();
+        let mut examined = 0;
+        let mut bytes = 0;
         while let Some(id) = state.saga_below(below, only_open)? {
             if page.len() >= limit || examined >= EXAMINED_MAX || bytes >= EXAMINED_BYTES_MAX {
                 return Ok((page, Some(below)));
@@ -201,7 +203,8 @@ impl SagaStatus {
                 error: progress.failure.as_ref().map(|failure| failure.why().to_owned()).or_else(dropped),
             }
         };
-        let (steps, is_stuck) = (steps().map(step).collect(), saga.steps.iter().any(Progress::is_stuck));
+        let steps = steps().map(step).collect();
+        let is_stuck = saga.steps.iter().any(Progress::is_stuck);
         Some(SagaStatus {
             saga: id,
             label: Label::of(&saga.plan),
@@ -218,7 +221,8 @@ impl SagaStatus {
 
 fn event(time: WallTime, record: SagaRecord, saga: &Saga) -> SagaEvent {
     let step = record.subject().1.and_then(|step| saga.plan.steps.get(step)).map(|step| step.name.clone());
-    let (mut attempt, mut user) = (None, None);
+    let mut attempt = None;
+    let mut user = None;
     let (event, why) = match record {
         SagaRecord::Began { .. } | SagaRecord::Counted { .. } => ("began", None),
         SagaRecord::Started { .. } => ("started", None),

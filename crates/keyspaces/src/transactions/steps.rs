@@ -61,7 +61,8 @@ impl KeyspaceStep {
     /// Answers from the step's mark, or returns the work that sets it. Only marks of the applied state are
     /// reported, because only they are durable.
     pub(super) fn next(&mut self, state: &Keyspaces) -> Result<Next, ModelError> {
-        let (saga, step) = (self.call.saga, self.call.step.clone());
+        let saga = self.call.saga;
+        let step = self.call.step.clone();
         if !state.is_open_saga(saga)? {
             return Ok(Next::Answer(None));
         }

@@ -122,7 +122,8 @@ pub fn keepers(
     known: &CausalContext,
     reports: &[(NodeId, Report)],
 ) -> Result<Vec<NodeId>, Loss> {
-    let (mut keepers, mut kept) = (Vec::new(), CausalContext::new());
+    let mut keepers = Vec::new();
+    let mut kept = CausalContext::new();
     for (id, report) in reports.iter().filter(|(id, report)| *id != leaving && report.is_complete) {
         keepers.push(*id);
         kept.join(&report.seen);
@@ -150,7 +151,8 @@ mod tests {
     }
 
     fn seen(counts: &[u64]) -> CausalContext {
-        let (mut seen, origin) = (CausalContext::new(), Origin { node: NodeId(1), since: Incarnation(1) });
+        let mut seen = CausalContext::new();
+        let origin = Origin { node: NodeId(1), since: Incarnation(1) };
         counts.iter().for_each(|count| seen.insert(Dot { origin, count: *count }));
         seen
     }

@@ -544,7 +544,8 @@ impl<P: WeakReplica> WeakNode<P> {
         }
         push(writer, &mut records);
         self.effects.records = records;
-        let (emitted, durable) = (writer.last_sequence(), writer.durable());
+        let emitted = writer.last_sequence();
+        let durable = writer.durable();
         for send in self.effects.sends.drain(..) {
             if let Some(message) = self.held.send(send.to, send.message, send.release, emitted, durable) {
                 out.sends.push((send.to, message));

@@ -31,7 +31,8 @@ pub(super) async fn forward(
     let request = Request { method, path, headers: &headers, body };
     let address = node.client.trim_start_matches("http://");
     let socket = TcpStream::connect(address).await.map_err(|error| NoAnswer::NotSent(error.to_string()))?;
-    let (connection, json) = (Connection::new(socket, address).await?, [(CONTENT_TYPE, "application/json")]);
+    let connection = Connection::new(socket, address).await?;
+    let json = [(CONTENT_TYPE, "application/json")];
     if !STREAMS.contains(&path) {
         let (answer, _) = connection.ask(&request, MESSAGE_BYTES_MAX).await?;
         return Ok((answer.status, json, answer.body).into_response());

@@ -292,7 +292,8 @@ async fn progress(State(shared): App, script: Bytes) -> Response {
 /// Lists the live cluster's keyspaces that have recorded operations.
 async fn live_keyspaces(State(shared): App) -> Response {
     let Some((cluster, feed)) = &shared.live else { return no_live() };
-    let (keyspaces, clients) = (feed.operations().list(), cluster.history().is_some());
+    let keyspaces = feed.operations().list();
+    let clients = cluster.history().is_some();
     Json(json!({"keyspaces": keyspaces, "clients": clients})).into_response()
 }
 

@@ -288,7 +288,8 @@ impl Keyspace {
         for session in self.operations.iter().filter_map(|operation| operation.session) {
             *asked.entry(session).or_default() += 1;
         }
-        let (mut handles, mut weaker) = (HashMap::new(), Vec::new());
+        let mut handles = HashMap::new();
+        let mut weaker = Vec::new();
         for (t, is_end, index) in moments {
             let operation = &self.operations[index];
             if is_end {

@@ -58,15 +58,18 @@ fn a_script_is_run_once_and_its_windows_meet() {
     assert_eq!(header["nodes"], json!(["n1", "n2", "n3"]));
     assert_eq!(lab.post("/api/run", SCRIPT).json(), header, "the same script gives the same run");
 
-    let (hash, until) = (header["hash"].as_str().expect("a hash"), header["until"].as_u64().expect("an end"));
+    let hash = header["hash"].as_str().expect("a hash");
+    let until = header["until"].as_u64().expect("an end");
     let window = |from: u64, to: u64| -> Value {
         let answer = lab.get(&format!("/api/events?run={hash}&from={from}&to={to}"));
         assert_eq!(answer.status, 200, "{}", answer.body);
         answer.json()
     };
     let events = |window: &Value| window["events"].as_array().expect("events").clone();
-    let (whole, middle) = (window(0, until + 1), until / 2 + 1);
-    let (early, late) = (window(0, middle), window(middle, until + 1));
+    let whole = window(0, until + 1);
+    let middle = until / 2 + 1;
+    let early = window(0, middle);
+    let late = window(middle, until + 1);
     assert_eq!(whole["events"].as_array().map(Vec::len), header["events"].as_u64().map(|n| n as usize));
     assert_eq!([events(&early), events(&late)].concat(), events(&whole));
     for node in ["n1", "n2", "n3"] {
@@ -189,7 +192,8 @@ fn a_crowded_moment_is_never_split_between_windows() {
     let event = |t: u64| format!("{{\"t\":{t},\"k\":\"note\"}}").into_boxed_str();
     let events = std::iter::once(event(0)).chain((0..crowd).map(|_| event(3))).chain([event(4)]);
     let trace = Trace::new(header, events).expect("a trace");
-    let (mut from, mut seen) = (0, Vec::new());
+    let mut from = 0;
+    let mut seen = Vec::new();
     while from < 11 {
         let window: Value = serde_json::from_str(&trace.window(from, 11)).expect("JSON");
         let to = window["to"].as_u64().expect("an end");

@@ -57,7 +57,8 @@ fn the_cut_stops_the_strong_levels_where_it_leaves_them_alone_and_the_page_says_
     let strong = says(&mut page, "linearizable");
     assert!(strong.contains(&format!("n1 refuses all {} requests", linearizable.1)), "{strong}");
     // It also refuses the read of a session that has seen a write which the cut keeps from n1.
-    let (said, (count, all)) = (says(&mut page, "sequential"), sequential);
+    let said = says(&mut page, "sequential");
+    let (count, all) = sequential;
     let expected =
         [format!("n1 refuses all {count} writes"), format!("n1 refuses {count} of {all} requests")];
     assert!(expected.iter().any(|text| said.contains(text)), "{said}");

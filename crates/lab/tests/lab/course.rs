@@ -150,7 +150,8 @@ pub(crate) fn drag(page: &mut Page, hand: Hand) {
         json!(WRITE)
     ));
     let number = |i: usize| place[i].as_f64().expect("a number");
-    let (x, y) = (number(0), number(1));
+    let x = number(0);
+    let y = number(1);
     page.drag((x, y), (x + number(2), y));
 }
 

@@ -198,7 +198,8 @@ fn scrubbing_moves_both_pictures_and_going_back_shows_the_same_again() {
     page.press(" ");
     let shown = "[...document.querySelectorAll('.node')].map((n) => n.getAttribute('class') + n.textContent + n.getAttribute('transform')).join()";
     let at = |page: &mut Page| page.evaluate("document.querySelector('.over').getAttribute('aria-valuenow')");
-    let (then, picture): (Value, Value) = (at(&mut page), page.evaluate(shown));
+    let then: Value = at(&mut page);
+    let picture: Value = page.evaluate(shown);
     for _ in 0..40 {
         page.press(".");
     }
@@ -338,7 +339,8 @@ fn a_message_has_its_name_and_dragging_it_back_delays_it() {
             page.wait_for(selector, &format!("(r => [r.x + r.width / 2, r.y + r.height / 2])({rect})"));
         (point[0].as_f64().expect("a number"), point[1].as_f64().expect("a number"))
     };
-    let (message, sender) = (centre("[data-message] rect"), centre("[data-node=n1] .disc"));
+    let message = centre("[data-message] rect");
+    let sender = centre("[data-node=n1] .disc");
     assert_eq!(page.text("#cluster [data-message] text"), "Prepare");
     page.drag(message, sender);
     page.wait_for("the delay", "document.getElementById('script').value.includes(' delay m')");

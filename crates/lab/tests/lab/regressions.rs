@@ -159,8 +159,8 @@ fn no_screen_hides_the_header_or_the_title_and_no_drawing_is_blurred() {
     let box_of = |page: &mut Page, element: &str, side: &str| {
         number(&page.evaluate(&format!("document.querySelector('{element}').getBoundingClientRect().{side}")))
     };
-    let (title, summary) =
-        (box_of(&mut page, "#story h1", "bottom"), box_of(&mut page, "#summary", "bottom"));
+    let title = box_of(&mut page, "#story h1", "bottom");
+    let summary = box_of(&mut page, "#summary", "bottom");
     let node = box_of(&mut page, "#cluster .run-role", "top");
     assert!(title < summary && summary <= node, "{title}, {summary}, {node}");
 

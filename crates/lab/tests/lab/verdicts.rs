@@ -58,7 +58,8 @@ fn a_write_whose_end_is_dragged_over_the_stale_read_makes_it_linearizable() {
     assert_eq!(page.evaluate("document.querySelectorAll('.bar.own').length"), 2);
     assert!(page.text(".because").contains("All marked operations are needed"));
     page.picture("verdict-late");
-    let (from, over) = (end_of(&mut page, 0, "end"), end_of(&mut page, 1, "start"));
+    let from = end_of(&mut page, 0, "end");
+    let over = end_of(&mut page, 1, "start");
     page.drag(from, (over.0 + 40.0, from.1));
     judged(&mut page, "linearizable: yes, sequential: yes, causal: yes, eventual: yes");
     assert_eq!(

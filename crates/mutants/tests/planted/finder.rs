@@ -37,7 +37,8 @@ pub fn find(bug: &'static str, finder: Finder) {
             let (seed, panic) = found.unwrap_or_else(|| panic!("{bug}: not found in {max} seeds"));
             plant("");
             assert!(catch_unwind(|| run(seed)).is_ok(), "{bug}: seed {seed} fails without the bug, too");
-            let (seconds, why) = (began.elapsed().as_secs_f64(), first_line(&*panic));
+            let seconds = began.elapsed().as_secs_f64();
+            let why = first_line(&*panic);
             println!("{bug}: found after {} seeds, {seconds:.2} s: {why}", seed + 1);
         }
         Finder::Script(folder, name, run) => {

@@ -116,7 +116,9 @@ impl Name {
     /// Returns the transaction of a prepared branch, or `None` if the id does not belong to this participant.
     pub(super) fn parse(gid: &str, participant: NodeId) -> Option<TxnId> {
         let mut parts = gid.strip_prefix("synod/")?.split('/');
-        let (coordinator, txn, of) = (parts.next()?, parts.next()?, parts.next()?);
+        let coordinator = parts.next()?;
+        let txn = parts.next()?;
+        let of = parts.next()?;
         let (epoch, number) = txn.split_once('.')?;
         let txn = TxnId {
             coordinator: NodeId(u64::from_str_radix(coordinator, 16).ok()?),
@@ -176,8 +178,8 @@ pub(super) async fn look_up(session: &mut Session, txn: TxnId, name: Name) -> Re
         true => Mark::Committed { answer: detail },
         false => Mark::Aborted { why: Refusal::from_bytes(detail).unwrap_or(Refusal::Over) },
     });
-    let (is_prepared, noted) =
-        (row.try_get(5).map_err(read)?, row.try_get::<_, Option<bool>>(6).map_err(read)?);
+    let is_prepared = row.try_get(5).map_err(read)?;
+    let noted = row.try_get::<_, Option<bool>>(6).map_err(read)?;
     let heuristic = noted.map(decision);
     Ok(TxnState { fence: fence(&row, txn.coordinator), mark, is_prepared, heuristic })
 }
@@ -185,7 +187,8 @@ pub(super) async fn look_up(session: &mut Session, txn: TxnId, name: Name) -> Re
 /// Raises the fence durably, and returns the resulting fence.
 pub(super) async fn raise(session: &mut Session, stamp: Stamp, name: Name) -> Result<Stamp, Failure> {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    let (epoch, floor_epoch) = (number(stamp.epoch), number(stamp.floor.epoch));
+    let epoch = number(stamp.epoch);
+    let floor_epoch = number(stamp.floor.epoch);
     let floor_number = number(stamp.floor.number);
     let Name { coordinator, participant, .. } = name;
     let row = session.ask(RAISE, &[&coordinator, &participant, &epoch, &floor_epoch, &floor_number]).await?;

@@ -172,7 +172,8 @@ async fn check_server(session: &Session) -> Result<(), Cannot> {
     let row = session.within(session.client().query_one(sql, &[])).await;
     let row = row.map_err(|failure| Cannot::Reach(words(failure)))?;
     let read = |error: tokio_postgres::Error| Cannot::Reach(words(Failure::of(&error)));
-    let (number, found): (i32, String) = (row.try_get(0).map_err(read)?, row.try_get(1).map_err(read)?);
+    let number: i32 = row.try_get(0).map_err(read)?;
+    let found: String = row.try_get(1).map_err(read)?;
     if number < VERSION_MIN {
         return Err(Cannot::Version { found });
     }
@@ -225,7 +226,8 @@ fn without_password(config: &Config) -> String {
         None => String::new(),
     };
     let port = config.get_ports().first().copied().unwrap_or(5432);
-    let (user, database) = (config.get_user().unwrap_or_default(), config.get_dbname().unwrap_or_default());
+    let user = config.get_user().unwrap_or_default();
+    let database = config.get_dbname().unwrap_or_default();
     let mode = if config.get_ssl_mode() == SslMode::Require { "?sslmode=require" } else { "" };
     format!("postgres://{user}@{host}:{port}/{database}{mode}")
 }

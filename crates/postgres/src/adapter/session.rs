@@ -178,7 +178,8 @@ impl Session {
                 return Err(Failure::Declined(why));
             }
             // A row that is too large is cut before it is sent, and then refused.
-            let (sql, most) = (sql.trim_end().trim_end_matches(';'), ANSWER_BYTES_MAX + 1);
+            let sql = sql.trim_end().trim_end_matches(';');
+            let most = ANSWER_BYTES_MAX + 1;
             let as_json =
                 format!("WITH given AS ({sql}\n) SELECT left(row_to_json(given.*)::text, {most}) FROM given");
             statement = self.within(self.client.prepare(&as_json)).await?;

@@ -130,7 +130,8 @@ fn is_exact(number: &str) -> bool {
 
 /// Turns the numbers of a JSON text into strings if parsing could round them.
 fn quote_long_numbers(json: &str) -> String {
-    let (mut quoted, mut rest) = (String::with_capacity(json.len()), json);
+    let mut quoted = String::with_capacity(json.len());
+    let mut rest = json;
     while let Some(first) = rest.chars().next() {
         let is_number = first == '-' || first.is_ascii_digit();
         let mut is_escaped = true;

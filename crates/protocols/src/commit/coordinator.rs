@@ -597,18 +597,22 @@ impl Coordinator {
         let Some(state) = self.txns.get_mut(&txn) else { return };
         state.resend = now + self.config.timing.retry * (1 << state.attempts.min(3));
         state.attempts = state.attempts.saturating_add(1);
-        let (state, addresses) = (&self.txns[&txn], &self.config.addresses);
+        let state = &self.txns[&txn];
+        let addresses = &self.config.addresses;
         let all: Vec<Peer> = state
             .branches
             .iter()
             .map(|(id, branch)| Peer { id: *id, incarnation: branch.incarnation })
             .collect();
         for (id, branch) in &state.branches {
-            let (incarnation, work) = (branch.incarnation, branch.work.clone());
-            let (addresses, stamp) = (addresses.clone(), self.stamp(*id));
+            let incarnation = branch.incarnation;
+            let work = branch.work.clone();
+            let addresses = addresses.clone();
+            let stamp = self.stamp(*id);
             match (state.phase, &branch.pending) {
                 (Phase::Open, Some((_, work))) => {
-                    let (sequence, work) = (branch.pieces - 1, work.clone());
+                    let sequence = branch.pieces - 1;
+                    let work = work.clone();
                     out.send(*id, Message::Work { stamp, txn, sequence, addresses, work });
                 }
                 (Phase::Preparing, _) if branch.vote.is_none() => {

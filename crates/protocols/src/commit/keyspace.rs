@@ -137,7 +137,8 @@ crate::wire_format!(enum Found { 0 => Missing, 1 => Value { value }, 2 => Pairs 
 /// # Errors
 /// The first operation that is refused. `changes` must then be dropped.
 pub fn execute(ops: &[KeyOp], values: &Values, changes: &mut Changes) -> Result<Bytes, Refusal> {
-    let (mut read, mut room) = (Vec::new(), READ_BYTES_MAX);
+    let mut read = Vec::new();
+    let mut room = READ_BYTES_MAX;
     let mut charge = |bytes: usize| room.checked_sub(bytes).map(|rest| room = rest).ok_or(Refusal::TooMuch);
     for op in ops {
         let key = op.key();

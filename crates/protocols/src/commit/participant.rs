@@ -492,8 +492,10 @@ impl<R: Resource> Participant<R> {
             branch.is_prepared = true;
             (branch.addresses, branch.peers) = asks;
             (branch.since, branch.deadline) = (now, now + self.config.ask);
-            let (addresses, peers) = (branch.addresses.clone(), branch.peers.clone());
-            let (floor, work) = (self.coordinators[&txn.coordinator].floor, branch.work.clone());
+            let addresses = branch.addresses.clone();
+            let peers = branch.peers.clone();
+            let floor = self.coordinators[&txn.coordinator].floor;
+            let work = branch.work.clone();
             out.record(Record::Prepared { txn, floor, addresses, peers, work });
             out.event(ParticipantEvent::Prepared { txn });
         }

@@ -173,7 +173,9 @@ impl Entries {
 impl Part {
     fn whole(shared: Arc<[Entry]>) -> Part {
         let end = i32::try_from(shared.len()).expect("a list of entries is smaller than 96 GiB") as u32;
-        let (mut outline_end, mut cost, mut epoch) = (0, 0, None);
+        let mut outline_end = 0;
+        let mut cost = 0;
+        let mut epoch = None;
         for (after, entry) in (1..).zip(shared.iter()) {
             match &entry.payload {
                 Payload::Command(_) if epoch == Some(entry.epoch) => {}
@@ -336,7 +338,8 @@ mod tests {
         for len in 0..4 {
             let all = entries(0..len);
             for count in 0..=len {
-                let (mut front, mut back) = (all.clone(), all.clone());
+                let mut front = all.clone();
+                let mut back = all.clone();
                 front.truncate(count as usize);
                 back.skip(count as usize);
                 assert_eq!([&front, &back, &all], [0..count, count..len, 0..len].map(entries).each_ref());

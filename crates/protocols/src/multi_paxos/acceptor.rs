@@ -74,8 +74,10 @@ impl MultiPaxos {
         pvalues: Vec<Pvalue>,
         out: &mut Effects<Self>,
     ) {
-        let (ballot, last) = (self.pledge.ballot, self.log.last());
-        let (chosen, base) = (self.log.chosen(), self.log.base());
+        let ballot = self.pledge.ballot;
+        let last = self.log.last();
+        let chosen = self.log.chosen();
+        let base = self.log.base();
         // Held until the promise is durable. Otherwise this acceptor might forget it and accept values under
         // a lower ballot, which the new proposer would not know.
         out.send(to, Message::Promise(Promise { ballot, first, pvalues, last, chosen, base }));
@@ -130,7 +132,8 @@ impl MultiPaxos {
         if !is_heartbeat || !is_busy || !self.may_promise() {
             return;
         }
-        let (ballot, upto) = (self.pledge.ballot, self.upto.min(self.log.stored()));
+        let ballot = self.pledge.ballot;
+        let upto = self.upto.min(self.log.stored());
         // Urgent: it confirms no round of reads, and acknowledges only slots on this disk. Their values were
         // accepted under this ballot, or are known to be chosen.
         let accepted = Accepted { ballot, upto, read_round: 0, gap: false, clear: false };

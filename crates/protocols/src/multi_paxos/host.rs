@@ -15,7 +15,8 @@ impl MultiPaxos {
     /// Delivers chosen values that are durable on this member.
     pub(super) fn deliver(&mut self, out: &mut Effects<Self>) {
         let bytes_max = self.config.limits.message_bytes_max;
-        let (ready, first_in_memory) = (self.log.ready(), self.log.first_in_memory());
+        let ready = self.log.ready();
+        let first_in_memory = self.log.first_in_memory();
         if !self.pledge.uncertain
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
@@ -39,7 +40,8 @@ impl MultiPaxos {
             LogAnswer::Snapshot { point } => return self.on_snapshot(point, out),
         };
         let pvalues = self.pvalues_of(from, records);
-        let (found, retry) = (!pvalues.is_empty(), self.now + self.config.timing.heartbeat);
+        let found = !pvalues.is_empty();
+        let retry = self.now + self.config.timing.heartbeat;
         let to_deliver = self.delivery.read.on_answer(from, found, retry);
         let to_send = self.catch_up.on_answer(from, found, retry);
         if to_deliver {
@@ -163,7 +165,8 @@ impl MultiPaxos {
     /// decoded.
     fn begin_after(&mut self, point: &SnapshotPoint) -> bool {
         if point.index > self.log.chosen() {
-            let (founders, joined) = (&self.config.members, self.pledge.joined);
+            let founders = &self.config.members;
+            let joined = self.pledge.joined;
             let Some(membership) = Membership::after(point, founders, joined, self.alpha()) else {
                 self.ignored += 1;
                 return false;

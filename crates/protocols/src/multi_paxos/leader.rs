@@ -27,7 +27,8 @@ impl MultiPaxos {
                 // The log no longer has the values that the peer needs. Early: the message describes this
                 // member's durable state.
                 peer.probe(base.next(), true);
-                let (to, ballot) = (peer.id, self.pledge.ballot);
+                let to = peer.id;
+                let ballot = self.pledge.ballot;
                 return out.send_early(to, Message::Compacted { ballot, base });
             }
             let next = peer.next;
@@ -60,7 +61,8 @@ impl MultiPaxos {
     }
 
     pub(super) fn send_pipelined(&mut self, i: usize, values: Values, out: &mut Effects<Self>) {
-        let (last, cost) = (Index(self.progress()[i].next.0 + values.len() as u64 - 1), values.cost());
+        let last = Index(self.progress()[i].next.0 + values.len() as u64 - 1);
+        let cost = values.cost();
         self.send_accept(i, values, true, out);
         if let State::Leader(leader) = &mut self.state {
             leader.progress[i].sent(last, cost);

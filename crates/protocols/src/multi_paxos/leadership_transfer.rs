@@ -50,7 +50,8 @@ impl MultiPaxos {
             Err(why) => return self.refuse(ticket, Refusal::Change(why), out),
         };
         let deadline = self.now + self.config.timing.election;
-        let (any, asked) = (to.is_none(), false);
+        let any = to.is_none();
+        let asked = false;
         self.transfer = Some(LeadershipTransfer { ticket, transferee, any, asked, deadline });
         self.maybe_hand_over(out);
     }

@@ -154,7 +154,9 @@ impl MultiPaxos {
         });
         self.draw_election_wait();
         self.election_timer.restart(self.now);
-        let (last, chosen, base) = (self.log.last(), self.log.chosen(), self.log.base());
+        let last = self.log.last();
+        let chosen = self.log.chosen();
+        let base = self.log.base();
         let own = Promise { ballot, first, pvalues: Vec::new(), last, chosen, base };
         self.send_to_self(Message::Promise(own), out);
         for id in &self.peers {
@@ -169,7 +171,8 @@ impl MultiPaxos {
     fn become_leader(&mut self, out: &mut Effects<Self>) {
         assert!(self.upto == self.log.chosen(), "a leader begins after what is chosen");
         let State::Preparing(phase1) = &self.state else { return };
-        let (ballot, chosen) = (self.pledge.ballot, self.log.chosen());
+        let ballot = self.pledge.ballot;
+        let chosen = self.log.chosen();
         let found = phase1.highest_accepted(&self.log, ballot);
         let progress = |id: &NodeId| {
             let promiser = phase1.promisers.iter().find(|promiser| promiser.id == *id);
@@ -390,7 +393,8 @@ impl MultiPaxos {
     pub(super) fn proceed(&mut self, out: &mut Effects<Self>) {
         let alpha = self.alpha();
         let State::Preparing(phase1) = &mut self.state else { return };
-        let (ballot, transfer) = (self.pledge.ballot, phase1.transfer);
+        let ballot = self.pledge.ballot;
+        let transfer = phase1.transfer;
         let need = self.log.chosen().next();
         let promisers = &mut phase1.promisers;
         let source = promisers.iter_mut().max_by_key(|promiser| promiser.chosen);
@@ -445,7 +449,9 @@ impl MultiPaxos {
         let State::Preparing(phase1) = &self.state else { return };
         let promiser = phase1.promisers.iter().find(|promiser| promiser.id == peer);
         let from = promiser.map_or(phase1.first, |promiser| promiser.next);
-        let (ballot, transfer, alpha) = (self.pledge.ballot, phase1.transfer, self.alpha());
+        let ballot = self.pledge.ballot;
+        let transfer = phase1.transfer;
+        let alpha = self.alpha();
         out.send(peer, Message::Prepare { ballot, from, transfer, alpha });
     }
 

@@ -71,7 +71,8 @@ impl MultiPaxos {
         out: &mut Effects<Self>,
     ) {
         let point = base.snapshot.clone().unwrap_or_default();
-        let (mut promise_is_certain, mut log_is_certain) = (true, true);
+        let mut promise_is_certain = true;
+        let mut log_is_certain = true;
         // Last slot up to which the records say what is chosen.
         let mut settled = Index::ZERO;
         for record in records {
@@ -182,7 +183,8 @@ impl MultiPaxos {
     /// Continues after the last slot that the host's state machine has applied. That slot was chosen.
     pub(super) fn resume_at(&mut self, applied: Index) {
         self.round_seen = self.pledge.ballot.round;
-        let (base, last) = (self.log.base(), self.log.last());
+        let base = self.log.base();
+        let last = self.log.last();
         let chosen = applied.clamp(base, last);
         self.note_chosen(chosen);
         // During a repair the log is behind the state.
@@ -216,7 +218,8 @@ impl MultiPaxos {
                 // The peer lost values that it had acknowledged.
                 peer.accepted = Index::ZERO;
             }
-            let (ballot, last) = (self.pledge.ballot, leader.last_wanted(self.upto));
+            let ballot = self.pledge.ballot;
+            let last = leader.last_wanted(self.upto);
             // Early: if the leader crashes and loses some of these values, the peer waits for more than
             // necessary.
             out.send_early(from, Message::LogEnd { nonce, ballot, last });

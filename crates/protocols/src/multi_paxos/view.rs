@@ -109,7 +109,9 @@ impl ReplicatedLog for MultiPaxos {
                     Sending::Probe { .. } => "probing",
                     Sending::Pipeline => "pipelining",
                 };
-                let (id, accepted, next) = (peer.id, peer.accepted, peer.next);
+                let id = peer.id;
+                let accepted = peer.accepted;
+                let next = peer.next;
                 lines.push(("peer", format!("{id}: accepted {accepted}, next {next}, {how}")));
             }
             lines.push(("read round", leader.reads.latest().to_string()));

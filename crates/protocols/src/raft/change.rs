@@ -141,7 +141,8 @@ impl Leader {
 impl Peers for Raft {
     /// True if the peer keeps up with the leader's log, and has the configuration in effect.
     fn is_caught_up(&self, id: NodeId) -> bool {
-        let (now, election) = (self.now, self.config.timing.election);
+        let now = self.now;
+        let election = self.config.timing.election;
         self.is_reachable(id)
             && self.peer(id).is_some_and(|peer| {
                 peer.pace.keeps_up(now, election) && peer.matched >= self.membership.current_index()
@@ -150,7 +151,8 @@ impl Peers for Raft {
 
     /// True if the peer answered within the last election timeout.
     fn is_reachable(&self, id: NodeId) -> bool {
-        let (now, election) = (self.now, self.config.timing.election);
+        let now = self.now;
+        let election = self.config.timing.election;
         id == self.config.id || self.peer(id).is_some_and(|peer| peer.answered && now < peer.heard + election)
     }
 }

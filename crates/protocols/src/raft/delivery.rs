@@ -9,7 +9,8 @@ impl Raft {
     #[inline]
     pub(super) fn deliver(&mut self, out: &mut Effects<Self>) {
         let bytes_max = self.config.limits.message_bytes_max;
-        let (ready, first_in_memory) = (self.log.ready(), self.log.first_in_memory());
+        let ready = self.log.ready();
+        let first_in_memory = self.log.first_in_memory();
         if !self.hard.uncertain
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
@@ -28,7 +29,8 @@ impl Raft {
             Record::HardState(_) | Record::Snapshot { .. } => None,
         });
         let entries = self.log.of_parts(from, parts);
-        let (found, retry) = (!entries.is_empty(), self.now + self.config.timing.heartbeat);
+        let found = !entries.is_empty();
+        let retry = self.now + self.config.timing.heartbeat;
         let to_deliver = self.delivery.read.on_answer(from, found, retry);
         let to_send = self.catch_up.on_answer(from, found, retry);
         if to_deliver {

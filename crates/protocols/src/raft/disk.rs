@@ -17,7 +17,8 @@ const LEADER_STALL_TIMEOUTS: u32 = 3;
 impl Raft {
     /// Appends entries to the log, in memory and on disk. A message to itself reports when they are durable.
     pub(super) fn append(&mut self, entries: Entries, out: &mut Effects<Self>) {
-        let (first, after_term) = (self.log.last().next(), self.log.last_epoch());
+        let first = self.log.last().next();
+        let after_term = self.log.last_epoch();
         self.log.append(entries.clone());
         for (index, entry) in (first.0..).map(Index).zip(entries.outline()) {
             if let Payload::Membership(bytes) = &entry.payload {

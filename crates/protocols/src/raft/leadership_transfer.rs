@@ -51,7 +51,8 @@ impl Raft {
             Err(why) => self.refuse(ticket, Refusal::Change(why), out),
             Ok(transferee) => {
                 let deadline = self.now + self.config.timing.election;
-                let (any, asked) = (to.is_none(), false);
+                let any = to.is_none();
+                let asked = false;
                 self.transfer = Some(LeadershipTransfer { ticket, transferee, any, asked, deadline });
                 self.void_lease();
                 self.maybe_hand_over(out);

@@ -523,7 +523,8 @@ impl Raft {
             self.delivery.delivered() <= self.log.committed() || self.hard.repairing,
             "only committed entries are delivered"
         );
-        let (now, before) = (self.hard, self.hard_recorded);
+        let now = self.hard;
+        let before = self.hard_recorded;
         assert!(now.term >= before.term, "the term never decreases");
         if let (Some(vote), Some(recorded)) = (now.voted_for, before.voted_for) {
             assert!(vote == recorded || now.term > before.term, "a server votes once in a term");

@@ -128,7 +128,9 @@ impl Wire for Record {
                 if kind == 3 && !(1..=7).contains(&flags) {
                     return Err(DecodeError::Invalid { what: "flags", value: u64::from(flags) });
                 }
-                let (joined, repairing, uncertain) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
+                let joined = flags & 1 != 0;
+                let repairing = flags & 2 != 0;
+                let uncertain = flags & 4 != 0;
                 Ok(Record::HardState(HardState { term, voted_for, joined, repairing, uncertain }))
             }
             kind @ (2 | 5) => {

@@ -138,7 +138,8 @@ impl Raft {
         let joined = self.hard.joined || !self.config.members.contains(&self.config.id);
         self.hard = HardState { joined: replay.hard.joined || joined, ..replay.hard };
         self.hard_recorded = replay.hard;
-        let (hard_is_certain, sound) = (replay.hard_is_certain, replay.sound);
+        let hard_is_certain = replay.hard_is_certain;
+        let sound = replay.sound;
         let mut verdict = if !sound || !hard_is_certain { Verdict::Uncertain } else { Verdict::Whole };
         let point = base.snapshot.clone().unwrap_or_default();
         let Some(configuration) = self.configuration_at(&point) else {
@@ -213,7 +214,8 @@ impl Raft {
 
     /// Continues after the last entry that the host's state machine has applied. That entry was committed.
     pub(super) fn resume_at(&mut self, applied: Index) {
-        let (base, last) = (self.log.base(), self.log.last());
+        let base = self.log.base();
+        let last = self.log.last();
         self.log.store_to(last);
         if self.hard.repairing {
             // The log is behind the state. If it came from a deposed leader, it even has other entries.

@@ -55,7 +55,8 @@ impl Raft {
     /// Starts a repair: drops the log and begins again after the host's state.
     pub(super) fn begin_repair(&mut self, out: &mut Effects<Self>) {
         self.hard.repairing = true;
-        let (index, term) = (self.log.base(), self.log.epoch_at(self.log.base()).unwrap_or_default());
+        let index = self.log.base();
+        let term = self.log.epoch_at(self.log.base()).unwrap_or_default();
         // Earlier records must not be taken for this log again.
         out.record(Record::Snapshot { index, term });
     }
@@ -83,7 +84,8 @@ impl Raft {
                 // The peer lost entries that it had acknowledged, and may now reject them.
                 peer.matched = Index::ZERO;
             }
-            let (term, last) = (self.hard.term, self.log.last());
+            let term = self.hard.term;
+            let last = self.log.last();
             // Early: if the leader crashes and loses some of these entries, the peer waits for more than
             // necessary.
             out.send_early(from, Message::LogEnd { nonce, term, last });
@@ -107,7 +109,8 @@ impl Raft {
             return;
         }
         let (term, matched) = self.repair.matched;
-        let (delivered, stored) = (self.delivery.delivered(), self.log.stored());
+        let delivered = self.delivery.delivered();
+        let stored = self.log.stored();
         if term == self.hard.term
             && self.repair.target.is_some_and(|(of, last)| of == term && last <= matched.min(stored))
             // The host may have applied entries that a later term committed. Only a leader with these entries

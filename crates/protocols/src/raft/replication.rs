@@ -97,7 +97,8 @@ impl Raft {
 
     #[inline(always)]
     fn send_pipelined(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
-        let (count, cost) = (entries.len() as u64, entries.cost());
+        let count = entries.len() as u64;
+        let cost = entries.cost();
         self.send_append(i, entries, true, out);
         if let State::Leader(leader) = &mut self.state {
             leader.progress[i].sent(count, cost);
@@ -149,7 +150,8 @@ impl Raft {
     /// sent it.
     #[inline(always)]
     fn maybe_push_commit(&mut self, i: usize, out: &mut Effects<Self>) {
-        let (peer, committed) = (&self.progress()[i], self.log.committed());
+        let peer = &self.progress()[i];
+        let committed = self.log.committed();
         if peer.sending == Sending::Pipeline
             && peer.commit_sent < committed
             && peer.matched >= committed
@@ -241,7 +243,9 @@ impl Raft {
             // The leader stepped down, because it committed a change that removes it.
             return;
         };
-        let (last, now, election) = (self.log.last(), self.now, self.config.timing.election);
+        let last = self.log.last();
+        let now = self.now;
+        let election = self.config.timing.election;
         let has_reads = leader.reads.confirming().is_some() || self.config.lease.is_some();
         // The commit may have removed the peer.
         if let Some(peer) = leader.progress.get_mut(i).filter(|peer| peer.id == from) {
@@ -305,7 +309,8 @@ impl Raft {
     /// Returns the largest value that a quorum has reached, given this server's own value and a function for
     /// the peers' values.
     pub(super) fn reached<T: Ord + Copy>(&self, own: T, of: impl Fn(&Progress) -> T) -> Option<T> {
-        let (id, peers) = (self.config.id, self.progress());
+        let id = self.config.id;
+        let peers = self.progress();
         self.membership.current().reached(move |member| match member == id {
             true => Some(own),
             false => peers.iter().find(|peer| peer.id == member).map(&of),
@@ -364,7 +369,9 @@ impl Raft {
             out.send_urgent(from, Message::AppendEntriesReply(busy));
         }
         self.commit_heard = self.commit_heard.max(append.commit);
-        let (round, commit, wants_reply) = (append.round, append.commit, append.reply);
+        let round = append.round;
+        let commit = append.commit;
+        let wants_reply = append.reply;
         let outcome = self.accept(append, out);
         self.note_repaired(
             from,

@@ -105,7 +105,8 @@ impl Raft {
 
     /// Handles the replacement of the host's state by one that covers the log up to `point`.
     pub(super) fn on_snapshot(&mut self, point: SnapshotPoint, out: &mut Effects<Self>) {
-        let (index, term) = (point.index, Term(point.epoch.0));
+        let index = point.index;
+        let term = Term(point.epoch.0);
         let configuration = self.configuration_at(&point);
         let delivered = self.delivery.delivered();
         let news = index > self.log.base() && (index >= delivered || self.hard.repairing);

@@ -108,7 +108,9 @@ impl ReplicatedLog for Raft {
                     Sending::Pipeline => "pipelining",
                     Sending::Snapshot => "offered a snapshot",
                 };
-                let (id, matched, next) = (peer.id, peer.matched, peer.next);
+                let id = peer.id;
+                let matched = peer.matched;
+                let next = peer.next;
                 lines.push(("peer", format!("{id}: matched {matched}, next {next}, {how}")));
             }
             lines.push(("round", leader.reads.latest().to_string()));

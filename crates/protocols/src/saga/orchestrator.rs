@@ -330,7 +330,8 @@ impl Change<'_> {
 
     fn go_forward(&mut self) {
         for step in 0..self.saga.steps.len() {
-            let (saga, progress) = (&*self.saga, &self.saga.steps[step]);
+            let saga = &*self.saga;
+            let progress = &self.saga.steps[step];
             let is_ready = saga.after[step].iter().all(|before| saga.is_done(*before));
             if progress.state != StepState::Pending || progress.paused.is_some() || !is_ready {
                 continue;
@@ -384,11 +385,14 @@ impl Change<'_> {
 /// Requests to services, and their answers.
 impl Change<'_> {
     fn send(&mut self, step: usize, floor: SagaId) {
-        let (saga, planned) = (self.id, &self.saga.plan.steps[step]);
-        let (name, given) = (planned.name.clone(), self.saga.given(step));
+        let saga = self.id;
+        let planned = &self.saga.plan.steps[step];
+        let name = planned.name.clone();
+        let given = self.saga.given(step);
         let message = match (&self.saga.steps[step].state, planned.compensation.clone()) {
             (StepState::Started, _) => {
-                let (work, is_final) = (planned.action.clone(), !self.saga.may_be_past_pivot());
+                let work = planned.action.clone();
+                let is_final = !self.saga.may_be_past_pivot();
                 Message::Act { floor, saga, step: name, work, given, is_final }
             }
             (_, work) => {
@@ -404,9 +408,12 @@ impl Change<'_> {
 
     /// Returns false for a duplicate answer, and for an answer to an action that is being compensated.
     fn on_answer(&mut self, step: usize, message: Message) -> bool {
-        let (saga, index, progress) = (self.id, step as u64, &self.saga.steps[step]);
+        let saga = self.id;
+        let index = step as u64;
+        let progress = &self.saga.steps[step];
         let is_undoing = matches!(progress.state, StepState::Undoing { .. });
-        let (is_acting, is_asked) = (progress.state == StepState::Started, progress.call != Call::Idle);
+        let is_acting = progress.state == StepState::Started;
+        let is_asked = progress.call != Call::Idle;
         match message {
             Message::Acted { output, .. } if is_acting => {
                 self.commit(Record::Done { saga, step: index, output })
@@ -446,7 +453,8 @@ impl Change<'_> {
         if !matches!(self.saga.steps[step].call, Call::Sent { .. }) {
             return;
         }
-        let (retry, is_pending) = (self.saga.plan.steps[step].retry, failure == Failure::Pending);
+        let retry = self.saga.plan.steps[step].retry;
+        let is_pending = failure == Failure::Pending;
         self.note_attempt(step, failure);
         let pause = retry.pause(self.saga.steps[step].attempts);
         self.saga.steps[step].call = match is_pending {
@@ -466,14 +474,16 @@ impl Change<'_> {
             || attempt.is_power_of_two()
             || is_change && attempt <= RECORDED_CHANGES
         {
-            let (step, attempt) = (step as u64, u64::from(attempt));
+            let step = step as u64;
+            let attempt = u64::from(attempt);
             self.out.record(Record::Attempted { saga: self.id, step, attempt, failure });
         }
     }
 
     fn on_timeout(&mut self) {
         for step in 0..self.saga.steps.len() {
-            let (now, call) = (self.now, self.saga.steps[step].call);
+            let now = self.now;
+            let call = self.saga.steps[step].call;
             if matches!(call, Call::Sent { until, .. } if until <= now) {
                 let timeout = self.saga.plan.steps[step].retry.timeout;
                 self.note_attempt(step, Failure::error(format!("no response within {timeout:?}")));
@@ -493,7 +503,8 @@ impl Change<'_> {
 
     /// Gives up an action if it can be compensated. It may have acted.
     fn on_deadline(&mut self, step: usize) {
-        let (planned, progress) = (&self.saga.plan.steps[step], &self.saga.steps[step]);
+        let planned = &self.saga.plan.steps[step];
+        let progress = &self.saga.steps[step];
         if progress.state != StepState::Started || planned.is_pivot || self.saga.may_be_past_pivot() {
             return self.commit(Record::Overdue { saga: self.id, step: step as u64 });
         }
@@ -507,7 +518,8 @@ impl Change<'_> {
 impl Change<'_> {
     fn on_intervention(&mut self, by: String, what: Intervention) -> Result<(), Refusal> {
         let step = self.check(&what)?;
-        let (saga, index) = (self.id, step as u64);
+        let saga = self.id;
+        let index = step as u64;
         self.commit(Record::Intervened { saga, by, what: what.clone() });
         match what {
             Intervention::Cancel => self.turn_back("it was cancelled".into()),

@@ -84,7 +84,8 @@ impl Retry {
     }
 
     fn is_in_range(&self) -> bool {
-        let (least, year) = (Duration::from_millis(1), Duration::from_secs(365 * 86_400));
+        let least = Duration::from_millis(1);
+        let year = Duration::from_secs(365 * 86_400);
         (least..=Duration::from_secs(600)).contains(&self.timeout)
             && [self.backoff, self.backoff_max, self.deadline]
                 .iter()
@@ -240,7 +241,8 @@ impl Plan {
 
     fn check_pivot(&self, after: &[Vec<usize>], order: &[usize]) -> Result<(), PlanError> {
         let mut pivots = (0..self.steps.len()).filter(|step| self.steps[*step].is_pivot);
-        let (pivot, second) = (pivots.next(), pivots.next());
+        let pivot = pivots.next();
+        let second = pivots.next();
         let name = |step: usize| self.steps[step].name.clone();
         if let (Some(first), Some(second)) = (pivot, second) {
             return Err(PlanError::TwoPivots(name(first), name(second)));

@@ -138,7 +138,8 @@ impl Saga {
     }
 
     pub(super) fn new(plan: &Plan) -> Result<Saga, PlanError> {
-        let (after, plan) = (plan.check()?, plan.unshared());
+        let after = plan.check()?;
+        let plan = plan.unshared();
         let progress = Progress {
             state: StepState::Pending,
             paused: None,
@@ -335,7 +336,8 @@ mod tests {
 
     #[test]
     fn a_saga_keeps_no_buffer_of_its_records() {
-        let (saga, buffer) = (SagaId(1), Bytes::from(vec![0; 8_192]));
+        let saga = SagaId(1);
+        let buffer = Bytes::from(vec![0; 8_192]);
         let part = || buffer.slice(..2);
         let plan = Plan { steps: vec![Step::new("debit", NodeId(1), part(), part())], label: part() };
         let kept =

@@ -93,7 +93,8 @@ impl Load {
 
 /// Returns the load that a step causes. The saga itself counts for the first step at each service.
 fn load_of(saga: &Saga, step: usize) -> Load {
-    let (planned, progress) = (&saga.plan.steps, &saga.steps[step]);
+    let planned = &saga.plan.steps;
+    let progress = &saga.steps[step];
     let is_first = planned[..step].iter().all(|earlier| earlier.service != planned[step].service);
     Load {
         sagas: usize::from(is_first),

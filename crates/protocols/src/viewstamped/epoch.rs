@@ -179,7 +179,8 @@ impl Viewstamped {
         for id in listeners.filter(|id| *id != self.config.id).collect::<Vec<_>>() {
             self.send_start_epoch(id, out);
         }
-        let (own, view) = (self.config.id, self.views.view);
+        let own = self.config.id;
+        let view = self.views.view;
         if self.may_campaign() {
             let view = self.epochs.current.next_view_of(own, view);
             self.start_view_change(view, Some(self.views.view), out);
@@ -311,7 +312,8 @@ impl Viewstamped {
         entries.truncate((self.log.committed().0 - after.0) as usize);
         let earlier = entries.iter().take_while(|entry| view_of(entry) < view).count();
         entries.truncate(earlier);
-        let (start, commit) = (self.views.begun, self.log.committed());
+        let start = self.views.begun;
+        let commit = self.log.committed();
         let state = NewState { view, start, commit, round: 0, suffix: self.suffix(after, entries) };
         // Early: all these entries are committed.
         out.send_early(from, Message::NewState(state));

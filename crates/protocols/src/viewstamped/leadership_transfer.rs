@@ -49,7 +49,8 @@ impl Viewstamped {
         let transferee = best.id;
         // This view comes before the primary's own next one, so a late request cannot break the lease there.
         let view = self.epochs.current.next_view_of(transferee, self.views.view);
-        let (any, deadline) = (to.is_none(), self.now + election);
+        let any = to.is_none();
+        let deadline = self.now + election;
         self.transfer = Some(LeadershipTransfer { ticket, transferee, any, deadline });
         self.void_lease();
         // Early: the view change is as safe as any other, whoever requested it.

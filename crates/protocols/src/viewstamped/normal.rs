@@ -94,9 +94,12 @@ impl Viewstamped {
     }
 
     fn send_prepare(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
-        let (after, cost) = (self.progress[i].next.previous(), entries.cost());
+        let after = self.progress[i].next.previous();
+        let cost = entries.cost();
         let suffix = self.suffix(after, entries);
-        let (view, commit, round) = (self.views.view, self.log.committed(), self.round());
+        let view = self.views.view;
+        let commit = self.log.committed();
+        let round = self.round();
         let peer = &mut self.progress[i];
         peer.sent(suffix.last(), cost);
         peer.commit_sent = commit;
@@ -122,7 +125,9 @@ impl Viewstamped {
     fn send_commit(&mut self, i: usize, reply: bool, out: &mut Effects<Self>) {
         let op = self.progress[i].next.previous();
         let op_view = self.log.epoch_at(op).expect("what was sent is in the log");
-        let (view, commit, round) = (self.views.view, self.log.committed(), self.round());
+        let view = self.views.view;
+        let commit = self.log.committed();
+        let round = self.round();
         self.progress[i].commit_sent = commit;
         // Early: it depends on what a quorum has stored and, like Prepare, on the view's only log.
         let message = Message::Commit { view, op, op_view, commit, round, reply };
@@ -172,7 +177,9 @@ impl Viewstamped {
             Status::Primary(primary) => primary.start,
             Status::Backup | Status::ViewChange => Index::ZERO,
         };
-        let (view, commit, round) = (self.views.view, self.log.committed(), self.round());
+        let view = self.views.view;
+        let commit = self.log.committed();
+        let round = self.round();
         NewState { view, start, commit, round, suffix: self.suffix(after, entries) }
     }
 
@@ -226,7 +233,8 @@ impl Viewstamped {
 
     /// Records a peer's answer in this view. Returns false if it answers a round that never began.
     pub(super) fn note_heard(&mut self, from: NodeId, round: u64) -> bool {
-        let (now, latest) = (self.now, self.round());
+        let now = self.now;
+        let latest = self.round();
         match self.progress.iter_mut().find(|peer| peer.id == from) {
             Some(peer) if round <= latest => {
                 peer.heard = now;
@@ -367,7 +375,8 @@ impl Viewstamped {
                 if reply && self.participation != Participation::Abstaining && !self.has_forgotten() {
                     // This whole log is a prefix of the primary's. Held: it acknowledges what this step and
                     // earlier ones have appended, and that this replica was normal in the view.
-                    let (view, op) = (self.views.view, self.log.last());
+                    let view = self.views.view;
+                    let op = self.log.last();
                     out.send(primary, Message::PrepareOk { view, op, round });
                 }
             }

@@ -321,7 +321,8 @@ impl Viewstamped {
         if let (true, Some(i)) = (self.is_primary(), self.peer(from)) {
             // The replica may have lost entries that an earlier incarnation acknowledged.
             self.progress[i].matched = Index::ZERO;
-            let (view, op) = (self.views.view, self.log.last());
+            let view = self.views.view;
+            let op = self.log.last();
             // Early: if the primary crashes and loses some of these entries, the replica waits for more than
             // necessary.
             out.send_early(from, Message::RecoveryResponse { view, nonce, op });

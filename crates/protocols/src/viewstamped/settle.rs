@@ -45,7 +45,8 @@ impl Viewstamped {
     /// Delivers committed entries that are durable on this replica.
     fn deliver(&mut self, out: &mut Effects<Self>) {
         let bytes_max = self.config.limits.message_bytes_max;
-        let (ready, first_in_memory) = (self.log.ready(), self.log.first_in_memory());
+        let ready = self.log.ready();
+        let first_in_memory = self.log.first_in_memory();
         if self.participation != Participation::Abstaining
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
@@ -63,7 +64,8 @@ impl Viewstamped {
             Record::Views(_) | Record::Restart { .. } => None,
         });
         let entries = self.log.of_parts(from, parts);
-        let (found, retry) = (!entries.is_empty(), self.now + self.config.timing.heartbeat);
+        let found = !entries.is_empty();
+        let retry = self.now + self.config.timing.heartbeat;
         let to_deliver = self.delivery.read.on_answer(from, found, retry);
         let to_send = self.catch_up.on_answer(from, found, retry);
         if to_deliver {
@@ -87,7 +89,8 @@ impl Viewstamped {
 
     /// Appends entries to the log, in memory and on disk. A message to itself reports when they are durable.
     pub(super) fn append(&mut self, entries: Entries, out: &mut Effects<Self>) {
-        let (first, after_view) = (self.log.last().next(), self.log.last_epoch());
+        let first = self.log.last().next();
+        let after_view = self.log.last_epoch();
         (first.0..).map(Index).zip(entries.outline()).for_each(|(op, entry)| self.epochs.note(op, entry));
         self.log.append(entries.clone());
         out.record(Record::Entries { first, after_view, entries });
@@ -96,7 +99,8 @@ impl Viewstamped {
 
     /// Sends itself a PrepareOk, which returns when everything so far is durable.
     pub(super) fn tell_self(&mut self, out: &mut Effects<Self>) {
-        let (view, op) = (self.views.last_normal, self.log.last());
+        let view = self.views.last_normal;
+        let op = self.log.last();
         self.send_to_self(Message::PrepareOk { view, op, round: self.truncations }, out);
     }
 

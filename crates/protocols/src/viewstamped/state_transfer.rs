@@ -98,7 +98,8 @@ impl Viewstamped {
         if self.is_normal() {
             return self.follow(suffix, commit, round, true, out);
         }
-        let (after, after_view) = (suffix.last(), suffix.last_view());
+        let after = suffix.last();
+        let after_view = suffix.last_view();
         let nothing = suffix.entries.is_empty();
         match self.take(suffix, out) {
             Taken::Matched(op) => {
@@ -239,7 +240,8 @@ impl Viewstamped {
 
     /// Handles the replacement of the host's state by one that covers more than the delivered log.
     pub(super) fn on_snapshot(&mut self, point: &SnapshotPoint, out: &mut Effects<Self>) {
-        let (op, view) = (point.index, ViewNumber(point.epoch.0));
+        let op = point.index;
+        let view = ViewNumber(point.epoch.0);
         if op <= self.delivery.delivered() || view > VIEW_MAX {
             self.ignored += 1;
             return;
@@ -355,7 +357,9 @@ impl Viewstamped {
 
     /// Offers a checkpoint if the log no longer has the next entry for the peer.
     pub(super) fn maybe_offer_checkpoint(&mut self, i: usize, out: &mut Effects<Self>) {
-        let (view, base, last) = (self.views.view, self.log.base(), self.log.last());
+        let view = self.views.view;
+        let base = self.log.base();
+        let last = self.log.last();
         let peer = &mut self.progress[i];
         if peer.next > base {
             return;

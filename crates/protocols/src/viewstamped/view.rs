@@ -106,7 +106,9 @@ impl ReplicatedLog for Viewstamped {
                     Sending::State => "owed state",
                     Sending::Pipeline => "pipelining",
                 };
-                let (id, matched, next) = (peer.id, peer.matched, peer.next);
+                let id = peer.id;
+                let matched = peer.matched;
+                let next = peer.next;
                 lines.push(("backup", format!("{id}: has {matched}, next {next}, {how}")));
             }
             lines.push(("round", primary.reads.latest().to_string()));

@@ -115,7 +115,8 @@ impl Replica {
         let differing: Vec<u64> =
             (0..LEAVES as u64).filter(|leaf| own[*leaf as usize] != theirs[*leaf as usize]).collect();
         let parts = self.parts(&differing);
-        let (count, root) = (parts.len() as u64, self.store.root());
+        let count = parts.len() as u64;
+        let root = self.store.root();
         let mut covered = self.store.covered().cloned().collect();
         for (part, objects) in (0..).zip(parts) {
             let answer = Answer {
@@ -135,7 +136,9 @@ impl Replica {
 
     /// Divides the objects in these leaves into parts of bounded size. A large object spans several.
     fn parts(&self, leaves: &[u64]) -> Vec<Objects> {
-        let (mut parts, mut part, mut bytes) = (Vec::new(), Objects::new(), 0);
+        let mut parts = Vec::new();
+        let mut part = Objects::new();
+        let mut bytes = 0;
         let mut encoded = Vec::new();
         for (name, object) in self.store.of_leaves(leaves) {
             for (dot, cell) in object {

@@ -260,7 +260,8 @@ impl Causal {
     /// dropped: this replica's reports do not contain them, so tombstones do not wait for them. If a member
     /// has applied one, it arrives again.
     fn show_early(&mut self, out: &mut Effects<Causal>) {
-        let (seen, removed) = (&self.replica.seen, &self.replica.roster.removed);
+        let seen = &self.replica.seen;
+        let removed = &self.replica.roster.removed;
         let len_before = self.early.len();
         self.early.retain(|dot, _| !seen.contains(*dot) && !removed.contains(&dot.origin.node));
         while let Some(dot) = self.early.values().find(|update| self.is_next(update)).map(|update| update.dot)

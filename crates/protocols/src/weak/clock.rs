@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn an_effect_is_later_than_its_cause_whatever_the_walls_say() {
-        let (mut ahead, mut behind) = (clock(1), clock(2));
+        let mut ahead = clock(1);
+        let mut behind = clock(2);
         let cause = ahead.tick(WallTime(1_000));
         behind.witness(cause);
         let effect = behind.tick(WallTime(10));

@@ -99,7 +99,8 @@ impl CausalContext {
         for (origin, runs) in &self.runs {
             for (from, to) in runs {
                 for (start, end) in other.of(*origin) {
-                    let (from, to) = (*from.max(start), *to.min(end));
+                    let from = *from.max(start);
+                    let to = *to.min(end);
                     if from <= to {
                         both.insert_run(*origin, from, to);
                     }
@@ -237,7 +238,8 @@ impl Wire for CausalContext {
 
     fn decode(input: &mut Reader) -> Result<CausalContext, DecodeError> {
         let run = |input: &mut Reader| {
-            let (from, more) = (input.varint("run")?, input.varint("length of a run")?);
+            let from = input.varint("run")?;
+            let more = input.varint("length of a run")?;
             let to = from.checked_add(more).filter(|to| from > 0 && *to < u64::MAX);
             to.map(|to| (from, to)).ok_or(DecodeError::Invalid { what: "run", value: from })
         };
@@ -266,7 +268,8 @@ mod tests {
         for seed in 0..300 {
             let mut rng = Rng::new(seed);
             let mut draw = || {
-                let (mut context, mut set) = (CausalContext::new(), BTreeSet::new());
+                let mut context = CausalContext::new();
+                let mut set = BTreeSet::new();
                 for _ in 0..rng.below(25) {
                     let dot = dot(1 + rng.below(2), 1 + rng.below(12));
                     context.insert(dot);
@@ -274,10 +277,12 @@ mod tests {
                 }
                 (context, set)
             };
-            let ((one, of_one), (other, of_other)) = (draw(), draw());
+            let (one, of_one) = draw();
+            let (other, of_other) = draw();
             let mut joined = one.clone();
             joined.join(&other);
-            let (union, meet) = (&of_one | &of_other, one.meet(&other));
+            let union = &of_one | &of_other;
+            let meet = one.meet(&other);
             for node in 1..3 {
                 for count in 1..14 {
                     let dot = dot(node, count);

@@ -280,7 +280,8 @@ impl Replica {
     /// Checks whether these writes can be accepted.
     pub(super) fn may_write(&self, writes: &[Write]) -> Result<(), Refusal> {
         self.may_update()?;
-        let (bytes, bytes_max) = (writes.iter().map(Write::len).sum(), self.config.limits.write_bytes_max);
+        let bytes = writes.iter().map(Write::len).sum();
+        let bytes_max = self.config.limits.write_bytes_max;
         let mut names = BTreeSet::new();
         match writes.iter().map(Write::name).find(|name| !names.insert(name.clone())) {
             Some(name) => Err(Refusal::Twice { name }),

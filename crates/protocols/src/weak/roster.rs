@@ -161,11 +161,13 @@ mod tests {
     #[test]
     fn a_removed_member_stays_removed_in_any_order_of_merges() {
         let founders = Roster::of([NodeId(1), NodeId(2)]);
-        let (mut with, mut without) = (founders.clone(), founders.clone());
+        let mut with = founders.clone();
+        let mut without = founders.clone();
         with.members.insert(NodeId(3));
         without.removed.insert(NodeId(2));
         without.members.remove(&NodeId(2));
-        let (mut one, mut other) = (with.clone(), without.clone());
+        let mut one = with.clone();
+        let mut other = without.clone();
         assert!(one.merge(&without) && other.merge(&with) && !other.merge(&founders));
         assert_eq!(one, other);
         assert_eq!(one.members, BTreeSet::from([NodeId(1), NodeId(3)]));

@@ -334,7 +334,8 @@ mod tests {
         let origin = Origin { node: NodeId(1), since: Incarnation(1) };
         let stamp = Stamp { wall: WallTime(0), logical: 0, origin };
         let cell = Cell { stamp, value: Value::Bytes { bytes: "v".into() } };
-        let (mut store, name) = (Store::default(), Name { kind: Kind::Siblings, key: "k".into() });
+        let mut store = Store::default();
+        let name = Name { kind: Kind::Siblings, key: "k".into() };
         (1..=100).for_each(|count| store.insert(&name, Dot { origin, count }, cell.clone()));
         (2..=100).for_each(|count| store.remove(&name, Dot { origin, count }));
         assert_eq!(store.memory_bytes(), CELL_BYTES + 2);

@@ -273,7 +273,9 @@ impl Describe for Message {
             Message::Digest { seen, .. } => format!("seen {seen}, asks for the rest"),
             Message::Pull { round, .. } => format!("round {}", *round as u32),
             Message::Part { answer: Answer { round, part, parts, leaves, objects, .. } } => {
-                let (part, objects, leaves) = (part + 1, objects.len(), leaves.len());
+                let part = part + 1;
+                let objects = objects.len();
+                let leaves = leaves.len();
                 format!(
                     "round {}, part {part} of {parts}, {objects} objects of {leaves} leaves",
                     *round as u32

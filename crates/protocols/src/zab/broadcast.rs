@@ -68,7 +68,8 @@ impl Zab {
 
     fn send_probe(&self, i: usize, out: &mut Effects<Self>) {
         let ServerState::Leading(Leader { epoch: Some(epoch), learners, .. }) = &self.state else { return };
-        let (epoch, learner) = (*epoch, &learners[i]);
+        let epoch = *epoch;
+        let learner = &learners[i];
         let message = match learner.sending {
             Sending::Probe { last, to } if last == to => Message::Diff { epoch, after: to },
             Sending::Probe { last, to } => Message::Trunc { epoch, last, to },
@@ -118,8 +119,10 @@ impl Zab {
     fn send_entries(&mut self, i: usize, entries: Entries, out: &mut Effects<Self>) {
         let ServerState::Leading(leader) = &mut self.state else { return };
         let Some(epoch) = leader.epoch else { return };
-        let (start, commit) = (leader.start, self.history.committed());
-        let (learner, cost) = (&mut leader.learners[i], entries.cost());
+        let start = leader.start;
+        let commit = self.history.committed();
+        let learner = &mut leader.learners[i];
+        let cost = entries.cost();
         let after = Zxid::at(learner.next.previous(), &self.history);
         let after = after.expect("a leader sends only what follows on its history's base");
         let message = if learner.next == start {
@@ -170,7 +173,8 @@ impl Zab {
     /// Sends a new commit index to a learner that has all committed entries, unless another message has
     /// already sent it.
     fn maybe_push_commit(&mut self, i: usize, out: &mut Effects<Self>) {
-        let (commit, last) = (self.history.committed(), self.history.last());
+        let commit = self.history.committed();
+        let last = self.history.last();
         let ServerState::Leading(leader) = &mut self.state else { return };
         let Some(epoch) = leader.epoch.filter(|_| leader.phase == Phase::Broadcast) else { return };
         let learner = &mut leader.learners[i];

@@ -47,7 +47,8 @@ impl Zab {
         out: &mut Effects<Self>,
     ) {
         let ServerState::Leading(leader) = &mut self.state else { return self.send_notification(from, out) };
-        let (phase, epoch) = (leader.phase, leader.epoch);
+        let phase = leader.phase;
+        let epoch = leader.epoch;
         let Some(learner) = leader.learner_mut(from) else { return self.send_notification(from, out) };
         learner.begin_session(observer, self.now);
         self.accepted_seen = self.accepted_seen.max(accepted);
@@ -368,7 +369,8 @@ impl Zab {
             && self.leader == Some(leader)
             && after.is_in(&self.history)
         {
-            let (epoch, last) = (self.epochs.accepted, Zxid::last_of(&self.history));
+            let epoch = self.epochs.accepted;
+            let last = Zxid::last_of(&self.history);
             out.send(leader, Message::HistoryPart { epoch, after, entries: entries.to_vec().into(), last });
         }
     }

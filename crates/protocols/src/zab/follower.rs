@@ -234,7 +234,8 @@ impl Zab {
     fn acknowledge(&self, out: &mut Effects<Self>) {
         assert!(self.agrees(), "only a part of the leader's history is acknowledged");
         if let Some(leader) = self.leader {
-            let (epoch, index) = (self.epochs.accepted, self.acknowledgeable());
+            let epoch = self.epochs.accepted;
+            let index = self.acknowledgeable();
             // Held: it acknowledges what this step and earlier ones have recorded.
             out.send(leader, Message::Ack { epoch, index });
         }
@@ -243,7 +244,8 @@ impl Zab {
     /// Asks the leader to continue from another position, because `wanted` is not in this history.
     fn complain(&self, wanted: Zxid, out: &mut Effects<Self>) {
         if let Some(leader) = self.leader {
-            let (epoch, last) = (self.epochs.accepted, Zxid::last_of(&self.history));
+            let epoch = self.epochs.accepted;
+            let last = Zxid::last_of(&self.history);
             let hint = wanted.floor_in(&self.history).min(last);
             out.send(leader, Message::Resync { epoch, last, hint });
         }

@@ -48,7 +48,8 @@ impl Zab {
     /// Delivers committed entries that are durable on this member.
     fn deliver(&mut self, out: &mut Effects<Self>) {
         let bytes_max = self.config.limits.message_bytes_max;
-        let (ready, first_in_memory) = (self.history.ready(), self.history.first_in_memory());
+        let ready = self.history.ready();
+        let first_in_memory = self.history.first_in_memory();
         if !self.epochs.uncertain
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
@@ -182,7 +183,8 @@ impl Zab {
             Record::Epochs(_) | Record::Truncated { .. } => None,
         });
         let entries = self.history.of_parts(from, parts);
-        let (found, retry) = (!entries.is_empty(), self.now + self.config.timing.heartbeat);
+        let found = !entries.is_empty();
+        let retry = self.now + self.config.timing.heartbeat;
         let to_deliver = self.delivery.read.on_answer(from, found, retry);
         let to_send = self.catch_up.on_answer(from, found, retry);
         if to_deliver {

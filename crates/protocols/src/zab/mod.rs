@@ -417,7 +417,8 @@ impl Zab {
     fn on_timeout(&mut self, out: &mut Effects<Self>) {
         self.check_disk(out);
         self.check_quorum(out);
-        let (repeats, waited) = (self.now >= self.repeat_at, self.now >= self.election_timer.deadline);
+        let repeats = self.now >= self.repeat_at;
+        let waited = self.now >= self.election_timer.deadline;
         match &self.state {
             ServerState::Leading(_) if repeats => {
                 self.send_pings(out);

@@ -73,7 +73,8 @@ impl Zab {
         let base = Zxid::base_of(&self.history);
         // True if the records so far contradict the snapshot, which had therefore replaced them.
         let mut replaced = false;
-        let (mut promises_known, mut history_known) = (true, true);
+        let mut promises_known = true;
+        let mut history_known = true;
         // Position at which the recorded history ends.
         let mut end = Index::ZERO;
         for record in records {
@@ -182,7 +183,8 @@ impl Zab {
 
     /// Continues after the last entry that the host's state machine has applied. That entry was committed.
     pub(super) fn resume_at(&mut self, applied: Index) {
-        let (base, last) = (self.history.base(), self.history.last());
+        let base = self.history.base();
+        let last = self.history.last();
         let committed = applied.clamp(base, last);
         self.history.store_to(last);
         self.history.commit_to(committed);

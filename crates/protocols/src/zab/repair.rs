@@ -75,7 +75,8 @@ impl Zab {
     /// Ends the repair when the disk holds the leader's history up to the required entry.
     pub(super) fn maybe_end_repair(&mut self, out: &mut Effects<Self>) {
         let epoch = self.epochs.accepted;
-        let (delivered, stored) = (self.delivery.delivered(), self.history.stored());
+        let delivered = self.delivery.delivered();
+        let stored = self.history.stored();
         let complete = |(of, last)| of == epoch && last <= stored;
         let follows = matches!(self.following(), Some(Phase::Synchronization | Phase::Broadcast));
         if self.epochs.repairing

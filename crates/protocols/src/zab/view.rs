@@ -190,7 +190,8 @@ impl Zab {
             ServerState::Looking => {
                 let mut votes = votes.clone();
                 votes.sort_unstable();
-                let (mut heard, mut answered) = (heard.clone(), answered.clone());
+                let mut heard = heard.clone();
+                let mut answered = answered.clone();
                 heard.sort_unstable();
                 answered.sort_unstable();
                 (votes, heard, answered, hopeful).hash(digest);

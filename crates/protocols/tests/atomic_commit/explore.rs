@@ -12,7 +12,8 @@ const STATES_MAX: usize = 40_000;
 fn transfers(what: &str, budget: Budget) -> Found {
     let mut world: World<TwoPhase> = World::new(2, Limits::default());
     world.run_txn(NodeId(10), &transfer("a", "b", 30));
-    let (mut committed, mut aborted) = (0, 0);
+    let mut committed = 0;
+    let mut aborted = 0;
     let remembers = |world: &World<TwoPhase>, digest: &mut _| world.oracle.fingerprint(digest);
     let found = explore(Kept::new(world), budget, STATES_MAX, remembers, |world| {
         committed += usize::from(world.oracle.commits == 2);

@@ -70,8 +70,11 @@ fn by_piece<P: Party>(world: &mut World<P>, asked: ByPiece) -> Option<Ticket> {
 impl Clients {
     /// Makes a random request.
     fn ask<P: Party>(&mut self, world: &mut World<P>, rng: &mut Rng) {
-        let (from, to) = (NodeId(1 + rng.below(self.banks)), NodeId(1 + rng.below(self.banks)));
-        let (from, to, amount) = (account(from), account(to), rng.below(80));
+        let from = NodeId(1 + rng.below(self.banks));
+        let to = NodeId(1 + rng.below(self.banks));
+        let from = account(from);
+        let to = account(to);
+        let amount = rng.below(80);
         match rng.below(10) {
             0..5 => _ = world.run_txn(COORDINATOR, &transfer(&from, &to, amount)),
             5..7 => _ = self.reads.insert(world.run_txn(COORDINATOR, &audit(self.banks))),

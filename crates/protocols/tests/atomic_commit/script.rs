@@ -85,7 +85,8 @@ impl<P: Party> Verbs for Runner<P> {
                 self.ask(name, node(id)?, |ticket| P::resolve(ticket, txn, decision))?;
             }
             ["forget", name, t, bank] => {
-                let (txn, bank) = (self.txn(t)?, node(bank)?);
+                let txn = self.txn(t)?;
+                let bank = node(bank)?;
                 self.ask(name, NodeId(10), |ticket| P::forget(ticket, txn, bank))?;
             }
             ["allow", "split"] => self.started()?.oracle.is_split_allowed = true,

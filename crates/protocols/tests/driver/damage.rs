@@ -7,7 +7,8 @@ use synod_protocols::{Rng, rng};
 /// `SYNOD_FUZZ_FACTOR` multiplies the count, for long runs, and `SYNOD_FUZZ_SEED` replaces the seed. If
 /// `decode` panics, its input is printed.
 pub(crate) fn decode_damaged(what: &str, samples: &[Vec<u8>], count: u64, mut decode: impl FnMut(&[u8])) {
-    let (factor, seed) = (setting("SYNOD_FUZZ_FACTOR"), setting("SYNOD_FUZZ_SEED"));
+    let factor = setting("SYNOD_FUZZ_FACTOR");
+    let seed = setting("SYNOD_FUZZ_SEED");
     for number in 0..count * factor {
         let mut random = Rng::new(rng::keyed(seed, samples.len() as u64, number));
         let mut input = samples[random.below(samples.len() as u64) as usize].clone();

@@ -38,7 +38,8 @@ impl<D: Driver> Kept<D> {
 
     /// Delivers all messages from one machine to another that `is_meant` accepts.
     pub fn deliver_all(&mut self, from: u64, to: u64, is_meant: fn(&Message<D>) -> bool) {
-        let (from, to) = (NodeId(from), NodeId(to));
+        let from = NodeId(from);
+        let to = NodeId(to);
         let all = self.sent.iter().filter(|((a, b, _), message)| (*a, *b) == (from, to) && is_meant(message));
         let all: Vec<_> = all.map(|(_, message)| message.clone()).collect();
         all.into_iter().for_each(|message| self.deliver(from, to, message));

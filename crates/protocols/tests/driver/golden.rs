@@ -213,7 +213,8 @@ pub fn every_script_holds(
     let files = std::fs::read_dir(folder).expect("the folder exists");
     let mut files: Vec<_> = files.map(|file| file.expect("readable").path()).collect();
     files.sort();
-    let (mut ran, mut failed) = (0, 0);
+    let mut ran = 0;
+    let mut failed = 0;
     for path in files {
         let name = path.file_stem().expect("a name").to_string_lossy();
         let text = std::fs::read_to_string(&path).expect("readable");
@@ -241,7 +242,8 @@ pub fn check(holds: bool, error: impl FnOnce() -> String) -> Outcome {
 
 /// Compares what was found with what the script expects.
 pub fn same(found: impl AsRef<str>, wanted: impl AsRef<str>) -> Outcome {
-    let (found, wanted) = (found.as_ref(), wanted.as_ref());
+    let found = found.as_ref();
+    let wanted = wanted.as_ref();
     check(found == wanted, || format!("found `{found}`"))
 }
 

@@ -24,12 +24,14 @@ fn setting(name: &str) -> Option<u64> {
 /// Runs a test for the seeds below `usual`. A failure prints the command that replays it. Returns false if
 /// the environment has selected fewer seeds.
 pub fn each_seed(usual: u64, mut test: impl FnMut(u64)) -> bool {
-    let (first, count) = (setting("SYNOD_SEED"), setting("SYNOD_SEEDS"));
+    let first = setting("SYNOD_SEED");
+    let count = setting("SYNOD_SEEDS");
     let count = count.unwrap_or(if first.is_some() { 1 } else { usual });
     let seeds = first.unwrap_or(0)..first.unwrap_or(0) + count;
     for seed in seeds {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| test(seed))) {
-            let (program, thread) = (env!("CARGO_CRATE_NAME"), std::thread::current());
+            let program = env!("CARGO_CRATE_NAME");
+            let thread = std::thread::current();
             let name = thread.name().unwrap_or_default();
             println!("replay: SYNOD_SEED={seed} cargo test --workspace --test {program} {name}");
             resume_unwind(panic);

@@ -101,7 +101,8 @@ fn digest<P: ReplicatedLog>(state: &State<P>) -> u64 {
 }
 
 fn actions<P: ReplicatedLog>(state: &State<P>) -> Vec<Action> {
-    let (cluster, left) = (&state.cluster, &state.left);
+    let cluster = &state.cluster;
+    let left = &state.left;
     let mut actions = Vec::new();
     for to in cluster.network.ids() {
         for from in cluster.network.ids() {

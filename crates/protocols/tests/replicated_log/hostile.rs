@@ -144,7 +144,8 @@ fn message(rng: &mut Rng, raft: &Raft) -> Message {
             9 => Message::FetchLog(FetchLog { index: index(rng), term: Term(number(rng, near)) }),
             10 | 11 => Message::FetchedLog(fetched(rng, raft, term).into()),
             3 => {
-                let (index, index_term) = (index(rng), Term(number(rng, near)));
+                let index = index(rng);
+                let index_term = Term(number(rng, near));
                 Message::InstallSnapshot(InstallSnapshot { term, index, index_term, round: number(rng, 2) })
             }
             4 => Message::TimeoutNow { term },

@@ -81,7 +81,8 @@ fn records() -> Vec<(Record, Vec<u8>)> {
     let older = Pvalue { ballot: ballot(4, 2), value: values()[1].clone() };
     let with_kept = vec![2, 8, 7, 2, 0xAC, 2, 1, 2, 1, 0, 4, 2, 3, 2, 1, 3, b's', b'e', b't'];
     let record = |values: Vec<Value>, kept| {
-        let (first, chosen) = (Index(8), Index(7));
+        let first = Index(8);
+        let chosen = Index(7);
         Record::Accepted { first, ballot: ballot(300, 1), values: values.into(), kept, chosen }
     };
     vec![
@@ -179,7 +180,8 @@ fn a_member_abstains_if_a_record_drops_chosen_values() {
 
 #[test]
 fn hostile_messages_do_no_harm() {
-    let (mut ignored, mut delivered) = (0, 0);
+    let mut ignored = 0;
+    let mut delivered = 0;
     for seed in 0..80 {
         let (more_ignored, more_delivered) = harass(seed);
         ignored += more_ignored;

@@ -102,7 +102,8 @@ pub fn drive<P: ReplicatedLog>(seed: u64, total: &mut Totals) {
 /// Returns the script's timing and leases, with random limits and priorities.
 fn settings(script: &Script, founders: u64, rng: &mut Rng) -> Settings {
     let limits = limits(rng);
-    let (heartbeat, election) = (script.heartbeat.0, script.election.0);
+    let heartbeat = script.heartbeat.0;
+    let election = script.election.0;
     let timing =
         Timing { heartbeat: Duration::from_nanos(heartbeat), election: Duration::from_nanos(election) };
     let lease = script.lease.map(|drift| Lease { drift_ppm: drift.0 });
@@ -138,7 +139,8 @@ fn act<P: ReplicatedLog>(
     total: &mut Totals,
 ) {
     answer_hosts(run);
-    let (id, other) = (run.any(), run.any());
+    let id = run.any();
+    let other = run.any();
     let leader = run.world().leader().unwrap_or(id);
     if run.rng.chance(workload.damage, 1_000) {
         let choice = run.rng.next();
@@ -175,7 +177,8 @@ fn act<P: ReplicatedLog>(
 
 /// Tells a member that it or a peer is busy. Safety must not depend on the truth of that.
 fn claim_long_step<P: ReplicatedLog>(run: &mut Run<'_, Cluster<P>>, after: Duration) {
-    let (id, peer) = (run.any(), run.any());
+    let id = run.any();
+    let peer = run.any();
     let request = if id == peer { LogRequest::Resumed { after } } else { LogRequest::PeerBusy { peer } };
     run.at(id, |cluster, _| cluster.tell(id, request));
 }

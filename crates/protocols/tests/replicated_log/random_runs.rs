@@ -76,7 +76,9 @@ fn campaign<P: ReplicatedLog>() {
 }
 
 fn scheduled<P: ReplicatedLog>() {
-    let (mut runs, mut elections, mut committed) = (0, 0, 0);
+    let mut runs = 0;
+    let mut elections = 0;
+    let mut committed = 0;
     let is_whole = each_seed(1_000, |seed| {
         let (leaders, last) = schedules::drive::<P>(seed);
         (runs, elections, committed) = (runs + 1, elections + leaders, committed + last.0);

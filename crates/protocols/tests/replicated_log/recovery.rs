@@ -111,7 +111,8 @@ fn every_crash<P: ReplicatedLog>() -> usize {
 
 /// As `every_crash`, but one record or the end of the log is lost as well. The member may abstain.
 fn every_loss<P: ReplicatedLog>() -> (usize, usize) {
-    let (mut recovered, mut abstaining) = (0, 0);
+    let mut recovered = 0;
+    let mut abstaining = 0;
     for cut_log in [false, true] {
         let mut full = scenario::<P>(false, cut_log, PHASES);
         full.node_mut(VICTIM).hold_answers = false;

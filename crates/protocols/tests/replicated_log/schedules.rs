@@ -189,7 +189,8 @@ impl<P: ReplicatedLog> Schedule<P> {
 
     /// Acts as a client, a host or the operator. Returns false if it did nothing.
     fn maybe_request(&mut self) -> bool {
-        let (id, other) = (self.any(), self.any());
+        let id = self.any();
+        let other = self.any();
         // Deposed leaders get requests too.
         let leads = |id: &NodeId| matches!(self.progress(*id).0, Some((Role::Leader, _)));
         let leader = Some(id).filter(leads).or(self.cluster.leader()).unwrap_or(id);
@@ -290,7 +291,8 @@ impl<P: ReplicatedLog> Schedule<P> {
     fn recover(&mut self) {
         self.step = u64::MAX;
         self.end_stalls();
-        let (cluster, election) = (&mut self.cluster, Settings::default().timing.election);
+        let cluster = &mut self.cluster;
+        let election = Settings::default().timing.election;
         for id in &self.ids {
             if !cluster.network.is_up(*id) {
                 cluster.start(*id);

@@ -90,7 +90,8 @@ impl<P: ReplicatedLog> Verbs for Runner<P> {
                 self.settings.drifts.insert(node(id)?, ppm);
             }
             ["join", id] => {
-                let (wanted, new) = (node(id)?, self.cluster().join());
+                let wanted = node(id)?;
+                let new = self.cluster().join();
                 check(wanted == new, || format!("the next free id is {new}"))?;
             }
             ["expect", rest @ ..] => return self.expect(rest),
@@ -181,7 +182,8 @@ impl<P: ReplicatedLog> Runner<P> {
                 cluster.compact(id, Index(index));
             }
             ["compact", _, index] => {
-                let (index, delivered) = (number(index)?, cluster.node(id).delivered.len() as u64);
+                let index = number(index)?;
+                let delivered = cluster.node(id).delivered.len() as u64;
                 check(index <= delivered, || format!("{id} has applied only {delivered}"))?;
                 cluster.compact(id, Index(index));
             }

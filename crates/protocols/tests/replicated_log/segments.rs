@@ -91,7 +91,9 @@ impl Segments {
         size: impl Fn(&R) -> usize,
     ) -> Vec<R> {
         let mut records = Vec::new();
-        let (mut bytes, mut previous, mut next) = (0, None, from);
+        let mut bytes = 0;
+        let mut previous = None;
+        let mut next = from;
         for (index, holder) in self.holders.range(from..=to.max(from)) {
             if *index != next {
                 break;

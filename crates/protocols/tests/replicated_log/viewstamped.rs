@@ -27,7 +27,9 @@ fn with_entries(head: &[u8]) -> Vec<u8> {
 
 fn messages() -> Vec<(Message, Vec<u8>)> {
     let view = ViewNumber(300);
-    let (op, op_view, commit) = (Index(10), ViewNumber(300), Index(6));
+    let op = Index(10);
+    let op_view = ViewNumber(300);
+    let commit = Index(6);
     let suffix = || Suffix { after: Index(7), after_view: ViewNumber(2), entries: entries() };
     let state = || NewState { view, start: Index(9), commit, round: 9, suffix: suffix() };
     let change = DoViewChange { view, last_normal: ViewNumber(4), op, op_view, commit, suffix: suffix() };
@@ -135,7 +137,8 @@ fn hostile(rng: &mut Rng, process: &Viewstamped) -> Message {
     if rng.chance(1, 50) {
         let known = ViewNumber(near).epoch_number();
         let view = ViewNumber::of(EpochNumber(known.0 + rng.below(8) / 7), 0);
-        let (op, op_view) = (Index(number(rng, status.last.0)), ViewNumber(near));
+        let op = Index(number(rng, status.last.0));
+        let op_view = ViewNumber(near);
         return match rng.below(4) {
             0 | 1 => Message::StartEpoch { view, op, op_view },
             2 => Message::EpochStarted { view },
@@ -176,7 +179,9 @@ fn hostile(rng: &mut Rng, process: &Viewstamped) -> Message {
             })
         }
         6 | 7 => {
-            let (start, commit, round) = (op(rng), op(rng), number(rng, 2));
+            let start = op(rng);
+            let commit = op(rng);
+            let round = number(rng, 2);
             let state = NewState { view, start, commit, round, suffix: suffix(rng) };
             if rng.chance(1, 2) { Message::StartView(state) } else { Message::NewState(state) }
         }

@@ -28,8 +28,11 @@ fn around_entries(head: &[u8], tail: &[u8]) -> Vec<u8> {
 }
 
 fn messages() -> Vec<(Message, Vec<u8>)> {
-    let (epoch, index, commit) = (Epoch(300), Index(10), Index(6));
-    let (after, last) = (zxid(2, 200), zxid(3, 9));
+    let epoch = Epoch(300);
+    let index = Index(10);
+    let commit = Index(6);
+    let after = zxid(2, 200);
+    let last = zxid(3, 9);
     let vote = Some(Vote { id: NodeId(2), epoch: Epoch(1), zxid: last });
     let notification = |state, vote| Message::Notification(Notification { round: 7, state, vote });
     let info = |accepted_from, observer| Message::FollowerInfo { accepted: epoch, accepted_from, observer };
@@ -73,8 +76,10 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
 
 fn records() -> Vec<(Record, Vec<u8>)> {
     let epochs = |accepted_from, joined| {
-        let (repairing, uncertain) = (false, false);
-        let (accepted, current) = (Epoch(300), Epoch(4));
+        let repairing = false;
+        let uncertain = false;
+        let accepted = Epoch(300);
+        let current = Epoch(4);
         Record::Epochs(Epochs { accepted, accepted_from, current, joined, repairing, uncertain })
     };
     let damaged = Epochs { repairing: true, uncertain: true, ..Epochs::default() };

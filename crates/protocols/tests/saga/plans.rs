@@ -61,7 +61,9 @@ fn round_trips<T: Wire + PartialEq + Debug>(values: impl IntoIterator<Item = T>)
 
 #[test]
 fn messages_and_records_round_trip() {
-    let (saga, floor, name) = (SagaId(300), SagaId(2), String::from("out"));
+    let saga = SagaId(300);
+    let floor = SagaId(2);
+    let name = String::from("out");
     let work = Bytes::from_static(b"w");
     let given = vec![Given { step: "x".into(), output: work.clone() }];
     let failure = Failure::Refused { status: 409, why: "no".into() };

@@ -66,7 +66,8 @@ fn plan(rng: &mut Rng, banks: u64) -> Plan {
     let has_pivot = rng.chance(1, 2);
     let mut steps: Vec<Step> = Vec::new();
     for pair in 0..pairs {
-        let (from, to) = (NodeId(1 + rng.below(banks)), NodeId(1 + rng.below(banks)));
+        let from = NodeId(1 + rng.below(banks));
+        let to = NodeId(1 + rng.below(banks));
         let out = format!("out{pair}");
         let own = |name: &str| Amount::Output { step: name.into() };
         let action = match rng.chance(1, 8) {

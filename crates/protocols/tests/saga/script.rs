@@ -88,11 +88,14 @@ impl Verbs for Runner {
                 self.ask(words[0], |ticket| intervention(ticket, saga, what))?;
             }
             ["answer", bank, name, step, status] => {
-                let (from, message) = (Self::node(bank)?, answer(self.saga(name)?, step, status)?);
+                let from = Self::node(bank)?;
+                let message = answer(self.saga(name)?, step, status)?;
                 self.started()?.step(ORCHESTRATOR, Input::Message { from, message });
             }
             ["report", bank, name, step, moved] => {
-                let (from, saga, output) = (Self::node(bank)?, self.saga(name)?, number(moved)?.to_bytes());
+                let from = Self::node(bank)?;
+                let saga = self.saga(name)?;
+                let output = number(moved)?.to_bytes();
                 let message = Message::Acted { saga, step: (*step).into(), output };
                 self.ask("report", |ticket| Request::Report { ticket, from, message })?;
             }
@@ -196,7 +199,8 @@ impl Runner {
 }
 
 fn answer(saga: SagaId, step: &str, status: &str) -> Result<Message, String> {
-    let (step, why) = (step.to_owned(), format!("status {status}"));
+    let step = step.to_owned();
+    let why = format!("status {status}");
     let failure = match status {
         "oversized" => {
             return Ok(Message::ActedWithoutOutput { saga, step, why, substitute: 0_u64.to_bytes() });

@@ -194,7 +194,8 @@ impl World {
     }
 
     fn check_traps(&self, id: NodeId) {
-        let (mut done, mut undone) = (BTreeSet::new(), BTreeSet::new());
+        let mut done = BTreeSet::new();
+        let mut undone = BTreeSet::new();
         for record in self.ledger(id) {
             match record {
                 ServiceRecord::Acted { saga, step, .. } => {

@@ -71,7 +71,8 @@ struct RequestRecord {
 pub fn drive<P: WeakReplica>(seed: u64, total: &mut Totals) {
     let mut rng = Rng::new(seed ^ 0x5EED);
     let founders = 2 + rng.below(2);
-    let (has_jumps, has_changes) = (rng.chance(1, 3), rng.chance(1, 2));
+    let has_jumps = rng.chance(1, 3);
+    let has_changes = rng.chance(1, 2);
     let mut world = World::<P>::new(founders, configure);
     if has_changes {
         world.add(NodeId(founders + 1), true);
@@ -80,7 +81,8 @@ pub fn drive<P: WeakReplica>(seed: u64, total: &mut Totals) {
     let script = faults(seed, founders + u64::from(has_changes), None);
     let mut run = Run::new(&script, world);
     let sessions = (0..SESSIONS).map(|id| (id, Session { name: format!("s{id}"), ..Session::default() }));
-    let (recorder, sessions) = (Recorder::new(Header::new("kv")), sessions.collect());
+    let recorder = Recorder::new(Header::new("kv"));
+    let sessions = sessions.collect();
     let mut clients = Clients { recorder, sessions, moment: 0, values: 0, added: (0, 0) };
     let mut changes = 0;
     while run.tick(Duration::from_millis(20)) {
@@ -121,7 +123,9 @@ impl Clients {
         let key = |prefix: &str, of: u64, rng: &mut Rng| Bytes::from(format!("{prefix}{}", rng.below(of)));
         let judged = key("k", 3, rng);
         let judged_text = String::from_utf8_lossy(&judged).into_owned();
-        let (mut units, mut call, mut names) = (0, None, Vec::new());
+        let mut units = 0;
+        let mut call = None;
+        let mut names = Vec::new();
         let write = match rng.below(20) {
             0..6 => {
                 call = Some(Call::put(&judged_text, text.as_str()));
@@ -243,7 +247,8 @@ impl Clients {
         }
         if !has_changed && let Some(id) = members.first() {
             let Some(Content::Sum(sum)) = world.content(*id, Kind::Counter, "c") else { panic!("a sum") };
-            let (least, most) = (self.added.0, self.added.0 + self.added.1);
+            let least = self.added.0;
+            let most = self.added.0 + self.added.1;
             assert!((least..=most).contains(&sum), "the counter is {sum}, and not from {least} to {most}");
         }
         check::<P>(&history.finish());

@@ -21,7 +21,8 @@ fn runs<P: WeakReplica>() {
 fn lose_synced_updates<P: WeakReplica>() {
     let mut world: World<P> = World::new(3, |_| {});
     let write = |world: &mut World<P>, id: u64, key: &str, value: &str| {
-        let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));
+        let key = Bytes::copy_from_slice(key.as_bytes());
+        let value = Bytes::copy_from_slice(value.as_bytes());
         let writes = vec![Write::Put { key, value }];
         world.ask(NodeId(id), |ticket| Request::Write { ticket, token: None, writes });
     };

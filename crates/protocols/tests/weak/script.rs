@@ -79,7 +79,8 @@ impl<P: WeakReplica> Verbs for Runner<P> {
     }
 
     fn command(&mut self, words: &[&str]) -> Outcome {
-        let (world, node) = (&mut self.world, Self::node);
+        let world = &mut self.world;
+        let node = Self::node;
         match words {
             ["start", level, members] => {
                 check(*level == P::NAME, || "one level in a script".into())?;
@@ -308,7 +309,8 @@ fn writes(mut words: &[&str], siblings: &[super::subject::Dot]) -> Result<Vec<Wr
                 (Write::Remove { key: bytes(key), element: bytes(element) }, rest)
             }
             ["replace", key, value, rest @ ..] => {
-                let (key, value) = (bytes(key), Some(bytes(value)));
+                let key = bytes(key);
+                let value = Some(bytes(value));
                 (Write::Replace { key, siblings: siblings.to_vec(), value }, rest)
             }
             [] | ["nothing"] => return Ok(writes),

@@ -41,7 +41,9 @@ where
     pub(crate) fn new(protocol: LogProtocol, mut storage: impl FnMut() -> (D, S), watch: W) -> Self {
         let members: Vec<_> = (1..=3).map(NodeId).collect();
         let now = Time::from_millis(1);
-        let (mut nodes, mut disks, mut inboxes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut disks = Vec::new();
+        let mut inboxes = Vec::new();
         for id in &members {
             let (mut disk, machine) = storage();
             let node = Replica::start(

@@ -171,8 +171,8 @@ mod tests {
 
     #[test]
     fn large_responses_expire_older_ids_but_not_the_newest() {
-        let (mut responses, large) =
-            (Responses::default(), Bytes::from(vec![0; RESPONSE_BYTES_REMEMBERED_MAX + 1]));
+        let mut responses = Responses::default();
+        let large = Bytes::from(vec![0; RESPONSE_BYTES_REMEMBERED_MAX + 1]);
         responses.insert(Index(5), id(4, 1), "small".into());
         responses.insert(Index(6), id(4, 2), large.clone());
         assert!(responses.look_up(Index(7), id(4, 2)) == Lookup::Found(large));

@@ -31,7 +31,8 @@ fn founder(name: &str, with: u64) -> Applicant {
 
 fn charter() -> Charter {
     let founders = (1..).zip(NAMES).map(|(id, name)| (NodeId(id), record(name, Admission::Key(key(id)))));
-    let (name, protocol) = ("c".to_owned(), "raft".to_owned());
+    let name = "c".to_owned();
+    let protocol = "raft".to_owned();
     Charter { cluster: ClusterId(9), name, protocol, founders: founders.collect() }
 }
 
@@ -247,13 +248,16 @@ impl World {
 #[test]
 fn two_clusters_never_both_have_a_majority() {
     let one = std::env::var("SYNOD_SEED").ok().and_then(|seed| seed.parse().ok());
-    let (mut founded, mut twice, mut refused) = (0, 0, 0);
+    let mut founded = 0;
+    let mut twice = 0;
+    let mut refused = 0;
     for seed in one.map_or(0..3000, |seed| seed..seed + 1) {
         let machines = NAMES.map(|_| Machine::default()).into();
         let mut world =
             World { rng: Rng::new(seed), machines, late: Vec::new(), keys: 0, established: LiteMap::new() };
         for _ in 0..400 {
-            let (i, j) = (world.rng.below(3) as usize, world.rng.below(3) as usize);
+            let i = world.rng.below(3) as usize;
+            let j = world.rng.below(3) as usize;
             match world.rng.below(40) {
                 // A disk is lost. This is rare, so that clusters are founded in between.
                 0 => world.machines[i] = Machine::default(),

@@ -221,7 +221,8 @@ impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         for word in 0..self.head.len() {
-            let (own, others) = (self.head[word], other.head[word]);
+            let own = self.head[word];
+            let others = other.head[word];
             if own != others {
                 return own.cmp(&others);
             }

@@ -86,7 +86,8 @@ pub fn read_part<M: StateMap>(
 ) -> Result<Part, M::Error> {
     let mut bytes = Vec::new();
     let mut last: Option<Bytes> = None;
-    let (mut more, mut removed) = (false, 0);
+    let mut more = false;
+    let mut removed = 0;
     let mut visit = |key: &Bytes, value: Option<&Bytes>| {
         if is_omitted(key) {
             return ControlFlow::Continue(());

@@ -36,9 +36,13 @@ impl FrozenMap {
 
     /// Same as [`FrozenMap::digest`], without the keys that begin with one of `omitted`.
     pub fn digest_without(&self, from: &[u8], to: &[u8], omitted: Vec<Bytes>) -> DigestTask<ModelError> {
-        let (map, mut from, to, mut hasher) = (self.clone(), from.to_vec(), to.to_vec(), SipHasher13::new());
+        let map = self.clone();
+        let mut from = from.to_vec();
+        let to = to.to_vec();
+        let mut hasher = SipHasher13::new();
         Box::new(move || {
-            let (mut entries, mut next) = (0, None);
+            let mut entries = 0;
+            let mut next = None;
             let mut visit = |key: &Bytes, value: Option<&Bytes>| {
                 if entries >= DIGEST_STEP_ENTRIES {
                     next = Some(key.to_vec());

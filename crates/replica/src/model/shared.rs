@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn collected_commits_do_not_reach_the_engine() {
         let map = SharedMap::new(AnyMap::new(MemoryState::default()));
-        let (mut one, mut other) = (map.restrict(b'a'..=b'a'), map.restrict(b'b'..=b'c'));
+        let mut one = map.restrict(b'a'..=b'a');
+        let mut other = map.restrict(b'b'..=b'c');
         let writes = map.collect(|| one.commit(put("a1")).and_then(|()| other.commit(put("c1"))));
         assert_eq!((writes.map(|writes| writes.len()), map.get(b"a1")), (Ok(2), Ok(None)));
         one.commit(put("a1")).expect("memory does not fail");

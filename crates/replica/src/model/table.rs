@@ -85,7 +85,8 @@ impl Table {
         from: &[u8],
         visit: &mut dyn FnMut(Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), ModelError> {
-        let (from, to) = (self.map_key(PAIRS, from.max(prefix)), end_of_prefix(&self.map_key(PAIRS, prefix)));
+        let from = self.map_key(PAIRS, from.max(prefix));
+        let to = end_of_prefix(&self.map_key(PAIRS, prefix));
         let mut visit = |key: &Bytes, value: &Bytes| visit(key.slice(HEAD_BYTES..), value);
         self.map.scan(&from, Some(&to), &mut visit).map_err(ModelError::Map)
     }
@@ -163,7 +164,8 @@ impl Table {
 
     /// Removes about `entries` pairs. Removed ones count too, because a storage engine still passes them.
     fn discard_from(&mut self, prefix: Bytes, first: &[u8], mut entries: usize) -> Result<(), ModelError> {
-        let (mut keys, mut next) = (Vec::new(), None);
+        let mut keys = Vec::new();
+        let mut next = None;
         let mut visit = |key: &Bytes, value: Option<&Bytes>| {
             if entries == 0 {
                 next = Some(key.clone());
@@ -184,7 +186,8 @@ impl Table {
     }
 
     fn load_discarded(&mut self) -> Result<(), ModelError> {
-        let (from, mut discarded) = (self.map_key(DISCARDED, b""), BTreeMap::new());
+        let from = self.map_key(DISCARDED, b"");
+        let mut discarded = BTreeMap::new();
         let mut visit = |key: &Bytes, first: &Bytes| {
             discarded.insert(key.slice(HEAD_BYTES..), first.clone());
             ControlFlow::Continue(())

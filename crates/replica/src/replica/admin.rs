@@ -98,7 +98,8 @@ impl<S: StateMachine> Replica<S> {
                 if !self.links.contains(&leader) {
                     return fail(ticket, ClientError::NoLeader, out);
                 }
-                let (incarnation, number) = (self.start.incarnation, ticket.0);
+                let incarnation = self.start.incarnation;
+                let number = ticket.0;
                 out.send(leader, PeerMessage::Change { incarnation, number, change });
                 self.clients
                     .changes
@@ -138,8 +139,8 @@ impl<S: StateMachine> Replica<S> {
         let timeout = self.config.limits.request_timeout;
         // A member that has forwarded the change waits as long, but since an earlier time. It would report a
         // later refusal as an unknown outcome.
-        let (deadline, retry_until) =
-            (now + timeout, now + self.clients.changes.retry_for.min(timeout / 4 * 3));
+        let deadline = now + timeout;
+        let retry_until = now + self.clients.changes.retry_for.min(timeout / 4 * 3);
         self.put_change(now, PendingChange { asker, change, deadline, put: now, retry_until, chosen }, out);
     }
 

@@ -126,7 +126,8 @@ impl<S: StateMachine> Replica<S> {
 
     fn apply_command(&mut self, now: Time, envelope: Bytes, out: &mut Outbox<S>) -> Result<(), S::Error> {
         // Members propose nothing else but envelopes. All members skip anything else.
-        let (index, time) = (self.state.metadata.applied, dedup::stamped(&envelope));
+        let index = self.state.metadata.applied;
+        let time = dedup::stamped(&envelope);
         let Ok((sender, command)) = dedup::open(envelope) else { return Ok(()) };
         if self.state.metadata.dedup.admit(sender) != Verdict::Apply {
             return Ok(());

@@ -106,7 +106,8 @@ impl<S: StateMachine> Replica<S> {
         entry: ComparisonEntry,
         out: &mut Outbox<S>,
     ) -> Result<(), S::Error> {
-        let (index, was_corrupt) = (self.applied(), self.comparison().is_corrupt);
+        let index = self.applied();
+        let was_corrupt = self.comparison().is_corrupt;
         self.state.metadata.comparison.apply(index, entry);
         if self.comparison().index == index && !self.is_quarantined() {
             self.digests = Digests::new(now);

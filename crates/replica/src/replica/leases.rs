@@ -95,7 +95,8 @@ impl Counter {
         has_renewed: bool,
     ) -> Option<Bytes> {
         let known = owner.leases();
-        let (changed, is_unfinished) = (known.take_changed(), known.take_unfinished());
+        let changed = known.take_changed();
+        let is_unfinished = known.take_unfinished();
         if known.term() == term {
             self.begin_at = None;
             if let Some(expiry) = &mut self.expiry {
@@ -171,8 +172,8 @@ impl LeaseState {
     /// Gives clients time to renew their leases after a long step that took `after`, as an election would.
     pub(super) fn on_resumed(&mut self, now: Time, after: Duration, election: Duration) {
         if after >= election / 2 {
-            let (until, limit) =
-                (now + election * GRACE_ELECTIONS, now + election * SUSPENSION_ELECTIONS_MAX);
+            let until = now + election * GRACE_ELECTIONS;
+            let limit = now + election * SUSPENSION_ELECTIONS_MAX;
             self.expiries().for_each(|expiry| expiry.suspend(until, limit));
         }
     }
@@ -274,12 +275,14 @@ impl<S: StateMachine> Replica<S> {
 
     /// Forgets everything about an earlier term, except for what a transferee needs.
     fn follow_terms(&mut self, now: Time, status: &LogStatus) {
-        let (epoch, incarnation) = (status.epoch.0, self.start.incarnation.0);
+        let epoch = status.epoch.0;
+        let incarnation = self.start.incarnation.0;
         let leads = (status.role == Role::Leader).then_some(LeaseTerm { epoch, incarnation });
         if self.leases.leads == leads {
             return;
         }
-        let (is_trusted, leases) = (self.is_state_trusted(), &mut self.leases);
+        let is_trusted = self.is_state_trusted();
+        let leases = &mut self.leases;
         leases.handovers.discard_unsent();
         if let Some(ended) = leases.leads.filter(|_| is_trusted) {
             self.state.machine.lease_owners(&mut |owner| {
@@ -353,7 +356,8 @@ impl<S: StateMachine> Replica<S> {
                 self.clients.outgoing.push(OWN_COMMANDS, begin, now + retry);
             }
             if let Counter { expiry: Some(expiry), predecessor: Some(predecessor), .. } = counter {
-                let (model, grace) = ((owner.model(), &*owner.leases()), self.config.timing.election);
+                let model = (owner.model(), &*owner.leases());
+                let grace = self.config.timing.election;
                 self.leases.handovers.inherit(now, *predecessor, model, expiry, grace);
             }
         });

@@ -132,7 +132,8 @@ impl<S: StateMachine> Replica<S> {
             return self.try_next_source(now);
         }
         (assembly.unanswered, assembly.due_at) = (assembly.unanswered + 1, retry_at);
-        let (source, from) = (assembly.source, assembly.cursor.clone());
+        let source = assembly.source;
+        let from = assembly.cursor.clone();
         if source == self.config.id {
             let answer = self.read_range(index, &from);
             self.on_range_reply(now, source, RangeReply { index, from, answer }, out);
@@ -142,7 +143,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     pub(super) fn on_range_reply(&mut self, now: Time, peer: NodeId, reply: RangeReply, out: &mut Outbox<S>) {
-        let (own, heartbeat) = (self.config.id, self.config.timing.heartbeat);
+        let own = self.config.id;
+        let heartbeat = self.config.timing.heartbeat;
         let Some((assembly, index)) = self.assembly() else { return };
         let is_awaited = (peer, reply.index, &reply.from) == (assembly.source, index, &assembly.cursor);
         if !is_awaited || assembly.unanswered == 0 {
@@ -231,7 +233,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Begins to seek `target` if that is needed and possible. Returns true if the peer should wait.
     fn maybe_seek(&mut self, now: Time, target: Index, out: &mut Outbox<S>) -> bool {
-        let (applied, received, timeout) = (self.applied(), self.state.received, self.clients.resend_after);
+        let applied = self.applied();
+        let received = self.state.received;
+        let timeout = self.clients.resend_after;
         let Some(remains) = self.remains() else { return false };
         if remains.view_at(target).is_some() || target > received {
             return false;

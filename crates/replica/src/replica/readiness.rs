@@ -68,7 +68,8 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// A member that has caught up stays ready while it follows the same leader, however far it falls behind.
     pub fn readiness(&self) -> Readiness {
-        let (status, applied) = (self.log_status, self.state.metadata.applied);
+        let status = self.log_status;
+        let applied = self.state.metadata.applied;
         if self.abstains() {
             Readiness::Abstaining
         } else if self.suspension.as_ref().is_some_and(|suspension| suspension.is_blocked()) {

@@ -354,7 +354,8 @@ impl<S: StateMachine> Replica<S> {
         source: RepairSource,
         out: &mut Outbox<S>,
     ) {
-        let (after, mut log_start) = (metadata.applied, self.state.log_start.clone());
+        let after = metadata.applied;
+        let mut log_start = self.state.log_start.clone();
         log_start.replaced = match source {
             RepairSource::Peer(_) => after,
             RepairSource::Log => self.state.received,

@@ -345,7 +345,8 @@ impl<S: StateMachine> Replica<S> {
     }
 
     pub(super) fn expire(&mut self, now: Time, leader: Option<NodeId>, out: &mut Outbox<S>) {
-        let (own, links) = (self.config.id, &self.links);
+        let own = self.config.id;
+        let links = &self.links;
         let is_reachable = || leader.is_some_and(|leader| leader == own || links.contains(&leader));
         self.clients.outgoing.expire(now, |expired| match expired {
             Expired::Unknown(ticket) => fail(ticket, ClientError::Timeout, out),
@@ -492,7 +493,9 @@ impl<S: StateMachine> Replica<S> {
             return;
         }
         while let Some(batch) = self.clients.outgoing.next_batch() {
-            let (incarnation, first, commands) = (self.start.incarnation, batch.first, batch.envelopes);
+            let incarnation = self.start.incarnation;
+            let first = batch.first;
+            let commands = batch.envelopes;
             out.send(leader, PeerMessage::Forward { incarnation, first, commands });
         }
     }

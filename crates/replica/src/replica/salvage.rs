@@ -61,8 +61,10 @@ pub fn salvage<S: StateMachine>(
 ) -> Result<Salvaged<S>, StartError> {
     // All entries must be in memory.
     config.log.tail_bytes_max = usize::MAX;
-    let (id, founders) = (config.id, config.members.clone());
-    let (now, mut out) = (Time(1), Outbox::default());
+    let id = config.id;
+    let founders = config.members.clone();
+    let now = Time(1);
+    let mut out = Outbox::default();
     let mut replica = Replica::start_for(Purpose::Salvage, protocol, config, disk, machine, now, &mut out)?;
     let committed = replica.log_status.committed.max(replica.state.metadata.applied);
     if replica.log.damaged {
@@ -75,7 +77,8 @@ pub fn salvage<S: StateMachine>(
             &mut out,
         );
     }
-    let (mut losses, mut failure) = (Vec::new(), None);
+    let mut losses = Vec::new();
+    let mut failure = None;
     for notice in out.notices {
         match notice {
             Notice::Damaged(what) => losses.push(what),

@@ -433,7 +433,8 @@ impl<S: StateMachine> Replica<S> {
         }
         let fetch = self.snapshots.fetch.take().expect("a fetch ends with its last part");
         let (_, metadata) = fetch.begun.expect("it has begun");
-        let (point, source) = (metadata.point(), RepairSource::Peer(fetch.from));
+        let point = metadata.point();
+        let source = RepairSource::Peer(fetch.from);
         // A log under repair needs the snapshot even if the state is the same.
         if point.index < self.state.delivered
             || point.index <= self.state.delivered.min(self.log_status.committed)
@@ -445,7 +446,8 @@ impl<S: StateMachine> Replica<S> {
             };
         }
         assert!(point.index >= self.state.metadata.applied, "a snapshot does not turn the state back");
-        let (base, index) = (Some(point.clone()), point.index);
+        let base = Some(point.clone());
+        let index = point.index;
         let log_start = LogStart { base, installed: index, replaced: index, ..self.state.log_start };
         if !self.replace_state(metadata, log_start, out) {
             return;

@@ -126,7 +126,8 @@ impl<S: StateMachine> Replica<S> {
     /// Applies the committed entries before the last loss, as far as they continue the state.
     fn apply_fragments(&mut self, now: Time, out: &mut Outbox<S>) {
         for at in 0.. {
-            let (applied, is_usable) = (self.applied(), !self.stopped && !self.is_quarantined());
+            let applied = self.applied();
+            let is_usable = !self.stopped && !self.is_quarantined();
             let is_due = |suspension: &&Suspension| is_usable && suspension.applied != Some(applied);
             let Some(Suspension { fragments, .. }) = self.suspension.as_deref().filter(is_due) else {
                 return;
@@ -189,11 +190,13 @@ impl<S: StateMachine> Replica<S> {
             self.state.log_start_encoded = self.state.log_start.encode();
         }
         self.log.committed = if is_covered { committed } else { Index::ZERO };
-        let (config, start) = (log_config(&self.config), &self.state.log_start);
+        let config = log_config(&self.config);
+        let start = &self.state.log_start;
         let applied = self.applied().max(self.log.committed);
         let base = LogBase { applied, snapshot: start.base.clone(), installed: start.installed };
         self.recorder = self.config.record.then(|| {
-            let (protocol, kind) = (self.protocol.name().into(), RecoveryKind::Damaged);
+            let protocol = self.protocol.name().into();
+            let kind = RecoveryKind::Damaged;
             let header = Header { protocol, config: config.clone(), base: base.clone(), kind, now };
             let mut recorder = Recorder::new(&header);
             if !is_covered {

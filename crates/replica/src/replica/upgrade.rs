@@ -12,7 +12,8 @@ impl<S: StateMachine> Replica<S> {
     /// counts once it was connected since this replica started. The proposal is repeated until it is applied,
     /// which does no harm.
     pub(super) fn raise_version(&mut self, now: Time, out: &mut Outbox<S>) {
-        let (newest, current) = (self.config.limits.versions.newest, self.state.metadata.version);
+        let newest = self.config.limits.versions.newest;
+        let current = self.state.metadata.version;
         if newest <= current || self.proposals.raise_again_at > now {
             return;
         }

@@ -49,7 +49,8 @@ fn a_put_takes_as_many_instructions_as_it_did() {
     let mut record = Record::new(&["instructions"]);
     for outstanding in OUTSTANDING {
         // The difference between two runs has no part of the start.
-        let (few, many) = (640, 2_560);
+        let few = 640;
+        let many = 2_560;
         let more = instructions(outstanding, many) - instructions(outstanding, few);
         record.add(format!("raft {outstanding}"), vec![more as f64 / (many - few) as f64]);
     }

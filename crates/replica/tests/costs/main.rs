@@ -81,7 +81,8 @@ fn measure(protocol: &str, outstanding: u64, puts: u64) -> Vec<f64> {
         cluster.serve(leader, batch);
     }
     let measured = batches(WARMING, WARMING + puts);
-    let (steps, before) = (cluster.steps(), counters.all());
+    let steps = cluster.steps();
+    let before = counters.all();
     let allocated = allocation_counter::measure(|| {
         for batch in measured {
             cluster.serve(leader, batch);

@@ -55,7 +55,8 @@ impl Record {
 
 /// Returns a line for each figure of `now` that differs from `last` by more than the tolerance.
 fn differences(last: &str, now: &str, tolerance: f64) -> Vec<String> {
-    let (mut last, mut now) = (last.lines(), now.lines());
+    let mut last = last.lines();
+    let mut now = now.lines();
     let columns = now.next().unwrap_or_default();
     if last.next() != Some(columns) || last.clone().count() != now.clone().count() {
         return vec!["the file has other columns or rows".to_owned()];

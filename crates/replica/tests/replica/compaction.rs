@@ -202,7 +202,8 @@ fn the_log_keeps_the_entries_of_the_slowest_peer_that_catches_up() {
     // the others stay until the state is durable.
     (0..220).for_each(|_| _ = put(&mut host, 0));
     for round in 0..600 {
-        let (slow, fast) = (20 + round * 5 / 4, 220 + round);
+        let slow = 20 + round * 5 / 4;
+        let fast = 220 + round;
         assert!(put_with_peers_at(&mut host, &[fast, slow]) < slow, "round {round}");
     }
     assert!(host.script().base.index.0 > 400, "entries that both peers have are removed");

@@ -315,7 +315,8 @@ fn records_of_an_interrupted_write_never_reappear() {
 /// After a failed sync, the page cache may have zeros where the disk still has the records.
 #[test]
 fn records_of_an_interrupted_write_do_not_reappear_after_a_failed_recovery() {
-    let (segment, end) = (SegmentId(1), config().limits.segment_bytes - 1);
+    let segment = SegmentId(1);
+    let end = config().limits.segment_bytes - 1;
     for image in interrupted_starts() {
         // With `has_tail`, the write ends with a byte that is only in the page cache.
         for (good_syncs, has_tail) in (0..3).flat_map(|syncs| [(syncs, false), (syncs, true)]) {
@@ -324,7 +325,8 @@ fn records_of_an_interrupted_write_do_not_reappear_after_a_failed_recovery() {
                 disk.write(segment, end, &[1]).expect("inside the segment");
             }
             disk.good_syncs = Some(good_syncs);
-            let (now, out) = (Time::from_millis(1), &mut Outbox::default());
+            let now = Time::from_millis(1);
+            let out = &mut Outbox::default();
             let started = Replica::start(script(), config(), &mut disk, List::default(), now, out).is_ok();
             assert!(!started || good_syncs > 0, "a member started without a sync");
             disk.good_syncs = None;

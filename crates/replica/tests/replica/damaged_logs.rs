@@ -35,7 +35,8 @@ fn starts_or_refuses(protocol: LogProtocol) {
             Bytes::new(),
             |_, _| Ok(()),
         );
-        let (now, mut out) = (Time::from_millis(1), Outbox::default());
+        let now = Time::from_millis(1);
+        let mut out = Outbox::default();
         if let Ok(mut node) = Replica::start(protocol, existing, &mut disk, machine.clone(), now, &mut out) {
             node.step(now, Input::Timeout, &mut out);
             node.flush(now, &mut out);

@@ -26,7 +26,8 @@ fn put(network: &mut Network, leader: NodeId, numbers: Range<u8>) {
 fn cluster_with(protocol: LogProtocol, commands: u8) -> (Network, [NodeId; 3]) {
     let limits = ReplicaLimits { segment_bytes: 8192, ..ReplicaLimits::default() };
     let mut network = Network::new(protocol, limits);
-    let (leader, mut ids) = (network.leader(), MEMBERS);
+    let leader = network.leader();
+    let mut ids = MEMBERS;
     network.wait(Duration::from_millis(500));
     put(&mut network, leader, 0..commands);
     network.wait(Duration::from_millis(500));

@@ -47,7 +47,8 @@ fn last(disk: &MemoryDisk) -> SegmentId {
 
 /// Returns the offsets of the frames in the last segment, including the mark.
 fn offsets(disk: &MemoryDisk) -> Vec<usize> {
-    let (mut offsets, mut offset) = (Vec::new(), SEGMENT_HEADER_BYTES);
+    let mut offsets = Vec::new();
+    let mut offset = SEGMENT_HEADER_BYTES;
     loop {
         let header = peek_frame_header(&disk.bytes(last(disk))[offset..]).expect("a mark ends the log");
         offsets.push(offset);
@@ -360,7 +361,8 @@ fn a_member_admits_no_client_while_it_replays_its_log() {
         let (mut network, id) = cluster_with(protocol, FEW);
         network.act("crash all");
         network.cluster().member(id).machine = List::default();
-        let (mut config, mut disk) = (config(id), network.cluster().member(id).disk.clone());
+        let mut config = config(id);
+        let mut disk = network.cluster().member(id).disk.clone();
         config.log.tail_bytes_max = 0;
         let node =
             Replica::start(protocol, config, &mut disk, List::default(), Time(1), &mut Outbox::default());

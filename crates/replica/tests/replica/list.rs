@@ -35,7 +35,8 @@ impl List {
         let mut commits = self.commits.clone();
         commits.truncate(commits.len().saturating_sub(lost).max(self.durable));
         let (len, stored) = commits.last().map_or((0, None), |(len, stored)| (*len, Some(stored.clone())));
-        let (commands, durable) = (self.commands[..len].to_vec(), self.durable);
+        let commands = self.commands[..len].to_vec();
+        let durable = self.durable;
         List { commands, stored, commits, durable, ..List::default() }
     }
 

@@ -13,7 +13,8 @@ const LAST: SegmentId = SegmentId(2);
 
 /// Returns the damage for which a start is refused. Checks that the start has changed nothing.
 fn refusal(disk: &MemoryDisk) -> String {
-    let (mut after, now) = (disk.clone(), synod_protocols::Time::from_millis(1));
+    let mut after = disk.clone();
+    let now = synod_protocols::Time::from_millis(1);
     let started = Replica::start(
         crate::host::script(),
         config(),

@@ -110,8 +110,11 @@ impl System for Cluster {
     /// Syncs the start at once, because a member connects only after that.
     fn start(&mut self, id: NodeId, now: Time) {
         self.starts += 1;
-        let (protocol, log) = (self.protocol, self.log);
-        let (nonce, member, mut out) = (self.starts, self.member(id), Outbox::default());
+        let protocol = self.protocol;
+        let log = self.log;
+        let nonce = self.starts;
+        let member = self.member(id);
+        let mut out = Outbox::default();
         let config = ReplicaConfig { limits: member.limits, log, nonce, ..config(id) };
         let node = Replica::start(protocol, config, &mut member.disk, member.machine.clone(), now, &mut out);
         member.node = Some(node.unwrap_or_else(|error| panic!("{id} cannot start: {error}")));
@@ -226,7 +229,8 @@ impl Network {
 
     /// Advances the time until `look` returns a value.
     pub(crate) fn until<T>(&mut self, what: &str, look: impl Fn(&Cluster) -> Option<T>) -> T {
-        let (end, protocol) = (self.0.now() + WAIT_MAX, self.cluster().protocol);
+        let end = self.0.now() + WAIT_MAX;
+        let protocol = self.cluster().protocol;
         loop {
             if let Some(found) = look(&self.cluster()) {
                 return found;
@@ -242,7 +246,8 @@ impl Network {
 
     /// Keeps members in one step for `span`, in which each uses this share of a core.
     pub(crate) fn long_step(&mut self, ids: &[NodeId], span: Duration, share: f64) {
-        let (begun, interval) = (self.0.now(), self.cluster().member(MEMBERS[0]).long_steps.interval());
+        let begun = self.0.now();
+        let interval = self.cluster().member(MEMBERS[0]).long_steps.interval();
         for id in ids {
             self.0.call(*id, |cluster, now| {
                 cluster.feed(*id, now, None, Outbox::default());

@@ -256,7 +256,8 @@ fn random_asks_are_answered_with_what_the_log_holds() {
             }
             if rng.chance(1, 8) {
                 host.settle();
-                let (from, to) = (rng.between(1, log.len() as u64), log.len() as u64);
+                let from = rng.between(1, log.len() as u64);
+                let to = log.len() as u64;
                 let asked = host.script().answers.len();
                 host.say([Op::Ask(from, to)]);
                 host.settle();

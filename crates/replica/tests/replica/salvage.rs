@@ -16,7 +16,8 @@ fn command(number: u64) -> Request<()> {
 pub(crate) fn left_behind(protocol: LogProtocol, commands: u64, state_is_lost: bool) -> (MemoryDisk, List) {
     // Each start reads the whole segment.
     let limits = ReplicaLimits { segment_bytes: 16 << 10, ..ReplicaLimits::default() };
-    let (mut network, id) = (Network::new(protocol, limits), NodeId(1));
+    let mut network = Network::new(protocol, limits);
+    let id = NodeId(1);
     network.leader();
     for number in 0..commands {
         network.ask(id, number, command(number));
@@ -49,7 +50,9 @@ fn goes_on_alone(protocol: LogProtocol, state_is_lost: bool) {
             nonce: 99,
             ..config(id)
         };
-        let (mut disk, mut out, mut now) = (MemoryDisk::default(), Outbox::default(), Time::from_millis(1));
+        let mut disk = MemoryDisk::default();
+        let mut out = Outbox::default();
+        let mut now = Time::from_millis(1);
         let mut node =
             Replica::start(protocol, alone, &mut disk, machine.clone(), now, &mut out).expect("it starts");
         let members = node.process().members();
@@ -109,7 +112,8 @@ fn salvaged_after_damage(protocol: LogProtocol, stored: usize) -> Vec<usize> {
         disk.flip(SegmentId(1), 8 * place);
         let existing = ReplicaConfig { bootstrap: Bootstrap::Existing, ..config(NodeId(1)) };
         // Usually a start discovers the damage, and records that it does not trust the log.
-        let (now, mut out) = (Time::from_millis(1), Outbox::default());
+        let now = Time::from_millis(1);
+        let mut out = Outbox::default();
         if let Ok(mut node) =
             Replica::start(protocol, existing.clone(), &mut disk, machine.clone(), now, &mut out)
         {

@@ -199,7 +199,8 @@ impl Script {
             Op::Committed(index) => self.committed_heard = Index(index),
             Op::Abstain => self.promise_lost = true,
             Op::Member(tag) => {
-                let (index, command) = (self.last().next(), Bytes::from(tag.to_le_bytes().to_vec()));
+                let index = self.last().next();
+                let command = Bytes::from(tag.to_le_bytes().to_vec());
                 self.record(Record::Entry { index, value: MEMBERSHIP, command }, out);
                 out.send(self.id, Say(vec![Op::Stored(index.0)]));
             }
@@ -430,7 +431,8 @@ impl Op {
 
     fn read(input: &mut Reader) -> Result<Op, DecodeError> {
         let kind = input.byte("an op")?;
-        let (a, b) = (input.varint("an operand")?, input.varint("an operand")?);
+        let a = input.varint("an operand")?;
+        let b = input.varint("an operand")?;
         Ok(match kind {
             0 => Op::Note(a),
             1 => Op::Entry(a, b),

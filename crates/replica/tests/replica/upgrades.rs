@@ -25,7 +25,8 @@ fn all_use(cluster: &Cluster, ids: &[NodeId], version: u8) -> Option<()> {
 
 /// Puts a command, and waits until all members have applied it.
 fn put(network: &mut Network, number: u64) {
-    let (leader, command) = (network.leader(), Bytes::from(number.to_string()));
+    let leader = network.leader();
+    let command = Bytes::from(number.to_string());
     network.ask(leader, number, Request::Command(command.clone()));
     network.until("all have applied it", |cluster| {
         MEMBERS.iter().all(|id| cluster.node(*id).machine().commands.last() == Some(&command)).then_some(())
@@ -47,9 +48,11 @@ fn upgrade_one_after_the_other(protocol: LogProtocol) {
     // The version is part of the state, so an older release refuses the directory.
     network.act("crash n1");
     let mut cluster = network.cluster();
-    let (member, mut out) = (cluster.member(MEMBERS[0]), Outbox::default());
+    let member = cluster.member(MEMBERS[0]);
+    let mut out = Outbox::default();
     let old = ReplicaConfig { limits: release(OLD), ..config(MEMBERS[0]) };
-    let (machine, now) = (member.machine.clone(), Time::from_millis(1));
+    let machine = member.machine.clone();
+    let now = Time::from_millis(1);
     let refused = Replica::start(protocol, old, &mut member.disk, machine, now, &mut out);
     let why = refused.err().expect("the state is newer").to_string();
     assert!(why.contains("use a newer release of Synod"), "{why}");

@@ -84,7 +84,8 @@ fn usable_ports() -> Range<u16> {
 /// below. Falls back to the default range if there is no room at all.
 fn outside(ephemeral: &str) -> Range<u16> {
     let mut ends = ephemeral.split_whitespace().map_while(|end| end.parse::<u16>().ok());
-    let (first, last) = (ends.next().unwrap_or(EPHEMERAL_FIRST), ends.next().unwrap_or(u16::MAX));
+    let first = ends.next().unwrap_or(EPHEMERAL_FIRST);
+    let last = ends.next().unwrap_or(u16::MAX);
     match (first.saturating_sub(FIRST), u16::MAX - last) {
         (below, _) if below >= BLOCK => FIRST..first,
         (_, above) if above > BLOCK => last + 1..u16::MAX,

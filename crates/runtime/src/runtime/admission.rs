@@ -64,7 +64,8 @@ pub(crate) async fn seek(
         claim.borrow_mut().clone_from(&hello.claims(&me.record.peers));
     };
     let answering = async {
-        let (mut strangers, mut answers) = (Strangers::default(), FuturesUnordered::new());
+        let mut strangers = Strangers::default();
+        let mut answers = FuturesUnordered::new();
         loop {
             tokio::select! {
                 accepted = peers.accept() => match accepted {

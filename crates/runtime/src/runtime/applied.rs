@@ -76,7 +76,8 @@ mod tests {
         let runtime = Builder::new_current_thread().enable_time().build().expect("a runtime");
         runtime.block_on(async {
             let applied = Applied::default();
-            let (span, two) = (Duration::from_millis(50), Index(2));
+            let span = Duration::from_millis(50);
+            let two = Index(2);
             let (reached, late, ()) =
                 tokio::join!(applied.wait(two, span, 8), applied.wait(Index(3), span, 8), async {
                     applied.reach(two)

@@ -122,7 +122,8 @@ impl Elections {
         });
         self.has_leader = leader.is_some();
         let Some(leader) = leader else { return };
-        let (cause, next) = (self.cause(), Election { previous: Some(leader), ..Election::default() });
+        let cause = self.cause();
+        let next = Election { previous: Some(leader), ..Election::default() };
         let election = std::mem::replace(&mut self.next, next);
         // A member that finds its leader again has seen no election.
         if self.last_result().is_none_or(|(winner, won, _)| (winner, won) != (leader, epoch)) {

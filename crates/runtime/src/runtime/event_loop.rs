@@ -289,7 +289,8 @@ impl<S: Service> Runtime<S> {
             Event::Persisted { ticket, result } => core.step(now, Input::Persisted { ticket, result }),
             Event::Fault { peer, change } => {
                 let Some(link) = core.links.get_mut(&peer) else { return };
-                let (before, fault) = (link.fault(), link.fault().after(change));
+                let before = link.fault();
+                let fault = link.fault().after(change);
                 link.set_fault(fault);
                 core.events.link_fault(now, peer, before, fault);
                 // Dropped messages leave a gap, which a session must not have: start a new one.
@@ -493,7 +494,8 @@ fn arrives<S: Service>(
     let Some(current) = link.connection.as_ref().filter(|current| current.number == connection) else {
         return false;
     };
-    let (key, is_heard) = (current.key, !link.fault().block_in);
+    let key = current.key;
+    let is_heard = !link.fault().block_in;
     link.bytes_received += bytes as u64;
     link.shown.1 += u64::from(shown);
     if shown && is_heard {

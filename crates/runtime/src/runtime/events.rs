@@ -137,7 +137,8 @@ impl Events {
         if !self.watched() {
             return;
         }
-        let (me, peer) = (self.me.to_string(), peer.to_string());
+        let me = self.me.to_string();
+        let peer = peer.to_string();
         for (was, is, from, to) in
             [(before.block_out, after.block_out, &me, &peer), (before.block_in, after.block_in, &peer, &me)]
         {

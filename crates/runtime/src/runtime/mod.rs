@@ -260,7 +260,8 @@ impl<S: Service> Runtime<S> {
         weak: Weak,
         recorder: Option<Recorder>,
     ) -> Rc<Self> {
-        let (id, protocol) = (config.id(), replica.protocol().name());
+        let id = config.id();
+        let protocol = replica.protocol().name();
         let events = Events::new(id);
         let members = Members::new(&settings);
         let core = Core {
@@ -376,7 +377,8 @@ impl<S: Service> Runtime<S> {
         if why == WAS_REMOVED {
             return self.fail(self.removed());
         }
-        let (name, path) = (self.settings.name.clone(), self.settings.data_dir.clone());
+        let name = self.settings.name.clone();
+        let path = self.settings.data_dir.clone();
         if let Err(error) = self.directory.borrow_mut().mark_refused() {
             tracing::warn!("{error}");
         }

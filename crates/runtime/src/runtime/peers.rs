@@ -50,7 +50,8 @@ impl<S: Service> Runtime<S> {
     /// Starts reading from a new connection.
     pub(crate) fn start_reading(self: &Rc<Self>, peer: NodeId, connection: &mut Connection) {
         let Some((read, buffer)) = connection.reader() else { return };
-        let (number, arriving) = (connection.number, connection.arriving());
+        let number = connection.number;
+        let arriving = connection.arriving();
         let member = Rc::clone(self);
         let task = spawn_local(async move {
             let why = member.read_frames(peer, number, &arriving, read, buffer).await;
@@ -79,7 +80,8 @@ impl<S: Service> Runtime<S> {
                     Kind::Message => false,
                     Kind::Shown => true,
                     Kind::Weak | Kind::WeakShown => {
-                        let (shown, bytes) = (kind == Kind::WeakShown, body.len());
+                        let shown = kind == Kind::WeakShown;
+                        let bytes = body.len();
                         let mut rest = Reader::new(body);
                         let decoded = KeyspaceId::decode(&mut rest)
                             .and_then(|space| Ok((space, weak::Message::from_bytes(rest.into_rest())?)));

@@ -330,9 +330,11 @@ fn start_replica<M: StateMachine>(
     disk: &mut FileDisk,
     machine: M,
 ) -> Result<(Replica<M>, Outbox<M>), Error> {
-    let (config, name) = (replica_config(settings)?, &settings.protocol);
+    let config = replica_config(settings)?;
+    let name = &settings.protocol;
     let unknown = || Error::Config(vec![format!("protocol: {name:?} is unknown")]);
-    let (protocol, mut outbox) = (LogProtocol::named(name).ok_or_else(unknown)?, Outbox::default());
+    let protocol = LogProtocol::named(name).ok_or_else(unknown)?;
+    let mut outbox = Outbox::default();
     let replica = Replica::start(protocol, config, disk, machine, clock::now(), &mut outbox);
     Ok((replica.map_err(|error| start_error(directory, error))?, outbox))
 }

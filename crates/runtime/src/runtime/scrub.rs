@@ -29,7 +29,9 @@ impl<S: Service> Runtime<S> {
     /// Returns the progress of scrubbing and repair, for all files except the state.
     pub fn log_scrub(&self) -> LogScrub {
         let core = self.core.borrow();
-        let (log, weak, own) = (core.replica.log_scrub(), core.weak.log_scrub(), &core.scrubbing);
+        let log = core.replica.log_scrub();
+        let weak = core.weak.log_scrub();
+        let own = &core.scrubbing;
         LogScrub {
             passes: own.passes,
             bytes_total: log.bytes_total + weak.bytes_total,

@@ -9,7 +9,8 @@ pub(super) fn handshake(dialling: ClientConfig, accepting: ServerConfig) -> Resu
     let name = ServerName::try_from("n1.example").expect("a name");
     let client = ClientConnection::new(Arc::new(dialling), name)?;
     let server = ServerConnection::new(Arc::new(accepting))?;
-    let (mut client, mut server) = (Connection::from(client), Connection::from(server));
+    let mut client = Connection::from(client);
+    let mut server = Connection::from(server);
     while client.is_handshaking() || server.is_handshaking() {
         carry(&mut client, &mut server)?;
         carry(&mut server, &mut client)?;

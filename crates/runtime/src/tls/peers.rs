@@ -31,14 +31,16 @@ impl PeerTls {
     /// The reason why a file cannot be used.
     pub(crate) fn load(security: &Security, secret: Option<&Path>) -> Result<PeerTls, TlsError> {
         if security.cert_file.is_some() {
-            let (ours, theirs) = (security.clone(), security.clone());
+            let ours = security.clone();
+            let theirs = security.clone();
             return Ok(PeerTls(Some(Both {
                 accepting: Reloading::new(files(security), move || accepting(&ours))?,
                 dialling: Reloading::new(files(security), move || dialling(&theirs))?,
             })));
         }
         let Some(secret) = secret else { return Ok(PeerTls(None)) };
-        let (ours, theirs) = (secret.to_owned(), secret.to_owned());
+        let ours = secret.to_owned();
+        let theirs = secret.to_owned();
         Ok(PeerTls(Some(Both {
             accepting: Reloading::new(vec![secret.to_owned()], move || SharedKey::read(&ours)?.accepting())?,
             dialling: Reloading::new(vec![secret.to_owned()], move || SharedKey::read(&theirs)?.dialling())?,
@@ -149,7 +151,8 @@ mod tests {
         let mut params = CertificateParams::new(vec!["n1.example".to_owned()]).expect("names");
         params.distinguished_name.push(DnType::CommonName, "member");
         let cert_file = write("cert", params.self_signed(&key).expect("a certificate").pem());
-        let (key_file, trusted_ca_file) = (write("key", key.serialize_pem()), cert_file.clone());
+        let key_file = write("key", key.serialize_pem());
+        let trusted_ca_file = cert_file.clone();
         let theirs = Security { cert_file, key_file, trusted_ca_file, ..Security::default() };
         let dial = |ours| handshake(dialling(&ours).expect("usable"), accepting(&theirs).expect("usable"));
         let refused = Err(ApplicationVerificationFailure.into());

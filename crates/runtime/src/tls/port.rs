@@ -289,7 +289,8 @@ mod tests {
             params.serial_number = Some(serial.into());
             params
         };
-        let (mut params, key) = (named("authority", 1), KeyPair::generate().expect("a key"));
+        let mut params = named("authority", 1);
+        let key = KeyPair::generate().expect("a key");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = params.self_signed(&key).expect("a certificate");
         let issuer = rcgen::Issuer::new(params, key);
@@ -313,11 +314,13 @@ mod tests {
             params.signed_by(&issuer).expect("a list").pem().expect("PEM")
         };
         let directory = tempfile::tempdir().expect("a directory");
-        let (trusted, lists) = (directory.path().join("ca.pem"), directory.path().join("crl.pem"));
+        let trusted = directory.path().join("ca.pem");
+        let lists = directory.path().join("crl.pem");
         std::fs::write(&trusted, authority.pem()).expect("written");
         let security =
             Security { trusted_ca_file: Some(trusted), crl_file: Some(lists.clone()), ..Security::default() };
-        let (old, new) = (list(2023, &[]), list(2024, &[1, 2]));
+        let old = list(2023, &[]);
+        let new = list(2024, &[1, 2]);
         for (text, is_accepted) in [(old.clone(), true), (old.clone() + &new, false), (new + &old, false)] {
             std::fs::write(&lists, text).expect("written");
             let verifier = verifier(&security).expect("usable").expect("one");
@@ -338,7 +341,9 @@ mod tests {
             params.not_after = date_time_ymd(year, 1, 1);
             params.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate")
         };
-        let (valid, expired, other) = (signed(4000), signed(2001), signed(4000));
+        let valid = signed(4000);
+        let expired = signed(2001);
+        let other = signed(4000);
         std::fs::write(&trusted, valid.pem() + &expired.pem()).expect("written");
         let security = Security { trusted_ca_file: Some(trusted), ..Security::default() };
         let verifier = verifier(&security).expect("usable").expect("one");

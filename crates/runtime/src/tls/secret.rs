@@ -220,7 +220,8 @@ mod tests {
 
     fn shake_hands(dialler: &str, acceptor: &str) -> Result<(), Error> {
         let key = |secret: &str| SharedKey::derive(secret.as_bytes()).expect("a key");
-        let (dialling, accepting) = (key(dialler).dialling(), key(acceptor).accepting());
+        let dialling = key(dialler).dialling();
+        let accepting = key(acceptor).accepting();
         handshake(dialling.expect("a configuration"), accepting.expect("a configuration"))
     }
 

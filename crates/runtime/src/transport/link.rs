@@ -424,7 +424,9 @@ mod tests {
         link.send(Time::ZERO, Kind::Message, |out| out.resize(out.len() + LARGE, 7));
         link.flush(Time::ZERO, |_, _| {}).expect("a connection");
         assert!(link.held_bytes() > 0);
-        let (mut frames, mut lengths, mut bytes) = (FrameBuffer::default(), Vec::new(), vec![0; 1 << 20]);
+        let mut frames = FrameBuffer::default();
+        let mut lengths = Vec::new();
+        let mut bytes = vec![0; 1 << 20];
         frames.trust();
         while lengths.len() < 2 {
             link.sender().send(Kind::Message, |out| out.push(1));

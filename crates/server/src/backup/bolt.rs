@@ -68,7 +68,8 @@ impl<F: Read + Seek> Database<F> {
         let mut database = Database { file, bytes, page_bytes: 0, root: 0, transaction: 0 };
         let mut meta = database.read(0, 72)?;
         meta.advance(HEADER_BYTES);
-        let (magic, version) = (meta.get_u32_le(), meta.get_u32_le());
+        let magic = meta.get_u32_le();
+        let version = meta.get_u32_le();
         if magic != MAGIC || version != VERSION {
             return Err("it does not begin as a bbolt database".to_owned());
         }
@@ -146,7 +147,8 @@ impl Page {
             return Err("a page is cut short".to_owned());
         }
         let mut header = &bytes[8..];
-        let (flags, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));
+        let flags = header.get_u16_le();
+        let count = usize::from(header.get_u16_le());
         if !matches!(flags, BRANCH | LEAF) || HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
             return Err("a page has neither keys nor other pages".to_owned());
         }

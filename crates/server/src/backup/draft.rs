@@ -109,7 +109,8 @@ pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     create_private(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (name, target) = (entry.file_name(), to.join(entry.file_name()));
+        let name = entry.file_name();
+        let target = to.join(entry.file_name());
         if OWN_FILES.iter().any(|own| name == *own) || name.as_encoded_bytes().starts_with(SPARE) {
             continue;
         }

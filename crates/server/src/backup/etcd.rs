@@ -100,9 +100,12 @@ pub fn restore_etcd_snapshot(
 
     let new = NewDirectory::begin(to, founders, cluster, protocol)?;
     let (store, persisted) = import_into(&new, file, (&input, bytes))?;
-    let (snapshot_revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
+    let snapshot_revision = store.revision().0.unsigned_abs();
+    let keys = store.key_count();
     let auth = store.auth();
-    let (users, roles, is_auth_enabled) = (auth.users().len(), auth.roles().len(), auth.is_enabled());
+    let users = auth.users().len();
+    let roles = auth.roles().len();
+    let is_auth_enabled = auth.is_enabled();
     let old_members = member_names(&input, bytes).map_err(|why| bad(damaged(&why)))?;
     let mut machine = Machine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
     let identity = backup::restore_etcd(protocol, &mut machine, new.cluster(), skip(bump)?)
@@ -149,7 +152,8 @@ pub(crate) fn is_etcd_database(bytes: &[u8]) -> bool {
 
 fn member_names(input: &File, bytes: u64) -> Result<Vec<String>, String> {
     let mut database = Database::open(input, bytes)?;
-    let (mut members, mut names) = (database.bucket(b"members")?, Vec::new());
+    let mut members = database.bucket(b"members")?;
+    let mut names = Vec::new();
     while let Some(pair) = members.next_pair()? {
         let member: serde_json::Value = serde_json::from_slice(&pair.value).unwrap_or_default();
         names.extend(member["name"].as_str().map(str::to_owned));
@@ -214,7 +218,8 @@ fn records<F: Read + Seek, R: Message + Default>(
     database: &mut Database<F>,
     bucket: &[u8],
 ) -> Result<Vec<R>, String> {
-    let (mut pairs, mut records) = (database.bucket(bucket)?, Vec::new());
+    let mut pairs = database.bucket(bucket)?;
+    let mut records = Vec::new();
     while let Some(pair) = pairs.next_pair()? {
         records.push(R::decode(&pair.value[..]).map_err(|error| error.to_string())?);
     }
@@ -223,7 +228,8 @@ fn records<F: Read + Seek, R: Message + Default>(
 
 /// Returns true if authentication is enabled, and the revision of users and roles.
 fn auth_settings<F: Read + Seek>(pairs: &mut Pairs<'_, F>) -> Result<(bool, u64), String> {
-    let (mut is_enabled, mut revision) = (false, 0);
+    let mut is_enabled = false;
+    let mut revision = 0;
     while let Some(pair) = pairs.next_pair()? {
         match (&pair.key[..], &pair.value[..]) {
             (b"authEnabled", [flag @ (0 | 1)]) => is_enabled = *flag == 1,
@@ -263,7 +269,8 @@ fn import_keys<F: Read + Seek>(
     store: &mut Store<AnyMap>,
 ) -> Result<(), ImportError> {
     let file = |why: &str| ImportError::File(damaged(why));
-    let (mut last, mut uncommitted) = (None, 0);
+    let mut last = None;
+    let mut uncommitted = 0;
     while let Some(pair) = pairs.next_pair().map_err(|why| file(&why))? {
         let (position, kind) = pair.key.split_at(pair.key.len().min(REVISION_BYTES));
         let (revision, sub) = read_revision(position).ok_or_else(|| file("a change has no revision"))?;

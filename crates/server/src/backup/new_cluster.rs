@@ -55,7 +55,8 @@ impl NewDirectory {
         };
         config.validate().map_err(Error::Config)?;
         let outer = matches!(founders, Founders::All(_)).then(|| Draft::begin(to)).transpose()?;
-        let (mut drafts, mut records) = (Vec::new(), Vec::new());
+        let mut drafts = Vec::new();
+        let mut records = Vec::new();
         for MemberAddress { name, peers, clients } in config.members {
             let draft = match &outer {
                 Some(outer) => Draft::begin(&outer.path().join(directory_name(&name)?))?,

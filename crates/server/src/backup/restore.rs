@@ -108,7 +108,8 @@ pub fn restore_snapshot(
     };
     let new = NewDirectory::begin(to, founders, cluster.unwrap_or(&old.name), protocol)?;
     let (store, persisted) = import_into(&new, file, (&input, bytes))?;
-    let (revision, keys) = (store.revision().0.unsigned_abs(), store.key_count());
+    let revision = store.revision().0.unsigned_abs();
+    let keys = store.key_count();
     if (revision, keys) != (info.revision, info.keys) {
         return Err(bad(damaged(&format!(
             "it has revision {revision} with {keys} keys, but its header says revision {} with {} keys",
@@ -136,7 +137,8 @@ pub fn restore_snapshot(
         _ => new.failed(error.to_string()),
     };
     let mut machine = Machine::open(map).map_err(|error| failed(error.into()))?;
-    let (mut keyspaces, mut highest) = (read_keyspaces(&mut database).map_err(bad)?, NodeId(0));
+    let mut keyspaces = read_keyspaces(&mut database).map_err(bad)?;
+    let mut highest = NodeId(0);
     let mut weak = Vec::new();
     for space in machine.registry().keyspaces().filter(|space| !space.model.is_on_log()) {
         let missing = || bad(damaged(&format!("it lacks the keyspace {}", space.name)));

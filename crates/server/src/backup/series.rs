@@ -94,7 +94,8 @@ fn write(path: &Path, parts: impl Iterator<Item = (Bytes, u64)>, reserve: u64) -
     for (part, remaining) in parts {
         written += part.len() as u64;
         // The trial restore needs about the size of the file once more.
-        let (needed, (free, _)) = (reserve.saturating_add(written + 2 * remaining), free_and_total(path)?);
+        let needed = reserve.saturating_add(written + 2 * remaining);
+        let (free, _) = free_and_total(path)?;
         if free < needed {
             let why = format!("{free} bytes are free, but {needed} are needed: free some space");
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));

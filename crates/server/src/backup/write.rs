@@ -161,7 +161,9 @@ fn sort_own<C: Fn() -> io::Result<()>>(
     sorter: &mut Sorter,
     check: &mut Check<C>,
 ) -> io::Result<()> {
-    let (mut pairs, mut part, mut number) = (OtherPairs::open(read), Vec::new(), 0_u64);
+    let mut pairs = OtherPairs::open(read);
+    let mut part = Vec::new();
+    let mut number = 0_u64;
     loop {
         let pair = pairs.next_pair().map_err(invalid)?;
         if part.len() >= OWN_PART_BYTES || (pair.is_none() && !part.is_empty()) {

@@ -32,7 +32,8 @@ impl Config {
     }
 
     pub(super) fn check_consul(&self, problems: &mut Vec<String>) {
-        let (option, bytes) = ("consul-value-size-max", self.consul_value_size_max);
+        let option = "consul-value-size-max";
+        let bytes = self.consul_value_size_max;
         check_range(option, bytes, 1 << 10..=REQUEST_BYTES_MAX_MAX as u64, problems);
         self.check_request_size(option, bytes, RequestLimits::default().value_bytes_max, problems);
         check_range("consul-key-size-max", self.consul_key_size_max, 64..=KEY_BYTES_MAX as u64, problems);

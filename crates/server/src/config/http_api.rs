@@ -65,7 +65,8 @@ impl HttpApiConfig {
     }
 
     pub(super) fn check(&self, problems: &mut Vec<String>) {
-        let (highest, timeout) = (Limits::HIGHEST, self.timeout_max);
+        let highest = Limits::HIGHEST;
+        let timeout = self.timeout_max;
         for (limit, value, min, max) in [
             (Limit::Keyspaces, self.keyspaces_max, 1, KEYSPACES_MAX),
             (Limit::Participants, self.participants_max, 1, EXTERNAL_PARTICIPANTS_MAX),

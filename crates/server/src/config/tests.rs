@@ -10,7 +10,8 @@ fn three() -> Config {
 }
 
 fn certified(trusted_ca_file: Option<PathBuf>) -> Security {
-    let (cert_file, key_file) = (Some("a.pem".into()), Some("a.key".into()));
+    let cert_file = Some("a.pem".into());
+    let key_file = Some("a.key".into());
     Security { cert_file, key_file, trusted_ca_file, ..Security::default() }
 }
 

@@ -99,7 +99,8 @@ impl ZooKeeperConfig {
     }
 
     pub(super) fn check(&self, member: &Config, problems: &mut Vec<String>) {
-        let (option, bytes) = ("zookeeper.request-size-max", self.request_size_max);
+        let option = "zookeeper.request-size-max";
+        let bytes = self.request_size_max;
         check_range(option, bytes, REQUEST_BYTES_MIN..=REQUEST_BYTES_MAX_MAX as u64, problems);
         member.check_request_size(option, bytes, FRAME_BYTES_MAX, problems);
         check_range("zookeeper.acl-size-max", self.acl_size_max, 1 << 10..=64 << 10, problems);
@@ -114,7 +115,8 @@ impl ZooKeeperConfig {
         if self.listen_tls.is_some() && member.client_transport_security.cert_file.is_none() {
             problems.push("zookeeper-listen-tls needs a certificate: set cert-file and key-file".to_owned());
         }
-        let (min, max) = (self.session_timeout_min, self.session_timeout_max);
+        let min = self.session_timeout_min;
+        let max = self.session_timeout_max;
         if ![Duration::from_millis(100), min, max, Duration::from_secs(24 * 3600)].is_sorted() {
             problems.push(format!(
                 "zookeeper-session-timeout-min and -max: {min:?} to {max:?} is invalid: use 100ms to 24h"

@@ -72,8 +72,10 @@ impl Drop for Runner {
 /// Keeps one task for each check, for as long as the member runs.
 pub(super) async fn run(host: Host) {
     let prober = Rc::new(Prober { host, permits: Semaphore::new(PROBES_MAX), lookups: Lookups::new() });
-    let (host, node) = (&prober.host, &prober.host.site().agent.node);
-    let (query, mut runners) = (Query::NodeChecks(node.clone()), BTreeMap::<String, Runner>::new());
+    let host = &prober.host;
+    let node = &prober.host.site().agent.node;
+    let query = Query::NodeChecks(node.clone());
+    let mut runners = BTreeMap::<String, Runner>::new();
     while !host.member.is_stopping() {
         let mut began = Instant::now();
         let checks = match Guest::of(&host.member) {
@@ -107,7 +109,9 @@ async fn repeat(prober: Rc<Prober>, id: String, probe: Probe) {
     let Prober { host, permits, .. } = &*prober;
     let Probe::Connect { target, http, interval_ms, timeout_ms, thresholds } = &probe else { return };
     let limit = Duration::from_millis(*timeout_ms);
-    let (mut successes, mut failures, mut next_output) = (0, 0, Instant::now());
+    let mut successes = 0;
+    let mut failures = 0;
+    let mut next_output = Instant::now();
     loop {
         let permit = permits.acquire().await;
         let result = timeout(limit, Box::pin(attempt(&prober, target, http.as_ref()))).await;
@@ -137,8 +141,8 @@ async fn repeat(prober: Rc<Prober>, id: String, probe: Probe) {
 
 /// Stores a result if it differs from the stored one. Returns true if it has done so.
 pub(super) async fn record(host: &Host, result: CheckResult) -> bool {
-    let (CheckResult { id, probe, status, output, is_output_due }, node) =
-        (result, host.site().agent.node.clone());
+    let CheckResult { id, probe, status, output, is_output_due } = result;
+    let node = host.site().agent.node.clone();
     let Ok(Some(old)) = host.with_state(|consul| consul.check(&node, &id)) else { return false };
     let differs = old.status != status || old.output.is_empty() || old.output != output && is_output_due;
     let update = Command::UpdateCheck { node, id, status, output, probe: Some(probe) };
@@ -183,7 +187,8 @@ async fn fetch(prober: &Prober, url: &Uri, http: &HttpProbe) -> Attempt<Answer> 
     if authority.as_str().contains('@') {
         return Err("the URL has a login: send it in the header Authorization".into());
     }
-    let (host, has_tls) = (authority.host(), scheme == "https");
+    let host = authority.host();
+    let has_tls = scheme == "https";
     let port = authority.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
     let socket = connect(prober, &format!("{host}:{port}")).await?;
     let stream = if has_tls {
@@ -213,8 +218,8 @@ async fn fetch(prober: &Prober, url: &Uri, http: &HttpProbe) -> Attempt<Answer> 
 
 async fn connect(prober: &Prober, target: &str) -> Attempt<TcpStream> {
     let failed = |why: String| format!("cannot connect to {target}: {why}");
-    let (config, addresses) =
-        (&prober.host.member.config, prober.lookups.addresses(target).await.map_err(failed)?);
+    let config = &prober.host.member.config;
+    let addresses = prober.lookups.addresses(target).await.map_err(failed)?;
     let allowed: Vec<_> =
         addresses.into_iter().filter(|address| config.allows_check_of(address.ip())).collect();
     if allowed.is_empty() {

@@ -36,10 +36,13 @@ const WAITING_MAX: usize = 64;
 
 /// Answers packets, for ever.
 pub(crate) async fn serve_udp(member: Rc<Member>, socket: UdpSocket) {
-    let (host, socket, mut packet) = (Host::of(&member), Rc::new(socket), [0; PACKET_BYTES_MAX as usize]);
+    let host = Host::of(&member);
+    let socket = Rc::new(socket);
+    let mut packet = [0; PACKET_BYTES_MAX as usize];
     loop {
         let Ok((length, client)) = socket.recv_from(&mut packet).await else { continue };
-        let (host, sender) = (host.clone(), Rc::clone(&socket));
+        let host = host.clone();
+        let sender = Rc::clone(&socket);
         let answer = async move {
             if let Some(response) = respond(&host, &packet[..length], true).await {
                 // The client repeats its query.
@@ -101,7 +104,8 @@ pub(super) async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<
 }
 
 async fn resolve(host: &Host, query: &Query, response: &mut Message) -> ResponseCode {
-    let (name, datacenter) = (query.name.to_lowercase(), &host.site().datacenter);
+    let name = query.name.to_lowercase();
+    let datacenter = &host.site().datacenter;
     let labels: Vec<&str> = name.iter().map(|label| str::from_utf8(label).unwrap_or("\0")).collect();
     let meaning = lookup(&labels, datacenter);
     let is_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
@@ -147,7 +151,8 @@ fn is_permitted(member: &Member) -> bool {
 fn add_records(query: &Query, found: &[Target], response: &mut Message) {
     let answer = |data| Record::from_rdata(query.name.clone(), 0, data);
     if query.query_type == RecordType::SRV {
-        let (mut services, mut hosts) = (BTreeSet::new(), BTreeSet::new());
+        let mut services = BTreeSet::new();
+        let mut hosts = BTreeSet::new();
         for target in found.iter().filter(|target| services.insert((&target.name, target.service))) {
             let (Some((port, weight)), Some(name)) = (target.service, absolute(&target.name)) else {
                 continue;

@@ -54,8 +54,9 @@ impl Host {
     /// that is cut off would mislead the holder of a lock. So that result needs another barrier.
     pub(super) async fn read(&self, read: &Read) -> Result<Result<Answer, Refusal>, Reply> {
         let (seen, wait) = read.blocking.unwrap_or_default();
-        let (deadline, mut is_last, mut needs_barrier) =
-            (Instant::now() + wait, read.blocking.is_none(), true);
+        let deadline = Instant::now() + wait;
+        let mut is_last = read.blocking.is_none();
+        let mut needs_barrier = true;
         loop {
             if needs_barrier && !read.is_stale {
                 self.catch_up().await?;
@@ -114,7 +115,8 @@ impl Host {
 
     /// Passes a request to the replica, and repeats it during an election if that is safe.
     async fn ask(&self, request: Request<service::Query>) -> Result<Outcome<Machine>, Reply> {
-        let (until, is_command) = (Instant::now() + ELECTION_WAIT, matches!(request, Request::Command(_)));
+        let until = Instant::now() + ELECTION_WAIT;
+        let is_command = matches!(request, Request::Command(_));
         while !self.member.is_stopping() {
             let may_repeat = || Instant::now() < until;
             match self.member.request(request.clone()).await {

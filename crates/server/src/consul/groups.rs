@@ -89,8 +89,8 @@ pub(super) async fn ask<T: Wire>(member: &Member, request: GroupRequest) -> Opti
 
 /// Answers a member of another group.
 pub(crate) async fn answer_group(member: &Rc<Member>, request: Bytes) -> Result<Bytes, String> {
-    let (host, text) =
-        (Host::of(member), |reply: api::Reply| String::from_utf8_lossy(&reply.body).into_owned());
+    let host = Host::of(member);
+    let text = |reply: api::Reply| String::from_utf8_lossy(&reply.body).into_owned();
     let request = GroupRequest::from_bytes(request).ok().filter(|_| !is_outside_first(member));
     Ok(match request.ok_or("the request is invalid: run the same release of Synod in all groups")? {
         GroupRequest::Heartbeat { guest } => {

@@ -50,7 +50,9 @@ impl Lookups {
         } else if running.len() >= LOOKUPS_MAX {
             return Err(format!("{LOOKUPS_MAX} other lookups have no answer yet: check the name servers"));
         }
-        let ((result, lookup), resolver, own) = (watch::channel(None), self.resolver, name.to_owned());
+        let (result, lookup) = watch::channel(None);
+        let resolver = self.resolver;
+        let own = name.to_owned();
         let resolve = move || _ = result.send(Some(resolver(&own).map_err(|error| error.to_string())));
         thread::Builder::new()
             .name("synod-lookup".into())

@@ -53,7 +53,8 @@ pub(crate) fn start(member: &Rc<Member>) {
 
 /// Adds the metrics of this API.
 pub(crate) fn write_metrics(member: &Member, out: &mut Metrics) {
-    let (shared, counts) = (&member.service().consul, member.state().consul().counts());
+    let shared = &member.service().consul;
+    let counts = member.state().consul().counts();
     out.counter("synod_consul_requests_total", "Answered requests to Consul's API.", shared.requests.get());
     out.counter("synod_consul_failures_total", "Responses with status 429 or 500.", shared.failures.get());
     out.counter("synod_consul_dns_queries_total", "DNS queries.", shared.dns_queries.get());

@@ -60,8 +60,10 @@ pub(crate) async fn answer(
     add(&host.shared.failures, matches!(reply.status, 429 | 500).into());
     let mut response = response(reply);
     if let Some(Index(index)) = index {
-        let (headers, text) = (response.headers_mut(), HeaderValue::from_static);
-        let (name, has_leader) = (HeaderName::from_static, member.log_status().leader.is_some());
+        let headers = response.headers_mut();
+        let text = HeaderValue::from_static;
+        let name = HeaderName::from_static;
+        let has_leader = member.log_status().leader.is_some();
         let lost_at = host.shared.leader_lost_at.get().filter(|_| !has_leader);
         let silence = lost_at.map_or(0, |at| (at.elapsed() + member.config.election_timeout).as_millis());
         headers.insert(name("x-consul-index"), index.into());
@@ -76,7 +78,8 @@ pub(super) fn response(reply: Reply) -> http::Response<Content> {
     let limit = reply.limit.map(|option| LimitReached { option, message: message() });
     let mut response = http::Response::new(Content::Whole(Some(reply.body).filter(|body| !body.is_empty())));
     *response.status_mut() = StatusCode::from_u16(reply.status).expect("statuses are constants");
-    let (headers, text) = (response.headers_mut(), HeaderValue::from_static);
+    let headers = response.headers_mut();
+    let text = HeaderValue::from_static;
     if reply.is_json {
         headers.insert(CONTENT_TYPE, text("application/json"));
     } else {
@@ -147,7 +150,8 @@ impl<'a> Call<'a> {
     }
 
     async fn run(mut self, action: Box<Action>) -> (Reply, Option<Index>) {
-        let (is_admin, target) = (self.route.access == Access::Admin, std::mem::take(&mut self.target));
+        let is_admin = self.route.access == Access::Admin;
+        let target = std::mem::take(&mut self.target);
         let audited = Audited::begin(&self.client, self.route.name, is_admin, target);
         let (reply, index) = self.execute(action).await.unwrap_or_else(|reply| (reply, None));
         match reply.status {
@@ -323,7 +327,8 @@ fn refused(refusal: &synod_etcd::Refusal) -> Reply {
 }
 
 fn cluster(member: &Member) -> Cluster {
-    let (leader, members) = (member.log_status().leader, member.member_infos());
+    let leader = member.log_status().leader;
+    let members = member.member_infos();
     let address = members.iter().find(|info| Some(info.id) == leader).and_then(|info| info.peers.clone());
     Cluster {
         leader: address.unwrap_or_default(),

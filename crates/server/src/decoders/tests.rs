@@ -192,7 +192,8 @@ fn recording() -> Vec<u8> {
         kind: RecoveryKind::Resume,
         now: Time(5),
     };
-    let (mut tape, mut out) = (Recorder::new(&header), Vec::new());
+    let mut tape = Recorder::new(&header);
+    let mut out = Vec::new();
     tape.record(&AnyRecord::new::<Raft>(Record::Snapshot { index: Index(200), term: Term(3) }));
     tape.recovered();
     tape.input(

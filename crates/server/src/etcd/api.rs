@@ -49,7 +49,8 @@ pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWri
         is_foreign: groups::is_foreign(member, rpc.route.name),
     };
     let methods = (|path: &str| groups::method(member, path), handling);
-    let (connection, is_stopping) = (&caller.connection, || member.is_stopping());
+    let connection = &caller.connection;
+    let is_stopping = || member.is_stopping();
     grpc::serve(stream, connection, &policy(config), bounds, is_stopping, methods, take).await;
 }
 
@@ -119,7 +120,8 @@ fn members(member: &Member, call: MembersCall) -> Result<(ResponseKind, Request<
 }
 
 fn transfer(member: &Member, request: MoveLeaderRequest) -> Result<Request<Query>, Refusal> {
-    let (MoveLeaderRequest { target_id, pass_on }, leader) = (request, member.log_status().leader);
+    let MoveLeaderRequest { target_id, pass_on } = request;
+    let leader = member.log_status().leader;
     if !pass_on && leader != Some(member.id) {
         return Err(Refusal::new(Code::FailedPrecondition, "etcdserver: not leader"));
     }

@@ -27,7 +27,8 @@ pub(super) fn serve(member: &Rc<Member>, mut responder: Responder) {
     if member.state().lasting_alarms().is_empty() {
         return responder.answer(&DONE);
     }
-    let (checked, member) = (auth::checked(member), Rc::clone(member));
+    let checked = auth::checked(member);
+    let member = Rc::clone(member);
     spawn_local(async move {
         match defragment(&member, checked, &mut responder).await {
             Ok(()) => responder.answer(&DONE),

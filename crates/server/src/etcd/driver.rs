@@ -96,8 +96,10 @@ impl Driver {
             if let Some(reply) = &mut self.reply {
                 let reply = reply.await;
                 self.reply = None;
-                let (member, epoch) = (&self.member, self.member.log_status().epoch);
-                let (machine, mut service) = (member.state(), member.service_mut());
+                let member = &self.member;
+                let epoch = self.member.log_status().epoch;
+                let machine = member.state();
+                let mut service = member.service_mut();
                 if let Some(result) = self.call.on_reply(&mut service.state, machine.store(), epoch, reply) {
                     return Ok(Output::Done(result));
                 }
@@ -172,8 +174,10 @@ pub(super) fn step(member: &Member, call: &mut Call) -> Step {
 /// Lends the member to a state machine of the service.
 pub(super) fn with_context<T>(member: &Member, step: impl FnOnce(&mut Context<'_>) -> T) -> T {
     let epoch = member.log_status().epoch;
-    let (mut machine, mut service) = (member.state_mut(), member.service_mut());
-    let (state, store) = (&mut service.state, machine.store_mut());
+    let mut machine = member.state_mut();
+    let mut service = member.service_mut();
+    let state = &mut service.state;
+    let store = machine.store_mut();
     step(&mut Context { state, store, now: clock::now(), epoch, space_limit: None, random: &mut random })
 }
 

@@ -65,7 +65,8 @@ impl<'a> Exporter<'a> {
 
     /// Waits until the state has all decisions up to its version. The cut must precede the next `await`.
     pub(super) async fn await_fenced(&self) -> Result<(), Refusal> {
-        let (pause, since) = (Command::Groups { command: GroupCommand::PauseFenced }, Instant::now());
+        let pause = Command::Groups { command: GroupCommand::PauseFenced };
+        let since = Instant::now();
         while self.member.state().keyspaces().has_undecided_fenced() {
             if since.elapsed() > self.part_wait() {
                 return Err(failed("a transaction with a sequencer is not decided"));
@@ -108,7 +109,8 @@ impl<'a> Exporter<'a> {
             return Ok(());
         }
         let connect = self.member.service().groups.read_parts.ok_or(Refusal::NO_LEADER)?;
-        let (read, mut deadline) = (connect(self.member), Instant::now() + wait);
+        let read = connect(self.member);
+        let mut deadline = Instant::now() + wait;
         loop {
             let step = self.export.borrow_mut().as_mut().map(|it| it.poll(self.member.state().keyspaces()));
             let result = match step {
@@ -138,7 +140,8 @@ impl<'a> Exporter<'a> {
     }
 
     fn encode(&self, part: ExportPart) -> Vec<u8> {
-        let (pairs, mut encoded) = (self.export.borrow_mut().as_mut().map(|it| it.on_part(part)), Vec::new());
+        let pairs = self.export.borrow_mut().as_mut().map(|it| it.on_part(part));
+        let mut encoded = Vec::new();
         for (key, value) in pairs.unwrap_or_default() {
             put_bytes(&mut encoded, &key);
             put_bytes(&mut encoded, &value);

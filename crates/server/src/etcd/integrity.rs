@@ -19,7 +19,8 @@ pub(super) struct Trust {
 
 /// Follows the trust at the end of a turn. Transactions and sagas run only on a trusted state.
 pub(super) fn follow(member: &Member, core: &Core) {
-    let (is_trusted, mut service) = (core.is_state_trusted(), member.service_mut());
+    let is_trusted = core.is_state_trusted();
+    let mut service = member.service_mut();
     if is_trusted {
         service.trust.users = Some(core.state().store().auth().checked());
     }

@@ -137,7 +137,8 @@ mod tests {
     fn a_proof_is_valid_for_one_secret_direction_and_pair_of_keys() {
         let [secret, other] = ["a", "b"].map(|it| GroupSecret::parse(&it.repeat(32)).expect("long enough"));
         let [first, new, third] = [1, 2, 3].map(|byte| GroupKey([byte; 32]));
-        let (claim, proof) = (Invites(first, new), secret.prove(Invites(first, new)));
+        let claim = Invites(first, new);
+        let proof = secret.prove(Invites(first, new));
         assert!(secret.is_proven(claim, &proof));
         assert!(!other.is_proven(claim, &proof) && !secret.is_proven(claim, &[]));
         for forged in [Accepts(first, new), Invites(third, new), Invites(first, third)] {

@@ -18,7 +18,8 @@ use synod_runtime::task::spawn_local;
 
 /// True if the member to remove may hold data of weak keyspaces, and the request is not forced.
 pub(super) fn needs_check(member: &Member, request: &MemberRemoveRequest) -> bool {
-    let (leaving, is_forced) = (NodeId(request.id), request.force);
+    let leaving = NodeId(request.id);
+    let is_forced = request.force;
     let members = member.member_infos();
     // The log refuses to remove the only member in any case.
     let has_started = members.len() > 1 && members.iter().any(|found| found.id == leaving && found.started);

@@ -255,7 +255,8 @@ async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink<'_>) -> R
     let wait = member.config.answer_timeout;
     let (ask, mut asked) = mpsc::unbounded_channel();
     let (send, mut blobs) = mpsc::channel(BLOBS_MAX);
-    let (directory, reserve) = (member.config.data_dir.clone(), member.config.disk_reserve);
+    let directory = member.config.data_dir.clone();
+    let reserve = member.config.disk_reserve;
     let work =
         spawn_blocking(move || write_and_send(&context, files, ask, &send, (directory.as_path(), reserve)));
     // Dropped after the last request, so that the state can remove old data.

@@ -26,7 +26,8 @@ pub(super) fn open(member: &Rc<Member>, call: StreamedCall<Rpc>, caller: &Caller
     let StreamedCall { method: rpc, mut requests, mut responses, deadline, needs_leader, token } = call;
     let client = Client { member: Rc::clone(member), credentials: Credentials::new(caller, token.as_ref()) };
     spawn_local(async move {
-        let (member, mut driver) = (&client.member, None);
+        let member = &client.member;
+        let mut driver = None;
         let needs_state = !matches!(rpc.kind, RpcKind::Health { .. });
         let serving = async {
             if needs_state {
@@ -115,7 +116,8 @@ async fn pipeline(
     requests: &mut Requests,
     responses: &mut Messages,
 ) -> Result<(), Option<Refusal>> {
-    let (mut calls, mut is_open) = (FuturesOrdered::new(), true);
+    let mut calls = FuturesOrdered::new();
+    let mut is_open = true;
     while is_open || !calls.is_empty() {
         tokio::select! {
             request = requests.next(), if is_open && calls.len() < PIPELINED_MAX => match request? {

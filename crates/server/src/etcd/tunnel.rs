@@ -89,7 +89,8 @@ pub(crate) async fn open(
     let (endpoints, key) = first_group(member).ok_or("this member is being repaired: use another one")?;
     let address = caller.address.ok_or("the client has disconnected")?;
     let common_name = caller.common_name.as_deref().map(str::to_owned);
-    let (client, mut failure) = (Introduction { protocol, address, common_name, subject }, None);
+    let client = Introduction { protocol, address, common_name, subject };
+    let mut failure = None;
     for endpoint in endpoints {
         let opened = timeout(OPEN_WAIT, Box::pin(introduce(member, (&endpoint, key), &client))).await;
         match opened.unwrap_or_else(|_| Err(format!("no answer within {OPEN_WAIT:?}").into())) {
@@ -106,7 +107,8 @@ pub(crate) async fn open(
 
 /// Performs the handshake at the first group. Returns the client, and the group that speaks for it.
 pub(crate) async fn accept(member: &Member, stream: &mut Stream) -> Attempt<(Introduction, GroupKey)> {
-    let (challenge, keyring): ([u8; 16], _) = (random()?, Keyring::of(member)?);
+    let challenge: [u8; 16] = random()?;
+    let keyring = Keyring::of(member)?;
     stream.read_u8().await?;
     send(stream, &challenge).await?;
     let request = Sealed::parse(&receive(stream).await?)?;
@@ -134,7 +136,8 @@ pub(crate) async fn revoked(member: &Member, sender: GroupKey) {
 
 /// Lets the first group serve a gRPC call.
 pub(super) fn pass_grpc(member: &Rc<Member>, caller: &Caller, call: Box<ForeignCall>) {
-    let (member, caller) = (Rc::clone(member), caller.clone());
+    let member = Rc::clone(member);
+    let caller = caller.clone();
     spawn_local(async move {
         let server = async {
             let opened = timeout(member.config.request_timeout, grpc_tunnel(&member, &caller)).await;
@@ -232,8 +235,8 @@ async fn introduce(
     client: &Introduction,
 ) -> Attempt<Stream> {
     let (scheme, address) = endpoint.split_once("://").ok_or("the address is invalid")?;
-    let (keyring, tls) =
-        (Keyring::of(member)?, (scheme == "https").then(|| outgoing::client(true)).transpose()?);
+    let keyring = Keyring::of(member)?;
+    let tls = (scheme == "https").then(|| outgoing::client(true)).transpose()?;
     let mut stream = dial(address, tls.as_deref(), Protocol::Http1).await?;
     stream.write_u8(MARK).await?;
     stream.flush().await?;

@@ -180,7 +180,8 @@ pub(super) fn resume(member: Rc<Member>, call: Call, first: Option<Step>, mut re
 
 /// Sends the answer to a read that has a slot. Each part is read when the client has taken the one before.
 async fn send_parts(member: &Member, mut driver: Driver, mut output: Output, recipient: Recipient) {
-    let (deadline, slot) = (recipient.deadline, driver.slot.clone().expect("the read has a slot"));
+    let deadline = recipient.deadline;
+    let slot = driver.slot.clone().expect("the read has a slot");
     let Ok(mut messages) = recipient.responder_at(member.applied_index()).stream() else { return };
     let sending = async {
         loop {
@@ -224,8 +225,10 @@ pub(super) async fn until(deadline: Option<Time>) {
 fn serve(member: &Rc<Member>, call: Call, served: HostCall, mut recipient: Recipient) {
     let login = call.login().clone();
     if call.restarts() {
-        let (member, Recipient { deadline, session, .. }) = (Rc::clone(member), &recipient);
-        let (deadline, session) = (*deadline, *session);
+        let member = Rc::clone(member);
+        let Recipient { deadline, session, .. } = &recipient;
+        let deadline = *deadline;
+        let session = *session;
         recipient.responder = recipient.responder.again_after(Refusal::AUTH_CHANGED, move |responder| {
             resume(member, call, None, Recipient { responder, deadline, session });
         });

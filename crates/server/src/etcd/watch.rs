@@ -80,7 +80,8 @@ pub(super) async fn serve(
     requests: &mut Requests,
     responses: &mut Messages,
 ) -> Result<(), Option<Refusal>> {
-    let (member, connection) = (&client.member, responses.connection());
+    let member = &client.member;
+    let connection = responses.connection();
     let login = client.credentials.login(member);
     let mut stream = WatchStream::open(&mut member.service_mut().state, login, clock::now());
     let mut subscription = Subscription::new(member, stream.id(), Some(Rc::clone(&connection)));
@@ -186,8 +187,9 @@ impl Subscription {
     /// Waits until the stream has read a batch of the history. If this is cancelled, the read continues.
     pub(super) async fn read_history(&mut self) {
         let read = self.history.get_or_insert_with(|| {
-            let (member, stream, connection) =
-                (Rc::clone(&self.member), self.stream, self.connection.clone());
+            let member = Rc::clone(&self.member);
+            let stream = self.stream;
+            let connection = self.connection.clone();
             let (tell, done) = oneshot::channel();
             let task = spawn_local(async move {
                 let bytes = read_history(&member, stream, connection.as_deref()).await;
@@ -234,7 +236,8 @@ async fn read_history(member: &Member, stream: StreamId, connection: Option<&Cli
         if member.is_stopping() {
             return 0;
         }
-        let (machine, mut service) = (member.state(), member.service_mut());
+        let machine = member.state();
+        let mut service = member.service_mut();
         if let Some(bytes) = service.state.read_history(stream, machine.store(), has_room(connection)) {
             return bytes;
         }

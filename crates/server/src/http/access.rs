@@ -118,7 +118,8 @@ pub(super) async fn permit_keys(
         Keys::Prefix(prefix) => (prefix, prefix_end(prefix), "the prefix"),
     };
     let needed = || {
-        let (access, key) = (access.as_str_name().to_lowercase(), one_line(&String::from_utf8_lossy(key)));
+        let access = access.as_str_name().to_lowercase();
+        let key = one_line(&String::from_utf8_lossy(key));
         format!("the permission `{access}` for {noun} `{key}` of the keyspace `{}`", one_line(name))
     };
     permit(call, &needed, &|auth, user| auth.check_keyspace(user, name, (key, &end), access)).await

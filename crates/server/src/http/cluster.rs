@@ -33,7 +33,8 @@ pub(super) async fn show(call: &Call) -> Answer {
 
 /// Returns this member's status, with its resources.
 pub(super) fn report(member: &Member) -> Value {
-    let (mut status, space) = (observe::status(member), member.service().disk_alarm().space);
+    let mut status = observe::status(member);
+    let space = member.service().disk_alarm().space;
     let (state_bytes, certificates) = history::files();
     status["version"] = env!("CARGO_PKG_VERSION").into();
     status["leader-id"] = member.log_status().leader.map(|leader| leader.0).into();
@@ -72,7 +73,8 @@ async fn described(member: &Member, info: MemberInfo) -> Value {
 }
 
 fn login(call: &Call) -> Value {
-    let (state, name) = (call.member().state(), call.client.credentials.name().unwrap_or_default());
+    let state = call.member().state();
+    let name = call.client.credentials.name().unwrap_or_default();
     let auth = state.store().auth();
     let roles = auth.user(&name).into_iter().flat_map(|user| &user.roles).filter_map(|role| auth.role(role));
     let permission = |has: &Permission| {

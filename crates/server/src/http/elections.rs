@@ -65,7 +65,9 @@ pub(super) async fn list(call: &Call) -> Answer {
 }
 
 pub(super) fn report(member: &Member) -> Report {
-    let (now, wall, me) = (clock::now(), wall_micros(), &member.config.name);
+    let now = clock::now();
+    let wall = wall_micros();
+    let me = &member.config.name;
     let micros = |time: Time| wall - now.since(time).as_micros() as i64;
     let event = |event: ElectionEvent| Event {
         time_us: micros(event.time),

@@ -94,7 +94,8 @@ async fn flip_bit(member: &Rc<Member>) -> io::Result<(String, u64)> {
     let paths = timeout(member.config.request_timeout, stored_files(member)).await??;
     let path = &paths[(random % paths.len() as u64) as usize];
     let file = File::options().read(true).write(true).open(path)?;
-    let (offset, mut byte) = (random % file.metadata()?.len().max(1), [0]);
+    let offset = random % file.metadata()?.len().max(1);
+    let mut byte = [0];
     file.read_exact_at(&mut byte, offset)?;
     file.write_all_at(&[byte[0] ^ 1], offset)?;
 

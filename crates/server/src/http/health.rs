@@ -59,7 +59,8 @@ pub(super) async fn readyz(call: &Call) -> Answer {
 /// Reports one line per check, with the reason of a failure. If all succeed, the lines are included only with
 /// `?verbose`. The path may select one check, and `?exclude` omits some.
 fn report(call: &Call, mut checks: Vec<(&str, Option<String>)>) -> Response<Content> {
-    let (only, names) = (call.parameter("check"), Vec::from_iter(checks.iter().map(|(name, _)| *name)));
+    let only = call.parameter("check");
+    let names = Vec::from_iter(checks.iter().map(|(name, _)| *name));
     if !only.is_empty() && !names.contains(&only) {
         return text(StatusCode::NOT_FOUND, &format!("there is no such check: use {}", names.join(", ")));
     }

@@ -129,7 +129,8 @@ pub(super) fn wall_micros() -> i64 {
 
 impl Totals {
     fn of(member: &Member) -> Totals {
-        let (stats, counters) = (member.service().stats, &member.counters);
+        let stats = member.service().stats;
+        let counters = &member.counters;
         let [reads, writes, failures] = HISTORY.with_borrow(|history| history.requests);
         Totals {
             at: Instant::now(),
@@ -151,9 +152,11 @@ impl Totals {
         };
         let micros =
             |i: usize| Some(self.times[i].since(&before.times[i])?.map(|time| time.as_micros() as u64));
-        let ([reads, writes, failures, syncs], [read_us, write_us, sync_us]) =
-            (std::array::from_fn(rate), std::array::from_fn(micros));
-        let (time_ms, state_bytes, alarms) = (wall_micros() / 1_000, disk_bytes(member).0, alarms(member));
+        let [reads, writes, failures, syncs] = std::array::from_fn(rate);
+        let [read_us, write_us, sync_us] = std::array::from_fn(micros);
+        let time_ms = wall_micros() / 1_000;
+        let state_bytes = disk_bytes(member).0;
+        let alarms = alarms(member);
         let keys = member.state().store().key_count();
         Sample {
             time_ms,
@@ -172,7 +175,8 @@ impl Totals {
 }
 
 async fn certificates(member: &Member) -> Vec<Value> {
-    let (clients, peers) = (&member.config.client_transport_security, &member.config.peer_transport_security);
+    let clients = &member.config.client_transport_security;
+    let peers = &member.config.peer_transport_security;
     let mut found = Vec::new();
     for (option, path) in [
         ("cert-file", &clients.cert_file),
@@ -190,7 +194,8 @@ async fn certificates(member: &Member) -> Vec<Value> {
 /// OpenAPI description of this path.
 #[cfg(test)]
 pub(super) fn paths() -> Value {
-    let (integer, rate) = (json!({"type": "integer"}), json!({"description": "Number per second."}));
+    let integer = json!({"type": "integer"});
+    let rate = json!({"description": "Number per second."});
     let times = json!({
         "description": "Mean and 99th percentile, in microseconds. The latter is rounded up \
             to 1, 2, 4, … ms.",

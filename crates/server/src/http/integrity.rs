@@ -12,7 +12,8 @@ use synod_replica::{ClientError, Readiness};
 
 /// Executes a request. One that needs the state ends as soon as that is not trusted.
 pub(super) async fn guard(call: &Call, execution: impl Future<Output = Answer>) -> Answer {
-    let (member, needs_state) = (call.member(), call.route.name.contains(" /v1/"));
+    let member = call.member();
+    let needs_state = call.route.name.contains(" /v1/");
     let damaged = || AskError::Replica(ClientError::Damaged).into();
     // An abstaining member receives no more entries.
     if needs_state && (!member.is_state_trusted() || member.readiness() == Readiness::Abstaining) {
@@ -48,8 +49,10 @@ pub(super) async fn verify(call: &Call) -> Answer {
 
 /// Returns the field `integrity` of `/status`.
 pub(super) fn status(member: &Member) -> Value {
-    let (state, log) = (member.state().files().scrub_status(), member.log_scrub());
-    let (repair, comparison) = (member.repair_status(), member.comparison());
+    let state = member.state().files().scrub_status();
+    let log = member.log_scrub();
+    let repair = member.repair_status();
+    let comparison = member.comparison();
     let (state_repairs, log_repairs) = integrity::repairs(member);
     // The replica notices damage only in its next turn.
     let is_damaged = member.state().files().is_damaged();

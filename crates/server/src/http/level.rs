@@ -15,7 +15,8 @@ pub(super) const CONSISTENCY: HeaderName = HeaderName::from_static("synod-consis
 
 /// Returns the requested consistency level. The default is the keyspace's own level.
 pub(super) fn asked(call: &Call, space: &Keyspace) -> Result<Model, ApiError> {
-    let (query, header) = (call.query("consistency"), call.header(CONSISTENCY.as_str()));
+    let query = call.query("consistency");
+    let header = call.header(CONSISTENCY.as_str());
     if let (Some(query), Some(header)) = (query, header)
         && query != header
     {
@@ -27,7 +28,8 @@ pub(super) fn asked(call: &Call, space: &Keyspace) -> Result<Model, ApiError> {
     let Some(name) = query.or(header) else { return Ok(space.model) };
     let level = name.parse::<Model>().map_err(|why| bad_request("consistency-unknown", why.to_string()))?;
     if !space.model.is_at_least(level) {
-        let (keyspace, model) = (&space.name, space.model);
+        let keyspace = &space.name;
+        let model = space.model;
         return Err(bad_request(
             "consistency-too-strong",
             format!(

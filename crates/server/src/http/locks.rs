@@ -94,9 +94,11 @@ pub(super) async fn renew(call: &Call) -> Answer {
     let wait = call.query("wait-ms").unwrap_or("0").parse().map(Duration::from_millis);
     let wait = wait.map_err(|_| ApiError::malformed("`wait-ms` is invalid: use a number of milliseconds"))?;
     permit(call, call.parameter("lock")).await?;
-    let (member, mut status) = (call.member(), find(call)?);
+    let member = call.member();
+    let mut status = find(call)?;
     let remaining = lease_time(call, status.id, true).await?;
-    let (until, mut seen) = (clock::now() + wait.min(remaining / 2).min(WAIT_MAX), None);
+    let until = clock::now() + wait.min(remaining / 2).min(WAIT_MAX);
+    let mut seen = None;
     loop {
         if seen.replace(member.applied_index()) != Some(member.applied_index()) {
             permit(call, call.parameter("lock")).await?;
@@ -152,8 +154,10 @@ pub(super) async fn show(call: &Call) -> Answer {
 
 /// Lists the locks that are not free, and that the user may read. It needs no quorum, and may be stale.
 pub(super) async fn list(call: &Call) -> Answer {
-    let (limit, member) = (call.limit(PAGE.0, PAGE.1)?, call.member());
-    let (mut last, mut shown) = (call.query("after").unwrap_or_default().to_owned(), Vec::new());
+    let limit = call.limit(PAGE.0, PAGE.1)?;
+    let member = call.member();
+    let mut last = call.query("after").unwrap_or_default().to_owned();
+    let mut shown = Vec::new();
     if !last.is_empty() {
         check_name(&last)?;
     }
@@ -201,7 +205,8 @@ fn parse(text: &[u8]) -> Result<Sequencer, ApiError> {
 /// Checks a lock's name, and the permission to read it or to change it.
 async fn permit<'a>(call: &Call, lock: &'a str) -> Result<&'a str, ApiError> {
     check_name(lock)?;
-    let ((first, end), is_read) = (range_of(lock), call.method == Method::GET);
+    let (first, end) = range_of(lock);
+    let is_read = call.method == Method::GET;
     let needed =
         || format!("the permission `{}` for the prefix `{lock}/`", if is_read { "read" } else { "write" });
     access::permit(call, &needed, &|auth, user| match is_read {

@@ -21,7 +21,8 @@ use synod_protocols::{NodeId, Wire};
 
 /// Delivers the messages of a coordinator or a participant in another cluster.
 pub(super) async fn deliver(call: &Call) -> Answer {
-    let (transactions, member) = (&call.transactions, call.member());
+    let transactions = &call.transactions;
+    let member = call.member();
     let Envelope { coordinator, participant, to, reply, reply_token, messages } =
         Envelope::decode(&call.body).map_err(|why| ApiError::malformed(why.to_string()))?;
     let admit = |message| admitted(coordinator, to == To::Coordinator, message);

@@ -94,7 +94,8 @@ pub(super) fn events(call: &Call) -> Response<Content> {
         return text(StatusCode::SERVICE_UNAVAILABLE, why);
     };
     member.wake();
-    let (client, access) = (call.client.clone(), call.route.access);
+    let client = call.client.clone();
+    let access = call.route.access;
     let (permitted, receiver) = mpsc::channel(1);
     spawn_local(async move {
         let permit = async || client.permit_locally(&|auth, user| access.check(auth, user)).await;

@@ -182,7 +182,8 @@ async fn check_is_free(
             load.sagas
         ));
     }
-    let (id, own) = (NodeId(outside.id.0), coordinator_of(transactions.member.config.cluster_id()));
+    let id = NodeId(outside.id.0);
+    let own = coordinator_of(transactions.member.config.cluster_id());
     let prepared = match Description::parse(&outside.description) {
         Ok(Description::Postgres { url, member_certificate, .. }) => {
             let Ok(adapter) = database(&url, id, member_certificate) else { return Ok(()) };

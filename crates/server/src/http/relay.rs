@@ -67,7 +67,8 @@ pub(super) async fn report<T: DeserializeOwned>(
 
 /// Passes a request on, if it names another member. Returns `None` if this member executes it.
 pub(super) async fn maybe_pass_on(call: &Call) -> Option<Answer> {
-    let (member, name) = (call.member(), call.header(HEADER)?);
+    let member = call.member();
+    let name = call.header(HEADER)?;
     let needed = || access::described(crate::etcd::Access::User);
     if let Err(refusal) = access::permit(call, &needed, &|auth, user| auth.check_user(user)).await {
         return Some(Err(refusal));
@@ -95,7 +96,8 @@ pub(super) fn find(member: &Member, name: &str) -> Result<Option<NodeId>, ApiErr
 }
 
 async fn pass_on(call: &Call, peer: NodeId) -> Answer {
-    let (member, name) = (call.member(), call.member().name_of(peer));
+    let member = call.member();
+    let name = call.member().name_of(peer);
     let question = Question::Http {
         method: call.method.to_string(),
         target: call.target.clone(),
@@ -137,7 +139,8 @@ async fn respond(transactions: &Transactions, question: Question, body: Bytes) -
             &ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not-started", why).response(),
         );
     }
-    let (clients, address) = (Rc::clone(&member.service().clients), identity.address);
+    let clients = Rc::clone(&member.service().clients);
+    let address = identity.address;
     let admitted = clients.admit(address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip()));
     let Some(admitted) = admitted else { return encode_response(&busy().response()) };
     let Ok(_in_progress) = admitted.client().begin().inspect_err(|why| admitted.client().note(why)) else {

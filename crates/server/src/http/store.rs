@@ -82,7 +82,9 @@ pub(super) async fn leases(call: &Call) -> Answer {
 
 /// Lists the locks and elections that the user may read, each with its queue.
 pub(super) async fn locks(call: &Call) -> Answer {
-    let (mut queues, mut next, mut bytes) = (BTreeMap::<Bytes, Vec<KeyValue>>::new(), Some(Bytes::new()), 0);
+    let mut queues = BTreeMap::<Bytes, Vec<KeyValue>>::new();
+    let mut next = Some(Bytes::new());
+    let mut bytes = 0;
     for _ in 0..PARTS_MAX {
         let Some(position) = next.as_ref().filter(|_| bytes < LOCK_BYTES_MAX) else { break };
         let mut found = Vec::new();
@@ -121,7 +123,8 @@ async fn read(call: &Call, measures: bool) -> Result<Listing, ApiError> {
     let mut listing =
         Listing::new(prefix.clone(), from.unwrap_or_default(), call.limit(PAGE.0, PAGE.1)?, measures);
     // etcd has no empty key.
-    let (first, end) = (Ord::max(&prefix[..], &[0]), prefix_end(&prefix));
+    let first = Ord::max(&prefix[..], &[0]);
+    let end = prefix_end(&prefix);
     let needed =
         || format!("the permission `read` for the prefix `{}`", one_line(&String::from_utf8_lossy(&prefix)));
     for _ in 0..PARTS_MAX {

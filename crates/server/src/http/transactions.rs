@@ -174,7 +174,8 @@ async fn run(transactions: &Transactions, call: &Call, form: Run) -> Result<Ende
         RouteForm::TwoPhase => RouteChoice::TwoPhase,
     };
     let timeout = form.timeout_ms.map_or(TIMEOUT, Duration::from_millis);
-    let (at, key) = (form.at.as_deref().map(version).transpose()?, idempotency::key_of(call)?);
+    let at = form.at.as_deref().map(version).transpose()?;
+    let key = idempotency::key_of(call)?;
     let transaction = Transaction { branches, route, timeout, at, key, guard: locks::guard(call)? };
     if let Err(refusal) = space::require_unless_repeated(call)
         && !transaction.is_snapshot(member.state().registry())
@@ -466,7 +467,8 @@ pub(super) fn paths() -> Value {
 /// Schema of an operation on a keyspace.
 #[cfg(test)]
 fn operation_schema() -> Value {
-    let (key, string) = (json!({"type": "string", "minLength": 1}), json!({"type": "string"}));
+    let key = json!({"type": "string", "minLength": 1});
+    let string = json!({"type": "string"});
     let of = |fields: Value, required: &[&str]| {
         json!({
             "type": "object", "required": required, "additionalProperties": false, "properties": fields

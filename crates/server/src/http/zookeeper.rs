@@ -30,7 +30,8 @@ const EXPORT_BYTES_MAX: usize = 256 << 10;
 
 /// Shows a node, and a page of its children.
 pub(super) async fn nodes(call: &Call) -> Answer {
-    let (path, limit) = (call.query("path").unwrap_or("/"), call.limit(PAGE.0, PAGE.1)?);
+    let path = call.query("path").unwrap_or("/");
+    let limit = call.limit(PAGE.0, PAGE.1)?;
     let state = call.member().state();
     let tree = &state.models().zookeeper;
     let children =
@@ -53,7 +54,8 @@ pub(super) async fn nodes(call: &Call) -> Answer {
 /// Lists the sessions of the cluster.
 pub(super) async fn sessions(call: &Call) -> Answer {
     let after = session_id(call.query("after").unwrap_or("0")).ok_or_else(invalid_after)?;
-    let (only, state) = (call.query("id").map(session_id), call.member().state());
+    let only = call.query("id").map(session_id);
+    let state = call.member().state();
     let tree = &state.models().zookeeper;
     let wanted = tree.sessions().filter(|info| info.id > after && only.is_none_or(|id| id == Some(info.id)));
     let (infos, next) = first_page(wanted, call.limit(PAGE.0, PAGE.1)?, |info| info.id.to_string());
@@ -164,7 +166,8 @@ fn check_limits(call: &Call, nodes: &[Node]) -> Result<(), ApiError> {
     let limits = config.zookeeper.to_service(config).limits;
     for node in nodes {
         if let Some((limit, bytes)) = node.excess(limits, config.zookeeper.request_size_max) {
-            let (path, option) = (node.path.chars().take(SHOWN_CHARS_MAX).collect::<String>(), limit.name());
+            let path = node.path.chars().take(SHOWN_CHARS_MAX).collect::<String>();
+            let option = limit.name();
             let why = format!("cannot import {path:?}: it needs {option} = {bytes} on all members");
             return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(option));
         }

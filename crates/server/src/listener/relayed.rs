@@ -39,8 +39,8 @@ impl Tunnel {
 
     /// Serves the client with its own identity and limits, and not with those of the connection.
     pub(super) async fn serve(self, transactions: &Transactions) {
-        let (member, Introduction { protocol, address, common_name, subject }) =
-            (&transactions.member, self.client);
+        let member = &transactions.member;
+        let Introduction { protocol, address, common_name, subject } = self.client;
         let clients = Rc::clone(&member.service().clients);
         let Some(admitted) = clients.admit(address.ip()) else { return };
         let common_name = common_name.filter(|_| member.config.certificate_login).map(Rc::from);

@@ -89,7 +89,8 @@ async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnectio
                 answer_timeout: EXPLAIN_TIMEOUT,
             };
             let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));
-            let (policy, ignore) = (policy(&member.config), |_: Accepted<()>| ());
+            let policy = policy(&member.config);
+            let ignore = |_: Accepted<()>| ();
             let methods = (refuse, |(): &()| grpc::Handling::default());
             grpc::serve(Stream::Plain(socket), client, &policy, bounds, || false, methods, ignore).await;
         }

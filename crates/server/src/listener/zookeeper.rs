@@ -70,7 +70,8 @@ pub(super) fn start(member: &Rc<Member>) {
 pub(super) async fn serve(member: &Rc<Member>, stream: Stream, caller: Caller, certificate: Option<String>) {
     let client = &caller.connection;
     let (Some(address), Ok(password)) = (caller.address, random()) else { return };
-    let ((mut reader, mut writer), mut first) = (tokio::io::split(stream), [0; 4]);
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let mut first = [0; 4];
     let Ok(Ok(_)) = timeout(super::SNIFF_TIMEOUT, reader.read_exact(&mut first)).await else { return };
     let mut proofs = Proofs::new(member, caller.clone());
     // Ignore errors of the socket: the client has left.
@@ -113,7 +114,8 @@ async fn pass_on(
     let api = Rc::clone(&member.service().zookeeper);
     let _listed = caller.address.map(|address| api.list_tunnel(address, &endpoint));
     let download = async {
-        let (mut buffer, mut stream) = ([0; BUFFER_BYTES], None);
+        let mut buffer = [0; BUFFER_BYTES];
+        let mut stream = None;
         while let Ok(count @ 1..) = replies.read(&mut buffer).await
             && send(member, writer, &buffer[..count]).await.is_ok()
         {
@@ -142,7 +144,8 @@ fn turn(member: &Member, api: &ZooKeeper) {
         has_leader: member.log_status().leader.is_some(),
         users_revision: member.state().users().checked(),
     };
-    let (mut service, mut outputs) = (api.service.borrow_mut(), Vec::new());
+    let mut service = api.service.borrow_mut();
+    let mut outputs = Vec::new();
     let result =
         service.turn(clock::now(), &mut member.state_mut().models_mut().zookeeper, conditions, &mut outputs);
     if let Err(error) = result {
@@ -221,7 +224,8 @@ impl<'a> Connection<'a> {
         client: &'a Rc<ClientConnection>,
         identity: Client,
     ) -> (Connection<'a>, UnboundedReceiver<Output>) {
-        let (api, address) = (Rc::clone(&member.service().zookeeper), identity.address);
+        let api = Rc::clone(&member.service().zookeeper);
+        let address = identity.address;
         let id = api.service.borrow_mut().open(clock::now(), identity);
         let (outputs, receiver) = unbounded_channel();
         api.mailboxes.borrow_mut().insert(id, Mailbox { outputs, client: Rc::clone(client) });
@@ -262,7 +266,8 @@ impl<'a> Connection<'a> {
 
     /// Returns false if the service wants no more frames now.
     fn pass_frames(&self, buffer: &mut BytesMut) -> bool {
-        let (mut service, now) = (self.api.service.borrow_mut(), clock::now());
+        let mut service = self.api.service.borrow_mut();
+        let now = clock::now();
         while service.wants_frames(self.id) {
             match split_frame(buffer, self.member.config.zookeeper.request_size_max as usize) {
                 Ok(Some(frame)) => service.on_frame(now, self.id, frame),

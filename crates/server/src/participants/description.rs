@@ -211,7 +211,8 @@ impl Description {
     /// Returns the keyspace and the endpoints, if this describes a keyspace of another cluster.
     pub(crate) fn remote_keyspace(&self) -> Option<(RemoteKeyspace, &[String])> {
         let Description::Cluster { endpoints, keyspace, found: Some(found), .. } = self else { return None };
-        let (cluster, id) = (NodeId(found.cluster.parse().ok()?), NodeId(found.id.parse().ok()?));
+        let cluster = NodeId(found.cluster.parse().ok()?);
+        let id = NodeId(found.id.parse().ok()?);
         Some((RemoteKeyspace { cluster, id, name: keyspace.clone() }, endpoints))
     }
 

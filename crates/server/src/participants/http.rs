@@ -91,7 +91,8 @@ impl HttpService {
     /// # Errors
     /// The URL is invalid.
     pub fn new(url: &str, cluster: &str) -> Result<HttpService, BadUrl> {
-        let (base, cluster) = (Base::parse(url)?, escape(cluster));
+        let base = Base::parse(url)?;
+        let cluster = escape(cluster);
         Ok(HttpService { base, cluster, client: Client::default(), headers: BTreeMap::new() })
     }
 
@@ -152,7 +153,8 @@ impl HttpService {
         let is_compensation = is_final.is_none();
         let kind = if is_compensation { "compensate" } else { "act" };
         let cluster = origin.map_or_else(|| self.cluster.clone(), escape);
-        let (key, floor) = (format!("{cluster}/{saga}/{}/{kind}", escape(&step)), floor.0.to_string());
+        let key = format!("{cluster}/{saga}/{}/{kind}", escape(&step));
+        let floor = floor.0.to_string();
         let headers = [
             ("idempotency-key", key.as_str()),
             ("synod-floor", floor.as_str()),
@@ -187,7 +189,8 @@ impl HttpService {
         let answer =
             self.client.exchange(&self.base, &Request { headers: &headers, ..request }, bytes_max).await;
         let (answer, is_whole) = answer.map_err(Failure::error)?;
-        let (code, status) = (answer.status, u64::from(answer.status.as_u16()));
+        let code = answer.status;
+        let status = u64::from(answer.status.as_u16());
         let why = || one_line(&self.without_secrets(reason(code, &answer.body)));
         match code {
             StatusCode::ACCEPTED => Err(Failure::Pending),

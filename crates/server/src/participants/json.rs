@@ -44,7 +44,9 @@ pub(crate) fn is_too_deep(output: &[u8]) -> bool {
 
 /// Returns JSON without the contents of its strings.
 fn outside_strings(json: &str) -> String {
-    let (mut outside, mut is_inside, mut signs) = (String::new(), false, json.chars());
+    let mut outside = String::new();
+    let mut is_inside = false;
+    let mut signs = json.chars();
     while let Some(sign) = signs.next() {
         match sign {
             '"' => is_inside = !is_inside,

@@ -254,7 +254,8 @@ impl ClusterPeer {
             )));
         }
         let endpoints = endpoints.iter().map(|url| Base::parse(url)).collect::<Result<_, _>>()?;
-        let (latest, client) = (AtomicUsize::new(0), Client::default());
+        let latest = AtomicUsize::new(0);
+        let client = Client::default();
         Ok(ClusterPeer { endpoints, latest, header, timeout, client })
     }
 
@@ -295,7 +296,8 @@ impl ClusterPeer {
     /// Tries all endpoints, starting with the one that answered last.
     async fn post(&self, body: &Bytes) -> Result<Vec<Message>, PeerError> {
         let first = self.latest.load(Ordering::Relaxed);
-        let (mut silent, mut unknown) = (None, String::new());
+        let mut silent = None;
+        let mut unknown = String::new();
         for place in 0..self.endpoints.len() {
             match self.post_to((first + place) % self.endpoints.len(), body).await {
                 Ok(Posted::Answered(answers)) => return Ok(answers),
@@ -318,7 +320,8 @@ impl ClusterPeer {
     /// Sends an envelope to the endpoint at `place`, and follows redirects to other known endpoints.
     async fn post_to(&self, mut place: usize, body: &Bytes) -> Result<Posted, PeerError> {
         for _ in 0..=REDIRECTS_MAX {
-            let (base, bounds) = (&self.endpoints[place], (self.timeout, ENVELOPE_BYTES_MAX));
+            let base = &self.endpoints[place];
+            let bounds = (self.timeout, ENVELOPE_BYTES_MAX);
             let answer = self.client.post(base, MESSAGES_PATH, &[], body, bounds).await;
             let answer = answer.map_err(PeerError::NoAnswer)?;
             let status = answer.status;

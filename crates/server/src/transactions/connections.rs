@@ -122,9 +122,10 @@ impl Connections {
             }
             under_way.push(what);
         }
-        let (peer, under_way) = (Rc::clone(&connection.peer), Rc::clone(&connection.under_way));
-        let (coordinator, is_for_coordinator) =
-            (connection.remote.header.coordinator, connection.remote.header.to != To::Coordinator);
+        let peer = Rc::clone(&connection.peer);
+        let under_way = Rc::clone(&connection.under_way);
+        let coordinator = connection.remote.header.coordinator;
+        let is_for_coordinator = connection.remote.header.to != To::Coordinator;
         let mailbox = mailbox.clone();
         spawn_local(async move {
             let answers = match peer.send(vec![message.clone()]).await {
@@ -223,7 +224,8 @@ mod tests {
 
     #[test]
     fn a_refusal_is_a_no_unless_the_work_may_be_done_already() {
-        let (stamp, txn) = (Stamp { epoch: 1, floor: txn(1) }, txn(1));
+        let stamp = Stamp { epoch: 1, floor: txn(1) };
+        let txn = txn(1);
         let why = || "there is no such keyspace".to_owned();
         let prepare =
             Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation: 0, work: None };

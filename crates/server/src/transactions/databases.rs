@@ -125,14 +125,16 @@ impl Databases {
             adapter.continue_from(&known.adapter);
         }
         let adapter = Arc::new(adapter);
-        let (description, known) = (external.description.clone(), Arc::clone(&adapter));
+        let description = external.description.clone();
+        let known = Arc::clone(&adapter);
         self.databases.insert(id, Database { description, adapter: known });
         Some(adapter)
     }
 }
 
 async fn read_state(adapter: &Postgres) -> Result<DatabaseState, String> {
-    let (in_doubt, heuristics) = (adapter.in_doubt().await, adapter.heuristics().await);
+    let in_doubt = adapter.in_doubt().await;
+    let heuristics = adapter.heuristics().await;
     let in_doubt = in_doubt.map_err(|error| error.to_string())?;
     let heuristics = heuristics.map_err(|error| error.to_string())?;
     let branch = |one: InDoubt| PreparedBranch { txn: one.txn, age: one.age, tables: one.locks };

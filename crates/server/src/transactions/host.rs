@@ -118,7 +118,8 @@ pub(super) fn spawn(member: &Rc<Member>, databases: &Rc<RefCell<Databases>>) -> 
 /// Starts a task whose panic stops the member. The member would otherwise stay ready, and could keep the
 /// leadership without ever serving a transaction.
 fn spawn_supervised(member: &Rc<Member>, future: impl Future<Output = ()> + 'static) {
-    let (member, task) = (Rc::clone(member), spawn_local(future));
+    let member = Rc::clone(member);
+    let task = spawn_local(future);
     spawn_local(async move {
         if task.await.is_err_and(|error| error.is_panic()) {
             let why = "an internal error (a panic) in transactions and sagas: see the earlier log messages";
@@ -231,7 +232,9 @@ impl Task {
         self.step(Input::Timeout);
         self.maybe_hand_over();
         self.count_moves();
-        let (now, state, mut databases) = (clock::now(), self.member.state(), self.databases.borrow_mut());
+        let now = clock::now();
+        let state = self.member.state();
+        let mut databases = self.databases.borrow_mut();
         if databases.deadline(state.registry()).is_some_and(|due| due <= now) {
             databases.sweep(now, state.registry(), &self.mailbox, self.host.coordinator_id());
             self.services.sweep(&self.member, &self.mailbox);
@@ -243,8 +246,8 @@ impl Task {
         let Some(first) = state.keyspaces().membership().filter(|it| it.own == GroupId::FIRST) else {
             return;
         };
-        let (moving, stats) =
-            (first.layout.moving.as_ref().map(|it| it.id), &mut self.member.service_mut().groups.stats);
+        let moving = first.layout.moving.as_ref().map(|it| it.id);
+        let stats = &mut self.member.service_mut().groups.stats;
         match std::mem::replace(&mut self.moving, moving).filter(|old| Some(*old) != moving) {
             Some(ended) if first.layout.placement > ended => stats.moves_completed += 1,
             Some(_) => stats.moves_undone += 1,
@@ -257,7 +260,8 @@ impl Task {
         if self.member.state().keyspaces().division().is_none() {
             return;
         }
-        let (now, member) = (self.read_clocks(), Rc::clone(&self.member));
+        let now = self.read_clocks();
+        let member = Rc::clone(&self.member);
         if now >= self.hands_over_at && self.host.has_wrong_clock() {
             self.hands_over_at = now + HANDOVER_PAUSE;
             tracing::warn!("this leader refuses work and tries to step down, because its clock is wrong");
@@ -276,7 +280,8 @@ impl Task {
 
     /// Passes an input to the host, and executes the effects.
     fn step(&mut self, input: Input) {
-        let (mut out, applied) = (Outbox::default(), self.member.applied_index());
+        let mut out = Outbox::default();
+        let applied = self.member.applied_index();
         let now = self.read_clocks();
         self.host.step(now, input, applied, self.member.state().keyspaces(), &mut out);
         for proposal @ Proposal { id, .. } in out.proposals {
@@ -381,7 +386,8 @@ mod tests {
     fn a_panic_of_the_task_stops_the_member() {
         let directory = tempfile::tempdir().expect("a directory");
         let addresses = local_addresses(2).expect("free ports");
-        let (peers, clients) = (addresses[0].to_string(), Some(addresses[1].to_string()));
+        let peers = addresses[0].to_string();
+        let clients = Some(addresses[1].to_string());
         let config = Config {
             name: "n1".to_owned(),
             members: vec![MemberAddress { name: "n1".to_owned(), peers, clients }],

@@ -46,7 +46,8 @@ impl Services {
     /// Sends the request of a saga, in a task of its own. The answer arrives at the mailbox.
     pub(super) fn call(&mut self, member: &Member, mailbox: &Mailbox, request: ServiceCall) {
         let ServiceCall { call, message, timeout, traceparent, origin } = request;
-        let (service, mailbox) = (self.service(member, call.service), mailbox.clone());
+        let service = self.service(member, call.service);
+        let mailbox = mailbox.clone();
         spawn_local(async move {
             let answer = match service {
                 Some(service) => {
@@ -70,7 +71,8 @@ impl Services {
         let Some(service) = self.service(member, sent.to).filter(|service| service.is_two_phase) else {
             return Some(sent);
         };
-        let (ProcessMessage { from, to, message }, mailbox) = (sent, mailbox.clone());
+        let ProcessMessage { from, to, message } = sent;
+        let mailbox = mailbox.clone();
         let what = (message.txn(), message.name());
         let is_full = service.under_way.borrow().len() >= UNDER_WAY_MAX;
         if is_full && !matches!(message, Message::Decide { decision: Decision::Commit, .. }) {

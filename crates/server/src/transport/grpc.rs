@@ -180,7 +180,8 @@ pub(crate) async fn serve<M>(
                 Poll::Pending => break,
             }
         }
-        let (mut i, mut decompressions) = (0, 0);
+        let mut i = 0;
+        let mut decompressions = 0;
         while i < incoming.len() && decompressions < DECOMPRESSIONS_MAX {
             let Poll::Ready(result) = incoming[i].poll(cx, body_max, &mut received) else {
                 i += 1;

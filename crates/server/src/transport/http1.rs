@@ -145,7 +145,8 @@ pub(crate) async fn body(
     bytes_max: usize,
     wait: Duration,
 ) -> Result<Bytes, ApiError> {
-    let (mut bytes, deadline) = (BytesMut::new(), Instant::now() + wait);
+    let mut bytes = BytesMut::new();
+    let deadline = Instant::now() + wait;
     loop {
         let frame = timeout_at(deadline, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await;
         let frame = frame.map_err(|_| {

@@ -36,7 +36,8 @@ impl LimitCounts {
 
     /// Counts a refusal by the limit that `option` sets. The message is logged, so it must have no secrets.
     pub(crate) fn count(&self, option: &'static str, message: &str) {
-        let (mut counts, now) = (self.0.borrow_mut(), clock::now());
+        let mut counts = self.0.borrow_mut();
+        let now = clock::now();
         let (count, log_at) = counts.entry(option).or_default();
         *count += 1;
         if now >= *log_at {

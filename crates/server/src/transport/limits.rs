@@ -142,7 +142,8 @@ impl Clients {
 
     /// Admits a new connection. Closes idle ones if there are too many. Returns `None` if none is idle.
     pub(crate) fn admit(self: &Rc<Self>, address: IpAddr) -> Option<Admitted> {
-        let (address, now) = (address.to_canonical(), clock::now());
+        let address = address.to_canonical();
+        let now = clock::now();
         let mut open = self.open.borrow_mut();
         let is_local = address.is_loopback();
         let at_address = open.addresses.get(&address).map_or(0, |address| address.connections);
@@ -403,7 +404,8 @@ impl ClientConnection {
     /// True if the client should read answers before it sends more requests. The task in `cx` is woken when
     /// this changes.
     pub(crate) fn is_congested(&self, cx: &Context<'_>) -> bool {
-        let (limit, changes) = (self.unread_bytes_max(), self.unread.bytes.changes.load(Ordering::Relaxed));
+        let limit = self.unread_bytes_max();
+        let changes = self.unread.bytes.changes.load(Ordering::Relaxed);
         let left = limit - changes.min(share_of_changes(limit));
         // Watchers fill their share again and again, so it must not keep requests waiting.
         if self.unread.bytes.get() - changes <= left / 2 {
@@ -459,7 +461,8 @@ impl ClientConnection {
 
     /// Returns the unread answers and their limit: of this connection, of its address, and in all.
     fn unread_limits(&self) -> [(&Total, usize); 3] {
-        let ([own, at_address, all], limit) = (self.unread.totals(), self.all.unread_bytes_max);
+        let [own, at_address, all] = self.unread.totals();
+        let limit = self.all.unread_bytes_max;
         [(own, self.unread_bytes_max()), (at_address, self.share(limit)), (all, limit)]
     }
 }

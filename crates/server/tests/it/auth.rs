@@ -34,7 +34,8 @@ impl Split {
     fn new() -> Split {
         let cluster = Cluster::steady(3);
         let leader = cluster.leader();
-        let (current, outdated) = (cluster.endpoint(leader), cluster.endpoint((leader + 1) % 3));
+        let current = cluster.endpoint(leader);
+        let outdated = cluster.endpoint((leader + 1) % 3);
         let peers = format!(r#"["n{}","n{}"]"#, leader + 1, (leader + 2) % 3 + 1);
         assert_eq!(post_fault(&outdated, &format!(r#"{{"block":{peers}}}"#)).0, 200);
         put_surely(&current, "a", "1");
@@ -72,7 +73,8 @@ fn a_watch_stream_accepts_a_token_once_its_member_has_caught_up() {
 #[test]
 fn an_outdated_member_does_not_tell_a_user_that_it_has_no_name() {
     let split = Split::new();
-    let (endpoint, password) = (split.outdated.clone(), synod_server::basic_authorization("root", "secret"));
+    let endpoint = split.outdated.clone();
+    let password = synod_server::basic_authorization("root", "secret");
     let put = std::thread::spawn(move || put_as(&endpoint, &password));
     let is_pending = || metric(&split.outdated, "etcd_server_proposals_pending") > Some(0);
     until("the put has arrived", || (is_pending() || put.is_finished()).then_some(()));
@@ -105,7 +107,8 @@ fn transactions_with_a_false_token_are_not_kept_decoded() {
             .expect("a status")
     };
     let resident = || until("metrics", || metric(&endpoint, "process_resident_memory_bytes"));
-    let (before, mut growth_max) = (resident(), 0);
+    let before = resident();
+    let mut growth_max = 0;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     std::thread::scope(|scope| {
         let calls: Vec<_> =
@@ -183,7 +186,8 @@ fn logins_that_would_be_late_are_refused_without_a_hash() {
     enable(&endpoint);
     let request = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
     let is_refused = || {
-        let (path, wait) = ("/etcdserverpb.Auth/Authenticate", Duration::from_millis(500));
+        let path = "/etcdserverpb.Auth/Authenticate";
+        let wait = Duration::from_millis(500);
         let answer: Answer<pb::AuthenticateResponse> = call(&endpoint, path, &request, wait);
         format!("{answer:?}").contains("too many requests")
     };

@@ -122,7 +122,8 @@ fn a_restored_snapshot_has_every_key_with_its_revisions(protocol: &str) {
 
 fn all_members_are_restored_with_their_keyspaces(protocol: &str) {
     let old = Cluster::of(protocol, 1);
-    let (endpoint, key) = (old.endpoint(0), "/v1/keyspaces/feed/keys/k");
+    let endpoint = old.endpoint(0);
+    let key = "/v1/keyspaces/feed/keys/k";
     put_surely(&endpoint, "a", "1");
     succeeds(&endpoint, "PUT", "/v1/keyspaces/feed", &json!({"model": "causal"}));
     succeeds(&endpoint, "PUT", key, &json!({"value": "old"}));
@@ -239,9 +240,11 @@ fn a_damaged_snapshot_and_an_existing_directory_are_refused() {
     let cluster = Cluster::start(1);
     put_surely(&cluster.endpoint(0), "a", "1");
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, to) = (directory.path().join("a.snapshot"), directory.path().join("new"));
+    let file = directory.path().join("a.snapshot");
+    let to = directory.path().join("new");
     save(&cluster.endpoint(0), &file);
-    let (intact, member) = (fs::read(&file).expect("readable"), &cluster.configs[0].members[0]);
+    let intact = fs::read(&file).expect("readable");
+    let member = &cluster.configs[0].members[0];
     let mut changed = intact.clone();
     changed[5_000] ^= 1;
     let cut = intact[..intact.len() - 1].to_vec();
@@ -274,15 +277,18 @@ fn inconsistent_contents_with_a_valid_hash_are_neither_verified_nor_restored() {
     let cluster = Cluster::start(1);
     put_surely(&cluster.endpoint(0), "needle", "1");
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, to) = (directory.path().join("a.snapshot"), directory.path().join("new"));
+    let file = directory.path().join("a.snapshot");
+    let to = directory.path().join("new");
     save(&cluster.endpoint(0), &file);
     let info = verify_snapshot(&file).expect("it is intact");
-    let (intact, member) = (fs::read(&file).expect("readable"), &cluster.configs[0].members[0]);
+    let intact = fs::read(&file).expect("readable");
+    let member = &cluster.configs[0].members[0];
     let find = |part: &[u8]| intact.windows(part.len()).position(|bytes| bytes == part).expect("it is there");
     let mut taken = Vec::new();
     synod_protocols::wire::put_varint(&mut taken, info.taken_ms);
     // In the header, the revision and the number of keys precede the time.
-    let (revision, keys) = (find(&taken) - 2, find(&taken) - 1);
+    let revision = find(&taken) - 2;
+    let keys = find(&taken) - 1;
     let create_revision = find(b"needle\x10") + 7;
     for (at, expected) in [
         (revision, "its header says revision 100"),
@@ -308,7 +314,8 @@ fn a_restored_directory_is_private_and_does_not_start_without_its_last_file() {
     let cluster = Cluster::start(1);
     put_surely(&cluster.endpoint(0), "a", "1");
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, to) = (directory.path().join("a.snapshot"), directory.path().join("new"));
+    let file = directory.path().join("a.snapshot");
+    let to = directory.path().join("new");
     save(&cluster.endpoint(0), &file);
     let config = &cluster.configs[0];
     // A slash at the end makes no difference.
@@ -329,7 +336,8 @@ fn the_alarms_of_the_old_cluster_are_not_restored() {
     let cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);
     put_surely(&endpoint, "a", "1");
-    let (action, alarm) = (pb::alarm_request::AlarmAction::Activate.into(), pb::AlarmType::Nospace.into());
+    let action = pb::alarm_request::AlarmAction::Activate.into();
+    let alarm = pb::AlarmType::Nospace.into();
     let raise = pb::AlarmRequest { action, member_id: 3, alarm };
     let _: pb::AlarmResponse =
         call(&endpoint, "/etcdserverpb.Maintenance/Alarm", &raise, CALL).expect("raised");

@@ -187,7 +187,9 @@ fn large_values_can_be_written_at_once_through_all_members() {
     let value = "x".repeat(300_000);
     std::thread::scope(|scope| {
         for i in 0..24 {
-            let (writer, reader, value) = (cluster.endpoint(i % 3), cluster.endpoint((i + 1) % 3), &value);
+            let writer = cluster.endpoint(i % 3);
+            let reader = cluster.endpoint((i + 1) % 3);
+            let value = &value;
             scope.spawn(move || {
                 let key = format!("k{i}");
                 put_surely(&writer, &key, value);
@@ -219,7 +221,8 @@ fn watchers_see_the_states_and_messages_of_a_live_member() {
         .expect("the leader has shown it");
     assert!(sent["name"].is_string() && sent["detail"].is_string());
     put_surely(&cluster.endpoint(leader), "greeting", "hello");
-    let (mut labelled, mut committed) = (false, false);
+    let mut labelled = false;
+    let mut committed = false;
     let seen = at_leader.take(10_000).any(|event| {
         let log = event["s"]["log"].as_array();
         labelled |= log.is_some_and(|log| log.iter().any(|entry| entry[2] == "put greeting"));

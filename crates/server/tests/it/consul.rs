@@ -29,7 +29,8 @@ pub(crate) fn address(config: &Config) -> &str {
 pub(crate) fn dig(config: &Config, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
     let mut query = Message::new(1, MessageType::Query, OpCode::Query);
     query.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
-    let (socket, mut packet) = (UdpSocket::bind("127.0.0.1:0").expect("a port"), [0; 512]);
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
+    let mut packet = [0; 512];
     socket.connect(config.consul_dns_listen.as_ref().expect("an open port")).expect("an address");
     socket.set_read_timeout(Some(Duration::from_secs(2))).expect("a timeout");
     let length = until(name, || {
@@ -43,8 +44,8 @@ pub(crate) fn dig(config: &Config, name: &str, kind: RecordType) -> (ResponseCod
 
 /// Repeats a request until it succeeds.
 pub(crate) fn surely(config: &Config, method: &str, target: &str, body: &Value) -> client::Answer {
-    let (target, body) =
-        (format!("/v1/{target}"), if body.is_null() { String::new() } else { body.to_string() });
+    let target = format!("/v1/{target}");
+    let body = if body.is_null() { String::new() } else { body.to_string() };
     until(&target, || exchange(address(config), method, &target, &[], &body).filter(|got| got.status == 200))
 }
 
@@ -89,8 +90,10 @@ fn a_lock_and_a_blocking_query_outlast_the_leader_and_dns_the_quorum(protocol: &
 #[test]
 fn checks_connect_only_to_allowed_networks_also_after_a_redirect() {
     let cluster = Cluster::with(1, open_ports);
-    let (config, web) = (&cluster.configs[0], TcpListener::bind("127.0.0.1:0").expect("a port"));
-    let (own, redirecting) = (address(config), web.local_addr().expect("an address"));
+    let config = &cluster.configs[0];
+    let web = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let own = address(config);
+    let redirecting = web.local_addr().expect("an address");
     std::thread::spawn(move || {
         for mut stream in web.incoming().flatten() {
             BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
@@ -120,7 +123,8 @@ fn blocking_queries_leave_connections_to_others_and_end_with_their_own() {
         config.client_connections_max = 20;
         open_ports(config);
     });
-    let (config, target) = (&cluster.configs[0], "/v1/kv/k?stale&index=99");
+    let config = &cluster.configs[0];
+    let target = "/v1/kv/k?stale&index=99";
     surely(config, "PUT", "session/create", &Value::Null);
     let waiting = [(); 18].map(|()| {
         let mut stream = std::net::TcpStream::connect(address(config)).expect("it listens");
@@ -171,7 +175,8 @@ fn a_missing_slash_is_redirected_and_an_unknown_state_has_no_checks() {
 #[test]
 fn a_write_with_a_sequencer_is_refused() {
     let cluster = Cluster::with(1, open_ports);
-    let (config, headers) = (&cluster.configs[0], [("synod-sequencer", "job:exclusive:1:1")]);
+    let config = &cluster.configs[0];
+    let headers = [("synod-sequencer", "job:exclusive:1:1")];
     surely(config, "PUT", "kv/k", &json!(1));
     assert_eq!(ask(address(config), "PUT", "/v1/kv/k", &headers, "2").status, 400);
 }

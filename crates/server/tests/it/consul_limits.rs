@@ -48,7 +48,9 @@ fn op(verb: &str, key: &str) -> Value {
 #[test]
 fn each_limit_follows_its_option_and_is_counted() {
     let cluster = start();
-    let (low, high, key) = (&cluster.configs[0], &cluster.configs[1], "k".repeat(64));
+    let low = &cluster.configs[0];
+    let high = &cluster.configs[1];
+    let key = "k".repeat(64);
     surely(low, "PUT", &format!("kv/{key}"), &text(1_024));
     surely(high, "PUT", "session/create", &json!({"Checks": []}));
     surely(high, "PUT", "txn", &(0..1_001).map(|number| op("set", &format!("a/{number}"))).collect());
@@ -80,7 +82,9 @@ fn each_limit_follows_its_option_and_is_counted() {
 #[test]
 fn a_member_with_the_lowest_limits_reads_watches_and_deletes_the_largest_records() {
     let cluster = start();
-    let (low, high, none) = (&cluster.configs[0], &cluster.configs[1], &Value::Null);
+    let low = &cluster.configs[0];
+    let high = &cluster.configs[1];
+    let none = &Value::Null;
     surely(high, "PUT", "kv/large", &text(16 << 20));
     assert_eq!(surely(low, "GET", "kv/large?raw", none).text.len(), 16 << 20);
     assert_refused(low, ("result-size-max", 413), "PUT txn", &vec![op("get", "large"); 3].into());
@@ -92,7 +96,8 @@ fn a_member_with_the_lowest_limits_reads_watches_and_deletes_the_largest_records
     surely(low, "PUT", "catalog/deregister", &json!({"Node": "x"}));
 
     let session = surely(high, "PUT", "session/create", &json!({"Checks": []})).json();
-    let (id, key) = (session["ID"].as_str().expect("an id"), format!("kv/{}", "%20".repeat(15 << 10)));
+    let id = session["ID"].as_str().expect("an id");
+    let key = format!("kv/{}", "%20".repeat(15 << 10));
     assert_eq!(surely(high, "PUT", &format!("{key}?acquire={id}"), none).json(), true);
     let index = surely(low, "GET", &key, none).json()[0]["ModifyIndex"].take();
     std::thread::scope(|scope| {

@@ -22,7 +22,8 @@ fn member() -> (Cluster, String) {
 }
 
 pub(crate) fn compressed_frame(request: &impl Message) -> Bytes {
-    let (plain, mut packed) = (request.encode_to_vec(), Vec::new());
+    let plain = request.encode_to_vec();
+    let mut packed = Vec::new();
     flate2::read::GzEncoder::new(&*plain, flate2::Compression::fast())
         .read_to_end(&mut packed)
         .expect("in memory");
@@ -64,7 +65,8 @@ fn the_messages_of_waiting_calls_count_with_their_decompressed_size() {
     let (_cluster, endpoint) = member();
     // For Observe, the key is the election's name, and the value is an unknown field.
     let padded = pb::PutRequest { key: "e".into(), value: vec![0; 1_400_000].into(), ..Default::default() };
-    let (method, frame) = ("/v3electionpb.Election/Observe", compressed_frame(&padded));
+    let method = "/v3electionpb.Election/Observe";
+    let frame = compressed_frame(&padded);
     let refused = call_compressed_concurrently(&endpoint, method, &frame, 110).expect_err("too many");
     assert!(refused.code == 8 && refused.message.contains("incomplete requests"), "{refused:?}");
 }
@@ -152,7 +154,8 @@ fn a_watcher_that_never_had_an_event_gets_progress_at_the_configured_interval() 
 #[test]
 fn a_permission_for_one_key_permits_no_watch_from_that_key_on() {
     let (_cluster, endpoint) = member();
-    let (name, perm) = (String::from("ann"), Some(Permission { key: "a".into(), ..Default::default() }));
+    let name = String::from("ann");
+    let perm = Some(Permission { key: "a".into(), ..Default::default() });
     change(
         &endpoint,
         "UserAdd",

@@ -22,7 +22,8 @@ const START: Start = Start { incarnation: Incarnation(99), nonce: 7 };
 
 fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let checked = [&[kind][..], body].concat();
-    let (len, checksum) = ((body.len() as u32).to_le_bytes(), crc32fast::hash(&checked).to_le_bytes());
+    let len = (body.len() as u32).to_le_bytes();
+    let checksum = crc32fast::hash(&checked).to_le_bytes();
     [&len[..], &checksum, &checked].concat()
 }
 

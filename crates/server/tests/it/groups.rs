@@ -55,7 +55,8 @@ fn fill(endpoint: &str, count: usize) {
 
 /// Lists all keys in small pages.
 fn keys(endpoint: &str) -> Vec<Value> {
-    let (mut keys, mut query) = (Vec::new(), String::new());
+    let mut keys = Vec::new();
+    let mut query = String::new();
     loop {
         let page = succeed(endpoint, "GET", &format!("/v1/keyspaces/bank/keys?limit=7{query}"), &Value::Null);
         keys.extend(page["keys"].as_array().expect("keys").iter().map(|pair| pair["key"].clone()));
@@ -140,7 +141,8 @@ fn under_load(endpoint: &str, work: impl FnOnce() + Send) -> i64 {
 fn a_cluster_grows_to_three_groups_and_shrinks_again_under_load() {
     let (mut clusters, [first, second, third]) = start();
     fill(&first, 24);
-    let (before, groups) = (keys(&first), || layout(&first)["groups"].as_array().expect("groups").clone());
+    let before = keys(&first);
+    let groups = || layout(&first)["groups"].as_array().expect("groups").clone();
     let transfers = under_load(&first, || {
         for new in [&second, &third] {
             add_group(&first, &[], new);
@@ -161,7 +163,8 @@ fn a_backup_has_all_groups_at_one_version() {
     let (clusters, [first, second]) = divided();
     fill(&second, 10);
     commit(&second, &json!([{"delete": {"key": "b000"}}]));
-    let (file, before) = (clusters[0].directory.path().join("backup"), keys(&second));
+    let file = clusters[0].directory.path().join("backup");
+    let before = keys(&second);
     let transfers = under_load(&second, || {
         // The first group takes no part in this write.
         commit(&second, &json!([{"put": {"key": "zz", "value": ""}}]));
@@ -212,7 +215,8 @@ fn writes_in_all_groups_depend_on_a_sequencer_and_let_a_backup_begin() {
                 .filter(|it| it.status < 500 && it.json()["retry"] != true)
         })
     };
-    let (all, file) = (["a", "z", "by", "cx"], clusters[0].directory.path().join("backup"));
+    let all = ["a", "z", "by", "cx"];
+    let file = clusters[0].directory.path().join("backup");
     let commits = |keys| assert_eq!(write(keys, "1").json()["decision"], "commit");
     all.into_iter().for_each(commits);
     std::thread::scope(|scope| {
@@ -237,7 +241,8 @@ fn a_member_with_a_wrong_clock_refuses_work() {
             .parse::<u64>()
             .expect("a number")
     };
-    let (before, read) = (version(&second), || ask(&second, "GET", "/v1/keyspaces/bank/keys/z", &[], ""));
+    let before = version(&second);
+    let read = || ask(&second, "GET", "/v1/keyspaces/bank/keys/z", &[], "");
     assert_eq!(post_fault(&second, r#"{"clock-ahead-ms": 3600000}"#).0, 200);
     until("it refuses", || (read().code() == "wrong-clock").then_some(()));
     until("it is listed", || (layout(&first)["groups"][1]["problem"] == "wrong-clock").then_some(()));
@@ -259,7 +264,8 @@ fn a_member_with_a_wrong_clock_refuses_work() {
 
 #[test]
 fn requests_that_would_hide_or_lose_data_are_refused() {
-    let ((_clusters, [first, second]), (_other, [used])) = (divided(), start());
+    let (_clusters, [first, second]) = divided();
+    let (_other, [used]) = start();
     for (answer, words) in [
         (invite(&first, &used), "empty directories"),
         (invite(&first, &first), "first group"),
@@ -282,12 +288,14 @@ fn requests_that_would_hide_or_lose_data_are_refused() {
 
 #[test]
 fn a_restored_cluster_that_has_only_a_lock_does_not_join() {
-    let ((_clusters, [first]), (old, endpoints)) = (start(), Cluster::start(1).with_endpoints());
+    let (_clusters, [first]) = start();
+    let (old, endpoints) = Cluster::start(1).with_endpoints();
     succeed(&endpoints[0], "POST", "/v1/locks/backup/claims", &json!({}));
     let file = old.directory.path().join("backup");
     save(&endpoints[0], &file);
     let (_new, new) = waiting_group(|config| {
-        let (founder, name) = (Founders::One(&config.members[0]), Some("synod.further-group"));
+        let founder = Founders::One(&config.members[0]);
+        let name = Some("synod.further-group");
         restore_snapshot(&file, &config.data_dir, founder, name, None).expect("restored");
     });
     until("it refuses", || invite(&first, &new).text.contains("have keys or users").then_some(()));

@@ -132,7 +132,8 @@ fn damaged_requests_do_no_harm() {
     let cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);
     put_surely(&endpoint, "a", "1");
-    let (requests, calls) = (http_requests(), grpc_calls());
+    let requests = http_requests();
+    let calls = grpc_calls();
     until("an intact request is understood", || {
         send(&endpoint, &requests[0]).starts_with(b"HTTP/1.1 200").then_some(())
     });

@@ -127,7 +127,8 @@ fn a_returning_member_connects_to_members_added_meanwhile(protocol: &str) {
 
 fn an_older_copy_of_a_directory_is_refused(protocol: &str) {
     let mut cluster = three(protocol);
-    let (directory, aside) = (cluster.configs[2].data_dir.clone(), cluster.directory.path().join("aside"));
+    let directory = cluster.configs[2].data_dir.clone();
+    let aside = cluster.directory.path().join("aside");
     cluster.down(2);
     copy(&directory, &aside);
     cluster.up(2);
@@ -295,7 +296,8 @@ fn copies_of_a_blank_directory_cannot_found_a_cluster() {
 fn a_cluster_without_majority_is_recovered_from_one_member(protocol: &str) {
     let mut cluster = three(protocol);
     (0..3).for_each(|i| cluster.down(i));
-    let (from, to) = (cluster.configs[2].data_dir.clone(), cluster.directory.path().join("recovered"));
+    let from = cluster.configs[2].data_dir.clone();
+    let to = cluster.directory.path().join("recovered");
     assert!(!synod_server::recover(&from, &to, None, |_| false).expect("it is whole"), "nobody agreed");
     assert!(!to.exists());
     let done = synod_server::recover(&from, &to, None, |remains| {

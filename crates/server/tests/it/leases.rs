@@ -63,7 +63,8 @@ fn a_lease_lives_as_long_as_any_member_is_asked_to_keep_it_alive(protocol: &str)
 /// delayed this test.
 fn keep_for_four_seconds(endpoints: &[String], leader: usize) -> Option<(i64, Instant)> {
     const TTL: Duration = Duration::from_secs(2);
-    let (follower, begun) = (&endpoints[(leader + 1) % 3], Instant::now());
+    let follower = &endpoints[(leader + 1) % 3];
+    let begun = Instant::now();
     let lease = grant(follower, 2);
     let written = [(&endpoints[leader], "a"), (follower, "b")]
         .map(|(endpoint, key)| try_put_leased(endpoint, key, lease).map(drop));
@@ -114,7 +115,8 @@ fn leases_are_listed_revoked_and_survive_a_restart() {
     let mut cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);
     cluster.leader();
-    let (lease, other) = (grant(&endpoint, 600), grant(&endpoint, 600));
+    let lease = grant(&endpoint, 600);
+    let other = grant(&endpoint, 600);
     put_leased(&endpoint, "a", lease);
     cluster.down(0);
     cluster.up(0);

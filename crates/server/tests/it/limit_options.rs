@@ -73,7 +73,9 @@ fn a_member_with_the_lowest_limits_reads_watches_and_deletes_the_longest_key() {
     let (mut cluster, endpoints) = start(2, |config| {
         (config.key_size_max, config.request_size_max, config.request_buffer) = (64, 1 << 10, 1 << 10);
     });
-    let (low, high, key) = (&endpoints[0], &endpoints[1], "k".repeat(KEY_BYTES_MAX));
+    let low = &endpoints[0];
+    let high = &endpoints[1];
+    let key = "k".repeat(KEY_BYTES_MAX);
     assert_refused(low, "key-size-max", || put(low, &key[..65], "1"));
     assert_refused(high, "key-size-max", || put(high, &format!("{key}k"), "1"));
     put_surely(high, &key, "1");
@@ -85,13 +87,16 @@ fn a_member_with_the_lowest_limits_reads_watches_and_deletes_the_longest_key() {
     let next = format!("{key}\0");
     assert_eq!([get_surely(low, &next), get_surely(high, &key.repeat(3))], [None, None]);
     for (first, revision, count) in [(&key, 0, 1), (&next, 0, 0), (&next, 1, 0)] {
-        let (key, range_end) = (first.clone().into(), "l".repeat(next.len()).into());
+        let key = first.clone().into();
+        let range_end = "l".repeat(next.len()).into();
         let page = pb::RangeRequest { key, range_end, revision, ..Default::default() };
         assert_eq!(until("a page", || range(low, &page).ok()).count, count);
     }
     let body = json!({"key": STANDARD.encode(&key), "serializable": true}).to_string();
     assert!(post(low, "/v3/kv/range", &body).expect("read").contains("MQ=="));
-    let (first, range_end, mut watch) = (Bytes::from(key.clone()), Bytes::from(next), Watch::open(low));
+    let first = Bytes::from(key.clone());
+    let range_end = Bytes::from(next);
+    let mut watch = Watch::open(low);
     let delete = pb::DeleteRangeRequest { key: first.clone(), range_end: range_end.clone(), prev_kv: true };
     watch.create(pb::WatchCreateRequest { key: first, range_end, start_revision: 1, ..Default::default() });
     assert_eq!(watch.values(1)[0].1, "1");
@@ -112,11 +117,13 @@ fn nested(levels: usize) -> pb::TxnRequest {
 #[test]
 fn a_member_with_a_low_depth_applies_the_deepest_transaction_of_another() {
     let (_cluster, endpoints) = start(2, |config| config.txn_depth_max = 1);
-    let (low, high) = (&endpoints[0], &endpoints[1]);
+    let low = &endpoints[0];
+    let high = &endpoints[1];
     let _: pb::TxnResponse =
         until("it is applied", || call(high, "/etcdserverpb.KV/Txn", &nested(TXN_DEPTH_MAX), CALL).ok());
     let in_json = |levels: usize| {
-        let (begin, end) = (r#"{"success":[{"request_txn":"#.repeat(levels - 1), "}]}".repeat(levels - 1));
+        let begin = r#"{"success":[{"request_txn":"#.repeat(levels - 1);
+        let end = "}]}".repeat(levels - 1);
         begin + r#"{"success":[{"request_range":{"key":"YQ=="}}]}"# + &end
     };
     assert!(until("it is read", || post(high, "/v3/kv/txn", &in_json(TXN_DEPTH_MAX)).ok()).contains("kvs"));
@@ -158,7 +165,8 @@ fn names_json_headers_and_learners_follow_their_options() {
     let with_header = |bytes: usize| {
         runtime.block_on(async {
             let stream = tokio::net::TcpStream::connect(endpoint).await.expect("it listens");
-            let (method, body) = ("/etcdserverpb.Maintenance/Status", framed(&pb::StatusRequest {}));
+            let method = "/etcdserverpb.Maintenance/Status";
+            let body = framed(&pb::StatusRequest {});
             call_with_metadata(stream, method, &[("x", &"x".repeat(bytes))], body, CALL).await.expect("sent")
         })
     };
@@ -177,7 +185,8 @@ fn names_json_headers_and_learners_follow_their_options() {
 #[test]
 fn the_largest_role_reaches_a_member_with_a_lower_limit_in_a_snapshot() {
     let (mut cluster, endpoints) = start(2, |config| config.auth_record_size_max = 16 << 20);
-    let (high, low) = (&endpoints[0], &endpoints[1]);
+    let high = &endpoints[0];
+    let low = &endpoints[1];
     change(high, "RoleAdd", &pb::AuthRoleAddRequest { name: "r".into() });
     let grant = |endpoint: &str, byte: u8| {
         let key = vec![byte; 1_520_000].into();
@@ -225,7 +234,8 @@ fn the_json_api_names_the_option_beside_the_text_of_etcd() {
     let (_cluster, endpoints) = start(1, |config| {
         (config.txn_ops_max, config.http_header_size_max) = (1, 1 << 20);
     });
-    let (endpoint, read) = (&endpoints[0], json!({"request_range": {"key": "YQ=="}}));
+    let endpoint = &endpoints[0];
+    let read = json!({"request_range": {"key": "YQ=="}});
     put_surely(endpoint, "a", "1");
     let answer = ask(endpoint, "POST", "/v3/kv/txn", &[], &json!({"success": [read, read]}).to_string());
     assert_eq!(answer.json()["message"], *Refusal::TOO_MANY_OPS.message);

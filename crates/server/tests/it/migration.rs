@@ -136,7 +136,8 @@ fn users_and_a_raised_revision_are_imported() {
         ask("/v3/auth/authenticate", &[], &format!(r#"{{"name":"app","password":"{password}"}}"#)).json()
     };
     assert!(log_in("wrong")["token"].is_null());
-    let (login, key) = (log_in("secret"), r#"{"key":"YQ=="}"#);
+    let login = log_in("secret");
+    let key = r#"{"key":"YQ=="}"#;
     let token = [("authorization", login["token"].as_str().expect("a token"))];
     assert_eq!(ask("/v3/kv/range", &token, key).json()["kvs"][0]["mod_revision"], "1004");
     assert_eq!(ask("/v3/kv/put", &token, key).status, 403);
@@ -146,7 +147,8 @@ fn users_and_a_raised_revision_are_imported() {
 #[test]
 fn unusual_snapshots_have_the_same_keys_and_revision() {
     let Some(etcd) = Etcd::start("http", &["--max-request-bytes=10000000"]) else { return };
-    let (endpoint, directory) = (&etcd.endpoint, tempfile::tempdir().expect("a directory"));
+    let endpoint = &etcd.endpoint;
+    let directory = tempfile::tempdir().expect("a directory");
     let compare = |case: &str| {
         let file = directory.path().join(case);
         save(endpoint, &file);
@@ -203,7 +205,8 @@ fn the_whole_history_of_a_running_cluster_moves_back_to_etcd() {
     let _: pb::AuthUserAddResponse =
         call(&endpoint, "/etcdserverpb.Auth/UserAdd", &ann, CALL).expect("added");
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, data) = (directory.path().join("synod.snapshot"), directory.path().join("restored"));
+    let file = directory.path().join("synod.snapshot");
+    let data = directory.path().join("restored");
     save(&endpoint, &file);
     let mut restore = Command::new("etcdctl");
     restore.env("ETCDCTL_API", "3").args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(&data);
@@ -252,7 +255,8 @@ fn have_the_same_history(expected: &str, found: &str, last: i64) {
 #[test]
 fn damaged_and_foreign_files_are_refused() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, to) = (directory.path().join("etcd.snapshot"), directory.path().join("new"));
+    let file = directory.path().join("etcd.snapshot");
+    let to = directory.path().join("new");
     let mut changed = SAMPLE.to_vec();
     changed[5_000] ^= 1;
     // A database from a data directory has no hash, and may lack the latest writes.

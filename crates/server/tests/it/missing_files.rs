@@ -42,7 +42,8 @@ fn a_start_without_any_one_file_deletes_no_data() {
     for missing in &all {
         eprintln!("without {}", missing.display());
         let mut cluster = member("raft");
-        let (data, aside) = (cluster.configs[0].data_dir.clone(), cluster.directory.path().join("aside"));
+        let data = cluster.configs[0].data_dir.clone();
+        let aside = cluster.directory.path().join("aside");
         copy(&original, &data);
         fs::rename(data.join(missing), &aside).expect("moved");
         if cluster.try_up(0).is_err() {
@@ -116,7 +117,8 @@ fn a_recovered_member_without_its_state_is_refused_until_the_state_is_back(proto
     cluster.up(0);
     put_surely(&cluster.endpoint(0), "old", "1");
     cluster.down(0);
-    let (to, aside) = (cluster.directory.path().join("new"), cluster.directory.path().join("aside"));
+    let to = cluster.directory.path().join("new");
+    let aside = cluster.directory.path().join("aside");
     assert!(
         synod_server::recover(&cluster.configs[0].data_dir, &to, None, |_| true).expect("it is recovered")
     );

@@ -63,7 +63,8 @@ fn memory_use_is_shown_with_its_limits() {
         "synod_unread_answer_bytes",
         "synod_recent_change_bytes",
     ] {
-        let (used, limit) = (figure(name), figure(&format!("{name}_limit")));
+        let used = figure(name);
+        let limit = figure(&format!("{name}_limit"));
         assert!(used <= limit && limit > 0, "{name}: {used} of {limit}");
     }
     assert!(figure("synod_state_unstored_bytes") >= 100_000, "{metrics}");

@@ -135,8 +135,11 @@ impl Says {
     }
 
     fn prepare(self, number: u64, work: &Bytes) -> Message {
-        let (stamp, txn) = (self.stamp(), self.txn(number));
-        let (addresses, peers, work) = (vec![COORDINATOR], Vec::new(), Some(work.clone()));
+        let stamp = self.stamp();
+        let txn = self.txn(number);
+        let addresses = vec![COORDINATOR];
+        let peers = Vec::new();
+        let work = Some(work.clone());
         Message::Prepare { stamp, txn, addresses, peers, incarnation: 0, work }
     }
 
@@ -150,7 +153,9 @@ impl Says {
     }
 
     fn work(self, number: u64, sequence: u64, work: &Bytes) -> Message {
-        let (stamp, txn, work) = (self.stamp(), self.txn(number), work.clone());
+        let stamp = self.stamp();
+        let txn = self.txn(number);
+        let work = work.clone();
         Message::Work { stamp, txn, sequence, addresses: vec![COORDINATOR], work }
     }
 
@@ -208,7 +213,8 @@ fn a_transfer_between_two_databases_commits_and_returns_its_reads() {
 fn repeated_and_late_messages_are_idempotent() {
     run(async {
         let Some(banks) = Banks::start().await else { return };
-        let (one, work) = (banks.one(), add("a", -100));
+        let one = banks.one();
+        let work = add("a", -100);
         let yes = say(one, SAYS.prepare(1, &work)).await;
         assert!(is_yes(&yes), "{yes:?}");
         assert_eq!(say(one, SAYS.prepare(1, &work)).await, yes, "the same vote, and the same answer");
@@ -244,7 +250,8 @@ fn repeated_and_late_messages_are_idempotent() {
             say(one, SAYS.one_phase(6, &add("a", -1))),
             say(&another, SAYS.one_phase(6, &add("a", -1)))
         );
-        let (first, second) = (at_once.0.or(at_once.1.clone()), at_once.1);
+        let first = at_once.0.or(at_once.1.clone());
+        let second = at_once.1;
         assert!(
             matches!(&first, Some(Message::Finished { outcome: Outcome::Committed { .. }, .. })),
             "{first:?}"
@@ -265,7 +272,8 @@ fn an_abort_during_the_work_leaves_no_lock() {
         let Some(banks) = Banks::start().await else { return };
         let timing = Timing { lock: TIMEOUT, statement: TIMEOUT, answer: TIMEOUT, open: TIMEOUT };
         let one = &Postgres::new(&banks.server.url("bank1"), ONE, timing).expect("an address");
-        let (client, work) = (&banks.clients[&ONE], add("a", -100));
+        let client = &banks.clients[&ONE];
+        let work = add("a", -100);
         let lock = "BEGIN; SET LOCAL lock_timeout = '20s'; SELECT FROM accounts FOR UPDATE";
         client.batch_execute(lock).await.expect("the accounts are free");
         for (number, message) in [(1, SAYS.prepare(1, &work)), (2, SAYS.work(2, 0, &work))] {
@@ -284,7 +292,8 @@ fn an_abort_during_the_work_leaves_no_lock() {
 fn an_abort_during_a_repeated_prepare_rolls_back_and_one_during_a_commit_does_not() {
     run(async {
         let Some(banks) = Banks::start().await else { return };
-        let (one, work) = (banks.one(), add("a", -100));
+        let one = banks.one();
+        let work = add("a", -100);
         let messages = [(1, SAYS.prepare(1, &work), 1_000), (2, SAYS.decide(2, Decision::Commit), 900)];
         for (number, message, balance) in messages {
             assert!(is_yes(&say(one, SAYS.prepare(number, &work)).await));
@@ -308,7 +317,8 @@ fn aborted_work_leaves_the_queue_and_a_decision_does_not_wait_for_blocked_work()
         }
         banks.until_locks_are_awaited(16).await;
 
-        let (prepare, abort) = (SAYS.prepare(2_000, &add("b", 1)), SAYS.decide(2_000, Decision::Abort));
+        let prepare = SAYS.prepare(2_000, &add("b", 1));
+        let abort = SAYS.decide(2_000, Decision::Abort);
         let aborted = async { tokio::join!(say(&one, prepare), say(&one, abort)) };
         assert_eq!(tokio::time::timeout(TIMEOUT / 2, aborted).await, Ok((None, None)));
         let commit = say(&one, Says { floor: 1_000, ..SAYS }.decide(1_000, Decision::Commit));
@@ -577,7 +587,8 @@ fn a_manual_resolution_is_kept_until_the_coordinator_confirms_or_contradicts_it(
     run(async {
         use Decision::{Abort, Commit};
         let Some(banks) = Banks::start().await else { return };
-        let (one, work) = (banks.one(), add("a", -100));
+        let one = banks.one();
+        let work = add("a", -100);
         let noted = |number: u64, decision, is_damage| HeuristicDecision {
             txn: SAYS.txn(number),
             decision,
@@ -656,7 +667,8 @@ fn earlier_incarnations_of_the_coordinator_are_fenced() {
     run(async {
         let Some(banks) = Banks::start().await else { return };
         let one = banks.one();
-        let (old, work) = (Says { epoch: 3, floor: 1 }, add("a", -1));
+        let old = Says { epoch: 3, floor: 1 };
+        let work = add("a", -1);
         let new = Says { epoch: 4, floor: 1 };
         assert!(is_yes(&say(one, old.prepare(1, &work)).await));
         assert!(is_yes(&say(one, new.prepare(1, &add("b", 1))).await));
@@ -702,7 +714,8 @@ fn work_in_several_messages_is_one_transaction() {
         let Some(banks) = Banks::start().await else { return };
         let one = banks.one();
         let prepare = |number: u64, incarnation: u64| {
-            let (stamp, txn) = (SAYS.stamp(), SAYS.txn(number));
+            let stamp = SAYS.stamp();
+            let txn = SAYS.txn(number);
             Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation, work: None }
         };
         let incarnation = |answer: Option<Message>| match answer {
@@ -748,7 +761,8 @@ fn work_in_several_messages_is_one_transaction() {
 fn a_query_of_another_participant_aborts_an_unprepared_transaction() {
     run(async {
         let Some(banks) = Banks::start().await else { return };
-        let (one, work) = (banks.one(), add("a", -100));
+        let one = banks.one();
+        let work = add("a", -100);
         let ask = |number: u64| Message::Ask { txn: SAYS.txn(number), incarnation: 0 };
         let tell = |number: u64, decision: Decision| Message::Tell { txn: SAYS.txn(number), decision };
         assert!(is_yes(&say(one, SAYS.prepare(1, &work)).await));
@@ -862,7 +876,8 @@ fn concurrent_transfers_are_atomic_despite_crashes_and_lost_connections() {
             let mut transfers = tokio::task::JoinSet::new();
             let orders: Vec<_> = (0..24)
                 .map(|_| {
-                    let (from, to) = (rng.below(ACCOUNTS), rng.below(ACCOUNTS));
+                    let from = rng.below(ACCOUNTS);
+                    let to = rng.below(ACCOUNTS);
                     let amount = rng.below(60) as i64 + 1;
                     let (here, there) = if rng.below(2) == 0 { (ONE, TWO) } else { (TWO, ONE) };
                     BTreeMap::from([

@@ -51,7 +51,8 @@ fn acknowledged_writes_survive_a_crash_of_all_members(protocol: &str) {
 fn a_member_that_may_have_lost_its_vote_refuses_clients(protocol: &str) {
     let mut processes = Processes::start(protocol, 3);
     let leader = processes.leader(&[0, 1, 2]);
-    let (damaged, well) = ((leader + 1) % 3, processes.endpoint((leader + 2) % 3));
+    let damaged = (leader + 1) % 3;
+    let well = processes.endpoint((leader + 2) % 3);
     for i in 0..40 {
         put_surely(&well, &format!("k{i}"), "v");
     }

@@ -63,7 +63,8 @@ fn a_client_that_stops_waiting_for_a_lock_leaves_the_queue() {
     let cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);
     put_surely(&endpoint, "ready", "yes");
-    let (holder, other) = (grant(&endpoint, 60), grant(&endpoint, 60));
+    let holder = grant(&endpoint, 60);
+    let other = grant(&endpoint, 60);
     acquire(&endpoint, holder).expect("nobody has it");
     let request = lock::LockRequest { name: "job".into(), lease: other };
     let gave_up: Answer<lock::LockResponse> =
@@ -161,7 +162,8 @@ fn a_call_that_ends_leaves_the_key_of_a_repeated_call() {
     let cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);
     put_surely(&endpoint, "ready", "yes");
-    let (holder, other) = (grant(&endpoint, 60), grant(&endpoint, 60));
+    let holder = grant(&endpoint, 60);
+    let other = grant(&endpoint, 60);
     let held = acquire(&endpoint, holder).expect("nobody has it");
     let own = pb::RangeRequest { key: format!("job/{other:x}").into(), ..Default::default() };
     let [first, mut repeated] = [1, 2].map(|version| {
@@ -186,7 +188,8 @@ fn a_call_that_gets_a_lock_takes_its_key_back_from_a_later_call() {
     let cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);
     put_surely(&endpoint, "ready", "yes");
-    let (holder, lease) = (grant(&endpoint, 60), grant(&endpoint, 60));
+    let holder = grant(&endpoint, 60);
+    let lease = grant(&endpoint, 60);
     let held = acquire(&endpoint, holder).expect("nobody has it");
     let own = pb::RangeRequest { key: format!("job/{lease:x}").into(), ..Default::default() };
     let mut waiting = Stream::open(&endpoint, "/v3lockpb.Lock/Lock");

@@ -142,7 +142,8 @@ fn an_action_after_its_compensation_has_no_effect() {
         let banks = Banks::open();
         // The request is delayed. The step is given up and compensated, although it never acted.
         banks.two.will([Mishap::HeldBack]);
-        let (mut host, mut plan) = (Host::start(Vec::new(), &banks.services), transfer());
+        let mut host = Host::start(Vec::new(), &banks.services);
+        let mut plan = transfer();
         plan.steps[1].retry = Retry::default();
         host.begin(plan);
         while banks.two.requests.lock().expect("no panic").is_empty() {
@@ -204,7 +205,8 @@ fn any_outputs_and_names_are_sent_within_the_size_limits() {
     run(async {
         let web = Web::start(|asked| async move {
             let key = asked.headers["idempotency-key"].to_str().expect("text").to_owned();
-            let (head, given) = (asked.headers["synod-floor"].to_str().expect("text").to_owned(), asked.body);
+            let head = asked.headers["synod-floor"].to_str().expect("text").to_owned();
+            let given = asked.body;
             match asked.path.as_str() {
                 "/large" => Some((200, None, "x".repeat(OUTPUT_BYTES_MAX + 1))),
                 "/elsewhere" => Some((307, Some("/echo".to_owned()), String::new())),

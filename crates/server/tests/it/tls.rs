@@ -79,7 +79,8 @@ impl Secured {
         let mut cluster = Cluster::stopped(1);
         change(&mut cluster.configs[0]);
         let folder = cluster.directory.path();
-        let (authority, revoked) = (Authority::new(folder, "authority"), folder.join("revoked.pem"));
+        let authority = Authority::new(folder, "authority");
+        let revoked = folder.join("revoked.pem");
         authority.revoke(&revoked, &[13]);
         let (cert_file, key_file) = authority.issue("member", |_| {});
         cluster.configs[0].client_transport_security = Security {
@@ -133,7 +134,8 @@ fn only_clients_with_a_valid_certificate_are_served() {
 #[test]
 fn a_client_is_the_user_with_the_name_of_its_certificate() {
     let secured = Secured::start();
-    let (endpoint, root) = (secured.endpoint(), secured.good_client("root", 31));
+    let endpoint = secured.endpoint();
+    let root = secured.good_client("root", 31);
     let ann = secured.good_client("ann", 32);
     for name in ["root", "ann"] {
         let user = pb::AuthUserAddRequest {
@@ -202,7 +204,8 @@ fn unfinished_handshakes_keep_nobody_out() {
 #[test]
 fn changed_files_apply_to_new_connections_and_broken_ones_are_reported() {
     let secured = Secured::start();
-    let (one, other) = (secured.good_client("one", 21), secured.good_client("other", 22));
+    let one = secured.good_client("one", 21);
+    let other = secured.good_client("other", 22);
     secured.authority.revoke(&secured.revoked, &[21]);
     until("a revoked client is refused", || (!is_served(&secured.endpoint(), &one)).then_some(()));
     std::fs::write(&secured.revoked, "-----BEGIN nothing").expect("written");
@@ -263,7 +266,8 @@ fn a_member_with_an_untrusted_or_revoked_certificate_takes_no_part() {
     for expected in ["UnknownIssuer", "Revoked"] {
         let mut cluster = Cluster::stopped(2);
         let folder = cluster.directory.path().to_owned();
-        let (authority, revoked) = (Authority::new(&folder, "authority"), folder.join("revoked.pem"));
+        let authority = Authority::new(&folder, "authority");
+        let revoked = folder.join("revoked.pem");
         authority.revoke(&revoked, &[13]);
         let good = authority.issue("n1", |_| {});
         let bad = match expected {
@@ -333,7 +337,8 @@ fn peers_without_authentication_are_not_reachable_from_other_machines() {
 #[test]
 fn consuls_port_requires_the_same_certificates() {
     let secured = Secured::with(crate::consul::open_ports);
-    let (address, path) = (crate::consul::address(&secured.cluster.configs[0]), "/v1/agent/self");
+    let address = crate::consul::address(&secured.cluster.configs[0]);
+    let path = "/v1/agent/self";
     let known = client(&secured.authority, Some(secured.authority.issue("app", |_| {})));
     until("an answer", || get_page(address, &known, path).ok().filter(|(status, _)| status.is_success()));
     assert!(get_page(address, &client(&secured.authority, None), path).is_err());
@@ -343,8 +348,8 @@ fn consuls_port_requires_the_same_certificates() {
 #[test]
 fn an_https_check_verifies_its_server_and_shows_no_certificate() {
     let secured = Secured::with(crate::consul::open_ports);
-    let (client, consul) =
-        (secured.good_client("good", 1), crate::consul::address(&secured.cluster.configs[0]));
+    let client = secured.good_client("good", 1);
+    let consul = crate::consul::address(&secured.cluster.configs[0]);
     let stranger = Authority::new(secured.cluster.directory.path(), "stranger");
     let servers = [(&secured.authority, "web"), (&stranger, "other")].map(|(authority, name)| {
         let host = rcgen::SanType::DnsName("web.test".try_into().expect("a name"));
@@ -355,7 +360,9 @@ fn an_https_check_verifies_its_server_and_shows_no_certificate() {
         server.up(0);
         server
     });
-    let (trusted, unknown, own) = (servers[0].endpoint(0), servers[1].endpoint(0), secured.endpoint());
+    let trusted = servers[0].endpoint(0);
+    let unknown = servers[1].endpoint(0);
+    let own = secured.endpoint();
     for (id, address, name, skips, status, output) in [
         ("trusted", &trusted, "", false, "passing", "200 OK"),
         ("named", &trusted, "web.test", false, "passing", "200 OK"),

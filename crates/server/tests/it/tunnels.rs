@@ -33,7 +33,8 @@ fn begin_session(config: &Config, writes: i32) -> TcpStream {
 
 /// Begins a session, and closes the sending side at once. Returns the number of frames that still arrive.
 pub(crate) fn half_closed(config: &Config, writes: i32) -> usize {
-    let (mut stream, mut received) = (begin_session(config, writes), Vec::new());
+    let mut stream = begin_session(config, writes);
+    let mut received = Vec::new();
     // Ignore errors: the member may have closed the connection.
     let _ = stream.shutdown(Shutdown::Write).and_then(|()| stream.read_to_end(&mut received));
     let mut received = received[..].into();
@@ -46,7 +47,8 @@ fn groups(members: usize) -> (Cluster, Cluster) {
         open_ports(config);
         open_zookeeper(config);
     };
-    let (first, (second, new)) = (Cluster::with(members, open), waiting_group(open));
+    let first = Cluster::with(members, open);
+    let (second, new) = waiting_group(open);
     add_group(&first.endpoint(first.leader()), &[], &new);
     put_surely(&second.endpoint(0), "greeting", "hello");
     (first, second)
@@ -55,7 +57,9 @@ fn groups(members: usize) -> (Cluster, Cluster) {
 #[test]
 fn clients_of_etcd_get_the_data_of_the_first_group_and_the_members_of_their_own() {
     let (first, second) = groups(1);
-    let (there, here, large) = (first.endpoint(0), second.endpoint(0), "v".repeat(1 << 20));
+    let there = first.endpoint(0);
+    let here = second.endpoint(0);
+    let large = "v".repeat(1 << 20);
     let mut watch = Watch::prefix(&here, "k", 0);
     ["k1", "k2", "k3"].iter().for_each(|key| put_surely(&here, key, &large));
     assert!(watch.values(3).iter().all(|(_, value)| *value == large));
@@ -83,7 +87,8 @@ fn clients_of_etcd_get_the_data_of_the_first_group_and_the_members_of_their_own(
 #[test]
 fn a_member_of_another_group_is_a_node_of_the_catalog_and_runs_its_own_checks() {
     let (first, second) = groups(1);
-    let (there, here) = (&first.configs[0], &second.configs[0]);
+    let there = &first.configs[0];
+    let here = &second.configs[0];
     let check = json!({"TCP": here.client_address(), "Interval": "1s", "Timeout": "1m"});
     surely(here, "PUT", "agent/service/register", &json!({"Name": "db", "Port": 5, "Check": check}));
     let is_healthy =
@@ -116,7 +121,8 @@ fn a_member_of_another_group_is_a_node_of_the_catalog_and_runs_its_own_checks() 
 #[test]
 fn clients_outlast_each_member_of_the_first_group_and_errors_name_it() {
     let (mut first, second) = groups(3);
-    let (here, config) = (second.endpoint(0), &second.configs[0]);
+    let here = second.endpoint(0);
+    let config = &second.configs[0];
     for member in 0..3 {
         first.down(member);
         put_surely(&here, "k", "v");

@@ -52,7 +52,8 @@ fn clients_that_need_a_leader_leave_a_member_without_one() {
     let open = |needs_leader: bool| {
         Stream::open_with(&endpoint, "/etcdserverpb.Watch/Watch", &[("hasleader", &needs_leader.to_string())])
     };
-    let (mut leaves, mut stays) = (Watch(open(true)), Watch(open(false)));
+    let mut leaves = Watch(open(true));
+    let mut stays = Watch(open(false));
     leaves.create(watch("a"));
     stays.create(watch("a"));
     cluster.down(1);

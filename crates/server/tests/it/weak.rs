@@ -79,10 +79,12 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
     cluster.create("feed", "causal");
     cluster.create("cache", "eventual");
     cluster.part(2, true);
-    let (mut majority, mut minority) = (cluster.api(0), cluster.api(2));
+    let mut majority = cluster.api(0);
+    let mut minority = cluster.api(2);
     for space in ["feed", "cache"] {
         for i in 0..50 {
-            let (one, other) = (format!("a{i}"), format!("b{i}"));
+            let one = format!("a{i}");
+            let other = format!("b{i}");
             majority.put(space, &one, "from the majority", &mut Session::default()).expect("taken");
             minority.put(space, &other, "from the minority", &mut Session::default()).expect("taken");
             let add = json!({"kind": "counter", "add": 1});
@@ -115,7 +117,8 @@ fn a_keyspace_at_its_quota_refuses_new_keys_until_one_is_deleted() {
     cluster.configs[0].weak_keyspace_quota = 1 << 20;
     cluster.up(0);
     cluster.create("cache", "eventual");
-    let (mut api, large) = (cluster.api(0), json!({"value": "x".repeat(600_000)}));
+    let mut api = cluster.api(0);
+    let large = json!({"value": "x".repeat(600_000)});
     let mut ask = |method, key, body| {
         api.ask(method, &format!("/v1/keyspaces/cache/keys/{key}"), &Session::default(), body)
     };
@@ -168,7 +171,8 @@ fn a_reply_is_never_visible_before_its_cause() {
         if round >= 5 && early > 0 {
             break;
         }
-        let (question, answer) = (format!("question{round}"), format!("answer{round}"));
+        let question = format!("question{round}");
+        let answer = format!("answer{round}");
         let session = &mut Session::default();
         cluster.api(0).put("feed", &question, "why?", session).expect("taken");
         assert_eq!(cluster.api(1).get_surely("feed", &question, session), "why?");
@@ -422,7 +426,8 @@ fn write_many(cluster: &Cluster, members: &[usize], space: &str, updates: usize,
             scope.spawn(move || {
                 let mut api = Api::to(&endpoint);
                 for i in (connection..updates).step_by(CONNECTIONS) {
-                    let (key, value) = (format!("k{}", i % keys), format!("value {i}"));
+                    let key = format!("k{}", i % keys);
+                    let value = format!("value {i}");
                     api.put(space, &key, &value, &mut Session::default()).expect("taken");
                 }
             });

@@ -28,7 +28,8 @@ fn write_until(
     all: Arc<AtomicU64>,
 ) -> thread::JoinHandle<u64> {
     thread::spawn(move || {
-        let (mut api, mut acknowledged) = (Api::to(&endpoint), 0);
+        let mut api = Api::to(&endpoint);
+        let mut acknowledged = 0;
         while !stop.load(Ordering::Relaxed) {
             let key = format!("{writer}-{acknowledged}");
             if api.try_put(space, &key, "v").is_none() {
@@ -58,12 +59,14 @@ fn acknowledged_updates_survive_a_crash_of_all_members_during_writes() {
     }
     let mut acknowledged = Vec::new();
     for round in 0..3 {
-        let (stop, all) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let all = Arc::new(AtomicU64::new(0));
         let mut writers = Vec::new();
         for (i, space) in (0..3).flat_map(|i| [(i, "feed"), (i, "cache")]) {
             for writer in 0..2 {
                 let name = format!("{round}-{i}-{writer}");
-                let (stop, all) = (Arc::clone(&stop), Arc::clone(&all));
+                let stop = Arc::clone(&stop);
+                let all = Arc::clone(&all);
                 let thread = write_until(processes.endpoint(i), space, name.clone(), stop, all);
                 writers.push((i, space, name, thread));
             }

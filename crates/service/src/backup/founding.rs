@@ -182,8 +182,8 @@ fn config_of(identity: &Identity) -> ReplicaConfig {
 
 /// Returns the identity of the first founder. The ids of the others follow its own.
 fn first_member(protocol: LogProtocol, member: NodeId, new: NewCluster) -> Identity {
-    let (protocol, founders) =
-        (protocol.name().to_owned(), (member.0..).map(NodeId).zip(new.members).collect());
+    let protocol = protocol.name().to_owned();
+    let founders = (member.0..).map(NodeId).zip(new.members).collect();
     let charter = Charter { cluster: new.id, name: new.name, protocol, founders };
     Identity { charter, member, members: Vec::new(), log: LogState::Salvaged }
 }

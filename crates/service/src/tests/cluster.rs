@@ -53,7 +53,8 @@ impl<M: DataModel> Cluster<M> {
             inputs: Vec::new(),
             out: Outbox::default(),
         };
-        let (protocol, members) = (LogProtocol::named(protocol).expect("known"), MEMBERS.map(member).into());
+        let protocol = LogProtocol::named(protocol).expect("known");
+        let members = MEMBERS.map(member).into();
         let now = Time::from_millis(1);
         let mut cluster = Cluster { protocol, members, now, number: 0, outcome: None, installed: Vec::new() };
         (0..3).for_each(|at| cluster.start_as(at, Bootstrap::Found));
@@ -75,7 +76,8 @@ impl<M: DataModel> Cluster<M> {
         for other in self.running().into_iter().filter(|other| *other != at) {
             for (from, to) in [(at, other), (other, at)] {
                 let introduction = self.replica(from).introduction().expect("it has started");
-                let (peer, session) = (MEMBERS[from], LinkSession(self.number));
+                let peer = MEMBERS[from];
+                let session = LinkSession(self.number);
                 let inputs = [Input::Introduced { peer, introduction }, Input::LinkUp { peer, session }];
                 self.members[to].inputs.extend(inputs);
             }

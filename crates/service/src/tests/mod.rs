@@ -182,7 +182,8 @@ fn a_backup_has_the_pairs_and_leases_of_every_model() {
     let mut source = ModelMachine::<Models>::open(cluster.remove(leader)).expect("the state is intact");
     let view = source.view().expect("memory does not fail");
     let read = |from: &Bytes| Ok(source.read(&view, from, 10).expect("memory does not fail"));
-    let (mut pairs, mut writes) = (OtherPairs::open(&read), WriteBatch::default());
+    let mut pairs = OtherPairs::open(&read);
+    let mut writes = WriteBatch::default();
     while let Some((key, value)) = pairs.next_pair().expect("the state is intact") {
         writes.put(key, value);
     }

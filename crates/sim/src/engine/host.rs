@@ -65,7 +65,8 @@ pub(crate) struct Host<'a, P: Process> {
 
 impl<'a, P: Process<Base = ()>> Host<'a, P> {
     pub(crate) fn new(id: NodeId, configure: impl Fn(u32) -> P::Config + 'a) -> Host<'a, P> {
-        let (configure, inner) = (Box::new(configure), MemoryHost::new(id));
+        let configure = Box::new(configure);
+        let inner = MemoryHost::new(id);
         Host { id, configure, inner, faults: DiskFaults::default(), copy: None }
     }
 

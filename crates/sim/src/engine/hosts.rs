@@ -45,7 +45,8 @@ pub(crate) fn index(id: NodeId) -> u8 {
 impl<'a, M: Machine + ?Sized, A> Hosts<'a, M, A> {
     /// Creates a run without machines. `capacity` is the maximum number of machines.
     pub(crate) fn new(script: &'a Script, capacity: u8, sink: &'a mut dyn Sink) -> Hosts<'a, M, A> {
-        let (run, flight) = (Run::new(script, capacity, sink), Flight::new(Wire::encode));
+        let run = Run::new(script, capacity, sink);
+        let flight = Flight::new(Wire::encode);
         Hosts { run, flight, nodes: Vec::new(), capacity, alarms: Vec::new() }
     }
 

@@ -135,7 +135,8 @@ pub(crate) trait Machines<'a> {
         if !self.is_up(index) {
             return;
         }
-        let (now, due) = (self.run().now, self.deadline(index));
+        let now = self.run().now;
+        let due = self.deadline(index);
         let state = self.machine_state_mut(index);
         state.due = due;
         let Some(deadline) = due else { return };
@@ -361,7 +362,8 @@ impl<'a> dyn Machines<'a> + '_ {
     }
 
     fn set_cut(&mut self, action: &Action, a: Member, b: Member, one_way: OneWay, cut: bool) {
-        let (from, to) = (a.0 - 1, b.0 - 1);
+        let from = a.0 - 1;
+        let to = b.0 - 1;
         self.rewire_one(from, to, cut);
         if one_way == OneWay::No {
             self.rewire_one(to, from, cut);

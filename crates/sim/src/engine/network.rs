@@ -229,7 +229,8 @@ impl Network {
             arrives = arrives.max(link.last_arrival + 1);
             link.last_arrival = arrives;
         }
-        let (session, sent) = (link.session, now);
+        let session = link.session;
+        let sent = now;
         let copy = happens(conditions.duplicate, &mut rng).then(|| {
             let arrives = arrives + draw(conditions.latency, &mut rng);
             let flying = Flying { number: number + 1, from, to, session, sent, arrives, lost: false };
@@ -401,7 +402,9 @@ impl Network {
     pub(crate) fn lose(&mut self, now: u64, number: u64, queue: &mut Queue) -> Option<()> {
         let flying = self.flying_mut(number)?;
         flying.lost = true;
-        let (from, to, session) = (flying.from, flying.to, flying.session);
+        let from = flying.from;
+        let to = flying.to;
+        let session = flying.session;
         if self.transport == Transport::Streams && self.link(from, to).session == session {
             self.link(from, to).alive = 0;
             self.break_link(from, to, now, queue);
@@ -414,7 +417,9 @@ impl Network {
     pub(crate) fn delay(&mut self, number: u64, by: u64) -> Option<u64> {
         let flying = self.flying_mut(number)?;
         flying.arrives += by;
-        let (from, to, arrives) = (flying.from, flying.to, flying.arrives);
+        let from = flying.from;
+        let to = flying.to;
+        let arrives = flying.arrives;
         if self.transport == Transport::Streams {
             let link = self.link(from, to);
             link.last_arrival = link.last_arrival.max(arrives);
@@ -441,7 +446,10 @@ impl Network {
         let original = self.flying.iter().position(|flying| flying.as_ref().is_some_and(is_meant))?;
         let flying = self.flying[original]?;
         self.messages += 1;
-        let (number, from, to, arrives) = (self.messages, flying.from, flying.to, flying.arrives + 1);
+        let number = self.messages;
+        let from = flying.from;
+        let to = flying.to;
+        let arrives = flying.arrives + 1;
         let slot = self.launch(Flying { number, arrives, ..flying }, queue);
         Some(Copied { original: original as u32, slot, number, from, to, arrives })
     }
@@ -490,7 +498,9 @@ mod tests {
     /// Runs to the end. Returns the delivered messages, the reasons for losses, and the number of lost
     /// connections.
     fn drain(network: &mut Carrier, queue: &mut Queue) -> (Vec<u32>, Vec<&'static str>, u32) {
-        let (mut arrived, mut lost, mut downs) = (Vec::new(), Vec::new(), 0);
+        let mut arrived = Vec::new();
+        let mut lost = Vec::new();
+        let mut downs = 0;
         while let Some((now, due)) = queue.pop(u64::MAX) {
             match due {
                 Due::Arrival { slot } => match network.arrive(now, slot, queue) {

@@ -184,7 +184,8 @@ mod tests {
     #[test]
     fn many_events_are_returned_in_order() {
         let mut rng = synod_protocols::Rng::new(5);
-        let (mut queue, mut expected) = (Queue::default(), std::collections::BTreeSet::new());
+        let mut queue = Queue::default();
+        let mut expected = std::collections::BTreeSet::new();
         for line in 0..2000 {
             let at = rng.below(1000);
             queue.push(at, Due::Script { line });
@@ -204,9 +205,11 @@ mod tests {
     fn a_line_beside_the_heap_changes_no_order() {
         let mut rng = synod_protocols::Rng::new(3);
         for _ in 0..200 {
-            let (mut plain, mut mixed) = (Queue::default(), Queue::default());
+            let mut plain = Queue::default();
+            let mut mixed = Queue::default();
             for line in 0..50 {
-                let (at, due) = (rng.below(20), Due::Script { line });
+                let at = rng.below(20);
+                let due = Due::Script { line };
                 plain.push(at, due);
                 if rng.chance(1, 2) {
                     mixed.push_in_line(at, due)

@@ -118,7 +118,9 @@ impl<'a> Run<'a> {
                     Fate::Arrives(at) => (Some(at), None),
                     Fate::Lost(why) => (None, Some(why)),
                 };
-                let (from, to, detail) = (member(from), member(to), detail.clone());
+                let from = member(from);
+                let to = member(to);
+                let detail = detail.clone();
                 let sent = Event::Send { m, copy_of, from, to, name, detail, bytes, early, at, lost };
                 self.sink.event(self.now, &sent);
             };

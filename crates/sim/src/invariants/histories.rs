@@ -24,7 +24,8 @@ pub(crate) fn miscounted_put(history: &History, changes: &[Event], is_complete: 
     /// A key and a value, with the least and the greatest number of times that it may be applied.
     type Allowed<'a> = ((&'a [u8], &'a [u8]), [usize; 2]);
     fn allowed(operation: &Operation) -> Option<Allowed<'_>> {
-        let (key, value) = (operation.call.key.as_deref()?, operation.call.value.as_ref()?.as_str()?);
+        let key = operation.call.key.as_deref()?;
+        let value = operation.call.value.as_ref()?.as_str()?;
         let times = match &operation.outcome {
             Answered::Fail { .. } => [0, 0],
             // A compare-and-set has found another value.
@@ -50,7 +51,8 @@ pub(crate) fn miscounted_put(history: &History, changes: &[Event], is_complete: 
         let times = times.filter(|other| *other == pair).count();
         let wrong =
             if times > most { most } else { Some(least).filter(|least| is_complete && times < *least)? };
-        let (key, value) = (String::from_utf8_lossy(pair.0), String::from_utf8_lossy(pair.1));
+        let key = String::from_utf8_lossy(pair.0);
+        let value = String::from_utf8_lossy(pair.1);
         Some(format!(
             "the number of revisions that set {key} to {value} is {times}, but its clients expect {wrong}"
         ))
@@ -110,7 +112,8 @@ mod tests {
     #[test]
     fn an_acknowledged_put_is_applied_once_and_a_failed_one_never() {
         let mut recorder = Recorder::new(Header::new("kv"));
-        let (ok, unknown) = (Answered::Ok(Reply::none()), Answered::unknown("timeout"));
+        let ok = Answered::Ok(Reply::none());
+        let unknown = Answered::unknown("timeout");
         let writes = [("1", &ok), ("2", &unknown), ("3", &Answered::fail("busy")), ("4", &ok), ("4", &ok)];
         for (client, (value, outcome)) in writes.into_iter().enumerate() {
             let handle = recorder.invoke(Nanos(0), &client.to_string(), Call::put("x", value));

@@ -265,7 +265,8 @@ impl Checkers {
     #[inline]
     pub(crate) fn observe(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
         let shadow = &self.members[usize::from(member)];
-        let (last, last_epoch) = (status.last.0, status.last_epoch.0);
+        let last = status.last.0;
+        let last_epoch = status.last_epoch.0;
         let moved = (last, last_epoch) != (shadow.last, shadow.last_epoch);
         let elected = status.role == Role::Leader
             && (shadow.role != Some(Role::Leader) || shadow.epoch != status.epoch.0);

@@ -127,7 +127,8 @@ impl MvccChecker {
         if let Call::Write(Command::LeaseRevoke(revoke)) = &call {
             self.leases.insert(revoke.id, Lease::Revoking);
         }
-        let (floor, began_at) = (self.acknowledged, self.observed.current);
+        let floor = self.acknowledged;
+        let began_at = self.observed.current;
         self.operations.push(Operation { call, floor, began_at, has_revoked_lease, is_in_doubt: true });
     }
 

@@ -80,7 +80,8 @@ mod tests {
     #[test]
     fn a_situation_is_missing_until_some_run_reaches_it() {
         let listed = [Situation("common"), Situation("rare")];
-        let (mut all, mut run) = (Situations::default(), Situations::default());
+        let mut all = Situations::default();
+        let mut run = Situations::default();
         run.reach(listed[0]);
         all.add(&run);
         assert_eq!(all.missing(&listed), [listed[1]]);

@@ -262,13 +262,17 @@ impl Story {
             width + LEFT * 2.0
         );
         for member in 1..=nodes {
-            let (from, to, at) = (x(0), x(end), y(member));
+            let from = x(0);
+            let to = x(end);
+            let at = y(member);
             let _ = writeln!(out, "<text x=8 y={:.0}>n{member}</text>", at + 4.0);
             let _ = writeln!(out, "<line class=life x1={from:.1} y1={at:.1} x2={to:.1} y2={at:.1} />");
         }
         for Bar { member, from, to, kind, label } in &self.bars {
             let shift = if *kind == "operation" { 10.0 } else { -3.0 };
-            let (left, wide, at) = (x(*from), (x(*to) - x(*from)).max(2.0), y(*member) + shift);
+            let left = x(*from);
+            let wide = (x(*to) - x(*from)).max(2.0);
+            let at = y(*member) + shift;
             let label = escape(label);
             let _ = writeln!(
                 out,
@@ -288,7 +292,8 @@ impl Story {
             );
         }
         for (t, sentence, _) in self.sentences.iter().filter(|(.., mood)| *mood == Mood::Fault) {
-            let (at, sentence) = (x(*t), escape(sentence));
+            let at = x(*t);
+            let sentence = escape(sentence);
             let _ = writeln!(
                 out,
                 "<line class=mark x1={at:.1} y1=8 x2={at:.1} y2=20><title>{sentence}</title></line>"

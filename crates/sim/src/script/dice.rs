@@ -55,7 +55,8 @@ fn log_normal(median: Span, factor: Factor, rng: &mut Rng) -> u64 {
         .sum();
     let normal = sum - (6 << 16);
     let exponent = (normal * log2(factor)) >> 16;
-    let (whole, part) = (exponent >> 16, (exponent & 0xFFFF) as u64);
+    let whole = exponent >> 16;
+    let part = (exponent & 0xFFFF) as u64;
     // Approximates 2^x on [0, 1) by a parabola, with an error below 0.4%.
     let power = (1 << 16) + ((part * (43_000 + ((part * 22_536) >> 16))) >> 16);
     let scaled = u128::from(median.0) * u128::from(power);

@@ -111,7 +111,8 @@ fn decimal(text: &str, unit: u64) -> Option<u64> {
 
 fn write_decimal(f: &mut fmt::Formatter<'_>, value: u64, unit: u64) -> fmt::Result {
     write!(f, "{}", value / unit)?;
-    let (mut rest, mut unit) = (value % unit, unit);
+    let mut rest = value % unit;
+    let mut unit = unit;
     if rest > 0 {
         f.write_str(".")?;
     }

@@ -315,14 +315,17 @@ impl<P: Consensus> Configuration<P> {
                 self.decided = Some(outcome);
             }
             for send in out.sends.drain(..) {
-                let (to, message) = (send.to, send.message);
+                let to = send.to;
+                let message = send.message;
                 if to == at || self.spreads_at_once && P::spreads(&message) {
                     inputs.push_back((to, Input::Message { from: at, message }));
                     continue;
                 }
                 let mut digest = Fingerprint::new();
                 (at, to, &message.to_bytes()).hash(&mut digest);
-                let (number, sent_step, digest) = (self.sent, self.steps, digest.finish());
+                let number = self.sent;
+                let sent_step = self.steps;
+                let digest = digest.finish();
                 self.letters.push(Letter { number, from: at, to, message, sent_step, digest });
                 self.sent += 1;
             }
@@ -385,7 +388,8 @@ impl<P: Consensus> Configuration<P> {
         if self.decided.is_some() {
             return None;
         }
-        let (mut zero, mut one) = (None, None);
+        let mut zero = None;
+        let mut one = None;
         for coins in 0..WITNESS_COINS {
             for leader in 1..=MEMBERS as u64 {
                 for helper in (1..=MEMBERS as u64).filter(|helper| *helper != leader) {

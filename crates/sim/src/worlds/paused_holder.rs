@@ -48,8 +48,11 @@ struct Client {
 /// Records the run. With `checks_tokens`, the account refuses tokens below the highest that it has seen.
 pub fn record(checks_tokens: bool) -> Vec<Event> {
     let mut locks = Locks::open(SharedMap::new(AnyMap::new(MemoryState::default()))).expect("it is empty");
-    let (mut expiry, mut clients, mut events) = (Expiry::default(), [Client::default(); 2], Vec::new());
-    let (mut balance, mut highest) = (BALANCE, 0);
+    let mut expiry = Expiry::default();
+    let mut clients = [Client::default(); 2];
+    let mut events = Vec::new();
+    let mut balance = BALANCE;
+    let mut highest = 0;
     for second in 0..SECONDS {
         let now = Time::ZERO + Duration::from_secs(second);
         let expired = expire(&mut locks, &mut expiry, now);
@@ -87,14 +90,16 @@ pub fn record(checks_tokens: bool) -> Vec<Event> {
 }
 
 fn claim(locks: &mut Locks) -> Option<Status> {
-    let (lock, ttl_ms) = ("account".to_owned(), TTL.as_millis() as u64);
+    let lock = "account".to_owned();
+    let ttl_ms = TTL.as_millis() as u64;
     let claim = Claim { lock, mode: Mode::Exclusive, ttl_ms, delay_ms: 0, label: String::new(), key: None };
     apply(locks, &Command::Claim { claim, queues: false })
 }
 
 /// Ends the claims whose time is over, and returns them.
 fn expire(locks: &mut Locks, expiry: &mut Expiry, now: Time) -> Vec<i64> {
-    let (expired, leases) = (expiry.take_due(now, TTL, CLIENTS.len()), locks.table().leases());
+    let expired = expiry.take_due(now, TTL, CLIENTS.len());
+    let leases = locks.table().leases();
     let due = expired.iter().filter_map(|id| Some((*id, leases.grant(*id)?))).collect();
     let command = Command::Expire { term: leases.term(), due };
     apply(locks, &command);

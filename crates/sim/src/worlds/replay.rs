@@ -139,7 +139,8 @@ impl Player<'_> {
             _ => {}
         }
         for record in &effects.records {
-            let (name, detail) = (record.name(), record.detail());
+            let name = record.name();
+            let detail = record.detail();
             self.sink.event(t, &Event::Record { n, name, detail });
         }
         // A recording does not contain the durability of each record. The message was sent early if a part of
@@ -166,11 +167,14 @@ impl Player<'_> {
     fn message(&mut self, t: u64, from: Member, to: Member, message: &AnyMessage, early: bool) {
         self.messages += 1;
         let m = self.messages;
-        let (name, detail) = (message.name(), message.detail());
+        let name = message.name();
+        let detail = message.detail();
         let mut encoded = Vec::new();
         message.encode(&mut encoded);
         let bytes = encoded.len() as u64;
-        let (copy_of, at, lost) = (None, Some(t), None);
+        let copy_of = None;
+        let at = Some(t);
+        let lost = None;
         let event = Event::Send { m, copy_of, from, to, name, detail, bytes, early, at, lost };
         self.sink.event(t, &event);
         self.sink.event(t, &Event::Recv { m });
@@ -179,7 +183,8 @@ impl Player<'_> {
     fn event(&mut self, t: u64, event: &LogEvent) {
         match event {
             LogEvent::Committed(committed) => {
-                let (from, to) = (committed.first.0, committed.last().0);
+                let from = committed.first.0;
+                let to = committed.last().0;
                 self.sink.event(t, &Event::Commit { n: self.member, from, to });
             }
             LogEvent::Role { role: Role::Leader, epoch, .. } => {

@@ -316,8 +316,10 @@ impl<S: Service> Machine for ReplicaHost<S> {
 
     /// A member whose state or log cannot be recovered stays down.
     fn start(&mut self, incarnation: u32, now: Time, out: &mut OutboxOf<Self>) {
-        let (protocol, config) = (self.settings.protocol, self.config(incarnation));
-        let (member, mut effects) = (config.id, synod_replica::Outbox::default());
+        let protocol = self.settings.protocol;
+        let config = self.config(incarnation);
+        let member = config.id;
+        let mut effects = synod_replica::Outbox::default();
         let started = self.service.start().map_err(|error| error.to_string()).and_then(|state| {
             Replica::start(protocol, config, &mut self.disk, state, now, &mut effects)
                 .map_err(|error| error.to_string())
@@ -325,7 +327,8 @@ impl<S: Service> Machine for ReplicaHost<S> {
         self.failure = started.as_ref().err().cloned();
         let Ok(mut replica) = started else { return };
         replica.step(now, Input::WallClock(super::wall_clock(now, member.0)), &mut effects);
-        let (inputs, links) = (Vec::new(), LiteMap::new());
+        let inputs = Vec::new();
+        let links = LiteMap::new();
         self.running = Some(Running { replica, inputs, append: None, writes: 0, links, tickets: 0 });
         self.execute(now, effects, out);
         self.turn(now, out);

@@ -189,7 +189,8 @@ impl<'a> Scheduler<'a> {
         // The sink has no size, so nothing is leaked.
         let mut hosts = Hosts::new(script, script.nodes, Box::leak(Box::new(NoTrace)));
         for id in (1..=script.nodes.into()).map(NodeId) {
-            let (system, faults) = (system.clone(), DiskFaults::default());
+            let system = system.clone();
+            let faults = DiskFaults::default();
             hosts.add(Box::new(Proxy { id, system, is_up: false, reported: 0, faults }));
         }
         let mut world = Scheduler { hosts, system, violation: None };

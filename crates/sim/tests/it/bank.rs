@@ -40,8 +40,10 @@ fn passes(outcome: &Outcome) {
 #[test]
 fn a_scenario_is_a_pure_function_of_its_seed() {
     let scenario = Scenario::new(Protocol::Replicated, 2, 7);
-    let (mut first, mut second) = (Lines::default(), Lines::default());
-    let (one, other) = (run(&scenario, &mut first), run(&scenario, &mut second));
+    let mut first = Lines::default();
+    let mut second = Lines::default();
+    let one = run(&scenario, &mut first);
+    let other = run(&scenario, &mut second);
     assert_eq!(first.0, second.0);
     assert_eq!(one.history, other.history);
     assert_eq!(one.history, run(&scenario, &mut NoTrace).history, "watching changes nothing");

@@ -26,7 +26,8 @@ fn setting(name: &str, usual: u64) -> u64 {
 /// `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test --workspace --test it locks_leases`.
 #[test]
 fn locks_leases_and_watches_keep_their_guarantees_under_random_faults() {
-    let (first, count) = (setting("SYNOD_SEED", 0), setting("SYNOD_SEEDS", 12));
+    let first = setting("SYNOD_SEED", 0);
+    let count = setting("SYNOD_SEEDS", 12);
     for protocol in PROTOCOLS {
         let mut acquired = 0;
         for seed in first..first + count {
@@ -89,7 +90,8 @@ fn a_simulated_history_that_breaks_a_guarantee_is_found() {
 
     let mut same_token = correct.clone();
     let mut locks = same_token.operations.iter_mut().filter(|found| is_acquired(found));
-    let (first, second) = (locks.next().expect("a lock"), locks.next().expect("another lock"));
+    let first = locks.next().expect("a lock");
+    let second = locks.next().expect("another lock");
     second.outcome = first.outcome.clone();
     assert!(violation(&same_token).is_some_and(|why| why.contains("same revision")));
 

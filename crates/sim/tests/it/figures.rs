@@ -59,7 +59,8 @@ fn every_protocol_finds_another_leader() {
 fn silence_takes_an_election_timeout_and_a_broken_connection_does_not() {
     let election = script("raft", 5, Loss::Hang, 0).election.0;
     for protocol in PROTOCOLS {
-        let (crash, hang) = (lost(protocol, Loss::Crash, 1), lost(protocol, Loss::Hang, 1));
+        let crash = lost(protocol, Loss::Crash, 1);
+        let hang = lost(protocol, Loss::Hang, 1);
         assert!(crash.percentile(50) < hang.percentile(50), "{protocol}: {crash:?} {hang:?}");
         assert!(hang.percentile(50) > Some(election / 2), "{protocol}: {hang:?}");
     }

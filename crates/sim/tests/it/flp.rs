@@ -82,7 +82,8 @@ fn the_adversary_prevents_a_decision_of_paxos_without_starving_a_process() {
         run.waited_max,
         run.last.letters().len()
     );
-    let (least, most) = (run.served.iter().min().unwrap(), run.served.iter().max().unwrap());
+    let least = run.served.iter().min().unwrap();
+    let most = run.served.iter().max().unwrap();
     assert!(least * 2 >= *most, "turns are shared: {:?}", run.served);
 }
 

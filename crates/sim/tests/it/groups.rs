@@ -29,7 +29,8 @@ fn the_cost_of_a_transaction_does_not_grow_with_the_groups() {
 #[test]
 fn no_coordinator_starves_on_hot_keys() {
     let (ended, aborted) = contention(12);
-    let (least, most) = (ended.iter().min().expect("a client"), ended.iter().max().expect("a client"));
+    let least = ended.iter().min().expect("a client");
+    let most = ended.iter().max().expect("a client");
     println!("{aborted} of {ended:?} have aborted");
     assert!(aborted == 0 && *least > 0 && *most <= 2 * least);
 }

@@ -18,7 +18,8 @@ fn random_faults_violate_no_invariant_and_reach_every_situation() {
 
 #[test]
 fn a_run_depends_only_on_its_seed() {
-    let (scenario, mut lines) = (Scenario::new(7), Lines::default());
+    let scenario = Scenario::new(7);
+    let mut lines = Lines::default();
     assert_eq!(run(&scenario, &mut NoTrace).to_string(), run(&scenario, &mut lines).to_string());
     assert!(lines.0.contains("client 0 gets"));
 }

@@ -52,7 +52,8 @@ fn a_member_must_catch_up_within_the_required_time_after_its_start() {
                  expect progress within 5 elections\nat 1s add n4\nat 1001ms disk n4 stall 1m"
             ))
         };
-        let (early, late) = (until("2010ms"), until("3s"));
+        let early = until("2010ms");
+        let late = until("3s");
         assert!(early.passed(), "{early}");
         assert_eq!((late.verdict.safe, late.verdict.live), (true, Some(false)), "{late}");
     }
@@ -119,7 +120,8 @@ fn a_change_that_waits_for_a_quorum_is_made_when_there_is_one() {
 fn reads_rest_on_leases_only_where_a_script_says_so() {
     for protocol in LEASED {
         let run = |more: &str| run(&format!("protocol {protocol}\n{BUSY}{more}"));
-        let (without, with) = (run(""), run("\nlease 1%"));
+        let without = run("");
+        let with = run("\nlease 1%");
         assert!(without.passed() && with.passed(), "{with}");
         assert_eq!(without.counts.leased_reads, 0);
         assert!(with.counts.leased_reads > 50, "{with}");

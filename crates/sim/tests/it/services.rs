@@ -6,7 +6,8 @@ use synod_sim::{NoTrace, PROTOCOLS, Script, Situation, Situations, Span, Swarm};
 #[test]
 fn all_clients_of_the_service_together_keep_their_guarantees() {
     let setting = |name, usual| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual);
-    let (first, count): (u64, u64) = (setting("SYNOD_SEED", 0), setting("SYNOD_SEEDS", 24));
+    let first: u64 = setting("SYNOD_SEED", 0);
+    let count: u64 = setting("SYNOD_SEEDS", 24);
     let mut situations = Situations::default();
     for seed in first..first + count {
         let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned();

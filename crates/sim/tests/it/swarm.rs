@@ -39,7 +39,8 @@ fn faults_that_a_plain_swarm_lacks_reach_their_situations() {
         [Fault::Churn, Fault::Replaced, Fault::CutLog, Fault::Full, Fault::DamagedState, Fault::DivergedState]
     {
         let campaign = settings(3, Some(fault), 0..20);
-        let (listed, reached) = (campaign.situations(), run(&campaign).situations);
+        let listed = campaign.situations();
+        let reached = run(&campaign).situations;
         assert!(!listed.is_empty() && reached.missing(&listed).is_empty(), "{fault}:\n{reached}");
     }
 }

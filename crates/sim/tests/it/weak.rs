@@ -44,7 +44,8 @@ fn all_kept(levels: &[Level], seeds: u64, answered_min: u64) {
 fn a_scenario_is_a_pure_function_of_its_seed() {
     for level in Level::ALL {
         let scenario = Scenario::new(level, 3, 7, Faults::All);
-        let (one, other) = (run(&scenario, &mut NoTrace), run(&scenario, &mut NoTrace));
+        let one = run(&scenario, &mut NoTrace);
+        let other = run(&scenario, &mut NoTrace);
         assert_eq!((one.history, one.messages), (other.history, other.messages));
     }
 }
@@ -90,8 +91,10 @@ fn the_strong_levels_keep_every_promise_under_every_fault() {
 #[test]
 fn a_trace_does_not_change_the_run_and_has_all_operations() {
     let scenario = Scenario::new(Level::Causal, 3, 7, Faults::All);
-    let (mut trace, mut text) = (Trace::new(), Lines::default());
-    let (blind, seen) = (run(&scenario, &mut NoTrace), run(&scenario, &mut trace));
+    let mut trace = Trace::new();
+    let mut text = Lines::default();
+    let blind = run(&scenario, &mut NoTrace);
+    let seen = run(&scenario, &mut trace);
     assert_eq!(blind.history, seen.history);
     let header = seen.header(&trace);
     assert_eq!((&header["synod-trace"], &header["events"]), (&1.into(), &trace.len().into()));
@@ -196,17 +199,21 @@ fn the_slices_of_a_recording_add_up_to_its_sums_and_the_past_grows_while_the_cut
     assert_eq!((recording.slices.len(), recording.split_ms, recording.end_ms), (40, 5_000.0, 10_000.0));
     let sum = |side: fn(&Slice) -> SideStats, from: usize| {
         recording.slices[from..].iter().map(side).fold((0, 0, 0), |(asked, refused, stale), one| {
-            let (puts, gets) = (one.puts, one.gets);
+            let puts = one.puts;
+            let gets = one.gets;
             assert!(one.puts_refused <= puts && one.gets_refused + one.gets_stale <= gets, "{one:?}");
             (asked + puts + gets, refused + one.puts_refused + one.gets_refused, stale + one.gets_stale)
         })
     };
     // The partition begins with slice 21.
-    let (alone, others) = (sum(|slice| slice.alone, 20), sum(|slice| slice.others, 20));
-    let (minority, majority) = (recording.cap.minority, recording.cap.majority);
+    let alone = sum(|slice| slice.alone, 20);
+    let others = sum(|slice| slice.others, 20);
+    let minority = recording.cap.minority;
+    let majority = recording.cap.majority;
     assert_eq!(alone, (minority.asked, minority.refused, minority.stale));
     assert_eq!(others, (majority.asked, majority.refused, majority.stale));
     // On the isolated side, the values become more and more outdated.
-    let (early, late) = (recording.slices[24].alone.behind_ms, recording.slices[39].alone.behind_ms);
+    let early = recording.slices[24].alone.behind_ms;
+    let late = recording.slices[39].alone.behind_ms;
     assert!(early > 500.0 && late > early + 3_000.0 && late <= 5_000.0, "{early} {late}");
 }

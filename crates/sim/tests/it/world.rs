@@ -258,7 +258,8 @@ fn duplicated_messages_do_not_multiply_while_a_member_catches_up() {
                 assert!(outcome.passed(), "{outcome}");
                 outcome.counts.messages
             };
-            let (without, with) = (messages(0), messages(5));
+            let without = messages(0);
+            let with = messages(5);
             assert!(with < 2 * without, "{protocol}, {lagging}: {with} messages instead of {without}");
         }
     }

@@ -4,7 +4,8 @@ use synod_sim::{Api, Campaign, PROTOCOLS, Situations, Span, Swarm};
 
 #[test]
 fn zookeeper_keeps_its_order_watches_and_sessions_with_each_protocol() {
-    let (mut reached, mut listed) = (Situations::default(), Vec::new());
+    let mut reached = Situations::default();
+    let mut listed = Vec::new();
     for (protocol, first) in PROTOCOLS.iter().zip((0..).step_by(10)) {
         let swarm = Swarm { protocol: (*protocol).into(), nodes: 3, until: Span::secs(5), only: None };
         let campaign = Campaign { api: Some(Api::ZooKeeper), ..Campaign::new(swarm, first..first + 5) };

@@ -181,7 +181,8 @@ impl Memtable {
 
     /// Returns the writes from `from` (inclusive) to `to` (exclusive; `None` means the end).
     pub(super) fn range<'a>(&'a self, from: &[u8], to: Option<&'a [u8]>) -> Writes<'a> {
-        let (mut node, mut above) = (&self.root, Vec::new());
+        let mut node = &self.root;
+        let mut above = Vec::new();
         while !node.children.is_empty() {
             let at = node.child_for(&self.records, from);
             above.push(node.children[at + 1..].iter());
@@ -307,7 +308,8 @@ impl Node {
         if self.entries.is_sorted_by(|one, next| one.head != next.head) {
             return;
         }
-        let (low, high) = (records.at(low).key, records.at(high).key);
+        let low = records.at(low).key;
+        let high = records.at(high).key;
         let shared = low.iter().zip(high).take_while(|(low, high)| low == high).count();
         if shared > self.shared {
             self.shared = shared;
@@ -365,7 +367,9 @@ mod tests {
 
     #[test]
     fn a_memtable_behaves_like_an_ordered_map() {
-        let (mut memtable, mut model, mut rng) = (Memtable::default(), BTreeMap::new(), Rng::new(1));
+        let mut memtable = Memtable::default();
+        let mut model = BTreeMap::new();
+        let mut rng = Rng::new(1);
         let owned = |record: Record<'_>| (record.key.to_vec(), record.value.map(<[u8]>::to_vec));
         for round in 0..1000 {
             let mut write = |number| {
@@ -379,7 +383,8 @@ mod tests {
             memtable.write(&mut writes.iter().map(|(key, value)| (&key[..], value.as_deref())));
             model.extend(writes);
             for _ in 0..10 {
-                let (from, to) = (key(&mut rng, round * 50), key(&mut rng, round * 60));
+                let from = key(&mut rng, round * 50);
+                let to = key(&mut rng, round * 60);
                 assert_eq!(memtable.get(&from).map(|record| owned(record).1).as_ref(), model.get(&from));
                 let expected = model.range(from.clone()..).take_while(|(key, _)| **key < to).take(100);
                 let expected: Vec<_> = expected.map(|(key, value)| (key.clone(), value.clone())).collect();

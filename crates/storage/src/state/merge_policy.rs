@@ -117,7 +117,9 @@ mod tests {
 
     fn table(first: &'static str, last: &'static str, mebibytes: u64, removals: u64) -> Descriptor {
         let whole = Extent { offset: 0, len: mebibytes << 20, checksum: 0 };
-        let (name, first, last) = (FileName { number: 1, kind: Kind::Table }, first.into(), last.into());
+        let name = FileName { number: 1, kind: Kind::Table };
+        let first = first.into();
+        let last = last.into();
         Descriptor { name, whole, top_index: whole, first, last, pairs: 20_000, removals, value_bytes: 0 }
     }
 

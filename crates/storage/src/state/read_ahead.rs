@@ -49,7 +49,8 @@ fn paced(
     advanced: &mpsc::Receiver<usize>,
     lead: u64,
 ) -> impl FnMut(&Bytes, Option<&Bytes>) -> ControlFlow<()> {
-    let (mut read, mut limit) = (0, lead);
+    let mut read = 0;
+    let mut limit = lead;
     move |key, value| {
         read += (key.len() + value.map_or(0, Bytes::len)) as u64;
         loop {

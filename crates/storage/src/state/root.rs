@@ -201,7 +201,8 @@ impl Root {
         let runs = input.list("runs", |input| input.list("tables", table))?;
         let values = input.list("value files", |input| {
             let descriptor = decode_descriptor(input, Kind::Values)?;
-            let (count, bytes) = (input.varint("a count")?, input.varint("a size")?);
+            let count = input.varint("a count")?;
+            let bytes = input.varint("a size")?;
             Ok((descriptor, Removed { count, bytes, bits: Arc::new(input.bytes("bits")?.to_vec()) }))
         })?;
         Ok(Root { stamp, runs, values })

@@ -73,7 +73,8 @@ impl RowCache {
 fn pairs(bucket: &Bucket) -> impl Iterator<Item = Range<usize>> {
     let mut end = 0;
     std::iter::from_fn(move || {
-        let (start, key_len) = (end, usize::from(bucket[end]));
+        let start = end;
+        let key_len = usize::from(bucket[end]);
         (key_len > 0).then(|| {
             end += HEADER_BYTES + key_len + usize::from(bucket[start + 1]);
             start..end
@@ -93,11 +94,13 @@ mod tests {
 
     #[test]
     fn a_cached_value_is_the_last_one_that_was_set() {
-        let (mut row_cache, mut model, mut rng) =
-            (RowCache::new(3 * BUCKET_BYTES), HashMap::new(), Rng::new(1));
+        let mut row_cache = RowCache::new(3 * BUCKET_BYTES);
+        let mut model = HashMap::new();
+        let mut rng = Rng::new(1);
         let key = |rng: &mut Rng| vec![rng.below(4) as u8; [1, 2, 30, 253, 256, 257][rng.below(6) as usize]];
         for round in 0..100_000_u32 {
-            let (written, len_max) = (key(&mut rng), [3, 40, 300][rng.below(3) as usize]);
+            let written = key(&mut rng);
+            let len_max = [3, 40, 300][rng.below(3) as usize];
             let value = rng.chance(9, 10).then(|| vec![round as u8; rng.below(len_max) as usize]);
             row_cache.set(&written, value.as_deref());
             let fits = |value: &&[u8]| HEADER_BYTES + written.len() + value.len() < BUCKET_BYTES;

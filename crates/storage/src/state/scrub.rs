@@ -136,7 +136,8 @@ impl Scrubber {
             .tables()
             .map(|table| (Arc::downgrade(table), table.descriptor.whole.len))
             .collect();
-        let (mut done, total) = (0, tables.iter().map(|(_, bytes)| bytes).sum());
+        let mut done = 0;
+        let total = tables.iter().map(|(_, bytes)| bytes).sum();
         self.report(|status| (status.pass_bytes_done, status.pass_bytes) = (0, total))?;
         for (table, bytes) in tables {
             self.retry(|| table.upgrade().map_or(Ok(()), |table| self.scrub(&table)))?;
@@ -221,7 +222,8 @@ fn checksum(
     let mut memory = vec![0; PIECE_BYTES + ALIGNMENT];
     let padding = memory.as_ptr().addr().wrapping_neg() % ALIGNMENT;
     let piece = &mut memory[padding..][..PIECE_BYTES];
-    let (mut hasher, mut offset) = (crc32fast::Hasher::new(), 0);
+    let mut hasher = crc32fast::Hasher::new();
+    let mut offset = 0;
     while offset < len {
         let read = file.read_at(piece, offset)?;
         if read == 0 {

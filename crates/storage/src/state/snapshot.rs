@@ -355,9 +355,11 @@ mod tests {
         let mut removal = WriteBatch::default();
         (0..25_000).for_each(|i| removal.remove(format!("k{i:05}").into()));
         map.commit(removal).expect("commits");
-        let (mut source, mut target) = (map, open(directories[1].path()));
+        let mut source = map;
+        let mut target = open(directories[1].path());
         let view = source.view().expect("a view");
-        let (mut next, mut parts) = (Some(Bytes::new()), 0);
+        let mut next = Some(Bytes::new());
+        let mut parts = 0;
         while let Some(from) = next {
             let part = read_part(&source, &view, &from, 1 << 20, |_| false).expect("reads");
             target.stage(parts == 0, read_pairs(part.bytes, None).expect("valid")).expect("stages");

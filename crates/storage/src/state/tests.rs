@@ -160,7 +160,8 @@ fn memtables_and_tree_behave_as_one_map() {
             2..5 => map.freeze(),
             _ => {}
         }
-        let (from, to) = (format!("c{:02}", rng.below(40)), format!("c{:02}", rng.below(45)));
+        let from = format!("c{:02}", rng.below(40));
+        let to = format!("c{:02}", rng.below(45));
         let mut seen = Vec::new();
         map.scan(from.as_bytes(), Some(to.as_bytes()), &mut |key, value| {
             seen.push((key.to_vec(), value.to_vec()));
@@ -284,12 +285,16 @@ fn a_memtable_that_cannot_be_stored_is_reported_with_its_cause() {
 fn a_tree_that_outgrows_its_first_level_keeps_the_newest_writes() {
     const KEYS: u64 = 4000;
     let directory = tempfile::tempdir().expect("a directory");
-    let (mut map, mut model, mut rng) = (map(&directory), BTreeMap::new(), synod_protocols::Rng::new(4));
+    let mut map = map(&directory);
+    let mut model = BTreeMap::new();
+    let mut rng = synod_protocols::Rng::new(4);
     let key = |number: u64| Bytes::from(format!("k{number:04}"));
     for round in 0..3 * RUNS_MERGED {
-        let (mut writes, value) = (WriteBatch::default(), Bytes::from(vec![round as u8; 40_000]));
+        let mut writes = WriteBatch::default();
+        let value = Bytes::from(vec![round as u8; 40_000]);
         for _ in 0..KEYS / 12 {
-            let (key, value) = (key(rng.below(KEYS)), rng.chance(3, 4).then(|| value.clone()));
+            let key = key(rng.below(KEYS));
+            let value = rng.chance(3, 4).then(|| value.clone());
             model.insert(key.clone(), value.clone());
             writes.set(key, value);
         }
@@ -387,7 +392,8 @@ fn defragmentation_frees_the_index_of_deleted_keys() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut map = open_for_test(directory.path()).expect("opens");
     let key = |number: usize| Bytes::from(format!("{number:.<5000}"));
-    let (mut puts, mut removals) = (WriteBatch::default(), WriteBatch::default());
+    let mut puts = WriteBatch::default();
+    let mut removals = WriteBatch::default();
     (0..200).for_each(|number| puts.put(key(number), "value".into()));
     (1..200).for_each(|number| removals.remove(key(number)));
     map.commit(puts).expect("commits");

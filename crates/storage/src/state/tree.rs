@@ -122,7 +122,8 @@ impl Tree {
     /// Writes the root again unless the disk has two current copies. Does not change a damaged state.
     pub(super) fn heal_root(&self) -> Result<(), StateError> {
         let mut stamp = lock(&self.stamp);
-        let (copies, version) = (Copies::read(&self.folder.path)?, self.current());
+        let copies = Copies::read(&self.folder.path)?;
+        let version = self.current();
         if copies.common_stamp() != Some(*stamp) && self.check_writable(&version).is_ok() {
             self.publish(&mut stamp, Version::clone(&version))?;
             self.healed_roots.fetch_add(copies.problems.len() as u64, Relaxed);
@@ -136,7 +137,8 @@ impl Tree {
     }
 
     fn publish(&self, stamp: &mut Stamp, version: Version) -> Result<(), StateError> {
-        let (old, path) = (self.current(), &self.folder.path);
+        let old = self.current();
+        let path = &self.folder.path;
         let root = version.root(Stamp { generation: stamp.generation + 1, ..*stamp });
         // No root names the new files yet, so the caller may continue without them.
         let drafted = root.write_drafts(path).map_err(|error| StateError::of_write(path, error));

@@ -175,7 +175,8 @@ pub fn in_section(section: &str, key: &str) -> Option<String> {
 
 /// Returns the keys of Synod's configuration that the options set, and adds warnings.
 pub fn convert(Given { values, warnings }: &mut Given) -> Result<Table, String> {
-    let (mut table, mut refusals) = (Table::new(), Vec::new());
+    let mut table = Table::new();
+    let mut refusals = Vec::new();
     for (name, text) in values.iter() {
         let mut pair = |key: &str, form: Form| {
             let value = form.convert(text, |why| warnings.push(format!("{name} {why}")));

@@ -152,7 +152,8 @@ impl Import<'_> {
     }
 
     async fn copy_and_verify(&mut self, first: Zxid, zxid_max: Zxid) -> Result<Summary, Failure> {
-        let (mut walk, mut expected) = (self.source.walk(first).await?, Checksum::default());
+        let mut walk = self.source.walk(first).await?;
+        let mut expected = Checksum::default();
         while let Some(nodes) = walk.next().await? {
             nodes.iter().for_each(|node| expected.add(&comparable(node)));
             for nodes in steps(nodes) {
@@ -185,7 +186,8 @@ impl Import<'_> {
     }
 
     async fn read_copy(&mut self) -> Result<Checksum, Failure> {
-        let (mut checksum, mut request) = (Checksum::default(), json!({}));
+        let mut checksum = Checksum::default();
+        let mut request = json!({});
         loop {
             let page = self.post("/v1/zookeeper/export", &request).await?;
             let bytes = page["nodes"].as_str().and_then(|text| STANDARD.decode(text).ok());
@@ -246,7 +248,8 @@ fn advice(Node { path, stat, .. }: &Node) -> String {
 
 /// Divides nodes into log entries.
 fn steps(nodes: Vec<Node>) -> Vec<Vec<Node>> {
-    let (mut steps, mut filled) = (Vec::<Vec<Node>>::new(), 0);
+    let mut steps = Vec::<Vec<Node>>::new();
+    let mut filled = 0;
     for node in nodes {
         let bytes = node.to_bytes().len();
         filled += bytes;

@@ -201,7 +201,8 @@ fn form(options: &ParticipantAdd) -> Result<Value, String> {
     if options.member_certificate {
         form["member-certificate"] = true.into();
     }
-    let (headers, identity) = (options.service.headers()?, options.service.identity()?);
+    let headers = options.service.headers()?;
+    let identity = options.service.identity()?;
     if options.http.is_none() && (!headers.is_empty() || identity.is_some()) {
         return Err("--header-env and --service-cert need --http.".into());
     }

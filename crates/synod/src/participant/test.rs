@@ -153,7 +153,8 @@ impl Tester {
         let identity =
             options.credentials.identity()?.map(|(certificate, key)| Identity::from_pem(&certificate, &key));
         let identity = identity.transpose().map_err(|why| why.to_string())?;
-        let (run, headers) = (new_key(), BTreeMap::from_iter(options.credentials.headers()?));
+        let run = new_key();
+        let headers = BTreeMap::from_iter(options.credentials.headers()?);
         let service = HttpService::new(options.url.as_ref().unwrap_or(&samples.url), &format!("test-{run}"));
         let service = service.map_err(|why| why.to_string())?.with_credentials(
             Credentials::default(),
@@ -247,7 +248,8 @@ impl Tester {
     ) -> Checked<Vec<T>> {
         let mut copies = JoinSet::new();
         for copy in 0..COPIES {
-            let (tester, request) = (Rc::clone(self), request.clone());
+            let tester = Rc::clone(self);
+            let request = request.clone();
             copies.spawn_local(async move { request(&tester, copy).await });
         }
         copies.join_all().await.into_iter().collect()
@@ -277,7 +279,8 @@ fn accepted<T>(what: &str, result: Result<T, String>) -> Checked<T> {
 impl Tester {
     /// Returns the states before and after an action, and compensates it.
     async fn step_states(&self) -> Checked<(String, String)> {
-        let (saga, before) = (self.next(), self.state().await?);
+        let saga = self.next();
+        let before = self.state().await?;
         let output = accepted("the sample action", self.act(saga).await?)?;
         let after = self.state().await?;
         if after == before {
@@ -291,7 +294,8 @@ impl Tester {
     }
 
     async fn repeat_action(&self) -> Checked {
-        let ((_, after), saga) = (self.step_states().await?, self.next());
+        let (_, after) = self.step_states().await?;
+        let saga = self.next();
         let first = accepted("the action", self.act(saga).await?)?;
         let second = accepted("the repetition of an action that is done", self.act(saga).await?)?;
         self.expect(&after, "the same action twice").await?;
@@ -304,7 +308,8 @@ impl Tester {
     }
 
     async fn repeat_compensation(&self) -> Checked {
-        let (saga, before) = (self.next(), self.state().await?);
+        let saga = self.next();
+        let before = self.state().await?;
         let output = accepted("the action", self.act(saga).await?)?;
         self.compensate(saga, Some(output.clone())).await?;
         self.compensate(saga, Some(output)).await?;
@@ -362,7 +367,8 @@ impl Tester {
 
     /// Returns the output of the action, or the reason for its refusal.
     async fn act(&self, saga: u64) -> Checked<Result<Bytes, String>> {
-        let (floor, work) = (SagaId(1), self.saga_sample().action.to_string().into());
+        let floor = SagaId(1);
+        let work = self.saga_sample().action.to_string().into();
         self.ask(Message::Act {
             floor,
             saga: SagaId(saga),
@@ -375,7 +381,8 @@ impl Tester {
     }
 
     async fn compensate(&self, saga: u64, output: Option<Bytes>) -> Checked {
-        let (floor, work) = (SagaId(1), self.saga_sample().compensation.to_string().into());
+        let floor = SagaId(1);
+        let work = self.saga_sample().compensation.to_string().into();
         let given = output.map(|output| Given { step: STEP.into(), output }).into_iter().collect();
         let message = Message::Compensate { floor, saga: SagaId(saga), step: STEP.into(), work, given };
         accepted("a compensation", self.ask(message).await?).map(drop)
@@ -401,7 +408,8 @@ impl Tester {
 impl Tester {
     /// Returns the states before and after a prepare, and aborts it.
     async fn branch_states(&self) -> Checked<(String, String)> {
-        let (txn, before) = (self.next_txn(), self.state().await?);
+        let txn = self.next_txn();
+        let before = self.state().await?;
         accepted("the sample work", self.prepare(txn).await?)?;
         let prepared = self.state().await?;
         self.expect_listed(txn, true).await?;
@@ -424,7 +432,8 @@ impl Tester {
     }
 
     async fn prepare_late(&self) -> Checked {
-        let (txn, before) = (self.next_txn(), self.state().await?);
+        let txn = self.next_txn();
+        let before = self.state().await?;
         self.decide(txn, Decision::Abort).await?;
         if self.prepare(txn).await?.is_ok() {
             return Err(Problem::Broken("the service has prepared a transaction that had aborted".into()));
@@ -436,7 +445,8 @@ impl Tester {
     async fn commit_once(self: &Rc<Self>) -> Checked {
         let mut first = None;
         for round in 0..=ROUNDS {
-            let (txn, before) = (self.next_txn(), self.state().await?);
+            let txn = self.next_txn();
+            let before = self.state().await?;
             accepted("the sample work", self.prepare(txn).await?)?;
             match round {
                 0 => self.decide(txn, Decision::Commit).await?,
@@ -446,7 +456,8 @@ impl Tester {
             let change: Vec<i128> =
                 numbers(&before).zip(numbers(&after)).map(|(old, new)| new - old).collect();
             if after == before || *first.get_or_insert_with(|| change.clone()) != change {
-                let (before, after) = (one_line(&before), one_line(&after));
+                let before = one_line(&before);
+                let after = one_line(&after);
                 return Err(Problem::Broken(format!(
                     "a commit and its copies have changed {before} to {after}"
                 )));
@@ -468,7 +479,8 @@ impl Tester {
     /// Returns the reason if the service refuses.
     async fn prepare(&self, txn: TxnId) -> Checked<Result<(), String>> {
         let sample = self.samples.two_phase.as_ref().expect("its rules are checked only with a sample");
-        let (stamp, work) = (Stamp { epoch: 1, floor: txn }, Some(HttpService::branch(&sample.work, "")));
+        let stamp = Stamp { epoch: 1, floor: txn };
+        let work = Some(HttpService::branch(&sample.work, ""));
         let message =
             commit::Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation: 0, work };
         insist(async || match self.take_part(message.clone()).await? {

@@ -304,7 +304,9 @@ fn fetch(cluster: &Cluster, id: &str) -> Result<Value, Failure> {
 
 fn list(options: &SagaList) -> Done {
     let SagaList { state, name, service, started_by, limit, cluster, .. } = options;
-    let (mut all, mut after, limit) = (Vec::new(), options.after.clone(), *limit as usize);
+    let mut all = Vec::new();
+    let mut after = options.after.clone();
+    let limit = *limit as usize;
     loop {
         let filters =
             [("state", state), ("name", name), ("service", service), ("user", started_by), ("after", &after)];

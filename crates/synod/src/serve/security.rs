@@ -61,7 +61,8 @@ impl Security {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|p| Value::String(p.display().to_string()));
         let flag = |is_set: bool| is_set.then_some(Value::Boolean(true));
         let list = |names: &Vec<String>| (!names.is_empty()).then(|| Value::from(names.clone()));
-        let (clients, peers) = ("client-transport-security", "peer-transport-security");
+        let clients = "client-transport-security";
+        let peers = "peer-transport-security";
         let said = [
             (clients, "cert-file", path(&self.cert_file)),
             (clients, "key-file", path(&self.key_file)),

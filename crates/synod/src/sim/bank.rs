@@ -110,7 +110,11 @@ fn one(options: &Bank) -> Done {
 }
 
 fn campaign(options: &Bank, count: u64) -> Done {
-    let (mut done, mut not, mut unknown, mut wrong, mut reads) = (0, 0, 0, 0, 0);
+    let mut done = 0;
+    let mut not = 0;
+    let mut unknown = 0;
+    let mut wrong = 0;
+    let mut reads = 0;
     let mut broken = Vec::new();
     for seed in options.seed..options.seed.saturating_add(count) {
         let outcome = play(&scenario(options, seed), &mut NoTrace);
@@ -176,7 +180,8 @@ fn print_matrix(matrix: &Matrix, cells: &[Cell]) {
     {
         let protocol = matrix.protocols[place];
         let show = |seed| {
-            let (participants, log) = (banks(seed), matrix.log);
+            let participants = banks(seed);
+            let log = matrix.log;
             again(&Scenario { fault, log, ..Scenario::new(protocol, participants, seed) })
         };
         match &cell.example {

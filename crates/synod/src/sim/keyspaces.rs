@@ -70,7 +70,8 @@ pub fn run(world @ World { play, .. }: &World, options: &Keyspaces) -> Done {
     if let Some(count) = options.seeds {
         return campaign(world, options, count);
     }
-    let (scenario, mut lines) = (scenario(options, options.seed), Lines::default());
+    let scenario = scenario(options, options.seed);
+    let mut lines = Lines::default();
     let outcome = if options.story { play(&scenario, &mut lines) } else { play(&scenario, &mut NoTrace) };
     println!("{}{outcome}", lines.0);
     verdict(outcome.violations.is_empty())
@@ -83,7 +84,9 @@ fn scenario(options: &Keyspaces, seed: u64) -> Scenario {
 
 /// Runs seeds up to the first violation.
 fn campaign(world: &World, options: &Keyspaces, count: u64) -> Done {
-    let (mut reads, mut commits, mut situations) = (0, 0, Situations::default());
+    let mut reads = 0;
+    let mut commits = 0;
+    let mut situations = Situations::default();
     for seed in options.seed..options.seed.saturating_add(count) {
         let outcome = (world.play)(&scenario(options, seed), &mut NoTrace);
         if !outcome.violations.is_empty() {

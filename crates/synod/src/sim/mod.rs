@@ -321,7 +321,8 @@ fn campaign(options: &Sim, count: u64) -> Done {
         );
     } else {
         print_campaign(&report, &missing);
-        let (runs, steps) = (report.runs as f64 / seconds, report.counts.steps as f64 / seconds);
+        let runs = report.runs as f64 / seconds;
+        let steps = report.counts.steps as f64 / seconds;
         println!(
             "  took       {seconds:.1} s on {} threads: {runs:.1} seeds and {steps:.0} steps per second",
             campaign.threads

@@ -108,7 +108,10 @@ fn one(options: &Weak) -> Done {
 }
 
 fn campaign(options: &Weak, count: u64) -> Done {
-    let (mut answered, mut refused, mut unanswered, mut slowest) = (0, 0, 0, 0);
+    let mut answered = 0;
+    let mut refused = 0;
+    let mut unanswered = 0;
+    let mut slowest = 0;
     let mut broken: Vec<(u64, String)> = Vec::new();
     for seed in options.seed..options.seed.saturating_add(count) {
         let outcome: Outcome = play(&scenario(options, seed), &mut NoTrace);
@@ -182,7 +185,9 @@ fn separations(options: &Weak) -> Done {
                 "No run with these seeds has a history that is only {level}. Use more seeds."
             )));
         };
-        let (count, all, left) = (found.tried, found.operations, found.history.operations.len());
+        let count = found.tried;
+        let all = found.operations;
+        let left = found.history.operations.len();
         let stronger = found.stronger;
         println!("{level} and not {stronger}: found after {count} seeds, {left} of {all} operations left");
         for operation in &found.history.operations {

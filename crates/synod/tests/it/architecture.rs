@@ -237,7 +237,8 @@ fn top_level_modules_of_a_crate_do_not_import_each_other_in_a_cycle() {
     for package in metadata["packages"].as_array().expect("packages") {
         let name = text(package, "name");
         let folder = Path::new(text(package, "manifest_path")).with_file_name("src");
-        let (mut root, mut files) = (String::new(), Vec::new());
+        let mut root = String::new();
+        let mut files = Vec::new();
         sources(&folder, &mut |path, source| {
             let path = path.strip_prefix(&folder).expect("it is in there").to_string_lossy().into_owned();
             let source = shipped(source).map(|(_, line)| line).collect::<Vec<_>>().join("\n");

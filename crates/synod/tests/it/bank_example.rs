@@ -83,7 +83,8 @@ fn participant_test_names_the_rule_that_a_service_breaks() {
     let replace = ("INSERT INTO responses", "REPLACE INTO responses");
     // The check for a duplicate and the effect are in two transactions.
     let gap = "db.commit(); SERVER.lock.release(); __import__('time').sleep(0.05); SERVER.lock.acquire()";
-    let (gap, global) = (format!("{gap}; movement = {{"), "global SERVER; SERVER = server; server.lock =");
+    let gap = format!("{gap}; movement = {{");
+    let global = "global SERVER; SERVER = server; server.lock =";
     let mistakes: [(&[(&str, &str)], &str); 7] = [
         (&[("return first  #", "pass  #"), replace], "a repeated action"),
         (&[("return first\n", "pass\n"), replace], "a repeated compensation"),

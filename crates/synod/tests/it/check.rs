@@ -211,7 +211,8 @@ fn json_holds_the_answer_for_every_model_and_the_exit_code() {
 #[test]
 fn junit_has_a_failed_case_for_a_model_that_was_required_and_fails() {
     let folder = Folder::new("junit");
-    let (stale, path) = (folder.holding("h", &history("null")), folder.holding("out.xml", ""));
+    let stale = folder.holding("h", &history("null"));
+    let path = folder.holding("out.xml", "");
     assert_eq!(check(&[&stale, "--require", "linearizable", "--junit", &path]).0, 1);
     let failed = folder.read("out.xml");
     assert!(failed.starts_with("<?xml") && failed.contains("<failure"), "{failed}");
@@ -247,7 +248,8 @@ fn a_closed_output_does_not_change_the_exit_code() {
 #[test]
 fn the_page_shows_the_contradiction_with_the_fault_on_it_and_needs_nothing_else() {
     let folder = Folder::new("html");
-    let (stale, path) = (folder.holding("h", &history("null")), folder.holding("why.html", ""));
+    let stale = folder.holding("h", &history("null"));
+    let path = folder.holding("why.html", "");
     assert_eq!(check(&[&stale, "--html", &path]).0, 1);
     let page = folder.read("why.html");
     for part in ["<svg", "alice", "bob", "leader killed", "Why it is not linearizable"] {

@@ -48,7 +48,8 @@ fn the_demo_names_the_page_and_a_command_that_shows_the_other_addresses() {
 
 #[test]
 fn clients_find_the_demo_and_two_clusters_have_two_tables() {
-    let (one, other) = (Demo::start("found"), Demo::start("not-found"));
+    let one = Demo::start("found");
+    let other = Demo::start("not-found");
     assert_eq!(synod(&one, &["put", "greeting", "hello"], None).0, 0);
     assert_eq!(one.synod(&["get", "greeting"]), (0, "hello\n".into()));
     assert_eq!(other.synod(&["get", "greeting"]).0, 1, "the other demo has a state folder of its own");

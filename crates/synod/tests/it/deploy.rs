@@ -30,7 +30,8 @@ struct Container {
 
 impl Container {
     fn new(folder: &Path, member: usize, ports: &[(u16, u16)]) -> Container {
-        let (image, (peers, clients)) = (shipped("Containerfile"), ports[member]);
+        let image = shipped("Containerfile");
+        let (peers, clients) = ports[member];
         let last_stage = image.rsplit("\nFROM ").next().expect("a stage");
         let pairs =
             last_stage.lines().filter_map(|line| line.strip_prefix("ENV ")).flat_map(str::split_whitespace);
@@ -112,7 +113,8 @@ fn readiness() -> Vec<String> {
 
 #[test]
 fn containers_advertise_their_addresses_and_not_the_wildcard() {
-    let (folder, ports) = (tempfile::tempdir().expect("a directory"), ports(3));
+    let folder = tempfile::tempdir().expect("a directory");
+    let ports = ports(3);
     let mut containers: Vec<_> = (0..3).map(|member| Container::new(folder.path(), member, &ports)).collect();
     containers.iter_mut().for_each(Container::start);
     containers.iter().for_each(|container| container.wait_for(&readiness()));
@@ -149,7 +151,8 @@ fn use_tls(container: &mut Container, folder: &Path, needs_certificates: bool) {
 
 #[test]
 fn the_health_checks_work_with_logins_with_tls_and_with_client_certificates() {
-    let (folder, ports) = (tempfile::tempdir().expect("a directory"), ports(1));
+    let folder = tempfile::tempdir().expect("a directory");
+    let ports = ports(1);
     let mut container = Container::new(folder.path(), 0, &ports);
     container.start();
     container.wait_for(&readiness());
@@ -158,7 +161,8 @@ fn the_health_checks_work_with_logins_with_tls_and_with_client_certificates() {
         ("user/grant", json!({"user": "root", "role": "root"})),
         ("enable", json!({})),
     ] {
-        let (host, path) = (format!("127.0.0.1:{}", ports[0].1), format!("/v3/auth/{path}"));
+        let host = format!("127.0.0.1:{}", ports[0].1);
+        let path = format!("/v3/auth/{path}");
         let answer = exchange(&host, &Method::POST, &path, &[], &body.to_string()).expect("an answer");
         assert!(answer.status.is_success(), "{path}: {answer:?}");
     }

@@ -129,7 +129,9 @@ fn is_command(line: &str) -> bool {
 
 /// True if a shell would not wait for another line.
 fn is_complete(text: &str) -> bool {
-    let (mut quote, mut characters, mut before) = (None, text.chars(), ' ');
+    let mut quote = None;
+    let mut characters = text.chars();
+    let mut before = ' ';
     while let Some(character) = characters.next() {
         match (quote, character) {
             (None, '#') if before.is_whitespace() => {
@@ -171,7 +173,8 @@ fn in_block<'a>(lines: impl IntoIterator<Item = &'a str>, prompt: &str) -> Vec<S
 
 /// Returns the commands in the code blocks and code spans of a Markdown document.
 fn in_markdown(document: &str) -> Vec<String> {
-    let (mut found, mut prose) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut prose = String::new();
     let mut block: Option<(&str, Vec<&str>)> = None;
     for line in document.lines() {
         match (line.strip_prefix("```"), &mut block) {
@@ -283,7 +286,8 @@ fn files(folder: &Path, found: &mut Vec<PathBuf>) {
 
 /// Returns all commands, in the order of the texts.
 fn all() -> Vec<Found> {
-    let (root, mut found) = (root(), Vec::new());
+    let root = root();
+    let mut found = Vec::new();
     in_help(&[], &mut found);
     let mut paths = vec![root.join("README.md")];
     files(&root.join("docs"), &mut paths);
@@ -574,7 +578,8 @@ fn run_example(command: &str) {
         .stdin(Stdio::null())
         .output()
         .expect("coreutils and bash");
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     let _ = std::fs::remove_dir_all(&folder);
     assert!(
         out.contains("greeting is written") && out.matches("hello\n").count() == 2,

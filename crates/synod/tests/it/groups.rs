@@ -23,7 +23,8 @@ fn the_example_of_the_guide_works() {
     assert!(printed.contains("two-phase") && printed.contains("removed group 2"), "{printed}");
     assert!(demo.surely(&["txn", "run", "--at", "accounts", "get zoe"]).contains("100"));
 
-    let (folder, free) = (tempfile::tempdir().expect("a folder"), local_addresses(2).expect("ports"));
+    let folder = tempfile::tempdir().expect("a folder");
+    let free = local_addresses(2).expect("ports");
     let secret = folder.path().join("group.secret");
     std::fs::write(&secret, "5e".repeat(32)).expect("written");
     let config = Config {

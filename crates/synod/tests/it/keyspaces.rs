@@ -73,7 +73,8 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     // A file carries the session from member to member.
     for (space, rounds) in [("feed", 6), ("config", 6)] {
         for round in 0..rounds {
-            let (writer, reader) = (endpoints[round % 3], endpoints[(round + 1) % 3]);
+            let writer = endpoints[round % 3];
+            let reader = endpoints[(round + 1) % 3];
             let value = round.to_string();
             let written = at(writer, &["put", "n", &value, "--keyspace", space, "--session", space]);
             assert_eq!(written.0, 0, "{written:?}");

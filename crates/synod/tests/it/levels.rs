@@ -17,7 +17,8 @@ fn levels(arguments: &[&str]) -> (Option<i32>, String, String) {
 /// True if a load of this level that should have successes had none.
 fn is_idle(level: &Value) -> bool {
     let is_weak = level["level"] == "causal" || level["level"] == "eventual";
-    let (minority, conflict) = (&level["minority"], &level["convergence"]);
+    let minority = &level["minority"];
+    let conflict = &level["convergence"];
     conflict["writes-majority"] == 0
         || (level["level"] != "linearizable" && minority["reads"] == 0)
         || (is_weak && (minority["writes"] == 0 || conflict["writes-minority"] == 0))

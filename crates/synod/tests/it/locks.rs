@@ -24,7 +24,8 @@ impl Holder {
     /// Runs a script below `synod` with these arguments.
     fn run(demo: &Demo, words: &str, script: &str) -> Holder {
         let folder = tempfile::tempdir().expect("a directory");
-        let (log, mut command) = (folder.path().join("log"), Command::new(env!("CARGO_BIN_EXE_synod")));
+        let log = folder.path().join("log");
+        let mut command = Command::new(env!("CARGO_BIN_EXE_synod"));
         command.args(words.split(' ')).args(["--endpoints", &demo.endpoints, "--", "bash", "-c", script]);
         Holder {
             process: Process::start_group(&mut command, Some(&log)).expect("it runs"),
@@ -76,7 +77,8 @@ fn answer(demo: &Demo, words: &[&str]) -> (i32, String) {
 /// Repeats a request until the cluster answers. Returns the status and the body.
 fn ask(demo: &Demo, line: &str, headers: &[(&str, &str)], body: &Value) -> (u16, Value) {
     let (method, path) = line.split_once(' ').expect("a method and a path");
-    let (method, host) = (method.parse::<Method>().expect("a method"), demo.endpoints.split(',').next());
+    let method = method.parse::<Method>().expect("a method");
+    let host = demo.endpoints.split(',').next();
     demo.eventually(line, || {
         let answer = exchange(host?, &method, path, headers, &body.to_string())?;
         let status = Some(answer.status.as_u16()).filter(|status| *status < 500 && *status != 307)?;
@@ -190,7 +192,8 @@ fn an_interactive_command_has_the_terminal_and_job_control() {
 
 #[test]
 fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
-    let (demo, null) = (Demo::start("sequencers"), &Value::Null);
+    let demo = Demo::start("sequencers");
+    let null = &Value::Null;
     demo.make_keyspaces(&["one", "two", "bank1", "bank2"]);
     demo.surely(&["keyspace", "create", "feed", "--model", "causal"]);
     let request = json!({"ttl-ms": 3_600_000, "lock-delay-ms": 60_000});

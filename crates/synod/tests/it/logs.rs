@@ -59,7 +59,8 @@ fn changes_of_members_and_users_are_in_the_audit_log_without_secrets() {
     }
     drop(member);
 
-    let (log, audit) = (lines(&path("log")), lines(&path("audit")));
+    let log = lines(&path("log"));
+    let audit = lines(&path("audit"));
     assert!(log.iter().all(|line| line["member"] == "n1" && line["time"].is_string()), "{log:?}");
     let says =
         |text: &str| log.iter().any(|line| line["message"].as_str().is_some_and(|said| said.contains(text)));
@@ -68,7 +69,8 @@ fn changes_of_members_and_users_are_in_the_audit_log_without_secrets() {
         let found = audit.iter().find(|line| line["action"] == action && line["result"] == "ok");
         found.unwrap_or_else(|| panic!("no {action} in {audit:?}"))
     };
-    let (member, user) = (done("MemberAdd"), done("UserAdd"));
+    let member = done("MemberAdd");
+    let user = done("UserAdd");
     assert!(member["client"].as_str().is_some_and(|client| client.starts_with("127.0.0.1:")), "{member}");
     assert_eq!(user["target"], "user ann", "{user}");
     let token = added["token"].as_str().expect("a token");

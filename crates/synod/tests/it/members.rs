@@ -231,9 +231,11 @@ struct Writer {
 
 impl Writer {
     fn start(cluster: &Cluster) -> Writer {
-        let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (asked, done, clients) =
-            (Arc::clone(&stop), Arc::clone(&acknowledged), Arc::clone(&cluster.clients));
+        let stop = Arc::new(AtomicBool::new(false));
+        let acknowledged = Arc::new(AtomicU64::new(0));
+        let asked = Arc::clone(&stop);
+        let done = Arc::clone(&acknowledged);
+        let clients = Arc::clone(&cluster.clients);
         let value = "v".repeat(6000);
         let thread = thread::spawn(move || {
             let mut failed = 0;
@@ -418,7 +420,8 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
     for name in ["n1", "n2", "n3"] {
         cluster.signal(name, Signal::KILL);
     }
-    let (from, to) = (cluster.folder.join("n1/data"), cluster.folder.join("n1/new"));
+    let from = cluster.folder.join("n1/data");
+    let to = cluster.folder.join("n1/new");
     let recover = ["recover", from.to_str().expect("text"), "--to", to.to_str().expect("text")];
     let (code, _, err) = cluster.synod(&recover);
     assert!(code == 2 && err.contains("add --yes") && !to.exists(), "{code} {err}");
@@ -446,7 +449,9 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
     let mut cluster = Cluster::start("raft", "snapshot", 1);
     cluster.ok(&["put", "a", "1", "--json"]);
     let path = |name: &str| cluster.folder.join(name).display().to_string();
-    let (file, again, to) = (path("a.snapshot"), path("b.snapshot"), path("n1/new"));
+    let file = path("a.snapshot");
+    let again = path("b.snapshot");
+    let to = path("n1/new");
     let saved = cluster.ok(&["snapshot", "save", &file, "--json"]);
     assert_eq!((&saved["keys"], &saved["protocol"]), (&1.into(), &"raft".into()), "{saved}");
     assert_eq!(cluster.ok(&["snapshot", "status", &file, "--json"]), saved);

@@ -31,7 +31,8 @@ fn members_keep_acknowledged_writes_after_a_power_loss() {
     }
     trace::assert_allowed();
     let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
-    let (first, seeds) = (setting("SYNOD_SEED").unwrap_or(0), setting("SYNOD_SEEDS"));
+    let first = setting("SYNOD_SEED").unwrap_or(0);
+    let seeds = setting("SYNOD_SEEDS");
     let (rounds, losses) = if seeds.is_some() { (8, 6) } else { (3, 2) };
     for seed in first..first + seeds.unwrap_or(1) {
         eprintln!("replay: SYNOD_SEED={seed} SYNOD_SEEDS=1 cargo test --workspace --test it power_loss");
@@ -43,7 +44,9 @@ fn members_keep_acknowledged_writes_after_a_power_loss() {
 fn run(seed: u64, rounds: usize, losses: usize) {
     let protocols = synod_server::PROTOCOLS;
     let cluster = Cluster::new(protocols[seed as usize % protocols.len()]);
-    let (mut rng, mut files, mut known) = (Rng::new(seed), Files::new(), Vec::new());
+    let mut rng = Rng::new(seed);
+    let mut files = Files::new();
+    let mut known = Vec::new();
     for round in 0..rounds {
         eprintln!("round {round}");
         // All members must be there until the cluster is founded.

@@ -28,7 +28,8 @@ impl Drop for Killed {
 /// Returns the recording of a single-member cluster that stored three keys and was killed.
 fn recording(folder: &Path) -> PathBuf {
     let addresses = synod_server::local_addresses(2).expect("free ports");
-    let (peers, clients) = (addresses[0], addresses[1]);
+    let peers = addresses[0];
+    let clients = addresses[1];
     let tape = folder.join("tape");
     let serve = Command::new(env!("CARGO_BIN_EXE_synod"))
         .args(["serve", "--name", "n1", "--member", &format!("n1={peers},{clients}")])

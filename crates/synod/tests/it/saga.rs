@@ -76,8 +76,10 @@ impl Till {
     fn open() -> Till {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("an address");
-        let (asked, is_over) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
-        let (log, end) = (Arc::clone(&asked), Arc::clone(&is_over));
+        let asked = Arc::new(Mutex::new(Vec::new()));
+        let is_over = Arc::new(AtomicBool::new(false));
+        let log = Arc::clone(&asked);
+        let end = Arc::clone(&is_over);
         std::thread::spawn(move || {
             let mut receipts: BTreeMap<String, usize> = BTreeMap::new();
             for stream in listener.incoming().flatten() {
@@ -112,7 +114,8 @@ impl Drop for Till {
 /// Reads the idempotency key and the body of a request.
 fn request(stream: &TcpStream) -> Option<(String, Value)> {
     let mut reader = BufReader::new(stream);
-    let (mut key, mut length) = (String::new(), 0);
+    let mut key = String::new();
+    let mut length = 0;
     loop {
         let mut line = String::new();
         reader.read_line(&mut line).ok().filter(|bytes| *bytes > 0)?;

@@ -33,7 +33,8 @@ struct Member {
 /// Starts a member that has `security` on its client port. `options` are those of its clients.
 fn start(folder: &Path, name: &str, security: Security, options: &[&str]) -> Member {
     let addresses = local_addresses(2).expect("free ports");
-    let (peers, address) = (addresses[0].to_string(), addresses[1].to_string());
+    let peers = addresses[0].to_string();
+    let address = addresses[1].to_string();
     let config = Config {
         name: name.to_owned(),
         members: vec![format!("{name}={peers},{address}").parse().expect("a member")],
@@ -44,7 +45,8 @@ fn start(folder: &Path, name: &str, security: Security, options: &[&str]) -> Mem
     let member = Member { _server: Server::start(config).expect("the member starts"), address };
     let scheme = if options.is_empty() { "http" } else { "https" };
     let endpoint = format!("{scheme}://{}", member.address);
-    let (begun, put) = (Instant::now(), ["put", "ready", "yes", "--endpoints", &endpoint]);
+    let begun = Instant::now();
+    let put = ["put", "ready", "yes", "--endpoints", &endpoint];
     loop {
         let (code, _, said) = synod(folder, &[&put[..], options].concat());
         if code == 0 {
@@ -129,7 +131,8 @@ fn members_use_tls_to_databases_and_other_clusters() {
     let folder = folder.path();
     let member = start_with_tls(folder);
     let other = start(folder, "other", required(folder), &IDENTITY);
-    let (here, there) = (format!("https://{}", member.address), format!("https://{}", other.address));
+    let here = format!("https://{}", member.address);
+    let there = format!("https://{}", other.address);
     let run = |endpoint: &str, command: &[&str]| {
         let (code, said, error) = synod(folder, &[command, &["--endpoints", endpoint], &IDENTITY].concat());
         assert!(code == 0, "{command:?}: {said}{error}");
@@ -148,8 +151,8 @@ fn members_use_tls_to_databases_and_other_clusters() {
         give_to_postgres(&path);
         path.display().to_string()
     };
-    let (certificate, key) =
-        (format!("ssl_cert_file={}", file("member.pem")), format!("ssl_key_file={}", file("member.key")));
+    let certificate = format!("ssl_cert_file={}", file("member.pem"));
+    let key = format!("ssl_key_file={}", file("member.key"));
     let settings = ["max_prepared_transactions=8", "ssl=on", &certificate, &key];
     let Some(database) = database::Server::start(&settings) else { return };
     let url = format!("{}?sslmode=verify-full", database.url("postgres"));
@@ -172,8 +175,10 @@ fn members_use_tls_to_databases_and_other_clusters() {
 fn errors_say_which_tls_option_is_wrong() {
     let folder = tempfile::tempdir().expect("a directory");
     let folder = folder.path();
-    let (secure, plain) = (start_with_tls(folder), start(folder, "plain", Security::default(), &[]));
-    let (https, http) = (format!("https://{}", secure.address), format!("http://{}", secure.address));
+    let secure = start_with_tls(folder);
+    let plain = start(folder, "plain", Security::default(), &[]);
+    let https = format!("https://{}", secure.address);
+    let http = format!("http://{}", secure.address);
     let wrong = format!("https://{}", plain.address);
     let cases: [(&str, &[&str], i32, &str); 5] = [
         (&http, &[], 1, "use https://"),

@@ -66,7 +66,8 @@ impl Groups {
 
     /// Runs a command with the certificate `client`, until it ends with this code and prints these words.
     fn expect(&self, member: usize, arguments: &str, (code, words): (i32, &str)) {
-        let (begun, mut command) = (Instant::now(), Command::new("sh"));
+        let begun = Instant::now();
+        let mut command = Command::new("sh");
         command.args(["-c", &format!("\"$0\" {arguments} 2>&1"), env!("CARGO_BIN_EXE_synod")]);
         command.current_dir(&self.folder).envs([
             ("SYNOD_ENDPOINTS", &*format!("https://{}", self.addresses[member][1])),

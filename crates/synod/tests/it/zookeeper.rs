@@ -15,7 +15,8 @@ use synod_zookeeper::protocol::*;
 
 /// Sends bytes on a new connection. Returns all that arrives until the member closes it.
 fn raw(address: &str, bytes: &[u8]) -> String {
-    let (mut stream, mut text) = (TcpStream::connect(address).expect("the member listens"), String::new());
+    let mut stream = TcpStream::connect(address).expect("the member listens");
+    let mut text = String::new();
     stream.write_all(bytes).and_then(|()| stream.read_to_string(&mut text)).expect("an answer");
     text
 }
@@ -46,7 +47,8 @@ fn a_session_keeps_its_order_nodes_and_watches_when_the_leader_is_killed() {
     let addresses: Vec<&str> = demo.zookeeper.split(',').collect();
     let leads = |address: &&str| raw(address, b"srvr").contains("Mode: leader");
     let leader = demo.eventually("a leader", || addresses.iter().position(leads));
-    let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let other = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     let session = block_on(try_session(addresses[leader])).expect("a session").handshake();
     resume(&demo, addresses[leader], &session, &[create("/e", Create::EPHEMERAL)]);
     demo.act("kill", &format!("n{}", leader + 1));
@@ -95,8 +97,8 @@ impl Single {
     }
 
     fn start(&self, data_dir: &str) -> Server {
-        let (file, hour) =
-            (|name| Some(self.folder.path().join("certs").join(name)), Duration::from_secs(3_600));
+        let file = |name| Some(self.folder.path().join("certs").join(name));
+        let hour = Duration::from_secs(3_600);
         let config = Config {
             members: vec![
                 format!("n1={},{}", self.addresses[3], self.addresses[2]).parse().expect("a member"),

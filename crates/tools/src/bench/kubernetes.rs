@@ -142,9 +142,11 @@ impl Run<'_> {
         work: impl Future<Output = Result<T, NoAnswer>>,
     ) -> Result<Report, NoAnswer> {
         self.bar.set_message(phase);
-        let (meter, began) = (Meter::start(&self.options.server_pids), Instant::now());
+        let meter = Meter::start(&self.options.server_pids);
+        let began = Instant::now();
         work.await?;
-        let (seconds, latencies) = (began.elapsed().as_secs_f64(), self.latencies.take());
+        let seconds = began.elapsed().as_secs_f64();
+        let latencies = self.latencies.take();
         Ok(Report {
             phase,
             requests: latencies.count(),
@@ -178,7 +180,8 @@ impl Run<'_> {
         place: usize,
     ) -> Result<(), NoAnswer> {
         let (number, revision) = &mut keys[place];
-        let (key, mut value) = (self.key(*number), vec![0; self.options.value_bytes as usize]);
+        let key = self.key(*number);
+        let mut value = vec![0; self.options.value_bytes as usize];
         value.chunks_exact_mut(8).for_each(|word| word.copy_from_slice(&rng.next().to_le_bytes()));
         let only = |request| vec![RequestOp { request: Some(request) }];
         let txn = TxnRequest {
@@ -205,11 +208,14 @@ impl Run<'_> {
 
     /// Reads all keys at the revision of the first page.
     async fn list(&self, writers: &mut [Writer]) -> Result<(), NoAnswer> {
-        let (range_end, limit) = (prefix_end(self.prefix.as_bytes()), self.options.page.into());
+        let range_end = prefix_end(self.prefix.as_bytes());
+        let limit = self.options.page.into();
         let mut request = RangeRequest { key: self.key(0), range_end, limit, ..RangeRequest::default() };
-        let (mut listed, members) = (0, self.options.at.endpoints.len().min(writers.len()));
+        let mut listed = 0;
+        let members = self.options.at.endpoints.len().min(writers.len());
         for member in (0..members).cycle() {
-            let (connection, sent) = (&mut writers[member].connection, Instant::now());
+            let connection = &mut writers[member].connection;
+            let sent = Instant::now();
             let page: RangeResponse =
                 call(connection, "/etcdserverpb.KV/Range", &request).await?.map_err(refused)?;
             self.latencies.borrow_mut().record(sent.elapsed());
@@ -239,8 +245,8 @@ fn print(reports: &[Report]) {
     for Report { phase, requests, seconds, latency, processes } in reports {
         let [p50, p999, max] = [latency.p50_us, latency.p999_us, latency.max_us].map(|us| us / 1e3);
         let share = processes.servers.iter().filter_map(|server| server.processor_share).reduce(|a, b| a + b);
-        let (rate, used) =
-            (*requests as f64 / seconds, share.map_or("-".into(), |all| format!("{:.2}", all * seconds)));
+        let rate = *requests as f64 / seconds;
+        let used = share.map_or("-".into(), |all| format!("{:.2}", all * seconds));
         println!(
             "{phase:<6} {requests:>8} {seconds:>7.2} {rate:>10.0} \
              {p50:>8.2} {p999:>8.2} {max:>8.2} {used:>14}"

@@ -141,7 +141,8 @@ async fn measure(options: &BenchLeases) -> Result<Report, Failure> {
     });
     let mut keepers = JoinSet::new();
     for number in 0..streams as usize {
-        let (leases, endpoint) = (Rc::clone(&leases), endpoint(options, number));
+        let leases = Rc::clone(&leases);
+        let endpoint = endpoint(options, number);
         keepers.spawn_local(async move {
             let Err(why) = leases.keep_alive(number, &endpoint).await;
             Failure::Unreachable(format!("The renewals at {endpoint} have failed: {why}"))
@@ -173,9 +174,11 @@ async fn measure_renewals(options: &BenchLeases, leases: &Rc<Leases>) -> Result<
     leases.bar.set_message("measurement");
     sleep(options.warmup).await;
     leases.latencies.take();
-    let (began, meter) = (Instant::now(), Meter::start(&options.server_pids));
+    let began = Instant::now();
+    let meter = Meter::start(&options.server_pids);
     sleep(options.span).await;
-    let (seconds, processes) = (began.elapsed().as_secs_f64(), meter.read());
+    let seconds = began.elapsed().as_secs_f64();
+    let processes = meter.read();
     let latencies = leases.latencies.take();
 
     let listed: LeaseLeasesResponse = grpc::call(

@@ -26,7 +26,8 @@ pub(super) async fn start(
 ) -> Result<Vec<Supervisor>, String> {
     let names = (2..=GROUPS_MAX).map(|number| (number, format!("group{number}")));
     let wanted = names.filter(|(number, name)| *number <= options.groups || folder.join(name).exists());
-    let (wanted, file) = (Vec::from_iter(wanted), &folder.join("group.secret"));
+    let wanted = Vec::from_iter(wanted);
+    let file = &folder.join("group.secret");
     if wanted.is_empty() {
         return Ok(Vec::new());
     }

@@ -51,7 +51,8 @@ impl Supervisor {
     }
 
     async fn start_bank(&self) -> Result<(), String> {
-        let (folder, protocol) = (self.bank_folder(), &self.shared.protocol);
+        let folder = self.bank_folder();
+        let protocol = &self.shared.protocol;
         let start = || Supervisor::start_unwatched(BANK, &folder, protocol, 1, Ports::Any);
         let bank = self.shared.bank.get_or_try_init(start).await?;
         self.add_keyspace_of(bank, BANK).await.map_err(|error| error.to_string())

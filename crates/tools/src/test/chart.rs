@@ -58,7 +58,9 @@ pub fn svg(history: &History, bands: &[Band], witnesses: &[OperationIndex]) -> S
         chart.svg += &format!("<path class=arrow d=\"M{:.1} 16V{}\"/>", chart.x(time), chart.top);
         chart.text(chart.x(time), 12.0, "middle", "violation");
     }
-    let (width, height, label) = (RIGHT + 40.0, chart.top + 24.0, "faults, throughput and latency over time");
+    let width = RIGHT + 40.0;
+    let height = chart.top + 24.0;
+    let label = "faults, throughput and latency over time";
     format!("<svg viewBox=\"0 0 {width} {height}\" role=img aria-label=\"{label}\">{}</svg>", chart.svg)
 }
 
@@ -125,7 +127,8 @@ impl Chart<'_> {
     /// Draws lines whose values count the `labels` of the axis, from the bottom.
     fn plot(&mut self, title: &str, labels: &[String], lines: &[(&str, Vec<Option<f64>>)]) {
         self.top += GAP;
-        let (top, last) = (self.top, labels.len() as f64 - 1.0);
+        let top = self.top;
+        let last = labels.len() as f64 - 1.0;
         let y = |value: f64| top + PLOT_HEIGHT * (1.0 - value.clamp(0.0, last) / last);
         self.svg += &format!("<text class=title x={LEFT} y={}>{title}</text>", top - 12.0);
         // Compactions would cover most of the plot.
@@ -156,8 +159,11 @@ impl Chart<'_> {
 
     /// Draws a band, and returns its right end.
     fn band(&mut self, Band { fault, nodes, from, to, .. }: &Band, class: &str, height: f64) -> f64 {
-        let (from, to) = (from.as_secs_f64(), to.map_or(self.end, |to| to.as_secs_f64()));
-        let (x, y, width) = (self.x(from), self.top, (self.x(to) - self.x(from)).max(2.0));
+        let from = from.as_secs_f64();
+        let to = to.map_or(self.end, |to| to.as_secs_f64());
+        let x = self.x(from);
+        let y = self.top;
+        let width = (self.x(to) - self.x(from)).max(2.0);
         self.svg += &format!(
             "<rect class={class} x={x:.1} y={y} width={width:.1} height={height}>\
              <title>{fault} {nodes}: {from:.1} to {to:.1} s</title></rect>\n"

@@ -73,7 +73,9 @@ pub struct Node {
 impl Node {
     /// Returns this node's settings in a cluster of only these nodes.
     pub fn among(&self, nodes: std::ops::Range<usize>) -> Node {
-        let (name, data, log) = (self.name.clone(), self.data.clone(), self.log.clone());
+        let name = self.name.clone();
+        let data = self.data.clone();
+        let log = self.log.clone();
         Node {
             name,
             data,
@@ -118,7 +120,8 @@ impl Cluster {
             joining: Vec::new(),
             process: None,
         });
-        let (nodes, arguments) = (nodes.collect(), arguments.to_vec());
+        let nodes = nodes.collect();
+        let arguments = arguments.to_vec();
         let mut cluster =
             Cluster { target, nodes, endpoints: Vec::new(), network: Network::default(), arguments };
         cluster.connect().await?;
@@ -233,7 +236,8 @@ impl Cluster {
                 None => tokio::time::sleep(BACKOFF).await,
             }
         }
-        let (name, last) = (&self.nodes[node].name, self.last_line(node));
+        let name = &self.nodes[node].name;
+        let last = self.last_line(node);
         Err(Problem::Inconclusive(format!("{name} was not ready within {SETTLE_TIMEOUT:?}: {last}")))
     }
 
@@ -314,7 +318,8 @@ pub fn spawn(command: &mut Command, log: Option<&Path>) -> Result<Process, Probl
 
 /// Returns the end of a file, and the number of bytes before it.
 pub fn tail(path: &Path, bytes_max: u64) -> io::Result<(String, u64)> {
-    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let mut file = File::open(path)?;
+    let mut bytes = Vec::new();
     let skipped = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(bytes_max)))?;
     file.take(bytes_max).read_to_end(&mut bytes)?;
     Ok((String::from_utf8_lossy(&bytes).into_owned(), skipped))
@@ -325,7 +330,8 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o700).create(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         match entry.file_type()? {
             kind if kind.is_dir() => copy_all(&from, &to)?,
             kind if kind.is_file() => drop(fs::copy(from, to)?),

@@ -49,7 +49,8 @@ pub async fn run(load: &Load<'_>, cluster: &mut Cluster, mut rng: Rng) -> Result
         }
         let Some(step) = steps.pop().filter(|_| !load.is_over()) else { continue };
         let names: Vec<&str> = step.nodes.iter().map(|node| &*cluster.nodes[*node].name).collect();
-        let (fault, names) = (step.fault.to_string(), names.join(" "));
+        let fault = step.fault.to_string();
+        let names = names.join(" ");
         let band = load.begin_fault(&fault, &names);
         let injected = inject(load, cluster, &step).await;
         let effect = *injected.as_ref().unwrap_or(&Effect::Applied);
@@ -127,7 +128,8 @@ fn round(faults: &[Fault], count: usize, rng: &mut Rng) -> Vec<Step> {
 
 /// Injects a fault and ends it.
 async fn inject(load: &Load<'_>, cluster: &mut Cluster, step: &Step) -> Result<Effect, Problem> {
-    let (Step { fault, nodes, .. }, mut rng) = (step, Rng::new(step.seed));
+    let Step { fault, nodes, .. } = step;
+    let mut rng = Rng::new(step.seed);
     let mut millis = |low, high| Duration::from_millis(rng.between(low, high));
     // Longer than usual election timeouts, and than the leases of the workload `lease`.
     let long = millis(2_200, 3_200);

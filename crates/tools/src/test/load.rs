@@ -104,14 +104,16 @@ impl<'a> Load<'a> {
     /// Shows the progress until the load is over or interrupted, and then stops it.
     pub async fn supervise(&self, progress: &Progress, interrupt: &Flag) {
         while !self.is_over() && interrupt.sleep(BACKOFF).await {
-            let (succeeded, faults) = (self.shared.log.borrow().succeeded(), self.bands.borrow().len());
+            let succeeded = self.shared.log.borrow().succeeded();
+            let faults = self.bands.borrow().len();
             progress.set_message(format!("{succeeded} operations succeeded, {faults} faults"));
         }
         self.stop.set();
     }
 
     pub fn is_over(&self) -> bool {
-        let (log, Plan { time, rounds, faults, .. }) = (self.shared.log.borrow(), self.plan);
+        let log = self.shared.log.borrow();
+        let Plan { time, rounds, faults, .. } = self.plan;
         let has_rounds = faults.is_empty() || self.rounds_begun.get() > *rounds;
         let has_successes = log.succeeded() >= 10 * SUCCESSES_MIN as u64 || self.now() >= SLOW_LOAD_MAX;
         self.stop.is_set()

@@ -170,13 +170,15 @@ pub fn run(options: &Test) -> ExitCode {
 }
 
 fn test(options: &Test) -> Result<u8, String> {
-    let (plan, prefix) = (Plan::of(options)?, random_prefix("synod-test/"));
+    let plan = Plan::of(options)?;
+    let prefix = random_prefix("synod-test/");
     let files = Files::create(options, &prefix)?;
     if !options.judging.json {
         println!("{}", report::introduction(options, &plan));
     }
     let recorded = block_on(LocalSet::new().run_until(async {
-        let (interrupt, progress) = (interruption(), Progress::spinner());
+        let interrupt = interruption();
+        let progress = Progress::spinner();
         Run { options, plan: &plan, files: &files, prefix: &prefix, interrupt, progress }.record().await
     }));
     let problem = recorded.as_ref().ok().and_then(|recording| recording.problem.clone());
@@ -218,7 +220,8 @@ fn interruption() -> Flag {
     let has_terminal = std::io::stdout().is_terminal() || std::io::stderr().is_terminal();
     let hangup = has_terminal.then(SignalKind::hangup);
     for kind in [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup) {
-        let (mut signals, flag) = (signal(kind).expect("these signals can be handled"), flag.clone());
+        let mut signals = signal(kind).expect("these signals can be handled");
+        let flag = flag.clone();
         spawn_local(async move {
             signals.recv().await;
             flag.set();

@@ -65,7 +65,8 @@ async fn follow(
     output: &mut BufReader<ChildStdout>,
     load: &Load<'_>,
 ) -> io::Result<ExitStatus> {
-    let (mut line, mut noted) = (Vec::new(), 0);
+    let mut line = Vec::new();
+    let mut noted = 0;
     while let Ok(1..) = output.take(NOTE_BYTES_MAX as u64).read_until(b'\n', &mut line).await {
         let text = String::from_utf8_lossy(&line);
         if noted < NOTES_MAX && !text.trim().is_empty() {

@@ -94,7 +94,8 @@ impl Link {
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
         let signatures = if let Source::Signed(signatures) = &source { &signatures[..] } else { &[] };
-        let (near, far) = (near.split(), far.split());
+        let near = near.split();
+        let far = far.split();
         tokio::try_join!(self.carry(near.0, far.1, signatures), self.carry(far.0, near.1, &[])).map(drop)
     }
 
@@ -107,7 +108,8 @@ impl Link {
     ) -> io::Result<()> {
         let (queue, mut queued) = mpsc::channel(CHUNKS_MAX);
         let receive = async move {
-            let (mut buffer, mut greeting) = (vec![0; CHUNK_BYTES_MAX], Vec::new());
+            let mut buffer = vec![0; CHUNK_BYTES_MAX];
+            let mut greeting = Vec::new();
             loop {
                 let length = input.read(&mut buffer).await.unwrap_or(0);
                 if self.from.get().is_none() && greeting.len() < GREETING_BYTES_MAX {
@@ -157,8 +159,8 @@ mod tests {
 
     /// Sends a greeting to node 2 through a proxy. Returns both ends of the connection.
     async fn greet(network: &mut Network, greeting: &str) -> io::Result<(TcpStream, TcpStream)> {
-        let (proxy, node) =
-            (TcpListener::bind("127.0.0.1:0").await?, TcpListener::bind("127.0.0.1:0").await?);
+        let proxy = TcpListener::bind("127.0.0.1:0").await?;
+        let node = TcpListener::bind("127.0.0.1:0").await?;
         let mut near = TcpStream::connect(proxy.local_addr()?).await?;
         network.forward(proxy, Source::Signed(["zero".into(), "one".into()].into()), 2, node.local_addr()?);
         near.write_all(greeting.as_bytes()).await?;
@@ -184,7 +186,8 @@ mod tests {
     #[tokio::test]
     async fn a_delay_applies_to_both_directions() -> io::Result<()> {
         let test = async {
-            let (mut network, begun) = (Network::default(), Instant::now());
+            let mut network = Network::default();
+            let begun = Instant::now();
             network.set(Condition { nodes: vec![2], delay: Some(BACKOFF) });
             let (mut near, mut far) = greet(&mut network, "a").await?;
             let byte = far.read_u8().await?;

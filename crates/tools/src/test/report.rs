@@ -28,7 +28,8 @@ summary{cursor:pointer}";
 
 /// Returns the line that describes a run before it begins.
 pub fn introduction(options: &Test, plan: &Plan) -> String {
-    let (nodes, clients) = (counted(plan.nodes as u64, "node"), counted(plan.clients as u64, "client"));
+    let nodes = counted(plan.nodes as u64, "node");
+    let clients = counted(plan.clients as u64, "client");
     let mut parts = vec![nodes, clients, format!("workload {}", plan.workload.name)];
     parts.extend(options.protocol.clone());
     let isolation = options.isolation.as_ref().and_then(clap::ValueEnum::to_possible_value);
@@ -80,7 +81,8 @@ impl Report<'_> {
     }
 
     pub fn html(&self) -> String {
-        let (Recording { history, bands, .. }, judgement) = (self.recording, self.judgement);
+        let Recording { history, bands, .. } = self.recording;
+        let judgement = self.judgement;
         let (verdict, class) = self.verdict();
         let rows = [("test", introduction(self.options, self.plan))].into_iter().chain(self.rows());
         let rows: Vec<String> =
@@ -177,7 +179,8 @@ impl Report<'_> {
             if skipped > 0 {
                 title += &format!("; earlier ones are in {}", path.display());
             }
-            let (title, text) = (escaped(&title), escaped(&text));
+            let title = escaped(&title);
+            let text = escaped(&text);
             format!("<details><summary>{title}</summary><pre class=log tabindex=0>{text}</pre></details>")
         });
         match logs.collect::<Vec<_>>().join("\n") {

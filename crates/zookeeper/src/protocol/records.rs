@@ -228,7 +228,8 @@ impl Event {
 
     /// Decodes the body after a [`ReplyHeader`] with [`EVENT_XID`].
     pub fn decode(mut body: Bytes) -> Result<Event, Malformed> {
-        let (kind, _state): (i32, i32) = (take(&mut body)?, take(&mut body)?);
+        let kind: i32 = take(&mut body)?;
+        let _state: i32 = take(&mut body)?;
         let kinds = [EventKind::Created, EventKind::Deleted, EventKind::Data, EventKind::Children];
         let kind = kinds.into_iter().find(|known| *known as i32 == kind);
         Ok(Event { kind: kind.ok_or(Malformed("unknown kind of event"))?, path: take(&mut body)? })

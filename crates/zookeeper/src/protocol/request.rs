@@ -186,7 +186,8 @@ impl Request {
 
     /// Decodes a frame into its xid and its request.
     pub fn decode(mut frame: Bytes) -> Result<(i32, Request), Malformed> {
-        let (xid, opcode) = (take(&mut frame)?, take(&mut frame)?);
+        let xid = take(&mut frame)?;
+        let opcode = take(&mut frame)?;
         Ok((xid, Request::take_body(opcode, &mut frame)?))
     }
 

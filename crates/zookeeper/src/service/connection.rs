@@ -381,7 +381,8 @@ impl Connection {
     }
 
     fn propose_writes(&mut self, turn: &mut Turn<'_>) {
-        let (mut frames, mut bytes) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut bytes = 0;
         for Queued { frame, arrived, .. } in
             self.queue.iter().take_while(|queued| opcode::is_write(queued.opcode))
         {
@@ -402,15 +403,18 @@ impl Connection {
         }
         let attachment = self.attachment.expect("requests run after the handshake");
         let caller = self.admission.caller.clone();
-        let (users_revision, limits) = (turn.users_revision, turn.config.limits);
+        let users_revision = turn.users_revision;
+        let limits = turn.config.limits;
         let command = Command::Write { attachment, caller, users_revision, limits, frames };
         self.state = State::Waiting;
         self.submit(Purpose::Request, ReplicaRequest::Propose(command.to_log()), turn);
     }
 
     fn read(&mut self, request: &Request, turn: &mut Turn<'_>) -> Result<(), ModelError> {
-        let (now, state) = (turn.now, mem::replace(&mut self.state, State::Idle));
-        let (session, caller) = (self.session().unwrap_or_default(), &self.admission.caller);
+        let now = turn.now;
+        let state = mem::replace(&mut self.state, State::Idle);
+        let session = self.session().unwrap_or_default();
+        let caller = &self.admission.caller;
         let mut reader = Reader { id: self.id, session, caller, turn, missed: Vec::new(), acl_bytes: 0 };
         let is_scan = matches!(request, Request::CountDescendants { .. } | Request::GetEphemerals { .. });
         let result = if let Request::CountDescendants { path } = request {

@@ -237,7 +237,8 @@ impl Service {
     }
 
     fn deliver(&mut self, now: Time, changes: &Changes) {
-        let (mut bytes, bytes_max) = (0, self.config.event_bytes_max);
+        let mut bytes = 0;
+        let bytes_max = self.config.event_bytes_max;
         let share = bytes_max / self.connections.len().max(1);
         for change @ Change { event, .. } in &changes.nodes {
             for id in self.watches.trigger(event) {
@@ -269,8 +270,11 @@ impl Service {
         out: &mut Vec<Output>,
     ) -> Result<(), ModelError> {
         let connection = self.connections.get_mut(&id).expect("only open connections are ready");
-        let (config, watches, stats) = (&self.config, &mut self.watches, &mut self.stats);
-        let (users_revision, read_bytes) = (self.users_revision, &mut self.read_bytes);
+        let config = &self.config;
+        let watches = &mut self.watches;
+        let stats = &mut self.stats;
+        let users_revision = self.users_revision;
+        let read_bytes = &mut self.read_bytes;
         let mut turn = Turn { now, tree, users_revision, config, watches, stats, read_bytes, out };
         let deadline = connection.advance(&mut turn)?;
         if deadline != Some(connection.deadline) {

@@ -87,7 +87,8 @@ impl Reader<'_, '_> {
     /// Counts a part of the nodes below `path`. Returns the response after the last part. Like ZooKeeper's, a
     /// long count may see a part of the changes during it.
     pub(super) fn count(&mut self, path: &str, count: &mut Count) -> Result<Option<Response>, Failure> {
-        let (tree, node) = (self.turn.tree, self.permitted(Acl::READ, path)?);
+        let tree = self.turn.tree;
+        let node = self.permitted(Acl::READ, path)?;
         let total = if path == path::ROOT {
             tree.node_count().saturating_sub(1)
         } else {
@@ -103,7 +104,8 @@ impl Reader<'_, '_> {
     }
 
     fn multi_read(&mut self, operations: &[Request]) -> Result<Response, Failure> {
-        let (mut results, mut bytes) = (Vec::new(), 0);
+        let mut results = Vec::new();
+        let mut bytes = 0;
         for operation in operations {
             // As in ZooKeeper, these reads set no watches.
             let mut operation = operation.clone();

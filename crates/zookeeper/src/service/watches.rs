@@ -47,7 +47,8 @@ impl Watches {
         if self.has(id, path, kind) {
             return Ok(());
         }
-        let (owned, bytes) = (self.by_connection.entry(id).or_default(), WATCH_BYTES + path.len());
+        let owned = self.by_connection.entry(id).or_default();
+        let bytes = WATCH_BYTES + path.len();
         if self.bytes + bytes > bytes_max || owned.bytes + bytes > bytes_max / CONNECTION_SHARE {
             return Err(Limit::Watches);
         }

@@ -86,7 +86,9 @@ impl<'a> Draft<'a> {
             Request::SetData { path, data, version } => {
                 let old = self.permitted(caller, Acl::WRITE, valid(&path)?)?;
                 check_version(old.version, version)?;
-                let (mzxid, mtime, version) = (self.zxid, self.time(), next_version(old.version));
+                let mzxid = self.zxid;
+                let mtime = self.time();
+                let version = next_version(old.version);
                 let mut new = Record { mzxid, mtime, version, data: data.into(), timer: None, ..old.clone() };
                 if let Kind::Ttl { elapsed_ms, .. } = &mut new.kind {
                     *elapsed_ms = 0;
@@ -95,7 +97,8 @@ impl<'a> Draft<'a> {
                 self.replace(&path, old, new)
             }
             Request::SetAcl { path, acl, version } => {
-                let (path, acl) = (valid(&path)?, writer.resolve(&acl)?);
+                let path = valid(&path)?;
+                let acl = writer.resolve(&acl)?;
                 let old = self.permitted(caller, Acl::ADMIN, path)?;
                 check_version(old.aversion, version)?;
                 let new = Record { aversion: next_version(old.aversion), acl, ..old.clone() };
@@ -157,7 +160,9 @@ impl<'a> Draft<'a> {
         }
         self.check_quota()?;
         self.reserve(kind, &path, writer.limits)?;
-        let (zxid, time, data) = (self.zxid, self.time(), create.data.into());
+        let zxid = self.zxid;
+        let time = self.time();
+        let data = create.data.into();
         let node = Record {
             czxid: zxid,
             mzxid: zxid,
@@ -174,7 +179,8 @@ impl<'a> Draft<'a> {
         self.notify(EventKind::Created, &path, &node.acl);
         self.notify(EventKind::Children, parent_path, &parent.acl);
         self.set(&path, None, Some(node));
-        let (created, children) = (parent.created + 1, parent.children + 1);
+        let created = parent.created + 1;
+        let children = parent.children + 1;
         let changed = Record { pzxid: zxid, created, children, ..parent.clone() };
         self.set(parent_path, Some(parent), Some(changed));
         Ok(Response::Created(path, stat))

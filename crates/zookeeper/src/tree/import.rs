@@ -59,7 +59,8 @@ impl Tree {
     }
 
     fn add_nodes(&mut self, context: &Context, nodes: Vec<Node>) -> Imported {
-        let (mut draft, mut zxid) = (Draft::new(self, context), self.zxid());
+        let mut draft = Draft::new(self, context);
+        let mut zxid = self.zxid();
         for node in nodes {
             zxid = zxid.max(node.stat.czxid).max(node.stat.mzxid).max(node.stat.pzxid);
             if let Err(why) = add_node(&mut draft, &node)? {

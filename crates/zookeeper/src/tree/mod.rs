@@ -106,7 +106,8 @@ impl DataModel for Tree {
     type Response = Applied;
 
     fn open(map: SharedMap) -> Result<Tree, ModelError> {
-        let (table, meta) = (Table::open(map, PREFIX)?, Meta::default());
+        let table = Table::open(map, PREFIX)?;
+        let meta = Meta::default();
         let (sessions, child_cache) = Default::default();
         let mut tree = Tree { table, meta, stored_meta: meta, sessions, child_cache, changes: None };
         tree.load()?;
@@ -243,7 +244,8 @@ impl Tree {
     }
 
     fn write(&mut self, context: &Context, writer: &Writer<'_>, frame: Bytes) -> Result<Written, ModelError> {
-        let (mut draft, zxid) = (Draft::new(self, context), self.zxid());
+        let mut draft = Draft::new(self, context);
+        let zxid = self.zxid();
         let result = match Request::decode(frame) {
             Err(_) => Err(ErrorCode::MARSHALLING.into()),
             _ if !self.sessions.contains_key(&writer.session) => Err(ErrorCode::SESSION_EXPIRED.into()),
@@ -252,7 +254,8 @@ impl Tree {
                 return Ok(Written { zxid: self.zxid(), result: Ok(Response::Empty), limit: None });
             }
             Ok((_, Request::Multi(operations))) => {
-                let (count, mut results) = (operations.len(), Vec::new());
+                let count = operations.len();
+                let mut results = Vec::new();
                 for operation in operations {
                     let result = draft.execute(writer, operation);
                     match (limit_of(&result), separate(result)?) {

@@ -69,7 +69,8 @@ impl Tree {
         count_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<Node>, ModelError> {
-        let (mut nodes, mut bytes) = (Vec::new(), 0);
+        let mut nodes = Vec::new();
+        let mut bytes = 0;
         if after.is_none_or(path::is_valid) {
             let after = after.map(|path| self.meta.node_key(path)).unwrap_or_default();
             self.scan(&self.meta.nodes_prefix(""), &after, &mut |key, value| {
@@ -132,8 +133,8 @@ impl Tree {
         } else if let Some(names) = self.child_cache.borrow().get(path) {
             return Ok(names);
         }
-        let (mut names, mut bytes) =
-            (Vec::new(), (record.children as usize).saturating_mul(size_of::<String>()));
+        let mut names = Vec::new();
+        let mut bytes = (record.children as usize).saturating_mul(size_of::<String>());
         self.scan(&self.meta.child_key(path, ""), &[], &mut |name, _| {
             bytes = bytes.saturating_add(name.len());
             names.push(layout::text(name)?.to_owned());
@@ -149,7 +150,9 @@ impl Tree {
     /// Counts a part of the nodes below the children of `path`, which is not the root. `after` is empty for
     /// the first part. Also returns its value for the next part, if there is one.
     pub(crate) fn count_part(&self, path: &str, after: &[u8]) -> Result<(u64, Option<Vec<u8>>), ModelError> {
-        let (prefix, mut count, mut next) = (self.meta.nodes_prefix(&[path, "/"].concat()), 0, None);
+        let prefix = self.meta.nodes_prefix(&[path, "/"].concat());
+        let mut count = 0;
+        let mut next = None;
         self.scan(&prefix, after, &mut |key, _| {
             count += 1;
             next = (count == COUNT_PART_NODES).then(|| [&prefix, key].concat());

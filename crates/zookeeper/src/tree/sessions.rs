@@ -146,7 +146,8 @@ impl Tree {
 
     fn end_timer(&mut self, context: &Context, timer: i64) -> Result<(), ModelError> {
         let path = self.table.get(&numbered_key(TIMERS, timer, ""))?.unwrap_or_default();
-        let (path, mut draft) = (layout::text(&path)?, Draft::new(self, context));
+        let path = layout::text(&path)?;
+        let mut draft = Draft::new(self, context);
         let node = draft.get(path)?.filter(|node| node.timer == Some(timer));
         let node = node.ok_or(corrupt("a timer has no node"))?;
         if let Kind::Ttl { ttl_ms, elapsed_ms } = node.kind

@@ -16,11 +16,12 @@ fn protect(path: &str, entries: &[(i32, &str, &str)]) -> Request {
 #[test]
 fn only_readers_get_events_and_only_administrators_see_digests() {
     let mut member = Member::with(Config { super_user: Some(digest_id(b"super:s")), ..Config::default() });
-    let (owner, other) = (member.connect(), member.connect());
+    let owner = member.connect();
+    let other = member.connect();
     member.run(other, &[watch_all()]);
     member.run(owner, &[login("u:p"), protect("/", &[(Acl::ALL, "auth", "")]), set("/", "secret")]);
-    let (exists, acl) =
-        (Request::Exists { path: "/".into(), watch: true }, Request::GetAcl { path: "/".into() });
+    let exists = Request::Exists { path: "/".into(), watch: true };
+    let acl = Request::GetAcl { path: "/".into() };
     let attempts =
         [login("u:wrong"), get("/"), exists, list("/"), acl.clone(), set("/", ""), create("/a", 0)];
     assert_eq!(member.run(other, &attempts)[1..], [DENIED; 6]);
@@ -109,7 +110,8 @@ fn a_login_after_refused_watches_closes_the_connection() {
 #[test]
 fn one_read_cannot_repeat_the_check_of_a_large_acl_without_limit() {
     let mut member = Member::new();
-    let (id, subject) = (member.connect(), "=".repeat(16_000));
+    let id = member.connect();
+    let subject = "=".repeat(16_000);
     member.run(id, &[protect("/", &[(Acl::ALL, "x509", subject.as_str()), (Acl::ALL, "world", "anyone")])]);
     let watches = SetWatches { exist: vec!["/".to_owned(); 2], ..SetWatches::default() };
     assert_eq!(member.run(id, &[Request::SetWatches(watches)]), ["Created /", "Created /", "ok"]);

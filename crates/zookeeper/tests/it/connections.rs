@@ -35,7 +35,8 @@ fn a_moved_session_ignores_late_writes_and_an_earlier_expiry() {
     let mut member = Member::new();
     let old = member.connect();
     member.send(old, &[create("/late", 0)]);
-    let (late, expiry) = (std::mem::take(&mut member.submitted), member.expiry(true));
+    let late = std::mem::take(&mut member.submitted);
+    let expiry = member.expiry(true);
     let (new, _) = member.resume(member.session(), Zxid(0));
     assert!(member.closed.contains_key(&old));
     member.submitted = late;
@@ -161,7 +162,8 @@ fn large_reads_of_many_connections_are_spread_over_several_turns() {
 #[test]
 fn too_many_events_in_one_turn_close_only_the_connections_that_get_most() {
     let mut member = Member::with(Config { event_bytes_max: 20_000, ..Config::default() });
-    let (modest, greedy) = (member.connect(), [(); 20].map(|()| member.connect()));
+    let modest = member.connect();
+    let greedy = [(); 20].map(|()| member.connect());
     member.run(modest, &[Request::Exists { path: "/last".into(), watch: true }]);
     greedy.iter().for_each(|id| drop(member.run(*id, &[watch_all()])));
     (0..50).for_each(|_| drop(member.run(modest, &[set("/", "1")])));

@@ -13,7 +13,8 @@ fn member(limits: Limits) -> Member {
 #[test]
 fn a_session_with_more_nodes_than_one_expiry_takes_ends_alone() {
     let mut member = member(Limits { ephemeral_bytes_max: u64::MAX, ..Limits::default() });
-    let (id, _) = (member.connect(), member.connect());
+    let id = member.connect();
+    let _ = member.connect();
     let node = create(&format!("/{}", "e".repeat(60_000)), Create::EPHEMERAL_SEQUENTIAL);
     member.run(id, &[Request::Multi(vec![node; 280])]);
     assert_eq!(member.tree.node_count(), 284);
@@ -24,7 +25,8 @@ fn a_session_with_more_nodes_than_one_expiry_takes_ends_alone() {
 #[test]
 fn a_list_and_a_multi_report_their_limits_once() {
     let mut member = member(Limits { result_bytes_max: 10, ..Limits::default() });
-    let (id, check) = (member.connect(), Request::Check { path: "/zookeeper/config".into(), version: -1 });
+    let id = member.connect();
+    let check = Request::Check { path: "/zookeeper/config".into(), version: -1 };
     let replies = member.run(id, &[Request::Multi(vec![check; 3]), list("/")]);
     assert_eq!(replies, ["failed".to_owned(), ErrorCode::MARSHALLING.to_string()]);
     assert_eq!(member.refused, [Limit::MultiSize, Limit::ReplySize]);
@@ -33,7 +35,8 @@ fn a_list_and_a_multi_report_their_limits_once() {
 #[test]
 fn a_connection_that_a_limit_closes_reports_it_once() {
     let mut member = Member::with(Config { unsent_bytes_max: 100, ..Config::default() });
-    let (slow, writer) = (member.connect(), member.connect());
+    let slow = member.connect();
+    let writer = member.connect();
     member.run(slow, &[watch_all()]);
     member.run(writer, &vec![set("/", ""); 20]);
     member.send(writer, &[set("/", "")]);
@@ -46,7 +49,8 @@ fn a_connection_that_a_limit_closes_reports_it_once() {
 /// Returns a member whose root has an ACL of 250 KiB.
 fn member_with_large_acl() -> Member {
     let mut member = member(Limits { acl_bytes_max: 256 << 10, ..Limits::default() });
-    let (id, mut acl) = (member.connect(), Acl::open());
+    let id = member.connect();
+    let mut acl = Acl::open();
     acl.push(Acl { permissions: Acl::READ, id: Id::new("x509", &"=".repeat(250 << 10)) });
     assert_eq!(member.run(id, &[Request::SetAcl { path: "/".into(), acl, version: ANY_VERSION }]), ["ok"]);
     member
@@ -63,7 +67,8 @@ fn pipelined_writes_with_a_large_acl_close_no_connection() {
 #[test]
 fn the_end_of_a_session_with_too_many_events_closes_a_watcher() {
     let mut member = member_with_large_acl();
-    let (owner, watcher) = (member.connect(), member.connect());
+    let owner = member.connect();
+    let watcher = member.connect();
     member.run(owner, &vec![create("/e", Create::EPHEMERAL_SEQUENTIAL); 600]);
     assert_eq!(member.run(watcher, &[watch_all()]), ["ok"]);
     member.run(owner, &[Request::Close]);

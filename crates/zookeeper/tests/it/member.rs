@@ -58,7 +58,8 @@ impl Member {
         last_zxid: Zxid,
     ) -> (ConnectionId, Option<SessionId>) {
         let client = Client { address: ([10, 0, 0, 1], 1).into(), certificate: None, password: PASSWORD };
-        let (id, password) = (self.service.open(self.now, client), Bytes::from_static(&PASSWORD));
+        let id = self.service.open(self.now, client);
+        let password = Bytes::from_static(&PASSWORD);
         let request = ConnectRequest { last_zxid, timeout_ms: 8_000, session, password, read_only: None };
         self.service.on_frame(self.now, id, frame(|out| request.encode(out)));
         self.settle();

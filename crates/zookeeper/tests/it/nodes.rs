@@ -44,9 +44,11 @@ fn a_failed_multi_changes_nothing() {
 fn nodes_that_were_replaced_or_have_ended_leave_nothing_in_the_map() {
     let mut member = Member::new();
     let id = member.connect();
-    let (before, owner, large) = (pairs(&member), member.connect(), "x".repeat(1_000));
-    let (ttl, ephemeral) =
-        (create_as(CreateForm::Ttl(5), "/a", Create::TTL), create("/a", Create::EPHEMERAL));
+    let before = pairs(&member);
+    let owner = member.connect();
+    let large = "x".repeat(1_000);
+    let ttl = create_as(CreateForm::Ttl(5), "/a", Create::TTL);
+    let ephemeral = create("/a", Create::EPHEMERAL);
     member.run(owner, &[ttl, set("/a", &large), Request::Multi(vec![delete("/a"), ephemeral])]);
     member.run(id, &[Request::Multi(vec![delete("/a"), create("/a", 0), set("/a", &large)])]);
     member.run(owner, &[create("/a/e", Create::EPHEMERAL), set("/a/e", &large), list("/a"), Request::Close]);
@@ -119,12 +121,13 @@ fn above_the_quota_clients_connect_and_delete_but_add_nothing() {
 
 #[test]
 fn an_import_keeps_stats_and_counters_and_replaces_only_an_unfinished_one() {
-    let (mut source, mut copy) = (Member::new(), Member::new());
+    let mut source = Member::new();
+    let mut copy = Member::new();
     let id = source.connect();
     source
         .run(id, &[create("/a", 0), create("/a/b", 0), create("/a/c", 0), delete("/a/b"), set("/a/c", "1")]);
-    let (begin, add) =
-        (ImportStep::Begin { zxid: Zxid(1 << 40) }, ImportStep::Nodes { nodes: nodes(&source) });
+    let begin = ImportStep::Begin { zxid: Zxid(1 << 40) };
+    let add = ImportStep::Nodes { nodes: nodes(&source) };
     let stray = ImportStep::Nodes { nodes: vec![Node { path: "/stray".into(), ..nodes(&source).remove(0) }] };
     for (id, step) in [(1, &begin), (1, &stray), (2, &begin), (2, &add), (2, &begin), (2, &add)] {
         assert_eq!(import(&mut copy, id, step.clone()), Ok(()));

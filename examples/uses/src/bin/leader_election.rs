@@ -71,7 +71,8 @@ fn hand_over(cluster: &Cluster, keyspace: &str, model: &str) -> Result<Ending, E
     if !ben.stand(Some("1 ann"))? {
         return Err(Error::Broken("Ben knew who led, and yet could not depose her".into()));
     }
-    let (ann_works, ben_works) = (ann.leads()?, ben.leads()?);
+    let ann_works = ann.leads()?;
+    let ben_works = ben.leads()?;
     cluster.heal()?;
     Ok(match (ann_works, ben_works) {
         (false, true) => {

@@ -32,7 +32,8 @@ fn take(client: &mut Client, before: Option<&str>, person: &str) -> Result<Strin
 
 fn fenced(cluster: &Cluster) -> Result<Ending, Error> {
     cluster.create("office", "linearizable")?;
-    let (mut ann, mut ben) = (cluster.client(N3, "office"), cluster.client(N1, "office"));
+    let mut ann = cluster.client(N3, "office");
+    let mut ben = cluster.client(N1, "office");
     let anns = take(&mut ann, None, "ann")?;
     say!("Ann, at n3, takes the lock: \"{anns}\". She begins to write, and falls asleep; n3 is cut off.");
     cluster.cut_n3_off()?;
@@ -52,7 +53,8 @@ fn fenced(cluster: &Cluster) -> Result<Ending, Error> {
 
 fn looked_at(cluster: &Cluster) -> Result<Ending, Error> {
     cluster.create("office-below", "sequential")?;
-    let (mut ann, mut ben) = (cluster.client(N3, "office-below"), cluster.client(N1, "office-below"));
+    let mut ann = cluster.client(N3, "office-below");
+    let mut ben = cluster.client(N1, "office-below");
     let anns = take(&mut ann, None, "ann")?;
     // Ann's session includes her write, so n3 has applied it once it answers.
     ann.get("lock")?;

@@ -38,7 +38,8 @@ fn take_out(operator: &mut Client, mine: &str, other: &str) -> Result<bool, Erro
 
 fn take_both_out(cluster: &Cluster, keyspace: &str, model: &str) -> Result<Ending, Error> {
     cluster.create(keyspace, model)?;
-    let (mut olga, mut pete) = (cluster.client(N1, keyspace), cluster.client(N3, keyspace));
+    let mut olga = cluster.client(N1, keyspace);
+    let mut pete = cluster.client(N3, keyspace);
     let mut shopper = cluster.client(N3, keyspace);
     for machine in ["blue", "green"] {
         olga.put(machine, "serves")?;

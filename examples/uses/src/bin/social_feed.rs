@@ -26,7 +26,8 @@ fn main() -> ExitCode {
 
 fn converse(cluster: &Cluster, keyspace: &str, model: &str) -> Result<Ending, Error> {
     cluster.create(keyspace, model)?;
-    let (mut ann, mut ben) = (cluster.client(N1, keyspace), cluster.client(N2, keyspace));
+    let mut ann = cluster.client(N1, keyspace);
+    let mut ben = cluster.client(N2, keyspace);
     let mut carol = cluster.client(N3, keyspace);
     cluster.cut_n3_off()?;
     say!("n3 is cut off from n1 and n2.");
@@ -48,7 +49,8 @@ fn converse(cluster: &Cluster, keyspace: &str, model: &str) -> Result<Ending, Er
     // Eventually Carol sees both. The question is what she saw before that.
     let mut always = looked;
     eventually("Carol sees the reply and its post", || {
-        let (reply, post) = (carol.get(REPLY)?, carol.get(POST)?);
+        let reply = carol.get(REPLY)?;
+        let post = carol.get(POST)?;
         always &= reply.is_none() || post.is_some();
         Ok(reply.and(post))
     })?;
@@ -77,7 +79,8 @@ fn reply(ben: &mut Client) -> Result<bool, Error> {
 /// Carol reads her feed. She reads the reply first: with a session, the later read of the post cannot be
 /// older.
 fn look(carol: &mut Client) -> Result<bool, Error> {
-    let (reply, post) = (carol.get(REPLY)?, carol.get(POST)?);
+    let reply = carol.get(REPLY)?;
+    let post = carol.get(POST)?;
     match (&reply, &post) {
         (None, None) => say!("Carol's feed, at n3, has her own post, and nothing of the others."),
         (Some(reply), None) => say!("Carol's feed, at n3: \"{reply}\", by Ben. With pleasure what?"),

@@ -25,7 +25,8 @@ fn sign_up(client: &mut Client, name: &str, person: &str) -> Result<bool, Error>
 
 fn in_one_step(cluster: &Cluster) -> Result<Ending, Error> {
     cluster.create("names", "linearizable")?;
-    let (mut at_n1, mut at_n3) = (cluster.client(N1, "names"), cluster.client(N3, "names"));
+    let mut at_n1 = cluster.client(N1, "names");
+    let mut at_n3 = cluster.client(N3, "names");
     cluster.cut_n3_off()?;
     say!("n3 is cut off from n1 and n2.");
 
@@ -66,7 +67,8 @@ fn sign_up_by_a_look(
 
 fn by_a_look(cluster: &Cluster) -> Result<Ending, Error> {
     cluster.create("names-below", "sequential")?;
-    let (mut at_n1, mut at_n3) = (cluster.client(N1, "names-below"), cluster.client(N3, "names-below"));
+    let mut at_n1 = cluster.client(N1, "names-below");
+    let mut at_n3 = cluster.client(N3, "names-below");
     cluster.cut_n3_off()?;
     say!("n3 is cut off from n1 and n2.");
 

@@ -65,7 +65,9 @@ fn few<const N: usize>(kept: [u32; N], words: String) -> Shortcut {
 }
 
 fn is_order(counter: &Counter, entries: &[Entry<Counter>], order: &[u32]) -> bool {
-    let (mut sum, mut latest_invoke, mut required) = (counter.init(), 0, 0);
+    let mut sum = counter.init();
+    let mut latest_invoke = 0;
+    let mut required = 0;
     for index in order {
         let entry = &entries[*index as usize];
         if entry.ret < latest_invoke {
@@ -116,7 +118,8 @@ impl<'a> Places<'a> {
                 }
                 continue;
             };
-            let (way, step) = (i128::from(sum) - i128::from(init), i128::from(step));
+            let way = i128::from(sum) - i128::from(init);
+            let step = i128::from(step);
             let adds = i128::from(self::step(entry).is_some());
             let level = way / step;
             if way % step != 0 || level < adds || level > additions as i128 {
@@ -170,13 +173,15 @@ impl<'a> Places<'a> {
     /// Propagates the limits: window starts to all later places, window ends to all earlier ones.
     fn spread(&mut self) {
         for place in 1..self.starts.len() {
-            let (before, own) = (self.starts[place - 1], &mut self.starts[place]);
+            let before = self.starts[place - 1];
+            let own = &mut self.starts[place];
             if let Some(before) = before.filter(|before| own.is_none_or(|own| own.at < before.at)) {
                 *own = Some(before);
             }
         }
         for place in (1..self.ends.len()).rev() {
-            let (behind, own) = (self.ends[place], &mut self.ends[place - 1]);
+            let behind = self.ends[place];
+            let own = &mut self.ends[place - 1];
             if let Some(behind) = behind.filter(|behind| own.is_none_or(|own| behind.at < own.at)) {
                 *own = Some(behind);
             }
@@ -262,7 +267,8 @@ impl<'a> Places<'a> {
 /// Builds the only order in which every addition starts from the sum that its answer implies. The error is a
 /// contradiction, or [`Shortcut::None`] if the algorithm does not apply.
 fn chain(init: i64, entries: &[Entry<Counter>]) -> Result<Vec<u32>, Shortcut> {
-    let (mut from, mut made): (HashMap<i64, u32>, HashMap<i64, u32>) = (HashMap::new(), HashMap::new());
+    let mut from: HashMap<i64, u32> = HashMap::new();
+    let mut made: HashMap<i64, u32> = HashMap::new();
     let mut reads: HashMap<i64, Vec<u32>> = HashMap::new();
     let mut unknown = false;
     let mut twice = None;

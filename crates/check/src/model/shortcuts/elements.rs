@@ -67,7 +67,8 @@ impl Elements {
                 take_return: NEVER,
             });
         }
-        let (mut empties, mut unknown_takes) = (Vec::new(), false);
+        let mut empties = Vec::new();
+        let mut unknown_takes = false;
         for (index, entry) in (0..).zip(entries) {
             match (&entry.op, &entry.answer) {
                 (SequenceOp::Put(..), _) => {}
@@ -132,7 +133,8 @@ impl Elements {
 /// ordered by the return of the puts.
 pub(crate) fn cover(certain: &[&Element], from: u64, to: u64) -> Vec<u32> {
     let mut kept = Vec::new();
-    let (mut covered, mut rest) = (from, certain.iter().peekable());
+    let mut covered = from;
+    let mut rest = certain.iter().peekable();
     while covered < to {
         let mut best: Option<&Element> = None;
         while let Some(element) = rest.next_if(|element| element.put_return < covered) {

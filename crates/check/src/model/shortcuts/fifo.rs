@@ -53,7 +53,8 @@ fn empty((index, at): (&u32, u64)) -> Element {
 /// Finds pattern 3. Among the values enqueued earlier, the one dequeued last decides.
 fn out_of_order(elements: &Elements) -> Option<Shortcut> {
     let mut before = elements.by_put_return().peekable();
-    let (mut latest_taken, mut missing): (Option<&Element>, Option<&Element>) = (None, None);
+    let mut latest_taken: Option<&Element> = None;
+    let mut missing: Option<&Element> = None;
     for later in by_time(&elements.all, |element| element.put_invoke) {
         let later = &elements.all[later as usize];
         if later.take.is_none() {
@@ -87,7 +88,9 @@ fn sorted(elements: &[Element]) -> Option<Vec<Element>> {
     let by_put_return = by_time(elements, |element| element.put_return);
     let by_take_return = by_time(elements, |element| element.take_return);
     let mut removed = vec![false; elements.len()];
-    let (mut arrivals, mut put_at, mut take_at) = (by_put_invoke.into_iter().peekable(), 0, 0);
+    let mut arrivals = by_put_invoke.into_iter().peekable();
+    let mut put_at = 0;
+    let mut take_at = 0;
     let mut waiting: BinaryHeap<Reverse<(u64, u64, u32)>> = BinaryHeap::new();
     let mut order = Vec::with_capacity(elements.len());
     while order.len() < elements.len() {
@@ -115,8 +118,10 @@ fn sorted(elements: &[Element]) -> Option<Vec<Element>> {
 
 /// Orders puts and takes, each as early as the order of the elements allows.
 fn schedule(order: &[Element]) -> Vec<u32> {
-    let (mut puts, mut takes) = (Vec::with_capacity(order.len()), Vec::with_capacity(order.len()));
-    let (mut put_at, mut take_at) = (0, 0);
+    let mut puts = Vec::with_capacity(order.len());
+    let mut takes = Vec::with_capacity(order.len());
+    let mut put_at = 0;
+    let mut take_at = 0;
     for element in order {
         put_at = element.put_invoke.max(put_at);
         take_at = element.take_invoke.max(take_at).max(put_at);
@@ -124,7 +129,8 @@ fn schedule(order: &[Element]) -> Vec<u32> {
         takes.push(take_at);
     }
     let mut operations = Vec::with_capacity(order.len() * 2);
-    let (mut put, mut take) = (0, 0);
+    let mut put = 0;
+    let mut take = 0;
     while take < order.len() {
         if put < order.len() && (puts[put], put) <= (takes[take], take) {
             operations.extend(order[put].put);

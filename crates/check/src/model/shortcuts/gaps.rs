@@ -216,7 +216,8 @@ impl<'a> Gaps<'a> {
     ) -> bool {
         let mut writes = key.writes.iter().filter(|(write, _)| usable[*write]).peekable();
         // Usable writes that no span so far needs.
-        let (mut puts, mut deletes) = (0, 0);
+        let mut puts = 0;
+        let mut deletes = 0;
         let mut spans = Vec::new();
         for span in key.spans_from(horizon.start).iter().take_while(|span| span.gaps.start < horizon.end) {
             while let Some((_, is_put)) = writes.next_if(|(at, _)| self.writes[*at].first < span.gaps.end) {

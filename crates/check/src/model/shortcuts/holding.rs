@@ -33,7 +33,8 @@ pub(crate) fn decide(entries: &[Entry<Lock>]) -> Shortcut {
         LockOp::Acquire(_, owner) => client_name(owner),
         LockOp::Release(..) | LockOp::Use(..) => String::new(),
     };
-    let (first, second) = (pair[0].2, pair[1].2);
+    let first = pair[0].2;
+    let second = pair[1].2;
     let words = match owner(first) == owner(second) {
         true => format!("Mutex: {} acquired the lock twice without releasing it.", owner(first)),
         false => format!("Mutex: {} acquired the lock while {} held it.", owner(second), owner(first)),

@@ -176,7 +176,8 @@ impl Cover {
     }
 
     fn add(&mut self, from: usize, to: usize, change: i32) {
-        let (mut low, mut high) = (from + self.leaves, to + self.leaves);
+        let mut low = from + self.leaves;
+        let mut high = to + self.leaves;
         let ends = [low, high.max(low + 1) - 1];
         while low < high {
             for node in

@@ -44,7 +44,8 @@ pub(crate) fn decide(initial: &Value, entries: &[Entry<KeyValue>]) -> Shortcut {
 
 /// True if the order respects real time and explains every answer.
 fn replays(initial: &Value, entries: &[Entry<KeyValue>], order: &[u32]) -> bool {
-    let (mut state, mut latest) = (initial.as_str().map(str::to_owned), 0);
+    let mut state = initial.as_str().map(str::to_owned);
+    let mut latest = 0;
     order.iter().all(|index| {
         let Entry { op, answer, invoke, ret } = &entries[*index as usize];
         let is_in_time = *ret >= latest;
@@ -193,7 +194,8 @@ impl<'a> Versions<'a> {
                 steps.insert(end, found);
             }
         }
-        let (mut new, mut end) = (Vec::new(), text.len());
+        let mut new = Vec::new();
+        let mut end = text.len();
         let mut version = loop {
             match steps.get(&end).map(Vec::as_slice) {
                 None => return Ok(None),
@@ -206,7 +208,8 @@ impl<'a> Versions<'a> {
             }
         };
         for (write, end) in new.into_iter().rev() {
-            let (before, next) = (version, self.all.len() as u32);
+            let before = version;
+            let next = self.all.len() as u32;
             version = *self.after.entry((before, write)).or_insert(next);
             if version == next {
                 self.all.push(Version { before, write, text: &text[..end] });
@@ -243,7 +246,8 @@ impl<'a> Versions<'a> {
             _ => NEVER,
         };
         let mut readers: Vec<Vec<u32>> = vec![Vec::new(); self.all.len()];
-        let (mut next, mut is_shown) = (vec![NONE; self.all.len()], vec![false; self.all.len()]);
+        let mut next = vec![NONE; self.all.len()];
+        let mut is_shown = vec![false; self.all.len()];
         let mut is_chained = vec![false; entries.len()];
         for (read, version) in self.reads.iter().filter(|(read, _)| ret(*read) != NEVER) {
             let mut version = (*version)?;
@@ -272,7 +276,8 @@ impl<'a> Versions<'a> {
                 continue;
             }
             let mut cluster = if root == INITIAL { Cluster::initial() } else { Cluster::new() };
-            let (mut version, mut latest) = (root, 0);
+            let mut version = root;
+            let mut latest = 0;
             while version != NONE {
                 let write = Some(self.all[version as usize].write).filter(|write| *write != NONE);
                 let own = &mut readers[version as usize];

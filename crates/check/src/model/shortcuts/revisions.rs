@@ -101,7 +101,8 @@ fn few(first: &EtcdState, entries: &[Entry<Etcd>], stop: Stop<'_>) -> Option<(Ve
     let mut answered: Vec<Answered> = Vec::new();
     for (index, entry) in (0..).zip(entries) {
         let Some(answer) = &entry.answer else { continue };
-        let (revision, makes) = (answer.revision?, changes(&entry.op, answer)?);
+        let revision = answer.revision?;
+        let makes = changes(&entry.op, answer)?;
         if revision < first.revision + i64::from(makes) {
             let words = format!("The store was at revision {} before the first operation.", first.revision);
             return Some((vec![index], words));
@@ -109,7 +110,8 @@ fn few(first: &EtcdState, entries: &[Entry<Etcd>], stop: Stop<'_>) -> Option<(Ve
         answered.push((revision, !makes, entry.invoke, index));
     }
     answered.sort_unstable();
-    let (mut latest, mut made) = (None::<(u64, u32)>, None::<(i64, u32)>);
+    let mut latest = None::<(u64, u32)>;
+    let mut made = None::<(i64, u32)>;
     let mut written: HashMap<&str, u32> = HashMap::new();
     for (revision, reads, invoke, index) in answered {
         let entry = &entries[index as usize];
@@ -263,7 +265,8 @@ struct Level {
 impl<'a> Walk<'a> {
     /// Returns `None` if the answers contradict the order of revisions.
     fn new(first: &EtcdState, entries: &'a [Entry<Etcd>], cut: u64) -> Option<Walk<'a>> {
-        let (mut answered, mut optional): (Vec<Answered>, Vec<u32>) = (Vec::new(), Vec::new());
+        let mut answered: Vec<Answered> = Vec::new();
+        let mut optional: Vec<u32> = Vec::new();
         for (index, entry) in (0..).zip(entries).filter(|(_, entry)| entry.invoke < cut) {
             match &entry.answer {
                 Some(answer) if entry.ret <= cut => {
@@ -464,7 +467,8 @@ impl<'a> Walk<'a> {
 /// Returns the revisions after `first` that no answered operation created. `None` if they are more than
 /// `most`, or if an answer has a revision that it cannot have.
 fn gaps_between(first: i64, answered: &[Answered], most: usize) -> Option<Vec<i64>> {
-    let (mut gaps, mut current) = (Vec::new(), first);
+    let mut gaps = Vec::new();
+    let mut current = first;
     for (revision, reads, ..) in answered {
         let before = revision.checked_sub(i64::from(!reads)).filter(|before| *before >= current)?;
         if before.abs_diff(current) > (most - gaps.len()) as u64 {

@@ -46,7 +46,8 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Creates a cluster without operations.
     pub(super) fn new() -> Cluster {
-        let (first_return, last_invoke) = ((NEVER, None), (0, None));
+        let first_return = (NEVER, None);
+        let last_invoke = (0, None);
         Cluster { write: None, write_invoke: 0, first_return, last_invoke, certain: false }
     }
 

@@ -241,7 +241,8 @@ impl<'a> Dependencies<'a> {
             (operation.invoked.order, returned.map_or(NEVER, |returned| returned.order))
         });
         let (count, edges) = moments(times);
-        let (transactions, offset) = (self.operations.len() as u32, self.nodes as u32);
+        let transactions = self.operations.len() as u32;
+        let offset = self.nodes as u32;
         let node = |node: u32| if node < transactions { node } else { node - transactions + offset };
         for (from, to) in edges {
             self.edges.push(Edge { from: node(from), to: node(to), kind: REAL_TIME, key: 0 });

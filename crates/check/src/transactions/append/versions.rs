@@ -30,7 +30,8 @@ impl<'a> Dependencies<'a> {
                 let ends_with_own = list.len() >= own.len()
                     && list[list.len() - own.len()..].iter().zip(&own).all(|(seen, own)| seen == *own);
                 if !ends_with_own {
-                    let (reader, key) = (self.client(index), key_name(self.keys[*key as usize]));
+                    let reader = self.client(index);
+                    let key = key_name(self.keys[*key as usize]);
                     let words = match own.iter().find(|own| !list.contains(own)) {
                         Some(missing) => {
                             format!("{reader} read {key} without the {missing} that it had appended earlier.")
@@ -58,8 +59,9 @@ impl<'a> Dependencies<'a> {
                 _ => None,
             });
             if let Some(own) = appended.into_iter().find(|own| (own.position as usize) < of_others) {
-                let (reader, element, key) =
-                    (self.client(index), own.element, key_name(self.keys[key as usize]));
+                let reader = self.client(index);
+                let element = own.element;
+                let key = key_name(self.keys[key as usize]);
                 let words = format!("{reader} read {element} in {key} before it appended it itself.");
                 self.note(&[index], "future read", &words);
             }
@@ -97,7 +99,8 @@ impl<'a> Dependencies<'a> {
         let mut places = Vec::with_capacity(version.len());
         for (likely, element) in version.iter().enumerate() {
             let Some(at) = list.find(element, likely) else {
-                let (reader, key) = (self.client(by), key_name(self.keys[key]));
+                let reader = self.client(by);
+                let key = key_name(self.keys[key]);
                 self.note(
                     &[by],
                     "garbage read",
@@ -108,14 +111,16 @@ impl<'a> Dependencies<'a> {
             places.push(at);
             let known = &mut list.all[at as usize];
             if std::mem::replace(&mut known.position, likely as u32) != UNSEEN {
-                let (reader, key) = (self.client(by), key_name(self.keys[key]));
+                let reader = self.client(by);
+                let key = key_name(self.keys[key]);
                 let words = format!("{reader} read {element} twice in {key}, and it was appended once.");
                 self.note(&[by], "duplicate element", &words);
             }
             let writer = &self.history.operations[known.operation as usize];
             if matches!(writer.outcome, Outcome::Fail { .. }) {
-                let (reader, writer, key) =
-                    (self.client(by), self.client(known.operation), key_name(self.keys[key]));
+                let reader = self.client(by);
+                let writer = self.client(known.operation);
+                let key = key_name(self.keys[key]);
                 let words =
                     format!("{reader} read {element} in {key}, but the append of it by {writer} had failed.");
                 self.note(&[known.operation, by], "aborted read (G1a)", &words);
@@ -150,7 +155,8 @@ impl<'a> Dependencies<'a> {
                 let list = &self.lists[*key as usize];
                 for at in elements.iter().zip(0..).filter_map(|(element, likely)| list.find(element, likely))
                 {
-                    let (writer, seen) = (list.all[at as usize].operation, list.all[at as usize].element);
+                    let writer = list.all[at as usize].operation;
+                    let seen = list.all[at as usize].element;
                     let Some((other, missed)) = self.missed(writer, reads).filter(|_| writer != reader)
                     else {
                         continue;

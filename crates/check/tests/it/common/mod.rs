@@ -34,7 +34,8 @@ pub fn simulated<M: Model>(
     let mut state = model.init();
     let mut open: Vec<Option<Open>> = (0..clients).map(|_| None).collect();
     let mut recorder = Recorder::new(header);
-    let (mut started, mut time) = (0, 0);
+    let mut started = 0;
+    let mut time = 0;
     while started < operations || open.iter().any(Option::is_some) {
         time += 1;
         let client = random.below(clients as u64) as usize;

@@ -189,7 +189,8 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map.
     pub fn export(&self, request: &ExportRequest) -> Result<Result<ExportPart, ExportError>, ModelError> {
-        let (at, clock) = (request.at, self.version());
+        let at = request.at;
+        let clock = self.version();
         let Some(it) = self.membership() else { return Ok(Err(ExportError::Behind)) };
         Ok(match request.position {
             Position::Clock { group, hold } if group == it.own && it.layout.hold(hold).is_some() => {
@@ -212,7 +213,8 @@ impl Keyspaces {
         (from, last): (Version, Version),
         at: Version,
     ) -> Result<ExportPart, ModelError> {
-        let ((receipts, next), mut pairs) = (self.receipts_in(|_| true, from..=last)?, Vec::new());
+        let (receipts, next) = self.receipts_in(|_| true, from..=last)?;
+        let mut pairs = Vec::new();
         let prefix = from.key(&[&b"i"[..], &group.0.to_be_bytes()].concat());
         for (number, kept) in (0_u64..).zip(receipts) {
             if matches!(&kept.1, Receipt::Transaction { outcome } if outcome.version <= at) {
@@ -238,7 +240,8 @@ impl Keyspaces {
         let mut part = self.part_in(View::At(at), start, PART_KEYS_MAX)?;
         part.values.insert(from.to_owned().into(), self.value_in(View::At(at), space, from.as_bytes())?);
         let mut next = part.last.into_iter().chain(span.end.clone().map(Bytes::from)).min();
-        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
         for (key, value) in part.values {
             let Some(value) = value.filter(|_| next.as_ref().is_none_or(|next| key < *next)) else {
                 continue;

@@ -587,7 +587,8 @@ impl Layout {
             return Err("no two ranges meet at this key: see `synod range list`".into());
         }
         let before = self.resting_place(space, &self.ranges[place - 1].span.start)?;
-        let (second, first) = (self.ranges.remove(place), &mut self.ranges[before]);
+        let second = self.ranges.remove(place);
+        let first = &mut self.ranges[before];
         if first.group != second.group {
             return Err(format!("the ranges are in {} and {}: move one first", first.group, second.group));
         }

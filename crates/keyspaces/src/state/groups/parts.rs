@@ -45,7 +45,8 @@ impl Parts {
     pub(crate) fn new(layout: &Layout, own: GroupId, branches: Branches) -> Parts {
         let mut parts = Parts::default();
         for (space, ops) in branches {
-            let (mut work, mut reads) = (BTreeMap::<GroupId, Vec<KeyOp>>::new(), Vec::new());
+            let mut work = BTreeMap::<GroupId, Vec<KeyOp>>::new();
+            let mut reads = Vec::new();
             let mut sharing = BTreeSet::new();
             for op in ops {
                 let mut owners: BTreeSet<_> =

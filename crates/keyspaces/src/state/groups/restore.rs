@@ -61,7 +61,8 @@ impl Keyspaces {
         if !self.transfer.unowned.is_empty() {
             return self.sweep_unowned().map(|()| Some(position));
         }
-        let (mut pairs, mut budget) = (Vec::new(), Budget::default());
+        let mut pairs = Vec::new();
+        let mut budget = Budget::default();
         self.table.scan_from(EXPORT, &position, &mut |key, value| {
             pairs.push((key, value.clone()));
             if budget.take(value.len()) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

@@ -13,7 +13,8 @@ const BANK: KeyspaceId = KeyspaceId(1);
 /// Returns two groups. The first has the ranges before and after `m`.
 fn two_groups() -> [Keyspaces; 2] {
     let empty = |()| Keyspaces::open(SharedMap::new(AnyMap::new(MemoryState::default()))).unwrap();
-    let (mut groups, secret) = ([(); 2].map(empty), Secret([1, 2]));
+    let mut groups = [(); 2].map(empty);
+    let secret = Secret([1, 2]);
     let create =
         Command::Create { name: "bank".into(), model: Model::Linearizable, founders: Vec::new(), secret };
     groups[0].execute(Index(BANK.0), create).unwrap();
@@ -52,7 +53,8 @@ fn write(state: &mut Keyspaces, key: &str) -> IdempotencyKey {
 /// Moves the second range, with some load before each chunk. Returns the number of chunks in the freeze.
 fn move_range(groups: &mut [Keyspaces; 2], load: impl Fn(&mut Keyspaces)) -> usize {
     change(groups, Change::Move { space: BANK, key: "m".into(), to: GroupId(2) });
-    let (moving, mut frozen) = (groups[0].own_move().unwrap().clone(), 0);
+    let moving = groups[0].own_move().unwrap().clone();
+    let mut frozen = 0;
     for _ in 0..30 {
         let [source, target] = groups;
         if let Some(since) = target.transfer.cursor.end {
@@ -71,7 +73,8 @@ fn move_range(groups: &mut [Keyspaces; 2], load: impl Fn(&mut Keyspaces)) -> usi
 
 /// Takes a backup, and restores it. `meanwhile` runs after the cut.
 fn restored(groups: &mut [Keyspaces; 2], meanwhile: impl Fn(&mut [Keyspaces; 2])) -> Keyspaces {
-    let (mut export, mut writes) = (Export::new(7, &groups[0]).unwrap(), WriteBatch::default());
+    let mut export = Export::new(7, &groups[0]).unwrap();
+    let mut writes = WriteBatch::default();
     let mut last = Bytes::new();
     loop {
         match export.poll(&groups[0]) {
@@ -94,7 +97,8 @@ fn restored(groups: &mut [Keyspaces; 2], meanwhile: impl Fn(&mut [Keyspaces; 2])
     }
     let mut map = groups[0].table.map().clone();
     map.commit(writes).unwrap();
-    let (mut state, mut position) = (Keyspaces::open(map).unwrap(), Bytes::new());
+    let mut state = Keyspaces::open(map).unwrap();
+    let mut position = Bytes::new();
     crate::processes::detach(&mut state, synod_replica::ClusterId(1), NodeId(1), Index(100)).unwrap();
     while let Some(next) = state.absorb_export(position).unwrap() {
         position = next;
@@ -127,7 +131,8 @@ fn each_chunk_raises_the_clock_of_the_target() {
 
 #[test]
 fn versions_and_receipts_of_many_parts_are_moved_and_exported() {
-    let (mut groups, names) = (two_groups(), || (0..2_500).map(|number| format!("m{number}")));
+    let mut groups = two_groups();
+    let names = || (0..2_500).map(|number| format!("m{number}"));
     let all = |state: &Keyspaces, at| {
         state.page_in(View::At(at), Start { space: BANK, prefix: b"", after: b"" }, usize::MAX).unwrap().pairs
     };
@@ -147,7 +152,8 @@ fn versions_and_receipts_of_many_parts_are_moved_and_exported() {
 
 #[test]
 fn a_transaction_that_a_restore_reports_as_aborted_has_no_effect() {
-    let (mut groups, process) = (two_groups(), ProcessId::Keyspace(BANK));
+    let mut groups = two_groups();
+    let process = ProcessId::Keyspace(BANK);
     let txn = TxnId { coordinator: NodeId(99 << 40), epoch: 1, number: 1 };
     let step = |sequence, record: ParticipantRecord| {
         Step::new(

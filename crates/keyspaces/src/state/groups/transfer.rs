@@ -175,7 +175,9 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map.
     pub fn stored_in(&self, span: &Span, from: &str) -> Result<Pairs, ModelError> {
-        let (mut pairs, mut next, mut budget) = (Vec::new(), None, Budget::default());
+        let mut pairs = Vec::new();
+        let mut next = None;
+        let mut budget = Budget::default();
         if self.registry.keyspace_on_log(span.space).is_none() {
             return Ok((pairs, next));
         }
@@ -202,7 +204,8 @@ impl Keyspaces {
 
     /// Reads the next chunk, at the source.
     pub(crate) fn chunk(&self, Move { id, span, .. }: &Move, from: &Cursor) -> Result<Chunk, ModelError> {
-        let (id, clock) = (*id, self.version());
+        let id = *id;
+        let clock = self.version();
         let mut chunk = Chunk { id, from: from.clone(), next: from.clone(), clock, ..Chunk::default() };
         let began = *chunk.next.began.get_or_insert(clock);
         chunk.next.phase = match from.phase {
@@ -238,7 +241,8 @@ impl Keyspaces {
 
     /// Fills a chunk from the list of changes. Returns the next place in that list.
     fn copy_changes(&self, space: KeyspaceId, first: u64, chunk: &mut Chunk) -> Result<u64, ModelError> {
-        let (mut budget, mut copied) = (Budget::default(), BTreeSet::new());
+        let mut budget = Budget::default();
+        let mut copied = BTreeSet::new();
         for place in first..self.transfer.changed {
             match decode(self.table.get(&changed_key(chunk.id, place))?.unwrap_or_default())? {
                 Changed::Value { key } if !copied.insert(key.clone()) => {}

@@ -60,8 +60,10 @@ fn scans_cannot_visit_tiny_pairs_without_limit() {
 #[test]
 fn every_version_is_read_as_it_was_by_key_and_in_pages_of_any_size() {
     const KEYS: [&str; 8] = ["a", "a\0", "a\0\u{1}", "aa", "ab", "abc", "b", "b\0b"];
-    let (mut machine, mut rng) = (bank(), Rng::new(1));
-    let (mut values, mut versions) = (BTreeMap::<Bytes, Bytes>::new(), Vec::new());
+    let mut machine = bank();
+    let mut rng = Rng::new(1);
+    let mut values = BTreeMap::<Bytes, Bytes>::new();
+    let mut versions = Vec::new();
     for round in 0..60 {
         let mut ops = Vec::new();
         for key in (0..3).map(|_| KEYS[rng.below(8) as usize]).collect::<Vec<_>>() {
@@ -177,7 +179,8 @@ fn an_expired_version_is_refused_and_leaves_nothing_in_the_map() {
 
 #[test]
 fn a_vote_does_not_count_if_earlier_work_has_changed_what_it_read() {
-    let (mut machine, process) = (bank(), ProcessId::Keyspace(BANK));
+    let mut machine = bank();
+    let process = ProcessId::Keyspace(BANK);
     let ops = [KeyOp::Scan { prefix: "a/".into(), after: String::new(), limit: 9 }];
     begin(&mut machine, 2, process);
     for (sequence, key, counts) in [(0, "b/1", true), (1, "a/1", false)] {
@@ -193,7 +196,8 @@ fn a_vote_does_not_count_if_earlier_work_has_changed_what_it_read() {
 #[test]
 fn a_step_that_an_operator_has_resolved_is_not_executed_later() {
     use synod_protocols::saga::{Intervention, Plan, SagaId, SagaRecord};
-    let (saga, step) = (SagaId(1), || "pay".to_owned());
+    let saga = SagaId(1);
+    let step = || "pay".to_owned();
     let done = Intervention::Done { step: step(), output: Bytes::new() };
     for (what, is_executed) in
         [(Intervention::Cancel, true), (Intervention::Undone { step: step() }, false), (done, false)]
@@ -220,7 +224,8 @@ fn conditions_on_prefixes_share_one_limit_on_their_cost() {
 
 #[test]
 fn work_aborts_if_its_receipt_would_be_too_large_to_move() {
-    let (mut machine, mut branches) = (bank(), vec![(BANK, vec![put("a", Some("1"))])]);
+    let mut machine = bank();
+    let mut branches = vec![(BANK, vec![put("a", Some("1"))])];
     for id in 2..6 {
         apply(&mut machine, id, &create(&format!("s{id}"), Model::Linearizable)).expect("made");
         put_value(&mut machine, KeyspaceId(id), b"k", vec![b'v'; 1_000_000].into());

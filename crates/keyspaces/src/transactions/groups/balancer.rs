@@ -59,9 +59,11 @@ pub(crate) fn next_change(
         return None;
     }
     let groups: BTreeSet<_> = ranges().map(|(_, it)| it.group).chain(targets.iter().map(|it| it.0)).collect();
-    let (share, mut best) = (1.0 / groups.len().max(1) as f64, None);
+    let share = 1.0 / groups.len().max(1) as f64;
+    let mut best = None;
     for (place, range) in ranges() {
-        let (weight, from) = (weights[place], of_group(range.group));
+        let weight = weights[place];
+        let from = of_group(range.group);
         let square = dot(weight, weight);
         for (to, target) in targets.iter().filter(|_| square.sqrt() > WEIGHT_MIN * share) {
             let excess = dot(weight, from) - dot(weight, *target);
@@ -191,7 +193,8 @@ mod tests {
 
     #[test]
     fn a_silent_group_does_not_stop_the_others() {
-        let (mut layout, space) = (layout(3), KeyspaceId(1));
+        let mut layout = layout(3);
+        let space = KeyspaceId(1);
         layout.change(Change::Split { space, key: "m".into() }).unwrap();
         layout.ranges[1].group = GroupId(3);
         let span = layout.ranges[0].span.clone();

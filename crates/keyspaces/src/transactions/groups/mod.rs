@@ -238,7 +238,8 @@ mod tests {
         let layout = Layout::new(NodeId(1), Vec::new(), Default::default(), GroupKey([1; 32]));
         let layout = Layout { version: Version(5), ..layout };
         let accepts = |state, from, version, message: &Message| {
-            let (from, message) = (NodeId(from), message.clone());
+            let from = NodeId(from);
+            let message = message.clone();
             Envelope { from, to: NodeId(3), layout: Version(version), message }
                 .may_come_from(&Group { state, ..layout.groups[0].clone() }, &layout)
         };

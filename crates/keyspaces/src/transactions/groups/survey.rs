@@ -77,7 +77,8 @@ impl Survey {
 
     /// Follows the layout, and returns the ranges that are measured.
     pub(crate) fn usage(&mut self, now: Time, Membership { own, layout, .. }: &Membership) -> Vec<Usage> {
-        let (mut old, mut usage) = (std::mem::take(&mut self.meters), Vec::new());
+        let mut old = std::mem::take(&mut self.meters);
+        let mut usage = Vec::new();
         for span in layout.ranges.iter().filter(|range| range.group == *own).map(|range| &range.span) {
             let mut meter =
                 old.remove(span).unwrap_or(Meter { window: (now, 0), passes_due: 2, ..Meter::default() });
@@ -121,7 +122,9 @@ impl Survey {
         let due = self.meters.iter_mut().filter(|(_, it)| it.passes_due > 0 && it.rests_until <= now);
         let (span, meter) = due.min_by_key(|(_, meter)| meter.rests_until)?;
         meter.passes_due -= 1;
-        let (span, next, marks) = (span.clone(), String::new(), Vec::new());
+        let span = span.clone();
+        let next = String::new();
+        let marks = Vec::new();
         Some(Pass { span, began: now, due: now + STEP_PAUSE, next, bytes: 0, marks, stride: 1 })
     }
 }

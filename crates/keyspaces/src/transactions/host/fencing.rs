@@ -100,7 +100,8 @@ impl TransactionHost {
         if self.fencing.fences.is_empty() {
             return;
         }
-        let (mut fences, mut due) = (std::mem::take(&mut self.fencing.fences), Vec::new());
+        let mut fences = std::mem::take(&mut self.fencing.fences);
+        let mut due = Vec::new();
         let open = self.processes.coordinator().into_iter().flat_map(Coordinator::transactions);
         for open in open.filter(|open| open.phase == Phase::Preparing) {
             let Some(mut fence) = fences.remove(&open.txn) else { continue };
@@ -148,8 +149,10 @@ impl TransactionHost {
             }
             // An earlier attempt may have acted. So the step is not refused, but compensated too.
             (Check::Call(it), Some(false)) => {
-                let (ticket, saga) = (self.register(Waiter::Nobody), it.call.saga);
-                let (by, what) = ("a stale sequencer".into(), Intervention::Cancel);
+                let ticket = self.register(Waiter::Nobody);
+                let saga = it.call.saga;
+                let by = "a stale sequencer".into();
+                let what = Intervention::Cancel;
                 self.inputs.push_back(processes::Input::Saga(saga::Request::Intervene {
                     ticket,
                     saga,
@@ -166,7 +169,8 @@ impl TransactionHost {
 
     pub(super) fn vote_for_locks(&mut self, txn: TxnId, is_valid: bool) {
         let vote = if is_valid { Vote::ReadOnly } else { Vote::No { why: refusal() } };
-        let (to, message) = (self.coordinator_id(), Message::Vote { txn, vote });
+        let to = self.coordinator_id();
+        let message = Message::Vote { txn, vote };
         self.inputs.push_back(processes::Input::Message(ProcessMessage { from: LOCKS, to, message }));
     }
 
@@ -177,7 +181,8 @@ impl TransactionHost {
         is_valid: Option<bool>,
         context: &mut Context<'_>,
     ) {
-        let (key, request) = (Label::of(&plan).key, SagaRequest::Begin(plan));
+        let key = Label::of(&plan).key;
+        let request = SagaRequest::Begin(plan);
         key.iter().for_each(|key| _ = self.keys.remove(&key.id));
         match is_valid {
             _ if key.as_ref().is_some_and(|key| context.state.receipt(key) != Ok(None)) => {

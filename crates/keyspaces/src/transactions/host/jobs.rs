@@ -38,7 +38,9 @@ impl TransactionHost {
         is_page: bool,
         context: &mut Context<'_>,
     ) -> Result<(), HostError> {
-        let (key, at, timeout) = (asked.key.clone(), asked.at, asked.timeout);
+        let key = asked.key.clone();
+        let at = asked.at;
+        let timeout = asked.timeout;
         let work = plan(context.state.registry(), asked, &self.limits, self.work_bytes_max)?;
         // A snapshot changes nothing, so it needs no receipt.
         let key = key.filter(|_| work.route != Route::Snapshot);
@@ -376,7 +378,8 @@ impl TransactionHost {
         }
         let error =
             if outcome.route == Route::Snapshot { HostError::NotLeader } else { HostError::UnknownOutcome };
-        let (version, response) = (outcome.version, Response::Ended(self.ended(outcome, timeout, context)));
+        let version = outcome.version;
+        let response = Response::Ended(self.ended(outcome, timeout, context));
         self.after_commit_wait(version, Held::Reply(ticket, response, error), context);
     }
 

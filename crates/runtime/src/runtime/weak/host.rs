@@ -185,7 +185,8 @@ impl Weak {
             return;
         }
         self.follow_at = now + FOLLOW_EVERY;
-        let (committed, own) = (committed(), self.config.id());
+        let committed = committed();
+        let own = self.config.id();
         let is_connected = |id| id == own || self.links.contains_key(&id);
         for (_, hosted) in &mut self.hosted {
             hosted.digests.retain(&committed);
@@ -247,7 +248,8 @@ impl Weak {
         incarnation: Incarnation,
         peers: &[NodeId],
     ) -> Result<(), Error> {
-        let (id, own) = (space.id, self.config.id());
+        let id = space.id;
+        let own = self.config.id();
         let founds = space.founders.contains(&own);
         // A joining replica can contact any member.
         let members = if founds || peers.is_empty() { space.founders.clone() } else { peers.to_vec() };
@@ -340,7 +342,8 @@ impl Weak {
         out: &mut WeakOutbox,
     ) -> Result<(Replica, FileDisk), StartError> {
         let fault = |error: io::Error| StartError::Disk(synod_storage::fault("allocating space for")(error));
-        let (directory, has_begun) = (self.directory(space.id), self.begun.contains(space.id));
+        let directory = self.directory(space.id);
+        let has_begun = self.begun.contains(space.id);
         fs::create_dir_all(&directory)
             .and_then(|()| sync_directory(&self.config.data_dir.join("keyspaces")))
             .and_then(|()| sync_directory(&self.config.data_dir))

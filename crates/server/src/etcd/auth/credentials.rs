@@ -58,8 +58,8 @@ impl From<Identity> for Credentials {
     fn from(Identity { address, user, certificate }: Identity) -> Credentials {
         // Like any token, this one is refused if the password has changed since.
         let token = user.map(|(user, revision)| Token::new(user, revision));
-        let (proof, common_name) =
-            (token.as_ref().map(|_| Proof::Token(String::new())), certificate.map(Rc::from));
+        let proof = token.as_ref().map(|_| Proof::Token(String::new()));
+        let common_name = certificate.map(Rc::from);
         Credentials(Rc::new(Shown { address, proof, common_name, accepted: token.into() }))
     }
 }
@@ -79,7 +79,8 @@ impl Credentials {
     /// or a name and password in the scheme `Basic`.
     pub(crate) fn new(caller: &Caller, authorization: Option<&HeaderValue>) -> Credentials {
         let proof = authorization.map(|value| Proof::parse(value.to_str().unwrap_or_default()));
-        let (address, common_name) = (caller.address, caller.common_name.clone());
+        let address = caller.address;
+        let common_name = caller.common_name.clone();
         Credentials(Rc::new(Shown { address, proof, common_name, accepted: RefCell::default() }))
     }
 

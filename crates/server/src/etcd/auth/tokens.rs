@@ -91,7 +91,8 @@ impl Used {
         now: Time,
         wall: Duration,
     ) -> Option<Token> {
-        let (token, entry) = (shown.token, (key, shown.bytes));
+        let token = shown.token;
+        let entry = (key, shown.bytes);
         let is_recent = |last: &Time| now.since(*last) <= TTL;
         if let Some(last) = self.0.get_mut(&entry).filter(|last| is_recent(last)) {
             *last = now;
@@ -134,7 +135,8 @@ mod tests {
 
     #[test]
     fn only_tokens_with_the_signature_of_their_issuer_are_opened() {
-        let ((token, text), used) = (issue(), &mut Used::default());
+        let (token, text) = issue();
+        let used = &mut Used::default();
         assert_eq!(open(used, SEAL, &text, 1_000), Some(token));
         assert_eq!(
             Unverified::parse(&text).map(|it| (it.issuer, it.index)),
@@ -160,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_token_with_another_log_index_is_the_same_token() {
-        let ((_, text), used) = (issue(), &mut Used::default());
+        let (_, text) = issue();
+        let used = &mut Used::default();
         for text in [text.clone(), format!("{text}0"), text.replace(".9", ".0009")] {
             assert!(open(used, SEAL, &text, 1_000).is_some(), "{text}");
         }
@@ -176,7 +179,8 @@ mod tests {
 
     #[test]
     fn a_token_expires_unless_it_is_used() {
-        let ((_, text), used) = (issue(), &mut Used::default());
+        let (_, text) = issue();
+        let used = &mut Used::default();
         let mut opened = |seconds| open(used, SEAL, &text, seconds).is_some();
         assert!(opened(1_000) && opened(1_250) && opened(1_500) && opened(1_800));
         assert!(!opened(2_101));

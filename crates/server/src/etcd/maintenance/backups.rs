@@ -27,7 +27,8 @@ pub(crate) struct BackupStats {
 
 /// Saves backups for as long as the member runs. A restart continues the schedule.
 pub(crate) async fn run(member: Rc<Member>) {
-    let (config, interval) = (&member.config, member.config.backup_interval);
+    let config = &member.config;
+    let interval = member.config.backup_interval;
     let Some(directory) = config.backup_dir.clone() else { return };
     let series = Series::new(directory, (config.cluster_id(), member.id), config.backup_keep);
     let found = series.clone();

@@ -90,7 +90,8 @@ fn on_measured(member: &Rc<Member>, space: DiskSpace) {
     let was_low = member.service().disk_alarm.is_low;
     let is_low = space.is_low(reserve, was_low);
     if is_low != was_low {
-        let (free, limit) = (space.free >> 20, space.limit(reserve) >> 20);
+        let free = space.free >> 20;
+        let limit = space.limit(reserve) >> 20;
         match is_low {
             true => tracing::warn!(
                 "the disk is almost full: {free} MiB are free, but {limit} MiB are needed. The cluster \

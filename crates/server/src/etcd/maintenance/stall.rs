@@ -16,7 +16,8 @@ const STALL_MIN: Duration = Duration::from_secs(10);
 
 /// Logs when storing the state stalls, when it continues, and when the engine has repaired its root.
 pub(crate) async fn watch(member: Rc<Member>) {
-    let (mut was_stalled, mut healed_roots) = (false, 0);
+    let mut was_stalled = false;
+    let mut healed_roots = 0;
     loop {
         sleep(INTERVAL).await;
         let problem = stall(&member);

@@ -86,7 +86,8 @@ async fn forward(
 
 /// Responds with an error. The fields have etcd's order, because some clients compare the text.
 fn refused(refusal: &Refusal) -> Response<Content> {
-    let (message, number) = (json!(refusal.text_and_reason().0), refusal.code.number());
+    let message = json!(refusal.text_and_reason().0);
+    let number = refusal.code.number();
     let text = format!(r#"{{"error":{message},"message":{message},"code":{number}}}"#);
     let mut response = respond(http_status(refusal.code), "application/json", text);
     add_reason(response.headers_mut(), refusal);
@@ -143,7 +144,8 @@ async fn next_line(
 /// Returns the last line of a response whose call has failed. It has the fields of etcd 3.5 and 3.6.
 fn last_line(refusal: &Refusal) -> String {
     let status = http_status(refusal.code);
-    let (message, reason) = (json!(refusal.text_and_reason().0), json!(status.canonical_reason()));
+    let message = json!(refusal.text_and_reason().0);
+    let reason = json!(status.canonical_reason());
     let codes =
         format!(r#""code":{0},"grpc_code":{0},"http_code":{1}"#, refusal.code.number(), status.as_u16());
     format!("{{\"error\":{{{codes},\"message\":{message},\"http_status\":{reason}}}}}\n")

@@ -44,7 +44,8 @@ pub(super) async fn join(
     let sending = async move {
         let mut before = BEFORE_PAIRS;
         loop {
-            let (is_last, permit) = (part.header.is_some(), sender.reserve().await.ok()?);
+            let is_last = part.header.is_some();
+            let permit = sender.reserve().await.ok()?;
             let text = to_piece(before, part, range).await.ok()?;
             permit.send(client.count_streamed(text.into()));
             if is_last {

@@ -7,7 +7,8 @@ use super::{ADD_FORM, BALANCER_FORM, RANGE_FORM};
 use serde_json::{Value, json};
 
 pub(in crate::http) fn paths() -> Value {
-    let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let text = json!({"type": "string"});
+    let number = json!({"type": "integer"});
     let shows = |summary, description, parameter: Option<Value>| {
         operation(summary, description, parameter, [answer(200, "The layout.", layout()), elsewhere()])
     };
@@ -72,7 +73,8 @@ pub(in crate::http) fn paths() -> Value {
 }
 
 fn layout() -> Value {
-    let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let text = json!({"type": "string"});
+    let number = json!({"type": "integer"});
     let bytes = json!({"type": "integer", "description": "Size of keys and values, once it is measured."});
     let load = json!({"type": "integer", "description": "Operations per second, once they are measured."});
     let end = json!({"type": "string", "description": "First key after the range, unless it is the last."});

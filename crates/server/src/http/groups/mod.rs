@@ -221,7 +221,8 @@ fn refused(why: String) -> ApiError {
 }
 
 fn layout(call: &Call, reports: &[(GroupId, Duration, Report)]) -> Value {
-    let (own, state) = (endpoints(call.member()), call.member().state());
+    let own = endpoints(call.member());
+    let state = call.member().state();
     if let Some(membership) = state.keyspaces().division() {
         return divided(&membership.layout, state.registry(), reports);
     }

@@ -36,7 +36,8 @@ async fn read_keys(
     if member.state().keyspaces().is_divided(space.id) {
         return read_ranges(call, space, keys, at).await;
     }
-    let (session, now) = (session_on_log(member, call, space)?, clock::now());
+    let session = session_on_log(member, call, space)?;
+    let now = clock::now();
     let deadline = now + member.config.request_timeout;
     let request = ReadRequest { space: space.id, level, keys, at, seen: session.seen, deadline };
     let mut read = Read::new(now, coordinator_of(member.config.cluster_id()), request);
@@ -125,7 +126,9 @@ pub(super) async fn list(
     let (at, after) = position(snapshot(call, level)?, list)?;
     let page = Keys::Page { prefix: list.prefix.clone(), after, max: list.limit + 1 };
     let (found, version, token) = read_keys(member, call, space, level, (page, at)).await?;
-    let (mut keys, mut bytes, mut last) = (Vec::new(), 0, None);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    let mut last = None;
     let count = found.len();
     for (key, value) in found {
         bytes += key.len() + value.len();
@@ -195,7 +198,8 @@ pub(super) async fn write(
     };
     let work = operations(writes.into_iter().map(put).collect::<Result<_, _>>()?)?;
     let session = session_on_log(member, call, space)?;
-    let (key, guard) = (idempotency::key_of(call)?, locks::guard(call)?);
+    let key = idempotency::key_of(call)?;
+    let guard = locks::guard(call)?;
     leader::redirect(member, call)?;
     access::catch_up(call).await?;
     access::permit_ops(call, &space.name, &work).await?;
@@ -220,7 +224,8 @@ pub(super) async fn write(
 
 /// Creates the error for an aborted write.
 fn aborted(abort: &Abort) -> ApiError {
-    let (conflict, why) = (StatusCode::CONFLICT, &abort.why);
+    let conflict = StatusCode::CONFLICT;
+    let why = &abort.why;
     match abort.refusal() {
         Some(Refusal::Unexpected { name }) => {
             let key = name.escape_debug();

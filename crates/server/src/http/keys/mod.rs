@@ -32,7 +32,8 @@ pub(super) const LIST_DEFAULT: usize = 100;
 
 /// Lists a page of keys with their values.
 pub(super) async fn list(call: &Call) -> Answer {
-    let (member, (space, level)) = (call.member(), keyspace(call).await?);
+    let member = call.member();
+    let (space, level) = keyspace(call).await?;
     let list = List::of(call, &space)?;
     match space.model.is_on_log() {
         true => log::list(member, call, &space, level, &list).await,
@@ -42,8 +43,10 @@ pub(super) async fn list(call: &Call) -> Answer {
 
 /// Reads a key.
 pub(super) async fn get(call: &Call) -> Answer {
-    let (member, (space, level)) = (call.member(), keyspace(call).await?);
-    let (key, kind) = (key(call)?, kind(call, &space)?);
+    let member = call.member();
+    let (space, level) = keyspace(call).await?;
+    let key = key(call)?;
+    let kind = kind(call, &space)?;
     let watched = watched::begin(member, call, (&space, level), &Does::Read(kind, &key));
     let answer = match space.model.is_on_log() {
         true => log::read(member, call, &space, level, key).await,
@@ -79,7 +82,8 @@ async fn keyspace(call: &Call) -> Result<(Keyspace, Model), ApiError> {
     let space = keyspaces::find(call.member(), call.parameter("keyspace")).await?;
     let level = asked(call, &space)?;
     let not_here = |code, what| {
-        let (name, model) = (&space.name, space.model);
+        let name = &space.name;
+        let model = space.model;
         Err(bad_request(
             code,
             format!("the keyspace `{name}` is {model} and does not support {what}: omit it"),
@@ -106,7 +110,9 @@ fn key(call: &Call) -> Result<Bytes, ApiError> {
 
 /// Executes writes if the user may make all of them.
 async fn apply(call: &Call, space: Keyspace, level: Model, writes: Vec<write::KeyWrite>) -> Answer {
-    let (transactions, member, name) = (&call.transactions, call.member(), call.parameter("keyspace"));
+    let transactions = &call.transactions;
+    let member = call.member();
+    let name = call.parameter("keyspace");
     for write in &writes {
         let needed = if write.condition.is_some() { Type::Readwrite } else { Type::Write };
         access::permit_keys(call, name, Keys::One(&write.key), needed).await?;
@@ -157,7 +163,8 @@ fn parse_kind(name: &str, space: &Keyspace) -> Result<Kind, ApiError> {
 }
 
 fn only_registers(space: &Keyspace) -> ApiError {
-    let (name, model) = (&space.name, space.model);
+    let name = &space.name;
+    let model = space.model;
     let why = format!(
         "the keyspace `{name}` is {model} and contains registers only: its writes are ordered, so there is \
          nothing to merge. Use a causal or eventual keyspace for other kinds"

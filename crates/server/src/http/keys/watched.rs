@@ -59,7 +59,8 @@ pub(super) fn begin(
         operation["session"] = session.into();
         operation
     };
-    let (now, events) = (clock::now(), &mut member.events());
+    let now = clock::now();
+    let events = &mut member.events();
     let mut begins = |describe: &dyn Fn() -> Value| events.operation_begins(now, || with_common(describe()));
     match does {
         Does::Read(kind, key) => {
@@ -89,7 +90,8 @@ impl Watched {
                 (if nobody_knows && !self.reads { "unknown" } else { "fail" }, json!({"error": code}))
             }
         };
-        let (now, events) = (clock::now(), &mut member.events());
+        let now = clock::now();
+        let events = &mut member.events();
         for number in self.numbers {
             events.operation_ends(now, number, phase, said.clone());
         }
@@ -183,7 +185,8 @@ mod tests {
 
     #[test]
     fn long_values_are_shown_by_their_beginning_and_a_hash() {
-        let (long, other) = (vec![b'a'; 300], [vec![b'a'; 299], vec![b'b']].concat());
+        let long = vec![b'a'; 300];
+        let other = [vec![b'a'; 299], vec![b'b']].concat();
         assert_eq!(short(&long), again(&text::shown(&long)));
         assert_ne!(short(&long), short(&other));
         assert_eq!(short(b"a"), json!("a"));

@@ -116,7 +116,9 @@ fn page(
     let mut last = after.max(list.kind.map(|kind| Name { kind, key: list.start_after.clone() }));
     let found = weak::list(member, space, &list.prefix, last.as_ref(), list.limit + 1).map_err(failure)?;
     let fits = |name: &Name| list.kind.is_none_or(|kind| kind == name.kind);
-    let (mut keys, mut bytes, mut more) = (Vec::new(), 0, false);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    let mut more = false;
     for (name, held) in found.into_iter().take_while(|(name, _)| fits(name)) {
         bytes += name.key.len() + size(&held);
         more = keys.len() == list.limit || (bytes > LIST_BYTES_MAX && !keys.is_empty());
@@ -141,7 +143,8 @@ pub(super) async fn write(
     writes: Vec<KeyWrite>,
 ) -> Result<Response<Content>, ApiError> {
     if writes.iter().any(|write| write.condition.is_some()) {
-        let (name, model) = (&space.name, space.model);
+        let name = &space.name;
+        let model = space.model;
         let why = format!(
             "the keyspace `{name}` is {model}, so no member knows the current value for \"if\": use a \
              linearizable keyspace"

@@ -165,7 +165,8 @@ fn change(form: &WriteForm) -> Result<Change, ApiError> {
                 .ok_or_else(|| ApiError::malformed(r#""add" is missing: send {"kind":"counter","add":1}"#))?,
         ),
         Kind::Set => {
-            let (insert, remove) = (elements(&form.insert)?, elements(&form.remove)?);
+            let insert = elements(&form.insert)?;
+            let remove = elements(&form.remove)?;
             if insert.is_empty() && remove.is_empty() {
                 let why = r#"there is no element: send {"kind":"set","insert":["a"]}"#;
                 return Err(bad_request("empty", why.into()));

@@ -157,7 +157,8 @@ fn write_network(member: &Member, out: &mut Metrics) {
 
 /// Adds the numbers of gRPC calls, as gRPC's libraries for Prometheus write them.
 fn write_calls(clients: &Clients, out: &mut Metrics) {
-    let (started, handled) = ("grpc_server_started_total", "grpc_server_handled_total");
+    let started = "grpc_server_started_total";
+    let handled = "grpc_server_handled_total";
     out.describe(started, MetricType::Counter, "gRPC calls that have started.");
     clients.calls.for_each(|path, calls| {
         let Some(labels) = method_labels(path) else { return };

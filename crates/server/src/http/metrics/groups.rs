@@ -12,9 +12,11 @@ use synod_runtime::metrics::{MetricType, Metrics};
 pub(super) type Reports = [(GroupId, Duration, Report)];
 
 pub(super) fn write(member: &Member, reports: &Reports, out: &mut Metrics) {
-    let (state, stats) = (member.state(), member.service().groups.stats);
+    let state = member.state();
+    let stats = member.service().groups.stats;
     let division = state.keyspaces().division();
-    let (own, layout) = (division.map_or(GroupId::FIRST, |it| it.own), division.map(|it| &it.layout));
+    let own = division.map_or(GroupId::FIRST, |it| it.own);
+    let layout = division.map(|it| &it.layout);
     out.describe("synod_group_info", MetricType::Gauge, "The group of this member; 0 while it joins.");
     out.sample("synod_group_info", &[("group", &own.0.to_string())], 1);
     out.gauge("synod_groups", "Groups of the cluster.", layout.map_or(1, |it| it.live_groups().count()));
@@ -36,7 +38,8 @@ pub(super) fn write(member: &Member, reports: &Reports, out: &mut Metrics) {
     );
 
     let moving = layout.and_then(|it| it.moving.as_ref());
-    let (transfer, is_source) = (state.keyspaces().transfer(), moving.is_some_and(|it| it.from == own));
+    let transfer = state.keyspaces().transfer();
+    let is_source = moving.is_some_and(|it| it.from == own);
     out.flag("synod_range_moving", "1 while a range moves.", moving.is_some());
     out.flag(
         "synod_range_frozen",

@@ -6,7 +6,8 @@ use synod_runtime::metrics::MetricType::{Counter, Gauge};
 use synod_runtime::metrics::Metrics;
 
 pub(super) fn write(member: &Member, out: &mut Metrics) {
-    let (state, log) = (member.state().files().scrub_status(), member.log_scrub());
+    let state = member.state().files().scrub_status();
+    let log = member.log_scrub();
     let repairing = (member.repair_status().is_running.into(), log.is_repairing.into());
     for (name, kind, help, (of_state, of_logs)) in [
         ("synod_scrub_passes_total", Counter, "Complete scrubbing passes.", (state.passes, log.passes)),

@@ -40,7 +40,8 @@ pub(super) fn text(member: &Member, work: &Stats, reports: &groups::Reports) -> 
 }
 
 fn write_consensus(member: &Member, out: &mut Metrics) {
-    let (status, counters) = (member.status(), &member.counters);
+    let status = member.status();
+    let counters = &member.counters;
     let is_ready = crate::etcd::disk_alarm::problem(member).is_none();
     out.flag("synod_ready", "1 if this member can serve clients.", is_ready);
     out.flag("synod_has_leader", "1 if a leader is known.", status.log.leader.is_some());
@@ -84,7 +85,8 @@ fn write_consensus(member: &Member, out: &mut Metrics) {
 
 fn write_clients(member: &Member, out: &mut Metrics) {
     let calls = member.service();
-    let (clients, config) = (&calls.clients, &member.config);
+    let clients = &calls.clients;
+    let config = &member.config;
     out.counter("synod_commands_total", "Answered write requests.", calls.stats.commands);
     out.counter("synod_reads_total", "Answered read requests.", calls.stats.reads);
     out.counter("synod_requests_refused_total", "Invalid requests that were refused.", calls.stats.refused);
@@ -178,8 +180,10 @@ fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
 
 /// Adds everything that can use much memory, with its limit. docs/configuration.md has the same list.
 fn write_memory(member: &Member, out: &mut Metrics) {
-    let (status, config) = (member.status(), &member.config);
-    let (state, calls) = (member.state(), member.service());
+    let status = member.status();
+    let config = &member.config;
+    let state = member.state();
+    let calls = member.service();
     let log = LogLimits::default();
     for (name, help, (used, limit)) in [
         (

@@ -4,13 +4,15 @@ use crate::etcd::Member;
 use synod_runtime::metrics::Metrics;
 
 pub(super) fn write(member: &Member, out: &mut Metrics) {
-    let (state, calls) = (member.state(), member.service());
-    let (tree, service) = (&state.models().zookeeper, calls.zookeeper.service.borrow());
+    let state = member.state();
+    let calls = member.service();
+    let tree = &state.models().zookeeper;
+    let service = calls.zookeeper.service.borrow();
     let (watches, queued) = service
         .connections()
         .fold((0, 0), |(watches, queued), one| (watches + one.watches, queued + one.queued));
-    let (stats, ephemerals) =
-        (service.stats(), tree.sessions().map(|session| session.ephemerals).sum::<u64>());
+    let stats = service.stats();
+    let ephemerals = tree.sessions().map(|session| session.ephemerals).sum::<u64>();
     out.gauge("synod_zookeeper_zxid", "Zxid of the last applied change.", tree.zxid().0);
     out.gauge("synod_zookeeper_nodes", "Nodes in the tree.", tree.node_count());
     out.gauge("synod_zookeeper_ephemerals", "Ephemeral nodes in the tree.", ephemerals);

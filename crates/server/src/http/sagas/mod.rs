@@ -78,8 +78,8 @@ pub(super) async fn list(call: &Call) -> Answer {
             SAGA_FILTERS.join(", ")
         )));
     }
-    let (limit, below) =
-        (call.limit(PAGE.0, PAGE.1)?, call.query("after").map_or(Ok(SagaId(u64::MAX)), named)?);
+    let limit = call.limit(PAGE.0, PAGE.1)?;
+    let below = call.query("after").map_or(Ok(SagaId(u64::MAX)), named)?;
     reached(call.member()).await?;
     let own = only_own(call).await;
     // The field `next` would reveal the sagas of others.
@@ -180,7 +180,8 @@ pub(super) async fn report(call: &Call) -> Answer {
 
 async fn intervene(call: &Call, what: Intervention) -> Answer {
     let id = named(call.parameter("id"))?;
-    let (found, own) = (find(call, id), only_own(call).await);
+    let found = find(call, id);
+    let own = only_own(call).await;
     if own.is_some() && !found.as_ref().is_ok_and(|saga| is_visible(saga, own.as_deref())) {
         return Err(access::denied("a permission `sagas` for reading, or a saga of the same user"));
     }

@@ -80,8 +80,8 @@ pub(super) async fn of_request(call: &Call, key: Option<IdempotencyKey>) -> Resu
     for step in &form.steps {
         permit_step(call, step).await?;
     }
-    let (user, traceparent) =
-        (call.client.credentials.name().unwrap_or_default(), call.traceparent().to_owned());
+    let user = call.client.credentials.name().unwrap_or_default();
+    let traceparent = call.traceparent().to_owned();
     plan(
         call.member(),
         &form,

@@ -76,8 +76,10 @@ struct Summary {
 
 impl Summary {
     fn of(member: &Member) -> Summary {
-        let (state, calls) = (member.state(), member.service());
-        let (tree, service) = (&state.models().zookeeper, calls.zookeeper.service.borrow());
+        let state = member.state();
+        let calls = member.service();
+        let tree = &state.models().zookeeper;
+        let service = calls.zookeeper.service.borrow();
         Summary {
             stats: service.stats(),
             connections: service.connections().collect(),
@@ -130,7 +132,8 @@ impl Summary {
     }
 
     fn watches(&self) -> String {
-        let (watching, total) = (self.sum(|one| one.watches.min(1)), self.sum(|one| one.watches));
+        let watching = self.sum(|one| one.watches.min(1));
+        let total = self.sum(|one| one.watches);
         format!("{watching} connections watching {} paths\nTotal watches:{total}\n", self.watched_paths)
     }
 

@@ -122,13 +122,15 @@ impl HttpService {
     ) -> Result<Result<Option<Bytes>, Failure>, ServiceError> {
         // One service may be registered under several names, and take part in a transaction with each.
         let name = format!("{txn}/{}", participant.0);
-        let (key, mut body) = (format!("{name}/{phase}"), json!({"transaction": name}));
+        let key = format!("{name}/{phase}");
+        let mut body = json!({"transaction": name});
         if let Some(work) = branch.get("work") {
             body["work"] = work.clone();
         }
         let headers =
             [("idempotency-key", &*key), ("traceparent", branch["traceparent"].as_str().unwrap_or_default())];
-        let (path, body) = (&format!("/{phase}"), &Bytes::from(body.to_string()));
+        let path = &format!("/{phase}");
+        let body = &Bytes::from(body.to_string());
         let sent =
             self.send(Request { method: &Method::POST, path, headers: &headers, body }, OUTPUT_BYTES_MAX);
         timeout(TIMEOUT, sent).await.map_err(|_| ServiceError(format!("no response within {TIMEOUT:?}")))

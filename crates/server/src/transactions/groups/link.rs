@@ -143,7 +143,8 @@ wire_format!(enum Reply {
 /// Tries the members of the first group until one answers, each for at most `wait`.
 pub(crate) async fn ask_first(member: &Member, question: &Question, wait: Duration) -> Result<Reply, String> {
     let (endpoints, key) = first_group(member).ok_or("this member is being repaired")?;
-    let (caller, mut failure) = (TO_FIRST.with(Rc::clone), None);
+    let caller = TO_FIRST.with(Rc::clone);
+    let mut failure = None;
     for endpoint in &endpoints {
         match caller.ask(member, (endpoint, key), question, wait).await {
             Ok(reply) => return Ok(reply),
@@ -173,7 +174,8 @@ impl Caller {
         question: &Question,
         wait: Duration,
     ) -> Result<Reply, String> {
-        let (keyring, mut content) = (Keyring::of(member)?, (nonce(), seconds_now()).to_bytes().to_vec());
+        let keyring = Keyring::of(member)?;
+        let mut content = (nonce(), seconds_now()).to_bytes().to_vec();
         question.encode(&mut content);
         let request = keyring.seal(key, &[], content.into())?;
         let response = self.post(endpoint, &request, wait).await?;
@@ -235,7 +237,8 @@ pub(crate) struct Links(BTreeMap<GroupId, (UnboundedSender<Queued>, Rc<RefCell<B
 impl Links {
     pub(crate) fn send(&mut self, member: &Rc<Member>, group: GroupId, envelope: &Envelope) {
         let (queue, backlog) = self.0.entry(group).or_insert_with(|| {
-            let ((sender, receiver), backlog) = (unbounded_channel(), Rc::default());
+            let (sender, receiver) = unbounded_channel();
+            let backlog = Rc::default();
             spawn_local(deliver(Rc::clone(member), group, receiver, Rc::clone(&backlog)));
             (sender, backlog)
         });
@@ -260,9 +263,12 @@ async fn deliver(
     mut queue: UnboundedReceiver<Queued>,
     queued: Rc<RefCell<Backlog>>,
 ) {
-    let (caller, mut leader, mut was_reached) = (Caller::new(), 0, true);
+    let caller = Caller::new();
+    let mut leader = 0;
+    let mut was_reached = true;
     while let Some((first, mut large)) = queue.recv().await {
-        let (mut bytes, mut envelopes) = (first.len(), vec![first]);
+        let mut bytes = first.len();
+        let mut envelopes = vec![first];
         while bytes < BATCH_BYTES
             && let Ok((next, subject)) = queue.try_recv()
         {
@@ -275,7 +281,8 @@ async fn deliver(
             queued.borrow_mut().subjects.clear();
             continue;
         };
-        let (question, mut failure) = (Question::Deliver { to: target.coordinator, envelopes }, None);
+        let question = Question::Deliver { to: target.coordinator, envelopes };
+        let mut failure = None;
         for (place, endpoint) in
             target.endpoints.iter().enumerate().cycle().skip(leader).take(target.endpoints.len())
         {
@@ -316,7 +323,8 @@ mod tests {
 
     #[test]
     fn a_recorded_request_for_the_users_expires() {
-        let (users, now) = (Question::Users { known: 0 }, seconds_now());
+        let users = Question::Users { known: 0 };
+        let now = seconds_now();
         assert!(!users.has_expired(now) && users.has_expired(now - 3_600) && users.has_expired(now + 3_600));
         assert!(!Question::Clock.has_expired(0));
     }

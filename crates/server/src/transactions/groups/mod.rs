@@ -61,7 +61,8 @@ impl Transactions {
         at: Option<Version>,
     ) -> Result<Result<Page, Abort>, HostError> {
         let config = &self.member.config;
-        let (key, timeout) = (op.key().to_owned(), config.request_timeout.min(config.http_api.timeout_max));
+        let key = op.key().to_owned();
+        let timeout = config.request_timeout.min(config.http_api.timeout_max);
         let branches = vec![Branch { participant: keyspace.to_owned(), work: Work::Keys(vec![op]) }];
         self.catch_up().await?;
         let Response::Ended(ended) =
@@ -152,7 +153,8 @@ async fn let_join(
     invitation: &Layout,
     secret: Option<&GroupSecret>,
 ) -> Result<(NodeId, GroupKey, Vec<String>), String> {
-    let (caller, own) = (Caller::new(), Keyring::of(member)?.public());
+    let caller = Caller::new();
+    let own = Keyring::of(member)?.public();
     let join = async || {
         let key = caller.key_at(member, endpoint, CALL_WAIT).await?;
         let is_known = with_layout(member, |layout| layout.group_with(key).map(drop)).is_some();
@@ -225,7 +227,8 @@ impl Transactions {
         body: &Bytes,
         consul: impl AsyncFn(Bytes) -> Result<Bytes, String>,
     ) -> Result<Bytes, String> {
-        let (member, request) = (&self.member, Sealed::parse(body)?);
+        let member = &self.member;
+        let request = Sealed::parse(body)?;
         let sender = with_layout(member, |layout| layout.group_with(request.sender).cloned());
         if sender.is_none() {
             let may_join =
@@ -248,7 +251,8 @@ impl Transactions {
         let reply = match (question, sender) {
             _ if member.service().groups.is_cut_off => Err("a fault has cut this member off".into()),
             (Question::Join { invitation, proof }, None) => {
-                let (secret, own) = (member.service().groups.secret.clone(), keyring.public());
+                let secret = member.service().groups.secret.clone();
+                let own = keyring.public();
                 match secret.is_some_and(|it| it.is_proven(Claim::Invites(request.sender, own), &proof)) {
                     true => self.join(request.sender, own, invitation).await,
                     false => Err(WRONG_SECRET.into()),
@@ -267,7 +271,8 @@ impl Transactions {
         question: Question,
         consul: impl AsyncFn(Bytes) -> Result<Bytes, String>,
     ) -> Result<Reply, String> {
-        let (member, own) = (&self.member, own_coordinator(&self.member));
+        let member = &self.member;
+        let own = own_coordinator(&self.member);
         Ok(match question {
             Question::Deliver { to, .. } if to != own || member.log_status().role != Role::Leader => {
                 Reply::NotLeader
@@ -310,7 +315,8 @@ impl Transactions {
 
     /// Accepts an invitation. Its sender has proven the secret, or is a known group.
     async fn join(&self, sender: GroupKey, own: GroupKey, invitation: Box<Layout>) -> Result<Reply, String> {
-        let (member, coordinator) = (&self.member, own_coordinator(&self.member));
+        let member = &self.member;
+        let coordinator = own_coordinator(&self.member);
         if invitation.group(GroupId::FIRST).is_none_or(|first| first.key != sender) {
             return Err(FOREIGN.into());
         }

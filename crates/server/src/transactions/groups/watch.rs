@@ -55,7 +55,8 @@ struct Reading<'a> {
 
 /// Runs for as long as the member does.
 pub(crate) async fn watch(transactions: Transactions) {
-    let (member, caller) = (&transactions.member, &Caller::new());
+    let member = &transactions.member;
+    let caller = &Caller::new();
     let mut round: u64 = 0;
     while !member.is_stopping() {
         let Some(peers) = peers(member) else {

@@ -109,7 +109,8 @@ async fn download(mut body: RecvStream, mut messages: Messages, lost: &Refusal) 
             () = messages.disconnected() => return,
         };
         let Some(Ok(data)) = data else { break };
-        let (bytes, counted) = (data.len(), messages.request.connection().count_streamed(data));
+        let bytes = data.len();
+        let counted = messages.request.connection().count_streamed(data);
         if messages.send_frame(counted).await.is_err() {
             return;
         }

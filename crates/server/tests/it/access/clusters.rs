@@ -16,7 +16,8 @@ struct Pair {
 
 impl Pair {
     fn start() -> Pair {
-        let ((one, here), (other, there)) = (single(), single());
+        let (one, here) = single();
+        let (other, there) = single();
         here.create("bank", "linearizable");
         there.create("bank", "linearizable");
         there.add_user("hq");
@@ -134,8 +135,8 @@ fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
         panic!("{envelope:?}")
     };
     // The coordinator's next incarnation presumes that this transaction has aborted.
-    let (txn, work) =
-        (TxnId { number: 1_000, ..txn }, vec![KeyOp::Put { key: "a2".into(), value: None }].to_bytes());
+    let txn = TxnId { number: 1_000, ..txn };
+    let work = vec![KeyOp::Put { key: "a2".into(), value: None }].to_bytes();
     envelope.messages = vec![Message::Prepare {
         stamp,
         txn,

@@ -28,12 +28,15 @@ fn await_status(client: &As, status: u16) {
 /// Adds a group through a proxy. Returns the status, and true if the proxy has seen the hash of a password.
 /// It must never see the secret.
 fn add_watched(root: &As, endpoint: &str) -> (u16, bool) {
-    let (proxy, seen) = (TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::new(Mutex::new(Vec::new())));
-    let (address, target, record) =
-        (proxy.local_addr().expect("an address"), endpoint.to_owned(), seen.clone());
+    let proxy = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let address = proxy.local_addr().expect("an address");
+    let target = endpoint.to_owned();
+    let record = seen.clone();
     std::thread::spawn(move || {
         for near in proxy.incoming().flatten() {
-            let (far, mut buffer) = (TcpStream::connect(&target).expect("it listens"), [0; 4_096]);
+            let far = TcpStream::connect(&target).expect("it listens");
+            let mut buffer = [0; 4_096];
             std::thread::scope(|scope| {
                 scope.spawn(|| std::io::copy(&mut &far, &mut &near));
                 while let Ok(count @ 1..) = (&near).read(&mut buffer) {
@@ -70,8 +73,9 @@ fn a_token_of_any_group_works_in_all_until_the_password_changes() {
 
 #[test]
 fn only_a_cluster_that_has_joined_gets_the_users() {
-    let ((_first, root), (_a, open), (_b, waiting)) =
-        (single(), Cluster::start(1).with_endpoints(), waiting_group(|_| ()));
+    let (_first, root) = single();
+    let (_a, open) = Cluster::start(1).with_endpoints();
+    let (_b, waiting) = waiting_group(|_| ());
     assert_eq!(add_watched(&root, &open[0]), (409, false));
     assert_eq!(add_watched(&root, &waiting), (200, true));
 }
@@ -97,7 +101,8 @@ fn a_removed_group_loses_its_links_tunnels_and_tokens() {
 
 #[test]
 fn another_group_follows_the_users_of_the_first() {
-    let ((_first, root), (_second, second)) = (single(), waiting_group(|_| ()));
+    let (_first, root) = single();
+    let (_second, second) = waiting_group(|_| ());
     root.create("bank", "linearizable");
     let ann = root.add_user("ann").at(&second);
     root.set("ann", &[keys("bank", "a", Type::Read)]);
@@ -140,7 +145,8 @@ fn a_group_that_cannot_copy_the_users_permits_nothing_and_passes_logins_on() {
 
 #[test]
 fn a_group_that_accepts_without_proving_the_secret_gets_no_users() {
-    let ((_first, root), (mut cluster, new)) = (single(), waiting_group(|it| it.request_size_max = 4 << 10));
+    let (_first, root) = single();
+    let (mut cluster, new) = waiting_group(|it| it.request_size_max = 4 << 10);
     root.add_user("ann");
     root.set("ann", &[Permission { key: vec![b'a'; 8 << 10].into(), ..Default::default() }]);
     // It joins, but cannot store the users. So it accepts later invitations, and is still a stranger.

@@ -26,7 +26,8 @@ fn await_refusal(first: &As, form: &Value, words: &str) {
 
 #[test]
 fn a_cluster_that_strangers_could_administer_never_joins() {
-    let ((_first, root), (mut open, endpoints)) = (single(), Cluster::start(1).with_endpoints());
+    let (_first, root) = single();
+    let (mut open, endpoints) = Cluster::start(1).with_endpoints();
     until("the stranger has a member", || {
         intrude(&endpoints[0]);
         let members = ask(&endpoints[0], "POST", "/v3/cluster/member/list", &[], "{}");
@@ -84,7 +85,9 @@ fn a_further_group_schedules_no_backups() {
 
 #[test]
 fn a_waiting_group_joins_only_a_cluster_with_its_secret_and_is_never_open() {
-    let ((_first, root), (_hostile, stranger), (_new, new)) = (single(), single(), waiting_group(|_| ()));
+    let (_first, root) = single();
+    let (_hostile, stranger) = single();
+    let (_new, new) = waiting_group(|_| ());
     assert!(intrude(&new).text.contains(WAITING));
     let mut form = invitation(&new);
     for (secret, words) in

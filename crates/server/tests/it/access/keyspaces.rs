@@ -108,7 +108,8 @@ fn fault(root: &As, cluster: &Cluster, member: usize, change: &str) {
 fn weak_keyspaces_stay_available_in_a_partition_by_the_last_known_permissions() {
     let cluster = Cluster::steady(3);
     let leader = cluster.leader();
-    let (root, alone) = (As::enabled(&cluster.endpoint(leader)), (leader + 1) % 3);
+    let root = As::enabled(&cluster.endpoint(leader));
+    let alone = (leader + 1) % 3;
     let ann = root.add_user("ann").at(&cluster.endpoint(alone));
     root.set("ann", &[keys("feed", "a", Readwrite)]);
     root.create("feed", "causal");
@@ -127,7 +128,8 @@ fn weak_keyspaces_stay_available_in_a_partition_by_the_last_known_permissions() 
 fn a_member_that_missed_auth_enable_changes_and_reveals_nothing() {
     let cluster = Cluster::steady(3);
     let leader = cluster.leader();
-    let (root, behind) = (As::root(&cluster.endpoint(leader)), (leader + 1) % 3);
+    let root = As::root(&cluster.endpoint(leader));
+    let behind = (leader + 1) % 3;
     root.at(&cluster.endpoint(behind)).create("bank", "linearizable");
     fault(&root, &cluster, behind, "block");
     root.change("AuthEnable", &pb::AuthEnableRequest {});

@@ -72,7 +72,8 @@ fn results_are_reported_only_for_sagas_that_the_user_may_see() {
     let key = format!("synod-{}/s1/s/act", id.as_str().expect("text").trim_start_matches('0'));
     assert_eq!(root.status("POST", "/v1/saga-results", &json!({"key": key})), 400, "it has no result");
     let report = json!({"key": key, "output": null});
-    let (shop, reader) = (scoped(Scope::Participant, "shop", Readwrite), scoped(Scope::Sagas, "", Read));
+    let shop = scoped(Scope::Participant, "shop", Readwrite);
+    let reader = scoped(Scope::Sagas, "", Read);
     let other = scoped(Scope::Participant, "other", Readwrite);
     for (permissions, status) in
         [(vec![shop.clone()], 403), (vec![other, reader.clone()], 403), (vec![shop, reader], 200)]

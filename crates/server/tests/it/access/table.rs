@@ -295,7 +295,9 @@ fn every_call_and_route_needs_exactly_its_permission() {
     );
     assert_eq!(root.status("POST", "/v3/lease/grant", &json!({"ID": LEASE, "TTL": 6_000})), 200);
     assert_eq!(root.status("POST", "/v3/kv/put", &json!({"key": "bGVhc2Vk", "lease": LEASE})), 200);
-    let (plain, least, mighty) = (root.add_user("plain"), root.add_user("least"), root.add_user("mighty"));
+    let plain = root.add_user("plain");
+    let least = root.add_user("least");
+    let mighty = root.add_user("mighty");
     root.change("RoleDelete", &pb::AuthRoleDeleteRequest { role: "plain".into() });
     root.set("mighty", &all_others(None));
     for case in &cases() {

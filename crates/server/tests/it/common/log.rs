@@ -13,7 +13,8 @@ pub fn logging_to<T>(lines: &Arc<Mutex<Vec<String>>>, name: &str, start: impl Fn
     static SECOND: LazyLock<Dispatch> =
         LazyLock::new(|| Dispatch::new(tracing_subscriber::registry().with(Targets::new())));
     LazyLock::force(&SECOND);
-    let (lines, name) = (Arc::clone(lines), name.to_owned());
+    let lines = Arc::clone(lines);
+    let name = name.to_owned();
     let only_text = tracing_subscriber::fmt::format::debug_fn(|out, field, value| match field.name() {
         "message" => write!(out, "{value:?}"),
         _ => Ok(()),

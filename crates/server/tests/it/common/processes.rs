@@ -14,7 +14,10 @@ pub fn be_a_member() {
     let Ok(role) = std::env::var(ROLE) else { return };
     let mut parts = role.split(' ');
     let mut part = || parts.next().expect("a cluster, a protocol, a name and a directory").to_owned();
-    let (cluster, protocol, name, data_dir) = (part(), part(), part(), part().into());
+    let cluster = part();
+    let protocol = part();
+    let name = part();
+    let data_dir = part().into();
     let members = parts.map(|member| member.parse().expect("a member")).collect();
     let config =
         Config { cluster, protocol, name, data_dir, members, segment_size: 1 << 20, ..Config::default() };

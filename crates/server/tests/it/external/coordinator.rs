@@ -144,7 +144,8 @@ impl Host {
         };
         let coordinator = Coordinator::recover(config, recovery, (), Time::ZERO, &mut effects);
         let (said, heard) = mpsc::unbounded_channel();
-        let (waiting, named) = (BTreeMap::new(), BTreeMap::new());
+        let waiting = BTreeMap::new();
+        let named = BTreeMap::new();
         let origin = Instant::now();
         Host {
             coordinator,
@@ -237,7 +238,8 @@ impl Host {
     }
 
     fn send(&self, to: NodeId, message: Message) {
-        let (adapter, said) = (Arc::clone(&self.adapters[&to]), self.said.clone());
+        let adapter = Arc::clone(&self.adapters[&to]);
+        let said = self.said.clone();
         let me = NodeId(u64::MAX);
         tokio::spawn(async move {
             for answer in adapter.handle(me, message).await {
@@ -267,7 +269,9 @@ impl Host {
     /// themselves.
     fn ask_about_what_is_in_doubt(&self) {
         for (id, adapter) in &self.adapters {
-            let (id, adapter, said) = (*id, Arc::clone(adapter), self.said.clone());
+            let id = *id;
+            let adapter = Arc::clone(adapter);
+            let said = self.said.clone();
             tokio::spawn(async move {
                 loop {
                     for in_doubt in adapter.in_doubt().await.unwrap_or_default() {

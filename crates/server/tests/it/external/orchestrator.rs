@@ -114,7 +114,8 @@ impl Host {
     fn carry_out(&mut self, effects: Effects<Orchestrator>) {
         self.records.extend(effects.records);
         for send in effects.sends {
-            let (service, said) = (Arc::clone(&self.services[&send.to]), self.said.clone());
+            let service = Arc::clone(&self.services[&send.to]);
+            let said = self.said.clone();
             tokio::spawn(async move {
                 if let Some(answer) = service.handle(send.message, Duration::from_secs(30), "", None).await {
                     let _ = said.send((send.to, answer));

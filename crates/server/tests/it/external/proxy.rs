@@ -99,7 +99,8 @@ impl Proxy {
 }
 
 async fn carry(mut adapter: TcpStream, mut database: TcpStream, order: &Order) {
-    let (mut up, mut down) = (vec![0; 64 << 10], vec![0; 64 << 10]);
+    let mut up = vec![0; 64 << 10];
+    let mut down = vec![0; 64 << 10];
     loop {
         tokio::select! {
             read = adapter.read(&mut up) => {

@@ -76,7 +76,8 @@ impl Served {
     where
         F: Future<Output = Answered> + Send + 'static,
     {
-        let ((end, ended), (say, url)) = (oneshot::channel(), std::sync::mpsc::channel());
+        let (end, ended) = oneshot::channel();
+        let (say, url) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(async {

@@ -6,7 +6,8 @@ use synod_protocols::Rng;
 
 /// Runs work under an idempotency key. True if it has committed.
 fn once(endpoint: &str, key: usize, work: &Value) -> bool {
-    let (key, body) = (format!("once {key}"), json!({"branches": [{"participant": "bank", "work": work}]}));
+    let key = format!("once {key}");
+    let body = json!({"branches": [{"participant": "bank", "work": work}]});
     let ended = until("it is decided", || {
         let answer =
             ask(endpoint, "POST", "/v1/transactions", &[("idempotency-key", &key)], &body.to_string());
@@ -29,14 +30,17 @@ fn backups_during_moves_have_each_transfer_with_its_idempotency_key() {
         divided_with(|config| config.version_retention = Duration::from_secs(1));
     fill(&first, 8);
     move_range(&first, "a", 3);
-    let (mut committed, mut files) = (Vec::new(), Vec::new());
+    let mut committed = Vec::new();
+    let mut files = Vec::new();
     std::thread::scope(|scope| {
         let moves = scope.spawn(|| {
             for (key, to) in [("m", 1), ("a", 2), ("m", 3), ("a", 1), ("m", 2), ("a", 3)] {
                 move_range(&first, key, to);
             }
         });
-        let (first, files, directory) = (&first, &mut files, clusters[0].directory.path());
+        let first = &first;
+        let files = &mut files;
+        let directory = clusters[0].directory.path();
         let backups = scope.spawn(move || {
             while files.len() < 3 || !moves.is_finished() {
                 files.push(directory.join(files.len().to_string()));
@@ -65,7 +69,8 @@ fn backups_during_moves_have_each_transfer_with_its_idempotency_key() {
 /// The steps of docs/groups.md.
 #[test]
 fn a_restored_cluster_above_its_quota_spreads_to_new_groups() {
-    let ((old, [first, _]), mut rng) = (divided(), Rng::new(1));
+    let (old, [first, _]) = divided();
+    let mut rng = Rng::new(1);
     for number in 0..32 {
         let value: String = (0..64 << 10).map(|_| char::from(b'0' + rng.below(40) as u8)).collect();
         commit(
@@ -73,8 +78,10 @@ fn a_restored_cluster_above_its_quota_spreads_to_new_groups() {
             &json!([{"put": {"key": format!("{}{number:02}", ["b", "y"][number % 2]), "value": value}}]),
         );
     }
-    let (mut cluster, quota) = (Cluster::stopped(1), 1_700 << 10);
-    let (file, before) = (cluster.directory.path().join("backup"), keys(&first));
+    let mut cluster = Cluster::stopped(1);
+    let quota = 1_700 << 10;
+    let file = cluster.directory.path().join("backup");
+    let before = keys(&first);
     save(&first, &file);
     drop(old);
     let config = &mut cluster.configs[0];
@@ -97,7 +104,8 @@ fn a_restored_cluster_above_its_quota_spreads_to_new_groups() {
         let status: pb::StatusResponse = call(&first, "/etcdserverpb.Maintenance/Status", &(), CALL).ok()?;
         (status.db_size_in_use.unsigned_abs() < quota).then_some(())
     });
-    let (action, alarm) = (pb::alarm_request::AlarmAction::Deactivate.into(), pb::AlarmType::Nospace.into());
+    let action = pb::alarm_request::AlarmAction::Deactivate.into();
+    let alarm = pb::AlarmType::Nospace.into();
     let disarm = pb::AlarmRequest { action, member_id: 1, alarm };
     let _: pb::AlarmResponse =
         until("it is disarmed", || call(&first, "/etcdserverpb.Maintenance/Alarm", &disarm, CALL).ok());

@@ -45,7 +45,8 @@ fn enable(endpoint: &str) {
 #[test]
 fn users_may_do_what_their_roles_permit_at_every_member() {
     let (_cluster, endpoints) = cluster();
-    let (first, second) = (&endpoints[0], &endpoints[1]);
+    let first = &endpoints[0];
+    let second = &endpoints[1];
     let denied = |text: &str| json!(format!("etcdserver: {text}"));
     assert_eq!(call(first, "", "auth/enable", &json!({})), (400, denied("root user does not exist")));
     enable(first);
@@ -97,9 +98,11 @@ fn users_may_do_what_their_roles_permit_at_every_member() {
 #[test]
 fn requests_succeed_while_users_and_roles_change() {
     let (_cluster, endpoints) = cluster();
-    let (first, second) = (&endpoints[0], &endpoints[1]);
+    let first = &endpoints[0];
+    let second = &endpoints[1];
     enable(first);
-    let (root, ann) = (token(first, "root", "secret"), token(first, "ann", "apple"));
+    let root = token(first, "root", "secret");
+    let ann = token(first, "ann", "apple");
     std::thread::scope(|scope| {
         let changes = scope.spawn(|| {
             for i in 0..50 {
@@ -117,9 +120,11 @@ fn requests_succeed_while_users_and_roles_change() {
 #[test]
 fn leases_watches_and_locks_need_permissions_for_their_keys() {
     let (_cluster, endpoints) = cluster();
-    let (first, second) = (&endpoints[0], &endpoints[1]);
+    let first = &endpoints[0];
+    let second = &endpoints[1];
     enable(first);
-    let (root, ann) = (token(first, "root", "secret"), token(first, "ann", "apple"));
+    let root = token(first, "root", "secret");
+    let ann = token(first, "ann", "apple");
     for id in ["7", "8"] {
         assert_eq!(call(second, &ann, "lease/grant", &json!({"ID": id, "TTL": 600})).0, 200);
     }
@@ -173,7 +178,8 @@ fn tokens_end_with_a_new_password_and_when_permissions_are_disabled() {
     let (_cluster, endpoints) = cluster();
     let at = &endpoints[2];
     enable(at);
-    let (root, ann) = (token(at, "root", "secret"), token(at, "ann", "apple"));
+    let root = token(at, "root", "secret");
+    let ann = token(at, "ann", "apple");
     let range = json!({"key": A});
     let invalid = (401, json!("etcdserver: invalid auth token"));
     assert_eq!(call(at, &ann, "kv/range", &range).0, 200);

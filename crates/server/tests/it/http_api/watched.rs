@@ -56,7 +56,8 @@ fn operations_and_results_are_events_without_session_tokens() {
     }
     let watcher = Watcher::default();
     endpoints.iter().for_each(|endpoint| watcher.watch(endpoint));
-    let (leader, key) = (cluster.leader(), "/v1/keyspaces/feed/keys/x");
+    let leader = cluster.leader();
+    let key = "/v1/keyspaces/feed/keys/x";
     let put = surely(&endpoints[0], "PUT", key, &[], r#"{"value":"1"}"#);
     let token = put.session();
     surely(&endpoints[0], "GET", key, &[("synod-session", &token)], "");
@@ -83,7 +84,8 @@ fn operations_and_results_are_events_without_session_tokens() {
     // The leader reports a write on the log, whichever member received the request. A write whose condition
     // fails has no effect.
     let key = "/v1/keyspaces/accounts/keys/a";
-    let (near, far) = (format!("n{}", leader + 1), &endpoints[(leader + 1) % 3]);
+    let near = format!("n{}", leader + 1);
+    let far = &endpoints[(leader + 1) % 3];
     let before = watcher.operations(&near, 0).len();
     surely(far, "PUT", key, &[], r#"{"value":"1"}"#);
     surely(far, "PUT", key, &[], r#"{"value":"2","if":{"value":"0"}}"#);

@@ -159,7 +159,9 @@ fn weak_keyspaces_refuse_unsupported_requests() {
     let token = |space: &str| {
         write(at, &format!("/v1/keyspaces/{space}/keys/a"), None, &json!({"value": "1"})).session()
     };
-    let (feed, other, log) = (token("feed"), token("other"), token("log"));
+    let feed = token("feed");
+    let other = token("other");
+    let log = token("log");
     let forged = {
         let mut text = feed.clone().into_bytes();
         let last = text.len() - 3;

@@ -79,7 +79,8 @@ impl Fault {
     ) -> io::Result<bool> {
         let mut paths = target.files(data_dir);
         let path = take(&mut paths, rng)?;
-        let (before, file) = (fs::read(&path)?, fs::File::options().write(true).open(&path)?);
+        let before = fs::read(&path)?;
+        let file = fs::File::options().write(true).open(&path)?;
         // Log segments end with unused zeros.
         let used = before.iter().rposition(|byte| *byte != 0).ok_or(io::ErrorKind::UnexpectedEof)? + 1;
         let at = rng.below(used as u64) as usize;

@@ -52,7 +52,8 @@ fn start(protocol: &str, segment_size: u64) -> Cluster {
 fn write(cluster: &Cluster, numbers: std::ops::Range<usize>, session: &mut Session) {
     let endpoint = cluster.endpoint(0);
     for number in numbers {
-        let (key, value) = (key(number), value(number));
+        let key = key(number);
+        let value = value(number);
         put_surely(&endpoint, &key, &value);
         if number.is_multiple_of(10) {
             for (name, session) in KEYSPACES.into_iter().zip([&mut Session::default(), &mut *session]) {
@@ -117,7 +118,8 @@ fn damage_value(data_dir: &Path, number: usize) {
 }
 
 fn flip_bit_of_value(paths: Vec<PathBuf>, number: usize) {
-    let (value, mut is_found) = (value(number), false);
+    let value = value(number);
+    let mut is_found = false;
     for path in paths {
         let bytes = fs::read(&path).expect("readable");
         if let Some(at) = bytes.windows(10).position(|bytes| bytes == &value.as_bytes()[..10]) {

@@ -54,7 +54,8 @@ fn random_damage_is_never_served_and_is_repaired(protocol: &str) {
 impl Case {
     /// Consecutive numbers give all pairs of a file and a fault, because the lists' lengths are coprime.
     fn new(number: u64, rng: &mut Rng) -> Case {
-        let (first, count) = (rng.below(3) as usize, 1 + rng.below(3) as usize);
+        let first = rng.below(3) as usize;
+        let count = 1 + rng.below(3) as usize;
         Case {
             target: Target::ALL[number as usize % Target::ALL.len()],
             fault: Fault::ALL[number as usize % Fault::ALL.len()],
@@ -122,7 +123,8 @@ impl Fixture {
         }
         if case.damages_again {
             std::thread::sleep(Duration::from_millis(rng.below(40)));
-            let (fault, target) = (Fault::ALL[rng.below(8) as usize], Target::ALL[rng.below(3) as usize]);
+            let fault = Fault::ALL[rng.below(8) as usize];
+            let target = Target::ALL[rng.below(3) as usize];
             self.inject(fault, target, case.victims[0], rng);
         }
         if case.may_need_operator() {
@@ -169,7 +171,8 @@ impl Fixture {
     fn check_survivors(&mut self, case: &Case) {
         std::thread::scope(|scope| {
             for i in 0..3 {
-                let (endpoint, session) = (self.cluster.endpoint(i), &self.session);
+                let endpoint = self.cluster.endpoint(i);
+                let session = &self.session;
                 let must_serve = case.victims.len() == 1 && case.victims != [i];
                 scope.spawn(move || {
                     until("the majority serves", || {

@@ -16,7 +16,8 @@ on_every_protocol! {
 
 /// Returns a stopped cluster with all data of the model.
 fn filled(protocol: &str, segment_size: u64) -> (Cluster, Session) {
-    let (mut cluster, mut session) = (start(protocol, segment_size), Session::default());
+    let mut cluster = start(protocol, segment_size);
+    let mut session = Session::default();
     write(&cluster, 0..KEYS, &mut session);
     // A complete log would repair any damage.
     for config in cluster.configs.iter().filter(|_| segment_size == COMPACTED) {
@@ -110,7 +111,8 @@ fn a_leader_that_finds_damage_ends_its_watches_and_gives_up_the_leadership() {
 fn a_backup_that_meets_damage_fails_with_a_log_line_and_a_later_one_succeeds() {
     let (mut cluster, _) = filled("raft", COMPACTED);
     (0..3).for_each(|i| cluster.up(i));
-    let (endpoint, file) = (cluster.endpoint(0), cluster.directory.path().join("backup"));
+    let endpoint = cluster.endpoint(0);
+    let file = cluster.directory.path().join("backup");
     until("the first pass has ended", || integrity(&endpoint).filter(|now| now["state-passes"] == 1));
     damage_value(&cluster.configs[0].data_dir, 2);
     crate::backup::save(&endpoint, &file);
@@ -126,8 +128,8 @@ fn a_member_that_has_lost_its_users_permits_nothing() {
         cluster.configs[i].request_timeout = CALL;
         cluster.up(i);
     }
-    let (leader, local) =
-        (cluster.leader(), pb::RangeRequest { key: key(1).into(), serializable: true, ..Default::default() });
+    let leader = cluster.leader();
+    let local = pb::RangeRequest { key: key(1).into(), serializable: true, ..Default::default() };
     let endpoint = cluster.endpoint(leader);
     crate::auth::enable(&endpoint);
     (0..3).for_each(|i| cluster.down(i));

@@ -166,7 +166,8 @@ fn judge(protocol: &str, endpoints: &[String], till: &Bank, sagas: &[Value]) {
     assert!(times.values().all(|count| *count == 1), "moved twice: {times:?}");
     let mut done = 0;
     for saga in sagas {
-        let (id, name) = (saga["saga"].as_str().expect("a name"), saga["name"].as_str().expect("a name"));
+        let id = saga["saga"].as_str().expect("a name");
+        let name = saga["name"].as_str().expect("a name");
         // The key begins with the cluster's name and id.
         let moved = |kind: &str| times.keys().any(|key| key.ends_with(&format!("/{id}/hold/{kind}")));
         let number: usize = name.rsplit(' ').next().and_then(|number| number.parse().ok()).expect("a number");

@@ -134,7 +134,8 @@ pub(crate) struct Between {
 
 impl Between {
     pub(crate) fn open(here: &[String], there: &[String]) -> Between {
-        let (here, there) = (here.to_vec(), there.to_vec());
+        let here = here.to_vec();
+        let there = there.to_vec();
         let link = Arc::new(Link { here, there, urls: OnceLock::new(), state: Mutex::default() });
         let doors = [Side::Here, Side::There].map(|side| {
             let link = Arc::clone(&link);
@@ -255,7 +256,8 @@ impl Link {
             state.seen.push((Instant::now(), format!("{how} {name} {}{what}", message.detail())));
             let Some(aim) = stops else { return (if is_lost { Fate::Lose } else { Fate::Pass }, None) };
             state.faulted = Some(aim.at);
-            let ((fate, fates), (done, is_done)) = (channel(), channel());
+            let (fate, fates) = channel();
+            let (done, is_done) = channel();
             if aim.stopped.send(Stopped { fate, done: is_done }).is_err() {
                 return (Fate::Pass, None);
             }

@@ -101,7 +101,8 @@ fn nothing_is_open(endpoint: &str) {
 
 #[test]
 fn a_transfer_between_clusters_is_atomic() {
-    let ((_one, here), (_other, there)) = (named("here", 3), named("there", 3));
+    let (_one, here) = named("here", 3);
+    let (_other, there) = named("there", 3);
     banks(&here[0], &there, &urls(&there));
     assert_eq!(register(&here[1], "far", &urls(&there), "bank2").status, 200, "once more is the same");
     let shown = surely(&here[2], "GET", "/v1/participants/far", &Value::Null).json();
@@ -139,8 +140,9 @@ fn a_transfer_between_clusters_is_atomic() {
 
 #[test]
 fn invalid_participants_are_refused_with_a_reason() {
-    let ((_one, here), (_other, there), (_third, third)) =
-        (named("here", 1), named("there", 1), named("third", 1));
+    let (_one, here) = named("here", 1);
+    let (_other, there) = named("there", 1);
+    let (_third, third) = named("third", 1);
     banks(&here[0], &there, &urls(&there));
     bank(&here[0], "bank2", &["y"]);
     surely(&there[0], "PUT", "/v1/keyspaces/feed", &json!({"model": "causal"}));
@@ -247,7 +249,8 @@ pub(super) fn post(endpoint: &str, envelope: &Envelope) -> Answer {
 
 #[test]
 fn a_keyspace_in_doubt_asks_its_coordinator_after_a_restart() {
-    let ((mut one, here), (mut other, there)) = (named("here", 1), named("there", 1));
+    let (mut one, here) = named("here", 1);
+    let (mut other, there) = named("there", 1);
     banks(&here[0], &there, &urls(&there));
     assert_eq!(run(&here[0], &payment(1)).json()["decision"], "commit", "both have lived");
     let ordered = order(&here[0], &there[0], prepare(coordinator(&here[0]), 1, 1_000));
@@ -298,7 +301,8 @@ fn pass(to: &str, asked: &WebRequest, lost: Lost) -> Answered {
 
 #[test]
 fn a_keyspace_asks_for_a_lost_commit_message() {
-    let ((_one, here), (_other, there)) = (named("here", 1), named("there", 1));
+    let (_one, here) = named("here", 1);
+    let (_other, there) = named("there", 1);
     let gate = gate(there[0].clone(), Lost::Decisions);
     banks(&here[0], &there, std::slice::from_ref(&gate.url));
     assert_eq!(run(&here[0], &payment(30)).json()["decision"], "commit");
@@ -311,7 +315,8 @@ fn a_keyspace_asks_for_a_lost_commit_message() {
 
 #[test]
 fn a_restarted_coordinator_aborts_undecided_transactions() {
-    let ((mut one, here), (_other, there)) = (named("here", 1), named("there", 1));
+    let (mut one, here) = named("here", 1);
+    let (_other, there) = named("there", 1);
     let gate = gate(there[0].clone(), Lost::Votes);
     banks(&here[0], &there, std::slice::from_ref(&gate.url));
     std::thread::scope(|scope| {

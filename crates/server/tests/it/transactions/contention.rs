@@ -10,8 +10,10 @@ const COMMITS: u64 = 50;
 
 /// Repeats a transaction from all clients, until it has ended [`COMMITS`] times.
 fn compete(endpoint: &str, transaction: &Value) {
-    let (stop, commits) = (AtomicBool::new(false), AtomicU64::new(0));
-    let (mut transaction, conflicts) = (transaction.clone(), Mutex::new(Vec::new()));
+    let stop = AtomicBool::new(false);
+    let commits = AtomicU64::new(0);
+    let mut transaction = transaction.clone();
+    let conflicts = Mutex::new(Vec::new());
     transaction["timeout-ms"] = 25_000.into();
     std::thread::scope(|scope| {
         for _ in 0..CLIENTS {
@@ -43,7 +45,8 @@ fn transactions_with_a_database_commit_under_contention() {
 
 #[test]
 fn transactions_with_another_cluster_commit_under_contention() {
-    let ((_one, here), (_other, there)) = (clusters::named("here", 1), clusters::named("there", 1));
+    let (_one, here) = clusters::named("here", 1);
+    let (_other, there) = clusters::named("there", 1);
     clusters::banks(&here[0], &there, &clusters::urls(&there));
     compete(&here[0], &clusters::payment(1));
 }

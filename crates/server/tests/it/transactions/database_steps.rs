@@ -147,7 +147,8 @@ impl Scene {
         let (before, client, still) = until("the transaction comes to this statement", || {
             let before = self.rest();
             let still = self.wire.proxy.stop(cut, at);
-            let (endpoint, body) = (self.endpoints[self.cluster.lead()].clone(), body.clone());
+            let endpoint = self.endpoints[self.cluster.lead()].clone();
+            let body = body.clone();
             let client = std::thread::spawn(move || follow(&endpoint, "POST", "/v1/transactions", &body));
             first(&still.stands, || client.is_finished())?;
             Some((before, client, still))

@@ -216,7 +216,8 @@ fn only_transactions_in_doubt_can_be_resolved_at_a_database() {
 fn a_database_gets_a_new_password_and_is_removed_with_force_when_it_is_lost() {
     let Some(mut ledger) = Ledger::open() else { return };
     let (_cluster, endpoints) = cluster();
-    let (endpoint, path) = (&endpoints[0], "/v1/participants/ledger");
+    let endpoint = &endpoints[0];
+    let path = "/v1/participants/ledger";
     bank(endpoint, "bank1", &["x"]);
     assert_eq!(ledger.register(endpoint).status, 201);
     ledger.execute("ALTER USER keeper PASSWORD 'renewed'");

@@ -36,7 +36,8 @@ fn transfers_between_clusters_are_linearizable_while_leaders_of_both_are_killed(
     for cluster in &clusters {
         cluster.lead();
     }
-    let (here, there) = (clusters[0].endpoints(), clusters[1].endpoints());
+    let here = clusters[0].endpoints();
+    let there = clusters[1].endpoints();
     bank(&here[0], "bank1", &ACCOUNTS);
     bank(&there[0], "bank2", &ACCOUNTS);
     let urls: Vec<String> = there.iter().map(|endpoint| format!("http://{endpoint}")).collect();
@@ -142,7 +143,8 @@ impl Town {
             let endpoints = cluster.endpoints();
             until("nothing is open, and no lock is held", || open(&endpoints)?.is_empty().then_some(()));
         }
-        let (commits, reads) = (self.commits.into_inner(), self.reads.into_inner());
+        let commits = self.commits.into_inner();
+        let reads = self.reads.into_inner();
         println!("{what}: {commits} transfers and {reads} reads of all accounts, {KILLS} leaders killed");
         is_linearizable(&self.recorder.into_inner().expect("no panic").finish());
     }
@@ -164,7 +166,8 @@ impl Town {
             }
             let from = rng.below(2) as usize;
             let mut account = || ACCOUNTS[rng.below(ACCOUNTS.len() as u64) as usize];
-            let (one, other) = ((self.banks[from], account()), (self.banks[1 - from], account()));
+            let one = (self.banks[from], account());
+            let other = (self.banks[1 - from], account());
             let amount = rng.between(1, AMOUNT_MAX) as i64;
             let mut call = Call::new("transfer");
             let name = |(bank, account): (&str, &str)| Value::from(format!("{bank}/{account}"));
@@ -284,14 +287,16 @@ fn ask(endpoint: &str, body: &Value) -> Heard {
 const JUDGE_TIMEOUT: Duration = TIMEOUT;
 
 fn is_linearizable(history: &History) {
-    let (begun, model) = (Instant::now(), Consistency::Linearizable);
+    let begun = Instant::now();
+    let model = Consistency::Linearizable;
     let mut is_late = || begun.elapsed() > JUDGE_TIMEOUT;
     let judged = judge(history, None, Some(model), &Limits::default(), &mut is_late).expect("a bank");
     let finding = &judged.findings[0];
     if matches!(finding.answer, Verdict::Yes(_)) {
         let outcomes = history.operations.iter().map(|operation| &operation.outcome);
         let unknown = outcomes.filter(|outcome| matches!(outcome, Outcome::Unknown { .. })).count();
-        let (count, time) = (history.operations.len(), begun.elapsed().as_secs_f64());
+        let count = history.operations.len();
+        let time = begun.elapsed().as_secs_f64();
         println!(
             "{count} operations, {unknown} of unknown outcome: linearizable, as is known after {time:.2} s"
         );

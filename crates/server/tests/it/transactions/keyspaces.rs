@@ -8,8 +8,8 @@ fn a_committed_transfer_between_keyspaces_is_visible_to_later_reads() {
     bank(&endpoints[0], "bank1", &["a"]);
     bank(&endpoints[1], "bank2", &["b"]);
     for (round, endpoint) in (1..).zip(&endpoints) {
-        let (mut request, route) =
-            (transfer("a", "b", 10), if round == 2 { "two-phase" } else { "one-entry" });
+        let mut request = transfer("a", "b", 10);
+        let route = if round == 2 { "two-phase" } else { "one-entry" };
         request["route"] = route.into();
         let ended = run(endpoint, &request);
         let found = ended.json();
@@ -199,9 +199,11 @@ fn a_leader_with_a_slow_disk_finds_a_new_keyspace() {
                 other.sync_all().expect("synced");
             }
         });
-        let (mut refused, mut asked) = (Vec::new(), 0);
+        let mut refused = Vec::new();
+        let mut asked = 0;
         for round in 0..ROUNDS {
-            let (follower, name) = ((leader + 1 + round % 2) % 3, format!("k{round}"));
+            let follower = (leader + 1 + round % 2) % 3;
+            let name = format!("k{round}");
             let target = format!("/v1/keyspaces/{name}");
             let made = exchange(
                 &endpoints[follower],

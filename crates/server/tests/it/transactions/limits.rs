@@ -53,7 +53,8 @@ impl Member {
 
 /// Repeats a request until it has an outcome.
 fn outcome(endpoint: &str, request: &str, body: &Value) -> Answer {
-    let ((method, path), body) = (request.split_once(' ').expect("a path"), body.to_string());
+    let (method, path) = request.split_once(' ').expect("a path");
+    let body = body.to_string();
     until("an outcome", || {
         let answer = exchange(endpoint, method, path, &[], &body)?;
         (!matches!(answer.status, 503 | 504)
@@ -100,7 +101,8 @@ fn sizes_of_requests_follow_their_options() {
         member.accepts(&key(64), &json!({"value": "1"}));
         member.refuses("http-api.key-size-max", 413, &key(65), &json!({"value": "1"}));
         member.refuses("request-size-max", 413, &key(1), &json!({"value": text(2_000)}));
-        let (batch, writes) = (format!("POST /v1/keyspaces/{model}/batch"), [1, 2, 3].map(text));
+        let batch = format!("POST /v1/keyspaces/{model}/batch");
+        let writes = [1, 2, 3].map(text);
         let writes = writes.map(|key| json!({"key": key, "value": "1"}));
         member.accepts(&batch, &json!({"writes": writes[..2]}));
         member.refuses("txn-ops-max", 413, &batch, &json!({"writes": writes}));
@@ -199,7 +201,8 @@ fn transactions_that_wait_for_a_silent_service_are_limited() {
         let branches = json!([{"participant": "shop", "work": [{}]}, {"participant": "bank1", "work": work}]);
         let body = json!({"branches": branches, "timeout-ms": 60_000}).to_string();
         until(option, || {
-            let (mut client, length) = (TcpStream::connect(&member.1).expect("it listens"), body.len());
+            let mut client = TcpStream::connect(&member.1).expect("it listens");
+            let length = body.len();
             let request =
                 format!("{RUN} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}");
             client.write_all(request.as_bytes()).expect("sent");
@@ -242,7 +245,9 @@ fn a_member_with_a_low_limit_gets_large_weak_writes_and_counts_relayed_refusals(
     let cluster = Cluster::with(2, |config| {
         config.request_size_max = if config.name == "n1" { 1 << 10 } else { 1 << 20 };
     });
-    let (low, high, body) = (cluster.endpoint(0), cluster.endpoint(1), json!({"value": text(5_000)}));
+    let low = cluster.endpoint(0);
+    let high = cluster.endpoint(1);
+    let body = json!({"value": text(5_000)});
     for model in ["causal", "eventual"] {
         let path = format!("/v1/keyspaces/{model}/keys/k");
         accepted(&high, &format!("PUT /v1/keyspaces/{model}"), &json!({"model": model}));

@@ -82,15 +82,17 @@ fn add_member(endpoint: &str) -> u64 {
 }
 
 fn recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token(protocol: &str) {
-    let ((mut cluster, here), (_other, there)) =
-        (Cluster::of(protocol, 1).with_endpoints(), named("there", 1));
+    let (mut cluster, here) = Cluster::of(protocol, 1).with_endpoints();
+    let (_other, there) = named("there", 1);
     let here = &here[0];
     banks(here, &there, &urls(&there));
     let (_shop, keys) = shop(here);
     let waiting = order(here, true);
     assert_eq!(waiting, "s1");
     let older = older_copy(&mut cluster);
-    let (mut ids, mut revision, mut token) = (HashSet::new(), 0, None::<String>);
+    let mut ids = HashSet::new();
+    let mut revision = 0;
+    let mut token = None::<String>;
     for (round, next) in (1..).zip([Some("first"), Some("second"), None]) {
         let saga = order(here, false);
         wait_until_done(here, &saga);
@@ -99,7 +101,8 @@ fn recoveries_from_the_same_directory_repeat_no_id_and_accept_no_token(protocol:
         assert_eq!(paid["decision"], "commit", "{paid}");
         assert_eq!(value(&there[0], "bank2", "y"), (100 + round).to_string());
         let space = surely(here, "PUT", "/v1/keyspaces/new", &json!({"model": "linearizable"})).json();
-        let (space, member) = (format!("keyspace {}", space["id"]), format!("member {}", add_member(here)));
+        let space = format!("keyspace {}", space["id"]);
+        let member = format!("member {}", add_member(here));
         for id in [saga, paid["transaction"].to_string(), space, member] {
             assert!(ids.insert(id.clone()), "{id} is used again");
         }
@@ -178,9 +181,11 @@ fn a_database_executes_the_new_transactions_of_a_recovered_cluster() {
 fn restorations_of_the_same_snapshot_repeat_no_saga_and_no_revision() {
     let (mut cluster, here) = Cluster::start(1).with_endpoints();
     let (here, (_shop, keys)) = (&here[0], shop(&here[0]));
-    let (saved, file) = (next_revision(here), cluster.directory.path().join("a.snapshot"));
+    let saved = next_revision(here);
+    let file = cluster.directory.path().join("a.snapshot");
     crate::backup::save(here, &file);
-    let (mut sagas, mut revision) = (HashSet::from([order(here, false)]), next_revision(here));
+    let mut sagas = HashSet::from([order(here, false)]);
+    let mut revision = next_revision(here);
     wait_until_done(here, "s1");
     for name in ["first", "second"] {
         cluster.down(0);

@@ -12,7 +12,8 @@ fn keyed(endpoint: &str, (method, path): (&str, &str), key: &str, body: &Value) 
 }
 
 fn saga(name: &str, amount: i64) -> Value {
-    let (action, compensation) = (json!({"ops": [add("x", -amount)]}), json!({"ops": [add("x", amount)]}));
+    let action = json!({"ops": [add("x", -amount)]});
+    let compensation = json!({"ops": [add("x", amount)]});
     let step = json!({"name": "take", "service": "bank1", "action": action, "compensation": compensation});
     json!({"name": name, "steps": [step]})
 }
@@ -107,7 +108,8 @@ fn outcomes_count_for_the_quota_which_refuses_no_repetition_and_no_snapshot() {
     let first = send_all("first");
     assert!(first.iter().all(|status| *status < 300), "{first:?}");
     // Only the outcome of this transaction is large.
-    let (read, mut keys) = (json!({"get": {"key": "large"}}), (0..).map(|key| key.to_string()));
+    let read = json!({"get": {"key": "large"}});
+    let mut keys = (0..).map(|key| key.to_string());
     let large = json!({"branches": [{"participant": "bank1", "work": [read, add("x", 0)]}]});
     until("the alarm", || {
         (keyed(&endpoint, TRANSACTIONS, &keys.next()?, &large).status == 507).then_some(())
@@ -125,7 +127,8 @@ fn sagas_are_listed_in_pages_with_filters() {
         assert_eq!(surely(&endpoint, "POST", "/v1/sagas", &plan).status, 201);
     }
     let list = |filter: &str| {
-        let (mut ids, mut after) = (Vec::new(), String::new());
+        let mut ids = Vec::new();
+        let mut after = String::new();
         loop {
             let page = surely(&endpoint, "GET", &format!("/v1/sagas?{filter}{after}"), &Value::Null).json();
             ids.extend(page["sagas"].as_array().expect("a list").iter().map(|saga| saga["saga"].clone()));
@@ -146,7 +149,9 @@ fn a_planned_stop_of_the_leader_causes_no_errors_at_the_other_members() {
     let (mut cluster, endpoints) = cluster();
     bank(&endpoints[0], "bank1", &["x"]);
     bank(&endpoints[0], "bank2", &["y"]);
-    let (leader, stop, answers) = (cluster.leader(), AtomicBool::new(false), AtomicU64::new(0));
+    let leader = cluster.leader();
+    let stop = AtomicBool::new(false);
+    let answers = AtomicU64::new(0);
     let follower = &endpoints[(leader + 1) % 3];
     let mut two_phase = transfer("x", "y", 0);
     two_phase["route"] = "two-phase".into();

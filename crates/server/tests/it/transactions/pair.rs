@@ -108,10 +108,12 @@ pub(super) struct Pair {
 
 impl Pair {
     pub(super) fn start(protocol: &str) -> Pair {
-        let (one, other) = (Processes::named("here", protocol, 3), Processes::named("there", protocol, 3));
+        let one = Processes::named("here", protocol, 3);
+        let other = Processes::named("there", protocol, 3);
         one.lead();
         other.lead();
-        let (here, there) = (one.endpoints(), other.endpoints());
+        let here = one.endpoints();
+        let there = other.endpoints();
         bank(&here[0], "bank1", &["x"]);
         bank(&there[0], "bank2", &["y", "z"]);
         let between = Between::open(&here, &there);
@@ -159,7 +161,8 @@ impl Pair {
         body: &Value,
     ) -> Option<(JoinHandle<Option<Answer>>, Stopped)> {
         let stops = self.between.aim(at, loss);
-        let (endpoint, body) = (self.here[self.one.lead()].clone(), body.clone());
+        let endpoint = self.here[self.one.lead()].clone();
+        let body = body.clone();
         let client = std::thread::spawn(move || follow(&endpoint, "POST", "/v1/transactions", &body));
         let stopped = first(&stops, || client.is_finished())?;
         Some((client, stopped))

@@ -33,8 +33,10 @@ const ENTRIES_MAX: u64 = CHECKPOINT_RECORDS as u64 + 4 * (2 * CLIENTS + 4);
 #[test]
 fn the_size_of_transaction_records_is_bounded() {
     let transfers = std::env::var(TRANSFERS).map_or(TRANSFERS_USUAL, |text| text.parse().expect("a number"));
-    let (one, other) = (alone("here"), alone("there"));
-    let (here, there) = (one.endpoint(0), other.endpoint(0));
+    let one = alone("here");
+    let other = alone("there");
+    let here = one.endpoint(0);
+    let there = other.endpoint(0);
     let accounts: Vec<String> = (0..ACCOUNTS).map(|number| format!("a{number}")).collect();
     let accounts: Vec<&str> = accounts.iter().map(String::as_str).collect();
     for (endpoint, name) in [(&here, "bank1"), (&here, "bank2"), (&there, "bank3")] {
@@ -155,7 +157,8 @@ fn transfer_much(endpoint: &str, count: u64) {
 
 /// Repeats a transfer until it commits, since it may conflict with another one.
 fn transfer_one(api: &mut Api, number: u64) {
-    let (from, to) = (format!("a{}", number % ACCOUNTS), format!("a{}", (7 * number + 1) % ACCOUNTS));
+    let from = format!("a{}", number % ACCOUNTS);
+    let to = format!("a{}", (7 * number + 1) % ACCOUNTS);
     let other = if number.is_multiple_of(2) { "bank2" } else { "far" };
     let amount = if number.is_multiple_of(3) { 1 } else { -1 };
     let body = json!({"branches": [

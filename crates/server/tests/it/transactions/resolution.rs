@@ -141,7 +141,8 @@ fn a_transaction_in_doubt_is_listed_and_resolved_manually() {
 
 #[test]
 fn heuristic_damage_is_detected_after_a_restart() {
-    let ((mut one, here), (mut other, there)) = (named("here", 1), named("there", 1));
+    let (mut one, here) = named("here", 1);
+    let (mut other, there) = named("there", 1);
     clusters::banks(&here[0], &there, &urls(&there));
     assert_eq!(run(&here[0], &payment(1)).json()["decision"], "commit", "both have lived");
     let coordinator = clusters::coordinator(&here[0]);
@@ -164,7 +165,8 @@ fn heuristic_damage_is_detected_after_a_restart() {
 
 #[test]
 fn a_transaction_with_an_active_coordinator_cannot_be_resolved_manually() {
-    let ((_one, here), (mut other, there)) = (named("here", 1), named("there", 1));
+    let (_one, here) = named("here", 1);
+    let (mut other, there) = named("there", 1);
     clusters::banks(&here[0], &there, &urls(&there));
     let ended = run(&here[0], &payment(1)).json();
     let over: TxnId = ended["transaction"].as_str().and_then(|id| id.parse().ok()).expect("a name");
@@ -200,7 +202,8 @@ fn refused_while_preparing(here: &str) -> Option<()> {
             resolve(here, txn, "bank1", Decision::Commit)
         });
         assert_eq!(client.join().expect("no panic").json()["decision"], "abort");
-        let (waiting, refused) = (waiting?, refused?);
+        let waiting = waiting?;
+        let refused = refused?;
         assert_eq!(refused.code(), "not-in-doubt");
         // The test harness shows this only if the test fails.
         println!("{waiting}: {refused:?}");

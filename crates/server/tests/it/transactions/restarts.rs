@@ -36,7 +36,8 @@ fn heard<T>(said: &Receiver<T>, what: &str) -> T {
 
 fn a_saga_completes_after_a_restart_of_all_members(protocol: &str) {
     let (tell, asked) = channel();
-    let (tell, is_open) = (Mutex::new(tell), Arc::new(AtomicBool::new(false)));
+    let tell = Mutex::new(tell);
+    let is_open = Arc::new(AtomicBool::new(false));
     let opened = Arc::clone(&is_open);
     let shop = Proxy::open(move |asked| {
         // Ignore send errors: the test may have ended.

@@ -74,7 +74,8 @@ fn a_paused_step_can_be_resumed_and_a_saga_cancelled() {
     let mut give = after(step("give", "bank2", "b", 1), &["take"]);
     give["waits-for-person"] = true.into();
     let steps = [step("take", "bank1", "a", -1), give];
-    let (first, second) = (begin(&endpoints[0], &steps), begin(&endpoints[0], &steps));
+    let first = begin(&endpoints[0], &steps);
+    let second = begin(&endpoints[0], &steps);
     let paused = until_it_is(&endpoints[0], &first, "paused");
     assert_eq!(paused["steps"][1]["state"], "paused", "{paused}");
     let resume = |id: &str, step: &str| {

@@ -67,7 +67,8 @@ fn a_database_commits_only_if_the_sequencer_is_valid_after_its_vote() {
     let Some(ledger) = Ledger::open() else { return };
     let (_cluster, endpoint) = two_banks(|_| ());
     until("it is registered", || (ledger.register(&endpoint).status < 300).then_some(()));
-    let (both, alone) = (databases::payment(10), only_branch(&databases::payment(1), 0));
+    let both = databases::payment(10);
+    let alone = only_branch(&databases::payment(1), 0);
     let holder = Holder::new(&endpoint);
     assert_eq!([holder.run("a", &both), holder.run("b", &alone)], ["commit"; 2]);
     until("the database has committed", || (ledger.balance() == 989).then_some(()));
@@ -95,7 +96,8 @@ fn a_database_commits_only_if_the_sequencer_is_valid_after_its_vote() {
 fn another_cluster_commits_only_with_a_valid_sequencer() {
     let [(_here, here), (_there, there)] = ["here", "there"].map(|name| clusters::named(name, 1));
     clusters::banks(&here[0], &there, &clusters::urls(&there));
-    let (both, alone) = (clusters::payment(10), only_branch(&clusters::payment(1), 1));
+    let both = clusters::payment(10);
+    let alone = only_branch(&clusters::payment(1), 1);
     let holder = Holder::new(&here[0]);
     assert_eq!([holder.run("a", &both), holder.run("b", &alone)], ["commit"; 2]);
     holder.release();

@@ -49,7 +49,8 @@ impl Service {
 /// Begins a saga that pays at bank1, and then orders at the service. `more` are further fields of that step.
 fn order(endpoint: &str, more: &Value) -> Value {
     let post = |path: &str| json!({"post": {"path": path}});
-    let (action, compensation) = (json!({"ops": [add("x", -10)]}), json!({"ops": [add("x", 10)]}));
+    let action = json!({"ops": [add("x", -10)]});
+    let compensation = json!({"ops": [add("x", 10)]});
     let pay = json!({"name": "pay", "service": "bank1", "action": action, "compensation": compensation});
     let mut order = json!({
         "name": "order", "service": "shop", "after": ["pay"], "action": post("/order"),
@@ -88,7 +89,8 @@ fn a_service_reports_the_result_of_an_accepted_step_later() {
     for (result, state) in [(json!({"output": 7}), "done"), (json!({"refused": "sold out"}), "compensated")] {
         let service = Service::start(|_| (202, String::new()));
         service.register(&endpoint, TOKEN);
-        let (saga, mut report) = (order(&endpoint, &json!({"timeout-ms": 600_000})), result);
+        let saga = order(&endpoint, &json!({"timeout-ms": 600_000}));
+        let mut report = result;
         report["key"] = service.header("/order", "idempotency-key").into();
         for _ in 0..2 {
             assert_eq!(surely(&endpoint, "POST", "/v1/saga-results", &report).status, 200);
@@ -145,7 +147,8 @@ fn a_service_commits_or_aborts_together_with_a_keyspace_and_a_database() {
 
 #[test]
 fn a_prepare_with_an_unknown_outcome_is_aborted_before_the_next_attempt() {
-    let ((_cluster, endpoint), failed) = (two_banks(|_| {}), AtomicBool::new(false));
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let failed = AtomicBool::new(false);
     let service =
         Service::start(move |_| (if failed.swap(true, Ordering::Relaxed) { 200 } else { 502 }, "{}".into()));
     service.register(&endpoint, TOKEN);
@@ -179,7 +182,8 @@ fn an_unacknowledged_commit_is_listed_with_its_age() {
 #[test]
 fn a_service_with_an_unacknowledged_commit_moves_only_with_two_phase() {
     let (_cluster, endpoint) = two_banks(|_| {});
-    let (_old, new) = (unacknowledged_commit(&endpoint), Service::start(|_| (200, "{}".into())));
+    let _old = unacknowledged_commit(&endpoint);
+    let new = Service::start(|_| (200, "{}".into()));
     let form = json!({"kind": "http", "url": new.served.url});
     let refused = surely(&endpoint, "PUT", "/v1/participants/shop", &form);
     assert!(refused.json().to_string().contains("keep `two-phase`"), "{refused:?}");
@@ -189,7 +193,8 @@ fn a_service_with_an_unacknowledged_commit_moves_only_with_two_phase() {
 
 #[test]
 fn a_planned_stop_moves_a_slow_transaction_to_the_next_leader() {
-    let ((mut cluster, endpoints), prepares) = (cluster(), Arc::new(AtomicU64::new(0)));
+    let (mut cluster, endpoints) = cluster();
+    let prepares = Arc::new(AtomicU64::new(0));
     let count = Arc::clone(&prepares);
     let served = Served::start(move |request| {
         let hangs = request.path == "/prepare" && count.fetch_add(1, Ordering::Relaxed) == 0;
@@ -224,14 +229,16 @@ fn hold(endpoint: &str) -> (String, impl Fn()) {
 
 #[test]
 fn a_transaction_aborts_if_its_lock_is_lost_before_the_last_vote() {
-    let ((_cluster, endpoint), is_open) = (two_banks(|_| {}), Arc::new(AtomicBool::new(true)));
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let is_open = Arc::new(AtomicBool::new(true));
     let gate = Arc::clone(&is_open);
     let service = Service::start(move |request| {
         until("it may vote", || (request.path != "/prepare" || gate.load(Ordering::Relaxed)).then_some(()));
         (200, "{}".into())
     });
     service.register(&endpoint, TOKEN);
-    let ((sequencer, release), mut request) = (hold(&endpoint), transfer("x", "y", 10));
+    let (sequencer, release) = hold(&endpoint);
+    let mut request = transfer("x", "y", 10);
     request["branches"][1] = json!({"participant": "shop", "work": [{"buy": "book"}]});
     request["timeout-ms"] = 60_000.into();
     let buy = |key| {
@@ -256,9 +263,11 @@ fn a_transaction_aborts_if_its_lock_is_lost_before_the_last_vote() {
 
 #[test]
 fn a_saga_that_loses_its_lock_is_compensated_unless_its_pivot_is_done() {
-    let ((_cluster, endpoint), service) = (two_banks(|_| {}), Service::start(|_| (200, "{}".into())));
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let service = Service::start(|_| (200, "{}".into()));
     service.register(&endpoint, TOKEN);
-    let (ops, post) = (|key, by| json!({"ops": [add(key, by)]}), |path| json!({"post": {"path": path}}));
+    let ops = |key, by| json!({"ops": [add(key, by)]});
+    let post = |path| json!({"post": {"path": path}});
     for (next, action, undo, is_pivot, state) in [
         ("bank2", ops("y", 10), ops("y", -10), false, "compensated"),
         ("shop", post("/order"), post("/cancel"), false, "compensated"),

@@ -445,7 +445,8 @@ impl Flow {
 
     /// Returns the balances after a commit.
     fn moves(self, before: Balances) -> Balances {
-        let (by, [x, y, z]) = (self.by(before), before);
+        let by = self.by(before);
+        let [x, y, z] = before;
         if self == Alone { [x, y + by, z - by] } else { [x - by, y + by, z] }
     }
 }

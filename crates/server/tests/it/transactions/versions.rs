@@ -19,7 +19,8 @@ fn a_transfer_between_keyspaces_is_one_log_entry_and_a_read_is_none() {
     for (request, route, entries) in [(transfer("x", "y", 0), "one-entry", 1), (read, "snapshot", 0)] {
         // The cluster writes entries of its own, such as comparisons of the state.
         let least = (0..5).map(|number| {
-            let (before, key) = (applied(), format!("{route}{number}"));
+            let before = applied();
+            let key = format!("{route}{number}");
             let answer = ask(
                 &endpoint,
                 "POST",
@@ -44,7 +45,8 @@ fn all_pages_of_a_list_and_other_keyspaces_are_read_at_one_version() {
     let get = |path: String| surely(&endpoint, "GET", &path, &Value::Null).json();
     let first = get("/v1/keyspaces/bank1/keys?limit=1".into());
     run(&endpoint, &transfer("x", "y", 30));
-    let (next, version) = (first["next"].as_str().expect("a page"), first["version"].as_str().expect("text"));
+    let next = first["next"].as_str().expect("a page");
+    let version = first["version"].as_str().expect("text");
     let second = get(format!("/v1/keyspaces/bank1/keys?limit=1&after={next}"));
     assert_eq!(
         (&second["keys"][0]["key"], &second["keys"][0]["value"]),

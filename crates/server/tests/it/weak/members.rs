@@ -171,7 +171,8 @@ fn writes_that_a_member_acknowledges_during_its_removal_are_kept() {
     let others = (0..3).filter(|i| *i != leaving).map(|i| (cluster.configs[i].name.clone(), json!("300ms")));
     let delay = json!({"delay": Value::Object(others.collect())}).to_string();
     assert_eq!(post_fault(&cluster.endpoint(leaving), &delay).0, 200);
-    let (mut api, count) = (cluster.api(leaving), AtomicUsize::new(0));
+    let mut api = cluster.api(leaving);
+    let count = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let add = json!({"kind": "counter", "add": 1});
@@ -192,7 +193,8 @@ fn writes_that_a_member_acknowledges_during_its_removal_are_kept() {
 fn a_restored_cluster_continues_its_keyspaces_and_refuses_old_sessions() {
     let cluster = Cluster::start(3);
     cluster.fill();
-    let (large, add_two) = ("x".repeat(600_000), json!({"kind": "counter", "add": 2}));
+    let large = "x".repeat(600_000);
+    let add_two = json!({"kind": "counter", "add": 2});
     let session = &mut Session::default();
     cluster.api(1).put("causal", "large", &large, session).expect("taken");
     for (space, i) in SPACES.into_iter().flat_map(|space| [(space, 0), (space, 2)]) {
@@ -219,7 +221,8 @@ fn a_restored_cluster_continues_its_keyspaces_and_refuses_old_sessions() {
 
 /// Recovers the first member of a stopped cluster, and starts it. Returns the incomplete keyspaces.
 fn recover_first(cluster: &mut Cluster) -> Vec<String> {
-    let (to, mut incomplete) = (cluster.directory.path().join("recovered"), Vec::new());
+    let to = cluster.directory.path().join("recovered");
+    let mut incomplete = Vec::new();
     let confirm = |remains: &synod_server::Remains| {
         incomplete.clone_from(&remains.incomplete);
         true

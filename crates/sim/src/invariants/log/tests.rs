@@ -196,7 +196,8 @@ fn a_crash_may_lose_only_entries_that_were_being_written() {
 fn founder() -> Box<dyn AnyLog> {
     use synod_protocols::log::{LogConfig, LogLimits, Timing};
     use synod_protocols::{NodeId, Recovery, Time};
-    let (timing, limits) = (Timing::default(), LogLimits::default());
+    let timing = Timing::default();
+    let limits = LogLimits::default();
     let common = LogConfig { timing, limits, ..LogConfig::new(NodeId(1), vec![NodeId(1)], 1) };
     let base = Default::default();
     LogProtocol::of::<Raft>().recover(common, Recovery::First, base, Time(0), &mut Default::default())

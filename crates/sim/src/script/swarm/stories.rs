@@ -118,8 +118,11 @@ impl Draft {
         let election = self.election;
         let cast = self.cast();
         let [first, second, last, others @ ..] = &cast[..] else { return at };
-        let (first, second, last) = (*first, *second, *last);
-        let (one, five) = (Target::Node(first), Target::Node(last));
+        let first = *first;
+        let second = *second;
+        let last = *last;
+        let one = Target::Node(first);
+        let five = Target::Node(last);
 
         let mut now = self.interregnum(at);
         now = self.campaign(now, one);

@@ -135,7 +135,8 @@ pub fn blocking(protocol: Protocol, log: Log, seeds: u64, down: Duration) -> Blo
 const WATCHED: Duration = Duration::from_secs(30);
 
 fn one_death(scenario: Scenario, down: Duration) -> (Duration, Option<Duration>) {
-    let (script, mut blind) = (scenario.script(), NoTrace);
+    let script = scenario.script();
+    let mut blind = NoTrace;
     let mut world = Banks::new(scenario, &script, &mut blind);
     world.advance(ASKED_AT);
     let coordinator = world.ask(spread(scenario.protocol, 2), false).unwrap_or(scenario.coordinator());
@@ -143,10 +144,12 @@ fn one_death(scenario: Scenario, down: Duration) -> (Duration, Option<Duration>)
     let died = ASKED_AT + Duration::from_nanos(rng.below(100_000_000));
     world.advance(died);
     assert!(world.as_machines().crash_if_up(index(coordinator)), "it ran");
-    let (mut locked, mut wrong) = (died, died);
+    let mut locked = died;
+    let mut wrong = died;
     for until in [died + down, died + down + WATCHED] {
         loop {
-            let (is_locked, is_wrong) = (!world.locks().is_empty(), is_wrong(&world));
+            let is_locked = !world.locks().is_empty();
+            let is_wrong = is_wrong(&world);
             let goes_on = world.advance_once(until);
             // The state before an event lasted until that event.
             locked = if is_locked { world.now() } else { locked };

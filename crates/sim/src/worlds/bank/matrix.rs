@@ -74,7 +74,8 @@ impl Matrix {
             let outcome = run(&scenario(protocol, fault, self.log, seed), &mut NoTrace);
             watch();
             let failure = outcome.first_failure().map(|why| (seed, why.to_owned()));
-            let (is_broken, is_stalled) = (!outcome.violations.is_empty(), !outcome.stalls.is_empty());
+            let is_broken = !outcome.violations.is_empty();
+            let is_stalled = !outcome.stalls.is_empty();
             (is_broken, is_stalled, outcome.committed, outcome.waits, failure)
         });
         for (is_broken, is_stalled, committed, waits, failure) in played {

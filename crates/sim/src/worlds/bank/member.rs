@@ -88,7 +88,8 @@ pub(super) fn log_member(
         proposals: LiteMap::new(),
         is_preparing: false,
     };
-    let (cluster, timing) = (ClusterId(1), Timing::default());
+    let cluster = ClusterId(1);
+    let timing = Timing::default();
     ReplicaHost::new(MemberSettings { protocol, cluster, id, members, seed, timing }, processes)
 }
 
@@ -148,7 +149,8 @@ impl Service for Processes {
             Work::Keyspaces(accounts) => {
                 match accounts_of(accounts).find(|name| state.registry().keyspace(name).is_none()) {
                     Some(name) => {
-                        let (founders, secret) = (self.members.clone(), Secret([1, 2]));
+                        let founders = self.members.clone();
+                        let secret = Secret([1, 2]);
                         let create = Command::Create { name, model: Model::Linearizable, founders, secret };
                         context.submit(Request::Command(create.to_log()));
                     }

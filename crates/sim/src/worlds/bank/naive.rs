@@ -40,7 +40,9 @@ impl Naive {
         let Some(all) = movements(branches) else { return };
         let saga = SagaId(ticket.0);
         let step = |(step, to, action, _): (String, NodeId, super::Movement, _)| {
-            let (floor, work, given) = (SagaId(0), action.to_bytes(), Vec::new());
+            let floor = SagaId(0);
+            let work = action.to_bytes();
+            let given = Vec::new();
             (to, Message::Act { floor, saga, step, work, given, is_final: true })
         };
         self.open.insert(ticket.0, all.into_iter().map(step).collect());

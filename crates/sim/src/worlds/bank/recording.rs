@@ -113,7 +113,8 @@ pub fn record(what: &RecordingScenario) -> Recording {
             .map(|fault| (Duration::from_nanos(fault.at.0).min(what.until), Some(&fault.action))),
     );
     due.sort_by_key(|(at, _)| *at);
-    let (mut asked, mut injected) = (None, Vec::new());
+    let mut asked = None;
+    let mut injected = Vec::new();
     for (at, fault) in due {
         states.advance(&mut world, PRELUDE + at);
         match fault {
@@ -264,7 +265,8 @@ impl StateRecorder {
 }
 
 fn branches(what: &RecordingScenario) -> super::actor::Branches {
-    let (from, to) = (NodeId(1), NodeId(2));
+    let from = NodeId(1);
+    let to = NodeId(2);
     let home = if what.protocol == Protocol::Avoid { from } else { to };
     let account_to = if what.is_refused { "closed".into() } else { account(to) };
     let mut branches = super::actor::Branches::new();

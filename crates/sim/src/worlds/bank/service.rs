@@ -265,7 +265,8 @@ impl BankService {
         let key = (saga, step.clone());
         if !self.memory.contains_key(&key) {
             if self.memory.len() >= self.config.remembered_max {
-                let (failure, is_compensation) = (Failure::error("busy"), false);
+                let failure = Failure::error("busy");
+                let is_compensation = false;
                 return out.send(to, Message::Failed { saga, step, is_compensation, failure });
             }
             let record = match self.movement(work, given, None) {
@@ -274,7 +275,8 @@ impl BankService {
                     ServiceRecord::Acted { saga, step: step.clone(), account, balance, output }
                 }
                 Err(why) if !is_final => {
-                    let (failure, is_compensation) = (Failure::refused(why), false);
+                    let failure = Failure::refused(why);
+                    let is_compensation = false;
                     return out.send(to, Message::Failed { saga, step, is_compensation, failure });
                 }
                 Err(why) => ServiceRecord::Refused { saga, step: step.clone(), why },
@@ -319,7 +321,9 @@ impl BankService {
             },
             // There is nothing to undo. The record refuses a late action.
             Some(Memory::Refused { .. }) | None => {
-                let (account, balance, had_acted) = (String::new(), 0, false);
+                let account = String::new();
+                let balance = 0;
+                let had_acted = false;
                 Some(ServiceRecord::Compensated { saga, step: step.clone(), account, balance, had_acted })
             }
         };
@@ -353,13 +357,15 @@ impl BankService {
         };
         match movement {
             Movement::Debit { account, amount } => {
-                let (amount, balance) = (resolve(amount)?, balance_of(&account)?);
+                let amount = resolve(amount)?;
+                let balance = balance_of(&account)?;
                 let left = balance.checked_sub(amount);
                 let left = left.ok_or_else(|| format!("{account} has only {balance}"))?;
                 Ok((account, left, amount))
             }
             Movement::Credit { account, amount } => {
-                let (amount, balance) = (resolve(amount)?, balance_of(&account)?);
+                let amount = resolve(amount)?;
+                let balance = balance_of(&account)?;
                 let more = balance.checked_add(amount);
                 let more = more.ok_or_else(|| format!("{account} cannot hold that much"))?;
                 Ok((account, more, amount))

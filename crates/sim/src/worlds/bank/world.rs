@@ -151,7 +151,9 @@ impl<'a> Banks<'a> {
         for _ in 0..self.scenario.transfers {
             let from = 1 + self.rng.below(banks);
             let to = 1 + (from + self.rng.below(banks - 1)) % banks;
-            let (from, to, amount) = (NodeId(from), NodeId(to), 1 + self.rng.below(AMOUNT_MAX));
+            let from = NodeId(from);
+            let to = NodeId(to);
+            let amount = 1 + self.rng.below(AMOUNT_MAX);
             let at = self.moment();
             self.hosts.alarm(at, Alarm::Transfer { from, to, amount });
         }
@@ -331,7 +333,8 @@ impl Banks<'_> {
             return;
         }
         self.known.get_or_insert(self.hosts.now());
-        let (is_read, handle) = (client.is_read, client.handle.take());
+        let is_read = client.is_read;
+        let handle = client.handle.take();
         let outcome = match (decision, is_read) {
             (Decision::Abort, _) => Ended::fail("aborted"),
             (Decision::Commit, false) => Ended::Ok(Reply::none()),
@@ -428,7 +431,8 @@ impl Banks<'_> {
 
     fn finish(mut self) -> Outcome {
         let Scenario { participants, protocol, .. } = self.scenario;
-        let (total, all) = (self.balances().values().sum::<u64>(), participants * BALANCE);
+        let total = self.balances().values().sum::<u64>();
+        let all = participants * BALANCE;
         let mut stalls = Vec::new();
         let locks = self.locks();
         if !locks.is_empty() {
@@ -451,8 +455,9 @@ impl Banks<'_> {
             let is_so = |client: &&Client| !client.is_read && client.decision == decision;
             self.clients.values().filter(is_so).count() as u64
         };
-        let (committed, aborted, unknown) =
-            (count(Some(Decision::Commit)), count(Some(Decision::Abort)), count(None));
+        let committed = count(Some(Decision::Commit));
+        let aborted = count(Some(Decision::Abort));
+        let unknown = count(None);
         let history = self.recorder.finish();
         let verdicts = verdicts(&history, protocol.isolates());
         if protocol.isolates() {

@@ -30,7 +30,8 @@ pub(super) fn recorder(script: &Script) -> Recorder {
 
 /// Returns the reason if the history violates a guarantee.
 pub(super) fn violation(history: &History) -> Option<String> {
-    let (object, model) = (Some(Object::Watch), Some(Consistency::Coordination));
+    let object = Some(Object::Watch);
+    let model = Some(Consistency::Coordination);
     let judgement = judge(history, object, model, &Limits::default(), &mut || false);
     let judgement = judgement.expect("the simulator's clients only use what the checker knows");
     judgement.findings.into_iter().find_map(|finding| match finding.answer {

@@ -220,7 +220,8 @@ impl SimDisk {
             SimDisk { last_write: self.last_write, last_synced: self.last_write, ..SimDisk::default() };
         for (id, segment) in &self.segments {
             let data = segment.data.clone();
-            let (unsynced, written) = (Vec::new(), segment.written);
+            let unsynced = Vec::new();
+            let written = segment.written;
             copy.segments.insert(*id, Segment { data, unsynced, exists: true, written, lied: false });
         }
         copy
@@ -443,7 +444,8 @@ mod tests {
 
     #[test]
     fn a_new_segment_may_be_missing_after_a_crash_and_an_old_one_may_be_back() {
-        let (mut missing, mut back) = (0, 0);
+        let mut missing = 0;
+        let mut back = 0;
         for seed in 0..100 {
             let mut disk = disk();
             disk.create(SegmentId(2), 4096).expect("room");

@@ -148,16 +148,19 @@ impl World<'_> {
         let Some(old) = member.identity.as_ref().filter(|_| !member.has_state_fault) else { return Ok(()) };
         let status = member.node.as_ref().map(|replica| replica.status()).filter(|status| !status.damaged);
         let stored = status.map_or(0, |status| status.log.committed.min(status.log.durable).0);
-        let (map, mut log) = (member.map.copy(), member.disk.copy());
+        let map = member.map.copy();
+        let mut log = member.disk.copy();
         let machine = Machine::open(AnyMap::new(map.clone()))?;
-        let (revision, secret) = (machine.store().revision().0, Secret([rng.next(), rng.next()]));
+        let revision = machine.store().revision().0;
+        let secret = Secret([rng.next(), rng.next()]);
         let (identity, salvaged) =
             match decisions::recover(self.protocol, (machine, &mut log), old, (SPARE_KEY, secret), skip) {
                 Err(FoundingError::Blank) if (revision, stored) == (1, 0) => return Ok(()),
                 Err(FoundingError::NoAddress) if !self.run.script.identity => return Ok(()),
                 result => result.map_err(|why| format!("n{} cannot be recovered: {why}", index + 1))?,
             };
-        let (last, committed) = (salvaged.last.0.0, self.checkers.committed());
+        let last = salvaged.last.0.0;
+        let committed = self.checkers.committed();
         if last < stored {
             return Err(format!("n{} had entry {stored}, but was recovered up to {last}", index + 1).into());
         }
@@ -197,7 +200,8 @@ impl World<'_> {
         (member.identity, member.map) = (Some(identity), map);
         let mut spare = Spare::start(member, self.run.script)?;
         let revision = spare.put()?;
-        let (ids, used) = (Ids::of(spare.replica().machine())?, self.drills.used);
+        let ids = Ids::of(spare.replica().machine())?;
+        let used = self.drills.used;
         if ids.saga <= used.saga || ids.epoch <= used.epoch {
             return Err(format!("a new cluster continues after {ids:?}, but {used:?} were used").into());
         }

@@ -28,7 +28,8 @@ impl World<'_> {
                 let record = self.members[usize::from(peer)].applicant(self.run.script, peer).record;
                 (NodeId(u64::from(peer) + 1), record)
             });
-            let (name, protocol) = ("simulated".to_owned(), self.run.script.protocol.clone());
+            let name = "simulated".to_owned();
+            let protocol = self.run.script.protocol.clone();
             let charter = Charter { cluster: ClusterId(1), name, protocol, founders: founders.collect() };
             let member = NodeId(u64::from(index) + 1);
             return self.adopt(index, Identity { charter, member, members: Vec::new(), log: LogState::New });

@@ -37,7 +37,8 @@ impl World<'_> {
         if let Some(why) = coordination::violation(&watched) {
             self.checkers.violation(self.run.now, "coordination", why);
         }
-        let (names, history) = (self.clients.names().to_vec(), self.clients.finish());
+        let names = self.clients.names().to_vec();
+        let history = self.clients.finish();
         let nodes = self.members.iter_mut().filter_map(|member| member.node.as_mut());
         if let Some(newest) = nodes.filter(|node| node.is_state_trusted()).max_by_key(|node| node.applied()) {
             let is_compacted = newest.machine().store().compacted_revision().0 > 2;
@@ -72,10 +73,8 @@ impl World<'_> {
             return self.require_alarms();
         }
         let election = self.run.script.election;
-        let (from, due) = (
-            crate::report::outcome::seconds(self.progress.from),
-            crate::report::outcome::seconds(self.progress.due),
-        );
+        let from = crate::report::outcome::seconds(self.progress.from);
+        let due = crate::report::outcome::seconds(self.progress.due);
         let Some(shown) = self.progress.shown else {
             let why = format!("no write succeeded from {from} to {due} (election timeout {election})");
             self.checkers.violation(self.run.now, "progress", why);
@@ -122,7 +121,8 @@ impl World<'_> {
 
 /// Returns all changes that a store has applied.
 fn all_changes(store: &mut Store<SharedMap>) -> Vec<Event> {
-    let (mut watchers, id) = (Watchers::default(), WatcherId { stream: 0, watch: 0 });
+    let mut watchers = Watchers::default();
+    let id = WatcherId { stream: 0, watch: 0 };
     let first = store.compacted_revision().0.max(2);
     let all = || Bytes::from_static(&[0]);
     let request =

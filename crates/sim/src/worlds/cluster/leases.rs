@@ -96,7 +96,8 @@ impl World<'_> {
     /// Sends a client's next request.
     pub(super) fn on_lease(&mut self, client: u16) {
         self.run.queue.push(self.run.now + EVERY, Due::Lease { client });
-        let (now, leases) = (self.run.now, &mut self.leases);
+        let now = self.run.now;
+        let leases = &mut self.leases;
         leases.requests += 1;
         let number = leases.requests;
         let of = &mut leases.clients[usize::from(client)];
@@ -108,7 +109,8 @@ impl World<'_> {
             // The outcome of the last grant may be unknown. That lease then ends by itself.
             of.lease = number as i64;
         }
-        let (id, operation) = (of.lease, if is_grant { "grant" } else { "renew" });
+        let id = of.lease;
+        let operation = if is_grant { "grant" } else { "renew" };
         let value = is_grant.then(|| TTL.into());
         let call = Call { key: Some(id.to_string().into()), value, ..Call::new(operation) };
         of.renewals = of.renewals.saturating_sub(1);
@@ -118,7 +120,8 @@ impl World<'_> {
         let mut members = (0..size).map(|i| ((first + i) % size) as u8);
         let asked = members.find(|index| self.members[usize::from(*index)].is_up());
         if let Some(index) = asked {
-            let (name, node) = (format!("lease{client}"), MEMBERS[usize::from(index)]);
+            let name = format!("lease{client}");
+            let node = MEMBERS[usize::from(index)];
             let open = self.coordination.invoke_on(Nanos(now), &name, node, call);
             self.leases.clients[usize::from(client)].open = Some(open);
             self.run.note_digest(10, index.into(), number);
@@ -180,7 +183,8 @@ impl World<'_> {
             return;
         }
         let Some(node) = self.members[usize::from(index)].trusted() else { return };
-        let (applied, known) = (node.applied().0, node.machine().store().leases());
+        let applied = node.applied().0;
+        let known = node.machine().store().leases();
         let now = self.run.now;
         for of in &mut self.leases.clients {
             if of.granted.is_none_or(|granted| applied < granted) || known.ttl(of.lease).is_some() {

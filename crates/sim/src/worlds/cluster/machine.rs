@@ -86,7 +86,9 @@ impl SimMap {
     /// Copies the current contents.
     pub(crate) fn copy(&self) -> SimMap {
         let Storage { map, digest, commits, .. } = &*self.0.borrow();
-        let (map, digest, commits) = (map.clone(), *digest, *commits);
+        let map = map.clone();
+        let digest = *digest;
+        let commits = *commits;
         let copy = Storage { map, digest, commits, durable: commits, before: commits, ..Storage::default() };
         SimMap(Rc::new(RefCell::new(copy)))
     }
@@ -359,7 +361,8 @@ mod tests {
 
     #[test]
     fn the_digest_depends_on_what_is_there_alone() {
-        let (mut a, mut b) = (SimMap::new(), SimMap::new());
+        let mut a = SimMap::new();
+        let mut b = SimMap::new();
         put(&mut a, "x", "1");
         put(&mut a, "y", "2");
         put(&mut b, "y", "3");
@@ -410,7 +413,8 @@ mod tests {
     #[test]
     fn crashes_after_many_commits_revert_only_the_last_ones_or_all() {
         for seed in 0..100 {
-            let (mut map, mut rng) = (SimMap::new(), Rng::new(seed));
+            let mut map = SimMap::new();
+            let mut rng = Rng::new(seed);
             let mut digests = vec![map.digest()];
             for commits in [200, 5, 20] {
                 let before = digests.len();

@@ -180,7 +180,8 @@ impl Member {
             false => Vec::new(),
         };
         let record = record(index, Admission::Key(self.key));
-        let (cluster, protocol) = ("simulated".to_owned(), script.protocol.clone());
+        let cluster = "simulated".to_owned();
+        let protocol = script.protocol.clone();
         Applicant { cluster, protocol, record, founders, token: None }
     }
 
@@ -190,7 +191,8 @@ impl Member {
     }
 
     fn files(&self) -> Files {
-        let (disk, map) = (self.disk.copy(), self.map.copy());
+        let disk = self.disk.copy();
+        let map = self.map.copy();
         Files { disk, map, identity: self.identity.clone(), key: self.key }
     }
 
@@ -452,7 +454,8 @@ mod tests {
     #[test]
     fn a_read_succeeds_if_its_segment_is_removed_before_it_completes() {
         let mut member = Member::new(LogProtocol::of::<Raft>(), &Script::default(), 0);
-        let (segment, bytes) = (SegmentId(1), Bytes::from_static(b"entries"));
+        let segment = SegmentId(1);
+        let bytes = Bytes::from_static(b"entries");
         let append = DiskCommand::Append {
             ticket: Ticket(1),
             segment,

@@ -160,7 +160,8 @@ impl<'a> World<'a> {
                 if let Some(session) = self.run.network.on_link_up(from, to, generation) {
                     self.run.note_digest(1, from.into(), to.into());
                     self.run.show(&Event::Link { n: member(from), to: member(to), up: true });
-                    let (sender, peer) = (NodeId(u64::from(from) + 1), NodeId(u64::from(to) + 1));
+                    let sender = NodeId(u64::from(from) + 1);
+                    let peer = NodeId(u64::from(to) + 1);
                     if let Some(introduction) = self.introduction(from) {
                         self.feed(to, Input::Introduced { peer: sender, introduction });
                     }
@@ -362,7 +363,8 @@ impl<'a> World<'a> {
             self.outbox.sends = sends;
         }
         let node = self.members[at].node.as_ref().expect("it has just made a step");
-        let (status, applied) = (node.log_status(), node.applied());
+        let status = node.log_status();
+        let applied = node.applied();
         // A member may become leader in the step in which a snapshot replaces its log.
         for notice in &self.outbox.notices {
             if let Notice::Installed { point, .. } = notice {
@@ -426,7 +428,8 @@ impl<'a> World<'a> {
                     self.checkers.on_committed(self.run.now, index, &committed, status);
                     self.on_api_committed(&committed);
                     self.run.counts.applied += committed.entries.len() as u64;
-                    let (from, to) = (committed.first.0, committed.last().0);
+                    let from = committed.first.0;
+                    let to = committed.last().0;
                     self.run.note_digest(6, index.into(), to);
                     self.run.show(&Event::Commit { n: member(index), from, to });
                 }

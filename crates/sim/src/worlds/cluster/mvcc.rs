@@ -48,7 +48,8 @@ impl World<'_> {
 
     /// Sends a client's next request, unless it waits for an answer.
     pub(super) fn on_mvcc_client(&mut self, client: u16) {
-        let (now, election) = (self.run.now, self.run.script.election.0);
+        let now = self.run.now;
+        let election = self.run.script.election.0;
         let mut rng = dice(self.run.script.seed, Purpose::Mvcc, client.into(), 0, now);
         let pause = election / REQUESTS_PER_ELECTION;
         self.run.queue.push(now + rng.between(pause, 2 * pause), Due::Mvcc { client });
@@ -63,7 +64,8 @@ impl World<'_> {
             member.is_up() && member.membership != Membership::Removed
         };
         let Some(index) = (0..size).map(|i| ((first + i) % size) as u8).find(serves) else { return };
-        let (number, call) = (self.mvcc.checker.next_number(), requests::draw(rng, &self.mvcc.checker));
+        let number = self.mvcc.checker.next_number();
+        let call = requests::draw(rng, &self.mvcc.checker);
         *waiting = Some((number, now + WAIT_ELECTIONS * election));
         self.mvcc.checker.begin(call.clone());
         self.run.note_digest(11, index.into(), number as u64);
@@ -115,7 +117,8 @@ impl World<'_> {
     /// Reads the revisions that this member is the first to reach. They cannot be compacted yet, because
     /// clients compact only revisions that they have seen.
     pub(super) fn observe_revisions(&mut self, index: u8) {
-        let (checker, member) = (&mut self.mvcc.checker, &self.members[usize::from(index)]);
+        let checker = &mut self.mvcc.checker;
+        let member = &self.members[usize::from(index)];
         let is_needed = self.run.script.mvcc > 0 || self.run.script.drills.is_some();
         let Some(replica) = member.node.as_ref().filter(|_| is_needed) else { return };
         let store = replica.machine().store();
@@ -159,7 +162,8 @@ fn situations_of(checker: &MvccChecker, number: usize, answer: &Answer) -> Vec<S
         (Call::Write(Command::Put(_)), Answer::Refused(_)) => add(situation::PUT_WITHOUT_LEASE, true),
         (Call::Write(command), Answer::Written(response)) => {
             let revision = response.clone().header_mut().revision;
-            let (before, after) = (checker.keys_at(revision - 1), checker.keys_at(revision));
+            let before = checker.keys_at(revision - 1);
+            let after = checker.keys_at(revision);
             match (command, response) {
                 (_, Response::DeleteRange(deletion)) => add(situation::RANGE_DELETED, deletion.deleted > 1),
                 (_, Response::Txn(txn)) => {

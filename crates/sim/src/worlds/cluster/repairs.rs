@@ -20,7 +20,8 @@ impl World<'_> {
     }
 
     pub(super) fn on_integrity(&mut self, index: u8, event: &IntegrityEvent) {
-        let (n, member) = (index + 1, &self.members[usize::from(index)]);
+        let n = index + 1;
+        let member = &self.members[usize::from(index)];
         self.run.show(&Event::Note { text: format!("n{n}: {event}") });
         let is_explained = match event {
             IntegrityEvent::Damaged(_) => {

@@ -71,8 +71,10 @@ impl World<'_> {
             return;
         }
         let operation = &self.clients.operations[number as usize];
-        let (who, what, key, asked) =
-            (operation.who, operation.what, operation.key.clone(), operation.member);
+        let who = operation.who;
+        let what = operation.what;
+        let key = operation.key.clone();
+        let asked = operation.member;
         let written = operation.value.clone();
         let name = self.clients.name(who).to_owned();
         let (value, error) = answer.unwrap_or((None, None));

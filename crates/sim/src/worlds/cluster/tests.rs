@@ -10,12 +10,14 @@ use synod_replica::{AnyLog, LogProtocol, recording};
 /// Members pause often, so that they handle many batches of several inputs, as under load.
 #[test]
 fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
-    let (raft, mut replayed) = (LogProtocol::named("raft").expect("it is known"), 0);
+    let raft = LogProtocol::named("raft").expect("it is known");
+    let mut replayed = 0;
     for seed in 0..30 {
         let mut script = swarm(seed, &Swarm { nodes: 3, until: Span::secs(4), ..Swarm::default() });
         let mut rng = Rng::new(seed);
         for _ in 0..200 {
-            let (at, target) = (rng.below(Span::secs(1).0), Target::Node(Member(rng.between(1, 3) as u8)));
+            let at = rng.below(Span::secs(1).0);
+            let target = Target::Node(Member(rng.between(1, 3) as u8));
             script.actions.push(Timed { at: Span(at), action: Action::Pause(target) });
             let at = Span(at + rng.below(Span::millis(10).0));
             script.actions.push(Timed { at, action: Action::Resume(target) });
@@ -59,7 +61,8 @@ fn a_wrong_write_beside_a_fresh_copy_raises_the_alarm_and_overwrites_nothing() {
         at 1400ms disk n1 miswrite-state
         at 1500ms restart n3
     ";
-    let (script, mut sink) = (script.parse().expect("a script"), NoTrace);
+    let script = script.parse().expect("a script");
+    let mut sink = NoTrace;
     let world = World::play(LogProtocol::named("raft").expect("it is known"), &script, &mut sink);
     for member in &world.members {
         assert!(member.node.as_ref().is_some_and(|replica| replica.comparison().is_corrupt));

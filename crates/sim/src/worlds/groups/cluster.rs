@@ -98,8 +98,10 @@ impl Shape {
         let endpoints = |group| self.founders_of(group).map(|id| id.0.to_string()).collect();
         let first =
             Layout::new(coordinator_of(cluster_id(1)), endpoints(1), self.clock_error, GroupKey([1; 32]));
-        let (key, secret) = (GroupKey([group as u8; 32]), Secret([3, 4]));
-        let (invitation, coordinator) = (Box::new(first), coordinator_of(cluster_id(group)));
+        let key = GroupKey([group as u8; 32]);
+        let secret = Secret([3, 4]);
+        let invitation = Box::new(first);
+        let coordinator = coordinator_of(cluster_id(group));
         match self.state(world.hosts(), group).and_then(Keyspaces::membership) {
             None => self.command(world, group, GroupCommand::Join { coordinator, invitation, secret }),
             Some(_) => {

@@ -47,7 +47,8 @@ struct Quiet<'a> {
 /// # Panics
 /// Unless `involved` is from 1 to `groups`, and that is at most 16.
 pub fn cost(groups: u8, involved: u8) -> Cost {
-    let (script, mut sink) = (script(groups), NoTrace);
+    let script = script(groups);
+    let mut sink = NoTrace;
     let mut world = start(&script, &mut sink);
     let home = u64::from(groups - involved + 1);
     let mut measure = |rounds: u64, writes: bool| {
@@ -64,7 +65,9 @@ pub fn cost(groups: u8, involved: u8) -> Cost {
         [0, 1, 2].map(|at| after[at] - before[at])
     };
     // The first transaction starts the processes.
-    let (idle, _, busy) = (measure(TRANSACTIONS, false), measure(1, true), measure(TRANSACTIONS, true));
+    let idle = measure(TRANSACTIONS, false);
+    let _ = measure(1, true);
+    let busy = measure(TRANSACTIONS, true);
     assert_eq!(world.commits, TRANSACTIONS + 1, "all transactions commit");
     let [messages, syncs, first_group_entries] = [0, 1, 2].map(|at| busy[at] - idle[at]);
     // Syncs are rounded down, because a new segment of a log adds one.
@@ -78,9 +81,12 @@ pub fn cost(groups: u8, involved: u8) -> Cost {
 /// Lets `clients` write to two of three groups each, with one key in each group, for a second. Returns the
 /// number of transactions that each client has ended, and the number of all that have aborted.
 pub fn contention(clients: u64) -> (Vec<u64>, u64) {
-    let (script, mut sink) = (script(3), NoTrace);
-    let (mut world, mut ended) = (start(&script, &mut sink), vec![0; clients as usize]);
-    let (mut idle, end) = ((1..=clients).map(Ticket).collect::<Vec<_>>(), world.hosts.now() + PAUSE * 10);
+    let script = script(3);
+    let mut sink = NoTrace;
+    let mut world = start(&script, &mut sink);
+    let mut ended = vec![0; clients as usize];
+    let mut idle = (1..=clients).map(Ticket).collect::<Vec<_>>();
+    let end = world.hosts.now() + PAUSE * 10;
     while world.advance_once(end) {
         for client in idle {
             let groups = [[1, 2], [1, 3], [2, 3]][client.0 as usize % 3];
@@ -151,7 +157,8 @@ impl Quiet<'_> {
     }
 
     fn counts(&self) -> [u64; 3] {
-        let (counts, first) = (&self.hosts.run.counts, self.hosts.machine(NodeId(1)).replica());
+        let counts = &self.hosts.run.counts;
+        let first = self.hosts.machine(NodeId(1)).replica();
         [counts.messages, counts.syncs, first.expect("it is running").applied().0]
     }
 }

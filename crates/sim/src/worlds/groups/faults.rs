@@ -10,7 +10,9 @@ use synod_protocols::Rng;
 
 /// All faults that the replicated logs tolerate.
 pub const FAULTS: [Fault; 42] = {
-    let (mut faults, mut from, mut to) = ([Fault::Crash; 42], 0, 0);
+    let mut faults = [Fault::Crash; 42];
+    let mut from = 0;
+    let mut to = 0;
     while from < Fault::ALL.len() {
         let fault = Fault::ALL[from];
         if matches!(fault.expected(), Expected::Kept) {

@@ -57,7 +57,8 @@ pub(super) fn check_serial_order(history: &mut [Observed]) -> Result<(), Violati
                     .iter()
                     .any(|(it, at)| at.0 > *since && (it == key || *is_prefix && it.starts_with(key)))
             };
-            let (mut changes, found) = (Changes::new(), ended.answers.iter().find(|(it, _)| it == name));
+            let mut changes = Changes::new();
+            let found = ended.answers.iter().find(|(it, _)| it == name);
             if execute(ops, values, &mut changes).ok() != found.map(|(_, found)| found.to_bytes())
                 || ops.iter().any(has_changed)
             {

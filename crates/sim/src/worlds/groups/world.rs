@@ -103,7 +103,8 @@ pub fn run(scenario: &Scenario, sink: &mut dyn Sink) -> Outcome {
     }
     let Groups { hosts, history, violations, .. } = world;
     let commits = history.iter().filter(|it| it.writes()).count() as u64;
-    let (reads, situations) = (history.len() as u64 - commits, hosts.run.situations);
+    let reads = history.len() as u64 - commits;
+    let situations = hosts.run.situations;
     Outcome { world: "groups", scenario: *scenario, reads, commits, faults, situations, violations }
 }
 
@@ -195,7 +196,8 @@ impl Groups<'_> {
 
     fn ask(&mut self) {
         let orders = self.state(1).and_then(|state| state.registry().keyspace(ORDERS)).map(|space| space.id);
-        let (number, rng) = (self.requests.len(), &mut self.rng);
+        let number = self.requests.len();
+        let rng = &mut self.rng;
         let age_max = pick(rng, &[12, 12, 300]);
         let seen = self.history.iter().rev().nth(rng.below(age_max) as usize).map(|it| it.version);
         let earlier =
@@ -250,8 +252,8 @@ impl Groups<'_> {
         let members = (1..=groups).flat_map(|group| self.shape.members_of(group));
         let leaders: Vec<NodeId> = members.filter(|id| self.hosts.machine(*id).service().leads()).collect();
         self.last_ticket.0 += 1;
-        let (ticket, member) =
-            (self.last_ticket, if leaders.is_empty() { NodeId(1) } else { pick(&mut self.rng, &leaders) });
+        let ticket = self.last_ticket;
+        let member = if leaders.is_empty() { NodeId(1) } else { pick(&mut self.rng, &leaders) };
         if self.hosts.run.shows {
             self.hosts.run.show(&Event::Note { text: format!("request {number} to {member}: {request:?}") });
         }
@@ -290,8 +292,10 @@ impl Groups<'_> {
     }
 
     fn on_ended(&mut self, number: usize, ended: Ended) {
-        let (now, placement) = (self.true_time(), self.layout().map(|layout| layout.placement));
-        let (asked, code) = (&mut self.requests[number], ended.abort.as_ref().map(|abort| abort.code()));
+        let now = self.true_time();
+        let placement = self.layout().map(|layout| layout.placement);
+        let asked = &mut self.requests[number];
+        let code = ended.abort.as_ref().map(|abort| abort.code());
         let outcome = (code.is_none(), ended.version);
         let first = *asked.txn.get_or_insert(ended.txn);
         if first != ended.txn && asked.kind != Kind::LastRead {
@@ -398,7 +402,8 @@ impl Groups<'_> {
             }
             begun => begun.is_some(),
         };
-        let (sagas, known) = (self.requests.iter().filter(is_done).count(), count(Kind::Keyless, Some(true)));
+        let sagas = self.requests.iter().filter(is_done).count();
+        let known = count(Kind::Keyless, Some(true));
         let keyless = known..=known + count(Kind::Keyless, None);
         match COUNTERS.map(counter) {
             [Some(a), Some(b), Some(c), Some(d)]

@@ -130,7 +130,9 @@ impl Updates {
         session: &View,
         pairs: &[(Bytes, Bytes)],
     ) -> Result<bool, Violation> {
-        let (shown, name, level) = (View::of(pairs), KEYSPACES[read.keyspace].0, read.level);
+        let shown = View::of(pairs);
+        let name = KEYSPACES[read.keyspace].0;
+        let level = read.level;
         let violation = |invariant, what: String| (invariant, format!("the {level} read of {name} {what}"));
         self.known[read.keyspace].add(&shown);
         shown.updates.iter().try_for_each(|number| self.on_committed(*number))?;
@@ -196,7 +198,8 @@ impl Updates {
     }
 
     fn check_counters(&self, page: &[(Bytes, Bytes)]) -> Result<(), String> {
-        let (updates, sagas) = (numbers(page, UPDATE), numbers(page, SAGA));
+        let updates = numbers(page, UPDATE);
+        let sagas = numbers(page, SAGA);
         COUNTERS.into_iter().try_for_each(|name| {
             let expected = if name == SAGA_COUNTER { sagas.len() } else { self.count(&updates, name) };
             let found =

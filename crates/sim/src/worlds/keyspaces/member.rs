@@ -359,7 +359,9 @@ impl KeyspaceService {
         match request {
             ClientRequest::Read { keyspace, level, keys, at, token } => {
                 let session = self.session(keyspace, token.as_deref(), context.replica.machine())?;
-                let (space, seen, deadline) = (session.space, session.seen, context.now + REQUEST_TIMEOUT);
+                let space = session.space;
+                let seen = session.seen;
+                let deadline = context.now + REQUEST_TIMEOUT;
                 let request = ReadRequest { space, level, keys, at, seen, deadline };
                 let read = Read::new(context.now, self.host.coordinator_id(), request);
                 self.reads.insert(ticket, OpenRead { read, session, progress: None });
@@ -498,7 +500,8 @@ impl KeyspaceService {
 
     /// Passes an input to the host of transactions, and executes the effects.
     fn step(&mut self, input: Input, context: &mut Context<'_, Self>) {
-        let (mut out, applied) = (transactions::Outbox::default(), context.replica.applied());
+        let mut out = transactions::Outbox::default();
+        let applied = context.replica.applied();
         self.setup
             .clocks
             .iter()
@@ -550,7 +553,8 @@ impl KeyspaceService {
     /// Wraps a message for the other cluster. Returns `None` for a keyspace's question to another
     /// participant, which the server drops too.
     fn envelope(&self, sent: ProcessMessage, state: &Machine) -> Option<Envelope> {
-        let (ProcessMessage { from, to, message }, registry) = (sent, state.registry());
+        let ProcessMessage { from, to, message } = sent;
+        let registry = state.registry();
         let is_for_coordinator = from != self.host.coordinator_id();
         if is_for_coordinator && participant_names(registry).any(|(id, _)| id == to) {
             return None;
@@ -575,7 +579,8 @@ impl KeyspaceService {
     fn missing_registration(&self, state: &Machine) -> Option<Command> {
         let is_missing = |name: &str| participant_names(state.registry()).all(|(_, known)| known != name);
         if let Some((name, model)) = self.setup.keyspaces.iter().find(|(name, _)| is_missing(name)) {
-            let (founders, secret) = (self.members.clone(), Secret([1, 2]));
+            let founders = self.members.clone();
+            let secret = Secret([1, 2]);
             return Some(Command::Create { name: (*name).to_owned(), model: *model, founders, secret });
         }
         let name = self.setup.remote_keyspaces.iter().find(|name| is_missing(name))?;

@@ -93,7 +93,8 @@ impl Shop {
 
 /// Returns a step that pays one unit to the service with this id.
 pub(super) fn step(service: NodeId) -> Step {
-    let (account, amount) = (SHOP.to_owned(), Amount::Fixed { units: 1 });
+    let account = SHOP.to_owned();
+    let amount = Amount::Fixed { units: 1 };
     let pay = Movement::Credit { account: account.clone(), amount: amount.clone() };
     Step {
         retry: RETRY,

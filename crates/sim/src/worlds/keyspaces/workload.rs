@@ -159,7 +159,8 @@ pub(super) fn transaction(rng: &mut Rng, updates: &mut Updates, snapshot: Option
     keyspaces[0] = snapshot.as_ref().map_or(keyspaces[0], |snapshot| snapshot.keyspace);
     keyspaces.sort_unstable();
     keyspaces.dedup();
-    let (counter, is_prefix) = (*pick(rng, &COUNTERS[..2]), rng.chance(1, 2));
+    let counter = *pick(rng, &COUNTERS[..2]);
+    let is_prefix = rng.chance(1, 2);
     let number = updates.begin(keyspaces.clone(), Some(counter));
     let branch = |keyspace: usize| {
         let mut ops = match snapshot.as_ref().filter(|snapshot| snapshot.keyspace == keyspace) {
@@ -174,7 +175,8 @@ pub(super) fn transaction(rng: &mut Rng, updates: &mut Updates, snapshot: Option
         Branch { participant: KEYSPACES[keyspace].0.into(), work: Work::Keys(ops) }
     };
     let branches = keyspaces.into_iter().map(branch).collect();
-    let (route, key) = (*pick(rng, &[RouteChoice::Auto, RouteChoice::TwoPhase]), key("update", number));
+    let route = *pick(rng, &[RouteChoice::Auto, RouteChoice::TwoPhase]);
+    let key = key("update", number);
     let request = Request::Run(Transaction { route, key, ..Transaction::new(branches, TRANSACTION_TIMEOUT) });
     Operation::new(rng.below(2) as usize, ClientRequest::Host(request), Purpose::Update(number))
 }
@@ -194,9 +196,11 @@ pub(super) fn audit(cluster: usize, updates: &Updates) -> Operation {
 /// Reads a page of one of the latest snapshots again.
 pub(super) fn reread(rng: &mut Rng, snapshots: &[Snapshot]) -> Option<Operation> {
     let snapshot = &snapshots[snapshots.len().checked_sub(1 + rng.below(2 * RECENT) as usize)?];
-    let (first, max) = (rng.below(snapshot.pairs.len() as u64 + 1) as usize, rng.between(1, 20) as usize);
+    let first = rng.below(snapshot.pairs.len() as u64 + 1) as usize;
+    let max = rng.between(1, 20) as usize;
     let after = first.checked_sub(1).map(|last| snapshot.pairs[last].0.clone()).unwrap_or_default();
-    let (keys, at) = (Keys::Page { prefix: Bytes::new(), after, max }, Some(snapshot.version));
+    let keys = Keys::Page { prefix: Bytes::new(), after, max };
+    let at = Some(snapshot.version);
     let keyspace = KEYSPACES[snapshot.keyspace].0;
     let request = ClientRequest::Read { keyspace, level: Model::Sequential, keys, at, token: None };
     let expected = snapshot.pairs[first..].iter().take(max).cloned().collect();

@@ -203,7 +203,8 @@ impl Clusters<'_> {
         }
         let Some(operation) = self.next_operation(client) else { return self.schedule(client) };
         self.last_ticket.0 += 1;
-        let (ticket, member) = (self.last_ticket, self.rng.below(MEMBERS) as usize);
+        let ticket = self.last_ticket;
+        let member = self.rng.below(MEMBERS) as usize;
         let member = members_of(operation.cluster).nth(member).expect("it is in range");
         self.open.insert(ticket, (client, operation));
         self.hosts.alarm(self.hosts.now() + GIVE_UP, Alarm::GiveUp(ticket));
@@ -212,7 +213,8 @@ impl Clusters<'_> {
 
     /// Returns `None` if the services of a saga, or a snapshot to read again, do not exist yet.
     fn next_operation(&mut self, number: usize) -> Option<Operation> {
-        let (client, rng) = (&mut self.clients[number], &mut self.rng);
+        let client = &mut self.clients[number];
+        let rng = &mut self.rng;
         if let Some(follow_up) = client.follow_up.take() {
             return Some(client.follow(follow_up, rng, &mut self.updates));
         }
@@ -222,7 +224,8 @@ impl Clusters<'_> {
             (true, 0) => Some(client.write(rng, &mut self.updates)),
             (true, _) => Some(client.random_read(rng, &self.updates)),
             (false, 0 | 1) => {
-                let (cluster, must_fail) = (rng.below(2) as usize, rng.chance(1, 3));
+                let cluster = rng.below(2) as usize;
+                let must_fail = rng.chance(1, 3);
                 let registry = self.state_of_cluster(cluster)?.registry();
                 let id = |keyspace: usize| Some(registry.keyspace(KEYSPACES[keyspace].0)?.id);
                 let shop = registry.external_participants().find(|external| external.name == SHOP)?;
@@ -419,7 +422,8 @@ impl Clusters<'_> {
     }
 
     fn serve(&mut self, member: NodeId, ServiceCall { call, message, .. }: ServiceCall, course: Course) {
-        let (cluster, from) = (cluster_of_member(member), call.service);
+        let cluster = cluster_of_member(member);
+        let from = call.service;
         let answer = match course {
             Course::Rejected => Some(call.failed(Failure::Error { status: 503, why: "unavailable".into() })),
             _ => self.shops[cluster].serve(self.hosts.now(), message),

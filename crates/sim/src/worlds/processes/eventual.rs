@@ -50,7 +50,8 @@ fn name() -> Name {
 }
 
 fn request(word: &str) -> Request {
-    let (ticket, token) = (Ticket(0), None);
+    let ticket = Ticket(0);
+    let token = None;
     if word == READ {
         return Request::Read { ticket, token, names: vec![name()] };
     }

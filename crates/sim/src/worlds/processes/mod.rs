@@ -167,11 +167,13 @@ impl<P: Process<Base = ()> + 'static> Simulation<P> {
     ) -> Simulation<P> {
         Simulation::with_player(name, nodes, move |simulation, script, sink| {
             let members: Vec<NodeId> = (1..=script.nodes.into()).map(NodeId).collect();
-            let (members, configure) = (&members, &configure);
+            let members = &members;
+            let configure = &configure;
             let machine = |id: NodeId| {
                 Host::<P>::new(id, move |count: u32| {
                     let seed = dice(script.seed, Purpose::Incarnation, id.0 - 1, 0, count.into()).next();
-                    let (members, timeout) = (members.clone(), Duration::from_nanos(script.election.0));
+                    let members = members.clone();
+                    let timeout = Duration::from_nanos(script.election.0);
                     configure(&MemberConfig { id, members, count: count.into(), timeout, seed })
                 })
             };

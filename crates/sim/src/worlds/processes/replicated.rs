@@ -163,7 +163,8 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
                     seed: script.seed,
                     timing: Timing { election, heartbeat: election / 4 },
                 };
-                let (initial, file) = (Arc::clone(&initial), SnapshotFile::default());
+                let initial = Arc::clone(&initial);
+                let file = SnapshotFile::default();
                 ReplicaHost::new(
                     settings,
                     Program::<L, M> { id, initial, file, requests: 0, last: None, log: PhantomData },
@@ -204,7 +205,8 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
 fn difference(first: &super::Told<Applied>, last: &super::Told<Applied>) -> String {
     let Applied { index, command, response, .. } = &last.event;
     let of = |told: &super::Told<Applied>| (told.by, told.at);
-    let ((one, then), (other, now)) = (of(first), of(last));
+    let (one, then) = of(first);
+    let (other, now) = of(last);
     let what = match first.event.command == last.event.command {
         false => format!("{} at {one}", first.event.command),
         true if first.event.response != *response => {
@@ -292,7 +294,9 @@ impl<L, M: StateMachine> synod_replica::StateMachine for Replica<L, M> {
         let (id, command) =
             open_entry::<M::Command>(request.clone()).expect("a command decodes its own encoding");
         let Ok(Execution::Applied(response)) = self.application.apply(index, request) else { return Ok(()) };
-        let (command, response, state) = (format!("{command:?}"), format!("{response:?}"), self.snapshot());
+        let command = format!("{command:?}");
+        let response = format!("{response:?}");
+        let state = self.snapshot();
         if (index.0 + self.id.0).is_multiple_of(RESTORED_EVERY) {
             self.restore(&state);
         }

@@ -109,7 +109,9 @@ impl<'a, P: Simulated, H: Machine<Request = P::Request, Event = P::Event>> Bench
 
     fn show_proposal(&mut self, number: u32, phase: &'static str, at: NodeId, value: &str) {
         let node = Some(Member(at.0 as u8));
-        let (f, key, value) = ("propose", "", Some(value));
+        let f = "propose";
+        let key = "";
+        let value = Some(value);
         self.hosts.run.show(&Event::Op { c: CLIENT, o: number, phase, f, key, value, node, error: None });
     }
 
@@ -117,7 +119,9 @@ impl<'a, P: Simulated, H: Machine<Request = P::Request, Event = P::Event>> Bench
         if !self.hosts.run.shows {
             return;
         }
-        let (now, nodes, index) = (self.hosts.run.now, self.hosts.run.script.nodes, id.0 as u8 - 1);
+        let now = self.hosts.run.now;
+        let nodes = self.hosts.run.script.nodes;
+        let index = id.0 as u8 - 1;
         let machine = *self.machine_state(index);
         let host = self.hosts.machine(id);
         let known = &mut self.known[usize::from(index)];
@@ -234,7 +238,8 @@ impl<'a, P: Simulated, H: Machine<Request = P::Request, Event = P::Event>> World
     /// Proposes a random word to a random member, and schedules the client's next proposal.
     fn on_alarm(&mut self, client: u16) {
         let run = &self.hosts.run;
-        let (script, now) = (run.script, run.now);
+        let script = run.script;
+        let now = run.now;
         let Some(workload) = script.clients else { return };
         let mut rng = dice(script.seed, Purpose::Client, client.into(), 0, now);
         let next = now + rng.between(workload.every.0 / 2, workload.every.0 * 3 / 2).max(1);

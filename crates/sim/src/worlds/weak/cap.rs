@@ -282,7 +282,8 @@ fn side<'a>(seen: impl Iterator<Item = &'a Seen>) -> Side {
         spans.sort_by(f64::total_cmp);
         spans
     };
-    let (puts, gets) = (spans(true), spans(false));
+    let puts = spans(true);
+    let gets = spans(false);
     Side {
         asked: seen.len() as u64,
         refused: seen.iter().filter(|one| one.is_refused).count() as u64,

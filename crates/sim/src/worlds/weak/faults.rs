@@ -101,7 +101,8 @@ pub(super) fn actions(scenario: &Scenario, script: &Script) -> Vec<Timed> {
 /// Returns the time at which the operator replaces all founders. This happens in half of the runs in which
 /// members change. No disk is lost in them, because that may be the one with the last complete replica.
 pub(super) fn replacement(scenario: &Scenario) -> Option<Time> {
-    let (kinds, mut rng) = (drawn(scenario), Rng::new(scenario.seed ^ 0x2e91));
+    let kinds = drawn(scenario);
+    let mut rng = Rng::new(scenario.seed ^ 0x2e91);
     let is_wanted = kinds.contains(&Fault::Churn) && !kinds.into_iter().any(loses_disk) && rng.chance(1, 2);
     is_wanted.then(|| Time(rng.below(scenario.span.as_nanos() as u64)))
 }

@@ -93,7 +93,8 @@ impl Ledger {
                 let place = rng.below(2);
                 let element = if rng.chance(1, 2) { format!("{session}-{place}") } else { place.to_string() };
                 let shown = json!(element);
-                let (key_bytes, bytes) = (own.into(), element.clone().into());
+                let key_bytes = own.into();
+                let bytes = element.clone().into();
                 match rng.chance(2, 3) {
                     true => {
                         let write = Write::Insert { key: key_bytes, element: bytes };
@@ -185,7 +186,8 @@ impl Ledger {
                 let of = |fate| -> i64 {
                     self.of(key).filter(|written| written.fate == fate).filter_map(Written::units).sum()
                 };
-                let (least, unknown) = (of(Fate::Done), of(Fate::Unknown));
+                let least = of(Fate::Done);
+                let unknown = of(Fate::Unknown);
                 if !(least..=least + unknown).contains(sum) {
                     wrong.push(format!(
                         "{key} is {sum} at the end, but {least} were acknowledged, and {unknown} are of \

@@ -22,7 +22,8 @@ impl Member for KeyspaceMember {
     fn create(start: Start, joins: bool) -> KeyspaceMember {
         assert!(!joins, "the members of the strong levels are founders");
         let Start { level, id, peers: members, seed, timing, .. } = start;
-        let (protocol, cluster) = (LogProtocol::of::<Raft>(), ClusterId(1));
+        let protocol = LogProtocol::of::<Raft>();
+        let cluster = ClusterId(1);
         let setup = Setup { keyspaces: vec![(KEYSPACE, level)], counters: &["unused"], ..Setup::default() };
         keyspace_member(MemberSettings { protocol, cluster, id, members, seed, timing }, setup)
     }

@@ -157,7 +157,8 @@ impl<M: Member> Replicas<'_, M> {
         committed.present.retain(|other| *other != id);
         removed.insert(id, lost_since);
         let linger = if rng.chance(1, 2) { LINGER } else { Duration::ZERO };
-        let (oldest, newest) = (committed.present[0], committed.present[committed.present.len() - 1]);
+        let oldest = committed.present[0];
+        let newest = committed.present[committed.present.len() - 1];
         if id.0 <= self.scenario.members && oldest.0 > self.scenario.members {
             self.hosts.run.reach(FOUNDERS_REPLACED);
         }
@@ -184,7 +185,8 @@ impl<M: Member> Replicas<'_, M> {
 
     fn continue_removal(&mut self) {
         let Some(leaving) = self.operator.leaving.front().copied() else { return };
-        let (now, present) = (self.hosts.now(), self.operator.committed.present.clone());
+        let now = self.hosts.now();
+        let present = self.operator.committed.present.clone();
         if !present.contains(&leaving) || present.len() == 1 {
             self.operator.leaving.pop_front();
             self.operator.check = None;

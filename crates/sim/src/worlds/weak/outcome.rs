@@ -68,7 +68,9 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Scenario { level, kind, members, seed, fault, .. } = self.scenario;
         writeln!(f, "{level}, {kind}, {members} members, faults: {fault}, seed {seed}")?;
-        let (answered, refused, unanswered) = (self.answered, self.refused, self.unanswered);
+        let answered = self.answered;
+        let refused = self.refused;
+        let unanswered = self.unanswered;
         writeln!(f, "  requests   {answered} answered, {refused} refused, {unanswered} not answered")?;
         writeln!(f, "  messages   {}; injected faults: {}", self.messages, self.faults)?;
         match self.convergence {

@@ -200,7 +200,8 @@ impl<'a, M: Member> Replicas<'a, M> {
 
     /// True if `to` is running, and messages can pass between the two members.
     pub(super) fn is_connected(&self, from: NodeId, to: NodeId) -> bool {
-        let (one, other) = (index(from), index(to));
+        let one = index(from);
+        let other = index(to);
         let mut cuts = self.hosts.run.network.cuts();
         self.hosts.machine(to).is_up() && !cuts.any(|cut| cut == (one, other) || cut == (other, one))
     }
@@ -305,12 +306,14 @@ impl<M: Member> Replicas<'_, M> {
             return;
         }
         let roams = self.rng.chance(1, 3) && self.scenario.roams;
-        let (home, members) = (self.sessions[&number].home, &self.operator.committed.present);
+        let home = self.sessions[&number].home;
+        let members = &self.operator.committed.present;
         let at = if roams { members[self.rng.below(members.len() as u64) as usize] } else { home };
         let key = format!("k{}", self.rng.below(self.scenario.keys));
         let is_write = self.rng.chance(2, 5);
         let ticket = self.ticket();
-        let (now, kind) = (self.hosts.now(), self.scenario.kind);
+        let now = self.hosts.now();
+        let kind = self.scenario.kind;
         let session = self.sessions.get_mut(&number).expect("it is there");
         let token = session.token.clone();
         let (write, call, request) = match is_write {
@@ -394,7 +397,8 @@ impl<M: Member> Replicas<'_, M> {
             _ => return,
         };
         let Some((number, asked)) = self.open_request(ticket) else { return };
-        let (name, key) = (&self.sessions[&number].name, asked.key.clone());
+        let name = &self.sessions[&number].name;
+        let key = asked.key.clone();
         let wrong = content.and_then(|content| self.ledger.read(name, &key, &content));
         wrong.into_iter().for_each(|what| self.complain(what));
         self.answer(number, outcome, token);
@@ -531,7 +535,8 @@ impl<M: Member> Replicas<'_, M> {
             for id in self.members_at_rest() {
                 let (replica, _) = self.hosts.machine(id).weak().expect("it counts");
                 let content = replica.store().read(&name);
-                let (now, call) = (Nanos(self.hosts.now().0), kinds::read(kind, &key).into_final());
+                let now = Nanos(self.hosts.now().0);
+                let call = kinds::read(kind, &key).into_final();
                 let handle = self.recorder.invoke_on(now, &format!("at {id}"), &id.to_string(), call);
                 self.recorder.complete(now, handle, Ended::Ok(Reply::value(kinds::shown(&content))));
                 if shown.get_or_insert_with(|| content.clone()) != &content {

@@ -62,7 +62,8 @@ fn every_fault_in_every_kind_of_file_is_detected_and_repaired() {
     ];
     let number = |name| std::env::var(name).map_or(1, |text| text.parse::<u64>().expect("a number"));
     for seed in (number("SYNOD_SEED")..).take(number("SYNOD_SEEDS") as usize) {
-        let (fixtures, mut rng) = ([1, 2].map(|member| Fixture::new(seed, member)), Rng::new(seed));
+        let fixtures = [1, 2].map(|member| Fixture::new(seed, member));
+        let mut rng = Rng::new(seed);
         for target in [Target::Table, Target::Values, Target::OneRoot, Target::BothRoots] {
             for (fault, is_running) in faults.into_iter().flat_map(|fault| [(fault, false), (fault, true)]) {
                 println!(
@@ -195,7 +196,8 @@ fn a_repair_whose_root_cannot_be_written_leaves_no_files() {
 #[test]
 fn a_start_removes_the_files_of_an_interrupted_repair_and_keeps_the_old_ones() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (path, mut map) = (directory.path(), open_without_root(directory.path()));
+    let path = directory.path();
+    let mut map = open_without_root(directory.path());
     let old = files(path, ".table");
     for _ in 0..3 {
         stage_one_pair(&mut map);
@@ -239,7 +241,8 @@ fn scrubbing_keeps_its_rate_and_repeats() {
 
 fn run(fixtures: &[Fixture; 2], fault: Fault, target: Target, is_running: bool, rng: &mut Rng) {
     let directory = tempfile::tempdir().expect("a directory");
-    let (path, model) = (directory.path(), &fixtures[0].model);
+    let path = directory.path();
+    let model = &fixtures[0].model;
     restore(path, &fixtures[0].files);
     let running = is_running.then(|| open(path)).inspect(scrub);
     let mut victims = match target {
@@ -280,7 +283,8 @@ fn run(fixtures: &[Fixture; 2], fault: Fault, target: Target, is_running: bool, 
 
 /// Damages a file in place, so that open descriptors see the damage too.
 fn inject(fault: Fault, path: &Path, [own, other]: &[Fixture; 2], rng: &mut Rng) {
-    let (folder, name) = (path.parent().expect("a folder"), Path::new(path.file_name().expect("a name")));
+    let folder = path.parent().expect("a folder");
+    let name = Path::new(path.file_name().expect("a name"));
     let mut bytes = fs::read(path).expect("read");
     let at = rng.below(bytes.len() as u64) as usize;
     match fault {
@@ -339,9 +343,12 @@ impl Fixture {
     /// The states of all members have the same keys and lengths, and different values.
     fn new(seed: u64, member: u8) -> Fixture {
         let directory = tempfile::tempdir().expect("a directory");
-        let (mut model, mut earlier, mut rng) = (Model::new(), Contents::new(), Rng::new(seed));
+        let mut model = Model::new();
+        let mut earlier = Contents::new();
+        let mut rng = Rng::new(seed);
         for round in 0..4 {
-            let (mut map, mut writes) = (open(directory.path()), WriteBatch::default());
+            let mut map = open(directory.path());
+            let mut writes = WriteBatch::default();
             for number in round * KEYS..(round + 1) * KEYS {
                 let value = Bytes::from(format!("{member}.{number} ").repeat(rng.below(40) as usize));
                 writes.set(key('c', rng.below(2 * KEYS)), rng.chance(3, 4).then(|| value.clone()));

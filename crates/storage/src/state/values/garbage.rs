@@ -25,9 +25,11 @@ pub(super) struct Usage {
 /// The selected ones are neighbours, so the keys of the new file overlap with those of no other one. It has
 /// at most `room` bytes.
 pub(super) fn select(files: &[Usage], room: u64) -> Range<usize> {
-    let (mut most, mut best) = (0, 0..0);
+    let mut most = 0;
+    let mut best = 0..0;
     for start in 0..files.len() {
-        let (mut copied, mut freed) = (0, 0);
+        let mut copied = 0;
+        let mut freed = 0;
         for (end, file) in files.iter().enumerate().skip(start) {
             copied += file.live_bytes;
             freed += file.bytes - file.live_bytes;
@@ -78,7 +80,9 @@ mod tests {
 
     #[test]
     fn the_neighbours_with_the_most_garbage_are_collected_together() {
-        let (sparse, full, small) = ([8000, 10, 10], [8000; 3], [10; 3]);
+        let sparse = [8000, 10, 10];
+        let full = [8000; 3];
+        let small = [10; 3];
         assert_eq!(selected(&[sparse, full, small, sparse, sparse, full]), [2, 3, 4]);
     }
 

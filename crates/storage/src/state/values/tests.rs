@@ -114,7 +114,8 @@ fn values_are_not_copied_while_a_slow_sweep_removes_them() {
 fn random_writes_collections_and_restarts_keep_all_values() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut map = open(directory.path()).expect("opens");
-    let (mut model, mut rng) = (BTreeMap::new(), Rng::new(5));
+    let mut model = BTreeMap::new();
+    let mut rng = Rng::new(5);
     for round in 0..200 {
         let mut writes = WriteBatch::default();
         for _ in 0..rng.below(20) {
@@ -187,7 +188,8 @@ fn an_installed_state_replaces_the_value_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut map = open(directory.path()).expect("opens");
     store(&mut map, 0..10, 0..0);
-    let (old, view) = (files(directory.path(), ".values").remove(0), map.view().expect("a view"));
+    let old = files(directory.path(), ".values").remove(0);
+    let view = map.view().expect("a view");
     map.stage(true, vec![(key(0), value(77))]).expect("stages");
     map.install(WriteBatch::default()).expect("installs");
     assert_eq!(pairs(&map, &view)[&key(0)], value(0));
@@ -201,7 +203,8 @@ fn an_installed_state_replaces_the_value_files() {
 fn files_with_many_blocks_have_the_values_that_were_not_removed() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut map = open(directory.path()).expect("opens");
-    let (mut model, mut rng) = (BTreeMap::new(), Rng::new(6));
+    let mut model = BTreeMap::new();
+    let mut rng = Rng::new(6);
     // Odd numbers are never keys.
     let mut end = 0;
     for (round, count) in [256, 1, 700, 512, 255, 257, 0, 0, 0].into_iter().enumerate() {
@@ -223,7 +226,8 @@ fn files_with_many_blocks_have_the_values_that_were_not_removed() {
             assert_eq!(map.get(&key).expect("reads").as_ref(), model.get(&key), "round {round}");
         }
         for _ in 0..20 {
-            let (from, to) = (key(rng.below(end)), key(rng.below(end + 9)));
+            let from = key(rng.below(end));
+            let to = key(rng.below(end + 9));
             let mut found = Vec::new();
             let mut visit = |key: &Bytes, value: &Bytes| {
                 found.push((key.clone(), value.clone()));

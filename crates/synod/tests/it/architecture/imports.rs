@@ -97,7 +97,8 @@ fn names_at_root(source: &str, depth: usize) -> Vec<&str> {
 
 /// Returns the first segment of every path in a group. `group` begins after the opening brace.
 fn first_names(group: &str) -> Vec<&str> {
-    let (mut depth, mut begins) = (0, vec![0]);
+    let mut depth = 0;
+    let mut begins = vec![0];
     for (at, c) in group.char_indices() {
         match c {
             '{' => depth += 1,
@@ -119,7 +120,8 @@ fn imports_are_found_however_they_are_written() {
     let file = |path: &str, source: &str| (path.to_owned(), source.to_owned());
     let cycle =
         |files: &[(String, String)]| Imports::of("pub use c::{Thing, Other};", files).shortest_cycle();
-    let (b, c) = (file("b/mod.rs", "use std::fmt;"), file("c.rs", "fn f() -> crate::b::B {}"));
+    let b = file("b/mod.rs", "use std::fmt;");
+    let c = file("c.rs", "fn f() -> crate::b::B {}");
     assert_eq!(cycle(&[b, c.clone()]), None);
     for source in [
         "use crate::c::Thing;",

@@ -43,7 +43,8 @@ fn an_operator_manages_users_and_downloads_a_backup_that_can_be_restored() {
     let cluster = Cluster::start(1);
     let mut page = cluster.open(&browser, 0, "root");
     go(&mut page, "admin");
-    let (user, role) = ("[data-row='user ann']", "[data-row='role app']");
+    let user = "[data-row='user ann']";
+    let role = "[data-row='role app']";
     for (within, button, values) in [
         ("", "Add a role", &[("name", "app")][..]),
         (role, "Grant a permission", &[("prefix", "app/"), ("access", "READWRITE")]),

@@ -78,7 +78,8 @@ fn services_and_both_kinds_of_locks_are_shown_and_a_lock_can_be_broken() {
     let demo = Demo::steady("console-locks");
     let send = |hosts: &str, method, path: &str, body: Value| -> Value {
         demo.eventually(path, || {
-            let (host, key) = (hosts.split(',').next()?, [("idempotency-key", &*body.to_string())]);
+            let host = hosts.split(',').next()?;
+            let key = [("idempotency-key", &*body.to_string())];
             let answer = exchange(host, &method, path, &key, &body.to_string())?;
             serde_json::from_slice(&answer.body).ok().filter(|_| answer.status.is_success())
         })

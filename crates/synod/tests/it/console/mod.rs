@@ -32,8 +32,8 @@ struct Cluster {
 
 impl Cluster {
     fn start(count: usize) -> Cluster {
-        let (folder, addresses) =
-            (tempfile::tempdir().expect("a directory"), local_addresses(2 * count).expect("ports"));
+        let folder = tempfile::tempdir().expect("a directory");
+        let addresses = local_addresses(2 * count).expect("ports");
         let (peers, clients) = addresses.split_at(count);
         let endpoints = clients.iter().map(|address| format!("https://{address}")).collect();
         let zookeeper = local_addresses(1).expect("a port")[0].to_string();

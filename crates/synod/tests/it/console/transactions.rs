@@ -107,7 +107,8 @@ pub(super) fn leave_in_doubt(page: &mut Page, keyspace: &str) -> String {
     let cluster = u64::from_str_radix(api(page, "get('/status')")["cluster-id"].as_str().expect("an id"), 16);
     let cluster = NodeId(cluster.expect("a number") & (u64::MAX >> 1));
     let id = NodeId(api(page, &format!("get('/v1/keyspaces/{keyspace}')"))["id"].as_u64().expect("an id"));
-    let (begun, mut txn) = (Instant::now(), TxnId { coordinator: NodeId(1 << 50), epoch: 1, number: 1 });
+    let begun = Instant::now();
+    let mut txn = TxnId { coordinator: NodeId(1 << 50), epoch: 1, number: 1 };
     loop {
         let prepare = Message::Prepare {
             stamp: Stamp { epoch: 1, floor: TxnId { number: 1, ..txn } },

@@ -122,7 +122,8 @@ impl Cluster {
         is_done: impl Fn(&Value) -> bool,
     ) -> Value {
         let body = if request.is_null() { String::new() } else { request.to_string() };
-        let (host, begun) = (self.clients[member].to_string(), Instant::now());
+        let host = self.clients[member].to_string();
+        let begun = Instant::now();
         loop {
             let answer = exchange(&host, &method, path, &[], &body);
             let answer = answer.and_then(|answer| serde_json::from_slice::<Value>(&answer.body).ok());
@@ -184,7 +185,8 @@ impl Running<'_> {
     pub(super) fn write(&self, rng: &mut Rng) -> Vec<(usize, Acknowledged)> {
         thread::scope(|scope| {
             let start = |client: usize| {
-                let (member, mut rng) = (self.members[client % self.members.len()], Rng::new(rng.next()));
+                let member = self.members[client % self.members.len()];
+                let mut rng = Rng::new(rng.next());
                 scope.spawn(move || (0..PUTS).map(|_| self.put(member, &mut rng)).collect::<Vec<_>>())
             };
             let counters = self.members.iter().map(|&member| scope.spawn(move || self.count_up(member)));
@@ -208,7 +210,8 @@ impl Running<'_> {
         thread::sleep(PAUSE);
         // Some keys change often, and others rarely.
         let keys = 1 << rng.below(9);
-        let (key, seed) = (BASE64_STANDARD.encode(format!("k{}", rng.below(keys))), rng.next());
+        let key = BASE64_STANDARD.encode(format!("k{}", rng.below(keys)));
+        let seed = rng.next();
         let put = json!({"key": key, "value": BASE64_STANDARD.encode(value(seed))});
         let revision = number(
             &self.cluster.call(member, (Method::POST, "/v3/kv/put"), &put, has_header)["header"]["revision"],

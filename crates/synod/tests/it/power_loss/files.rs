@@ -126,7 +126,8 @@ impl Files {
                 assert_eq!(names, current.keys().cloned().collect(), "the model differs in {path:?}");
             }
             Node::File { current, .. } => {
-                let (mut file, mut bytes) = (File::open(path).expect("a file"), vec![0; current.bytes.len()]);
+                let mut file = File::open(path).expect("a file");
+                let mut bytes = vec![0; current.bytes.len()];
                 let len = file.metadata().expect("a length").len();
                 let is_equal = file.read_exact(&mut bytes).is_ok() && bytes == current.bytes;
                 assert!(is_equal && len == current.len as u64, "the model differs in {path:?}");

@@ -44,11 +44,14 @@ pub(super) fn assert_allowed() {
 
 /// Returns the calls on files below `root`, in order. Each has the length of the trace after its line.
 pub(super) fn parse(trace: &str, root: &Path) -> Vec<(usize, Call)> {
-    let (mut calls, mut unfinished, mut end) = (Vec::new(), HashMap::new(), 0);
+    let mut calls = Vec::new();
+    let mut unfinished = HashMap::new();
+    let mut end = 0;
     for line in trace.split_inclusive('\n') {
         end += line.len();
         let (thread, rest) = line.split_once(' ').expect("a line begins with its thread");
-        let (thread, rest) = (thread.parse().expect("a thread has a number"), rest.trim());
+        let thread = thread.parse().expect("a thread has a number");
+        let rest = rest.trim();
         if let Some(head) = rest.strip_suffix(" <unfinished ...>") {
             unfinished.insert(thread, (end, head));
         } else if let Some(resumed) = rest.strip_prefix("<... ") {

@@ -78,7 +78,8 @@ impl Demo {
         BufReader::new(stdout).read_line(&mut line).expect("the demo says where it is");
         let said: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: `{line}`"));
         let text = |field: &str| said[field].as_str().expect("a text").to_string();
-        let (consul, zookeeper) = (text("consul"), text("zookeeper"));
+        let consul = text("consul");
+        let zookeeper = text("zookeeper");
         let demo =
             Demo { page: text("page"), endpoints: text("endpoints"), consul, zookeeper, process, folder };
         if demo.endpoints.contains(',') {

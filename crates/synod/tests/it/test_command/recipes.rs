@@ -107,7 +107,8 @@ fn ctrl_c_during_a_pause_leaves_a_report_and_no_process_or_data() {
     );
     // The store is a child of the node's shell. Its port accepts connections even while it is paused.
     let address = format!("127.0.0.1:{}", ended.text("n1.log").lines().next().expect("the port"));
-    let (address, begun) = (address.parse().expect("an address"), Instant::now());
+    let address = address.parse().expect("an address");
+    let begun = Instant::now();
     let is_refused = |error: std::io::Error| error.kind() == std::io::ErrorKind::ConnectionRefused;
     while !TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_err_and(is_refused) {
         assert!(begun.elapsed() < crate::support::TIMEOUT, "the store still runs");

@@ -138,7 +138,8 @@ fn postgres_keeps_the_money_under_kills_and_partitions() {
 fn a_cluster_grows_to_three_groups_and_shrinks_again_with_a_strictly_serializable_history() {
     let seconds = std::cell::Cell::new(8);
     let has_shrunk_under_load = |ended: &Ended| {
-        let (load, audit) = (seconds.replace(2 * seconds.get()), ended.json["durability"].as_str());
+        let load = seconds.replace(2 * seconds.get());
+        let audit = ended.json["durability"].as_str();
         let shrunk = audit.and_then(|it| it.split_once("left after ")?.1.strip_suffix(" s")?.parse().ok());
         ended.code == 0 && shrunk.is_some_and(|shrunk: u64| shrunk < load)
     };

@@ -33,8 +33,11 @@ fn synod_answers_random_calls_like_zookeeper() {
     let version = java("org.apache.zookeeper.version.VersionInfoMain").output().expect("it runs").stdout;
     let is_old = String::from_utf8_lossy(&version).contains("version 3.8");
     let setting = |name, usual| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual);
-    let (first, count): (u64, u64) = (setting("SYNOD_SEED", 0), setting("SYNOD_SEEDS", 2));
-    let (mut succeeded, mut failed, mut events) = (0, 0, 0);
+    let first: u64 = setting("SYNOD_SEED", 0);
+    let count: u64 = setting("SYNOD_SEEDS", 2);
+    let mut succeeded = 0;
+    let mut failed = 0;
+    let mut events = 0;
     let mut differences = Vec::new();
     for seed in first..first + count {
         let mut calls = Calls { rng: Rng::new(seed), root: format!("/{seed}"), is_old };
@@ -75,7 +78,9 @@ enum Step {
 
 /// Returns the replies of each step, and the events of all clients.
 async fn play(server: &Server, root: &str, steps: &[Step]) -> Vec<(Vec<Reply>, Vec<(usize, Event)>)> {
-    let (mut sessions, mut numbers, mut results) = (Vec::new(), Numbers::default(), Vec::new());
+    let mut sessions = Vec::new();
+    let mut numbers = Numbers::default();
+    let mut results = Vec::new();
     for _ in 0..CLIENTS {
         sessions.push(server.session().await);
     }
@@ -185,7 +190,8 @@ impl Calls {
     }
 
     fn request(&mut self, client: usize) -> Request {
-        let (path, mode) = (self.path(), self.mode(client));
+        let path = self.path();
+        let mode = self.mode(client);
         let watch = mode.is_none();
         let kind = self.rng.between(1, if self.is_old { 3 } else { 5 }) as i32;
         match (self.rng.below(30), mode) {
@@ -212,7 +218,8 @@ impl Calls {
     }
 
     fn write(&mut self, is_in_multi: bool) -> Request {
-        let (mut path, version) = (self.path(), self.version());
+        let mut path = self.path();
+        let version = self.version();
         let data = self.pick(&[None, Some(""), Some("one"), Some("other")]).map(Bytes::from);
         let plain = self.pick(&[CreateForm::Plain, CreateForm::WithStat]);
         let plain = if is_in_multi && self.is_old { CreateForm::Plain } else { plain };

@@ -106,7 +106,8 @@ fn an_unreadable_or_changing_source_is_not_imported() {
 
 #[test]
 fn a_chroot_path_is_refused_instead_of_ignored() {
-    let (source, target) = (Server::synod(), Server::synod());
+    let source = Server::synod();
+    let target = Server::synod();
     block_on(as_ann(&source, [create("/kafka", 0), create("/other", 0)]));
     let address = format!("{}/kafka", source.address);
     assert_eq!(import(&target, &address).0, 2);

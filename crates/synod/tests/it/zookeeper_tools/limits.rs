@@ -21,13 +21,15 @@ fn refusals(server: &Server, option: &str) -> u64 {
         exchange(&endpoint, &http::Method::GET, "/metrics", &[], "").expect("metrics")
     });
     let metrics = asked.join().expect("metrics");
-    let (text, name) = (String::from_utf8_lossy(&metrics.body), format!("_total{{limit=\"{option}\"}} "));
+    let text = String::from_utf8_lossy(&metrics.body);
+    let name = format!("_total{{limit=\"{option}\"}} ");
     text.lines().find_map(|line| line.split_once(&name)?.1.parse().ok()).expect(option)
 }
 
 /// Checks that only the last request is refused. Without an `error`, it closes the connection.
 async fn assert_refused(server: &Server, option: &str, requests: &[Request], error: Option<ErrorCode>) {
-    let (mut session, (last, first)) = (server.session().await, requests.split_last().expect("a request"));
+    let mut session = server.session().await;
+    let (last, first) = requests.split_last().expect("a request");
     let before = refusals(server, option);
     assert!(session.pipeline(first).await.expect(option).iter().all(Result::is_ok), "{option}");
     assert_eq!(session.call(last.clone()).await.ok().map(Result::err), error.map(Some), "{option}");
@@ -55,7 +57,8 @@ fn each_limit_follows_its_option_and_is_counted() {
     let watch = |number: usize| Request::AddWatch { path: path(60_000 + number), mode: 0 };
     let ttl =
         Create { form: CreateForm::Ttl(1 << 30), ..Create::new("/t", "".into(), Create::TTL_SEQUENTIAL) };
-    let (frame, quota) = (256 << 10, Some(ErrorCode::QUOTA_EXCEEDED));
+    let frame = 256 << 10;
+    let quota = Some(ErrorCode::QUOTA_EXCEEDED);
     let set = |bytes: usize| Request::SetData {
         path: "/".into(),
         data: Some(vec![0; bytes - 21].into()),
@@ -98,7 +101,8 @@ fn the_largest_node_is_read_watched_and_deleted_under_the_lowest_limits() {
     let folder = tempfile::tempdir().expect("a directory");
     let start =
         |limits| Server::synod_with(&format!("data-dir = {:?}\n{limits}", folder.path().join("data")));
-    let (path, bytes) = (path(65_520), (16 << 20) - (321 << 10));
+    let path = path(65_520);
+    let bytes = (16 << 20) - (321 << 10);
     let ephemeral = path.replace('p', "e");
     block_on(async {
         let server = start(HIGHEST);
@@ -126,7 +130,8 @@ fn the_largest_node_is_read_watched_and_deleted_under_the_lowest_limits() {
 
 #[test]
 fn a_write_above_the_quota_is_counted() {
-    let (server, begun) = (Server::synod_with("quota-backend-bytes = 1"), Instant::now());
+    let server = Server::synod_with("quota-backend-bytes = 1");
+    let begun = Instant::now();
     block_on(async {
         let mut session = server.session().await;
         while session.call(create("/n", Create::SEQUENTIAL)).await.expect("a reply").is_ok() {

@@ -68,8 +68,10 @@ impl Server {
     }
 
     fn start(command: impl Fn(&Path, &[String; 3]) -> Command) -> Server {
-        let (folder, ports) = (tempfile::tempdir().expect("a directory"), local_addresses(3).expect("ports"));
-        let (ports, log) = ([0, 1, 2].map(|at| ports[at].to_string()), folder.path().join("log"));
+        let folder = tempfile::tempdir().expect("a directory");
+        let ports = local_addresses(3).expect("ports");
+        let ports = [0, 1, 2].map(|at| ports[at].to_string());
+        let log = folder.path().join("log");
         let process =
             Process::start_group(&mut command(folder.path(), &ports), Some(&log)).expect("it starts");
         let [address, endpoint, _] = ports;

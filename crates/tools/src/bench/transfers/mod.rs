@@ -137,7 +137,8 @@ async fn clusters(options: &BenchTransfers, folder: &Path) -> Done {
     // earlier ones.
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
     let start = |name: &'static str| {
-        let (folder, name) = (folder.join(name), format!("{name}-{since_1970:x}"));
+        let folder = folder.join(name);
+        let name = format!("{name}-{since_1970:x}");
         let protocol = &options.protocol;
         async move { Supervisor::start_unwatched(&name, &folder, protocol, 3, Ports::Any).await }
     };
@@ -274,8 +275,11 @@ async fn load(options: &BenchTransfers, cluster: &Supervisor, row: &Row) -> Stat
     bar.set_message(row.name);
     let clients = (0..usize::from(options.clients)).map(|number| {
         let mut client = Client::new(cluster, number);
-        let (figures, mut rng) = (Rc::clone(&figures), Rng::new(number as u64 + 1));
-        let (from, to, is_atomic) = (row.from.clone(), row.to.clone(), row.is_atomic);
+        let figures = Rc::clone(&figures);
+        let mut rng = Rng::new(number as u64 + 1);
+        let from = row.from.clone();
+        let to = row.to.clone();
+        let is_atomic = row.is_atomic;
         let accounts = options.accounts;
         tokio::task::spawn_local(async move {
             let is_over = || {
@@ -349,12 +353,14 @@ impl Client {
 /// Returns the steps of one transfer, in order.
 fn steps(from: &Place, to: &Place, is_atomic: bool, rng: &mut Rng, accounts: u32) -> Vec<Step> {
     let mut account = || rng.below(u64::from(accounts)) as u32;
-    let (source, target) = (account(), account());
+    let source = account();
+    let target = account();
     let amount = 1 + i64::from(source % 100);
     let branch = |place: &Place, work: Vec<Value>| json!({"participant": place.name(), "work": work});
     let transaction = |branches: Vec<Value>| Step::Transaction(json!({"branches": branches}));
     if is_atomic {
-        let (take, give) = (from.add(source, -amount), to.add(target, amount));
+        let take = from.add(source, -amount);
+        let give = to.add(target, amount);
         return vec![match from.name() == to.name() {
             true => transaction(vec![branch(from, vec![take, give])]),
             false => transaction(vec![branch(from, vec![take]), branch(to, vec![give])]),
@@ -397,7 +403,8 @@ mod tests {
     #[test]
     fn a_transfer_with_a_protocol_is_one_transaction_and_without_two_steps() {
         let mut rng = Rng::new(1);
-        let (one, other) = (Place::Keyspace("bank1".into()), Place::Database(database()));
+        let one = Place::Keyspace("bank1".into());
+        let other = Place::Database(database());
         let atomic = steps(&one, &other, true, &mut rng, 10);
         assert_eq!(atomic.iter().map(branches).collect::<Vec<_>>(), [2]);
         let plain = steps(&one, &other, false, &mut rng, 10);

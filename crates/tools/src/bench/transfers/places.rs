@@ -101,7 +101,8 @@ impl Direct {
                 self.update.insert(prepared).clone()
             }
         };
-        let (by, name) = (by.to_string(), format!("a{account}"));
+        let by = by.to_string();
+        let name = format!("a{account}");
         match self.client.execute(&statement, &[&by, &name]).await {
             Ok(1) => Ok(()),
             Ok(rows) => Err(format!("{rows} rows were changed, not one")),

@@ -33,7 +33,9 @@ pub async fn measure(options: &BenchTransfers, cluster: &Supervisor) -> Done {
     }
     let mut took: Vec<f64> = runs.iter().map(|run| run.as_secs_f64() * 1e3).collect();
     took.sort_by(f64::total_cmp);
-    let (least, median, most) = (took[0], took[took.len() / 2], took[took.len() - 1]);
+    let least = took[0];
+    let median = took[took.len() / 2];
+    let most = took[took.len() - 1];
     if options.json {
         println!(
             "{}",
@@ -55,9 +57,11 @@ async fn once(options: &BenchTransfers, cluster: &Supervisor, run: u64) -> Resul
     let clients = (0..usize::from(options.clients)).map(|number| {
         let mut client = Client::new(cluster, number);
         let mut rng = Rng::new(run * 1_000 + number as u64);
-        let (mut stop, accounts) = (stop.clone(), options.accounts);
+        let mut stop = stop.clone();
+        let accounts = options.accounts;
         tokio::task::spawn_local(async move {
-            let (from, to) = (Place::Keyspace("bank1".into()), Place::Keyspace("bank2".into()));
+            let from = Place::Keyspace("bank1".into());
+            let to = Place::Keyspace("bank2".into());
             while !*stop.borrow() {
                 let mut steps = steps(&from, &to, true, &mut rng, accounts);
                 if let Step::Transaction(request) = &mut steps[0] {

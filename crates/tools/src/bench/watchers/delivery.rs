@@ -119,7 +119,8 @@ impl Delivery {
     /// Creates watchers on one connection, and receives their events until the connection fails.
     pub async fn watch(&self, endpoint: &str, watchers: usize) -> Result<Infallible, NoAnswer> {
         let connection = grpc::connect(endpoint).await?;
-        let (key, range_end) = (self.plan.prefix.clone(), prefix_end(&self.plan.prefix));
+        let key = self.plan.prefix.clone();
+        let range_end = prefix_end(&self.plan.prefix);
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let (_requests, mut answers) =
@@ -154,7 +155,8 @@ impl Delivery {
         let Some(last) = revisions.get_mut(watch_id) else {
             return Err(format!("the member sent events of watcher {watch_id}, which was not created"));
         };
-        let (now, before) = (self.now_ns(), self.received.get());
+        let now = self.now_ns();
+        let before = self.received.get();
         let mut latencies = self.latencies.borrow_mut();
         for kv in events.iter().filter_map(|event| event.kv.as_ref()) {
             if kv.mod_revision <= *last {
@@ -241,7 +243,8 @@ mod tests {
 
     #[test]
     fn missing_and_repeated_events_are_counted() {
-        let (delivery, mut revisions) = (delivery(2), HashMap::new());
+        let delivery = delivery(2);
+        let mut revisions = HashMap::new();
         let mut on = |response: WatchResponse| delivery.on_response(&mut revisions, &response);
         assert!(on(events(&delivery, 0, &[5])).is_err(), "the watcher does not exist yet");
         on(created(0)).expect("a watcher");

@@ -174,11 +174,13 @@ pub fn run(options: &BenchWatchers) -> Done {
 impl Run<'_> {
     /// Creates the watchers, and measures the loads with changes of their keys.
     async fn measure_watched(&self) -> Result<Vec<Row>, Failure> {
-        let (total, connections) = (self.options.watchers, self.options.connections);
+        let total = self.options.watchers;
+        let connections = self.options.connections;
         let mut watchers = JoinSet::new();
         for number in 0..connections.min(total) {
             let share = total / connections + u32::from(number < total % connections);
-            let (delivery, endpoint) = (Rc::clone(&self.delivery), self.endpoint(number));
+            let delivery = Rc::clone(&self.delivery);
+            let endpoint = self.endpoint(number);
             watchers.spawn_local(async move {
                 let Err(why) = delivery.watch(&endpoint, share as usize).await;
                 Failure::Unreachable(format!("The watchers at {endpoint} have failed: {why}"))
@@ -215,7 +217,8 @@ impl Run<'_> {
         let mut writers = JoinSet::new();
         let writers_count = if load.has_changes { self.options.writers } else { 0 };
         for number in 0..writers_count {
-            let (delivery, endpoint) = (Rc::clone(&self.delivery), self.endpoint(number));
+            let delivery = Rc::clone(&self.delivery);
+            let endpoint = self.endpoint(number);
             writers.spawn_local(async move {
                 let written = delivery.write(number, until).await;
                 written.map_err(|why| Failure::Unreachable(format!("A put at {endpoint} has failed: {why}")))
@@ -223,9 +226,11 @@ impl Run<'_> {
         }
         sleep(self.options.warmup).await;
         self.delivery.take_latencies();
-        let (began, meter) = (Instant::now(), Meter::start(&self.options.server_pids));
+        let began = Instant::now();
+        let meter = Meter::start(&self.options.server_pids);
         sleep_until(until).await;
-        let (seconds, processes) = (began.elapsed().as_secs_f64(), meter.read());
+        let seconds = began.elapsed().as_secs_f64();
+        let processes = meter.read();
         let latencies = self.delivery.take_latencies();
         while let Some(written) = writers.join_next().await {
             written.expect("a writer does not panic")?;
@@ -251,8 +256,10 @@ impl Run<'_> {
 }
 
 fn print(options: &BenchWatchers, delivery: &Delivery, rows: &[Row]) {
-    let (changes, received) = (delivery.changes(), delivery.received());
-    let (missing, repeated) = (delivery.missing(), delivery.repeated());
+    let changes = delivery.changes();
+    let received = delivery.received();
+    let missing = delivery.missing();
+    let repeated = delivery.repeated();
     if options.json {
         let json = json!({
             "watchers": options.watchers, "connections": options.connections, "rate": options.rate,

@@ -89,7 +89,8 @@ impl Banks {
     pub fn draw(&self, rng: &mut Rng) -> Transfer {
         let bank = rng.below(BANKS.len() as u64) as usize;
         let mut account = || rng.below(u64::from(self.accounts)) as u16;
-        let (from, to) = ((bank, account()), ((bank + 1) % BANKS.len(), account()));
+        let from = (bank, account());
+        let to = ((bank + 1) % BANKS.len(), account());
         Transfer { from, to, amount: rng.between(1, AMOUNT_MAX) as i64 }
     }
 
@@ -102,7 +103,8 @@ impl Banks {
     /// Returns the balances in the answer to [`Banks::read`], in the format of a history, and their sum.
     /// Fails if a balance is missing.
     pub fn balances(&self, answer: &Value) -> Result<(Value, i64), String> {
-        let (mut all, mut sum) = (Map::new(), 0);
+        let mut all = Map::new();
+        let mut sum = 0;
         for bank in BANKS {
             let found = answer["answers"][bank].as_array().map(Vec::as_slice).unwrap_or_default();
             if found.len() != usize::from(self.accounts) {
@@ -132,7 +134,8 @@ impl Transfer {
     }
 
     fn work(&self) -> (Value, Value) {
-        let (from, to) = (account(self.from.1), account(self.to.1));
+        let from = account(self.from.1);
+        let to = account(self.to.1);
         (
             json!({"add": {"key": from, "by": -self.amount, "at-least": 0}}),
             json!({"add": {"key": to, "by": self.amount}}),
@@ -241,7 +244,8 @@ mod tests {
     fn a_sagas_compensations_take_back_what_its_actions_did() {
         let transfer = Banks::new(3).draw(&mut Rng::new(7));
         for step in transfer.saga()["steps"].as_array().expect("steps") {
-            let (action, undo) = (&step["action"]["ops"][0]["add"], &step["compensation"]["ops"][0]["add"]);
+            let action = &step["action"]["ops"][0]["add"];
+            let undo = &step["compensation"]["ops"][0]["add"];
             assert_eq!(action["key"], undo["key"]);
             assert_eq!(action["by"].as_i64().map(|by| -by), undo["by"].as_i64());
         }

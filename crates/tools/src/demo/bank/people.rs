@@ -191,11 +191,13 @@ pub async fn kill(mut scene: Scene, mut rng: Rng, whom: Kill, every: Duration) {
         let is_aimed = whom == Kill::Coordinator || whom == Kill::Any && turn % 2 == 0;
         let cluster = if is_aimed { 0 } else { rng.below(scene.clusters.len() as u64) as usize };
         let supervisor = scene.clusters[cluster].clone();
-        let (leader, names) = (supervisor.leader().await.ok(), supervisor.names());
+        let leader = supervisor.leader().await.ok();
+        let names = supervisor.names();
         let drawn = names[rng.below(names.len() as u64) as usize].clone();
         let Some(victim) = (if is_aimed { leader.clone() } else { Some(drawn) }) else { continue };
         turn += 1;
-        let (led, bank) = (cluster == 0 && leader.as_ref() == Some(&victim), BANKS[cluster]);
+        let led = cluster == 0 && leader.as_ref() == Some(&victim);
+        let bank = BANKS[cluster];
         if supervisor.act_on(&victim, LiveVerb::Kill).is_err() {
             continue;
         }

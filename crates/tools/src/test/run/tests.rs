@@ -80,7 +80,8 @@ fn problem(flaw: Flaw, has_fault: bool, retry: Duration) -> Option<Problem> {
     options.nemesis = has_fault.then(|| "exec sleep 600".into());
     let files = Files::create(&options, "").expect("files");
     let recording = block_on(async {
-        let (interrupt, progress) = (Flag::default(), Progress::spinner());
+        let interrupt = Flag::default();
+        let progress = Progress::spinner();
         Run { options: &options, plan: &plan, files: &files, prefix: "", interrupt, progress }.record().await
     });
     recording.expect("it runs").problem

@@ -80,7 +80,8 @@ impl Target for Etcd {
         _: Rng,
     ) -> Boxed<'a, Result<bool, Problem>> {
         Box::pin(async move {
-            let (others, url) = (cluster.others(node), format!("http://{}", cluster.nodes[node].peers[node]));
+            let others = cluster.others(node);
+            let url = format!("http://{}", cluster.nodes[node].peers[node]);
             set_membership(&others, &url, false).await?;
             cluster.lose_data(node, Fault::LostDisk).await?;
             set_membership(&others, &url, true).await?;

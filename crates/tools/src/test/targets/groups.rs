@@ -124,10 +124,8 @@ impl Target for Groups {
         Box::pin(async move {
             for (is_cut, time) in [(true, CUT), (false, Duration::ZERO)] {
                 for member in &cluster.nodes[group_of(&cluster.nodes, node)] {
-                    let (mut session, fault) = (
-                        Session::new(&[member.client.to_string()], 0, CALL_TIMEOUT),
-                        json!({"cut-groups": is_cut}),
-                    );
+                    let mut session = Session::new(&[member.client.to_string()], 0, CALL_TIMEOUT);
+                    let fault = json!({"cut-groups": is_cut});
                     let told = insist(SETTLE_TIMEOUT, async || {
                         session.call(Method::POST, "/fault", Some(&fault)).await
                     })
@@ -147,7 +145,9 @@ impl Target for Groups {
             "list-append" => 'l',
             _ => 'k',
         };
-        let (moves, shrunk, begun) = (Rc::clone(&self.moves), Rc::clone(&self.shrunk), Instant::now());
+        let moves = Rc::clone(&self.moves);
+        let shrunk = Rc::clone(&self.shrunk);
+        let begun = Instant::now();
         let until = self.grown.map(|grown| begun + grown);
         let (_, secret) = secret_of(&cluster.nodes);
         self.operator.replace(Some(spawn_local(async move {

@@ -52,7 +52,9 @@ impl Target for ZooKeeper {
     /// Elections use the extra port, without a proxy: a server calls back at the address that its peer names.
     fn init(&self, nodes: &[Node], node: usize) -> io::Result<Option<Command>> {
         let Node { client, peer, peers, data, .. } = &nodes[node];
-        let (folder, host, port) = (data.display(), client.ip(), client.port());
+        let folder = data.display();
+        let host = client.ip();
+        let port = client.port();
         let mut text = format!("{SETTINGS}dataDir={folder}\nclientPortAddress={host}\nclientPort={port}\n");
         for (other, proxy) in peers.iter().enumerate() {
             let address = if other == node { peer } else { proxy };

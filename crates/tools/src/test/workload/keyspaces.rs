@@ -103,7 +103,8 @@ impl Driver for Keyspaces {
             if self.level == "linearizable" {
                 return true;
             }
-            let (path, mut states) = (format!("/v1/keyspaces/{}/keys", self.names[0]), Vec::new());
+            let path = format!("/v1/keyspaces/{}/keys", self.names[0]);
+            let mut states = Vec::new();
             for endpoint in &self.route.endpoints {
                 let mut session =
                     Session::new(std::slice::from_ref(&endpoint.address), 0, self.route.timeout);

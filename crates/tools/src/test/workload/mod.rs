@@ -98,7 +98,8 @@ pub struct Shared {
 
 impl Shared {
     pub fn new(prefix: &str, log: Log) -> Rc<Shared> {
-        let (prefix, log) = (prefix.to_owned(), RefCell::new(log));
+        let prefix = prefix.to_owned();
+        let log = RefCell::new(log);
         Rc::new(Shared { prefix, log, fatal: OnceCell::new(), latest: Cell::new(0) })
     }
 
@@ -166,7 +167,8 @@ pub struct Route {
 impl Route {
     /// Creates the route of the client with this number. Every second client of a node is pinned.
     pub fn new(endpoints: &[Endpoint], number: usize, timeout: Duration) -> Route {
-        let (at, is_pinned) = (number % endpoints.len(), number / endpoints.len() % 2 == 1);
+        let at = number % endpoints.len();
+        let is_pinned = number / endpoints.len() % 2 == 1;
         Route { endpoints: endpoints.to_vec(), at, is_pinned, timeout }
     }
 

@@ -28,7 +28,8 @@ pub fn workloads(barrier: Barrier) -> Vec<Workload> {
     let workload = |name, mix: Mix, barrier| Workload {
         name,
         ..mix.workload(move |route, shared| {
-            let (root, handshake) = (format!("/{}", shared.identifier()), ConnectRequest::default());
+            let root = format!("/{}", shared.identifier());
+            let handshake = ConnectRequest::default();
             Box::new(Nodes { mix, barrier, root, route, session: None, handshake })
         })
     };
@@ -174,7 +175,8 @@ impl Nodes {
         writes: LiteMap<&str, String>,
     ) -> Result<(), Lost> {
         let operations = read.iter().map(|node| {
-            let (path, data) = (self.path(node.name), writes.get(node.name).cloned().map(Bytes::from));
+            let path = self.path(node.name);
+            let data = writes.get(node.name).cloned().map(Bytes::from);
             match node.version {
                 None => create(&path, data),
                 Some(version) if data.is_none() => Request::Check { path, version },

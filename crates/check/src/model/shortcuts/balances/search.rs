@@ -128,7 +128,9 @@ impl<'a> Search<'a> {
         // Each position with the length of its order, and the transfers that are left to try.
         let mut path: VecDeque<(Position, usize, Vec<u32>)> = VecDeque::new();
         let mut dead_ends: FxHashSet<Box<[u32]>> = FxHashSet::default();
-        let (mut furthest, mut work_then, mut exhausted) = (0, self.work, Found::NoOrder);
+        let mut furthest = 0;
+        let mut work_then = self.work;
+        let mut exhausted = Found::NoOrder;
         let mut position = Position { next: 0, open: Vec::new(), balances: balances.to_vec() };
         loop {
             self.work += POSITION_WORK;
@@ -246,7 +248,9 @@ impl<'a> Search<'a> {
 
     /// Returns transfers that lead to a read: none if a limit is reached, and `None` at a dead end.
     fn guide(&mut self, position: &Position) -> Option<Vec<u32>> {
-        let (mut reads, mut transfers, mut first) = (Vec::new(), Vec::new(), None::<&Step>);
+        let mut reads = Vec::new();
+        let mut transfers = Vec::new();
+        let mut first = None::<&Step>;
         for index in position.open.iter().copied().chain(position.next..self.steps.len() as u32) {
             let step = self.step(index);
             if first.is_some_and(|first| first.ret < step.invoke) {

@@ -41,7 +41,8 @@ impl TransactionHost {
         context: &mut Context<'_>,
     ) -> Option<ProcessMessage> {
         let Some(membership) = context.state.membership() else { return Some(sent) };
-        let (layout, is_for_coordinator) = (&membership.layout, sent.from != self.coordinator_id());
+        let layout = &membership.layout;
+        let is_for_coordinator = sent.from != self.coordinator_id();
         let (group, space) = match (GroupId::of_participant(sent.to), layout.group_of(sent.to)) {
             // Only the coordinator knows the version of a commit, so participants do not ask each other.
             (Some(_), _) if is_for_coordinator => return None,
@@ -93,7 +94,8 @@ impl TransactionHost {
             false => (sender.coordinator, sender.coordinator, NodeId(space.0)),
         };
         let Some(mut message) = admitted(coordinator, is_for_coordinator, message) else { return };
-        let (mut answer, mut contender) = (None, None);
+        let mut answer = None;
+        let mut contender = None;
         if let Message::Decide { txn, .. } = message {
             self.queue.end_contender(txn, to);
         }

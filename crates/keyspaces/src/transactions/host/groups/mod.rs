@@ -223,7 +223,8 @@ impl TransactionHost {
 
     /// Any group passes its layout on, so that requests need no first group after a move.
     fn maybe_send_layout(&mut self, to: GroupId, membership: &Membership, context: &mut Context<'_>) {
-        let (Membership { own, layout, .. }, now) = (membership, context.now);
+        let Membership { own, layout, .. } = membership;
+        let now = context.now;
         let peer = self.groups.leading.peers.entry(to).or_default();
         let is_told = peer.told.0 == layout.version && now < peer.told.1 + RETRY;
         if peer.heard.0 < layout.version && !is_told && ![*own, GroupId::FIRST].contains(&to) {
@@ -266,10 +267,12 @@ impl TransactionHost {
     }
 
     fn release_held(&mut self, context: &mut Context<'_>) {
-        let (now, is_alone) = (context.now, context.state.division().is_none());
+        let now = context.now;
+        let is_alone = context.state.division().is_none();
         let time = Some(self.groups.clock.interval()).filter(|_| self.groups.clock.is_trusted());
         while let Some(first) = self.groups.leading.held.first_entry() {
-            let (version, deadline) = (first.key().0, first.get().0);
+            let version = first.key().0;
+            let deadline = first.get().0;
             let is_past = is_alone || time.is_some_and(|time| time.has_passed(version));
             if !is_past && now < deadline {
                 let left = time.map_or(RETRY, |time| Duration::from_micros(version.0 - time.earliest.0 + 1));

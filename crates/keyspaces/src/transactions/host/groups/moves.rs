@@ -48,7 +48,8 @@ pub(super) struct Mover {
 
 impl TransactionHost {
     pub(super) fn poll_moves(&mut self, membership: &Membership, context: &mut Context<'_>) {
-        let (state, is_clean) = (context.state, context.state.transfer().unowned.is_empty());
+        let state = context.state;
+        let is_clean = context.state.transfer().unowned.is_empty();
         if !is_clean {
             self.groups.propose(Proposer::Transfer, GroupCommand::Sweep, context);
         }
@@ -116,7 +117,8 @@ impl TransactionHost {
     }
 
     fn serve_move(&mut self, moving: &Move, context: &mut Context<'_>) {
-        let (state, asked) = (context.state, &mut self.groups.leading.mover.asked);
+        let state = context.state;
+        let asked = &mut self.groups.leading.mover.asked;
         let Some((id, from)) = asked.take().filter(|(id, _)| *id == moving.id) else { return };
         if from.is_caught_up && !state.is_quiet() {
             *asked = Some((id, from));
@@ -129,7 +131,8 @@ impl TransactionHost {
     }
 
     fn maybe_fetch(&mut self, moving: &Move, context: &mut Context<'_>) {
-        let (transfer, fetched) = (context.state.transfer(), &mut self.groups.leading.mover.fetched);
+        let transfer = context.state.transfer();
+        let fetched = &mut self.groups.leading.mover.fetched;
         if self.groups.proposed.contains(&Proposer::Transfer) {
             return;
         }
@@ -141,8 +144,11 @@ impl TransactionHost {
     }
 
     fn maybe_report(&mut self, membership: &Membership, context: &mut Context<'_>) {
-        let (now, state, layout) = (context.now, context.state, &membership.layout);
-        let (transfer, mover) = (state.transfer(), &mut self.groups.leading.mover);
+        let now = context.now;
+        let state = context.state;
+        let layout = &membership.layout;
+        let transfer = state.transfer();
+        let mover = &mut self.groups.leading.mover;
         let ready = state.own_move().map(|it| it.id).zip(transfer.cursor.end).filter(|_| state.is_quiet());
         let closed = state.closed();
         let news = (layout.version, [ready.is_some(), closed.is_some()]);
@@ -172,7 +178,9 @@ impl TransactionHost {
 
     /// Returns the first group's next change of the layout.
     fn next_change(&mut self, layout: &Layout, context: &Context<'_>) -> Option<Change> {
-        let (now, peers, mover) = (context.now, &self.groups.leading.peers, &mut self.groups.leading.mover);
+        let now = context.now;
+        let peers = &self.groups.leading.peers;
+        let mover = &mut self.groups.leading.mover;
         let report = |id: GroupId| {
             let (time, report) = peers.get(&id)?.report.as_ref()?;
             (now.since(*time) < REPORT_AGE_MAX).then_some(report)
@@ -251,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_silent_group_is_removed_only_if_no_owner_can_wait_for_its_decisions() {
-        let (group, placement) = (GroupId(2), Version(5));
+        let group = GroupId(2);
+        let placement = Version(5);
         let mut layout =
             Layout { placement, ..Layout::new(NodeId(1), Vec::new(), Duration::ZERO, GroupKey([1; 32])) };
         layout.groups.push(Group { id: group, state: GroupState::Draining, ..layout.groups[0].clone() });

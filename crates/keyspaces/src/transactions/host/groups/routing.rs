@@ -22,7 +22,8 @@ impl TransactionHost {
     pub(in super::super) fn route(&mut self, id: Ticket, context: &mut Context<'_>) -> bool {
         let Some(membership) = context.state.membership() else { return true };
         let mut job = self.queue.waiting.remove(&id).expect("the job waits");
-        let (is_late, is_divided) = (job.deadline() <= context.now, context.state.division().is_some());
+        let is_late = job.deadline() <= context.now;
+        let is_divided = context.state.division().is_some();
         let may_start = match home(&job, membership) {
             _ if !membership.is_live() => Err(HostError::NotLeader),
             _ if uses_dropped_keyspace(&job, context) => {
@@ -91,7 +92,8 @@ impl TransactionHost {
 
     /// Sends a job to its home, for the first time or again. It gets a key, so that this is safe.
     fn forward(&mut self, id: Ticket, job: &mut Job, home: GroupId, context: &mut Context<'_>) {
-        let (request, branches) = (self.request_id(id, job), job.branches());
+        let request = self.request_id(id, job);
+        let branches = job.branches();
         // The outcome of a timeout there must arrive before the timeout here.
         let timeout_ms = (job.deadline().since(context.now) * 4 / 5).as_millis() as u64;
         let Owner::Client { key, .. } = &mut job.owner else { unreachable!("steps stay in the first group") };
@@ -102,7 +104,8 @@ impl TransactionHost {
                 Bytes::new(),
             )
         };
-        let (key, route) = (key.get_or_insert_with(own_key).clone(), job.routing.planned);
+        let key = key.get_or_insert_with(own_key).clone();
+        let route = job.routing.planned;
         (job.routing.forwarded, job.routing.is_away) = (Some(home), true);
         job.not_before = job.deadline().min(context.now + RETRY);
         let guard = job.work.guard.clone();
@@ -125,7 +128,8 @@ impl TransactionHost {
             return;
         }
         let refusal = branches.iter().filter(|_| self.groups.is_full).find_map(|(space, ops)| {
-            let (own, why) = (context.state.membership()?.own, self.obstacle(ops)?.into());
+            let own = context.state.membership()?.own;
+            let why = self.obstacle(ops)?.into();
             Some(AbortReason::No { participant: own.participant(*space), why: Refusal::Unavailable { why } })
         });
         let keys = branches.into_iter().map(|(space, ops)| (NodeId(space.0), ops)).collect();
@@ -185,7 +189,8 @@ impl TransactionHost {
 
     /// Returns the participant of a job in the group that has been silent the longest.
     pub(in super::super) fn silent_participant(&self, job: &Job, context: &Context<'_>) -> Option<NodeId> {
-        let (own, (_, parts)) = (context.state.membership()?.own, job.routing.divided.as_ref()?);
+        let own = context.state.membership()?.own;
+        let (_, parts) = job.routing.divided.as_ref()?;
         let heard = |group: &GroupId| self.groups.leading.peers.get(group).map(|peer| peer.heard.1);
         let keys = parts.work.iter().filter_map(|(group, branches)| Some((*group, branches.first()?.0)));
         let locks = (!job.work.guard.is_empty()).then_some((GroupId::FIRST, KeyspaceId(LOCKS.0)));

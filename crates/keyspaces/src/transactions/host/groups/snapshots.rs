@@ -143,7 +143,8 @@ impl TransactionHost {
 
     /// Returns the reason why a part cannot be read now, with true if waiting can help.
     fn hindrance(&self, part: &ReadPart, context: &Context<'_>) -> Option<(bool, AbortReason)> {
-        let (state, at) = (context.state, part.at);
+        let state = context.state;
+        let at = part.at;
         part.branches.iter().find_map(|(space, ops)| {
             let (may_pass, why) = if at > state.version() && self.groups.clock.is_far_ahead(at) {
                 (false, Refusal::TooOld)

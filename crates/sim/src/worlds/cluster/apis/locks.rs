@@ -171,7 +171,8 @@ impl Workload for LockWorkload {
             if let Outcome::Applied { index, response, .. } = &outcome
                 && self.responses.get(index) != Some(&comparable(response))
             {
-                let (name, expected) = (member + 1, self.responses.get(index));
+                let name = member + 1;
+                let expected = self.responses.get(index);
                 cluster.require("locks", Err(format!("n{name} responded {response:?}, not {expected:?}")));
             }
             let (number, attempt, sent) = self.sent[ticket as usize];

@@ -95,7 +95,8 @@ impl Cluster<'_, '_> {
 
     /// Returns a random member that accepts connections. It may be paused.
     fn any_member(&self, rng: &mut Rng) -> Option<u8> {
-        let (size, first) = (self.members.len(), rng.below(self.members.len() as u64) as usize);
+        let size = self.members.len();
+        let first = rng.below(self.members.len() as u64) as usize;
         let accepts =
             |member: &Member| member.trusted().is_some() && member.membership != Membership::Removed;
         (first..first + size).map(|at| at % size).find(|at| accepts(&self.members[*at])).map(|at| at as u8)

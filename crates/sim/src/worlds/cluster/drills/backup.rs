@@ -85,7 +85,8 @@ impl Backup {
         }
         store.finish_import(Some(self.compacted).filter(|compacted| compacted.0 >= 0))?;
         store.commit()?;
-        let (mut map, mut writes) = (store.into_map(), WriteBatch::default());
+        let mut map = store.into_map();
+        let mut writes = WriteBatch::default();
         self.other_pairs.iter().cloned().for_each(|(key, value)| writes.put(key, value));
         map.commit(writes)?;
         Ok(Machine::open(map)?)
@@ -93,7 +94,8 @@ impl Backup {
 
     /// Compares a restored state with the original.
     pub(super) fn compare(&self, restored: &Machine, has_history: bool) -> Result<(), Broken> {
-        let ((expected, hash), found) = (&self.original, Contents::of(restored)?);
+        let (expected, hash) = &self.original;
+        let found = Contents::of(restored)?;
         if found != *expected {
             return Err(
                 format!("a restored state differs\noriginal: {expected:?}\nrestored: {found:?}").into()
@@ -108,7 +110,8 @@ impl Backup {
 
 impl Contents {
     fn of(machine: &Machine) -> Result<Contents, Broken> {
-        let (store, all) = (machine.store(), Bytes::from_static(&[0]));
+        let store = machine.store();
+        let all = Bytes::from_static(&[0]);
         let request = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
         let leases = store.leases().iter().map(|(id, _)| store.lease_keys(id).map(|keys| (id, keys)));
         let leases = leases.collect::<Result<_, _>>()?;

@@ -32,7 +32,8 @@ pub(super) fn draw(rng: Rng, known: &MvccChecker) -> Call {
         0..5 => return Call::Read(draft.read()),
         5..8 => return Call::LocalRead(draft.read()),
         8..14 => {
-            let (key, lease) = (draft.rng.below(KEYS), draft.recent_lease());
+            let key = draft.rng.below(KEYS);
+            let lease = draft.recent_lease();
             Command::Put(PutRequest { lease, ..draft.put(key) })
         }
         14..19 => Command::Txn(draft.txn()),
@@ -128,7 +129,8 @@ impl Draft<'_> {
 
     /// Returns a branch of a transaction. It changes no key twice, because etcd refuses that.
     fn operations(&mut self) -> Vec<RequestOp> {
-        let (mut requests, deleted_from) = (Vec::new(), self.rng.between(1, KEYS));
+        let mut requests = Vec::new();
+        let deleted_from = self.rng.between(1, KEYS);
         for number in 0..deleted_from {
             if self.rng.chance(1, 3) {
                 requests.push(Request::RequestPut(self.put(number)));

@@ -13,8 +13,8 @@ impl World<'_> {
             let member = &self.members[index];
             let Some(node) = member.trusted().filter(|_| !member.state.paused) else { continue };
             let Some(compaction) = &mut self.services.host.members[index].compaction else { continue };
-            let (now, is_leader) =
-                (member.state.clock.at(self.run.now), node.log_status().role == Role::Leader);
+            let now = member.state.clock.at(self.run.now);
+            let is_leader = node.log_status().role == Role::Leader;
             if let Some(entry) = compaction.observe(now, node.machine().store(), is_leader) {
                 self.run.reach(situations::AUTO_COMPACTED);
                 self.feed(index as u8, Input::Client { ticket: UNAWAITED, request: Request::Command(entry) });

@@ -243,7 +243,8 @@ impl World<'_> {
     pub(in crate::worlds::cluster) fn on_applied(&mut self, index: u8) {
         let Some(ledger) = &mut self.services.ledger else { return };
         let node = self.members[usize::from(index)].node.as_mut().expect("it has just made a step");
-        let (store, host) = (node.machine_mut().store_mut(), &mut self.services.host);
+        let store = node.machine_mut().store_mut();
+        let host = &mut self.services.host;
         ledger.record(store);
         let state = &mut host.members[usize::from(index)].state;
         state.on_applied(store);
@@ -362,7 +363,8 @@ impl World<'_> {
         let Task { member: index, job, due_at, rng, .. } = host.tasks.get_mut(&id).expect("it has not ended");
         *due_at = NEVER;
         let member = &mut self.members[usize::from(*index)];
-        let (now, node) = (member.state.clock.at(self.run.now), member.node.as_mut().expect("it has tasks"));
+        let now = member.state.clock.at(self.run.now);
+        let node = member.node.as_mut().expect("it has tasks");
         if !node.is_state_trusted() {
             return self.finish_task(id, Err(ClientError::Damaged.into()));
         }
@@ -374,7 +376,8 @@ impl World<'_> {
             space_limit: None,
             random: &mut || Ok(rng.next()),
         };
-        let (stepped, index) = (job.step(&mut cx, self.run.now), *index);
+        let stepped = job.step(&mut cx, self.run.now);
+        let index = *index;
         match stepped {
             // The replica finds the damage in its next turn.
             Stepped::Call(Step::Unreadable(_)) if member.map.damage().is_some() => {
@@ -433,7 +436,8 @@ impl World<'_> {
     }
 
     fn submit(&mut self, id: u32, request: Request) {
-        let (now, host) = (self.run.now, &mut self.services.host);
+        let now = self.run.now;
+        let host = &mut self.services.host;
         host.requests += 1;
         let ticket = Ticket(TICKETS_FROM + host.requests);
         host.tickets.insert(ticket.0, id);
@@ -451,7 +455,8 @@ impl World<'_> {
 
     fn finish_task(&mut self, id: u32, result: Result<Response, Refusal>) {
         let task = self.task(id);
-        let (index, caller) = (task.member, task.caller.take());
+        let index = task.member;
+        let caller = task.caller.take();
         let result = result.map(|last| joined(std::mem::take(&mut task.parts), last));
         if matches!(task.job, Job::Call { has_ended: true, .. }) {
             self.remove_task(id);
@@ -489,7 +494,8 @@ impl World<'_> {
 
 /// Joins the parts of a range, as a client's library does. Returns any other response as it is.
 fn joined(parts: Vec<Response>, last: Response) -> Response {
-    let (mut bytes, mut announced) = (Vec::new(), None);
+    let mut bytes = Vec::new();
+    let mut announced = None;
     for part in parts.into_iter().chain([last]) {
         let piece = match part {
             Response::RangePiece { piece, whole_len } => {

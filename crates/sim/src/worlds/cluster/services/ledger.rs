@@ -88,7 +88,8 @@ pub(super) fn any_range(ledger: &Ledger, rng: &mut synod_protocols::Rng) -> (Byt
     if keys.is_empty() {
         return (ALL, ALL);
     }
-    let (one, other) = (super::pick(rng, &keys).clone(), super::pick(rng, &keys).clone());
+    let one = super::pick(rng, &keys).clone();
+    let other = super::pick(rng, &keys).clone();
     match rng.below(4) {
         0 => (one, Bytes::new()),
         1 => (one, ALL),

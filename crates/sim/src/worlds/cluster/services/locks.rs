@@ -101,7 +101,8 @@ impl World<'_> {
     pub(super) fn act_as_candidate(&mut self, client: u16, rng: &mut Rng) {
         let checked = self.check_candidate(client);
         self.require("locks", checked);
-        let (caller, lease) = (Caller::Candidate(client), self.lease_of(client));
+        let caller = Caller::Candidate(client);
+        let lease = self.lease_of(client);
         let Candidate { lease: used, state, spent, .. } = *self.candidate(client);
         let Some(index) = self.any_member(rng) else { return };
         match (state, lease) {
@@ -131,8 +132,9 @@ impl World<'_> {
     }
 
     fn enter_queue(&mut self, index: u8, client: u16, lease: i64) {
-        let (queue, at, revision) =
-            (client / GROUP, (index, Caller::Candidate(client)), self.services.ledger().revision());
+        let queue = client / GROUP;
+        let at = (index, Caller::Candidate(client));
+        let revision = self.services.ledger().revision();
         let candidate = self.candidate(client);
         let is_first = std::mem::replace(&mut candidate.lease, lease) != lease;
         candidate.state = State::Waiting(revision);
@@ -147,7 +149,8 @@ impl World<'_> {
         // The checker needs a unique value, and one write for each key.
         let value = if is_first { coordination::holder(lease) } else { self.new_value() };
         if is_first {
-            let (now, key) = (self.run.now, key_of(queue, lease));
+            let now = self.run.now;
+            let key = key_of(queue, lease);
             let recorded =
                 coordination::record_acquire(&mut self.coordination, now, (client, index), &key, lease);
             self.candidate(client).recorded = Some(recorded);
@@ -158,9 +161,11 @@ impl World<'_> {
 
     /// Gives the lock back. If `proclaims`, the leader of an election only changes its value.
     fn release(&mut self, index: u8, client: u16, token: i64, proclaims: bool) {
-        let (queue, at, lease) =
-            (client / GROUP, (index, Caller::Candidate(client)), self.candidate(client).lease);
-        let (key, is_election) = (key_of(queue, lease), is_election(self.run.script, queue));
+        let queue = client / GROUP;
+        let at = (index, Caller::Candidate(client));
+        let lease = self.candidate(client).lease;
+        let key = key_of(queue, lease);
+        let is_election = is_election(self.run.script, queue);
         let leader = Some(LeaderKey { name: name_of(queue), key: key.clone().into(), rev: token, lease });
         if is_election && proclaims {
             let request = ProclaimRequest { leader, value: self.new_value().into() };
@@ -206,7 +211,8 @@ impl World<'_> {
 
     fn record_campaign(&mut self, client: u16, token: Option<i64>) {
         let Some(handle) = self.candidate(client).recorded.take() else { return };
-        let (now, lease) = (self.run.now, self.candidate(client).lease);
+        let now = self.run.now;
+        let lease = self.candidate(client).lease;
         coordination::record_acquired(&mut self.coordination, now, handle, token);
         if token.is_none() {
             // A repeated call could write the same value again, which the checker takes for a second holder.
@@ -231,7 +237,8 @@ impl World<'_> {
         token: Option<i64>,
     ) -> Result<(), String> {
         let Candidate { lease, state, .. } = *self.candidate(client);
-        let (queue, own) = (client / GROUP, key_of(client / GROUP, lease));
+        let queue = client / GROUP;
+        let own = key_of(client / GROUP, lease);
         self.candidate(client).state = State::Idle;
         let first = first_in(self.services.ledger(), queue, revision);
         let created = first.filter(|first| first.key == own && first.key == key).map(|kv| kv.create_revision);
@@ -270,7 +277,8 @@ impl World<'_> {
 
     /// Checks that a holder's key exists, and that an idle call has a reason to wait.
     fn check_candidate(&self, client: u16) -> Result<(), String> {
-        let (queue, ledger) = (client / GROUP, self.services.ledger());
+        let queue = client / GROUP;
+        let ledger = self.services.ledger();
         let Candidate { lease, state, .. } = self.services.locks.candidates[usize::from(client)];
         let own = key_of(queue, lease);
         match (state, self.services.host.idle_at(Caller::Candidate(client))) {
@@ -318,7 +326,8 @@ impl World<'_> {
     pub(super) fn on_observer_output(&mut self, queue: u16, output: Output) {
         let Output::Sent(Response::Leader(response)) = output else { return };
         self.run.reach(situations::LEADER_OBSERVED);
-        let (kv, revision) = (response.kv.unwrap_or_default(), response.header.unwrap_or_default().revision);
+        let kv = response.kv.unwrap_or_default();
+        let revision = response.header.unwrap_or_default().revision;
         let last = self.services.locks.queues[usize::from(queue)].observed.replace((kv.clone(), revision));
         let leader = first_in(self.services.ledger(), queue, revision);
         let checked = ensure(leader == Some(&kv) && last.is_none_or(|(_, last)| last <= revision), || {

@@ -121,7 +121,8 @@ impl World<'_> {
     pub(super) fn on_actor(&mut self, slot: u16) {
         let (actor, turns) = &mut self.services.actors[usize::from(slot)];
         *turns += 1;
-        let (actor, election) = (*actor, self.run.script.election.0);
+        let actor = *actor;
+        let election = self.run.script.election.0;
         let rng = &mut dice(self.run.script.seed, Purpose::Actor, slot.into(), 0, *turns);
         self.run
             .queue

@@ -41,7 +41,8 @@ impl World<'_> {
         let Some(index) = self.any_member(rng).filter(|_| !self.services.host.is_busy(caller)) else {
             return;
         };
-        let (ledger, acknowledged) = (self.services.ledger(), self.services.acknowledged);
+        let ledger = self.services.ledger();
+        let acknowledged = self.services.acknowledged;
         if rng.chance(1, 8) && acknowledged >= HASHED_EVERY {
             let revision = acknowledged / HASHED_EVERY * HASHED_EVERY;
             self.services.readers.asked[usize::from(client)] =
@@ -141,7 +142,8 @@ fn check_range(ledger: &Ledger, range: &RangeRequest, response: &RangeResponse) 
     };
     let expected: Vec<KeyValue> = all.iter().take(limit).map(|kv| as_requested(kv)).collect();
     for at in 0..expected.len().max(response.kvs.len()) {
-        let (found, expected) = (response.kvs.get(at), expected.get(at));
+        let found = response.kvs.get(at);
+        let expected = expected.get(at);
         ensure(found == expected, || {
             format!("of revision {revision} has {} instead of {}", shown(found), shown(expected))
         })?;

@@ -77,7 +77,8 @@ impl Users {
 
     fn new_put(&mut self) -> PutRequest {
         self.values += 1;
-        let (key, value) = (format!("secret/{}", self.values % 5), format!("secret{}", self.values));
+        let key = format!("secret/{}", self.values % 5);
+        let value = format!("secret{}", self.values);
         PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }
     }
 }
@@ -90,7 +91,8 @@ fn name_of(user: usize) -> String {
 impl World<'_> {
     pub(super) fn act_as_admin(&mut self, rng: &mut Rng) {
         let Some(index) = self.any_member(rng) else { return };
-        let (at, users) = ((index, Caller::Admin), &mut self.services.users);
+        let at = (index, Caller::Admin);
+        let users = &mut self.services.users;
         if self.services.host.is_busy(Caller::Admin) {
             return;
         }
@@ -111,7 +113,9 @@ impl World<'_> {
             let grant = AuthRoleGrantPermissionRequest { name: name_of(user), perm };
             self.call(at, "/etcdserverpb.Auth/RoleGrantPermission", &grant, root());
         } else {
-            let (role, key, range_end) = (name_of(user), FIRST, END);
+            let role = name_of(user);
+            let key = FIRST;
+            let range_end = END;
             let revoke = AuthRoleRevokePermissionRequest { role, key, range_end, ..Default::default() };
             self.call(at, "/etcdserverpb.Auth/RoleRevokePermission", &revoke, root());
         }
@@ -120,7 +124,8 @@ impl World<'_> {
     /// Makes the next of the calls that create all users, and enable permissions.
     fn prepare_users(&mut self, at: (u8, Caller)) {
         let Users { users, prepared, .. } = &self.services.users;
-        let (user, step) = (prepared / CALLS_PER_USER, prepared % CALLS_PER_USER);
+        let user = prepared / CALLS_PER_USER;
+        let step = prepared % CALLS_PER_USER;
         let name = if user < users.len() { name_of(user) } else { ROOT.to_owned() };
         match step {
             _ if user > users.len() => {
@@ -139,7 +144,8 @@ impl World<'_> {
     }
 
     pub(super) fn on_admin_output(&mut self, output: Output) {
-        let (now, revision) = (self.run.now, self.services.ledger().revision());
+        let now = self.run.now;
+        let revision = self.services.ledger().revision();
         let users = &mut self.services.users;
         let (changing, Output::Done(result)) = (users.changing.take(), output) else { return };
         match (changing, result) {
@@ -158,7 +164,8 @@ impl World<'_> {
     }
 
     pub(super) fn act_as_user(&mut self, client: u16, rng: &mut Rng) {
-        let (caller, login) = (Caller::User(client), Login::Certificate(name_of(client.into())));
+        let caller = Caller::User(client);
+        let login = Login::Certificate(name_of(client.into()));
         self.check_idle_watcher(client);
         let user = &mut self.services.users.users[usize::from(client)];
         if self.services.host.is_busy(caller) {

@@ -60,7 +60,8 @@ impl World<'_> {
             self.require("watches", checked.map_err(|why| format!("an idle stream at n{} {why}", index + 1)));
         }
         let Watcher { watches, resumes_at, last_id, .. } = &self.services.watchers[usize::from(client)];
-        let (count, other) = (watches.len(), watches.keys().copied().find(|id| *id != FIRST));
+        let count = watches.len();
+        let other = watches.keys().copied().find(|id| *id != FIRST);
         let request = match (rng.below(32), other) {
             _ if !watches.contains_key(&FIRST) => {
                 let all = WatchCreateRequest { key: ALL, range_end: ALL, ..WatchCreateRequest::default() };
@@ -99,7 +100,8 @@ impl World<'_> {
         response.events = std::mem::take(&mut watcher.fragments);
         let is_compacted = response.compact_revision > 0;
         if response.watch_id == FIRST && (is_compacted || !response.events.is_empty()) {
-            let (events, at) = (Some(&response.events[..]).filter(|_| !is_compacted), (client.into(), index));
+            let events = Some(&response.events[..]).filter(|_| !is_compacted);
+            let at = (client.into(), index);
             coordination::record_watch(&mut self.coordination, self.run.now, at, watcher.resumes_at, events);
             // After a compaction, the client would read all keys, and continue from there.
             let next = response.events.last().map_or(response.compact_revision, |last| revision_of(last) + 1);
@@ -121,7 +123,8 @@ impl World<'_> {
 impl Watcher {
     /// Checks a complete response from a member whose history is compacted up to `compacted`.
     fn take(&mut self, ledger: &Ledger, response: &WatchResponse, compacted: i64) -> Result<(), String> {
-        let (id, revision) = (response.watch_id, response.header.unwrap_or_default().revision);
+        let id = response.watch_id;
+        let revision = response.header.unwrap_or_default().revision;
         if id < 0 && !response.canceled {
             return self.has_all(ledger, revision).map_err(|why| format!("reported progress, but {why}"));
         }
@@ -143,7 +146,8 @@ impl Watcher {
         watch.next = Some(revision + 1);
         let mut expected = watch.wanted(ledger, next, revision);
         for event in &response.events {
-            let (kv, wanted) = (event.kv.as_ref(), expected.next());
+            let kv = event.kv.as_ref();
+            let wanted = expected.next();
             let is_same =
                 wanted.is_some_and(|wanted| (wanted.r#type, &wanted.kv) == (event.r#type, &event.kv));
             ensure(is_same, || format!("sent {} instead of {}", shown(kv), shown(wanted.map(kv_of))))?;

@@ -89,7 +89,8 @@ impl Groups<'_> {
     /// Takes a backup of an idle cluster. The first group may not have heard of its last commit.
     pub(super) fn back_up_when_idle(&mut self) -> Result<(), Violation> {
         let add = workload::add(pick(&mut self.rng, &COUNTERS), 1);
-        let (ops, key) = ([(KEYSPACES[0], vec![add])].into(), workload::key(self.requests.len()));
+        let ops = [(KEYSPACES[0], vec![add])].into();
+        let key = workload::key(self.requests.len());
         self.begin_request(
             Kind::Update,
             Request::Run(Transaction { key, ..workload::transaction(&ops) }),
@@ -249,7 +250,8 @@ impl Restored {
 }
 
 fn copy(map: &SharedMap) -> SharedMap {
-    let (mut copy, mut pairs) = (SharedMap::new(AnyMap::new(MemoryState::default())), Vec::new());
+    let mut copy = SharedMap::new(AnyMap::new(MemoryState::default()));
+    let mut pairs = Vec::new();
     let mut visit = |key: &Bytes, value: &Bytes| {
         pairs.push((key.clone(), value.clone()));
         ControlFlow::Continue(())

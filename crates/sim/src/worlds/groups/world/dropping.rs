@@ -22,7 +22,8 @@ impl Groups<'_> {
         };
         let name = SCRATCH.to_owned();
         let Some(space) = layout.keyspaces.iter().find(|it| it.name == name).map(|it| it.id) else {
-            let (model, secret) = (Model::Linearizable, Secret([1, 2]));
+            let model = Model::Linearizable;
+            let secret = Secret([1, 2]);
             let create = Command::Create { name, model, founders: Vec::new(), secret };
             return tell(self, first, OPERATOR, ClientRequest::Command(create));
         };

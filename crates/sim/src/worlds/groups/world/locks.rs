@@ -31,7 +31,8 @@ impl Groups<'_> {
             holder.is_released = true;
             commands.push(Command::Release { id: holder.sequencer.claim.0, has_failed: false });
         }
-        let (lock, label) = (self.hosts.now().0.to_string(), String::new());
+        let lock = self.hosts.now().0.to_string();
+        let label = String::new();
         let claim = Claim { lock, mode: Mode::Exclusive, ttl_ms: 3_600_000, delay_ms: 0, label, key: None };
         commands.push(Command::Claim { claim, queues: false });
         commands.into_iter().for_each(|command| tell(self, leader, OPERATOR, ClientRequest::Lock(command)));
@@ -39,7 +40,8 @@ impl Groups<'_> {
 
     /// Finds the claims that have ended. The member has the first group's latest state.
     pub(super) fn observe_locks(&mut self, id: NodeId) {
-        let (now, state) = (self.true_time(), self.hosts.machine(id).replica().expect("it runs").machine());
+        let now = self.true_time();
+        let state = self.hosts.machine(id).replica().expect("it runs").machine();
         let mut stopped = 0;
         for (number, holder) in self.holders.iter_mut().enumerate() {
             if holder.lost.is_some()
@@ -63,8 +65,8 @@ impl Groups<'_> {
     /// Handles the answer that a request's sequencer is stale.
     pub(super) fn on_fenced(&mut self, number: usize) {
         let asked = &mut self.requests[number];
-        let (earlier, holder) =
-            (asked.outcome.replace((false, None)), asked.holder.map(|it| &self.holders[it]));
+        let earlier = asked.outcome.replace((false, None));
+        let holder = asked.holder.map(|it| &self.holders[it]);
         match holder.filter(|it| it.is_released && earlier.is_none_or(|it| it == (false, None))) {
             None => self
                 .report("only stale sequencers are refused", format!("request {number}, after {earlier:?}")),

@@ -107,11 +107,13 @@ impl Groups<'_> {
         if now < END && self.rng.chance(1, 6) {
             self.pass_lock();
         }
-        let (shape, is_steady) = (self.shape.clone(), self.operator.is_always_divided);
+        let shape = self.shape.clone();
+        let is_steady = self.operator.is_always_divided;
         let Some(first) = self.state(1).filter(|_| now < END) else { return };
         let has_data =
             first.registry().keyspace(ORDERS).is_some_and(|it| first.value(it.id, b"a0") != Ok(None));
-        let (groups, fifth) = (self.layout().map_or(1, |it| it.groups.len() as u64), (END.0 - BEGIN.0) / 5);
+        let groups = self.layout().map_or(1, |it| it.groups.len() as u64);
+        let fifth = (END.0 - BEGIN.0) / 5;
         // Versions that are ahead of the time would need a lead, and could not be checked against it.
         let may_grow = groups > 1 || has_data && first.version() <= self.true_time();
         if groups < GROUPS && may_grow && (is_steady || now.0 > BEGIN.0 + fifth / 2) {
@@ -162,7 +164,8 @@ impl Groups<'_> {
     }
 
     fn set_clocks(&mut self) {
-        let (now, clocks) = (self.hosts.now(), self.shape.clocks.clone());
+        let now = self.hosts.now();
+        let clocks = self.shape.clocks.clone();
         let is_faulty = (BEGIN.0..END.0).contains(&now.0);
         let kind = if is_faulty { self.operator.clocks } else { Clocks::Right };
         let ahead = self.group_ahead().filter(|_| WITHOUT_SNAPSHOTS.contains(&now.0));
@@ -230,13 +233,16 @@ impl Groups<'_> {
         else {
             return;
         };
-        let (applied, state) = (replica.applied(), replica.machine().keyspaces());
-        let (membership, transfer) = (state.membership().cloned(), state.transfer().clone());
+        let applied = replica.applied();
+        let state = replica.machine().keyspaces();
+        let membership = state.membership().cloned();
+        let transfer = state.transfer().clone();
         let new = Seen { applied, membership, transfer, served: served(state), scratch: scratch(state) };
         let scratches = [old.scratch, new.scratch];
-        let ((changes, steps), has_gap) =
-            (progress(old, &new), state.membership().is_some_and(|it| has_gap(&it.layout)));
-        let (clock, began) = (state.version(), new.transfer.cursor.began);
+        let (changes, steps) = progress(old, &new);
+        let has_gap = state.membership().is_some_and(|it| has_gap(&it.layout));
+        let clock = state.version();
+        let began = new.transfer.cursor.began;
         *old = new;
         // A history rarely shows this, because most other messages raise the clock too.
         if let Some(source) = began.filter(|source| clock < *source) {
@@ -322,7 +328,8 @@ fn temporary_in(member: &KeyspaceService) -> Option<&'static str> {
 
 fn any_change(layout: &Layout, rng: &mut Rng) -> Option<Change> {
     let span = pick(rng, &layout.ranges).span;
-    let (space, to) = (span.space, GroupId(1 + rng.below(GROUPS)));
+    let space = span.space;
+    let to = GroupId(1 + rng.below(GROUPS));
     Some(match rng.below(16) {
         0..=3 if layout.ranges.len() < 8 => Change::Split { space, key: any_key(rng) },
         4 => Change::Merge { space, key: span.start },
@@ -354,8 +361,9 @@ fn progress(old: &Seen, new: &Seen) -> (Vec<Situation>, Vec<Situation>) {
     else {
         return Default::default();
     };
-    let (is_first, has_moved, live) =
-        (*own == GroupId::FIRST, layout.placement != was.placement, layout.live_groups().count());
+    let is_first = *own == GroupId::FIRST;
+    let has_moved = layout.placement != was.placement;
+    let live = layout.live_groups().count();
     let has_begun = layout.moving.is_some() && layout.moving != was.moving;
     let is_source = layout.moving.as_ref().is_some_and(|moving| moving.from == *own);
     let has_frozen = new.transfer.is_frozen && !old.transfer.is_frozen;

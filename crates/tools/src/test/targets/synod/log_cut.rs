@@ -44,7 +44,8 @@ pub fn cut_log(log: &Path, cut: Cut, rng: &mut Rng) -> io::Result<()> {
 
 /// Returns the end of a segment's frames. A reused file has older ones after them.
 fn end_of_frames(segment: &[u8]) -> usize {
-    let (mut end, mut sequence) = (SEGMENT_HEADER_BYTES, 0);
+    let mut end = SEGMENT_HEADER_BYTES;
+    let mut sequence = 0;
     while let Some(rest) = segment.get(end..)
         && let Some(header) = peek_frame_header(rest).ok().filter(|header| header.sequence > sequence)
     {

@@ -167,7 +167,8 @@ impl Synod {
     /// Replaces a member as an operator would, and waits until its successor votes. Before that, another
     /// fault could cost the quorum.
     async fn replace(&self, cluster: &mut Cluster, node: usize) -> Result<(), Problem> {
-        let (name, others) = (cluster.nodes[node].name.clone(), cluster.others(node));
+        let name = cluster.nodes[node].name.clone();
+        let others = cluster.others(node);
         let attempt = async || {
             let mut command =
                 tokio::process::Command::from(self.synod(&["member", "replace", &name, "--json"]));

@@ -48,7 +48,8 @@ pub struct Acknowledged {
 impl Writers {
     /// Starts a client for each member, and one that makes garbage.
     pub fn start(endpoints: &[Endpoint]) -> Writers {
-        let (acknowledged, mut tasks) = (Rc::default(), JoinSet::new());
+        let acknowledged = Rc::default();
+        let mut tasks = JoinSet::new();
         let session = |endpoints| Session::new(Route::new(endpoints, 0, CALL_TIMEOUT));
         for (number, endpoint) in endpoints.chunks(1).enumerate() {
             tasks.spawn_local(write(number, session(endpoint), Rc::clone(&acknowledged)));

@@ -16,7 +16,8 @@ pub(super) fn workload() -> Workload {
     let client = |Actor { name, shared, .. }, route| -> Box<dyn Client> {
         Box::new(Locker { name, api: Connection::new(route, shared, false), session: None, may_hold: false })
     };
-    let (model, client) = (Consistency::Linearizable, Box::new(client));
+    let model = Consistency::Linearizable;
+    let client = Box::new(client);
     Workload { name: "consul-lock", object: "lock", model, changes: &["acquire"], client }
 }
 
@@ -42,7 +43,8 @@ impl Client for Locker {
 
     fn step(&mut self) -> Boxed<'_, bool> {
         Box::pin(async move {
-            let (shared, name) = (self.api.shared.clone(), self.name.clone());
+            let shared = self.api.shared.clone();
+            let name = self.name.clone();
             let node = self.api.route.node().name.clone();
             match self.may_hold {
                 true => shared.record(&name, &node, Call::new("release"), self.release()).await.is_some(),

@@ -96,7 +96,8 @@ impl Driver for Connection {
 /// Operations.
 impl Connection {
     async fn on_key(&mut self, call: &Call) -> Result<Reply, Lost> {
-        let (name, value) = (call.key.as_deref().unwrap_or("register"), json!(call.value).to_string());
+        let name = call.key.as_deref().unwrap_or("register");
+        let value = json!(call.value).to_string();
         let (op, reply) = match &*call.op {
             "read" | "get" => return Ok(Reply::value(self.read(&[name]).await?[0].json())),
             "cas" => match self.read(&[name]).await?.remove(0) {

@@ -43,7 +43,8 @@ impl Client {
     }
 
     pub(super) async fn acquire(&mut self) -> bool {
-        let (key, owner) = (key(&self.shared.prefix, LOCK), Value::from(self.name.as_str()));
+        let key = key(&self.shared.prefix, LOCK);
+        let owner = Value::from(self.name.as_str());
         let mut holder = Value::Null;
         let reply = self
             .record(Call::new("acquire"), async |session| {
@@ -72,7 +73,8 @@ impl Client {
     }
 
     async fn release(&mut self) -> bool {
-        let (key, owner) = (key(&self.shared.prefix, LOCK), Value::from(self.name.as_str()).to_string());
+        let key = key(&self.shared.prefix, LOCK);
+        let owner = Value::from(self.name.as_str()).to_string();
         let reply = self.record(Call::new("release"), async |session| {
             let request = TxnRequest {
                 compare: vec![compare(&key, Is::Value(owner))],

@@ -164,7 +164,8 @@ async fn prepare(
 }
 
 async fn clean_up(session: &mut Session, prefix: &str) -> Result<(), Lost> {
-    let (key, range_end) = (prefix.to_owned().into(), prefix_end(prefix.as_bytes()));
+    let key = prefix.to_owned().into();
+    let range_end = prefix_end(prefix.as_bytes());
     let all = DeleteRangeRequest { key, range_end, prev_kv: false };
     session.all(vec![Request::RequestDeleteRange(all)]).await.map(drop)
 }

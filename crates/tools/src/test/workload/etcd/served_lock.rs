@@ -39,7 +39,8 @@ impl Client {
     }
 
     async fn wait_for_lock(&mut self) -> bool {
-        let (name, mut attempt) = (self.key("lock").into(), Attempt::default());
+        let name = self.key("lock").into();
+        let mut attempt = Attempt::default();
         let reply = self.record(Call::new("acquire"), async |session| {
             let acquired = async {
                 let request = LeaseGrantRequest { id: 0, ttl: TTL };

@@ -88,7 +88,8 @@ impl Store {
             expect => compare(&key, Is::Value(expect.to_string())),
         });
         let change = call.value.as_ref().map_or_else(|| delete(&key), |value| put(&key, value.to_string()));
-        let (compare, success) = (compare.collect(), vec![operation(change)]);
+        let compare = compare.collect();
+        let success = vec![operation(change)];
         let answer = self.session.txn(TxnRequest { compare, success, failure: Vec::new() }).await?;
         let reply = match responses(&answer).next() {
             _ if call.expect.is_some() => Reply::value(answer.succeeded),

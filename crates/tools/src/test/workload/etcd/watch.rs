@@ -151,7 +151,8 @@ impl Client {
     /// Writes one to four keys in one transaction. The first one is not deleted, so that there is always a
     /// new revision.
     pub(super) async fn change(&mut self) -> bool {
-        let (first, count) = (self.rng.below(KEYS), self.rng.between(1, 4));
+        let first = self.rng.below(KEYS);
+        let count = self.rng.between(1, 4);
         let mut changes: Vec<(String, Value)> = Vec::new();
         for at in 0..count {
             let deletes = at > 0 && self.rng.chance(1, 2);

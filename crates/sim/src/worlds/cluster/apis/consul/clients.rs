@@ -41,7 +41,9 @@ impl Client {
 
     pub(super) fn next_request(&mut self, now: u64, member: u8, rng: &mut Rng) -> Request<Query> {
         let own = self.session.get_or_insert_with(|| random_session(member, rng));
-        let (session, lock, content) = (own.id, pick(rng, &LOCKS), random_content(rng));
+        let session = own.id;
+        let lock = pick(rng, &LOCKS);
+        let content = random_content(rng);
         let ops = match rng.below(20) {
             0 => {
                 *self = Client::default();
@@ -104,7 +106,8 @@ fn random_op(rng: &mut Rng) -> Op {
             Op::Node { verb, node: Node { name: "app".into(), address, ..Node::default() } }
         }
         6..=8 => {
-            let (id, name) = (pick(rng, &["s1", "s2"]).into(), pick(rng, &["web", "web2"]).into());
+            let id = pick(rng, &["s1", "s2"]).into();
+            let name = pick(rng, &["web", "web2"]).into();
             let service = Service { id, name, port: rng.below(2), ..Service::default() };
             Op::Service { verb, node, service }
         }

@@ -87,7 +87,8 @@ impl ConsulWorkload {
 
     fn send_heartbeats(&mut self, cluster: &mut Cluster<'_, '_>) {
         for member in 0..cluster.members.len() as u8 {
-            let (id, ttl) = (NodeId(u64::from(member) + 1), Duration::from_millis(MEMBER_TTL_MS));
+            let id = NodeId(u64::from(member) + 1);
+            let ttl = Duration::from_millis(MEMBER_TTL_MS);
             let agent = Agent { member: id, node: id.to_string(), address: "::1".into(), port: 1, ttl };
             match cluster.replica(member).map(|replica| agent.heartbeat(replica.machine().consul())) {
                 Some(Ok(Heartbeat::Join)) => self.send(cluster, (member, None), propose(agent.join())),
@@ -191,7 +192,8 @@ impl Workload for ConsulWorkload {
             if let Outcome::Applied { index, response, .. } = &outcome
                 && self.responses.get(index) != Some(response)
             {
-                let (name, expected) = (member + 1, self.responses.get(index));
+                let name = member + 1;
+                let expected = self.responses.get(index);
                 cluster.require("consul", Err(format!("n{name} responded {response:?}, not {expected:?}")));
             }
             if let (session @ Some(_), sent) = self.sent[ticket as usize]

@@ -67,7 +67,9 @@ impl Queries {
     /// Checks and records the reference's answers after an entry.
     pub(super) fn observe(&mut self, cluster: &mut Cluster<'_, '_>, entry: Index, reference: &Consul) {
         for watcher in &mut self.watchers {
-            let (query, old, new) = (&watcher.query, watcher.latest(), read(reference, &watcher.query));
+            let query = &watcher.query;
+            let old = watcher.latest();
+            let new = read(reference, &watcher.query);
             if new == *old {
                 continue;
             }
@@ -94,8 +96,8 @@ impl Queries {
 
     pub(super) fn on_turn(&mut self, cluster: &mut Cluster<'_, '_>, member: u8) {
         let Some(replica) = cluster.replica(member) else { return };
-        let (changes, applied) =
-            (replica.machine_mut().models_mut().consul.take_changes(), replica.applied());
+        let changes = replica.machine_mut().models_mut().consul.take_changes();
+        let applied = replica.applied();
         let situation = if changes == Changes::everything() { WOKEN_BY_SNAPSHOT } else { WOKEN };
         for number in self.waiters.entry(member).or_default().wake(changes) {
             let count = self.watchers[number].seen.items.len();
@@ -127,7 +129,8 @@ impl Queries {
     /// Checks that clients of the lost history get every result that differs after a restore with a bump.
     pub(super) fn check_successor(&self, successor: &Consul) -> Result<(), String> {
         for watcher in &self.watchers {
-            let (lost, restored) = (watcher.latest(), read(successor, &watcher.query));
+            let lost = watcher.latest();
+            let restored = read(successor, &watcher.query);
             if restored.items != lost.items && !successor.is_news(restored.index, lost.index) {
                 return Err(format!("{:?} blocks although the restore has changed it", watcher.query));
             }
@@ -140,9 +143,11 @@ impl Queries {
         let watcher = &mut self.watchers[number];
         watcher.blocked = None;
         let Some(replica) = cluster.replica(member) else { return };
-        let (consul, position) = (replica.machine().consul(), watcher.position(replica.applied()));
+        let consul = replica.machine().consul();
+        let position = watcher.position(replica.applied());
         let Ok(Ok(answer)) = consul.read(&watcher.query, Limits::default()) else { return };
-        let (query, expected) = (&watcher.query, &watcher.answers[position].1);
+        let query = &watcher.query;
+        let expected = &watcher.answers[position].1;
         if answer != *expected {
             let why = format!("n{} answers {query:?} with {answer:?}, not {expected:?}", member + 1);
             cluster.require(PROMISE, Err(why));

@@ -102,15 +102,17 @@ impl Client {
         network: &mut Network,
         ledger: &mut Ledger,
     ) -> u64 {
-        let (now, election) = (cluster.run.now, cluster.run.script.election.0);
-        let (timeout, pause) =
-            (self.handshake.timeout_ms as u64 * MILLISECOND, self.rng.between(1, election));
+        let now = cluster.run.now;
+        let election = cluster.run.script.election.0;
+        let timeout = self.handshake.timeout_ms as u64 * MILLISECOND;
+        let pause = self.rng.between(1, election);
         ledger.on_used(self.handshake.session, now);
         let Some(connection) = &mut self.connection else {
             self.connect(cluster, network);
             return pause / 4;
         };
-        let (link, phase) = (connection.link, connection.phase);
+        let link = connection.link;
+        let phase = connection.phase;
         let waits_since = match phase {
             Phase::Connecting => connection.opened_at,
             _ => connection.pending.front().map_or(now, |oldest| oldest.sent_at),
@@ -157,7 +159,8 @@ impl Client {
 
     fn connect(&mut self, cluster: &mut Cluster<'_, '_>, network: &mut Network) {
         let Some(member) = cluster.any_member(&mut self.rng) else { return };
-        let (link, mut frame) = (network.open(cluster, member), Vec::new());
+        let link = network.open(cluster, member);
+        let mut frame = Vec::new();
         self.handshake.encode(&mut frame);
         network.send(cluster, link, Some(frame));
         self.connection = Some(Connection {
@@ -229,7 +232,8 @@ impl Client {
         connection: Connection,
         response: ConnectResponse,
     ) -> Checked {
-        let (old, until) = (self.handshake.session, connection.opened_at + self.trust);
+        let old = self.handshake.session;
+        let until = connection.opened_at + self.trust;
         if response.timeout_ms == 0 {
             run.reach(SESSION_REFUSED);
             self.forget_session();
@@ -266,8 +270,8 @@ impl Client {
         };
         // A reply does not name its limit.
         let limit = request.is_write().then(|| ledger.written(xid)?.limit).flatten();
-        let (reply, seen) =
-            (Written { zxid, result, limit }, std::mem::replace(&mut self.handshake.last_zxid, zxid));
+        let reply = Written { zxid, result, limit };
+        let seen = std::mem::replace(&mut self.handshake.last_zxid, zxid);
         ensure(zxid >= seen, "order", || {
             format!("{request:?} is answered at {zxid}, after a reply at {seen}")
         })?;

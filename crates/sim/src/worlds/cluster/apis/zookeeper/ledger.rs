@@ -185,8 +185,8 @@ impl Ledger {
         };
         (session.has_ended, session.expired_at) = (true, is_expiry.then_some(run.now));
         for (path, node) in self.state(last) {
-            let (is_owned, is_left) =
-                (node.stat.ephemeral_owner == id, self.state(self.zxid()).contains_key(path));
+            let is_owned = node.stat.ephemeral_owner == id;
+            let is_left = self.state(self.zxid()).contains_key(path);
             let verb = if is_left { "left" } else { "deleted" };
             ensure(is_owned != is_left, "ephemeral nodes", || {
                 format!("the end of session {id} has {verb} {path}")
@@ -200,7 +200,8 @@ impl Ledger {
 
     /// Checks the stats of the nodes whose children have just changed.
     fn check_parents(&self) -> Checked {
-        let (zxid, state) = (self.zxid(), self.state(self.zxid()));
+        let zxid = self.zxid();
+        let state = self.state(self.zxid());
         let mut parents = self.changes(zxid).iter().filter(|event| event.kind == EventKind::Children);
         parents.try_for_each(|Event { path, .. }| {
             let stat = state[path.as_str()].stat;

@@ -126,12 +126,14 @@ impl Workload for ZooKeeper {
     }
 
     fn on_bumped(&mut self, cluster: &mut Cluster<'_, '_>, successor: &Machine) {
-        let (zxid, used) = (successor.models().zookeeper.zxid(), self.ledger.zxid());
+        let zxid = successor.models().zookeeper.zxid();
+        let used = self.ledger.zxid();
         report(cluster, ensure(zxid >= used, "restore", || format!("the zxid fell from {used} to {zxid}")));
     }
 
     fn finish(&mut self, cluster: &mut Cluster<'_, '_>, calm_since: Option<u64>) {
-        let (now, settle) = (cluster.run.now, SETTLE_ELECTIONS * cluster.run.script.election.0);
+        let now = cluster.run.now;
+        let settle = SETTLE_ELECTIONS * cluster.run.script.election.0;
         let Some(since) = calm_since.filter(|since| since + settle <= now) else { return };
         let is_served = self.clients[..CLIENTS as usize].iter().any(|client| client.served_at > since);
         report(cluster, ensure(is_served, "progress", || "no client of ZooKeeper is served".into()));

@@ -66,7 +66,8 @@ struct Link {
 impl Host {
     fn new(script: &Script, is_first: bool) -> Host {
         let leaderless_max = Duration::from_nanos(script.election.0 * [1, 2, 16][script.seed as usize % 3]);
-        let (session_timeout_min, session_timeout_max) = (Duration::ZERO, Duration::MAX);
+        let session_timeout_min = Duration::ZERO;
+        let session_timeout_max = Duration::MAX;
         let event_bytes_max = if script.seed % 5 == 1 { 500 } else { usize::MAX };
         let mut config = Config {
             session_timeout_min,
@@ -100,7 +101,8 @@ impl Network {
     }
 
     pub(super) fn open(&mut self, cluster: &Cluster<'_, '_>, member: u8) -> LinkId {
-        let (host, link) = (&mut self.hosts[usize::from(member)], LinkId(self.links.len()));
+        let host = &mut self.hosts[usize::from(member)];
+        let link = LinkId(self.links.len());
         let password = u128::from(self.rng.next()).to_le_bytes();
         let client = Client { address: ([127, 0, 0, 1], 1).into(), certificate: None, password };
         let id = host.service.open(cluster.clock(member), client);
@@ -129,7 +131,8 @@ impl Network {
         if cluster.replica(member).is_none() {
             return self.set_alarm(cluster, cluster.run.script.election.0 / 2, Alarm::AtMember(link));
         }
-        let (service, now) = (&mut self.hosts[usize::from(member)].service, cluster.clock(member));
+        let service = &mut self.hosts[usize::from(member)].service;
+        let now = cluster.clock(member);
         match to_member.pop_front().expect("each write has one alarm") {
             Some(bytes) => frames(&bytes).for_each(|frame| service.on_frame(now, id, frame)),
             None => service.on_closed(id),
@@ -161,9 +164,10 @@ impl Network {
 
     /// Runs a member's service, as the server does after each turn of its event loop.
     pub(super) fn turn(&mut self, cluster: &mut Cluster<'_, '_>, member: u8) {
-        let (now, mut outputs) = (cluster.clock(member), Vec::new());
-        let (machine, host) =
-            (&mut cluster.members[usize::from(member)], &mut self.hosts[usize::from(member)]);
+        let now = cluster.clock(member);
+        let mut outputs = Vec::new();
+        let machine = &mut cluster.members[usize::from(member)];
+        let host = &mut self.hosts[usize::from(member)];
         let Some(replica) = machine.node.as_mut().filter(|_| !machine.state.paused) else { return };
         let has_leader = replica.log_status().leader.is_some();
         let conditions =

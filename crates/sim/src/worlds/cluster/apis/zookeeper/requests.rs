@@ -12,7 +12,8 @@ const PATHS: [&str; 5] = ["/", "/a", "/a/x", "/a/y", "/b"];
 const ANY_WATCH: i32 = 3;
 
 pub(super) fn any(rng: &mut Rng) -> Request {
-    let (path, watch) = (PATHS[rng.below(PATHS.len() as u64) as usize].to_owned(), rng.chance(2, 3));
+    let path = PATHS[rng.below(PATHS.len() as u64) as usize].to_owned();
+    let watch = rng.chance(2, 3);
     match rng.below(40) {
         0..4 => Request::Exists { path, watch },
         4..10 => Request::GetData { path, watch },
