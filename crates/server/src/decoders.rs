@@ -3,7 +3,7 @@
 //! Decoders of HTTP are not in it: a test sends damaged requests to a running member.
 
 use crate::backup::{is_etcd_database, is_snapshot};
-use crate::etcd::session::{ETCD_STORE, Seal};
+use crate::host::session::{ETCD_STORE, Seal};
 use crate::participants::{Description, Envelope};
 use bytes::Bytes;
 use prost::Message;
@@ -160,7 +160,7 @@ fn session_token(input: &[u8]) -> bool {
 fn participant(input: &[u8]) -> bool {
     // These are binary. They must not panic, but do not count as valid input of this kind.
     is_valid::<crate::transactions::groups::link::Question>(input);
-    is_valid::<crate::consul::GroupRequest>(input);
+    is_valid::<crate::api::consul::GroupRequest>(input);
     is_valid::<synod_keyspaces::transactions::groups::Envelope>(input);
     let described = Description::parse(input).is_ok_and(|description| {
         let _ = description.shown();

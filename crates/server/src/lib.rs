@@ -1,19 +1,18 @@
 #![doc = include_str!("../README.md")]
 
+mod api;
 mod audit;
 mod backup;
 mod config;
-mod consul;
 #[doc(hidden)]
 pub mod decoders;
 mod engine;
-mod etcd;
-mod http;
+mod host;
 mod listener;
+mod net;
 pub mod participants;
 mod server;
 mod transactions;
-mod transport;
 mod verify;
 mod zookeeper;
 
@@ -23,9 +22,9 @@ pub use backup::{
     restore_snapshot, verify_snapshot,
 };
 pub use config::{CompactionMode, Config, HttpApiConfig, Url, ZooKeeperConfig, parse_duration, parse_size};
-pub use etcd::api::VERSION as ETCD_VERSION;
-pub use etcd::joining::GroupSecret;
-pub use etcd::{Access, PERMISSIONS, basic_authorization};
+pub use host::api::VERSION as ETCD_VERSION;
+pub use host::joining::GroupSecret;
+pub use host::{Access, PERMISSIONS, basic_authorization};
 pub use server::Server;
 pub use synod_protocols::NodeId;
 pub use synod_protocols::log::{Epoch, Index, MemberPart, Role};

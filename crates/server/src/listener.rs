@@ -4,12 +4,12 @@ mod relayed;
 mod secure;
 mod zookeeper;
 
+use crate::api::consul;
+use crate::api::http::{self, Audience};
 use crate::config::{Config, Url};
-use crate::consul;
-use crate::etcd::{EtcdService, Member, api, joining};
-use crate::http::{self, Audience};
+use crate::host::{EtcdService, Member, api, joining};
+use crate::net::{Caller, ClientConnection, Metered};
 use crate::transactions::Transactions;
-use crate::transport::{Caller, ClientConnection, Metered};
 use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::rc::Rc;

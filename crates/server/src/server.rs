@@ -1,7 +1,7 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
 use crate::config::Config;
-use crate::etcd::{ConsulState, EtcdService, joining, maintenance};
+use crate::host::{ConsulState, EtcdService, joining, maintenance};
 use crate::listener::ClientPorts;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

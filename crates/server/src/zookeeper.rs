@@ -2,7 +2,7 @@
 //! `listener/zookeeper.rs` has the tasks.
 
 use crate::config::Config;
-use crate::transport::ClientConnection;
+use crate::net::ClientConnection;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;

@@ -1,11 +1,11 @@
 //! The first group's end of [tunnels](tunnel).
 
 use super::{Api, SNIFF_TIMEOUT, serve_api};
-use crate::etcd::Member;
-use crate::etcd::tunnel::{self, Carried, Introduction};
-use crate::http::Audience;
+use crate::api::http::Audience;
+use crate::host::Member;
+use crate::host::tunnel::{self, Carried, Introduction};
+use crate::net::Caller;
 use crate::transactions::Transactions;
-use crate::transport::Caller;
 use std::rc::Rc;
 use synod_keyspaces::GroupKey;
 use synod_runtime::tls::Stream;

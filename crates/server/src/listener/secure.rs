@@ -1,10 +1,10 @@
 //! TLS connections of clients.
 
 use super::speaks_http2;
-use crate::etcd::Member;
-use crate::transport::grpc::{self, Accepted, Bounds};
-use crate::transport::http1::{self, ApiError};
-use crate::transport::{ClientConnection, policy};
+use crate::host::Member;
+use crate::net::grpc::{self, Accepted, Bounds};
+use crate::net::http1::{self, ApiError};
+use crate::net::{ClientConnection, policy};
 use http::StatusCode;
 use std::io;
 use std::rc::Rc;

@@ -3,11 +3,11 @@
 mod users;
 mod words;
 
-use crate::etcd::disk_alarm::reached_limit;
-use crate::etcd::groups::is_outside_first;
-use crate::etcd::tunnel::{self, Carried};
-use crate::etcd::{Member, joining};
-use crate::transport::{Caller, ClientConnection};
+use crate::host::disk_alarm::reached_limit;
+use crate::host::groups::is_outside_first;
+use crate::host::tunnel::{self, Carried};
+use crate::host::{Member, joining};
+use crate::net::{Caller, ClientConnection};
 use crate::zookeeper::{Mailbox, ZooKeeper};
 use bytes::BytesMut;
 use std::cell::Cell;

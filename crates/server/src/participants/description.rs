@@ -3,7 +3,7 @@
 use super::client::{Base, Credentials};
 use super::remote_cluster::{ENDPOINTS_MAX, RemoteKeyspace};
 use super::{HttpService, database};
-use crate::etcd::basic_authorization;
+use crate::host::basic_authorization;
 use http::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

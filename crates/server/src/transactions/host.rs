@@ -5,7 +5,7 @@ use super::databases::Databases;
 use super::groups::{self, link::Links};
 use super::remote_cluster;
 use super::services::Services;
-use crate::etcd::{Member, ProcessEvent};
+use crate::host::{Member, ProcessEvent};
 use crate::participants::Damage;
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -357,7 +357,7 @@ impl Task {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd::EtcdService;
+    use crate::host::EtcdService;
     use crate::{Config, MemberAddress, local_addresses};
     use std::net::SocketAddr;
     use synod_runtime::runtime::{Listener, Running};

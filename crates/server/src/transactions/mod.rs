@@ -17,7 +17,7 @@ mod services;
 pub(crate) use remote_cluster::endpoints;
 pub(crate) use services::cluster_in_keys;
 
-use crate::etcd::{AskError, Member};
+use crate::host::{AskError, Member};
 use crate::participants::Description;
 use databases::Databases;
 use host::{Event, Mailbox};

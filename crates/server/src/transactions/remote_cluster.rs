@@ -3,7 +3,7 @@
 use super::connections::Remote;
 use super::host::Event;
 use super::{Transactions, connections};
-use crate::etcd::Member;
+use crate::host::Member;
 use crate::participants::{Credentials, Description, ENDPOINTS_MAX, Envelope, To};
 use std::time::Duration;
 use synod_etcd::proto::authpb::Scope;

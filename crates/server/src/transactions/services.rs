@@ -1,7 +1,7 @@
 //! Adapters for HTTP services. They exist while this member is the leader.
 
 use super::host::{Event, Mailbox};
-use crate::etcd::Member;
+use crate::host::Member;
 use crate::participants::{Description, HttpService};
 use bytes::Bytes;
 use litemap::LiteMap;

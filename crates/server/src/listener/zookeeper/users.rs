@@ -1,7 +1,7 @@
 //! The cluster's users on the ports for ZooKeeper's clients.
 
-use crate::etcd::{Audited, Client, Credentials, Member, basic_authorization};
-use crate::transport::Caller;
+use crate::host::{Audited, Client, Credentials, Member, basic_authorization};
+use crate::net::Caller;
 use http::HeaderValue;
 use std::rc::Rc;
 use synod_etcd::Refusal;

@@ -1,7 +1,7 @@
 //! The four-letter commands. Programs parse the answers, so their labels are ZooKeeper's.
 
 use super::users::Proofs;
-use crate::etcd::Member;
+use crate::host::Member;
 use std::time::Duration;
 use synod_protocols::log::Role;
 use synod_replica::Readiness;

@@ -2,8 +2,8 @@
 
 use super::link::{Caller, Question, Reply};
 use super::{Transactions, with_layout};
-use crate::etcd::Member;
-use crate::etcd::export::{PartResult, ReadPart};
+use crate::host::Member;
+use crate::host::export::{PartResult, ReadPart};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! sealed together with the request's tag, so an old one is refused. A request expires, unless its repetition
 //! is harmless. An empty request only asks for the key of a cluster that is about to join.
 
-use crate::etcd::Member;
-use crate::etcd::groups::{first_group, unreachable_first};
-use crate::etcd::keyring::{Keyring, Sealed};
+use crate::host::Member;
+use crate::host::groups::{first_group, unreachable_first};
+use crate::host::keyring::{Keyring, Sealed};
 use crate::participants::{Base, Client, Credentials};
 use bytes::Bytes;
 use std::cell::RefCell;

@@ -10,10 +10,10 @@ pub(super) use watch::{refresh_users, watch};
 
 use super::host::Event;
 use super::{Transactions, endpoints};
-use crate::etcd::groups::{is_outside_first, own_coordinator, was_removed};
-use crate::etcd::joining::{Claim, GroupSecret};
-use crate::etcd::keyring::{FOREIGN, Keyring, Sealed};
-use crate::etcd::{Member, session};
+use crate::host::groups::{is_outside_first, own_coordinator, was_removed};
+use crate::host::joining::{Claim, GroupSecret};
+use crate::host::keyring::{FOREIGN, Keyring, Sealed};
+use crate::host::{Member, session};
 use bytes::Bytes;
 use link::{Caller, Question, Reply};
 use std::time::Duration;

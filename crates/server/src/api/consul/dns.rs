@@ -1,0 +1,186 @@
+//! DNS over UDP and TCP. Answers come from this member's state, so they need no quorum. It never recurses.
+//! A member of another group asks one of the first.
+
+use super::Host;
+use super::groups::{self, GroupRequest};
+use crate::host::groups::{is_first_unreachable, is_outside_first};
+use crate::host::{Member, Route, joining};
+use bytes::Bytes;
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::{CNAME, SOA, SRV};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+use synod_consul::Refusal;
+use synod_consul::dns::{DOMAIN, Lookup, Target, lookup, targets};
+use synod_runtime::runtime::add;
+use synod_runtime::task::spawn_local;
+use synod_runtime::tls::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
+
+/// Maximum size of a query, and of an answer over UDP, in bytes. Such packets are not fragmented.
+const PACKET_BYTES_MAX: u16 = 1_232;
+/// Maximum number of instances in an answer. No message has room for more.
+const TARGETS_MAX: usize = 4_096;
+/// Time for one query and its answer over TCP. The connection is closed then.
+const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of queries over UDP that wait for the first group. Further ones stay in the socket.
+const WAITING_MAX: usize = 64;
+
+/// Answers packets, for ever.
+pub(crate) async fn serve_udp(member: Rc<Member>, socket: UdpSocket) {
+    let host = Host::of(&member);
+    let socket = Rc::new(socket);
+    let mut packet = [0; PACKET_BYTES_MAX as usize];
+    loop {
+        let Ok((length, client)) = socket.recv_from(&mut packet).await else { continue };
+        let host = host.clone();
+        let sender = Rc::clone(&socket);
+        let answer = async move {
+            if let Some(response) = respond(&host, &packet[..length], true).await {
+                // The client repeats its query.
+                let _ = sender.send_to(&response, client).await;
+            }
+        };
+        if is_outside_first(&member) && Rc::strong_count(&socket) <= WAITING_MAX {
+            spawn_local(answer);
+        } else {
+            answer.await;
+        }
+    }
+}
+
+/// Serves a connection until it closes.
+pub(crate) async fn serve_tcp(member: &Rc<Member>, mut stream: Stream) {
+    let host = Host::of(member);
+    while let Ok(Ok(())) = timeout(TCP_TIMEOUT, exchange(&host, &mut stream)).await {}
+}
+
+async fn exchange(host: &Host, stream: &mut Stream) -> io::Result<()> {
+    let length = Some(stream.read_u16().await?).filter(|length| *length <= PACKET_BYTES_MAX);
+    let mut packet = vec![0; length.ok_or(io::ErrorKind::InvalidData)?.into()];
+    stream.read_exact(&mut packet).await?;
+    let response = respond(host, &packet, false).await.ok_or(io::ErrorKind::InvalidData)?;
+    stream.write_all(&[&(response.len() as u16).to_be_bytes()[..], &response].concat()).await
+}
+
+/// Returns the response to a query. Other packets get none.
+pub(super) async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+    let request =
+        Message::from_vec(packet).ok().filter(|one| one.metadata.message_type == MessageType::Query)?;
+    add(&host.shared.dns_queries, 1);
+    if is_outside_first(&host.member) && is_permitted(&host.member) && !is_first_unreachable(&host.member) {
+        let query = GroupRequest::Dns { packet: Bytes::copy_from_slice(packet), is_udp };
+        if let Some(response) = groups::ask::<Bytes>(&host.member, query).await {
+            return Some(response.into());
+        }
+    }
+    let mut response = Message::response(request.metadata.id, request.metadata.op_code);
+    response.metadata.recursion_desired = request.metadata.recursion_desired;
+    response.queries.extend(request.queries.first().cloned());
+    if request.edns.is_some() {
+        response.edns.insert(Edns::new()).set_max_payload(PACKET_BYTES_MAX);
+    }
+    response.metadata.response_code = match &request.queries[..] {
+        _ if request.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
+        _ if request.version() > 0 => ResponseCode::BADVERS,
+        [query] => resolve(host, query, &mut response).await,
+        _ => ResponseCode::FormErr,
+    };
+    // The encoder omits the records that do not fit, and sets the flag for truncation.
+    let mut bytes = Vec::new();
+    let mut encoder = BinEncoder::new(&mut bytes);
+    encoder.set_max_size(if is_udp { request.max_payload().min(PACKET_BYTES_MAX) } else { u16::MAX });
+    response.emit(&mut encoder).ok()?;
+    encoder.trim();
+    Some(bytes)
+}
+
+async fn resolve(host: &Host, query: &Query, response: &mut Message) -> ResponseCode {
+    let name = query.name.to_lowercase();
+    let datacenter = &host.site().datacenter;
+    let labels: Vec<&str> = name.iter().map(|label| str::from_utf8(label).unwrap_or("\0")).collect();
+    let meaning = lookup(&labels, datacenter);
+    let is_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
+    let mut found = match &meaning {
+        _ if is_transfer || query.query_class != DNSClass::IN => return ResponseCode::Refused,
+        Lookup::Foreign => return ResponseCode::Refused,
+        Lookup::Unknown | Lookup::Parent => Vec::new(),
+        Lookup::Address(at) => vec![Target { name: String::new(), address: Some(*at), service: None }],
+        Lookup::Catalog(..) if !host.member.has_applied_admission() => return ResponseCode::ServFail,
+        Lookup::Catalog(..) if joining::is_waiting(&host.member) => return ResponseCode::ServFail,
+        Lookup::Catalog(read, tag) => match host.read_locally(read).await {
+            Ok(_) if !is_permitted(&host.member) => return ResponseCode::Refused,
+            Ok(Ok(answer)) if !is_outside_first(&host.member) => {
+                targets(&answer.items, tag.as_deref(), datacenter)
+            }
+            Ok(Err(Refusal::TooMuch(limit))) => {
+                let why = "Consul's DNS: a service has too many or too large records";
+                host.member.service().clients.calls.limits.count(limit.name(), why);
+                return ResponseCode::ServFail;
+            }
+            _ => return ResponseCode::ServFail,
+        },
+    };
+    // Many clients use the first record.
+    let order = RandomState::new();
+    found.sort_by_cached_key(|target| order.hash_one((&target.name, target.service)));
+    found.truncate(TARGETS_MAX);
+    add_records(query, &found, response);
+    if labels == [DOMAIN] && query.query_type == RecordType::SOA {
+        response.answers.extend(authority());
+    } else if response.answers.is_empty() {
+        response.authorities.extend(authority());
+    }
+    response.metadata.authoritative = true;
+    if found.is_empty() && meaning != Lookup::Parent { ResponseCode::NXDomain } else { ResponseCode::NoError }
+}
+
+fn is_permitted(member: &Member) -> bool {
+    let user = member.config.consul_dns_user.as_deref();
+    Route::find("Consul DNS").is_some_and(|route| route.access.check(member.state().users(), user).is_ok())
+}
+
+fn add_records(query: &Query, found: &[Target], response: &mut Message) {
+    let answer = |data| Record::from_rdata(query.name.clone(), 0, data);
+    if query.query_type == RecordType::SRV {
+        let mut services = BTreeSet::new();
+        let mut hosts = BTreeSet::new();
+        for target in found.iter().filter(|target| services.insert((&target.name, target.service))) {
+            let (Some((port, weight)), Some(name)) = (target.service, absolute(&target.name)) else {
+                continue;
+            };
+            response.answers.push(answer(RData::SRV(SRV::new(1, weight, port, name.clone()))));
+            let address = target.address.filter(|_| hosts.insert(&target.name));
+            response.additionals.extend(address.map(|address| Record::from_rdata(name, 0, address.into())));
+        }
+    } else if found.iter().all(|target| target.address.is_none()) {
+        // A name with an alias can have no other record.
+        let alias = found.iter().find_map(|target| absolute(&target.name));
+        response.answers.extend(alias.map(|alias| answer(RData::CNAME(CNAME(alias)))));
+    } else {
+        let mut seen = BTreeSet::<IpAddr>::new();
+        let addresses =
+            found.iter().filter_map(|target| target.address).filter(|address| seen.insert(*address));
+        let is_wanted = |data: &RData| [data.record_type(), RecordType::ANY].contains(&query.query_type);
+        response.answers.extend(addresses.map(RData::from).filter(is_wanted).map(answer));
+    }
+}
+
+/// Returns the record that tells resolvers not to cache a negative answer.
+fn authority() -> Option<Record> {
+    let below = |label: &str| absolute(&format!("{label}.{DOMAIN}"));
+    let soa = SOA::new(below("consul.service")?, below("hostmaster")?, 1, 3_600, 600, 86_400, 0);
+    Some(Record::from_rdata(absolute(DOMAIN)?, 0, RData::SOA(soa)))
+}
+
+fn absolute(name: &str) -> Option<Name> {
+    Name::from_labels(name.split('.').map(str::as_bytes)).ok()
+}

@@ -1,0 +1,153 @@
+//! `GET /elections`: the recent elections, merged from the records of all members that this one reaches.
+
+use super::history::wall_micros;
+#[cfg(test)]
+use super::openapi::{answer, list_of, object_with, operation};
+use super::relay::{self, Question};
+use super::{Answer, Call};
+use crate::host::Member;
+use crate::net::http1::json_response;
+use futures_util::future::join_all;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeMap;
+use synod_protocols::{NodeId, Time};
+use synod_runtime::os::clock;
+use synod_runtime::runtime::ElectionEvent;
+
+/// Causes of elections. If members disagree, the first one counts.
+const CAUSES: [&str; 6] = ["transfer", "disconnected", "silent", "stepped-down", "start", "unknown"];
+/// Time after an election within which its participants learn the result, in microseconds.
+const RESULT_MICROS_MAX: i64 = 500_000;
+
+/// A member's elections, and the time of its clock. All times are microseconds since 1970.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report(Vec<Election>, i64);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Election {
+    term: Option<u64>,
+    leader: Option<String>,
+    previous: Option<String>,
+    cause: String,
+    last_heard_us: Option<i64>,
+    ended_us: Option<i64>,
+    reported_by: Vec<String>,
+    events: Vec<Event>,
+    omitted: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Event {
+    time_us: i64,
+    member: String,
+    kind: String,
+    peer: Option<String>,
+    name: String,
+    detail: String,
+}
+
+pub(super) async fn list(call: &Call) -> Answer {
+    let member = call.member();
+    let reports = join_all(member.members().into_iter().map(|other| fetch(member, other.id))).await;
+    let mut by_term = BTreeMap::<_, Vec<Election>>::new();
+    for election in reports.into_iter().flatten() {
+        by_term
+            .entry((election.term.unwrap_or(u64::MAX), election.leader.clone()))
+            .or_default()
+            .push(election);
+    }
+    let elections: Vec<Election> = by_term.into_values().rev().filter_map(merged).collect();
+    Ok(json_response(StatusCode::OK, &json!({"elections": elections})))
+}
+
+pub(super) fn report(member: &Member) -> Report {
+    let now = clock::now();
+    let wall = wall_micros();
+    let me = &member.config.name;
+    let micros = |time: Time| wall - now.since(time).as_micros() as i64;
+    let event = |event: ElectionEvent| Event {
+        time_us: micros(event.time),
+        member: me.clone(),
+        kind: event.kind.to_owned(),
+        peer: event.peer.map(|peer| member.name_of(peer)),
+        name: event.name.to_owned(),
+        detail: event.detail,
+    };
+    let elections = member.elections().into_iter().map(|election| Election {
+        term: election.result.map(|(_, epoch, _)| epoch.0),
+        leader: election.result.map(|(leader, ..)| member.name_of(leader)),
+        previous: election.previous.map(|leader| member.name_of(leader)),
+        cause: election.cause.to_owned(),
+        last_heard_us: election.last_heard.map(micros),
+        ended_us: election.result.map(|(.., time)| micros(time)),
+        reported_by: vec![me.clone()],
+        events: election.events.into_iter().map(event).collect(),
+        omitted: election.omitted,
+    });
+    Report(elections.collect(), wall)
+}
+
+/// Returns a member's elections, with times of this member's clock. The error is at most one round trip.
+async fn fetch(member: &Member, from: NodeId) -> Vec<Election> {
+    if from == member.id {
+        return report(member).0;
+    }
+    let asked = wall_micros();
+    let Ok(Report(mut elections, theirs)) = relay::report(member, from, &Question::Elections).await else {
+        return Vec::new();
+    };
+    let shift = theirs.max(asked).min(wall_micros()).saturating_sub(theirs);
+    for Election { events, last_heard_us, ended_us, .. } in &mut elections {
+        let times = events.iter_mut().map(|event| &mut event.time_us).chain(last_heard_us).chain(ended_us);
+        times.for_each(|time| *time = time.saturating_add(shift));
+    }
+    elections
+}
+
+/// Merges the members' records of one election.
+fn merged(mut records: Vec<Election>) -> Option<Election> {
+    let ended_us = records.iter().filter_map(|record| record.ended_us).min();
+    let until = ended_us.map_or(i64::MAX, |ended| ended.saturating_add(RESULT_MICROS_MAX));
+    // A member that was cut off knows only why it has lost its leader itself.
+    records.sort_by_key(|record| {
+        (record.ended_us > Some(until), CAUSES.iter().position(|cause| *cause == record.cause))
+    });
+    let mut election = records.into_iter().reduce(|mut all, mut record| {
+        if all.previous == record.previous && record.ended_us <= Some(until) {
+            all.last_heard_us = all.last_heard_us.max(record.last_heard_us);
+        }
+        all.events.append(&mut record.events);
+        all.reported_by.append(&mut record.reported_by);
+        all.omitted = all.omitted.saturating_add(record.omitted);
+        all
+    })?;
+    election.events.retain(|event| event.time_us <= until);
+    election.events.sort_by_key(|event| event.time_us);
+    Some(Election { ended_us, ..election })
+}
+
+/// OpenAPI description of this path.
+#[cfg(test)]
+pub(super) fn paths() -> serde_json::Value {
+    let [string, integer] = ["string", "integer"].map(|kind| json!({"type": kind}));
+    let [name, number] = [&string, &integer].map(|kind| json!({"oneOf": [kind, {"type": "null"}]}));
+    let elections = list_of(json!({
+        "term": number, "leader": name, "previous": name, "cause": {"type": "string", "enum": CAUSES},
+        "last-heard-us": number, "ended-us": number, "omitted": integer,
+        "reported-by": {"type": "array", "items": string},
+        "events": list_of(json!({
+            "time-us": integer, "member": string, "peer": name, "name": string, "detail": string,
+            "kind": {"type": "string", "enum": ["send", "receive", "role", "disconnect"]},
+        })),
+    }));
+    json!({"/elections": {"get": operation(
+        "List the recent elections, with their causes and messages",
+        "Newest first. One without a leader is in progress. Times are microseconds since 1970.",
+        [],
+        [answer(200, "The elections.", object_with(json!({"elections": elections})))],
+    )}})
+}

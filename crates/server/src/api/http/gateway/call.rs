@@ -1,0 +1,183 @@
+//! gRPC client of this member, over a connection in memory.
+
+use crate::api::http::decoded;
+use crate::host::{Client, Credentials, Member, api, audit};
+use crate::net::Caller;
+use crate::net::grpc::{HEADER_READ_FACTOR, SEQUENCER};
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use prost_reflect::MethodDescriptor;
+use std::cell::OnceCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::LocalKey;
+use synod_etcd::service::Rpc;
+use synod_etcd::{Code, Limit, Refusal};
+use synod_http::grpc::{Answers, Connection, Limits, NoAnswer, frame_encoded};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Capacity of the connection in each direction, in bytes.
+const CONNECTION_BYTES: usize = 64 << 10;
+/// Flow-control window for responses, in bytes.
+const WINDOW_BYTES: u32 = 256 << 10;
+/// The window for streamed responses. They may be many and small, and each has an overhead while it waits.
+const STREAM_WINDOW_BYTES: u32 = 32 << 10;
+/// Size above which a response is large, in bytes.
+const LARGE_BYTES: usize = 256 << 10;
+/// Maximum number of large responses that are received and converted at the same time. Others wait as unread
+/// answers of their client, which are limited.
+const LARGE_MAX: usize = 4;
+
+/// Part of the room for calls that long ones leave free. With a low limit there is no such part.
+const RESERVED_PART: usize = 256;
+
+/// Headers of a request that are passed on to the call.
+const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, SEQUENCER, HeaderName::from_static("grpc-timeout")];
+
+thread_local! {
+    /// Room for all calls. As in etcd, they wait if there are too many. A thread-local suffices, because
+    /// a member is one thread.
+    static ROOM: OnceCell<Arc<Semaphore>> = const { OnceCell::new() };
+    /// Room for calls that may take any time. Each also needs room for a call.
+    static LONG_ROOM: OnceCell<Arc<Semaphore>> = const { OnceCell::new() };
+    /// Permits for large responses.
+    static LARGE: Arc<Semaphore> = Arc::new(Semaphore::new(LARGE_MAX));
+}
+
+/// Responses to a call, as they arrive. Dropping it cancels the call.
+pub(super) struct Responses {
+    _room: OwnedSemaphorePermit,
+    _long_room: Option<OwnedSemaphorePermit>,
+    /// Permit for a large response. Streamed responses have small messages, and need none.
+    large: Option<OwnedSemaphorePermit>,
+    is_stream: bool,
+    answers: Answers,
+    _connection: Connection,
+}
+
+impl Responses {
+    /// Makes a call with these encoded requests, and waits until the response begins.
+    pub(super) async fn to(
+        member: &Rc<Member>,
+        caller: &Caller,
+        method: &MethodDescriptor,
+        headers: &HeaderMap,
+        requests: Vec<Bytes>,
+    ) -> Result<Responses, Refusal> {
+        let calls_max = member.config.client_streams_max as usize;
+        let long_room = match is_long(method) {
+            true => Some(enter(&LONG_ROOM, calls_max - calls_max / RESERVED_PART).await?),
+            false => None,
+        };
+        let room = enter(&ROOM, calls_max).await?;
+        let (near, far) = tokio::io::duplex(CONNECTION_BYTES);
+        // As in etcd, calls of the JSON API need a token, also with a certificate.
+        api::serve_in_memory(Rc::clone(member), far, caller.without_certificate());
+        let stream_window = if is_stream(method) { STREAM_WINDOW_BYTES } else { WINDOW_BYTES };
+        // The member limits its answers itself.
+        let limits = Limits { stream_window, connection_window: WINDOW_BYTES, message_max: usize::MAX };
+        let mut connection =
+            Connection::new(near, "http://localhost".into(), limits).await.map_err(stopped)?;
+        let passed_on = PASSED_ON
+            .into_iter()
+            .filter_map(|name| metadata(headers, &name).map(|value| (name, value.clone())));
+        // HTTP/2 would close the connection for very large headers, as if the member had stopped.
+        let bytes: usize = passed_on.clone().map(|(_, value)| value.len()).sum();
+        if bytes > HEADER_READ_FACTOR * member.config.header_size_max as usize {
+            return Err(headers_too_large());
+        }
+        connection.metadata.extend(passed_on);
+        let frames = requests.into_iter().map(|request| frame_encoded(&request));
+        let (_, answers) = connection.send(&path(method), frames, true).await.map_err(stopped)?;
+        Ok(Responses {
+            _room: room,
+            _long_room: long_room,
+            large: None,
+            is_stream: method.is_server_streaming(),
+            answers,
+            _connection: connection,
+        })
+    }
+
+    /// Returns the next encoded response, or `None` after the last one.
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+        if !self.is_stream
+            && self.large.is_none()
+            && self.answers.next_len().await.map_err(stopped)? > LARGE_BYTES
+        {
+            let permits = LARGE.with(Arc::clone);
+            self.large = Some(permits.acquire_owned().await.map_err(|_| Refusal::STOPPED)?);
+        }
+        match self.answers.next_encoded().await.map_err(stopped)? {
+            Some(message) => Ok(Some(message)),
+            None => outcome(self.answers.headers()).map(|()| None),
+        }
+    }
+}
+
+/// Checks that a client may have a large body parsed. The gRPC call checks its content.
+pub(super) async fn admit_large(
+    member: &Rc<Member>,
+    caller: &Caller,
+    method: &MethodDescriptor,
+    headers: &HeaderMap,
+) -> Result<(), Refusal> {
+    let route = Rpc::of(&path(method))?.route;
+    let credentials = Credentials::new(&caller.without_certificate(), metadata(headers, &AUTHORIZATION));
+    let client = Client { member: Rc::clone(member), credentials };
+    client.admit_large(route.access).await.inspect_err(|refusal| audit::refused(&client, route.name, refusal))
+}
+
+fn path(method: &MethodDescriptor) -> String {
+    format!("/{}/{}", method.parent_service().full_name(), method.name())
+}
+
+fn metadata<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
+    // etcd's gateway takes metadata with this prefix.
+    headers.get(name).or_else(|| headers.get(format!("grpc-metadata-{name}")))
+}
+
+/// Waits for a place in a room with `places_max` places.
+async fn enter(
+    room: &'static LocalKey<OnceCell<Arc<Semaphore>>>,
+    places_max: usize,
+) -> Result<OwnedSemaphorePermit, Refusal> {
+    let room = room.with(|room| Arc::clone(room.get_or_init(|| Arc::new(Semaphore::new(places_max)))));
+    room.acquire_owned().await.map_err(|_| Refusal::STOPPED)
+}
+
+/// True for streams, and for calls that wait for a lock or an election. They must not keep others from being
+/// served.
+fn is_long(method: &MethodDescriptor) -> bool {
+    is_stream(method) || !method.parent_service().full_name().starts_with("etcdserverpb.")
+}
+
+/// True if the HTTP client gets a stream. The parts of a range are joined.
+fn is_stream(method: &MethodDescriptor) -> bool {
+    method.is_server_streaming() && method.name() != "RangeStream"
+}
+
+/// Converts an error of the connection, which breaks only when the member stops.
+fn stopped(_: NoAnswer) -> Refusal {
+    Refusal::STOPPED
+}
+
+fn headers_too_large() -> Refusal {
+    let why = "the request's headers are too large: send fewer";
+    Refusal::new(Code::InvalidArgument, why).at(Limit::HeaderSize)
+}
+
+/// Returns the call's error, if it has failed.
+fn outcome(headers: &HeaderMap) -> Result<(), Refusal> {
+    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let Some(number) = text("grpc-status").and_then(|number| number.parse::<u8>().ok()) else {
+        return Err(headers_too_large());
+    };
+    if number == 0 {
+        return Ok(());
+    }
+    let lines = ["grpc-message", "synod-reason"].map(|name| decoded(text(name)?, false).ok());
+    let message = lines.into_iter().flatten().collect::<Vec<_>>().join(&b'\n');
+    let code = Code::from_number(number).unwrap_or(Code::Unknown);
+    Err(Refusal::new(code, String::from_utf8_lossy(&message).into_owned()))
+}

@@ -1,0 +1,169 @@
+//! etcd's JSON API: gRPC calls as HTTP requests, below `/v3`.
+//!
+//! As in etcd, the gateway is a gRPC client of its own member, here over a connection in memory. Permissions,
+//! limits and errors are therefore those of gRPC. A new gRPC call needs only a line in `routes.rs`.
+
+mod call;
+mod convert;
+mod range;
+mod routes;
+mod schema;
+
+use super::body_bytes_max;
+use crate::host::Member;
+use crate::net::Caller;
+use crate::net::grpc::add_reason;
+use crate::net::http1::{Content, body, respond, text};
+use axum::body::Body;
+use call::Responses;
+use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use http::{Method, Request, Response, StatusCode};
+use serde_json::json;
+use std::rc::Rc;
+use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
+use synod_etcd::{Code, Limit, Refusal};
+use synod_runtime::task::spawn_local;
+use tokio::sync::mpsc;
+
+/// Maximum number of lines of a streamed response that wait for the client. The gRPC call waits when it is
+/// reached.
+const LINES_MAX: usize = 16;
+
+/// Responds to a request below `/v3`.
+pub(super) async fn answer(
+    member: &Rc<Member>,
+    caller: &Caller,
+    request: Request<Body>,
+) -> Response<Content> {
+    let Some(method) = routes::method(request.uri().path()) else {
+        return text(StatusCode::NOT_FOUND, "Not Found");
+    };
+    if request.method() != Method::POST {
+        let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
+        return response;
+    }
+    forward(member, caller, method, request).await.unwrap_or_else(|refusal| {
+        // The gRPC call has counted its own refusals. They have no limit here.
+        caller.connection.note(&refusal);
+        refused(&refusal)
+    })
+}
+
+/// Makes the gRPC call of a request.
+async fn forward(
+    member: &Rc<Member>,
+    caller: &Caller,
+    method: &'static prost_reflect::MethodDescriptor,
+    request: Request<Body>,
+) -> Result<Response<Content>, Refusal> {
+    let (head, incoming) = request.into_parts();
+    let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout).await.map_err(
+        |error| match error.limit {
+            Some(option) if option == Limit::RequestSize.name() => Refusal::REQUEST_TOO_LARGE,
+            Some(_) => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time")
+                .at(Limit::AnswerTimeout),
+            None => Refusal::new(Code::InvalidArgument, error.message().to_owned()),
+        },
+    )?;
+    if body.len() > SMALL_MESSAGE_BYTES_MAX {
+        call::admit_large(member, caller, method, &head.headers).await?;
+    }
+    let values_max = member.config.json_values_max;
+    let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await?;
+    if let Some(streamed) = range::streamed_method(method, &requests) {
+        let responses = Responses::to(member, caller, &streamed, &head.headers, requests).await?;
+        return range::join(responses, method, Rc::clone(&caller.connection)).await;
+    }
+    let mut responses = Responses::to(member, caller, method, &head.headers, requests).await?;
+    if method.is_server_streaming() {
+        return Ok(stream(responses, method).await);
+    }
+    let message = responses.next().await?.unwrap_or_default();
+    let json = convert::run(message.len(), move || schema::response(message, method)).await?;
+    Ok(respond(StatusCode::OK, "application/json", json))
+}
+
+/// Responds with an error. The fields have etcd's order, because some clients compare the text.
+fn refused(refusal: &Refusal) -> Response<Content> {
+    let message = json!(refusal.text_and_reason().0);
+    let number = refusal.code.number();
+    let text = format!(r#"{{"error":{message},"message":{message},"code":{number}}}"#);
+    let mut response = respond(http_status(refusal.code), "application/json", text);
+    add_reason(response.headers_mut(), refusal);
+    response
+}
+
+/// Responds with one line for each message of a call.
+async fn stream(
+    mut responses: Responses,
+    method: &'static prost_reflect::MethodDescriptor,
+) -> Response<Content> {
+    // As in etcd, the call's first message determines the status.
+    let first = next_line(&mut responses, method).await;
+    let status = first.as_ref().err().map_or(StatusCode::OK, |refusal| http_status(refusal.code));
+    let (sender, receiver) = mpsc::channel(LINES_MAX);
+    spawn_local(async move {
+        let forward = async {
+            let mut next = first;
+            loop {
+                let (line, is_last) = match next {
+                    Ok(Some(line)) => (line, false),
+                    Ok(None) => return,
+                    Err(refusal) => (last_line(&refusal), true),
+                };
+                if sender.send(line.into()).await.is_err() || is_last {
+                    return;
+                }
+                next = next_line(&mut responses, method).await;
+            }
+        };
+        tokio::select! {
+            () = sender.closed() => {}
+            () = forward => {}
+        }
+    });
+    let mut response = Response::new(Content::stream(receiver));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+async fn next_line(
+    responses: &mut Responses,
+    method: &'static prost_reflect::MethodDescriptor,
+) -> Result<Option<String>, Refusal> {
+    let Some(message) = responses.next().await? else { return Ok(None) };
+    convert::run(message.len(), move || {
+        let result = schema::response(message, method)?;
+        Ok(Some(format!("{{\"result\":{result}}}\n")))
+    })
+    .await
+}
+
+/// Returns the last line of a response whose call has failed. It has the fields of etcd 3.5 and 3.6.
+fn last_line(refusal: &Refusal) -> String {
+    let status = http_status(refusal.code);
+    let message = json!(refusal.text_and_reason().0);
+    let reason = json!(status.canonical_reason());
+    let codes =
+        format!(r#""code":{0},"grpc_code":{0},"http_code":{1}"#, refusal.code.number(), status.as_u16());
+    format!("{{\"error\":{{{codes},\"message\":{message},\"http_status\":{reason}}}}}\n")
+}
+
+/// Returns the HTTP status for a gRPC code, as in etcd.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

@@ -1,0 +1,365 @@
+//! Sends [backups](crate::backup) to clients, as etcd's call `Maintenance/Snapshot`.
+//!
+//! A thread writes the snapshot to a temporary file in the data directory, and then sends it. It requests the
+//! state from the member part by part, because only the member's own thread can read it.
+
+use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
+use crate::engine::InFiles;
+use crate::host::api::MINOR_VERSION;
+use crate::host::calls::Machine;
+use crate::host::export::Exporter;
+use crate::host::{Member, integrity, revoked};
+use crate::net::grpc::{Disconnected, Messages, Responder};
+use bytes::{Buf, Bytes};
+use sha2::{Digest, Sha256};
+use std::cell::{Cell, RefCell};
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::mpsc as replies;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use synod_etcd::proto::etcdserverpb::SnapshotResponse;
+use synod_etcd::service::Login;
+use synod_etcd::{Code, Limit, Refusal};
+use synod_replica::disk_space::Reserve;
+use synod_replica::{Part, StateMachine};
+use synod_runtime::runtime::weak;
+use synod_runtime::task::spawn_local;
+use tokio::sync::mpsc;
+use tokio::task::{spawn_blocking, yield_now};
+use tokio::time::{Instant, interval_at, timeout};
+
+/// Size of the parts that are read from the state, and of those that are sent, in bytes.
+const PART_BYTES: usize = 256 << 10;
+/// Number of parts of the file that wait for the client.
+const BLOBS_MAX: usize = 2;
+/// Interval of messages while the file is being written. They show the client that the member works.
+const PULSE: Duration = Duration::from_millis(500);
+
+thread_local! {
+    /// Number of snapshots being sent. A thread-local suffices, because a member is one thread.
+    static SENDING: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Permission to send a snapshot, until it is dropped. Each keeps old data on disk, and up to two memtables
+/// of the state in memory.
+struct Place;
+
+impl Place {
+    fn take(places: usize) -> Option<Place> {
+        let sending = SENDING.get();
+        (sending < places).then(|| {
+            SENDING.set(sending + 1);
+            Place
+        })
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        SENDING.set(SENDING.get() - 1);
+    }
+}
+
+/// A snapshot that is being sent.
+struct Snapshot {
+    view: <Machine as StateMachine>::View,
+    context: Context,
+    /// Empty files for the work.
+    files: [File; 2],
+    /// Estimated length in bytes, until the file is written.
+    estimate: u64,
+    _place: Place,
+}
+
+/// Request for the part of the state that begins after a map key.
+type Ask = (Bytes, replies::Sender<io::Result<Part>>);
+/// Part of the file, and the number of bytes after it.
+pub(super) type Blob = (Bytes, u64);
+
+/// Receiver of a snapshot.
+enum Sink<'a> {
+    Client(&'a mut Messages),
+    /// The thread of a scheduled backup.
+    Thread(mpsc::Sender<Blob>),
+}
+
+impl Sink<'_> {
+    async fn send(&mut self, blob: Bytes, remaining_bytes: u64) -> Result<(), Disconnected> {
+        match self {
+            Sink::Client(messages) => {
+                let response = SnapshotResponse {
+                    header: None,
+                    remaining_bytes,
+                    blob,
+                    version: MINOR_VERSION.to_owned(),
+                };
+                messages.send(&response).await
+            }
+            Sink::Thread(thread) => thread.send((blob, remaining_bytes)).await.map_err(|_| Disconnected),
+        }
+    }
+
+    async fn disconnected(&mut self) {
+        match self {
+            Sink::Client(messages) => messages.disconnected().await,
+            Sink::Thread(thread) => thread.closed().await,
+        }
+    }
+}
+
+/// Answers a request for a snapshot, in a task of its own.
+pub(super) fn send(member: &Rc<Member>, login: Login, responder: Responder) {
+    let member = Rc::clone(member);
+    spawn_local(async move {
+        Exporter::during(&member, async |exporter| respond(&member, exporter, &login, responder).await).await;
+    });
+}
+
+async fn respond(member: &Member, exporter: &Exporter<'_>, login: &Login, responder: Responder) {
+    let snapshot = match open(member, exporter).await {
+        Ok(opened) => opened,
+        Err(refusal) => {
+            tracing::warn!("a backup has failed: {}", refusal.message);
+            member.service_mut().stats.refused += 1;
+            return responder.refuse(&refusal);
+        }
+    };
+    let Ok(mut messages) = responder.stream() else { return };
+    let permit = async || {
+        let state = member.state();
+        let auth = state.users();
+        if auth.is_enabled() { auth.check_admin(login.user(auth)?) } else { Ok(()) }
+    };
+    let sent = tokio::select! {
+        biased;
+        refusal = revoked(member, permit) => Err(Some(refusal)),
+        sent = send_while_trusted(member, exporter, snapshot, Sink::Client(&mut messages)) => sent,
+    };
+    match sent {
+        Ok(()) => {
+            member.service_mut().backups.last_sent = Some(SystemTime::now());
+            messages.end();
+        }
+        Err(Some(refusal)) => {
+            tracing::warn!("a backup has failed: {}", refusal.message);
+            messages.fail(&refusal);
+        }
+        Err(None) => tracing::info!("a backup was cancelled: the client has disconnected"),
+    }
+}
+
+/// Sends a snapshot to a thread. Returns `Err(None)` if that has ended.
+pub(super) async fn send_to_thread(
+    member: &Member,
+    thread: mpsc::Sender<Blob>,
+) -> Result<(), Option<Refusal>> {
+    Exporter::during(member, async |exporter| {
+        send_while_trusted(member, exporter, open(member, exporter).await?, Sink::Thread(thread)).await
+    })
+    .await
+}
+
+async fn send_while_trusted(
+    member: &Member,
+    exporter: &Exporter<'_>,
+    snapshot: Snapshot,
+    mut sink: Sink<'_>,
+) -> Result<(), Option<Refusal>> {
+    if !member.is_state_trusted() {
+        return Err(Some(integrity::refusal(member)));
+    }
+    let (parts, received) = mpsc::channel(1);
+    snapshot.context.export.replace(exporter.is_active().then_some(received));
+    tokio::select! {
+        biased;
+        // The writer takes the end of the channel for the end of the export, so this must come before it.
+        Err(refusal) = exporter.send(parts) => Err(Some(refusal)),
+        () = member.distrusted() => Err(Some(integrity::refusal(member))),
+        sent = send_all(member, snapshot, &mut sink) => sent,
+    }
+}
+
+/// Returns a snapshot with everything that was acknowledged before.
+async fn open(member: &Member, exporter: &Exporter<'_>) -> Result<Snapshot, Refusal> {
+    let places = member.config.snapshots_max;
+    let busy = || {
+        let text = format!("this member already sends snapshots-max ({places}) snapshots: try again later");
+        Refusal::exhausted(Limit::Snapshots, text)
+    };
+    let place = Place::take(places).ok_or_else(busy)?;
+    exporter.catch_up().await?;
+    weak::catch_up(member).await.map_err(incomplete)?;
+    exporter.await_fenced().await?;
+    // The files have no names, so a crash leaves nothing.
+    let file = || tempfile::tempfile_in(&member.config.data_dir).map_err(|error| unwritable(&error));
+    let files = [file()?, file()?];
+    if member.comparison().is_disputed() {
+        let text = "the members' states differ, and it is not known yet which is right: start all members \
+                    that are down, and try again";
+        return Err(Refusal::new(Code::Unavailable, text));
+    }
+    let keyspaces = member.weak().contents().map_err(incomplete)?;
+    let (metadata, view) = member.view().map_err(|error| unreadable(&error))?;
+    let state = member.state();
+    exporter.cut(state.keyspaces())?;
+    let store = state.store();
+    let taken = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let header = Header {
+        charter: member.config.identity().charter.clone(),
+        metadata,
+        revision: store.revision().0.unsigned_abs(),
+        keys: store.key_count(),
+        taken_ms: u64::try_from(taken.as_millis()).unwrap_or(u64::MAX),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    let context = Context {
+        header,
+        compacted: store.compacted_revision(),
+        leases: store.leases().clone(),
+        auth: store.auth().clone(),
+        keyspaces,
+        export: RefCell::default(),
+    };
+    let (_, estimate) = state.files().disk_bytes();
+    Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
+}
+
+/// The client of `synod` tries another member then.
+fn incomplete(why: weak::Incomplete) -> Refusal {
+    let text = format!("a snapshot of this member would be incomplete, so use another member: {why}");
+    Refusal::new(Code::Unavailable, text)
+}
+
+/// The client of `synod` tries another member then.
+fn unreadable(error: &impl Display) -> Refusal {
+    Refusal::new(
+        Code::Unavailable,
+        format!("the state of this member cannot be read ({error}): use another member"),
+    )
+}
+
+/// The client of `synod` tries another member then.
+fn unwritable(error: &io::Error) -> Refusal {
+    Refusal::new(
+        Code::Unavailable,
+        format!("this member cannot create the snapshot ({error}): use another member"),
+    )
+}
+
+/// Sends the whole snapshot. Returns `Err(None)` if the client has disconnected.
+async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink<'_>) -> Result<(), Option<Refusal>> {
+    let Snapshot { view, context, files, estimate, _place } = snapshot;
+    let wait = member.config.answer_timeout;
+    let (ask, mut asked) = mpsc::unbounded_channel();
+    let (send, mut blobs) = mpsc::channel(BLOBS_MAX);
+    let directory = member.config.data_dir.clone();
+    let reserve = member.config.disk_reserve;
+    let work =
+        spawn_blocking(move || write_and_send(&context, files, ask, &send, (directory.as_path(), reserve)));
+    // Dropped after the last request, so that the state can remove old data.
+    let mut view = Some(view);
+    let mut pulse = interval_at(Instant::now() + PULSE, PULSE);
+    // Some clients expect data in each message, so the first bytes are sent one by one meanwhile. If writing
+    // takes longer than they last, empty messages follow.
+    let mut early = Bytes::from(first_bytes());
+    let early_bytes = early.len();
+    let mut is_written = false;
+    loop {
+        let (blob, remaining) = tokio::select! {
+            () = sink.disconnected() => return Err(None),
+            request = asked.recv(), if view.is_some() => {
+                if let (Some((from, reply)), Some(unchanged)) = (request, view.take()) {
+                    // The work must not keep the member from its other tasks.
+                    yield_now().await;
+                    let part = member.state().read(&unchanged, &from, PART_BYTES);
+                    // The thread may have ended meanwhile. Its result says why.
+                    let _ = reply.send(part.map_err(|error| io::Error::other(error.to_string())));
+                    view = Some(unchanged);
+                }
+                continue;
+            }
+            blob = blobs.recv() => match blob {
+                Some((mut blob, left)) => {
+                    if !is_written {
+                        blob.advance(early_bytes - early.len());
+                        is_written = true;
+                    }
+                    (blob, left)
+                }
+                None => break,
+            },
+            _ = pulse.tick(), if !is_written => (early.split_to(early.len().min(1)), estimate),
+        };
+        if member.is_stopping() {
+            return Err(Some(Refusal::STOPPED));
+        }
+        send_blob(sink, wait, blob, remaining).await?;
+    }
+    match work.await {
+        Ok(result) => result.map_err(|error| Some(unwritable(&error))),
+        Err(_) => Err(Some(Refusal::STOPPED)),
+    }
+}
+
+/// Writes the snapshot, and passes it on with its hash.
+fn write_and_send(
+    context: &Context,
+    files: [File; 2],
+    ask: mpsc::UnboundedSender<Ask>,
+    send: &mpsc::Sender<Blob>,
+    (directory, reserve): (&Path, Reserve),
+) -> io::Result<()> {
+    let stopped = || io::Error::new(ErrorKind::ConnectionAborted, "the client has disconnected");
+    let read = move |from: &Bytes| {
+        let (reply, answer) = replies::channel();
+        ask.send((from.clone(), reply)).map_err(|_| stopped())?;
+        answer.recv().map_err(|_| stopped())?
+    };
+    let check = || {
+        if send.is_closed() {
+            return Err(stopped());
+        }
+        // A backup may use half of the reserve, so that it is possible before keys are deleted. If the space
+        // cannot be measured, a full disk is noticed by the next write.
+        match synod_storage::measure(directory, 0) {
+            Ok(space) if space.free < space.limit(reserve) / 2 => {
+                Err(io::Error::new(ErrorKind::StorageFull, "the disk is almost full"))
+            }
+            _ => Ok(()),
+        }
+    };
+    let (file, mut left) = write(context, read, check, files)?;
+    let mut database = file.section(0..left);
+    let mut hash = Sha256::new();
+    while left > 0 {
+        let mut blob = vec![0; left.min(PART_BYTES as u64) as usize];
+        database.read_exact(&mut blob)?;
+        hash.update(&blob);
+        left -= blob.len() as u64;
+        // Some clients stop when no bytes remain, so only the last message may say that.
+        send.blocking_send((blob.into(), left + HASH_BYTES)).map_err(|_| stopped())?;
+    }
+    let hash: [u8; HASH_BYTES as usize] = hash.finalize().into();
+    send.blocking_send((Bytes::copy_from_slice(&hash), 0)).map_err(|_| stopped())
+}
+
+/// Sends a part of a snapshot. Fails if the client does not read it within `wait`: a snapshot that nobody
+/// reads would keep others from being sent.
+async fn send_blob(
+    sink: &mut Sink<'_>,
+    wait: Duration,
+    blob: Bytes,
+    remaining_bytes: u64,
+) -> Result<(), Option<Refusal>> {
+    match timeout(wait, sink.send(blob, remaining_bytes)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(Disconnected)) => Err(None),
+        Err(_) => {
+            let text = format!("the snapshot was not read for {wait:?}: request it again");
+            Err(Some(Refusal::new(Code::DeadlineExceeded, text)))
+        }
+    }
+}
