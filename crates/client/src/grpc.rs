@@ -80,6 +80,54 @@ const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// effect.
 const OUTCOME_UNKNOWN: [&str; 3] = ["timed out", "server stopped", "leader changed"];
 
+/// The endpoints that a call tries: those of the command, until one refers it to the first group.
+#[derive(Clone, Debug)]
+pub struct Targets {
+    endpoints: Vec<String>,
+    attempts: usize,
+    /// True after a referral. The first group never refers a client, so a second one is an error.
+    is_referred: bool,
+}
+
+impl Targets {
+    /// Begins with the endpoints of a command.
+    pub fn new(endpoints: &[String]) -> Targets {
+        Targets { endpoints: endpoints.to_vec(), attempts: 0, is_referred: false }
+    }
+
+    /// Returns all current endpoints.
+    pub fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
+    /// Returns the next endpoint, or `None` once all were tried.
+    pub fn next_untried(&mut self) -> Option<String> {
+        (self.attempts < self.endpoints.len()).then(|| self.next_in_turn())
+    }
+
+    /// Returns the next endpoint, and begins again after the last one.
+    ///
+    /// # Panics
+    /// If there is no endpoint.
+    pub fn next_in_turn(&mut self) -> String {
+        self.attempts += 1;
+        self.endpoints[(self.attempts - 1) % self.endpoints.len()].clone()
+    }
+
+    /// Switches to the first group and returns true, if `message` is a referral from the member at `from`.
+    /// Never switches from TLS to plain text, because the next call carries the user's credentials.
+    pub fn follow(&mut self, from: &str, message: &str) -> bool {
+        let named = Refusal::referral(message).into_iter().flatten();
+        let endpoints: Vec<String> =
+            named.filter(|to| is_secure(to) || !is_secure(from)).map(super::http::endpoint).collect();
+        if self.is_referred || endpoints.is_empty() {
+            return false;
+        }
+        *self = Targets { endpoints, attempts: 0, is_referred: true };
+        true
+    }
+}
+
 /// Makes a call with the endpoints, the timeout and the user of a command, see [`call`].
 pub fn call_from<Request: Message, Answer: Message + Default>(
     cluster: &Cluster,
@@ -190,7 +238,8 @@ async fn call_with<Request: Message, Answer: Message + Default>(
     let is_read = READS.contains(&method);
     let mut tried = Vec::new();
     let mut refused = None;
-    for endpoint in endpoints {
+    let mut targets = Targets::new(endpoints);
+    while let Some(endpoint) = &targets.next_untried() {
         let until = Instant::now() + timeout;
         let mut connection = match timeout_at(until, connect(endpoint)).await {
             Ok(Ok(connection)) => connection,
@@ -207,6 +256,11 @@ async fn call_with<Request: Message, Answer: Message + Default>(
         connection.metadata.extend(metadata.clone());
         let why = match timeout_at(until, connection.call(method, request)).await {
             Ok(Ok(Ok(answer))) => return Ok(answer),
+            Ok(Ok(Err((_, message)))) if targets.follow(endpoint, &message) => {
+                refused = None;
+                tried.push((endpoint.clone(), message));
+                continue;
+            }
             Ok(Ok(Err((code, message)))) if code != UNAVAILABLE => {
                 return Err(CallError::refused(code, message));
             }
@@ -317,6 +371,18 @@ mod tests {
             listener.incoming().flatten().for_each(|mut stream| drop(stream.read(&mut [0; 4096])));
         });
         address
+    }
+
+    #[test]
+    fn a_referral_is_followed_once_and_never_from_tls_to_plain_text() {
+        let referral = |to: &str| Refusal::other_group(&[to.to_owned()]).message;
+        let mut targets = Targets::new(&["https://a:1".to_owned()]);
+        assert!(!targets.follow("https://a:1", &referral("http://b:1")));
+        assert!(!targets.follow("https://a:1", &format!("no key {}", referral("https://b:1"))));
+        assert!(targets.follow("https://a:1", &referral("https://b:1")));
+        assert_eq!(targets.next_untried().as_deref(), Some("https://b:1"));
+        assert!(!targets.follow("https://b:1", &referral("https://a:1")));
+        assert_eq!(targets.next_untried(), None);
     }
 
     #[test]

@@ -8,6 +8,7 @@ import { host } from './host.js';
 const READ_MS_MAX = 8_000;
 const CHANGE_MS_MAX = 30_000;
 const TOKEN = 'synod-token';
+const REFERRAL = /^only group 1 serves this request, so nothing was done: use its members at (\S+)\s*$/;
 const UNKNOWN = 'The change may or may not have taken effect: check before you repeat it.';
 
 let authorization = sessionStorage.getItem(TOKEN) ?? '';
@@ -20,6 +21,18 @@ export class ApiError extends Error {
     super(message);
     this.status = status;
     this.code = code;
+  }
+}
+
+/** The refusal of a request that only the first group serves. */
+export class Referral extends ApiError {
+  /** @param {string[]} endpoints those of the first group, with the reachable ones first */
+  constructor(endpoints) {
+    super('Only the first group has this data.', 421, 'other-group');
+    // The user logs in there, so a page with TLS never leads to one without.
+    this.endpoints = endpoints.filter(
+      (url) => url.startsWith('https://') || url.startsWith(`${location.protocol}//`),
+    );
   }
 }
 
@@ -137,8 +150,12 @@ async function send(method, path, body, { member, signal }) {
     return send(method, path, body, { member: 'leader', signal });
   if (response.type === 'opaqueredirect')
     throw new ApiError('The leader has changed, and nothing was done. Try again.', 307, 'not-leader');
-  const { error } = await response.json().catch(() => ({}));
+  // Consul's errors are plain text.
+  const isText = response.status === 421 && path.startsWith('/consul/');
+  const { error } = isText ? { error: await response.text() } : await response.json().catch(() => ({}));
   let message = String(error?.message ?? error ?? `the member responded with the status ${response.status}`);
+  const referral = REFERRAL.exec(message);
+  if (referral) throw new Referral(referral[1].split(','));
   if (message.endsWith('user name is empty'))
     message = 'etcd’s JSON API does not accept a certificate as a login. Log in with a password';
   throw new ApiError(sentence(message), response.status, error?.code);

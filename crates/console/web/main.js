@@ -1,6 +1,6 @@
 /** The frame of the console: login, navigation, and the polling of the cluster and the open view. */
 
-import { cancelReads, forgetLogin, get, hasLogin, logIn } from './api.js';
+import { Referral, cancelReads, forgetLogin, get, hasLogin, logIn } from './api.js';
 import { byId, h, s, update } from './dom.js';
 import { time } from './format.js';
 import { healthOf } from './health.js';
@@ -86,11 +86,30 @@ function navigate() {
   }
   close();
   const view = create(Object.fromEntries(new URLSearchParams(query)));
-  open = { name, title, view, poller: new Poller(() => view.load?.(), view.everyMs) };
+  open = { name, title, view, poller: new Poller(() => load(view), view.everyMs) };
   open.poller.run();
   draw();
   document.querySelector('#side [aria-current]')?.scrollIntoView({ block: 'nearest', inline: 'center' });
 }
+
+/**
+ * Loads a view, or opens it at the first group if only that has its data. The login stays with this origin.
+ * @param {import('./views.js').OpenView} view
+ */
+async function load(view) {
+  try {
+    await view.load?.();
+  } catch (error) {
+    // The administration also manages the members of this group, so it only offers links.
+    const leaves = open?.view === view && open.name !== 'admin';
+    if (leaves && error instanceof Referral && error.endpoints.length)
+      location.replace(viewAt(error.endpoints[0]));
+    throw error;
+  }
+}
+
+/** @param {string} endpoint */
+const viewAt = (endpoint) => `${endpoint}/ui/${location.hash}`;
 
 function draw() {
   if (status.error?.status === 401 || login.isWanted) return drawLogin();
@@ -122,7 +141,9 @@ function draw() {
             `This is the view of ${state.cluster['view-of'].name}, which may be stale. `,
           link('#cluster', 'Show the remedy'),
         ),
-      error && notice('bad', error.message, open?.poller.hasLoaded && 'The data below may be outdated.'),
+      error instanceof Referral
+        ? notice('warning', error.message, row(...error.endpoints.map((url) => link(viewAt(url), url))))
+        : error && notice('bad', error.message, open?.poller.hasLoaded && 'The data below may be outdated.'),
     ),
   );
   const isLoading = !!open && !open.poller.hasLoaded && !open.poller.error;

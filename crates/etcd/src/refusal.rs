@@ -5,6 +5,9 @@ use std::fmt;
 
 use synod_replica::model::ModelError;
 
+/// Beginning of a referral to the first group. The command line and the console parse it.
+const OTHER_GROUP: &str = "only group 1 serves this request, so nothing was done: use its members at ";
+
 /// gRPC status code of a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -129,6 +132,16 @@ impl Refusal {
     /// Creates a refusal with the code `ResourceExhausted`.
     pub fn exhausted(limit: Limit, message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Code::ResourceExhausted, message).at(limit)
+    }
+
+    /// Creates the refusal of a member of another group than the first, which has these endpoints.
+    pub fn other_group(endpoints: &[String]) -> Self {
+        Self::new(Code::FailedPrecondition, format!("{OTHER_GROUP}{}", endpoints.join(",")))
+    }
+
+    /// Returns the endpoints in the message of [`Refusal::other_group`], or `None` for any other message.
+    pub fn referral(message: &str) -> Option<impl Iterator<Item = &str>> {
+        Some(message.strip_prefix(OTHER_GROUP)?.split_terminator(','))
     }
 
     /// Names the limit that has caused the refusal.

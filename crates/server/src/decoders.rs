@@ -160,7 +160,6 @@ fn session_token(input: &[u8]) -> bool {
 fn participant(input: &[u8]) -> bool {
     // These are binary. They must not panic, but do not count as valid input of this kind.
     is_valid::<crate::transactions::groups::link::Question>(input);
-    is_valid::<crate::api::consul::GroupRequest>(input);
     is_valid::<synod_keyspaces::transactions::groups::Envelope>(input);
     let described = Description::parse(input).is_ok_and(|description| {
         let _ = description.shown();

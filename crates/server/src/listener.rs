@@ -1,6 +1,5 @@
 //! The ports for clients. All share the certificates, the limits on connections, and the wait for admission.
 
-mod relayed;
 mod secure;
 mod zookeeper;
 
@@ -175,14 +174,9 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
                 spawn_local(async move {
                     let port = (tls.as_deref(), api);
                     // A connection without a request is idle, also before and during its handshake.
-                    let tunnel = tokio::select! {
-                        () = admitted.must_close() => None,
-                        it = serve_client(&member, &transactions, port, stream, admitted.client()) => it,
-                    };
-                    // A tunnel counts for the address of its client.
-                    drop(admitted);
-                    if let Some(tunnel) = tunnel {
-                        Box::pin(tunnel.serve(&transactions)).await;
+                    tokio::select! {
+                     () = admitted.must_close() => {}
+                     _ = serve_client(&member, &transactions, port, stream, admitted.client()) => {}
                     }
                 });
             }
@@ -193,14 +187,13 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
 }
 
 /// Detects a client's protocol and serves the connection. With TLS, the handshake determines the protocol.
-/// Returns the connection instead if it is the tunnel of another group.
 async fn serve_client(
     member: &Rc<Member>,
     transactions: &Transactions,
     (tls, api): (Option<&PortTls>, Api),
     stream: TcpStream,
     client: &Rc<ClientConnection>,
-) -> Option<relayed::Tunnel> {
+) -> Option<()> {
     // Otherwise connections to crashed clients would count forever.
     let tuned = stream
         .set_nodelay(true)
@@ -221,14 +214,11 @@ async fn serve_client(
             Ok(None) | Err(_) => None,
         },
     };
-    let (mut stream, is_http2) = begun?;
-    if api == Api::Etcd(Audience::Clients) && !is_http2 && relayed::is_tunnel(&mut stream).await? {
-        return Box::pin(relayed::Tunnel::accept(member, stream)).await;
-    }
+    let (stream, is_http2) = begun?;
     let caller = Caller::new(&stream, client, &member.config);
     let subject = (api == Api::ZooKeeper).then(|| stream.subject()).flatten();
     serve_api(transactions, (api, is_http2), stream, caller, subject).await;
-    None
+    Some(())
 }
 
 /// Serves a client that is identified. `subject` is that of its certificate.

@@ -4,8 +4,7 @@
 use crate::config::Config;
 use crate::net::ClientConnection;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
-use std::net::SocketAddr;
+use std::collections::HashMap;
 use std::rc::Rc;
 use synod_protocols::Time;
 use synod_protocols::log::Ticket;
@@ -25,17 +24,6 @@ pub(crate) struct ZooKeeper {
     pub(crate) wake: Notify,
     /// Time of the next turn that nobody requests.
     pub(crate) armed: Cell<Time>,
-    /// The connections that the first group serves, oldest first: the client, and the endpoint there.
-    pub(crate) tunnels: RefCell<BTreeMap<ConnectionId, (SocketAddr, String)>>,
-}
-
-/// An entry of [`ZooKeeper::tunnels`], until this value is dropped.
-pub(crate) struct ListedTunnel<'a>(&'a ZooKeeper, ConnectionId);
-
-impl Drop for ListedTunnel<'_> {
-    fn drop(&mut self) {
-        self.0.tunnels.borrow_mut().remove(&self.1);
-    }
 }
 
 /// The way to the task of a connection.
@@ -49,13 +37,6 @@ impl ZooKeeper {
     pub(crate) fn new(config: &Config) -> Rc<ZooKeeper> {
         let service = Service::new(config.zookeeper.to_service(config));
         Rc::new(ZooKeeper { service: service.into(), ..ZooKeeper::default() })
-    }
-
-    pub(crate) fn list_tunnel(&self, client: SocketAddr, endpoint: &str) -> ListedTunnel<'_> {
-        let mut tunnels = self.tunnels.borrow_mut();
-        let id = ConnectionId(tunnels.last_key_value().map_or(1, |(last, _)| last.0 + 1));
-        tunnels.insert(id, (client, endpoint.to_owned()));
-        ListedTunnel(self, id)
     }
 
     /// Passes a reply to the service. Returns it if it has another receiver.

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::time::Duration;
 use synod_client::arguments::{Endpoints, Login};
 use synod_client::failure::{Done, Failure};
-use synod_client::grpc::{self, CallError, UNAVAILABLE};
+use synod_client::grpc::{self, CallError, Targets, UNAVAILABLE};
 use synod_client::runtime::{asked_to_stop, block_on};
 use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
@@ -48,15 +48,16 @@ pub struct Elect {
 
 pub fn run(options: &Elect) -> Done {
     block_on(async {
-        for endpoint in options.at.endpoints.iter().cycle() {
+        let mut targets = Targets::new(&options.at.endpoints);
+        loop {
             // Each attempt has a lease of its own. A member that lost the connection to this process gives
             // the earlier place back, perhaps late.
             let sent = clock::now();
-            let mut lease = Lease::grant(options).await?;
+            let mut lease = Lease::grant(options, targets.endpoints()).await?;
             let estimate = Cell::new(Estimate::new(sent, lease.ttl, options.holding.grace));
             let ended = tokio::select! {
                 biased;
-                ended = lead(lease.clone(), endpoint, &estimate) => ended,
+                ended = lead(lease.clone(), &mut targets, &estimate) => ended,
                 never = keep(&estimate, async || lease.renew().await) => match never {},
             };
             lease.revoke().await;
@@ -65,12 +66,12 @@ pub fn run(options: &Elect) -> Done {
                 None => sleep(PAUSE).await,
             }
         }
-        Ok(())
     })
 }
 
 /// Campaigns at one member, and runs the command. Returns `None` if that member has failed before.
-async fn lead(lease: Lease<'_>, endpoint: &str, estimate: &Cell<Estimate>) -> Option<Done> {
+async fn lead(lease: Lease<'_>, targets: &mut Targets, estimate: &Cell<Estimate>) -> Option<Done> {
+    let endpoint = &targets.next_in_turn();
     let Elect { name, value, command, .. } = lease.options;
     let request = CampaignRequest { name: name.clone().into(), lease: lease.id, value: value.clone().into() };
     let campaign = async {
@@ -86,6 +87,7 @@ async fn lead(lease: Lease<'_>, endpoint: &str, estimate: &Cell<Estimate>) -> Op
     let leader = match answer {
         Ok(CampaignResponse { leader, .. }) => leader.unwrap_or_default(),
         Err((UNAVAILABLE, _)) => return None,
+        Err((_, message)) if targets.follow(endpoint, &message) => return None,
         Err((code, message)) => return Some(Err(CallError::refused(code, message).into())),
     };
     let key = String::from_utf8_lossy(&leader.key).into_owned();
@@ -97,6 +99,7 @@ async fn lead(lease: Lease<'_>, endpoint: &str, estimate: &Cell<Estimate>) -> Op
 #[derive(Clone)]
 struct Lease<'a> {
     options: &'a Elect,
+    endpoints: Vec<String>,
     /// Token of the user, if permissions are checked.
     token: Option<HeaderValue>,
     id: i64,
@@ -106,19 +109,19 @@ struct Lease<'a> {
 }
 
 impl<'a> Lease<'a> {
-    async fn grant(options: &'a Elect) -> Result<Lease<'a>, Failure> {
-        let endpoints = &options.at.endpoints;
+    async fn grant(options: &'a Elect, endpoints: &[String]) -> Result<Lease<'a>, Failure> {
         let ttl = options.holding.ttl.max(Duration::from_secs(1));
         let token = grpc::authenticate(&options.login, endpoints, ttl).await?;
         let request = LeaseGrantRequest { id: 0, ttl: i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX) };
         let answer: LeaseGrantResponse =
             grpc::call_as(token.as_ref(), endpoints, ttl, "/etcdserverpb.Lease/LeaseGrant", &request).await?;
         let ttl = Duration::from_secs(answer.ttl.unsigned_abs());
-        Ok(Lease { options, token, id: answer.id, ttl, failures: 0 })
+        Ok(Lease { options, endpoints: endpoints.to_vec(), token, id: answer.id, ttl, failures: 0 })
     }
 
     async fn renew(&mut self) -> Renewal {
-        let Elect { at: Endpoints { endpoints, .. }, login, .. } = self.options;
+        let login = &self.options.login;
+        let endpoints = &self.endpoints;
         let endpoint = &endpoints[self.failures % endpoints.len()..][..1];
         let timeout = self.ttl / 4;
         let method = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -138,10 +141,9 @@ impl<'a> Lease<'a> {
 
     /// Ends the lease, and with it the leadership. If no member answers, it ends by itself.
     async fn revoke(&self) {
-        let Elect { at, login, .. } = self.options;
         let method = "/etcdserverpb.Lease/LeaseRevoke";
         let request = LeaseRevokeRequest { id: self.id };
         let _: Result<LeaseRevokeResponse, _> =
-            grpc::call_by(login, &at.endpoints, self.ttl / 2, method, &request).await;
+            grpc::call_by(&self.options.login, &self.endpoints, self.ttl / 2, method, &request).await;
     }
 }

@@ -157,7 +157,8 @@ async fn fetch(
     let mut tried = Vec::new();
     let mut refused = None;
     let mut is_damaged = false;
-    for endpoint in cluster.endpoints() {
+    let mut targets = grpc::Targets::new(cluster.endpoints());
+    while let Some(endpoint) = &targets.next_untried() {
         // Discard what another member sent before it failed.
         file.set_len(0).and_then(|()| file.rewind()).map_err(&unwritten)?;
         let mut written = Ok(());
@@ -173,6 +174,9 @@ async fn fetch(
                     }
                     verified => return verified.map_err(failure),
                 }
+            }
+            Ok(Err((_, message))) if targets.follow(endpoint, &message) => {
+                tried.push((endpoint.clone(), message))
             }
             Ok(Err((code, message))) if code == UNAVAILABLE => {
                 refused = Some(CallError::Refused { code, message });

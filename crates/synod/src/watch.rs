@@ -6,7 +6,7 @@ use serde_json::json;
 use std::time::Duration;
 use synod_client::arguments::Cluster;
 use synod_client::failure::{Done, Failure};
-use synod_client::grpc::{Watching, authenticate};
+use synod_client::grpc::{Targets, Watching, authenticate};
 use synod_client::runtime::block_on;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -59,10 +59,9 @@ async fn watch(options: &Watch) -> Done {
     let mut token = login().await?;
     let mut left = options.count.unwrap_or(u64::MAX);
     let mut failed = 0;
-    let mut tried = 0;
+    let mut targets = Targets::new(endpoints);
     while left > 0 {
-        let endpoint = &endpoints[tried % endpoints.len()];
-        tried += 1;
+        let endpoint = &targets.next_in_turn();
         let opened =
             timeout(options.cluster.timeout, Watching::open(endpoint, token.clone(), &request)).await;
         let mut why = "it does not answer".to_owned();
@@ -73,6 +72,9 @@ async fn watch(options: &Watch) -> Done {
                         Ok(Ok(Some(response))) => response,
                         Ok(Ok(None)) => break,
                         Ok(Err((code, message))) => {
+                            if targets.follow(endpoint, &message) {
+                                failed = 0;
+                            }
                             why = format!("{message} (gRPC code {code})");
                             break;
                         }
@@ -95,7 +97,7 @@ async fn watch(options: &Watch) -> Done {
             Err(_) => {}
         }
         failed += 1;
-        if left > 0 && failed > endpoints.len() {
+        if left > 0 && failed > targets.endpoints().len() {
             let text = format!("No member can be watched. {endpoint}: {why}. Is the cluster running?");
             return Err(Failure::Unreachable(text));
         }

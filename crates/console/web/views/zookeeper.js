@@ -186,17 +186,13 @@ function sessions(page, place) {
 function connections(page, place) {
   const rows = page.connections.map((/** @type {any} */ one) => ({
     key: one.address,
-    cells: one['served-by']
-      ? [code(one.address), code(one['served-by'])]
-      : [
-          code(one.address),
-          one.session ? sessionLink(one.session) : muted('none'),
-          ...[one.watches, one.queued, one.received].map(number),
-        ],
+    cells: [
+      code(one.address),
+      one.session ? sessionLink(one.session) : muted('none'),
+      ...[one.watches, one.queued, one.received].map(number),
+    ],
   }));
-  const columns = page.connections[0]?.['served-by']
-    ? ['Client', 'Served by the first group at']
-    : ['Client', 'Session', 'Watches', 'Queued requests', 'All requests'];
+  const columns = ['Client', 'Session', 'Watches', 'Queued requests', 'All requests'];
   return card(
     'Connections',
     [],

@@ -3,9 +3,9 @@
 use super::calls::ResponseKind;
 use super::changes::{addition, is_learner, relocation};
 use super::unary::{self, Recipient};
-use super::{Member, alarms, auth, defragment, groups, integrity, removal, snapshot, streams, tunnel};
+use super::{Member, alarms, auth, defragment, groups, integrity, removal, snapshot, streams};
 use crate::engine::InFiles;
-use crate::net::grpc::{self, Accepted, Bounds, Handling, Responder};
+use crate::net::grpc::{self, Accepted, Bounds, Responder};
 use crate::net::{Caller, policy};
 use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::{DowngradeInfo, MoveLeaderRequest, ResponseHeader, StatusResponse};
@@ -42,13 +42,9 @@ pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWri
     let take = |call: Accepted<Rpc>| match call {
         Accepted::Unary(call) => unary::begin(member, call, caller),
         Accepted::Streamed(call) => streams::open(member, call, caller),
-        Accepted::Foreign(call) => tunnel::pass_grpc(member, caller, call),
     };
-    let handling = |rpc: &Rpc| Handling {
-        is_streamed: rpc.kind != RpcKind::Unary,
-        is_foreign: groups::is_foreign(member, rpc.route.name),
-    };
-    let methods = (|path: &str| groups::method(member, path), handling);
+    let is_streamed = |rpc: &Rpc| rpc.kind != RpcKind::Unary;
+    let methods = (|path: &str| groups::method(member, path), is_streamed);
     let connection = &caller.connection;
     let is_stopping = || member.is_stopping();
     grpc::serve(stream, connection, &policy(config), bounds, is_stopping, methods, take).await;

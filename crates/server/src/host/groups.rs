@@ -44,8 +44,6 @@ pub(crate) struct Silence {
 pub(crate) struct GroupStats {
     pub(crate) moves_completed: u64,
     pub(crate) moves_undone: u64,
-    pub(crate) tunnels: u64,
-    pub(crate) tunnel_failures: u64,
 }
 
 /// True if this member belongs to another group than the first.
@@ -74,6 +72,11 @@ pub(crate) fn is_first_unreachable(member: &Member) -> bool {
 /// Returns the error for a request that has not reached the first group.
 pub(crate) fn unreachable_first(why: &str) -> String {
     format!("{} has this data and cannot be used, so nothing was done: {why}", GroupId::FIRST)
+}
+
+/// Returns the refusal of a request that only the first group serves.
+pub(crate) fn referral(member: &Member) -> Refusal {
+    Refusal::other_group(&first_group(member).map(|(endpoints, _)| endpoints).unwrap_or_default())
 }
 
 /// Returns the refusal of a removed group.
@@ -125,7 +128,8 @@ pub(super) fn is_foreign(member: &Member, path: &str) -> bool {
 
 /// Returns the method of a gRPC path, unless this member lacks the users to check it.
 pub(super) fn method(member: &Member, path: &str) -> Result<Rpc, Refusal> {
-    match lacks_users(member) && !is_foreign(member, path) {
+    match lacks_users(member) {
+        _ if is_foreign(member, path) && !joining::is_waiting(member) => Err(referral(member)),
         true => Err(stale_users()),
         false => Rpc::of(path).and_then(|rpc| joining::admit(member, rpc.route).map(|()| rpc)),
     }

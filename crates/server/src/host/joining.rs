@@ -107,9 +107,14 @@ pub(crate) fn explain(mut error: Error) -> Error {
     error
 }
 
+/// True if the cluster was bootstrapped as a further group.
+pub(crate) fn is_further_group(config: &Config) -> bool {
+    config.cluster.ends_with(NAME_SUFFIX)
+}
+
 /// True if this member belongs to a further group, and does not know yet that it was added.
 pub(crate) fn is_waiting(member: &Member) -> bool {
-    member.config.cluster.ends_with(NAME_SUFFIX)
+    is_further_group(&member.config)
         && member.state().keyspaces().membership().is_none_or(|it| it.own == GroupId(0))
 }
 

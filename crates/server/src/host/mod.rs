@@ -8,7 +8,7 @@
 //! | `calls.rs`, `service.rs` | [`EtcdService`]: waiting calls, and the hooks of the runtime |
 //! | `integrity.rs` | refuses calls while the state is not trusted |
 //! | `joining.rs` | refuses clients until a further group is added |
-//! | `keyring.rs`, `tunnel.rs` | the keys of groups; clients' connections to the first group |
+//! | `keyring.rs` | the key pair of a group |
 //! | `maintenance/` | background tasks |
 //!
 //! Processes on the log run in the layer above, which receives [`ProcessEvent`]s.
@@ -37,7 +37,6 @@ mod service;
 pub(crate) mod session;
 mod snapshot;
 mod streams;
-pub(crate) mod tunnel;
 mod unary;
 mod watch;
 

@@ -91,7 +91,7 @@ async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnectio
             let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));
             let policy = policy(&member.config);
             let ignore = |_: Accepted<()>| ();
-            let methods = (refuse, |(): &()| grpc::Handling::default());
+            let methods = (refuse, |(): &()| false);
             grpc::serve(Stream::Plain(socket), client, &policy, bounds, || false, methods, ignore).await;
         }
         Some(false) => refuse_http1(socket).await,

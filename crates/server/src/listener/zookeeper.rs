@@ -4,8 +4,7 @@ mod users;
 mod words;
 
 use crate::host::disk_alarm::reached_limit;
-use crate::host::groups::is_outside_first;
-use crate::host::tunnel::{self, Carried};
+use crate::host::groups::{is_outside_first, referral};
 use crate::host::{Member, joining};
 use crate::net::{Caller, ClientConnection};
 use crate::zookeeper::{Mailbox, ZooKeeper};
@@ -82,7 +81,8 @@ pub(super) async fn serve(member: &Rc<Member>, stream: Stream, caller: Caller, c
         let why = joining::refusal(member).message;
         member.log_once(NodeId(0), format!("closed a ZooKeeper connection: {why}"));
     } else if is_outside_first(member) {
-        Box::pin(pass_on(member, &caller, certificate, &first, (&mut reader, &mut writer))).await;
+        // The protocol has no message for a refusal. The client tries its next server.
+        member.log_once(NodeId(0), format!("closed a ZooKeeper connection: {}", referral(member).message));
     } else {
         let (connection, outputs) =
             Connection::open(member, client, Client { address, certificate, password });
@@ -95,46 +95,6 @@ pub(super) async fn serve(member: &Rc<Member>, stream: Stream, caller: Caller, c
     let linger =
         async { writer.shutdown().await.and(tokio::io::copy(&mut reader, &mut tokio::io::sink()).await) };
     let _ = timeout(LINGER, linger).await;
-}
-
-/// Lets the first group serve a connection that has begun with `first`.
-async fn pass_on(
-    member: &Member,
-    caller: &Caller,
-    certificate: Option<String>,
-    first: &[u8],
-    (reader, writer): (&mut ReadHalf<Stream>, &mut WriteHalf<Stream>),
-) {
-    let ((mut replies, mut requests), endpoint) =
-        match tunnel::open(member, caller, Carried::ZooKeeper, certificate).await {
-            Ok((stream, endpoint)) => (tokio::io::split(stream), endpoint),
-            // The protocol has no message for it.
-            Err(why) => return member.log_once(NodeId(0), format!("closed a ZooKeeper connection: {why}")),
-        };
-    let api = Rc::clone(&member.service().zookeeper);
-    let _listed = caller.address.map(|address| api.list_tunnel(address, &endpoint));
-    let download = async {
-        let mut buffer = [0; BUFFER_BYTES];
-        let mut stream = None;
-        while let Ok(count @ 1..) = replies.read(&mut buffer).await
-            && send(member, writer, &buffer[..count]).await.is_ok()
-        {
-            // With an open stream, the connection is not closed to make room for a newer one.
-            stream = stream.or_else(|| caller.connection.begin_stream().ok());
-        }
-    };
-    // However the requests end, replies may still be on their way. The first group closes after them.
-    let upload = async {
-        let _ = tokio::io::copy(&mut first.chain(reader), &mut requests).await;
-        let _ = requests.shutdown().await;
-        pending().await
-    };
-    tokio::select! {
-        biased;
-        () = download => {}
-        () = upload => {}
-        () = tunnel::silent(member, &endpoint) => {}
-    }
 }
 
 /// Runs a turn of the service, and carries out its outputs.

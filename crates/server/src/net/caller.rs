@@ -2,13 +2,9 @@
 
 use super::limits::ClientConnection;
 use crate::config::Config;
-use bytes::Bytes;
-use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Instant;
 use synod_runtime::tls::Stream;
-use tokio::sync::Mutex;
 
 /// A client, as identified by its connection.
 #[derive(Clone)]
@@ -17,17 +13,6 @@ pub(crate) struct Caller {
     pub(crate) address: Option<SocketAddr>,
     /// Common name of its verified certificate.
     pub(crate) common_name: Option<Rc<str>>,
-    /// True if a member of another group speaks for it.
-    pub(crate) is_relayed: bool,
-    pub(crate) tunnels: Rc<Tunnels>,
-}
-
-/// The connections to the first group that carry one client's identity. They close with its connection.
-#[derive(Default)]
-pub(crate) struct Tunnels {
-    pub(crate) grpc: Mutex<Option<h2::client::SendRequest<Bytes>>>,
-    /// With its endpoint, and the time of its last use.
-    pub(crate) http: Cell<Option<(synod_http::client::Connection, String, Instant)>>,
 }
 
 impl Caller {
@@ -41,11 +26,10 @@ impl Caller {
     /// Creates a client without a certificate.
     pub(crate) fn at(address: Option<SocketAddr>, connection: &Rc<ClientConnection>) -> Caller {
         let connection = Rc::clone(connection);
-        Caller { connection, address, common_name: None, is_relayed: false, tunnels: Rc::default() }
+        Caller { connection, address, common_name: None }
     }
 
-    /// Returns the same client without its certificate. Both share their tunnels, so either all gRPC calls
-    /// of a connection must use this, or none.
+    /// Returns the same client without its certificate.
     pub(crate) fn without_certificate(&self) -> Caller {
         Caller { common_name: None, ..self.clone() }
     }

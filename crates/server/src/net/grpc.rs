@@ -5,12 +5,10 @@
 //! headers have arrived.
 
 mod compression;
-mod foreign;
 mod messages;
 mod requests;
 
 pub(crate) use compression::Payload;
-pub(crate) use foreign::ForeignCall;
 pub(crate) use messages::{Disconnected, Messages};
 pub(crate) use requests::{Requests, StreamedCall};
 
@@ -105,19 +103,9 @@ pub(crate) enum Accepted<M> {
     /// A call with one request and one response.
     Unary(Call<M>),
     Streamed(StreamedCall<M>),
-    Foreign(Box<ForeignCall>),
 }
 
-/// Properties of a method.
-#[derive(Default)]
-pub(crate) struct Handling {
-    /// True if it has several messages.
-    pub(crate) is_streamed: bool,
-    /// True if another server executes it.
-    pub(crate) is_foreign: bool,
-}
-
-/// Serves a client connection until it closes. `method` maps a path to a method, `handling` describes it,
+/// Serves a client connection until it closes. `method` maps a path to a method, `is_streamed` describes it,
 /// and `take` receives the calls. Once `is_stopping` returns true, shuts the connection down gracefully.
 pub(crate) async fn serve<M>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -125,7 +113,7 @@ pub(crate) async fn serve<M>(
     policy: &Policy,
     Bounds { streams_max, message_bytes_max, header_bytes_max, answer_timeout }: Bounds,
     is_stopping: impl Fn() -> bool,
-    (method, handling): (impl Fn(&str) -> Result<M, Refusal>, impl Fn(&M) -> Handling),
+    (method, is_streamed): (impl Fn(&str) -> Result<M, Refusal>, impl Fn(&M) -> bool),
     mut take: impl FnMut(Accepted<M>),
 ) {
     let handshake = builder(streams_max, header_bytes_max).handshake::<_, Bytes>(Corrected::new(stream));
@@ -164,10 +152,7 @@ pub(crate) async fn serve<M>(
                     } else if let Err(refusal) = check_headers(client, request.headers(), header_bytes_max) {
                         refuse(respond, &refusal);
                     } else if let Some(call) = Incoming::new(client, &request, respond, &method) {
-                        let Handling { is_streamed, is_foreign } = handling(&call.method);
-                        if is_foreign {
-                            take(Accepted::Foreign(ForeignCall::new(call, request, is_streamed)));
-                        } else if is_streamed {
+                        if is_streamed(&call.method) {
                             if let Some(call) = StreamedCall::accept(client, call, request, body_max) {
                                 take(Accepted::Streamed(call));
                             }

@@ -37,6 +37,7 @@ mod monitoring;
 mod postgres;
 mod processes;
 mod recipes;
+mod referrals;
 mod refusals;
 mod repair;
 #[path = "../../../etcd/tests/it/support/mod.rs"]
@@ -46,7 +47,6 @@ mod services;
 mod stored;
 mod tls;
 mod transactions;
-mod tunnels;
 mod watch;
 mod weak;
 mod weak_processes;

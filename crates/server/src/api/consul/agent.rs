@@ -1,7 +1,6 @@
 //! The heartbeats that keep a member healthy in the catalog.
 
 use super::Host;
-use super::groups::{self, GroupRequest, Guest};
 use crate::host::Member;
 use std::time::Duration;
 use synod_consul::api::Reply;
@@ -29,10 +28,7 @@ pub(super) fn of(member: &Member) -> Agent {
 pub(super) async fn run(host: Host) {
     while !host.member.is_stopping() {
         // The next heartbeat repeats a failed one.
-        match Guest::of(&host.member) {
-            Some(guest) => _ = groups::ask::<()>(&host.member, GroupRequest::Heartbeat { guest }).await,
-            None => _ = heartbeat(&host).await,
-        }
+        let _ = heartbeat(&host).await;
         sleep(INTERVAL).await;
     }
 }

@@ -5,9 +5,7 @@
 //! shows its own certificate.
 
 use super::Host;
-use super::groups::{self, GroupRequest, Guest};
 use super::lookups::Lookups;
-use crate::host::groups::is_outside_first;
 use http::{StatusCode, Uri};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,7 +13,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_consul::{Command, HttpProbe, Probe, Query, Status};
 use synod_http::client::{Answer, Connection, Request};
-use synod_protocols::wire_format;
 use synod_runtime::runtime::add;
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::{Client, ClientFiles, Protocol, Stream, outgoing};
@@ -36,8 +33,6 @@ const OUTPUT_INTERVAL: Duration = Duration::from_secs(300);
 const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 /// Ratio of that pause to the time of the read, so that many checks do not occupy the event loop.
 const RELOAD_FACTOR: u32 = 10;
-/// Interval at which a member of another group reads its checks from the first one.
-const GUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of a check, after its thresholds.
 pub(crate) struct CheckResult {
@@ -48,8 +43,6 @@ pub(crate) struct CheckResult {
     /// True if a change of only the output is stored too.
     is_output_due: bool,
 }
-
-wire_format!(struct CheckResult { id, probe, status, output, is_output_due });
 
 type Attempt<T> = Result<T, Box<dyn Error>>;
 
@@ -77,17 +70,8 @@ pub(super) async fn run(host: Host) {
     let query = Query::NodeChecks(node.clone());
     let mut runners = BTreeMap::<String, Runner>::new();
     while !host.member.is_stopping() {
-        let mut began = Instant::now();
-        let checks = match Guest::of(&host.member) {
-            Some(guest) => {
-                let probes =
-                    groups::ask::<Vec<(String, Probe)>>(&host.member, GroupRequest::Probes { guest }).await;
-                began = Instant::now();
-                probes.map(BTreeMap::from_iter)
-            }
-            None => host.with_state(|consul| consul.probes(node)).ok(),
-        };
-        let Some(checks) = checks else {
+        let began = Instant::now();
+        let Ok(checks) = host.with_state(|consul| consul.probes(node)) else {
             sleep(RELOAD_PAUSE).await;
             continue;
         };
@@ -97,11 +81,7 @@ pub(super) async fn run(host: Host) {
                 .entry(id.clone())
                 .or_insert_with(|| Runner(probe.clone(), spawn_local(repeat(Rc::clone(&prober), id, probe))));
         }
-        let mut changed = std::pin::pin!(host.changed(&query));
-        let due = async {
-            while timeout(GUEST_INTERVAL, &mut changed).await.is_err() && !is_outside_first(&host.member) {}
-        };
-        tokio::join!(due, sleep(RELOAD_PAUSE.max(began.elapsed() * RELOAD_FACTOR)));
+        tokio::join!(host.changed(&query), sleep(RELOAD_PAUSE.max(began.elapsed() * RELOAD_FACTOR)));
     }
 }
 
@@ -125,13 +105,7 @@ async fn repeat(prober: Rc<Prober>, id: String, probe: Probe) {
             let is_output_due = Instant::now() >= next_output;
             let result = CheckResult { id: id.clone(), probe: probe.clone(), status, output, is_output_due };
             // After a failure, the next run finds the same difference.
-            let is_stored = match Guest::of(&host.member) {
-                Some(guest) => {
-                    groups::ask(&host.member, GroupRequest::Record { guest, result }).await == Some(true)
-                }
-                None => record(host, result).await,
-            };
-            if is_stored {
+            if record(host, result).await {
                 next_output = Instant::now() + OUTPUT_INTERVAL;
             }
         }

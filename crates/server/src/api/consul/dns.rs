@@ -1,12 +1,10 @@
 //! DNS over UDP and TCP. Answers come from this member's state, so they need no quorum. It never recurses.
-//! A member of another group asks one of the first.
 
 use super::Host;
-use super::groups::{self, GroupRequest};
-use crate::host::groups::{is_first_unreachable, is_outside_first};
+use crate::host::groups::{is_outside_first, referral};
 use crate::host::{Member, Route, joining};
-use bytes::Bytes;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::opt::EdnsOption;
 use hickory_proto::rr::rdata::{CNAME, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
@@ -19,7 +17,6 @@ use std::time::Duration;
 use synod_consul::Refusal;
 use synod_consul::dns::{DOMAIN, Lookup, Target, lookup, targets};
 use synod_runtime::runtime::add;
-use synod_runtime::task::spawn_local;
 use synod_runtime::tls::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
@@ -31,28 +28,16 @@ const PACKET_BYTES_MAX: u16 = 1_232;
 const TARGETS_MAX: usize = 4_096;
 /// Time for one query and its answer over TCP. The connection is closed then.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of queries over UDP that wait for the first group. Further ones stay in the socket.
-const WAITING_MAX: usize = 64;
 
 /// Answers packets, for ever.
 pub(crate) async fn serve_udp(member: Rc<Member>, socket: UdpSocket) {
     let host = Host::of(&member);
-    let socket = Rc::new(socket);
     let mut packet = [0; PACKET_BYTES_MAX as usize];
     loop {
         let Ok((length, client)) = socket.recv_from(&mut packet).await else { continue };
-        let host = host.clone();
-        let sender = Rc::clone(&socket);
-        let answer = async move {
-            if let Some(response) = respond(&host, &packet[..length], true).await {
-                // The client repeats its query.
-                let _ = sender.send_to(&response, client).await;
-            }
-        };
-        if is_outside_first(&member) && Rc::strong_count(&socket) <= WAITING_MAX {
-            spawn_local(answer);
-        } else {
-            answer.await;
+        if let Some(response) = respond(&host, &packet[..length], true).await {
+            // The client repeats its query.
+            let _ = socket.send_to(&response, client).await;
         }
     }
 }
@@ -76,12 +61,6 @@ pub(super) async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<
     let request =
         Message::from_vec(packet).ok().filter(|one| one.metadata.message_type == MessageType::Query)?;
     add(&host.shared.dns_queries, 1);
-    if is_outside_first(&host.member) && is_permitted(&host.member) && !is_first_unreachable(&host.member) {
-        let query = GroupRequest::Dns { packet: Bytes::copy_from_slice(packet), is_udp };
-        if let Some(response) = groups::ask::<Bytes>(&host.member, query).await {
-            return Some(response.into());
-        }
-    }
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.queries.extend(request.queries.first().cloned());
@@ -116,11 +95,13 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
         Lookup::Address(at) => vec![Target { name: String::new(), address: Some(*at), service: None }],
         Lookup::Catalog(..) if !host.member.has_applied_admission() => return ResponseCode::ServFail,
         Lookup::Catalog(..) if joining::is_waiting(&host.member) => return ResponseCode::ServFail,
+        Lookup::Catalog(..) if is_outside_first(&host.member) => {
+            explain(response, &referral(&host.member).message);
+            return ResponseCode::Refused;
+        }
         Lookup::Catalog(read, tag) => match host.read_locally(read).await {
             Ok(_) if !is_permitted(&host.member) => return ResponseCode::Refused,
-            Ok(Ok(answer)) if !is_outside_first(&host.member) => {
-                targets(&answer.items, tag.as_deref(), datacenter)
-            }
+            Ok(Ok(answer)) => targets(&answer.items, tag.as_deref(), datacenter),
             Ok(Err(Refusal::TooMuch(limit))) => {
                 let why = "Consul's DNS: a service has too many or too large records";
                 host.member.service().clients.calls.limits.count(limit.name(), why);
@@ -141,6 +122,16 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
     }
     response.metadata.authoritative = true;
     if found.is_empty() && meaning != Lookup::Parent { ResponseCode::NXDomain } else { ResponseCode::NoError }
+}
+
+/// Adds the extended error "Not Authoritative" with a text (RFC 8914), if the client supports EDNS.
+fn explain(response: &mut Message, text: &str) {
+    const EXTENDED_ERROR: u16 = 15;
+    const NOT_AUTHORITATIVE: u16 = 20;
+    if let Some(edns) = &mut response.edns {
+        let data = [&NOT_AUTHORITATIVE.to_be_bytes(), text.as_bytes()].concat();
+        edns.options_mut().insert(EdnsOption::Unknown(EXTENDED_ERROR, data));
+    }
 }
 
 fn is_permitted(member: &Member) -> bool {

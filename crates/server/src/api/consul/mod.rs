@@ -4,14 +4,12 @@ mod agent;
 mod checks;
 pub(crate) mod dns;
 mod driver;
-mod groups;
 mod lookups;
 mod requests;
 
-pub(crate) use groups::{GroupRequest, answer_group};
 pub(crate) use requests::answer;
 
-use crate::host::{ConsulState, Member};
+use crate::host::{ConsulState, Member, joining};
 use std::rc::Rc;
 use synod_consul::api::Site;
 use synod_runtime::metrics::Metrics;
@@ -22,19 +20,14 @@ use synod_runtime::task::spawn_local;
 struct Host {
     member: Rc<Member>,
     shared: Rc<ConsulState>,
-    /// The member of another group for whose node this one acts.
-    guest: Option<Rc<Site>>,
 }
 
 impl Host {
     fn of(member: &Rc<Member>) -> Host {
-        Host { member: Rc::clone(member), shared: Rc::clone(&member.service().consul), guest: None }
+        Host { member: Rc::clone(member), shared: Rc::clone(&member.service().consul) }
     }
 
     fn site(&self) -> &Site {
-        if let Some(guest) = &self.guest {
-            return guest;
-        }
         self.shared.site.get_or_init(|| Site {
             agent: agent::of(&self.member),
             datacenter: self.member.config.consul_datacenter.clone(),
@@ -45,7 +38,7 @@ impl Host {
 
 /// Starts the background tasks. Only a member with Consul's HTTP port becomes a node of the catalog.
 pub(crate) fn start(member: &Rc<Member>) {
-    if member.config.consul_listen.is_some() {
+    if member.config.consul_listen.is_some() && !joining::is_further_group(&member.config) {
         spawn_local(agent::run(Host::of(member)));
         spawn_local(checks::run(Host::of(member)));
     }

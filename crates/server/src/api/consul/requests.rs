@@ -1,9 +1,9 @@
 //! HTTP requests: bodies, tokens, permissions and headers.
 
 use super::driver::{damaged, no_space};
-use super::{Host, agent, groups};
+use super::{Host, agent};
 use crate::host::disk_alarm::reached_limit;
-use crate::host::groups::{is_outside_first, lacks_users};
+use crate::host::groups::{is_outside_first, referral};
 use crate::host::{
     Access, Audited, Client, Credentials, Member, Route, basic_authorization, joining, revoked,
 };
@@ -47,10 +47,10 @@ pub(crate) async fn answer(
     if joining::is_waiting(member) {
         return http1::text(StatusCode::INTERNAL_SERVER_ERROR, &joining::refusal(member).message);
     }
-    if is_outside_first(member) && request.uri().path() != "/v1/agent/leave" {
-        return Box::pin(groups::pass_on(member, caller, mount, request)).await;
+    if is_outside_first(member) {
+        return http1::text(StatusCode::MISDIRECTED_REQUEST, &referral(member).message);
     }
-    let host = Host::for_client(member, caller, request.headers());
+    let host = Host::of(member);
     // The box is freed before a query blocks.
     let (reply, index) = match Box::pin(Call::parse(&host, caller, mount, request)).await {
         Ok((call, action)) => call.run(action).await,
@@ -167,9 +167,6 @@ impl<'a> Call<'a> {
         self.permit(&action).await?;
         let (result, index) = match &*action {
             Action::Describe(what) => return Ok((what.reply(host.site(), &cluster(&host.member)), None)),
-            Action::Leave if host.guest.is_some() || lacks_users(&host.member) => {
-                return Err(Reply::text(500, "This member cannot leave now: stop its process"));
-            }
             Action::Leave => {
                 self.permit_afresh(&action).await?;
                 host.shared.stop.wait().stop_after_transfer();

@@ -208,7 +208,7 @@ async fn handle(
 async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answer {
     groups::require_added(call)?;
     if groups::is_foreign(call).await? {
-        return Box::pin(groups::pass_on(call)).await;
+        return groups::redirect(call);
     }
     if let Some(answer) = relay::maybe_pass_on(call).await {
         return answer;

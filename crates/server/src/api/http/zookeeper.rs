@@ -4,7 +4,6 @@
 use super::store::{invalid_after, page, unreadable};
 use super::{Answer, Call, access, space};
 use crate::host::AskError;
-use crate::host::groups::is_outside_first;
 use crate::net::http1::{ApiError, json_response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -92,13 +91,6 @@ pub(super) async fn end_session(call: &Call) -> Answer {
 pub(super) async fn connections(call: &Call) -> Answer {
     let after: u64 = call.query("after").unwrap_or("0").parse().map_err(|_| invalid_after())?;
     let services = call.member().service();
-    if is_outside_first(call.member()) {
-        let tunnels = services.zookeeper.tunnels.borrow();
-        let wanted = tunnels.iter().filter(|(id, _)| id.0 > after);
-        let (tunnels, next) = first_page(wanted, call.limit(PAGE.0, PAGE.1)?, |(id, _)| id.0.to_string());
-        let shown = tunnels.iter().map(|(_, (address, to))| json!({"address": address, "served-by": to}));
-        return page(json!({"connections": shown.collect::<Value>()}), next);
-    }
     let service = services.zookeeper.service.borrow();
     let wanted = service.connections().filter(|info| info.id.0 > after);
     let (infos, next) = first_page(wanted, call.limit(PAGE.0, PAGE.1)?, |info| info.id.0.to_string());
@@ -239,7 +231,6 @@ pub(super) fn paths() -> Value {
     let session = json!({"id": string, "timeout-ms": integer, "ephemerals": integer, "paths": paths});
     let connection = json!({
         "address": string, "session": string, "watches": integer, "queued": integer, "received": integer,
-        "served-by": string,
     });
     let abort = json!({"id": 1, "step": STANDARD.encode(ImportStep::Abort.to_bytes())});
     let mut import =
@@ -264,8 +255,7 @@ pub(super) fn paths() -> Value {
         "/v1/zookeeper/sessions/{session}": session_path(),
         "/v1/zookeeper/connections": listing(
             "List the connections of ZooKeeper's clients to this member",
-            "`session` is empty before the handshake. A further group shows only `address`, and in \
-             `served-by` the member of the first group that has the rest.",
+            "`session` is empty before the handshake.",
             None,
             json!({"connections": list_of(connection)}),
         ),

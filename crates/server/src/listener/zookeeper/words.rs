@@ -2,6 +2,7 @@
 
 use super::users::Proofs;
 use crate::host::Member;
+use crate::host::groups::{is_outside_first, referral};
 use std::time::Duration;
 use synod_protocols::log::Role;
 use synod_replica::Readiness;
@@ -17,12 +18,16 @@ pub(super) async fn answer(member: &Member, word: &str, proofs: &mut Proofs) -> 
         || member.state().users().checked().is_none()
         || proofs.verify(None).await > Some(Access::Denied);
     let is_serving = member.log_status().leader.is_some()
+        && !is_outside_first(member)
         && matches!(member.readiness(), Readiness::Ready)
         && !member.state().models().zookeeper.is_importing();
     match word {
         "ruok" => "imok".to_owned(),
         "isro" => if is_serving { "rw" } else { "null" }.to_owned(),
         "envi" => format!("Environment:\nzookeeper.version={VERSION}\nos.name={}\n", std::env::consts::OS),
+        "srvr" | "stat" | "mntr" | "wchs" | "cons" | "conf" if is_outside_first(member) => {
+            format!("{NOT_SERVING}{}\n", referral(member).message)
+        }
         "srvr" | "stat" | "mntr" | "wchs" | "cons" | "conf" if !is_serving => NOT_SERVING.to_owned(),
         "stat" | "cons" | "conf" if !is_admitted => {
             format!("{word} needs the certificate of a user, because authentication is enabled. Use srvr.\n")

@@ -68,10 +68,6 @@ pub(crate) enum Question {
     CopyUsers {
         entry: Bytes,
     },
-    /// For Consul's front end in the first group.
-    Consul {
-        request: Bytes,
-    },
     /// For any member of a group with ranges.
     Export {
         request: ExportRequest,
@@ -85,14 +81,13 @@ wire_format!(enum Question {
     4 => Join { invitation, proof },
     5 => Export { request },
     6 => CopyUsers { entry },
-    7 => Consul { request },
 });
 
 impl Question {
     /// True if the request is too old. A recorded one would otherwise read the newest data for ever. The
     /// others must also work with a wrong clock.
     pub(super) fn has_expired(&self, sent_seconds: u64) -> bool {
-        matches!(self, Question::Users { .. } | Question::Consul { .. } | Question::Export { .. })
+        matches!(self, Question::Users { .. } | Question::Export { .. })
             && seconds_now().abs_diff(sent_seconds) > AGE_SECONDS_MAX
     }
 }
@@ -116,9 +111,6 @@ pub(crate) enum Reply {
     Users {
         entry: Option<Bytes>,
     },
-    Consul {
-        response: Bytes,
-    },
     Joined {
         coordinator: NodeId,
         endpoints: Vec<String>,
@@ -137,7 +129,6 @@ wire_format!(enum Reply {
     5 => Users { entry },
     6 => Joined { coordinator, endpoints, proof },
     7 => Export { part },
-    8 => Consul { response },
 });
 
 /// Tries the members of the first group until one answers, each for at most `wait`.

@@ -220,13 +220,8 @@ fn invite(member: &Member, members: &[String], clock_error: Duration) -> Result<
 
 /// Requests of other members.
 impl Transactions {
-    /// Returns the sealed response to a request, or the reason why that is not authentic. `consul` answers
-    /// the requests for that front end.
-    pub(crate) async fn answer_member(
-        &self,
-        body: &Bytes,
-        consul: impl AsyncFn(Bytes) -> Result<Bytes, String>,
-    ) -> Result<Bytes, String> {
+    /// Returns the sealed response to a request, or the reason why that is not authentic.
+    pub(crate) async fn answer_member(&self, body: &Bytes) -> Result<Bytes, String> {
         let member = &self.member;
         let request = Sealed::parse(body)?;
         let sender = with_layout(member, |layout| layout.group_with(request.sender).cloned());
@@ -258,19 +253,14 @@ impl Transactions {
                     false => Err(WRONG_SECRET.into()),
                 }
             }
-            (question, Some(sender)) => self.reply(&sender, question, consul).await,
+            (question, Some(sender)) => self.reply(&sender, question).await,
             (_, None) => Err(FOREIGN.into()),
         };
         let reply = reply.unwrap_or_else(|why| Reply::Refused { why });
         Ok(keyring.seal(request.sender, &request.tag, reply.to_bytes())?.to_bytes())
     }
 
-    async fn reply(
-        &self,
-        sender: &Group,
-        question: Question,
-        consul: impl AsyncFn(Bytes) -> Result<Bytes, String>,
-    ) -> Result<Reply, String> {
+    async fn reply(&self, sender: &Group, question: Question) -> Result<Reply, String> {
         let member = &self.member;
         let own = own_coordinator(&self.member);
         Ok(match question {
@@ -308,7 +298,6 @@ impl Transactions {
                 copy_users(member, entry).await.map_err(|error| error.to_string())??;
                 Reply::Delivered
             }
-            Question::Consul { request } => Reply::Consul { response: consul(request).await? },
             Question::Export { request } => Reply::Export { part: self.export(request).await? },
         })
     }

@@ -67,7 +67,7 @@ fn a_token_of_any_group_works_in_all_until_the_password_changes() {
         password: "new".into(),
         ..Default::default()
     };
-    root.at(&second).change("UserChangePassword", &change);
+    root.change("UserChangePassword", &change);
     everywhere().for_each(|client| await_status(&client, 401));
 }
 
@@ -81,20 +81,13 @@ fn only_a_cluster_that_has_joined_gets_the_users() {
 }
 
 #[test]
-fn a_removed_group_loses_its_links_tunnels_and_tokens() {
+fn a_removed_group_loses_its_links_and_tokens() {
     let (_first, root) = single();
     let (_second, second) = new_group(&root);
     let token = log_in(&second, "root").at(&root.endpoint);
     await_status(&token, 200);
-    let login = [("authorization", root.authorization.as_deref().expect("a password"))];
-    let mut watch = streams::Stream::open_with(&second, "/etcdserverpb.Watch/Watch", &login);
     assert_eq!(root.status("DELETE", "/v1/groups/2", &Value::Null), 200);
     await_status(&token, 401);
-    assert!(watch.status().starts_with("14"));
-    let read = framed(&pb::RangeRequest { key: "k".into(), ..Default::default() });
-    let refusal =
-        || root.at(&second).grpc("/etcdserverpb.KV/Range", read.clone(), CALL).expect_err("a refusal");
-    until("it says why", || refusal().message.contains("group 2 was removed").then_some(()));
     assert_eq!(root.add_user("ann").at(&second).get("/status").status, 401, "it gets no more users");
     assert_eq!(add_watched(&root, &second), (409, false));
 }
@@ -131,7 +124,7 @@ fn another_group_follows_the_users_of_the_first() {
 }
 
 #[test]
-fn a_group_that_cannot_copy_the_users_permits_nothing_and_passes_logins_on() {
+fn a_group_that_cannot_copy_the_users_permits_nothing_and_refers_logins_to_the_first() {
     let (_first, root) = single();
     let (_second, second) = new_group(&root);
     // Together, they exceed `request-size-max`.
@@ -139,7 +132,8 @@ fn a_group_that_cannot_copy_the_users_permits_nothing_and_passes_logins_on() {
     root.add_user("ann");
     root.set("ann", &large);
     root.add_user("bob");
-    assert!(log_in(&second, "bob").authorization.is_some());
+    let login = || ask(&second, "POST", "/v3/auth/authenticate", &[], r#"{"name":"bob","password":"bob"}"#);
+    until("it refers", || login().text.contains(&root.endpoint).then_some(()));
     until("it refuses", || (ask(&second, "GET", "/status", &root.headers(), "").status == 503).then_some(()));
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::common::joining::{add_group, give_secret, invitation, waiting_group};
 use crate::consul::{address, dig, open_ports};
-use crate::tunnels::{half_closed, open_zookeeper};
+use crate::referrals::{half_closed, open_zookeeper};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use synod_server::{Access, PERMISSIONS};

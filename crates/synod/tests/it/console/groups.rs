@@ -4,7 +4,7 @@ use super::*;
 use crate::support::{Demo, exchange};
 
 #[test]
-fn another_group_shows_and_changes_the_data_of_the_first() {
+fn another_group_opens_the_data_at_the_first_group_without_passing_on_the_login() {
     let Some(browser) = Browser::start() else { return };
     let demo = Demo::with_options("console-groups", &["--groups", "2", "--nodes", "1"]);
     let layout: Value = serde_json::from_str(&demo.surely(&["group", "list", "--json"])).expect("JSON");
@@ -30,20 +30,17 @@ fn another_group_shows_and_changes_the_data_of_the_first() {
     page.open(second);
     log_in(&mut page, "root", PASSWORD);
     page.wait_for("a login", "!document.querySelector('.login')");
-    api(&mut page, "change('/v1/keyspaces/bank', { model: 'linearizable' }, { method: 'PUT', member: '' })");
-    for (address, element, text) in [
-        ("keys", ".tree", "greeting"),
-        ("keys?key=greeting", ".value", "hello"),
-        ("keys?space=bank", "#view", "No keys"),
-        ("ranges", "#view", "bank"),
-        ("services", "#view", "consul"),
-        ("admin", ".chip", "root"),
-    ] {
-        go(&mut page, address);
-        shows(&mut page, element, text);
+    let first = layout["groups"][0]["endpoints"][0].as_str().expect("an endpoint");
+    go(&mut page, "admin");
+    shows(&mut page, "#top a", first);
+
+    // These views use the HTTP API, Consul's and etcd's.
+    for view in ["ranges", "services", "keys?key=greeting"] {
+        page.open(&format!("{second}/ui/#{view}"));
+        page.wait_for(view, &format!("location.href === '{first}/ui/#{view}'"));
+        shows(&mut page, ".login", "Log in");
     }
-    for path in ["sagas", "locks", "store/leases", "zookeeper/sessions"] {
-        assert!(api(&mut page, &format!("get('/v1/{path}')")).is_object(), "{path}");
-    }
+    log_in(&mut page, "root", PASSWORD);
+    shows(&mut page, ".value", "hello");
     assert_unharmed(&mut page);
 }

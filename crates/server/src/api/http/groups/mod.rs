@@ -8,10 +8,9 @@ pub(super) use document::paths;
 
 use super::{Answer, Call, keyspaces, leader, relay};
 use crate::host::groups::{
-    first_group, is_first_unreachable, is_outside_first, lacks_users, unreachable_first,
+    first_group, is_first_unreachable, is_outside_first, lacks_users, referral, unreachable_first,
 };
 use crate::host::joining::{self, GroupSecret};
-use crate::host::tunnel::{self, Carried};
 use crate::net::http1::{ApiError, Content, json_response};
 use crate::participants::{Base, ENDPOINTS_MAX};
 use crate::transactions::{endpoints, groups::link};
@@ -90,7 +89,6 @@ pub(super) async fn is_foreign(call: &Call) -> Result<bool, ApiError> {
     let is_known = |name: &str| keyspaces::known(member, name).is_ok();
     let is_served = match call.route.name {
         name if !name.contains("/v1/") || name.ends_with(link::PATH) => return Ok(false),
-        "GET /v1/zookeeper/connections" => return Ok(false),
         _ if call.headers.contains_key("synod-sequencer") || lacks_users(member) || !is_live(call) => false,
         "POST /v1/transactions" => {
             super::access::permit_route(call).await?;
@@ -107,16 +105,13 @@ fn is_live(call: &Call) -> bool {
     call.member().state().keyspaces().membership().is_some_and(|it| it.is_live())
 }
 
-/// Redirects a request to the first group. As within a group, [`relay::HEADER`] lets this member pass it on.
-pub(super) async fn pass_on(call: &Call) -> Answer {
+/// Redirects a request to the first group. A client that sends [`relay::HEADER`] cannot follow redirects, so
+/// it gets a refusal with that group's endpoints.
+pub(super) fn redirect(call: &Call) -> Answer {
     let member = call.member();
-    if let Some(name) = call.header(relay::HEADER) {
-        // Names and ids mean other members there. Each member of this group would pass the request on alike.
-        relay::find(member, name)?;
-        let mut headers = call.headers.clone();
-        headers.insert(relay::HEADER, HeaderValue::from_static(relay::LEADER));
-        let request = (&call.method, call.target.as_str(), &headers, &call.body);
-        return tunnel::pass_http(member, &call.caller, Carried::Http, request).await;
+    if call.header(relay::HEADER).is_some() {
+        let why = referral(member).message.into_owned();
+        return Err(ApiError::new(StatusCode::MISDIRECTED_REQUEST, "other-group", why));
     }
     if is_live(call) && is_first_unreachable(member) {
         let why = unreachable_first("none of its members answers. Try again later");
@@ -133,8 +128,7 @@ pub(super) async fn pass_on(call: &Call) -> Answer {
 
 /// Answers a member of this cluster.
 pub(super) async fn exchange(call: &Call) -> Answer {
-    let consul = async |request| Box::pin(crate::api::consul::answer_group(call.member(), request)).await;
-    let sealed = call.transactions.answer_member(&call.body, consul).await;
+    let sealed = call.transactions.answer_member(&call.body).await;
     let sealed = sealed.map_err(|why| ApiError::new(StatusCode::CONFLICT, "other-cluster", why))?;
     Ok(Response::new(Content::Whole(Some(sealed))))
 }

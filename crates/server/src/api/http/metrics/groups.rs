@@ -30,12 +30,6 @@ pub(super) fn write(member: &Member, reports: &Reports, out: &mut Metrics) {
         "1 if this member could not copy the first group's users.",
         lacks_users(member),
     );
-    out.counter("synod_tunnels_total", "Connections to the first group for clients.", stats.tunnels);
-    out.counter(
-        "synod_tunnel_failures_total",
-        "Such connections that no member has accepted.",
-        stats.tunnel_failures,
-    );
 
     let moving = layout.and_then(|it| it.moving.as_ref());
     let transfer = state.keyspaces().transfer();

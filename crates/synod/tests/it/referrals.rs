@@ -1,47 +1,37 @@
-//! Commands and ZooKeeper's clients at a member of the second group, with TLS, certificates and users.
+//! Commands at a member of the second group, with TLS, certificates and users.
 
 use crate::support::TIMEOUT;
-use crate::zookeeper::{get, secure_session};
-use crate::zookeeper_tools::ok;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use synod_client::runtime::block_on;
-use synod_client::zookeeper::Session;
-use synod_server::tls::{Security, Stream};
-use synod_server::{Config, Server, ZooKeeperConfig, local_addresses};
-use synod_zookeeper::protocol::{Acl, ConnectRequest, Create, Id, Request};
+use synod_server::tls::Security;
+use synod_server::{Config, Server, local_addresses};
 
 const ROOT: &str = "--user root:secret";
 
 /// Two groups of one member, which require certificates.
 struct Groups {
     servers: Vec<Server>,
-    /// For each member: its addresses for peers, for clients, and for ZooKeeper without and with TLS.
-    addresses: [[String; 4]; 2],
+    /// For each member: its addresses for peers and for clients.
+    addresses: [[String; 2]; 2],
     folder: tempfile::TempDir,
 }
 
 impl Groups {
     fn start() -> Groups {
-        let free = local_addresses(8).expect("ports");
-        let addresses = [0, 4].map(|first| [0, 1, 2, 3].map(|at| free[first + at].to_string()));
+        let free = local_addresses(4).expect("ports");
+        let addresses = [0, 2].map(|first| [0, 1].map(|at| free[first + at].to_string()));
         let mut groups =
             Groups { servers: Vec::new(), addresses, folder: tempfile::tempdir().expect("a folder") };
         let path = groups.folder.path().to_owned();
         std::fs::write(path.join("password"), "secret").expect("written");
         std::fs::write(path.join("group.secret"), "5e".repeat(32)).expect("written");
         groups.expect(0, "cert --host 127.0.0.1", (0, ""));
-        for (number, [peers, clients, plain, secure]) in groups.addresses.clone().into_iter().enumerate() {
+        for (number, [peers, clients]) in groups.addresses.clone().into_iter().enumerate() {
             let config = Config {
                 name: "n1".into(),
                 members: vec![format!("n1={peers},{clients}").parse().expect("a member")],
                 data_dir: path.join(number.to_string()),
                 group_secret_file: (number > 0).then(|| path.join("group.secret")),
-                zookeeper: ZooKeeperConfig {
-                    listen: Some(plain),
-                    listen_tls: Some(secure),
-                    ..Default::default()
-                },
                 client_transport_security: Security {
                     cert_file: Some(path.join("certs/member.pem")),
                     key_file: Some(path.join("certs/member.key")),
@@ -98,9 +88,6 @@ fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
         ("role grant reader store --prefix greeting --read", ""),
         ("user add client --password-file password", ""),
         ("user grant-role client reader", ""),
-        // With the certificate of the member in between, a client could do anything.
-        ("user add member --password-file password", ""),
-        ("user grant-role member root", ""),
         ("user add root --password-file password", ""),
         ("user grant-role root root", ""),
         ("auth enable", ""),
@@ -116,6 +103,7 @@ fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
         ("saga list", ""),
         ("participant list", ""),
         ("lease list", ""),
+        ("watch greeting --from 1 --count 1", "hello"),
         ("group list", &groups.addresses[0][1]),
         ("member list", &groups.addresses[1][1]),
         ("status", "leader"),
@@ -124,38 +112,9 @@ fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
         groups.expect(1, &format!("{arguments} {ROOT}"), (0, words));
     }
     groups.expect(1, &format!("lock job {ROOT} -- echo held"), (0, "held"));
+    groups.expect(1, &format!("elect job {ROOT} -- echo leads"), (0, "leads"));
     groups.expect(1, "get greeting", (0, "hello"));
     groups.expect(1, "put greeting forged", (1, "permission denied"));
     groups.expect(1, "snapshot save stolen", (1, "permission denied"));
     groups.expect(1, &format!("group remove 2 {ROOT}"), (0, "removed"));
-}
-
-#[test]
-fn the_acls_of_zookeeper_see_the_client_and_not_the_member_in_between() {
-    let groups = Groups::start();
-    let ids = [("x509", "CN=client"), ("x509", "CN=member"), ("ip", "127.0.0.1"), ("ip", "127.0.0.2")];
-    let readable = async |session: &mut Session| {
-        let replies = session.pipeline(&["/0", "/1", "/2", "/3"].map(get)).await.expect("replies");
-        replies.iter().map(Result::is_ok).collect::<Vec<_>>()
-    };
-    block_on(async {
-        let mut direct = secure_session(groups.folder.path(), &groups.addresses[0][3]).await;
-        for (path, (scheme, id)) in ["/0", "/1", "/2", "/3"].into_iter().zip(ids) {
-            let acl = vec![Acl { permissions: Acl::ALL, id: Id::new(scheme, id) }];
-            ok(&mut direct, Request::Create(Create { acl, ..Create::new(path, "".into(), 0) })).await;
-        }
-        let mut secure = secure_session(groups.folder.path(), &groups.addresses[1][3]).await;
-        assert_eq!(readable(&mut secure).await, [true, false, true, false]);
-        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
-        if socket.bind(([127, 0, 0, 2], 0).into()).is_err() {
-            return synod_skip::unavailable("127.0.0.2 is not an address of this machine. Add it");
-        }
-        let stream =
-            socket.connect(groups.addresses[1][2].parse().expect("an address")).await.expect("it listens");
-        let plain = Session::over(Stream::Plain(stream), TIMEOUT, &ConnectRequest::default()).await;
-        assert_eq!(
-            readable(&mut plain.expect("a reply").expect("a session")).await,
-            [false, false, false, true]
-        );
-    });
 }
