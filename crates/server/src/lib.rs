@@ -7,6 +7,7 @@ mod config;
 #[doc(hidden)]
 pub mod decoders;
 mod engine;
+mod groups;
 mod host;
 mod listener;
 mod net;

@@ -207,6 +207,9 @@ async fn serve_client(
         Box::pin(reject_client((tls, api), stream, why)).await;
         return None;
     }
+    if api == Api::Etcd(Audience::Clients) && is_link(&stream).await? {
+        return Box::pin(transactions.serve_link(stream)).await;
+    }
     let begun = match tls {
         Some(tls) => Box::pin(secure::begin(member, tls, stream, client)).await,
         None => match timeout(SNIFF_TIMEOUT, speaks_http2(&stream)).await {
@@ -274,6 +277,13 @@ async fn reject_client((tls, api): (Option<&PortTls>, Api), stream: TcpStream, w
     };
     // Ignore a timeout: the client had time enough to read the answer.
     let _ = timeout(REJECT_TIMEOUT, answer).await;
+}
+
+/// Returns true if a connection is a link from a group, and `None` if it sends nothing.
+async fn is_link(stream: &TcpStream) -> Option<bool> {
+    let mut first = [0];
+    let count = timeout(SNIFF_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
+    (count == 1).then_some(first[0] == crate::groups::link::MARK)
 }
 
 /// Returns true if a client begins HTTP/2, and `None` if it disconnects. HTTP/2 begins with `PRI`, which is

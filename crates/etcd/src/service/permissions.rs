@@ -121,8 +121,6 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("POST /v1/groups/{group}/keep", Admin),
     ("POST /v1/ranges", Admin),
     ("PUT /v1/balancer", Admin),
-    // The body is sealed with the keys of both groups.
-    ("POST /v1/group/messages", Open),
     ("GET /v1/zookeeper/nodes", Admin),
     ("GET /v1/zookeeper/sessions", Admin),
     ("DELETE /v1/zookeeper/sessions/{session}", Admin),

@@ -34,7 +34,7 @@ pub use files::expiry;
 pub use options::{Security, TlsVersion};
 pub(crate) use peers::PeerTls;
 pub use port::{PortTls, accept, client_port};
-pub use secret::{SECRET_BYTES_MIN, read_secret};
+pub use secret::{KeyPair, SECRET_BYTES_MIN, read_secret};
 pub use stream::Stream;
 #[cfg(feature = "tls-client")]
 pub use synod_http::client::refusal;

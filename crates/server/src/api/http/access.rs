@@ -45,8 +45,6 @@ pub(super) async fn admit(call: &Call) -> Result<(), ApiError> {
         _ if method == Method::GET => return Ok(()),
         // These concern only this member, and faults must be removable without a quorum.
         "/fault" | "/verify" => return Ok(()),
-        // Any member answers, and checks the seal.
-        "/v1/group/messages" => return Ok(()),
         "/v1/keyspaces/{keyspace}" => {}
         _ if path.starts_with("/v1/locks/") => {}
         // Keyspaces on the log catch up by themselves.

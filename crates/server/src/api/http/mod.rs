@@ -43,7 +43,6 @@ use crate::net::http1::{self, ApiError, Content, body};
 use crate::net::{Caller, policy};
 use crate::participants::check_numbers;
 use crate::transactions::Transactions;
-use crate::transactions::groups::link;
 use axum::body::Body;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
@@ -99,7 +98,7 @@ pub(crate) async fn serve(transactions: &Transactions, stream: Stream, caller: C
     let reads_bodies = audience != Audience::Monitoring;
     let bounds = http1::Bounds {
         header_bytes_max: config.http_header_size_max as usize,
-        body_bytes_max: if reads_bodies { link_bytes_max(&transactions.member) } else { 0 },
+        body_bytes_max: if reads_bodies { body_bytes_max(config) } else { 0 },
         answer_timeout: config.answer_timeout,
         idle_timeout: if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT },
     };
@@ -151,12 +150,6 @@ fn body_bytes_max(config: &Config) -> usize {
         .max(synod_etcd::BOUNDS_BYTES)
         .saturating_mul(JSON_FACTOR)
         .saturating_add(JSON_OVERHEAD_BYTES)
-}
-
-/// Returns the maximum size of a request of another group, in bytes.
-fn link_bytes_max(member: &Member) -> usize {
-    let keyspaces = member.state().keyspaces().membership().map(|it| it.layout.keyspaces.len());
-    keyspaces.map_or(body_bytes_max(&member.config), link::request_bytes_max)
 }
 
 /// Responds to a client before the member has started, with the reason `waits`. A gRPC client sees a closed
@@ -216,7 +209,7 @@ async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answ
     access::admit(call).await?;
     locks::require_guarded(call)?;
     // Synod itself writes these bodies, and cannot split them to fit this member's limit.
-    let exempt = [link::PATH, "/v1/participant/messages", "/v1/zookeeper/import"];
+    let exempt = ["/v1/participant/messages", "/v1/zookeeper/import"];
     if !exempt.iter().any(|path| call.route.name.ends_with(path)) {
         http1::check_json(&call.body, call.member().config.json_values_max)?;
     }
@@ -231,7 +224,6 @@ async fn permitted(call: &Call, handler: &impl AsyncFn(&Call) -> Answer) -> Answ
 /// A parsed API request.
 struct Call {
     transactions: Transactions,
-    caller: Caller,
     client: Client,
     route: Route,
     method: Method,
@@ -329,10 +321,7 @@ async fn parse(
     });
     let query = query.collect::<Result<Vec<_>, _>>()?;
     let route = openapi::check(&parts.method, path, &query)?;
-    let bytes_max = match path {
-        link::PATH => link_bytes_max(member),
-        _ => body_bytes_max(&member.config),
-    };
+    let bytes_max = body_bytes_max(&member.config);
     let target = parts.uri.path_and_query().map_or_else(String::new, ToString::to_string);
     let body = body(incoming, bytes_max, member.config.answer_timeout).await?;
     let credentials = match parts.extensions.get::<Identity>() {
@@ -342,7 +331,6 @@ async fn parse(
     let client = Client { member: Rc::clone(member), credentials };
     Ok(Call {
         transactions: transactions.clone(),
-        caller: caller.clone(),
         client,
         route,
         method: parts.method,

@@ -64,7 +64,6 @@ fn router() -> Router {
         .add("POST /v1/groups/{group}/keep", groups::keep)
         .add("POST /v1/ranges", groups::change_range)
         .add("PUT /v1/balancer", groups::set_balancer)
-        .add("POST /v1/group/messages", groups::exchange)
         .add("GET /v1/zookeeper/nodes", zookeeper::nodes)
         .add("GET /v1/zookeeper/sessions", zookeeper::sessions)
         .add("DELETE /v1/zookeeper/sessions/{session}", zookeeper::end_session)

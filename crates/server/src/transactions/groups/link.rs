@@ -1,19 +1,15 @@
 //! Requests between the members of different groups, on their client ports.
-//!
-//! A body is a nonce, the time and the request, [sealed](Keyring::seal) for the other group. The response is
-//! sealed together with the request's tag, so an old one is refused. A request expires, unless its repetition
-//! is harmless. An empty request only asks for the key of a cluster that is about to join.
 
+use crate::groups::link::{Dialler, RESPONSE_BYTES_MAX, Route};
 use crate::host::Member;
 use crate::host::groups::{first_group, unreachable_first};
-use crate::host::keyring::{Keyring, Sealed};
-use crate::participants::{Base, Client, Credentials};
+use crate::host::keyring::Keyring;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use synod_keyspaces::transactions::PARTICIPANTS_MAX;
 use synod_keyspaces::transactions::groups::Envelope;
 use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId, GroupKey, LIST_BYTES_MAX, Layout};
@@ -22,11 +18,6 @@ use synod_protocols::{NodeId, Wire, wire_format};
 use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
 use synod_runtime::task::spawn_local;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-
-pub(crate) const PATH: &str = "/v1/group/messages";
-
-/// Maximum size of a response, in bytes. The largest value fits. A larger response is refused.
-const BODY_BYTES_MAX: usize = REQUEST_BYTES_MAX_MAX + BATCH_BYTES;
 
 /// Size from which on a request takes no further envelope, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
@@ -40,15 +31,13 @@ const DELIVERY_WAIT: Duration = Duration::from_secs(1);
 /// Pause after no member of a group has accepted its envelopes.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Maximum difference between the time in a request that expires and the recipient's clock, in seconds.
-const AGE_SECONDS_MAX: u64 = 300;
-
 thread_local! {
     /// Connections for [`ask_first`]. A member is one thread.
     static TO_FIRST: Rc<Caller> = Rc::new(Caller::new());
 }
 
 pub(crate) enum Question {
+    Identify,
     /// Encoded envelopes, for the leader of the group with this coordinator.
     Deliver {
         to: NodeId,
@@ -81,22 +70,13 @@ wire_format!(enum Question {
     4 => Join { invitation, proof },
     5 => Export { request },
     6 => CopyUsers { entry },
+    7 => Identify,
 });
 
-impl Question {
-    /// True if the request is too old. A recorded one would otherwise read the newest data for ever. The
-    /// others must also work with a wrong clock.
-    pub(super) fn has_expired(&self, sent_seconds: u64) -> bool {
-        matches!(self, Question::Users { .. } | Question::Export { .. })
-            && seconds_now().abs_diff(sent_seconds) > AGE_SECONDS_MAX
-    }
-}
-
-fn seconds_now() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
-}
-
 pub(crate) enum Reply {
+    Identity {
+        key: GroupKey,
+    },
     Delivered,
     NotLeader,
     Refused {
@@ -129,6 +109,7 @@ wire_format!(enum Reply {
     5 => Users { entry },
     6 => Joined { coordinator, endpoints, proof },
     7 => Export { part },
+    8 => Identity { key },
 });
 
 /// Tries the members of the first group until one answers, each for at most `wait`.
@@ -151,11 +132,11 @@ pub(crate) fn nonce() -> u64 {
 }
 
 /// Connections to members of any groups.
-pub(super) struct Caller(Client);
+pub(super) struct Caller(Dialler);
 
 impl Caller {
     pub(super) fn new() -> Caller {
-        Caller(Client::new(Credentials::certificate(true)))
+        Caller(Dialler::default())
     }
 
     pub(super) async fn ask(
@@ -165,17 +146,7 @@ impl Caller {
         question: &Question,
         wait: Duration,
     ) -> Result<Reply, String> {
-        let keyring = Keyring::of(member)?;
-        let mut content = (nonce(), seconds_now()).to_bytes().to_vec();
-        question.encode(&mut content);
-        let request = keyring.seal(key, &[], content.into())?;
-        let response = self.post(endpoint, &request, wait).await?;
-        let is_authentic = response.sender == key && keyring.verify(&response, &request.tag).is_ok();
-        match is_authentic.then(|| Reply::from_bytes(response.content)) {
-            Some(Ok(Reply::Refused { why })) => Err(why),
-            Some(Ok(reply)) => Ok(reply),
-            _ => Err(format!("{endpoint} is not a member of this cluster")),
-        }
+        self.call(member, endpoint, Some(key), question, wait).await
     }
 
     /// Returns the key that a member claims for its group. Its reply to a question proves the claim.
@@ -185,26 +156,35 @@ impl Caller {
         endpoint: &str,
         wait: Duration,
     ) -> Result<GroupKey, String> {
-        let request = Sealed { sender: Keyring::of(member)?.public(), tag: [0; 32], content: Bytes::new() };
-        Ok(self.post(endpoint, &request, wait).await?.sender)
+        match self.call(member, endpoint, None, &Question::Identify, wait).await? {
+            Reply::Identity { key } => Ok(key),
+            _ => Err(format!("{endpoint} has sent a wrong response")),
+        }
     }
 
-    async fn post(&self, endpoint: &str, request: &Sealed, wait: Duration) -> Result<Sealed, String> {
-        let base = Base::parse(endpoint).map_err(|why| why.to_string())?;
-        let answer = self.0.post(&base, PATH, &[], &request.to_bytes(), (wait, BODY_BYTES_MAX)).await?;
-        if !answer.status.is_success() {
-            let said: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-            let why = said["error"]["message"].as_str().unwrap_or(answer.status.as_str());
-            return Err(one_line(&format!("{base}: {why}")));
+    async fn call(
+        &self,
+        member: &Member,
+        endpoint: &str,
+        pinned: Option<GroupKey>,
+        question: &Question,
+        wait: Duration,
+    ) -> Result<Reply, String> {
+        let route = Route { own: Keyring::of(member)?.seed(), endpoint: endpoint.to_owned(), pinned };
+        let response = tokio::time::timeout(wait, self.0.call(route, &question.to_bytes())).await;
+        let response = response.map_err(|_| format!("{endpoint}: no response within {wait:?}"))?;
+        match Reply::from_bytes(response.map_err(|why| format!("{endpoint}: {why}"))?) {
+            Ok(Reply::Refused { why }) => Err(one_line(&why)),
+            Ok(reply) => Ok(reply),
+            Err(_) => Err(format!("{endpoint} has sent a wrong response")),
         }
-        Sealed::parse(&answer.body).map_err(|why| format!("{base}: {why}"))
     }
 }
 
 /// Returns the maximum size of a request, in bytes. It has room for a batch, for two values of any member,
 /// and for a page or the most that a transaction reads. Encoded small pairs are up to twice as large.
 pub(crate) fn request_bytes_max(keyspaces: usize) -> usize {
-    2 * (BODY_BYTES_MAX + LIST_BYTES_MAX.max(keyspaces.min(PARTICIPANTS_MAX) * READ_BYTES_MAX))
+    2 * (RESPONSE_BYTES_MAX + LIST_BYTES_MAX.max(keyspaces.min(PARTICIPANTS_MAX) * READ_BYTES_MAX))
 }
 
 /// See [`Envelope::subject`].
@@ -305,18 +285,5 @@ async fn deliver(
             queued.take();
             tokio::time::sleep(FAILURE_PAUSE).await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_recorded_request_for_the_users_expires() {
-        let users = Question::Users { known: 0 };
-        let now = seconds_now();
-        assert!(!users.has_expired(now) && users.has_expired(now - 3_600) && users.has_expired(now + 3_600));
-        assert!(!Question::Clock.has_expired(0));
     }
 }

@@ -10,9 +10,10 @@ pub(super) use watch::{refresh_users, watch};
 
 use super::host::Event;
 use super::{Transactions, endpoints};
+use crate::groups::link::{Incoming, STRANGER_BYTES_MAX};
 use crate::host::groups::{is_outside_first, own_coordinator, was_removed};
 use crate::host::joining::{Claim, GroupSecret};
-use crate::host::keyring::{FOREIGN, Keyring, Sealed};
+use crate::host::keyring::{FOREIGN, Keyring};
 use crate::host::{Member, session};
 use bytes::Bytes;
 use link::{Caller, Question, Reply};
@@ -31,9 +32,6 @@ use synod_replica::clock::{ClockReading, TOLERANCE};
 
 /// Time in which another member must answer a request that needs its log.
 const CALL_WAIT: Duration = Duration::from_secs(15);
-
-/// Maximum size of a stranger's request, in bytes. A larger one is refused: decoding multiplies its size.
-const INVITATION_BYTES_MAX: usize = 64 << 10;
 
 const WRONG_SECRET: &str = "the secret differs from that of the new members: use their group-secret-file";
 
@@ -220,44 +218,50 @@ fn invite(member: &Member, members: &[String], clock_error: Duration) -> Result<
 
 /// Requests of other members.
 impl Transactions {
-    /// Returns the sealed response to a request, or the reason why that is not authentic.
-    pub(crate) async fn answer_member(&self, body: &Bytes) -> Result<Bytes, String> {
+    /// Serves a link until it closes.
+    pub(crate) async fn serve_link(&self, socket: tokio::net::TcpStream) -> Option<()> {
         let member = &self.member;
-        let request = Sealed::parse(body)?;
-        let sender = with_layout(member, |layout| layout.group_with(request.sender).cloned());
+        let seed = Keyring::of(member).map(|it| it.seed()).or_else(|_| synod_runtime::keys::random()).ok()?;
+        let mut link = Incoming::accept(socket, &seed).await.ok()?;
+        let sender = link.sender;
+        loop {
+            let keyspaces = || with_layout(member, |it| it.group_with(sender).map(|_| it.keyspaces.len()));
+            let request = link
+                .request(|| keyspaces().map_or(STRANGER_BYTES_MAX, link::request_bytes_max))
+                .await
+                .ok()?;
+            let reply = self.answer_member(sender, Question::from_bytes(request).ok()?).await;
+            link.respond(&reply.unwrap_or_else(|why| Reply::Refused { why }).to_bytes()).await.ok()?;
+        }
+    }
+
+    async fn answer_member(&self, key: GroupKey, question: Question) -> Result<Reply, String> {
+        let member = &self.member;
+        if !member.is_state_trusted() {
+            return Err("the member is being repaired: try again".into());
+        }
+        let sender = with_layout(member, |layout| layout.group_with(key).cloned());
         if sender.is_none() {
-            let may_join =
-                member.service().groups.secret.is_some() && member.state().keyspaces().membership().is_none();
-            if !may_join || body.len() > INVITATION_BYTES_MAX {
+            if member.service().groups.secret.is_none() || member.state().keyspaces().membership().is_some() {
                 return Err(FOREIGN.into());
             }
             own_secret(member).await.map_err(|error| error.to_string())?;
         }
         let keyring = Keyring::of(member)?;
-        if request.content.is_empty() {
-            return Ok(Sealed { sender: keyring.public(), ..request }.to_bytes());
-        }
-        keyring.verify(&request, &[])?;
-        let (_, sent_seconds, question) =
-            <(u64, u64, Question)>::from_bytes(request.content).map_err(|_| FOREIGN)?;
-        if question.has_expired(sent_seconds) {
-            return Err("the request has expired: correct the clocks of both members".into());
-        }
-        let reply = match (question, sender) {
+        match (question, sender) {
+            (Question::Identify, _) => Ok(Reply::Identity { key: keyring.public() }),
             _ if member.service().groups.is_cut_off => Err("a fault has cut this member off".into()),
             (Question::Join { invitation, proof }, None) => {
                 let secret = member.service().groups.secret.clone();
                 let own = keyring.public();
-                match secret.is_some_and(|it| it.is_proven(Claim::Invites(request.sender, own), &proof)) {
-                    true => self.join(request.sender, own, invitation).await,
+                match secret.is_some_and(|it| it.is_proven(Claim::Invites(key, own), &proof)) {
+                    true => self.join(key, own, invitation).await,
                     false => Err(WRONG_SECRET.into()),
                 }
             }
             (question, Some(sender)) => self.reply(&sender, question).await,
             (_, None) => Err(FOREIGN.into()),
-        };
-        let reply = reply.unwrap_or_else(|why| Reply::Refused { why });
-        Ok(keyring.seal(request.sender, &request.tag, reply.to_bytes())?.to_bytes())
+        }
     }
 
     async fn reply(&self, sender: &Group, question: Question) -> Result<Reply, String> {
@@ -277,6 +281,7 @@ impl Transactions {
                 Reply::Delivered
             }
             _ if sender.state == GroupState::Removed => return Err(was_removed(sender.id)),
+            Question::Identify => return Err(FOREIGN.into()),
             Question::Clock => Reply::Clock {
                 reading: read_clock(member),
                 users: if is_outside_first(member) { 0 } else { member.state().users().version() },

@@ -25,9 +25,13 @@ fn await_status(client: &As, status: u16) {
     });
 }
 
-/// Adds a group through a proxy. Returns the status, and true if the proxy has seen the hash of a password.
-/// It must never see the secret.
+/// Adds a group through a proxy, which must see neither the secret nor the hash of a password. Returns the
+/// status, and true if enough bytes for the users have passed.
 fn add_watched(root: &As, endpoint: &str) -> (u16, bool) {
+    const BALLAST_BYTES: usize = 128 << 10;
+    let ballast = format!("ballast-{}", endpoint.rsplit(':').next().expect("a port"));
+    root.add_user(&ballast);
+    root.set(&ballast, &[Permission { key: vec![b'a'; BALLAST_BYTES].into(), ..Default::default() }]);
     let proxy = TcpListener::bind("127.0.0.1:0").expect("a port");
     let seen = Arc::new(Mutex::new(Vec::new()));
     let address = proxy.local_addr().expect("an address");
@@ -37,20 +41,24 @@ fn add_watched(root: &As, endpoint: &str) -> (u16, bool) {
         for near in proxy.incoming().flatten() {
             let far = TcpStream::connect(&target).expect("it listens");
             let mut buffer = [0; 4_096];
-            std::thread::scope(|scope| {
-                scope.spawn(|| std::io::copy(&mut &far, &mut &near));
-                while let Ok(count @ 1..) = (&near).read(&mut buffer) {
-                    record.lock().expect("a lock").extend_from_slice(&buffer[..count]);
-                    let _ = (&far).write_all(&buffer[..count]);
-                }
-                let _ = far.shutdown(Shutdown::Both);
+            let record = Arc::clone(&record);
+            std::thread::spawn(move || {
+                std::thread::scope(|scope| {
+                    scope.spawn(|| std::io::copy(&mut &far, &mut &near));
+                    while let Ok(count @ 1..) = (&near).read(&mut buffer) {
+                        record.lock().expect("a lock").extend_from_slice(&buffer[..count]);
+                        let _ = (&far).write_all(&buffer[..count]);
+                    }
+                    let _ = far.shutdown(Shutdown::Both);
+                })
             });
         }
     });
     let status = root.status("POST", "/v1/groups", &invitation(&address.to_string()));
-    let seen = String::from_utf8_lossy(&seen.lock().expect("a lock")).into_owned();
-    assert!(!seen.contains(SECRET));
-    (status, seen.contains("$2b$10$"))
+    let seen = seen.lock().expect("a lock");
+    let text = String::from_utf8_lossy(&seen);
+    assert!(!text.contains(SECRET) && !text.contains("$2b$"));
+    (status, seen.len() > BALLAST_BYTES)
 }
 
 #[test]

@@ -203,7 +203,6 @@ fn routes() -> Vec<Case> {
         http("POST /v1/groups/{group}/keep", null(), Root),
         http("POST /v1/ranges", json!({}), Root),
         http("PUT /v1/balancer", json!({}), Root),
-        http("POST /v1/group/messages", null(), Nobody),
         http("GET /v1/participants", null(), Root),
         http("GET /v1/participants/{participant}", null(), Root),
         http("PUT /v1/participants/{participant}", json!({}), Root),

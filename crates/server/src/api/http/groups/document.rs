@@ -1,7 +1,7 @@
 //! OpenAPI description of groups and ranges.
 
 use super::super::openapi::{
-    answer, body, elsewhere, finds_nothing, list_of, object_with, operation, page, path_parameter,
+    answer, body, elsewhere, finds_nothing, list_of, object_with, operation, path_parameter,
 };
 use super::{ADD_FORM, BALANCER_FORM, RANGE_FORM};
 use serde_json::{Value, json};
@@ -56,19 +56,12 @@ pub(in crate::api::http) fn paths() -> Value {
         BALANCER_FORM,
     );
     let show = shows("Show groups, ranges and the current move", "", None);
-    let exchange = operation(
-        "Exchange messages between groups",
-        "For members, not for applications. The body is binary, and sealed with the keys of both groups.",
-        [],
-        [page(200, "The sealed response.", "application/octet-stream")],
-    );
     json!({
         "/v1/groups": {"get": show, "post": refused(add)},
         "/v1/groups/{group}": {"delete": refused(remove)},
         "/v1/groups/{group}/keep": {"post": refused(keep)},
         "/v1/ranges": {"post": finds_nothing(range)},
         "/v1/balancer": {"put": refused(balancer)},
-        "/v1/group/messages": {"post": refused(exchange)},
     })
 }
 

@@ -11,11 +11,11 @@ use crate::host::groups::{
     first_group, is_first_unreachable, is_outside_first, lacks_users, referral, unreachable_first,
 };
 use crate::host::joining::{self, GroupSecret};
-use crate::net::http1::{ApiError, Content, json_response};
+use crate::net::http1::{ApiError, json_response};
 use crate::participants::{Base, ENDPOINTS_MAX};
-use crate::transactions::{endpoints, groups::link};
+use crate::transactions::endpoints;
+use http::StatusCode;
 use http::header::{HeaderValue, LOCATION};
-use http::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -88,7 +88,7 @@ pub(super) async fn is_foreign(call: &Call) -> Result<bool, ApiError> {
     }
     let is_known = |name: &str| keyspaces::known(member, name).is_ok();
     let is_served = match call.route.name {
-        name if !name.contains("/v1/") || name.ends_with(link::PATH) => return Ok(false),
+        name if !name.contains("/v1/") => return Ok(false),
         _ if call.headers.contains_key("synod-sequencer") || lacks_users(member) || !is_live(call) => false,
         "POST /v1/transactions" => {
             super::access::permit_route(call).await?;
@@ -124,13 +124,6 @@ pub(super) fn redirect(call: &Call) -> Answer {
         Some(location) => error.with_header(LOCATION, location),
         None => error,
     })
-}
-
-/// Answers a member of this cluster.
-pub(super) async fn exchange(call: &Call) -> Answer {
-    let sealed = call.transactions.answer_member(&call.body).await;
-    let sealed = sealed.map_err(|why| ApiError::new(StatusCode::CONFLICT, "other-cluster", why))?;
-    Ok(Response::new(Content::Whole(Some(sealed))))
 }
 
 /// Shows the groups, the ranges and the move in progress.

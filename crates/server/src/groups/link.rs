@@ -1,0 +1,201 @@
+//! Links: TLS connections between the members of all groups, on their client ports.
+//!
+//! A link begins with [`PREFACE`] in both directions. Then both sides prove the keys of their groups in a TLS
+//! handshake, whether or not the port has certificates. After that, requests and responses alternate.
+
+use bytes::Bytes;
+use std::cell::RefCell;
+use std::io;
+use std::time::{Duration, Instant};
+use synod_keyspaces::GroupKey;
+use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
+use synod_runtime::tls::{KeyPair, Stream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// First byte of a link. Neither HTTP nor TLS begins with it.
+pub(crate) const MARK: u8 = 0;
+/// Version of all messages between groups. Another version is refused.
+const FORMAT: u8 = 1;
+const PREFACE: [u8; 2] = [MARK, FORMAT];
+
+/// Maximum size of a message from an unknown key, in bytes. A larger one closes the link.
+pub(crate) const STRANGER_BYTES_MAX: usize = 16 << 10;
+/// Maximum size of a response, in bytes. The largest value fits. A larger response closes the link.
+pub(crate) const RESPONSE_BYTES_MAX: usize = REQUEST_BYTES_MAX_MAX + (1 << 20);
+/// Timeout of an incoming handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which the dialling side closes an unused link.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// Time in which the accepting side must receive the next request, or send a response. It closes the link then.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum number of unused links to one member. Additional ones are closed.
+const IDLE_LINKS_MAX: usize = 3;
+
+/// The private key of a group.
+pub(crate) type Seed = [u8; 32];
+
+/// The two ends of an outgoing link.
+#[derive(PartialEq)]
+pub(crate) struct Route {
+    pub(crate) own: Seed,
+    pub(crate) endpoint: String,
+    /// The key that the other side must prove. With `None`, anybody may respond.
+    pub(crate) pinned: Option<GroupKey>,
+}
+
+/// A pool of outgoing links.
+#[derive(Default)]
+pub(crate) struct Dialler {
+    idle: RefCell<Vec<IdleLink>>,
+}
+
+struct IdleLink {
+    route: Route,
+    stream: Stream,
+    since: Instant,
+}
+
+impl Dialler {
+    /// Sends a request, possibly twice, and returns the response. Dropping the future closes the link.
+    pub(crate) async fn call(&self, route: Route, request: &[u8]) -> io::Result<Bytes> {
+        let bytes_max = if route.pinned.is_some() { RESPONSE_BYTES_MAX } else { STRANGER_BYTES_MAX };
+        // The other side may have closed an idle link.
+        if let Some(mut stream) = self.take(&route)
+            && send(&mut stream, request).await.is_ok()
+            && let Ok(response) = receive(&mut stream, || bytes_max).await
+        {
+            self.keep(route, stream);
+            return Ok(response);
+        }
+
+        let mut stream = Box::pin(connect(&route)).await?;
+        send(&mut stream, request).await?;
+        let response = receive(&mut stream, || bytes_max).await?;
+        self.keep(route, stream);
+        Ok(response)
+    }
+
+    fn take(&self, route: &Route) -> Option<Stream> {
+        let mut idle = self.idle.borrow_mut();
+        idle.retain(|link| link.since.elapsed() < IDLE_MAX);
+        let newest = idle.iter().rposition(|link| link.route == *route)?;
+        Some(idle.remove(newest).stream)
+    }
+
+    fn keep(&self, route: Route, stream: Stream) {
+        let mut idle = self.idle.borrow_mut();
+        if route.pinned.is_some() && idle.iter().filter(|link| link.route == route).count() < IDLE_LINKS_MAX {
+            idle.push(IdleLink { route, stream, since: Instant::now() });
+        }
+    }
+}
+
+/// The accepting side of a link.
+pub(crate) struct Incoming {
+    stream: Stream,
+    /// The key that the other side has proven. It may be that of a stranger.
+    pub(crate) sender: GroupKey,
+}
+
+impl Incoming {
+    pub(crate) async fn accept(mut socket: TcpStream, own: &Seed) -> io::Result<Incoming> {
+        let handshake = async {
+            exchange_prefaces(&mut socket).await?;
+            KeyPair::from_seed(own).map_err(io::Error::other)?.accept(socket).await
+        };
+        let (stream, sender) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+        Ok(Incoming { stream, sender: GroupKey(sender) })
+    }
+
+    /// Returns the next request. Calls `bytes_max` when it begins to arrive.
+    pub(crate) async fn request(&mut self, bytes_max: impl FnOnce() -> usize) -> io::Result<Bytes> {
+        timeout(MESSAGE_TIMEOUT, receive(&mut self.stream, bytes_max)).await?
+    }
+
+    pub(crate) async fn respond(&mut self, response: &[u8]) -> io::Result<()> {
+        timeout(MESSAGE_TIMEOUT, send(&mut self.stream, response)).await?
+    }
+}
+
+async fn connect(Route { own, endpoint, pinned }: &Route) -> io::Result<Stream> {
+    let address = endpoint.split_once("://").map_or(endpoint.as_str(), |(_, address)| address);
+    let mut socket = TcpStream::connect(address.trim_end_matches('/')).await?;
+    socket.set_nodelay(true)?;
+    exchange_prefaces(&mut socket).await?;
+
+    let keys = KeyPair::from_seed(own).map_err(io::Error::other)?;
+    keys.connect(socket, pinned.map(|key| key.0)).await.map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => io::Error::other("it lacks the key of its group: check the address"),
+        _ => error,
+    })
+}
+
+async fn exchange_prefaces(socket: &mut TcpStream) -> io::Result<()> {
+    let mut preface = [0; PREFACE.len()];
+    socket.write_all(&PREFACE).await?;
+    socket.read_exact(&mut preface).await?;
+    match preface {
+        PREFACE => Ok(()),
+        [MARK, format] => Err(io::Error::other(format!(
+            "it uses the format {format} instead of {FORMAT}: run the same release of Synod in all groups"
+        ))),
+        _ => Err(io::Error::other("it is still starting, or this is not the client port of a member")),
+    }
+}
+
+async fn send(stream: &mut Stream, message: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(message.len()).map_err(io::Error::other)?.to_be_bytes();
+    stream.write_all_buf(&mut bytes::Buf::chain(&length[..], message)).await?;
+    stream.flush().await
+}
+
+async fn receive(stream: &mut Stream, bytes_max: impl FnOnce() -> usize) -> io::Result<Bytes> {
+    let length = stream.read_u32().await? as usize;
+    if length > bytes_max() {
+        return Err(io::Error::other(format!("a message of {length} bytes is too large")));
+    }
+    let mut message = vec![0; length];
+    stream.read_exact(&mut message).await?;
+    Ok(message.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpListener;
+
+    const CLIENT: Seed = [1; 32];
+    const SERVER: Seed = [2; 32];
+
+    fn public(seed: Seed) -> GroupKey {
+        GroupKey(ed25519_dalek::SigningKey::from_bytes(&seed).verifying_key().to_bytes())
+    }
+
+    /// Calls a server that accepts four bytes, and responds with the key of its client.
+    async fn call(pinned: Seed, request: &[u8]) -> io::Result<Bytes> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let endpoint = format!("http://{}", listener.local_addr()?);
+        let server = async {
+            let mut link = Incoming::accept(listener.accept().await?.0, &SERVER).await?;
+            let sender = link.sender;
+            link.request(|| 4).await?;
+            link.respond(&sender.0).await
+        };
+        let dialler = Dialler::default();
+        let route = Route { own: CLIENT, endpoint, pinned: Some(public(pinned)) };
+        tokio::join!(dialler.call(route, request), server).0
+    }
+
+    #[tokio::test]
+    async fn a_link_authenticates_both_groups() {
+        assert_eq!(call(SERVER, b"ping").await.expect("a response")[..], public(CLIENT).0);
+        assert!(call([3; 32], b"ping").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_oversized_request_closes_the_link() {
+        assert!(call(SERVER, b"large").await.is_err());
+    }
+}

@@ -1,0 +1,3 @@
+//! The I/O of a cluster with several groups.
+
+pub(crate) mod link;
