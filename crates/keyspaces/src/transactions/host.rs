@@ -1,14 +1,14 @@
 //! The host of transactions and sagas on one member.
 //!
 //! This file takes inputs and requests, and runs the processes. `jobs` runs transactions and the steps of
-//! sagas at keyspaces. `groups` connects them to the other groups of the cluster. `fencing` checks
+//! sagas at keyspaces. `groups::leader` connects them to the other groups of the cluster. `fencing` checks
 //! sequencers.
 
 mod expiry;
-mod fencing;
-mod groups;
+pub(super) mod fencing;
 mod jobs;
 
+use super::groups::leader::Groups;
 use super::interface::{
     HostError, Input, Notice, Outbox, Proposal, ProposalId, Proposer, Reply, Request, Response, SagaRequest,
     ServiceCall, Stats,
@@ -27,7 +27,6 @@ use crate::{
 use bytes::Bytes;
 use expiry::Expiry;
 use fencing::{Check, Fencing};
-use groups::Groups;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use synod_protocols::commit::{
@@ -39,7 +38,7 @@ use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::{ClientError, ClusterId};
 
 /// Interval at which unanswered messages are repeated. Messages are lost only if an incarnation ends.
-const RETRY: Duration = Duration::from_millis(300);
+pub(super) const RETRY: Duration = Duration::from_millis(300);
 /// Time that the coordinator waits for votes beyond the client's timeout.
 const VOTE_MARGIN: Duration = Duration::from_secs(5);
 
@@ -63,28 +62,28 @@ pub struct TransactionConfig {
 /// Serves the clients of transactions and sagas while this member is the leader.
 #[derive(Debug)]
 pub struct TransactionHost {
-    work_bytes_max: usize,
-    limits: Limits,
-    processes: ProcessHost,
+    pub(super) work_bytes_max: usize,
+    pub(super) limits: Limits,
+    pub(super) processes: ProcessHost,
     /// Inputs for the processes. Empty between two steps.
-    inputs: VecDeque<processes::Input>,
-    queue: Queue,
+    pub(super) inputs: VecDeque<processes::Input>,
+    pub(super) queue: Queue,
     /// Receivers of the processes' other replies, which limit their number.
     waiters: BTreeMap<Ticket, Waiter>,
     last_ticket: Ticket,
     /// Requests that wait for the start of processes, or for an earlier request with their key.
     deferred: Vec<(Ticket, Request)>,
     /// Ids of the idempotency keys of the requests in progress.
-    keys: BTreeSet<Bytes>,
+    pub(super) keys: BTreeSet<Bytes>,
     /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
     steps: BTreeSet<StepCall>,
     expiry: Expiry,
-    fencing: Fencing,
-    groups: Groups,
+    pub(super) fencing: Fencing,
+    pub(super) groups: Groups,
     /// The coordinator's oldest transaction, and the time since which it is the oldest.
     oldest: Option<(TxnId, Time)>,
     /// Time of the latest step.
-    now: Time,
+    pub(super) now: Time,
     /// Random pauses between the attempts of a transaction.
     rng: Rng,
 }
@@ -99,19 +98,19 @@ enum Waiter {
 }
 
 /// The arguments of one step.
-struct Context<'a> {
-    now: Time,
+pub(super) struct Context<'a> {
+    pub(super) now: Time,
     applied: Index,
-    state: &'a Keyspaces,
-    out: &'a mut Outbox,
+    pub(super) state: &'a Keyspaces,
+    pub(super) out: &'a mut Outbox,
 }
 
 impl Context<'_> {
-    fn reply(&mut self, ticket: Ticket, result: Result<Response, HostError>) {
+    pub(super) fn reply(&mut self, ticket: Ticket, result: Result<Response, HostError>) {
         self.out.replies.push(Reply { ticket, result });
     }
 
-    fn propose(&mut self, proposer: Proposer, command: Command) {
+    pub(super) fn propose(&mut self, proposer: Proposer, command: Command) {
         self.out.proposals.push(Proposal { id: ProposalId(proposer), command, guard: Bytes::new() });
     }
 }
@@ -291,7 +290,7 @@ impl TransactionHost {
     }
 
     /// Passes all waiting inputs to the processes, including those that their effects cause.
-    fn run_processes(&mut self, context: &mut Context<'_>) {
+    pub(super) fn run_processes(&mut self, context: &mut Context<'_>) {
         while let Some(input) = self.inputs.pop_front() {
             let mut effects = processes::Outbox::default();
             self.processes.step(context.now, input, context.state, &mut effects);
@@ -312,7 +311,7 @@ impl TransactionHost {
         }
     }
 
-    fn next_ticket(&mut self) -> Ticket {
+    pub(super) fn next_ticket(&mut self) -> Ticket {
         self.last_ticket.0 += 1;
         self.last_ticket
     }

@@ -4,10 +4,11 @@
 //! moves ranges. Its program delivers [`Envelope`]s to the other leaders, and reads the other members'
 //! clocks. Envelopes may be lost, repeated or late, but must be authentic.
 
-pub(super) mod balancer;
+mod balancer;
 pub(super) mod clock;
 mod interval;
-pub(super) mod survey;
+pub(super) mod leader;
+mod survey;
 
 pub use interval::ClockInterval;
 pub use survey::Usage;

@@ -14,10 +14,10 @@
 
 use super::super::groups::Message as GroupMessage;
 use super::super::interface::{HostError, Proposal, ProposalId, Proposer, Request, SagaRequest, ServiceCall};
-use super::groups::Held;
 use super::{Context, RETRY, TransactionHost, Waiter};
 use crate::processes::{self, ProcessMessage};
 use crate::state::LOCKS;
+use crate::transactions::groups::leader::Held;
 use crate::{Command, GroupCommand, GroupId, Keyspaces, Label, Version};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ use synod_protocols::{Time, Wire};
 
 /// The work in progress that depends on sequencers.
 #[derive(Debug, Default)]
-pub(super) struct Fencing {
+pub(in crate::transactions) struct Fencing {
     /// The coordinator's undecided transactions, whose number it limits.
     fences: BTreeMap<TxnId, Fence>,
     /// Purposes of the proposed checks, whose number the replica limits.
@@ -48,7 +48,7 @@ struct Fence {
 
 /// The purpose of a check.
 #[derive(Debug)]
-pub(super) enum Check {
+pub(in crate::transactions) enum Check {
     /// A vote for the coordinator of a group.
     Vote(GroupId, TxnId),
     /// The beginning of a client's saga.
@@ -67,14 +67,14 @@ fn refusal() -> Refusal {
 
 impl Fencing {
     /// Handles a message for [`LOCKS`]. They need no decision, and know none.
-    pub(super) fn on_message(&mut self, message: Message) {
+    pub(in crate::transactions) fn on_message(&mut self, message: Message) {
         if let Message::Prepare { txn, work, .. } = message {
             self.fences.entry(txn).or_default().unchecked = work;
         }
     }
 
     /// Returns the fixed version of the commit among these records of the coordinator.
-    pub(super) fn version_in(&self, records: &[Bytes]) -> Option<Version> {
+    pub(in crate::transactions) fn version_in(&self, records: &[Bytes]) -> Option<Version> {
         records.iter().take_while(|_| !self.fences.is_empty()).find_map(|record| {
             match CoordinatorRecord::from_bytes(record.clone()) {
                 Ok(CoordinatorRecord::Committed { txn, .. }) => self.fences.get(&txn)?.version,
@@ -84,9 +84,10 @@ impl Fencing {
     }
 
     /// Returns the time before which no transaction with a sequencer begins.
-    pub(super) fn paused_until(&mut self, now: Time, state: &Keyspaces) -> Time {
-        if self.pause.0 != state.pauses {
-            self.pause = (state.pauses, now + RETRY);
+    pub(in crate::transactions) fn paused_until(&mut self, now: Time, state: &Keyspaces) -> Time {
+        if self.last_pause != state.pauses {
+            self.last_pause = state.pauses;
+            self.pause_end = now + RETRY;
         }
         self.pause.1
     }
@@ -115,7 +116,7 @@ impl TransactionHost {
     }
 
     /// Asks the first group for the vote of the locks.
-    pub(super) fn ask_locks(&mut self, txn: TxnId, guard: Bytes, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn ask_locks(&mut self, txn: TxnId, guard: Bytes, context: &mut Context<'_>) {
         match context.state.membership() {
             Some(_) => self.send(GroupId::FIRST, GroupMessage::Check { txn, guard }, context),
             None => self.check(guard, Check::Vote(GroupId::FIRST, txn), context),
@@ -123,7 +124,7 @@ impl TransactionHost {
     }
 
     /// Proposes an entry that does nothing, under a guard.
-    pub(super) fn check(&mut self, guard: Bytes, purpose: Check, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn check(&mut self, guard: Bytes, purpose: Check, context: &mut Context<'_>) {
         let ticket = self.next_ticket();
         self.fencing.checks.insert(ticket, purpose);
         let command = Command::Groups { command: GroupCommand::Raise { to: Version(0) } };
@@ -167,7 +168,7 @@ impl TransactionHost {
         }
     }
 
-    pub(super) fn vote_for_locks(&mut self, txn: TxnId, is_valid: bool) {
+    pub(in crate::transactions) fn vote_for_locks(&mut self, txn: TxnId, is_valid: bool) {
         let vote = if is_valid { Vote::ReadOnly } else { Vote::No { why: refusal() } };
         let to = self.coordinator_id();
         let message = Message::Vote { txn, vote };

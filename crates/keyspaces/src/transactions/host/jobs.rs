@@ -6,10 +6,10 @@ use super::super::plan::{Planned, Transaction, plan};
 use super::super::queue::{Job, Owner, Recipient};
 use super::super::steps::{KeyspaceStep, Next};
 use super::fencing::stale;
-use super::groups::Held;
 use super::{Context, TransactionHost};
 use crate::processes;
 use crate::state::{Assembly, LOCKS, participant_in};
+use crate::transactions::groups::leader::Held;
 use crate::{
     Command, Executed, GroupId, IdempotencyKey, KeyspaceId, Keyspaces, Limit, Once, Outcome, Receipt, Route,
     Version,
@@ -88,7 +88,7 @@ impl TransactionHost {
         }
     }
 
-    pub(super) fn enqueue(&mut self, mut job: Job, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn enqueue(&mut self, mut job: Job, context: &mut Context<'_>) {
         job.routing.arrival = self.groups.clock.latest();
         let id = self.next_ticket();
         self.queue.waiting.insert(id, job);
@@ -245,7 +245,7 @@ impl TransactionHost {
 
     /// Queues a job again after a conflict. It keeps its place. The pause is random, so that two clusters do
     /// not abort each other for ever.
-    pub(super) fn retry(
+    pub(in crate::transactions) fn retry(
         &mut self,
         id: Ticket,
         mut job: Job,
@@ -267,7 +267,7 @@ impl TransactionHost {
 
     /// Ends a job that has had no effect. With a key, the abort is stored first, so that no repetition
     /// commits.
-    pub(super) fn abort(
+    pub(in crate::transactions) fn abort(
         &mut self,
         id: Ticket,
         job: Job,
@@ -282,7 +282,7 @@ impl TransactionHost {
     }
 
     /// Stores an abort that holds at `version`, if the job has a place for it. A step counts as refused.
-    pub(super) fn conclude(
+    pub(in crate::transactions) fn conclude(
         &mut self,
         id: Ticket,
         mut job: Job,
@@ -304,7 +304,7 @@ impl TransactionHost {
     }
 
     /// Answers from the receipt or the mark that an earlier entry has stored.
-    pub(super) fn on_skipped(&mut self, job: Job, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn on_skipped(&mut self, job: Job, context: &mut Context<'_>) {
         let receipt = match job.owner {
             Owner::Step(step) => return self.continue_step(step, job.timeout, context),
             Owner::Client { ref key, .. } => key.as_ref().map_or(Ok(None), |key| context.state.receipt(key)),
@@ -316,7 +316,7 @@ impl TransactionHost {
         }
     }
 
-    pub(super) fn finish(&mut self, job: Job, outcome: Outcome, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn finish(&mut self, job: Job, outcome: Outcome, context: &mut Context<'_>) {
         match (job.owner, &outcome.result) {
             (Owner::Step(step), Err(AbortReason::No { why, .. })) => {
                 self.end_step(&step, step.refuse(why.detail()), context)
@@ -332,7 +332,7 @@ impl TransactionHost {
         }
     }
 
-    pub(super) fn fail(&mut self, job: Job, error: HostError, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn fail(&mut self, job: Job, error: HostError, context: &mut Context<'_>) {
         match job.owner {
             Owner::Step(step) => {
                 let failure = match error {
@@ -366,7 +366,7 @@ impl TransactionHost {
     }
 
     /// Gives a client its outcome.
-    pub(super) fn reply(
+    pub(in crate::transactions) fn reply(
         &mut self,
         ticket: Ticket,
         outcome: Outcome,

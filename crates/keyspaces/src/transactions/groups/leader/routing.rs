@@ -4,12 +4,12 @@
 //! receipt, and `state::groups::receipts` explains why all retries find it. The first group is the home of
 //! sagas' steps, and of transactions with a participant that is not a linearizable keyspace.
 
-use super::super::super::groups::{Message, Rejection, RequestId};
-use super::super::super::interface::HostError;
-use super::super::super::plan::Planned;
-use super::super::super::queue::{Job, Owner, Recipient};
 use super::{Context, RETRY, TransactionHost};
 use crate::state::{LOCKS, Parts, participant_in};
+use crate::transactions::groups::{Message, Rejection, RequestId};
+use crate::transactions::interface::HostError;
+use crate::transactions::plan::Planned;
+use crate::transactions::queue::{Job, Owner, Recipient};
 use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Limit, Membership, Outcome, Route, Version};
 use bytes::Bytes;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use synod_protocols::{NodeId, Wire};
 
 impl TransactionHost {
     /// Routes a waiting job that is due. True if it may start in this group now.
-    pub(in super::super) fn route(&mut self, id: Ticket, context: &mut Context<'_>) -> bool {
+    pub(in crate::transactions) fn route(&mut self, id: Ticket, context: &mut Context<'_>) -> bool {
         let Some(membership) = context.state.membership() else { return true };
         let mut job = self.queue.waiting.remove(&id).expect("the job waits");
         let is_late = job.deadline() <= context.now;
@@ -144,7 +144,7 @@ impl TransactionHost {
     }
 
     /// Answers a forwarded job, or a part of a snapshot.
-    pub(in super::super) fn answer(
+    pub(in crate::transactions) fn answer(
         &mut self,
         (to, id): (GroupId, RequestId),
         result: Result<Outcome, HostError>,
@@ -188,7 +188,11 @@ impl TransactionHost {
     }
 
     /// Returns the participant of a job in the group that has been silent the longest.
-    pub(in super::super) fn silent_participant(&self, job: &Job, context: &Context<'_>) -> Option<NodeId> {
+    pub(in crate::transactions) fn silent_participant(
+        &self,
+        job: &Job,
+        context: &Context<'_>,
+    ) -> Option<NodeId> {
         let own = context.state.membership()?.own;
         let (_, parts) = job.routing.divided.as_ref()?;
         let heard = |group: &GroupId| self.groups.leading.peers.get(group).map(|peer| peer.heard.1);

@@ -9,11 +9,11 @@ mod moves;
 mod routing;
 mod snapshots;
 
-use super::super::groups::clock::VersionClock;
-use super::super::groups::{Envelope, Message, Report};
-use super::super::interface::{HostError, Proposer, Response};
-use super::fencing::Check;
-use super::{Context, RETRY, TransactionHost};
+use super::clock::VersionClock;
+use super::{Envelope, Message, Report};
+use crate::transactions::host::fencing::Check;
+use crate::transactions::host::{Context, RETRY, TransactionHost};
+use crate::transactions::interface::{HostError, Proposer, Response};
 use crate::{Command, GroupCommand, GroupId, GroupState, Keyspaces, Layout, Membership, Version, processes};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -31,22 +31,22 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The state that a member keeps about groups.
 #[derive(Debug, Default)]
-pub(super) struct Groups {
-    /// See [`TransactionConfig::nonce`](super::TransactionConfig::nonce).
-    pub(super) nonce: u64,
-    pub(super) clock: VersionClock,
-    pub(super) endpoints: Vec<String>,
-    pub(super) is_full: bool,
+pub(in crate::transactions) struct Groups {
+    /// See [`TransactionConfig::nonce`](crate::transactions::TransactionConfig::nonce).
+    pub(in crate::transactions) nonce: u64,
+    pub(in crate::transactions) clock: VersionClock,
+    pub(in crate::transactions) endpoints: Vec<String>,
+    pub(in crate::transactions) is_full: bool,
     /// Highest version in the votes, decisions and answers of other groups.
-    pub(super) heard: Version,
+    pub(in crate::transactions) heard: Version,
     /// Kinds of the entries that are proposed. There is one of each at a time.
-    pub(super) proposed: Vec<Proposer>,
-    pub(super) leading: Leading,
+    pub(in crate::transactions) proposed: Vec<Proposer>,
+    pub(in crate::transactions) leading: Leading,
 }
 
 /// The part that only a leader has.
 #[derive(Debug, Default)]
-pub(super) struct Leading {
+pub(in crate::transactions) struct Leading {
     inbox: VecDeque<Envelope>,
     peers: BTreeMap<GroupId, Peer>,
     /// A newer layout than the applied one.
@@ -59,7 +59,7 @@ pub(super) struct Leading {
     mover: moves::Mover,
     /// Time before which nothing is proposed, after a failure.
     rests_until: Time,
-    pub(super) wake: Option<Time>,
+    pub(in crate::transactions) wake: Option<Time>,
 }
 
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ struct Peer {
 }
 
 #[derive(Debug)]
-pub(super) enum Held {
+pub(in crate::transactions) enum Held {
     /// A response, and the error if it cannot be given.
     Reply(Ticket, Response, HostError),
     /// The answer to a saga's step. The orchestrator repeats the step if it is dropped.
@@ -101,7 +101,7 @@ impl Groups {
         }
     }
 
-    pub(super) fn on_proposed(&mut self, now: Time, kind: Proposer, has_failed: bool) {
+    pub(in crate::transactions) fn on_proposed(&mut self, now: Time, kind: Proposer, has_failed: bool) {
         self.proposed.retain(|other| *other != kind);
         if has_failed {
             self.leading.rests_until = now + RETRY;
@@ -109,7 +109,7 @@ impl Groups {
     }
 
     /// Returns the last report of each group, with its age.
-    pub(super) fn reports(&self, now: Time) -> Vec<(GroupId, Duration, Report)> {
+    pub(in crate::transactions) fn reports(&self, now: Time) -> Vec<(GroupId, Duration, Report)> {
         let reports = self.leading.peers.iter().filter_map(|(id, peer)| Some((*id, peer.report.clone()?)));
         reports.map(|(id, (time, report))| (id, now.since(time), report)).collect()
     }
@@ -127,7 +127,7 @@ impl TransactionHost {
         self.groups.clock.reading.status.is_wrong()
     }
 
-    pub(super) fn on_envelope(&mut self, envelope: Envelope) {
+    pub(in crate::transactions) fn on_envelope(&mut self, envelope: Envelope) {
         if !self.leads() || envelope.to != self.coordinator_id() {
             return;
         }
@@ -143,7 +143,7 @@ impl TransactionHost {
     }
 
     /// Handles the envelopes whose layout this group has. Called before jobs start.
-    pub(super) fn open_envelopes(&mut self, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn open_envelopes(&mut self, context: &mut Context<'_>) {
         self.groups.leading.wake = None;
         let Some(membership) = context.state.membership() else { return };
         self.groups.leading.layout.take_if(|layout| layout.version <= membership.layout.version);
@@ -166,7 +166,7 @@ impl TransactionHost {
     }
 
     /// Continues all that waits for the state or the time. Called after jobs have started.
-    pub(super) fn poll_groups(&mut self, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn poll_groups(&mut self, context: &mut Context<'_>) {
         let Some(membership) = context.state.membership() else { return };
         self.groups.leading.commits.retain(|txn, _| context.state.is_prepared_anywhere(*txn));
         self.poll_reads(context);
@@ -212,7 +212,7 @@ impl TransactionHost {
     }
 
     /// Sends a message. One for this group is handled at once.
-    pub(super) fn send(&mut self, to: GroupId, message: Message, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn send(&mut self, to: GroupId, message: Message, context: &mut Context<'_>) {
         let Some(membership) = context.state.membership() else { return };
         if to == membership.own {
             return self.on_message(to, message, context);
@@ -240,7 +240,7 @@ impl TransactionHost {
     }
 
     /// Returns a version that is at least that of all commits that this leader knows of.
-    pub(super) fn newest(&self, state: &Keyspaces) -> Version {
+    pub(in crate::transactions) fn newest(&self, state: &Keyspaces) -> Version {
         state.version().max(self.groups.heard)
     }
 }
@@ -248,7 +248,12 @@ impl TransactionHost {
 /// Commit wait.
 impl TransactionHost {
     /// Gives an answer once `version` is in the past. The only group of a cluster does not wait.
-    pub(super) fn after_commit_wait(&mut self, version: Version, held: Held, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn after_commit_wait(
+        &mut self,
+        version: Version,
+        held: Held,
+        context: &mut Context<'_>,
+    ) {
         if context.state.division().is_none() {
             self.release(held, true, context);
         } else if self.leads() {
@@ -260,7 +265,7 @@ impl TransactionHost {
     }
 
     /// Forgets all that only a leader needs.
-    pub(super) fn leave_groups(&mut self, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn leave_groups(&mut self, context: &mut Context<'_>) {
         for (_, held) in std::mem::take(&mut self.groups.leading).held.into_values() {
             self.release(held, false, context);
         }

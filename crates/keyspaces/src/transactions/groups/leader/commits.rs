@@ -1,11 +1,11 @@
 //! Two-phase commit between groups. Coordinator and participants are those of a single group. This file
 //! carries the versions beside their messages and entries.
 
-use super::super::super::admitted;
-use super::super::super::groups::Message as GroupMessage;
 use super::{Context, TransactionHost};
 use crate::processes::{self, ProcessMessage};
 use crate::state::Timing;
+use crate::transactions::admitted;
+use crate::transactions::groups::Message as GroupMessage;
 use crate::{Command, Entry, GroupId, GroupState, KeyspaceId, ProcessId, Step, Version};
 use synod_protocols::commit::{Decision, KeyOp, Message, Refusal, Stamp, Vote};
 use synod_protocols::{NodeId, Wire};
@@ -13,7 +13,7 @@ use synod_replica::clock::ClockStatus;
 
 impl TransactionHost {
     /// Adds the timestamps to an entry.
-    pub(in super::super) fn timed(&self, command: Command, context: &Context<'_>) -> Command {
+    pub(in crate::transactions) fn timed(&self, command: Command, context: &Context<'_>) -> Command {
         if context.state.division().is_none() {
             return command;
         }
@@ -35,7 +35,7 @@ impl TransactionHost {
     }
 
     /// Sends a message of the processes to another group. Returns it if it is for somebody else.
-    pub(in super::super) fn maybe_send_to_group(
+    pub(in crate::transactions) fn maybe_send_to_group(
         &mut self,
         sent: ProcessMessage,
         context: &mut Context<'_>,
@@ -140,7 +140,7 @@ impl TransactionHost {
     }
 
     /// Prepares or refuses the work of other groups that need not wait any more.
-    pub(in super::super) fn poll_contenders(&mut self, context: &mut Context<'_>) {
+    pub(in crate::transactions) fn poll_contenders(&mut self, context: &mut Context<'_>) {
         if context.state.membership().is_none() || self.groups.is_changing() {
             return;
         }

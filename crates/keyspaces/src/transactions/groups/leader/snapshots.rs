@@ -6,11 +6,11 @@
 //! A condition that fails in two-phase commit is checked again in this way, because a no vote is not in the
 //! log, and may come from a replaced leader.
 
-use super::super::super::groups::{Message, ReadPart, RequestId};
-use super::super::super::interface::{HostError, Proposer};
-use super::super::super::queue::{Gathering, Job};
 use super::{Context, RETRY, TransactionHost};
 use crate::state::{Parts, participant_in};
+use crate::transactions::groups::{Message, ReadPart, RequestId};
+use crate::transactions::interface::{HostError, Proposer};
+use crate::transactions::queue::{Gathering, Job};
 use crate::{GroupCommand, GroupId, KeyspaceId, Membership, Outcome, Route, Version};
 use std::collections::BTreeMap;
 use std::time::Duration;

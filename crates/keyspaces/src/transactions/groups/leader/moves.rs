@@ -1,11 +1,11 @@
 //! The mover: it drives the moves of `state::groups::transfer`, reports to the first group, and there runs
 //! the balancer. All progress is in the logs, so a new leader continues where the last one stopped.
 
-use super::super::super::groups::survey::Survey;
-use super::super::super::groups::{Message, Report, balancer};
-use super::super::super::interface::Proposer;
 use super::{Context, RETRY, TransactionHost};
 use crate::state::{Collection, Cursor};
+use crate::transactions::groups::survey::Survey;
+use crate::transactions::groups::{Message, Report, balancer};
+use crate::transactions::interface::Proposer;
 use crate::{
     Change, Closing, GroupCommand, GroupId, GroupState, HOLD_TIME, Layout, Membership, Move, Range, Version,
 };
