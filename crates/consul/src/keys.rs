@@ -34,7 +34,7 @@ impl Draft<'_> {
             return Err(Refusal::Invalid(format!("A key must have 1 to {KEY_BYTES_MAX} bytes")).into());
         }
         let old: Option<Record> = self.get(&keyed(ENTRY, key))?;
-        if let Some(why) = self.objection(key, verb, old.as_ref())? {
+        if let Some(why) = self.refusal_reason(key, verb, old.as_ref())? {
             return Err(Refusal::Condition(format!("key \"{}\" {why}", String::from_utf8_lossy(key))).into());
         }
         let holder = old.as_ref().and_then(|old| old.session);
@@ -83,7 +83,7 @@ impl Draft<'_> {
     }
 
     /// Returns the reason why the condition of an operation is false.
-    fn objection(&self, key: &[u8], verb: &Verb, old: Option<&Record>) -> Step<Option<&'static str>> {
+    fn refusal_reason(&self, key: &[u8], verb: &Verb, old: Option<&Record>) -> Step<Option<&'static str>> {
         let (current, holder) = old.map_or((Index(0), None), |old| (old.modify_index, old.session));
         Ok(match verb {
             Verb::Get | Verb::CheckIndex { .. } | Verb::CheckSession { .. } if old.is_none() => {

@@ -33,7 +33,7 @@ struct Commit {
 }
 
 /// A client whose timeout has passed. The coordinator should abort its transaction if it still can.
-pub(super) struct Late {
+pub(super) struct Overdue {
     pub(super) ticket: Ticket,
     pub(super) txn: TxnId,
 }
@@ -63,7 +63,7 @@ impl Clients {
     /// Returns the clients that have timed out, so that their transactions can be aborted.
     /// Clients whose transaction has no id yet are answered at once. If the coordinator is not running, their
     /// request is discarded, and the error says that nothing was done. Otherwise the outcome is unknown.
-    pub(super) fn expire(&mut self, now: Time, coordinator_runs: bool, out: &mut Outbox) -> Vec<Late> {
+    pub(super) fn expire(&mut self, now: Time, coordinator_runs: bool, out: &mut Outbox) -> Vec<Overdue> {
         let is_late = |client: &Client| !client.is_given_up && client.since + client.timeout <= now;
         let late: Vec<Ticket> =
             self.waiting.iter().filter(|(_, client)| is_late(client)).map(|(ticket, _)| *ticket).collect();
@@ -72,7 +72,7 @@ impl Clients {
             match self.waiting.get_mut(&ticket).map(|client| (client.txn, &mut client.is_given_up)) {
                 Some((Some(txn), is_given_up)) => {
                     *is_given_up = true;
-                    found.push(Late { ticket, txn });
+                    found.push(Overdue { ticket, txn });
                 }
                 _ if coordinator_runs => self.fail(ticket, Failure::UnknownOutcome, out),
                 _ => self.fail(ticket, Failure::Unavailable, out),

@@ -1,7 +1,7 @@
 //! The coordinator of transactions: its requests, and the execution of its effects.
 
-use super::clients::Late;
-use super::hosted::Heard;
+use super::clients::Overdue;
+use super::hosted::Completion;
 use super::instance::Output;
 use super::{Failure, Outbox, ProcessHost, ProcessMessage};
 use crate::Limit;
@@ -34,7 +34,7 @@ impl ProcessHost {
     /// Aborts the transactions of clients that have timed out.
     pub(super) fn expire_clients(&mut self, now: Time, out: &mut Outbox) {
         let is_running = self.coordinator.running().is_some();
-        for Late { ticket, txn } in self.clients.expire(now, is_running, out) {
+        for Overdue { ticket, txn } in self.clients.expire(now, is_running, out) {
             self.coordinate(now, Input::Request(commit::Request::Abort { ticket, txn }), out);
         }
     }
@@ -61,7 +61,7 @@ impl ProcessHost {
                 }
                 commit::Event::Forgotten { ticket } => self.clients.forgotten(ticket, out),
                 commit::Event::Deposed { .. } => {
-                    self.coordinator.cease(now);
+                    self.coordinator.end_incarnation(now);
                     self.clients.on_incarnation_end(out);
                 }
                 // Not used here: requests always include their work.
@@ -74,13 +74,18 @@ impl ProcessHost {
         }
     }
 
-    pub(super) fn on_coordinator_heard(&mut self, now: Time, heard: Heard<Coordinator>, out: &mut Outbox) {
-        match heard {
-            Heard::Accepted => {
+    pub(super) fn on_coordinator_completion(
+        &mut self,
+        now: Time,
+        completion: Completion<Coordinator>,
+        out: &mut Outbox,
+    ) {
+        match completion {
+            Completion::Accepted => {
                 let output = self.coordinator.accepted(now);
                 self.take_coordinator_output(now, output, out);
             }
-            Heard::Begins(incarnation, records) => {
+            Completion::Begins(incarnation, records) => {
                 let config = self.config.coordinator.clone();
                 let (output, held) = self.coordinator.begin(now, incarnation, config, records);
                 self.take_coordinator_output(now, output, out);
@@ -93,8 +98,8 @@ impl ProcessHost {
                     }
                 }
             }
-            Heard::Ended(_) => self.clients.on_incarnation_end(out),
-            Heard::Nothing => {}
+            Completion::Ended(_) => self.clients.on_incarnation_end(out),
+            Completion::Nothing => {}
         }
     }
 }

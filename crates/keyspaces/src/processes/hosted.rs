@@ -56,7 +56,7 @@ pub(super) enum Wanted {
 }
 
 /// Meaning of a proposal's outcome for its process.
-pub(super) enum Heard<P: Process> {
+pub(super) enum Completion<P: Process> {
     /// An entry of the current incarnation counts.
     Accepted,
     /// A new incarnation begins, with these records.
@@ -101,7 +101,7 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Hosted<P> {
     /// is running here, it was replaced by another member's: it ends, and a new one follows.
     pub(super) fn want(&mut self, now: Time, latest: Index) -> Wanted {
         if self.incarnation().is_some_and(|incarnation| incarnation != latest) {
-            self.cease(now);
+            self.end_incarnation(now);
             return Wanted::Anew;
         }
         self.is_due |= self.running().is_none();
@@ -148,33 +148,33 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Hosted<P> {
         outcome: Result<(Index, Verdict), ClientError>,
         state: &Keyspaces,
         out: &mut Outbox,
-    ) -> Heard<P> {
+    ) -> Completion<P> {
         let is_current = match (proposal.incarnation, &self.stage) {
             (None, Stage::Beginning { number }) => *number == proposal.number,
             (incarnation, _) => incarnation.is_some() && self.incarnation() == incarnation,
         };
         if !is_current {
-            return Heard::Nothing;
+            return Completion::Nothing;
         }
         match outcome {
-            Ok((_, Verdict::Accepted)) => return Heard::Accepted,
+            Ok((_, Verdict::Accepted)) => return Completion::Accepted,
             Ok((index, Verdict::Began)) => {
                 // Another member that believed it was the leader may have begun a newer incarnation.
                 let is_latest = state.journal(self.process).is_ok_and(|journal| journal.incarnation == index);
                 if is_latest {
                     return match self.read_records(state) {
-                        Ok(records) => Heard::Begins(index, records),
+                        Ok(records) => Completion::Begins(index, records),
                         Err(why) => {
                             self.on_unreadable(now, &why, state.registry(), out);
-                            Heard::Ended(outcome)
+                            Completion::Ended(outcome)
                         }
                     };
                 }
             }
             Ok((_, Verdict::Broken | Verdict::Stale)) | Err(_) => {}
         }
-        self.cease(now);
-        Heard::Ended(outcome)
+        self.end_incarnation(now);
+        Completion::Ended(outcome)
     }
 
     /// Returns all records, or an error if one cannot be read. A process that recovers without some of its
@@ -253,7 +253,7 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Hosted<P> {
 
     /// Ends the incarnation, or its attempt to begin. To the process this is a crash, and a new incarnation
     /// follows.
-    pub(super) fn cease(&mut self, now: Time) {
+    pub(super) fn end_incarnation(&mut self, now: Time) {
         self.stage = Stage::Idle { not_before: now + BACK_OFF };
         self.is_due = true;
     }

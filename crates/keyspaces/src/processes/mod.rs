@@ -313,17 +313,17 @@ impl ProcessHost {
     ) {
         match proposal.process {
             ProcessId::Coordinator => {
-                let heard = self.coordinator.on_proposed(now, proposal, outcome, state, out);
-                self.on_coordinator_heard(now, heard, out);
+                let completion = self.coordinator.on_proposed(now, proposal, outcome, state, out);
+                self.on_coordinator_completion(now, completion, out);
             }
             ProcessId::Orchestrator => {
-                let heard = self.orchestrator.on_proposed(now, proposal, outcome, state, out);
-                self.on_orchestrator_heard(now, heard, state, out);
+                let completion = self.orchestrator.on_proposed(now, proposal, outcome, state, out);
+                self.on_orchestrator_completion(now, completion, state, out);
             }
             ProcessId::Keyspace(space) => {
                 let Some(hosted) = self.keyspaces.get_mut(&space) else { return };
-                let heard = hosted.on_proposed(now, proposal, outcome, state, out);
-                self.on_keyspace_heard(now, space, heard, state, out);
+                let completion = hosted.on_proposed(now, proposal, outcome, state, out);
+                self.on_keyspace_completion(now, space, completion, state, out);
             }
         }
     }
@@ -334,7 +334,7 @@ impl ProcessHost {
 /// A keyspace here refuses a conflict at once, and the host tries again. Each attempt would otherwise take
 /// locks at the other participants, which the winner of the conflict needs. If an earlier `Prepare` was sent,
 /// its participant asks for the decision, as after a lost message.
-fn send_outside(sent: ProcessMessage, out: &mut Outbox) {
+fn send_external(sent: ProcessMessage, out: &mut Outbox) {
     if let Message::Decide { txn: aborted, decision: Decision::Abort, .. } = sent.message
         && let Some(at) = out.messages.iter().position(|unsent| {
             unsent.to == sent.to && matches!(unsent.message, Message::Prepare { txn, .. } if txn == aborted)
@@ -373,7 +373,7 @@ impl ProcessHost {
             } else if state.registry().keyspace_on_log(space).is_some() {
                 self.participate(now, space, ProcessInput::Message { from, message }, state, out);
             } else {
-                send_outside(ProcessMessage { from, to, message }, out);
+                send_external(ProcessMessage { from, to, message }, out);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The orchestrator of sagas: its clients, and the execution of its effects.
 
-use super::hosted::Heard;
+use super::hosted::Completion;
 use super::instance::Output;
 use super::{Failure, Notice, Outbox, Outcome, ProcessHost};
 use crate::Limit;
@@ -126,19 +126,19 @@ impl ProcessHost {
         }
     }
 
-    pub(super) fn on_orchestrator_heard(
+    pub(super) fn on_orchestrator_completion(
         &mut self,
         now: Time,
-        heard: Heard<Orchestrator>,
+        completion: Completion<Orchestrator>,
         state: &Keyspaces,
         out: &mut Outbox,
     ) {
-        match heard {
-            Heard::Accepted => {
+        match completion {
+            Completion::Accepted => {
                 let output = self.orchestrator.accepted(now);
                 self.take_orchestrator_output(output, out);
             }
-            Heard::Begins(incarnation, records) => {
+            Completion::Begins(incarnation, records) => {
                 let config = Config { is_kept: true, limits: self.config.orchestrator };
                 let (output, held) = self.orchestrator.begin(now, incarnation, config, records);
                 self.take_orchestrator_output(output, out);
@@ -148,8 +148,8 @@ impl ProcessHost {
                 self.maybe_load_sagas(now, state, out);
                 held.into_iter().for_each(|input| self.orchestrate(now, input, out));
             }
-            Heard::Ended(_) => self.saga_clients.on_incarnation_end(out),
-            Heard::Nothing => {}
+            Completion::Ended(_) => self.saga_clients.on_incarnation_end(out),
+            Completion::Nothing => {}
         }
     }
 }

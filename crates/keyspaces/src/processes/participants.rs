@@ -1,6 +1,6 @@
 //! Keyspaces on the log as participants of transactions: the execution of their effects.
 
-use super::hosted::{Heard, Hosted};
+use super::hosted::{Completion, Hosted};
 use super::instance::Output;
 use super::{Notice, Outbox, ProcessHost, ProcessMessage};
 use crate::state::{
@@ -104,21 +104,21 @@ impl ProcessHost {
         out.notices.extend(output.events.into_iter().map(|event| Notice::Participant(space, event)));
     }
 
-    pub(super) fn on_keyspace_heard(
+    pub(super) fn on_keyspace_completion(
         &mut self,
         now: Time,
         space: KeyspaceId,
-        heard: Heard<Participant<Keyspace>>,
+        completion: Completion<Participant<Keyspace>>,
         state: &Keyspaces,
         out: &mut Outbox,
     ) {
-        match heard {
-            Heard::Accepted => {
+        match completion {
+            Completion::Accepted => {
                 self.unapplied.entry(space).or_default().pop_front();
                 let output = self.keyspace(space).accepted(now);
                 self.take_keyspace_output(space, output, None, out);
             }
-            Heard::Begins(incarnation, records) => {
+            Completion::Begins(incarnation, records) => {
                 self.unapplied.remove(&space);
                 let values = match values_in_doubt(&records, state, space) {
                     Ok(values) => values,
@@ -139,13 +139,13 @@ impl ProcessHost {
                 held.into_iter().for_each(|input| self.participate(now, space, input, state, out));
             }
             // Do not restart the process of a dropped keyspace.
-            Heard::Ended(Ok((_, Verdict::Stale))) => {
+            Completion::Ended(Ok((_, Verdict::Stale))) => {
                 if !state.registry().keyspaces().any(|known| known.id == space) {
                     self.keyspaces.remove(&space);
                     self.unapplied.remove(&space);
                 }
             }
-            Heard::Ended(_) | Heard::Nothing => {}
+            Completion::Ended(_) | Completion::Nothing => {}
         }
     }
 }

@@ -118,7 +118,7 @@ impl Log {
     }
 
     /// Passes an input to a host, and applies all its proposals. Returns its other effects.
-    fn run_with_outside(&mut self, host: &mut ProcessHost, input: Input) -> Outbox {
+    fn run_with_external(&mut self, host: &mut ProcessHost, input: Input) -> Outbox {
         let mut out = Outbox::default();
         host.step(self.now, input, &self.state, &mut out);
         while !out.proposals.is_empty() {
@@ -261,7 +261,7 @@ fn a_transaction_of_another_cluster_in_doubt_is_aborted_in_a_detached_state() {
         work: Some(work.to_bytes()),
     };
     let to = NodeId(SPACES[0].0);
-    log.run_with_outside(
+    log.run_with_external(
         &mut leader,
         Input::Message(ProcessMessage { from: elsewhere, to, message: prepare }),
     );
@@ -507,7 +507,7 @@ fn reads_name_a_transaction_of_another_cluster_while_it_may_change_their_result(
     let stamp = commit::Stamp { epoch: 1, floor: txn };
     let work = Some(vec![KeyOp::Get { key: "account".into() }, put("new", Some("1"))].to_bytes());
     let message = Message::Prepare { stamp, txn, addresses: vec![from], peers: vec![], incarnation: 0, work };
-    log.run_with_outside(&mut leader, Input::Message(ProcessMessage { from, to, message }));
+    log.run_with_external(&mut leader, Input::Message(ProcessMessage { from, to, message }));
     // A checkpoint replaces the record of the vote.
     for ticket in 2..2 + CHECKPOINT_RECORDS as u64 {
         let work = [vec![put("other", Some("1"))], vec![]];
@@ -526,7 +526,7 @@ fn reads_name_a_transaction_of_another_cluster_while_it_may_change_their_result(
         log = log.reopen();
     }
     let message = Message::Decide { stamp, txn, decision: Decision::Commit };
-    log.run_with_outside(&mut leader, Input::Message(ProcessMessage { from, to, message }));
+    log.run_with_external(&mut leader, Input::Message(ProcessMessage { from, to, message }));
     assert_eq!(log.list(SPACES[0], ("n", ""), 9), ("new=1".into(), None));
 }
 
@@ -544,19 +544,19 @@ fn after_renumbering_new_work_has_new_ids_and_unfinished_sagas_keep_theirs() {
         out.services.into_iter().map(saga).collect()
     };
     let (mut log, mut old) = Log::new();
-    assert_eq!(asked(log.run_with_outside(&mut old, begin())), [1]);
+    assert_eq!(asked(log.run_with_external(&mut old, begin())), [1]);
     let skipped = renumber(&mut log.state, NodeId(1), &mut log.index, Duration::from_secs(5));
     assert_eq!(skipped, Ok(5_000_000));
     // The second leader recovers from a checkpoint.
     let mut last = 5_000_000;
     for (member, epoch) in [(1, 5_000_001), (2, 5_000_002)] {
         let mut leader = host(member);
-        log.run_with_outside(&mut leader, Input::Role { leads: true });
-        assert_eq!(asked(log.run_with_outside(&mut leader, Input::Timeout)).first(), Some(&1));
+        log.run_with_external(&mut leader, Input::Role { leads: true });
+        assert_eq!(asked(log.run_with_external(&mut leader, Input::Timeout)).first(), Some(&1));
         assert_eq!(leader.coordinator().map(Coordinator::epoch), Some(epoch));
         for _ in 0..CHECKPOINT_RECORDS {
             last += 1;
-            assert_eq!(asked(log.run_with_outside(&mut leader, begin())), [last]);
+            assert_eq!(asked(log.run_with_external(&mut leader, begin())), [last]);
         }
     }
     // This clock is behind the one of the first renumbering.

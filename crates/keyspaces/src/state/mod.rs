@@ -348,7 +348,7 @@ impl Keyspaces {
         index: Index,
         command: Command,
     ) -> Result<Result<Done, Refusal>, ModelError> {
-        if let Some(objection) = self.objection(&command) {
+        if let Some(objection) = self.refusal_reason(&command) {
             return Ok(Err(objection));
         }
         if let Command::Drop { name, force } = &command

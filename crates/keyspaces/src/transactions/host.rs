@@ -94,7 +94,7 @@ enum Waiter {
     Saga(Ticket, Option<IdempotencyKey>),
     Resolution(Ticket),
     /// The request is the host's own.
-    Nobody,
+    Internal,
 }
 
 /// The arguments of one step.
@@ -173,8 +173,9 @@ impl TransactionHost {
                 self.inputs.push_back(processes::Input::Served { from, message })
             }
             Input::Envelope(envelope) => self.on_envelope(envelope),
-            Input::Surroundings { endpoints, is_full } => {
-                (self.groups.endpoints, self.groups.is_full) = (endpoints, is_full);
+            Input::GroupStatus { endpoints, is_full } => {
+                self.groups.endpoints = endpoints;
+                self.groups.is_full = is_full;
             }
             Input::Interrupt => self.on_interrupt(context),
             Input::Timeout => self.on_timeout(context),
@@ -497,7 +498,7 @@ impl TransactionHost {
                 client
             }
             Some(Waiter::Resolution(client)) => client,
-            Some(Waiter::Nobody) => return,
+            Some(Waiter::Internal) => return,
             None => return self.on_coordinated(ticket, outcome, context),
         };
         let result = match outcome {

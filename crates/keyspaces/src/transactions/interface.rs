@@ -38,9 +38,9 @@ pub enum Input {
     Message(ProcessMessage),
     /// A message from another group.
     Envelope(Envelope),
-    /// The surroundings of a member in a cluster with several groups. Pass it about once a second, also to a
+    /// The status of this group, in a cluster with several groups. Pass it about once a second, also to a
     /// member that does not lead.
-    Surroundings {
+    GroupStatus {
         /// Client URLs of this group's members.
         endpoints: Vec<String>,
         /// True if this group is out of space.

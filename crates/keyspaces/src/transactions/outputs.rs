@@ -64,7 +64,7 @@ pub struct Misuse {
 /// # Errors
 /// The first invalid reference.
 pub fn check(steps: &[Planned<'_>]) -> Result<(), Misuse> {
-    let yields = steps.iter().map(|step| (step.name, Yield::of(step.action))).collect();
+    let yields = steps.iter().map(|step| (step.name, OutputShape::of(step.action))).collect();
     for (place, step) in steps.iter().enumerate() {
         let scope = |own| Scope { yields: &yields, step, own };
         let misuse = |is_compensation| move |why| Misuse { step: place, is_compensation, why };
@@ -78,25 +78,25 @@ pub fn check(steps: &[Planned<'_>]) -> Result<(), Misuse> {
 
 /// Shape of a step's output, as far as its work determines it.
 #[derive(Clone, Copy)]
-enum Yield {
+enum OutputShape {
     /// A list with this number of values.
     Values(usize),
     Anything,
 }
 
-impl Yield {
-    fn of(action: &Value) -> Yield {
+impl OutputShape {
+    fn of(action: &Value) -> OutputShape {
         match action["ops"].as_array() {
-            Some(ops) if ops.iter().any(|op| op.get("scan").is_some()) => Yield::Anything,
-            Some(ops) => Yield::Values(ops.iter().filter(|op| op.get("get").is_some()).count()),
-            None => Yield::Anything,
+            Some(ops) if ops.iter().any(|op| op.get("scan").is_some()) => OutputShape::Anything,
+            Some(ops) => OutputShape::Values(ops.iter().filter(|op| op.get("get").is_some()).count()),
+            None => OutputShape::Anything,
         }
     }
 }
 
 /// Outputs that a piece of work can reference.
 struct Scope<'a> {
-    yields: &'a LiteMap<&'a str, Yield>,
+    yields: &'a LiteMap<&'a str, OutputShape>,
     step: &'a Planned<'a>,
     /// The step's own name, for its compensation.
     own: Option<&'a str>,
@@ -128,7 +128,7 @@ impl Scope<'_> {
                     self.step.name
                 ));
             }
-            if let Yield::Values(count) = found {
+            if let OutputShape::Values(count) = found {
                 let last = count.checked_sub(1).ok_or_else(|| {
                     format!(
                         "`{shown}`: {step} has no output, because it reads nothing: add a `get` to its \

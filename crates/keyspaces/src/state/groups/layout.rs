@@ -490,7 +490,7 @@ impl Layout {
             Change::Move { space, key, to } => self.begin_move(space, &key, to)?,
             Change::Finish { id, since } => {
                 let Move { span, to, .. } = self.end_move(id)?;
-                let place = self.resting_place(span.space, &span.start)?;
+                let place = self.settled_range(span.space, &span.start)?;
                 let since = since.max(self.ranges[place].since);
                 (self.ranges[place], self.placement) = (Range { span, group: to, since }, self.version);
             }
@@ -565,7 +565,7 @@ impl Layout {
     }
 
     fn split(&mut self, space: KeyspaceId, key: String) -> Result<(), String> {
-        let place = self.resting_place(space, &key)?;
+        let place = self.settled_range(space, &key)?;
         if self.ranges[place].span.start == key {
             return Ok(());
         }
@@ -582,11 +582,11 @@ impl Layout {
     }
 
     fn merge(&mut self, space: KeyspaceId, key: &str) -> Result<(), String> {
-        let place = self.resting_place(space, key)?;
+        let place = self.settled_range(space, key)?;
         if key.is_empty() || self.ranges[place].span.start != key {
             return Err("no two ranges meet at this key: see `synod range list`".into());
         }
-        let before = self.resting_place(space, &self.ranges[place - 1].span.start)?;
+        let before = self.settled_range(space, &self.ranges[place - 1].span.start)?;
         let second = self.ranges.remove(place);
         let first = &mut self.ranges[before];
         if first.group != second.group {
@@ -608,7 +608,7 @@ impl Layout {
         if self.live_mut(to)?.state != GroupState::Active {
             return Err(format!("{to} is being removed: choose another one"));
         }
-        let Range { span, group: from, .. } = self.ranges[self.resting_place(space, key)?].clone();
+        let Range { span, group: from, .. } = self.ranges[self.settled_range(space, key)?].clone();
         self.moving = (from != to).then_some(Move { id: self.version, span, from, to });
         Ok(())
     }
@@ -623,7 +623,7 @@ impl Layout {
     }
 
     /// Returns the index of the range with a key, unless that range is moving.
-    fn resting_place(&self, space: KeyspaceId, key: &str) -> Result<usize, String> {
+    fn settled_range(&self, space: KeyspaceId, key: &str) -> Result<usize, String> {
         if self.moving.as_ref().is_some_and(|moving| moving.span.contains(space, key.as_bytes())) {
             return Err("the range is moving: try again when it has arrived".into());
         }

@@ -333,7 +333,7 @@ impl Keyspaces {
     }
 
     /// Returns the reason why the groups do not allow a change of the registry.
-    pub(super) fn objection(&self, command: &Command) -> Option<Refusal> {
+    pub(super) fn refusal_reason(&self, command: &Command) -> Option<Refusal> {
         let Membership { own, layout, .. } = self.division()?;
         let space = match command {
             Command::Seal { .. } => return None,

@@ -80,7 +80,7 @@ impl Keyspaces {
     /// True if the owner of an interval needs this receipt.
     pub(super) fn moves_with(&self, key: &IdempotencyKey, span: &Span) -> bool {
         key.anchor.as_ref().is_some_and(|(space, anchor)| span.contains(*space, anchor.as_bytes()))
-            || self.namesake_in(key, span.space).is_some_and(|id| id != span.space)
+            || self.same_name_in(key, span.space).is_some_and(|id| id != span.space)
     }
 
     /// Begins or cancels the collection, before the first group installs a layout.
@@ -102,7 +102,7 @@ impl Keyspaces {
         let clock = self.version();
         let (first, last) = from.places.unwrap_or((Version(0), clock));
         let (receipts, next) =
-            self.receipts_in(|key| self.namesake_in(key, space).is_some(), first..=last)?;
+            self.receipts_in(|key| self.same_name_in(key, space).is_some(), first..=last)?;
         Ok(Some(ReceiptBatch { from, places: next.map(|next| (next, last)), clock, receipts }))
     }
 
@@ -125,7 +125,7 @@ impl Keyspaces {
     }
 
     /// Returns the request's participant that had the name of this keyspace.
-    fn namesake_in(&self, key: &IdempotencyKey, space: KeyspaceId) -> Option<KeyspaceId> {
+    fn same_name_in(&self, key: &IdempotencyKey, space: KeyspaceId) -> Option<KeyspaceId> {
         let space = self.registry.keyspace_on_log(space)?;
         key.participants.iter().find(|(_, name)| *name == space.name).map(|(id, _)| *id)
     }

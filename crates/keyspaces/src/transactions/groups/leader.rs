@@ -58,7 +58,7 @@ pub(in crate::transactions) struct Leading {
     reads: snapshots::Reads,
     mover: moves::Mover,
     /// Time before which nothing is proposed, after a failure.
-    rests_until: Time,
+    paused_until: Time,
     pub(in crate::transactions) wake: Option<Time>,
 }
 
@@ -93,8 +93,8 @@ impl Groups {
     }
 
     fn propose(&mut self, kind: Proposer, command: GroupCommand, context: &mut Context<'_>) {
-        if context.now < self.leading.rests_until {
-            self.wake_at(self.leading.rests_until);
+        if context.now < self.leading.paused_until {
+            self.wake_at(self.leading.paused_until);
         } else if !self.proposed.contains(&kind) {
             self.proposed.push(kind);
             context.propose(kind, Command::Groups { command });
@@ -104,7 +104,7 @@ impl Groups {
     pub(in crate::transactions) fn on_proposed(&mut self, now: Time, kind: Proposer, has_failed: bool) {
         self.proposed.retain(|other| *other != kind);
         if has_failed {
-            self.leading.rests_until = now + RETRY;
+            self.leading.paused_until = now + RETRY;
         }
     }
 

@@ -47,7 +47,7 @@ struct Meter {
     window: (Time, u64),
     /// Number of passes that are due. A write is counted before it is applied, so it needs two.
     passes_due: u8,
-    rests_until: Time,
+    paused_until: Time,
 }
 
 #[derive(Debug)]
@@ -113,14 +113,14 @@ impl Survey {
         } else if let Some(meter) = self.meters.get_mut(&pass.span) {
             let middle = pass.marks.into_iter().min_by_key(|(before, _)| before.abs_diff(pass.bytes / 2));
             meter.size = Some((pass.bytes, middle.map(|(_, key)| key)));
-            meter.rests_until = now + WINDOW.max(now.since(pass.began) * REST_FACTOR);
+            meter.paused_until = now + WINDOW.max(now.since(pass.began) * REST_FACTOR);
             self.pass = self.begin(now);
         }
     }
 
     fn begin(&mut self, now: Time) -> Option<Pass> {
-        let due = self.meters.iter_mut().filter(|(_, it)| it.passes_due > 0 && it.rests_until <= now);
-        let (span, meter) = due.min_by_key(|(_, meter)| meter.rests_until)?;
+        let due = self.meters.iter_mut().filter(|(_, it)| it.passes_due > 0 && it.paused_until <= now);
+        let (span, meter) = due.min_by_key(|(_, meter)| meter.paused_until)?;
         meter.passes_due -= 1;
         let span = span.clone();
         let next = String::new();

@@ -150,7 +150,7 @@ impl TransactionHost {
             }
             // An earlier attempt may have acted. So the step is not refused, but compensated too.
             (Check::Call(it), Some(false)) => {
-                let ticket = self.register(Waiter::Nobody);
+                let ticket = self.register(Waiter::Internal);
                 let saga = it.call.saga;
                 let by = "a stale sequencer".into();
                 let what = Intervention::Cancel;

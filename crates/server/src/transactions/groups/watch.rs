@@ -85,7 +85,7 @@ pub(crate) async fn watch(transactions: Transactions) {
             maybe_log_unchecked(member);
         }
         let surroundings =
-            Input::Surroundings { endpoints: endpoints(member), is_full: is_out_of_space(member) };
+            Input::GroupStatus { endpoints: endpoints(member), is_full: is_out_of_space(member) };
         transactions.mailbox.send(Event::Group(surroundings));
         count_silence(member, &readings);
         let users = readings.iter().map(|reading| reading.users).max().unwrap_or_default();

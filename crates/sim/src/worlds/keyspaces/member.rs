@@ -379,7 +379,7 @@ impl KeyspaceService {
             ClientRequest::ClocksCompared => {
                 let endpoints =
                     context.replica.process().members().iter().map(|it| it.id.0.to_string()).collect();
-                self.step(Input::Surroundings { endpoints, is_full: false }, context);
+                self.step(Input::GroupStatus { endpoints, is_full: false }, context);
             }
             _ if !self.host.leads() => {
                 let leader = context.replica.log_status().leader.filter(|id| *id != self.config.member);

@@ -124,7 +124,7 @@ impl TransactionHost {
     pub(super) fn poll_reads(&mut self, context: &mut Context<'_>) {
         let mut wanted = Version(0);
         for (sender, (deadline, part)) in std::mem::take(&mut self.groups.leading.reads) {
-            let result = match self.hindrance(&part, context) {
+            let result = match self.read_obstacle(&part, context) {
                 Some((true, _)) if context.now < deadline => {
                     wanted = wanted.max(part.at);
                     self.groups.wake_at(deadline);
@@ -142,7 +142,7 @@ impl TransactionHost {
     }
 
     /// Returns the reason why a part cannot be read now, with true if waiting can help.
-    fn hindrance(&self, part: &ReadPart, context: &Context<'_>) -> Option<(bool, AbortReason)> {
+    fn read_obstacle(&self, part: &ReadPart, context: &Context<'_>) -> Option<(bool, AbortReason)> {
         let state = context.state;
         let at = part.at;
         part.branches.iter().find_map(|(space, ops)| {
