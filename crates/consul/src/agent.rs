@@ -5,7 +5,7 @@
 
 use crate::command::{CatalogVerb, Command, Op};
 use crate::model::{Consul, required};
-use crate::records::{Check, MEMBER_CHECK, MEMBER_SERVICE, Node, Probe, Service, Status};
+use crate::records::{Check, MEMBER_CHECK, MEMBER_SERVICE, Node, Probe, Service, Status, Weights};
 use std::time::Duration;
 use synod_protocols::NodeId;
 use synod_replica::model::ModelError;
@@ -73,7 +73,13 @@ impl Agent {
 
     fn service(&self) -> Service {
         let name = MEMBER_SERVICE.to_owned();
-        Service { id: name.clone(), name, port: self.port.into(), weights: (1, 1), ..Service::default() }
+        Service {
+            id: name.clone(),
+            name,
+            port: self.port.into(),
+            weights: Weights::EQUAL,
+            ..Service::default()
+        }
     }
 
     fn check(&self) -> Check {

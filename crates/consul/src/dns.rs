@@ -30,7 +30,16 @@ pub struct Target {
     /// The address. `None` if a host name was registered: that is `name`.
     pub address: Option<IpAddr>,
     /// Port and weight of a service.
-    pub service: Option<(u16, u16)>,
+    pub service: Option<Srv>,
+}
+
+/// The numbers in an SRV record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Srv {
+    /// Port of the instance.
+    pub port: u16,
+    /// Its share of the clients, relative to the other instances.
+    pub weight: u16,
 }
 
 /// Interprets the labels of a name, which are in lower case.
@@ -77,8 +86,9 @@ fn target(row: &Row, datacenter: &str) -> Target {
         Some(IpAddr::V6(address)) => format!("{:032x}.addr.{datacenter}.{DOMAIN}", address.to_bits()),
     };
     let service = row.service.as_ref().map(|service| {
-        let weight = if row.status() == Status::Passing { service.weights.0 } else { service.weights.1 };
-        (service.port as u16, weight as u16)
+        let weight =
+            if row.status() == Status::Passing { service.weights.passing } else { service.weights.warning };
+        Srv { port: service.port as u16, weight: weight as u16 }
     });
     Target { name, address, service }
 }

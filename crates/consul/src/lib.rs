@@ -35,5 +35,5 @@ pub use layout::{Counts, KEY_BYTES_MAX};
 pub use model::{Consul, PREFIX};
 pub use records::{
     Behavior, Check, Content, Entry, HttpProbe, Index, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs,
-    Probe, Row, Service, Session, SessionId, Status,
+    Probe, Row, Service, Session, SessionId, Status, TaggedAddress, Thresholds, Weights,
 };

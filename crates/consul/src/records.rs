@@ -198,12 +198,12 @@ pub struct Service {
     pub address: String,
     /// Port.
     pub port: u64,
-    /// Name, address and port for other networks.
-    pub tagged_addresses: Vec<(String, String, u64)>,
+    /// Addresses for other networks.
+    pub tagged_addresses: Vec<TaggedAddress>,
     /// Metadata.
     pub meta: Pairs,
-    /// Weights in SRV records: while passing, and with a warning.
-    pub weights: (u64, u64),
+    /// Weights in SRV records.
+    pub weights: Weights,
     /// Stored for clients. Tags can always be changed, because no agent has a copy of them.
     pub enable_tag_override: bool,
 }
@@ -218,6 +218,46 @@ impl Service {
         self.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
     }
 }
+
+/// The address of a service in another network.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TaggedAddress {
+    /// Name of the network.
+    pub tag: String,
+    /// IP address or host name.
+    pub address: String,
+    /// Port.
+    pub port: u64,
+}
+
+wire_format!(struct TaggedAddress { tag, address, port });
+
+/// The weights of an instance in SRV records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Weights {
+    /// Weight while all checks pass.
+    pub passing: u64,
+    /// Weight while a check warns.
+    pub warning: u64,
+}
+
+wire_format!(struct Weights { passing, warning });
+
+impl Weights {
+    /// The weights of an instance that was registered without any.
+    pub const EQUAL: Weights = Weights { passing: 1, warning: 1 };
+}
+
+/// Numbers of consecutive results that change the status of a check. 0 counts as 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Thresholds {
+    /// Successes before it passes.
+    pub successes: u64,
+    /// Failures before it is critical.
+    pub failures: u64,
+}
+
+wire_format!(struct Thresholds { successes, failures });
 
 /// Result of a check, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -291,8 +331,8 @@ pub enum Probe {
         interval_ms: u64,
         /// Timeout of an attempt, in milliseconds.
         timeout_ms: u64,
-        /// Number of results in a row before the check becomes passing, and before it becomes critical.
-        thresholds: (u64, u64),
+        /// Number of results in a row before the status changes.
+        thresholds: Thresholds,
     },
     /// A command, which never runs.
     Script,

@@ -4,7 +4,10 @@ use super::fields::{Fields, duration};
 use super::{Parsed, Reply, Request, bad, unsupported};
 use crate::command::{CatalogVerb, Op, Verb};
 use crate::draft::validate;
-use crate::records::{Behavior, Check, Content, HttpProbe, Index, MEMBER_CHECK, Node, Probe, Service};
+use crate::records::{
+    Behavior, Check, Content, HttpProbe, Index, MEMBER_CHECK, Node, Probe, Service, TaggedAddress,
+    Thresholds, Weights,
+};
 use crate::records::{Session, SessionId, Status};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -241,11 +244,15 @@ fn service(fields: Fields<'_>, name: &str) -> Parsed<Service> {
     let mut tagged_addresses = Vec::new();
     for (tag, value) in fields.object("TaggedAddresses")?.entries() {
         let place = Fields::of(value)?;
-        tagged_addresses.push((tag.clone(), place.text("Address")?, place.short("Port")?));
+        tagged_addresses.push(TaggedAddress {
+            tag: tag.clone(),
+            address: place.text("Address")?,
+            port: place.short("Port")?,
+        });
     }
     tagged_addresses.sort();
     let weights = fields.object("Weights")?;
-    let weights = (weights.short("Passing")?, weights.short("Warning")?);
+    let weights = Weights { passing: weights.short("Passing")?, warning: weights.short("Warning")? };
     Ok(Service {
         id: fields.first_text(&["ID", name])?,
         name: fields.text(name)?,
@@ -254,7 +261,7 @@ fn service(fields: Fields<'_>, name: &str) -> Parsed<Service> {
         port: fields.short("Port")?,
         tagged_addresses,
         meta: fields.pairs("Meta")?,
-        weights: if weights == (0, 0) { (1, 1) } else { weights },
+        weights: if weights == Weights::default() { Weights::EQUAL } else { weights },
         enable_tag_override: fields.flag("EnableTagOverride")?,
     })
 }
@@ -315,7 +322,10 @@ fn probe(request: &Request<'_>, fields: Fields<'_>) -> Parsed<Probe> {
                 0 => TIMEOUT_MS_DEFAULT,
                 ms => ms.min(TIMEOUT_MS_MAX),
             },
-            thresholds: (fields.number("SuccessBeforePassing")?, fields.number("FailuresBeforeCritical")?),
+            thresholds: Thresholds {
+                successes: fields.number("SuccessBeforePassing")?,
+                failures: fields.number("FailuresBeforeCritical")?,
+            },
         }),
         _ => bad("Invalid check: Interval and TTL cannot both be specified"),
     }

@@ -1,7 +1,9 @@
 //! Records as JSON.
 
 use super::{Reply, Site};
-use crate::records::{Behavior, Check, Entry, Indexed, Node, Pairs, Probe, Row, Service, Session};
+use crate::records::{
+    Behavior, Check, Entry, Indexed, Node, Pairs, Probe, Row, Service, Session, TaggedAddress,
+};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -107,10 +109,10 @@ pub(super) fn agent_service(service: &Service, datacenter: &str) -> Value {
     let mut document = json!({
         "ID": service.id, "Service": service.name, "Tags": service.tags, "Address": service.address,
         "Port": service.port, "Meta": object(&service.meta), "Datacenter": datacenter,
-        "Weights": {"Passing": service.weights.0, "Warning": service.weights.1},
+        "Weights": {"Passing": service.weights.passing, "Warning": service.weights.warning},
         "EnableTagOverride": service.enable_tag_override,
     });
-    for (tag, address, port) in &service.tagged_addresses {
+    for TaggedAddress { tag, address, port } in &service.tagged_addresses {
         document["TaggedAddresses"][tag] = json!({"Address": address, "Port": port});
     }
     document

@@ -45,8 +45,17 @@ pub struct Read {
     pub query: Query,
     /// True if the member's own state suffices. Otherwise the read is linearizable.
     pub is_stale: bool,
-    /// For a blocking query: the index that the client has seen, and the maximum time to wait.
-    pub blocking: Option<(Index, Duration)>,
+    /// The options of a blocking query.
+    pub blocking: Option<Blocking>,
+}
+
+/// The options of a blocking query.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Blocking {
+    /// The index that the client has seen.
+    pub seen: Index,
+    /// Maximum time to wait for a newer one.
+    pub wait: Duration,
 }
 
 /// Data that a request names, and for which it needs a permission besides that of its endpoint.

@@ -1,7 +1,7 @@
 //! Parameters of a request.
 
 use super::fields::duration;
-use super::{Parsed, Read, Reply, RequestLimits, bad, unsupported};
+use super::{Blocking, Parsed, Read, Reply, RequestLimits, bad, unsupported};
 use crate::agent::Agent;
 use crate::command::{Limit, Query};
 use crate::records::Index;
@@ -134,7 +134,8 @@ impl<'a> Request<'a> {
         let seen = if self.text("index").is_empty() { None } else { self.number("index")? };
         // Up to a sixteenth more, so that clients do not return together.
         let jitter = || wait / 16 * u32::from((self.random)() as u8) / 256;
-        let blocking = seen.filter(|seen| *seen > 0).map(|seen| (Index(seen), wait + jitter()));
+        let blocking =
+            seen.filter(|seen| *seen > 0).map(|seen| Blocking { seen: Index(seen), wait: wait + jitter() });
         // A linearizable read is within any bound on staleness.
         Ok(Read { query, is_stale: self.has("stale") && !self.has("max_stale"), blocking })
     }

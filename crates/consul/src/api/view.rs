@@ -3,7 +3,9 @@
 use super::filter::{ANY_KEY, Filter};
 use super::{Parsed, Reply, Request, bad, documents};
 use crate::command::{Item, Limit, Refusal, Response};
-use crate::records::{Check, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs, Row, Service, Status};
+use crate::records::{
+    Check, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs, Row, Service, Status, TaggedAddress,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -262,7 +264,7 @@ fn sample() -> Row {
     }
     let any = || ANY_KEY.to_owned();
     let pairs = vec![(any(), any())];
-    let tagged_addresses = vec![(any(), any(), 0)];
+    let tagged_addresses = vec![TaggedAddress { tag: any(), address: any(), port: 0 }];
     let node = Node { tagged_addresses: pairs.clone(), meta: pairs.clone(), ..Node::default() };
     let service =
         Service { id: any(), tags: vec![any()], tagged_addresses, meta: pairs, ..Service::default() };

@@ -25,8 +25,10 @@ pub(super) struct Instance<P: Process> {
     accepted: u64,
     /// Effects that wait for entries, as they would wait for a disk.
     held: Held<P::Message, P::Event>,
-    /// Number of records since the last checkpoint, and in that checkpoint.
-    since_checkpoint: (usize, usize),
+    /// Number of records since the last checkpoint.
+    since_checkpoint: usize,
+    /// Number of records in that checkpoint.
+    in_checkpoint: usize,
 }
 
 /// Output of a process instance.
@@ -73,7 +75,8 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Instance<P> {
             proposed: 0,
             accepted: 0,
             held: Held::default(),
-            since_checkpoint: (count, 0),
+            since_checkpoint: count,
+            in_checkpoint: 0,
         };
         instance.take(now, effects, output);
         instance
@@ -117,7 +120,7 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Instance<P> {
 
     fn take(&mut self, now: Time, effects: Effects<P>, output: &mut Output<P>) {
         if !effects.records.is_empty() {
-            self.since_checkpoint.0 += effects.records.len();
+            self.since_checkpoint += effects.records.len();
             self.propose(effects.records, false, output);
         }
         // An early effect stays true if its sender crashes and loses its records. So it also stays true if
@@ -136,10 +139,12 @@ impl<P: Checkpoint<Ask = (), Answer = ()>> Instance<P> {
         for emit in effects.events {
             output.events.extend(self.held.emit(emit.event, emit.release, proposed, accepted));
         }
-        let (since, last) = self.since_checkpoint;
+        let since = self.since_checkpoint;
+        let last = self.in_checkpoint;
         if since >= CHECKPOINT_RECORDS.max(last.saturating_mul(4)) {
             let records = self.process.checkpoint();
-            self.since_checkpoint = (0, records.len());
+            self.since_checkpoint = 0;
+            self.in_checkpoint = records.len();
             if records.iter().map(|record| record.to_bytes().len()).sum::<usize>() <= CHECKPOINT_BYTES_MAX {
                 self.propose(records, true, output);
             }

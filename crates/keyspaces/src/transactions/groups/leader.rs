@@ -64,10 +64,12 @@ pub(in crate::transactions) struct Leading {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// Version of its layout, and time of its last envelope.
-    heard: (Version, Time),
-    /// Version and time of the last layout that it was sent.
-    told: (Version, Time),
+    /// Version of the layout in its last envelope.
+    layout: Version,
+    heard_at: Time,
+    /// Version of the last layout that it was sent.
+    sent_layout: Version,
+    sent_at: Time,
     report: Option<(Time, Report)>,
 }
 
@@ -155,8 +157,9 @@ impl TransactionHost {
             if self.groups.is_changing() || envelope.layout > membership.layout.version {
                 self.groups.leading.inbox.push_back(envelope);
             } else if let Some(sender) = membership.layout.group_of(envelope.from) {
-                self.groups.leading.peers.entry(sender.id).or_default().heard =
-                    (envelope.layout, context.now);
+                let peer = self.groups.leading.peers.entry(sender.id).or_default();
+                peer.layout = envelope.layout;
+                peer.heard_at = context.now;
                 self.maybe_send_layout(sender.id, membership, context);
                 if sender.state != GroupState::Removed {
                     self.on_message(sender.id, envelope.message, context);
@@ -226,9 +229,10 @@ impl TransactionHost {
         let Membership { own, layout, .. } = membership;
         let now = context.now;
         let peer = self.groups.leading.peers.entry(to).or_default();
-        let is_told = peer.told.0 == layout.version && now < peer.told.1 + RETRY;
-        if peer.heard.0 < layout.version && !is_told && ![*own, GroupId::FIRST].contains(&to) {
-            peer.told = (layout.version, now);
+        let is_sent = peer.sent_layout == layout.version && now < peer.sent_at + RETRY;
+        if peer.layout < layout.version && !is_sent && ![*own, GroupId::FIRST].contains(&to) {
+            peer.sent_layout = layout.version;
+            peer.sent_at = now;
             self.post(to, layout, Message::Layout { layout: Box::new(layout.clone()) }, context);
         }
     }

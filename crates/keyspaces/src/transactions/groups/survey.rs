@@ -43,8 +43,8 @@ pub(crate) struct Survey {
 struct Meter {
     size: Option<(u64, Option<String>)>,
     load: Option<u64>,
-    /// Beginning of the current window, and its operations.
-    window: (Time, u64),
+    window_start: Time,
+    window_operations: u64,
     /// Number of passes that are due. A write is counted before it is applied, so it needs two.
     passes_due: u8,
     paused_until: Time,
@@ -69,7 +69,7 @@ impl Survey {
         {
             if let Some(meter) = self.meters.get_mut(&range.span).filter(|_| !crate::state::is_placement(op))
             {
-                meter.window.1 += 1;
+                meter.window_operations += 1;
                 meter.passes_due = if op.writes() { 2 } else { meter.passes_due };
             }
         }
@@ -81,12 +81,13 @@ impl Survey {
         let mut usage = Vec::new();
         for span in layout.ranges.iter().filter(|range| range.group == *own).map(|range| &range.span) {
             let mut meter =
-                old.remove(span).unwrap_or(Meter { window: (now, 0), passes_due: 2, ..Meter::default() });
-            let elapsed = now.since(meter.window.0);
+                old.remove(span).unwrap_or(Meter { window_start: now, passes_due: 2, ..Meter::default() });
+            let elapsed = now.since(meter.window_start);
             if elapsed >= WINDOW {
-                let rate = meter.window.1 * 1_000 / elapsed.as_millis() as u64;
-                (meter.load, meter.window) =
-                    (Some(meter.load.map_or(rate, |old| old.midpoint(rate))), (now, 0));
+                let rate = meter.window_operations * 1_000 / elapsed.as_millis() as u64;
+                meter.load = Some(meter.load.map_or(rate, |old| old.midpoint(rate)));
+                meter.window_start = now;
+                meter.window_operations = 0;
             }
             if let Some(((bytes, middle), load)) = meter.size.clone().zip(meter.load) {
                 usage.push(Usage { span: span.clone(), bytes, load, middle });

@@ -35,8 +35,9 @@ pub(in crate::transactions) struct Fencing {
     fences: BTreeMap<TxnId, Fence>,
     /// Purposes of the proposed checks, whose number the replica limits.
     checks: BTreeMap<Ticket, Check>,
-    /// Number of the last [`GroupCommand::PauseFenced`], and the end of its pause.
-    pause: (u64, Time),
+    /// Number of the last [`GroupCommand::PauseFenced`].
+    last_pause: u64,
+    pause_end: Time,
 }
 
 #[derive(Debug, Default)]
@@ -84,12 +85,12 @@ impl Fencing {
     }
 
     /// Returns the time before which no transaction with a sequencer begins.
-    pub(in crate::transactions) fn paused_until(&mut self, now: Time, state: &Keyspaces) -> Time {
+    pub(super) fn paused_until(&mut self, now: Time, state: &Keyspaces) -> Time {
         if self.last_pause != state.pauses {
             self.last_pause = state.pauses;
             self.pause_end = now + RETRY;
         }
-        self.pause.1
+        self.pause_end
     }
 }
 

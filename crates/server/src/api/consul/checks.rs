@@ -101,7 +101,7 @@ async fn repeat(prober: Rc<Prober>, id: String, probe: Probe) {
         let (status, output) = result.unwrap_or_else(|why| (Status::Critical, why.to_string()));
         (successes, failures) =
             if status == Status::Critical { (0, failures + 1) } else { (successes + 1, 0) };
-        if successes >= thresholds.0.max(1) || failures >= thresholds.1.max(1) {
+        if successes >= thresholds.successes.max(1) || failures >= thresholds.failures.max(1) {
             let is_output_due = Instant::now() >= next_output;
             let result = CheckResult { id: id.clone(), probe: probe.clone(), status, output, is_output_due };
             // After a failure, the next run finds the same difference.

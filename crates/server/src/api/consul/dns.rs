@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_consul::Refusal;
-use synod_consul::dns::{DOMAIN, Lookup, Target, lookup, targets};
+use synod_consul::dns::{DOMAIN, Lookup, Srv, Target, lookup, targets};
 use synod_runtime::runtime::add;
 use synod_runtime::tls::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -145,7 +145,7 @@ fn add_records(query: &Query, found: &[Target], response: &mut Message) {
         let mut services = BTreeSet::new();
         let mut hosts = BTreeSet::new();
         for target in found.iter().filter(|target| services.insert((&target.name, target.service))) {
-            let (Some((port, weight)), Some(name)) = (target.service, absolute(&target.name)) else {
+            let (Some(Srv { port, weight }), Some(name)) = (target.service, absolute(&target.name)) else {
                 continue;
             };
             response.answers.push(answer(RData::SRV(SRV::new(1, weight, port, name.clone()))));

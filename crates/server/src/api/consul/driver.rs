@@ -4,7 +4,7 @@ use super::Host;
 use crate::host::disk_alarm::is_out_of_space;
 use crate::host::{AskError, ConsulState, Machine};
 use std::time::Duration;
-use synod_consul::api::{Read, Reply};
+use synod_consul::api::{Blocking, Read, Reply};
 use synod_consul::{Answer, Command, Consul, Limits, Proposal, Query, Refusal, Response, WaiterId};
 use synod_etcd::Limit;
 use synod_replica::model::{DataModel, ModelError};
@@ -53,7 +53,7 @@ impl Host {
     /// After one barrier, every later state is a linearizable result. But "nothing has changed" from a member
     /// that is cut off would mislead the holder of a lock. So that result needs another barrier.
     pub(super) async fn read(&self, read: &Read) -> Result<Result<Answer, Refusal>, Reply> {
-        let (seen, wait) = read.blocking.unwrap_or_default();
+        let Blocking { seen, wait } = read.blocking.unwrap_or_default();
         let deadline = Instant::now() + wait;
         let mut is_last = read.blocking.is_none();
         let mut needs_barrier = true;

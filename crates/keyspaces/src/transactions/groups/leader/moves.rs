@@ -33,17 +33,33 @@ pub(super) struct Mover {
     pub(super) survey: Survey,
     /// At the source: the target's unanswered request.
     pub(super) asked: Option<(Version, Cursor)>,
-    /// At the target: the move and the steps at its last request, and the time of the next one.
-    fetched: ((Version, u64), Time),
-    /// The layout and the readiness in the last report, and the time of the next one.
-    reported: ((Version, [bool; 2]), Time),
-    /// In the first group: the move and its target's steps, and the time of their last change.
-    progress: ((Version, u64), Time),
+    /// At the target: the progress at its last request.
+    fetched: MoveProgress,
+    fetches_at: Time,
+    reported: ReportedState,
+    reports_at: Time,
+    /// In the first group: the progress that the target has reported.
+    progress: MoveProgress,
+    progressed_at: Time,
     /// In the first group: the last request for receipts, and the time of its retry.
     collecting: Option<(Collection, Time)>,
     balances_at: Time,
     /// The renewals of holds and the drop in the layout, each with the time when this leader first saw it.
     seen: BTreeMap<Version, Time>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
+struct MoveProgress {
+    id: Version,
+    steps: u64,
+}
+
+/// The parts of a report whose change is reported at once.
+#[derive(Debug, Default, PartialEq)]
+struct ReportedState {
+    layout: Version,
+    is_ready: bool,
+    is_closed: bool,
 }
 
 impl TransactionHost {
@@ -132,15 +148,17 @@ impl TransactionHost {
 
     fn maybe_fetch(&mut self, moving: &Move, context: &mut Context<'_>) {
         let transfer = context.state.transfer();
-        let fetched = &mut self.groups.leading.mover.fetched;
+        let mover = &mut self.groups.leading.mover;
         if self.groups.proposed.contains(&Proposer::Transfer) {
             return;
         }
-        if fetched.0 != (moving.id, transfer.steps) || fetched.1 <= context.now {
-            *fetched = ((moving.id, transfer.steps), context.now + RETRY);
+        let progress = MoveProgress { id: moving.id, steps: transfer.steps };
+        if mover.fetched != progress || mover.fetches_at <= context.now {
+            mover.fetched = progress;
+            mover.fetches_at = context.now + RETRY;
             self.send(moving.from, Message::Fetch { id: moving.id, from: transfer.cursor.clone() }, context);
         }
-        self.groups.wake_at(self.groups.leading.mover.fetched.1);
+        self.groups.wake_at(self.groups.leading.mover.fetches_at);
     }
 
     fn maybe_report(&mut self, membership: &Membership, context: &mut Context<'_>) {
@@ -151,9 +169,11 @@ impl TransactionHost {
         let mover = &mut self.groups.leading.mover;
         let ready = state.own_move().map(|it| it.id).zip(transfer.cursor.end).filter(|_| state.is_quiet());
         let closed = state.closed();
-        let news = (layout.version, [ready.is_some(), closed.is_some()]);
-        if mover.reported.0 != news || mover.reported.1 <= now {
-            mover.reported = (news, now + REPORT_INTERVAL);
+        let news =
+            ReportedState { layout: layout.version, is_ready: ready.is_some(), is_closed: closed.is_some() };
+        if mover.reported != news || mover.reports_at <= now {
+            mover.reported = news;
+            mover.reports_at = now + REPORT_INTERVAL;
             let report = Report {
                 layout: layout.version,
                 endpoints: self.groups.endpoints.clone(),
@@ -173,7 +193,7 @@ impl TransactionHost {
             };
             self.send(GroupId::FIRST, Message::Report { report }, context);
         }
-        self.groups.wake_at(self.groups.leading.mover.reported.1);
+        self.groups.wake_at(self.groups.leading.mover.reports_at);
     }
 
     /// Returns the first group's next change of the layout.
@@ -195,10 +215,11 @@ impl TransactionHost {
                 return Some(Change::Finish { id, since });
             }
             let largest_chunk = Duration::from_secs((self.work_bytes_max / RATE_MIN) as u64);
-            let progress = (id, report(to).map_or(0, |report| report.steps));
-            if progress > mover.progress.0 {
-                mover.progress = (progress, now);
-            } else if now.since(mover.progress.1) >= STALL_MAX.max(largest_chunk) {
+            let progress = MoveProgress { id, steps: report(to).map_or(0, |report| report.steps) };
+            if progress > mover.progress {
+                mover.progress = progress;
+                mover.progressed_at = now;
+            } else if now.since(mover.progressed_at) >= STALL_MAX.max(largest_chunk) {
                 mover.balances_at = now + STALL_PAUSE;
                 return Some(Change::Cancel { id });
             }

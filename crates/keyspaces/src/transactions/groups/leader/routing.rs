@@ -195,7 +195,7 @@ impl TransactionHost {
     ) -> Option<NodeId> {
         let own = context.state.membership()?.own;
         let (_, parts) = job.routing.divided.as_ref()?;
-        let heard = |group: &GroupId| self.groups.leading.peers.get(group).map(|peer| peer.heard.1);
+        let heard = |group: &GroupId| self.groups.leading.peers.get(group).map(|peer| peer.heard_at);
         let keys = parts.work.iter().filter_map(|(group, branches)| Some((*group, branches.first()?.0)));
         let locks = (!job.work.guard.is_empty()).then_some((GroupId::FIRST, KeyspaceId(LOCKS.0)));
         let others = keys.chain(locks).filter(|(group, _)| *group != own);
