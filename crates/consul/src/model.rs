@@ -32,6 +32,9 @@ pub struct Consul {
 
 impl Consul {
     /// Answers a query from the applied state.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
     pub fn read(&self, query: &Query, limits: Limits) -> Result<Result<Answer, Refusal>, ModelError> {
         let mut draft = self.draft();
         draft.limit(limits);
@@ -52,6 +55,9 @@ impl Consul {
 
     /// Returns a lease whose renewal has the same effect as a command, without a log entry. That is so for
     /// a report that changes nothing about a TTL check. If the lease has ended, propose the command.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
     pub fn renewal_for(&self, command: &Command) -> Result<Option<i64>, ModelError> {
         let Command::UpdateCheck { node, id, status, output, probe: None } = command else { return Ok(None) };
         let is_same = |check: &Check| {
@@ -66,11 +72,17 @@ impl Consul {
     }
 
     /// Returns a check.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
     pub fn check(&self, node: &str, id: &str) -> Result<Option<Indexed<Check>>, ModelError> {
         required(self.draft().check(node, id))
     }
 
     /// Returns the checks that the member of a node must run, by their ids.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
     pub fn probes(&self, node: &str) -> Result<BTreeMap<String, Probe>, ModelError> {
         let mut probes = BTreeMap::new();
         let mut result = Ok(());
@@ -98,6 +110,9 @@ impl Consul {
     }
 
     /// True if there is a key, a session, or a record in the catalog beside those of the members.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
     pub fn has_client_data(&self) -> Result<bool, ModelError> {
         let mut has_keys = false;
         let mut members = 0_u64;
@@ -120,6 +135,9 @@ impl Consul {
 
     /// Continues at an index beyond those of a history that a restore has lost. The generations of locks skip
     /// as many numbers.
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
     pub fn skip_to(&mut self, index: Index) -> Result<(), ModelError> {
         let skipped = index.0.checked_sub(self.header.index.0).expect("an index never decreases");
         self.header = Header { index, skipped_to: index, floor: index, ..self.header };

@@ -47,7 +47,7 @@ pub use groups::{
     GroupKey, GroupState, Layout, Membership, Move, RANGES_MAX, Range, Span, Timing, Transfer,
 };
 pub use groups::{Closing, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold};
-pub use groups::{Collection, ReceiptBatch};
+pub use groups::{Collection, LayoutError, ReceiptBatch};
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
 pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route};
@@ -237,7 +237,7 @@ pub enum Response {
     /// Time until more data expires, if there is any left.
     Expired(Option<Duration>),
     /// Response about groups. The error is a message for the operator.
-    Groups(Result<(), String>),
+    Groups(Result<(), LayoutError>),
 }
 
 /// The replicated state of the keyspaces: the registry, the values on the log, and the journals of processes.

@@ -169,7 +169,7 @@ impl<'a> Exporter<'a> {
         let command = Command::Groups { command: GroupCommand::Change { change } };
         match self.member.request(Request::Command(command.to_log())).await {
             Ok(Outcome::Applied { response: synod_service::Response::Keyspaces(Groups(result)), .. }) => {
-                result
+                result.map_err(|why| why.to_string())
             }
             Ok(_) => unreachable!("a change of the layout is answered in kind"),
             Err(error) => Err(refusal_of(error).message.to_string()),

@@ -2,6 +2,7 @@
 //!
 //! Only the first group changes the layout. All others have copies, which may be old.
 
+use super::LayoutError;
 use crate::state::{Keyspace, KeyspaceId, Version};
 use std::fmt;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub const BOUNDARY_BYTES_MAX: usize = 256;
 pub const CLOCK_ERROR_MAX: Duration = Duration::from_millis(500);
 
 /// Maximum number of backups in progress. A further one is refused.
-const HOLDS_MAX: usize = 32;
+pub(super) const HOLDS_MAX: usize = 32;
 
 /// Marks the id of a keyspace in another group. The ids of coordinators are lower.
 const REMOTE: u64 = 1 << 63;
@@ -466,14 +467,14 @@ impl Layout {
         self.keyspaces = keyspaces;
     }
 
-    /// Makes a change, after `version` was raised. The error is a message for the operator.
-    pub(crate) fn change(&mut self, change: Change) -> Result<(), String> {
+    /// Makes a change, after `version` was raised.
+    pub(crate) fn change(&mut self, change: Change) -> Result<(), LayoutError> {
         match change {
             Change::Add { invitation, coordinator, key, endpoints } => {
                 self.add(&invitation, coordinator, key, endpoints)?
             }
             Change::Drain { group: GroupId::FIRST } => {
-                return Err("the first group cannot be removed: choose another one".into());
+                return Err(LayoutError::FirstGroup);
             }
             Change::Drain { group } => {
                 self.live_mut(group)?.state = GroupState::Draining;
@@ -483,7 +484,7 @@ impl Layout {
             Change::Remove { group, placement } if placement == self.placement && self.is_drained(group) => {
                 self.live_mut(group)?.state = GroupState::Removed
             }
-            Change::Remove { group, .. } => return Err(format!("{group} is not drained")),
+            Change::Remove { group, .. } => return Err(LayoutError::NotDrained(group)),
             Change::Locate { group, endpoints } => self.live_mut(group)?.endpoints = endpoints,
             Change::Split { space, key } => self.split(space, key)?,
             Change::Merge { space, key } => self.merge(space, &key)?,
@@ -501,7 +502,7 @@ impl Layout {
             Change::Hold { id, from, .. } => {
                 self.holds.retain(|hold| hold.id != id);
                 if self.holds.len() >= HOLDS_MAX {
-                    return Err(format!("{HOLDS_MAX} backups are in progress, which is the maximum"));
+                    return Err(LayoutError::TooManyBackups);
                 }
                 self.holds.push(Hold { id, from, renewed: self.version });
             }
@@ -512,7 +513,7 @@ impl Layout {
             }
             Change::Closed { id, has_keys } => {
                 let closing = self.closing.as_mut().filter(|it| it.id == id);
-                closing.ok_or("the keyspace is open again")?.has_keys = Some(has_keys);
+                closing.ok_or(LayoutError::Reopened)?.has_keys = Some(has_keys);
             }
         }
         Ok(())
@@ -528,13 +529,11 @@ impl Layout {
     /// Checks that there is room for a further group.
     ///
     /// # Errors
-    /// A message for the operator.
-    pub fn check_room(&self) -> Result<(), String> {
+    /// [`LayoutError::TooManyGroups`].
+    pub fn check_room(&self) -> Result<(), LayoutError> {
         match self.live_groups().count() < GROUPS_MAX && self.groups.len() < GROUP_IDS_MAX {
             true => Ok(()),
-            false => Err(format!(
-                "a cluster has at most {GROUPS_MAX} groups, and {GROUP_IDS_MAX} with the removed ones"
-            )),
+            false => Err(LayoutError::TooManyGroups),
         }
     }
 
@@ -544,13 +543,10 @@ impl Layout {
         coordinator: NodeId,
         key: GroupKey,
         endpoints: Vec<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), LayoutError> {
         if let Some(known) = self.group_of(coordinator).or(self.group_with(key)) {
             if known.state == GroupState::Removed || (known.coordinator, known.key) != (coordinator, key) {
-                return Err(format!(
-                    "these members were {}: start new ones, with empty directories",
-                    known.id
-                ));
+                return Err(LayoutError::Reused(known.id));
             }
             return self.change(Change::Locate { group: known.id, endpoints });
         }
@@ -564,16 +560,16 @@ impl Layout {
         Ok(())
     }
 
-    fn split(&mut self, space: KeyspaceId, key: String) -> Result<(), String> {
+    fn split(&mut self, space: KeyspaceId, key: String) -> Result<(), LayoutError> {
         let place = self.settled_range(space, &key)?;
         if self.ranges[place].span.start == key {
             return Ok(());
         }
         if key.len() > BOUNDARY_BYTES_MAX {
-            return Err(format!("the key is too long: split at one of at most {BOUNDARY_BYTES_MAX} bytes"));
+            return Err(LayoutError::BoundaryTooLong);
         }
         if self.ranges.len() >= RANGES_MAX {
-            return Err(format!("{RANGES_MAX} ranges exist, which is the maximum: merge some first"));
+            return Err(LayoutError::TooManyRanges);
         }
         let mut second = self.ranges[place].clone();
         (self.ranges[place].span.end, second.span.start) = (Some(key.clone()), key);
@@ -581,53 +577,53 @@ impl Layout {
         Ok(())
     }
 
-    fn merge(&mut self, space: KeyspaceId, key: &str) -> Result<(), String> {
+    fn merge(&mut self, space: KeyspaceId, key: &str) -> Result<(), LayoutError> {
         let place = self.settled_range(space, key)?;
         if key.is_empty() || self.ranges[place].span.start != key {
-            return Err("no two ranges meet at this key: see `synod range list`".into());
+            return Err(LayoutError::NoBoundary);
         }
         let before = self.settled_range(space, &self.ranges[place - 1].span.start)?;
         let second = self.ranges.remove(place);
         let first = &mut self.ranges[before];
         if first.group != second.group {
-            return Err(format!("the ranges are in {} and {}: move one first", first.group, second.group));
+            return Err(LayoutError::DifferentOwners(first.group, second.group));
         }
         (first.span.end, first.since) = (second.span.end, first.since.max(second.since));
         Ok(())
     }
 
-    fn begin_move(&mut self, space: KeyspaceId, key: &str, to: GroupId) -> Result<(), String> {
+    fn begin_move(&mut self, space: KeyspaceId, key: &str, to: GroupId) -> Result<(), LayoutError> {
         match &self.moving {
             Some(same) if same.to == to && same.span.contains(space, key.as_bytes()) => return Ok(()),
-            Some(_) => return Err("another range is moving: try again when it has arrived".into()),
+            Some(_) => return Err(LayoutError::OtherMove),
             None if self.closing.is_some_and(|closing| closing.space == space) => {
-                return Err("the keyspace is being dropped: see `synod keyspace list`".into());
+                return Err(LayoutError::Closing);
             }
             None => {}
         }
         if self.live_mut(to)?.state != GroupState::Active {
-            return Err(format!("{to} is being removed: choose another one"));
+            return Err(LayoutError::Draining(to));
         }
         let Range { span, group: from, .. } = self.ranges[self.settled_range(space, key)?].clone();
         self.moving = (from != to).then_some(Move { id: self.version, span, from, to });
         Ok(())
     }
 
-    fn end_move(&mut self, id: Version) -> Result<Move, String> {
-        self.moving.take_if(|moving| moving.id == id).ok_or_else(|| "the move has already ended".into())
+    fn end_move(&mut self, id: Version) -> Result<Move, LayoutError> {
+        self.moving.take_if(|moving| moving.id == id).ok_or(LayoutError::MoveEnded)
     }
 
-    fn live_mut(&mut self, id: GroupId) -> Result<&mut Group, String> {
+    fn live_mut(&mut self, id: GroupId) -> Result<&mut Group, LayoutError> {
         let found = self.groups.iter_mut().find(|it| it.id == id && it.state != GroupState::Removed);
-        found.ok_or_else(|| format!("there is no {id}: see `synod group list`"))
+        found.ok_or(LayoutError::UnknownGroup(id))
     }
 
     /// Returns the index of the range with a key, unless that range is moving.
-    fn settled_range(&self, space: KeyspaceId, key: &str) -> Result<usize, String> {
+    fn settled_range(&self, space: KeyspaceId, key: &str) -> Result<usize, LayoutError> {
         if self.moving.as_ref().is_some_and(|moving| moving.span.contains(space, key.as_bytes())) {
-            return Err("the range is moving: try again when it has arrived".into());
+            return Err(LayoutError::Moving);
         }
-        self.place(space, key.as_bytes()).ok_or_else(|| "only linearizable keyspaces have ranges".into())
+        self.place(space, key.as_bytes()).ok_or(LayoutError::NoRanges)
     }
 
     fn place(&self, space: KeyspaceId, key: &[u8]) -> Option<usize> {

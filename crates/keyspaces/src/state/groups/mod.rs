@@ -19,6 +19,7 @@
 //! These rules make histories serializable, whatever the wall clocks show. The host adds commit wait.
 
 mod closing;
+mod error;
 mod export;
 mod layout;
 mod parts;
@@ -28,6 +29,7 @@ mod restore;
 mod tests;
 mod transfer;
 
+pub use error::LayoutError;
 pub use export::{Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME};
 pub(crate) use layout::GROUP_IDS_MAX;
 pub use layout::{
@@ -298,11 +300,11 @@ impl Keyspaces {
         self.load_transfer()
     }
 
-    /// Applies a command. The inner error is a message for the operator.
+    /// Applies a command.
     pub(super) fn apply_to_groups(
         &mut self,
         command: GroupCommand,
-    ) -> Result<Result<(), String>, ModelError> {
+    ) -> Result<Result<(), LayoutError>, ModelError> {
         match command {
             GroupCommand::Change { change } => return self.change_layout(change),
             GroupCommand::Join { coordinator, invitation, secret } => {
@@ -359,16 +361,16 @@ impl Keyspaces {
         Layout { version: self.tick(), ..layout }
     }
 
-    fn change_layout(&mut self, change: Change) -> Result<Result<(), String>, ModelError> {
+    fn change_layout(&mut self, change: Change) -> Result<Result<(), LayoutError>, ModelError> {
         let old = match (self.membership(), &change) {
-            (Some(it), _) if it.own != GroupId::FIRST => return Ok(Err(Refusal::OtherGroup.to_string())),
+            (Some(it), _) if it.own != GroupId::FIRST => return Ok(Err(LayoutError::OtherGroup)),
             (Some(it), _) => it.layout.clone(),
             (None, Change::Add { invitation, .. }) if !invitation.groups.is_empty() => (**invitation).clone(),
-            (None, _) => return Ok(Err("this cluster has one group: see `synod group add --help`".into())),
+            (None, _) => return Ok(Err(LayoutError::SingleGroup)),
         };
         match &change {
             Change::Move { space, .. } if self.has_contacts(*space)? => {
-                return Ok(Err("another cluster uses this keyspace, so it stays in the first group".into()));
+                return Ok(Err(LayoutError::Shared));
             }
             Change::Hold { floor, .. } => self.raise(*floor),
             _ => {}
@@ -385,7 +387,7 @@ impl Keyspaces {
         coordinator: NodeId,
         invitation: Layout,
         secret: Secret,
-    ) -> Result<Result<(), String>, ModelError> {
+    ) -> Result<Result<(), LayoutError>, ModelError> {
         let is_used = self.registry.keyspaces().count() + self.registry.external_participants().count() > 0;
         let first = |layout: &Layout| layout.group(GroupId::FIRST).map(|first| first.key);
         let why = match self.membership() {
@@ -401,7 +403,7 @@ impl Keyspaces {
                 return self.install(coordinator, invitation).map(Ok);
             }
         };
-        Ok(Err(format!("{why}: start new ones, with empty directories")))
+        Ok(Err(LayoutError::CannotJoin(why)))
     }
 
     fn adopt_keyspaces(&mut self, layout: &Layout) -> Result<(), ModelError> {

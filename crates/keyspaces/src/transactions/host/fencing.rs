@@ -85,7 +85,7 @@ impl Fencing {
     }
 
     /// Returns the time before which no transaction with a sequencer begins.
-    pub(super) fn paused_until(&mut self, now: Time, state: &Keyspaces) -> Time {
+    pub(in crate::transactions) fn paused_until(&mut self, now: Time, state: &Keyspaces) -> Time {
         if self.last_pause != state.pauses {
             self.last_pause = state.pauses;
             self.pause_end = now + RETRY;

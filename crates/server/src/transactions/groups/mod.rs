@@ -128,7 +128,9 @@ impl Transactions {
 async fn apply(member: &Member, entry: Bytes) -> Result<Result<(), String>, HostError> {
     use {synod_keyspaces::Response::Groups, synod_service::Response::Keyspaces};
     match member.request(synod_replica::Request::Command(entry)).await {
-        Ok(Outcome::Applied { response: Keyspaces(Groups(result)), .. }) => Ok(result),
+        Ok(Outcome::Applied { response: Keyspaces(Groups(result)), .. }) => {
+            Ok(result.map_err(|why| why.to_string()))
+        }
         Ok(_) => Ok(Ok(())),
         Err(_) => Err(HostError::UnknownOutcome),
     }
@@ -203,7 +205,7 @@ fn invite(member: &Member, members: &[String], clock_error: Duration) -> Result<
     match state.keyspaces().division().map(|it| &it.layout) {
         Some(layout)
             if layout.live_groups().any(|it| it.endpoints.iter().any(|known| members.contains(known))) => {}
-        Some(layout) => layout.check_room()?,
+        Some(layout) => layout.check_room().map_err(|why| why.to_string())?,
         None => {}
     }
     if endpoints(member).is_empty() {
