@@ -1,10 +1,10 @@
-//! Generates `crates/etcd/proto/generated` from the schema beside it:
+//! Generates `proto/generated` of the crates `etcd` and `auth` from the schemas beside them:
 //!
 //! ```text
 //! cargo run -p synod-codegen --features protobuf
 //! ```
 //!
-//! An argument names another output directory. `.ci/run` uses that to check the committed files.
+//! An argument replaces the directory `crates`. `.ci/run` uses that to check the committed files.
 
 use prost::Message;
 use std::fs;
@@ -24,15 +24,21 @@ const FILES: [&str; 8] = [
 const ETCD_FIELD_MAX: i32 = 1000;
 
 fn main() {
-    let schema = Path::new(env!("CARGO_MANIFEST_DIR")).join("../etcd/proto");
-    let target = std::env::args_os().nth(1).map_or_else(|| schema.join("generated"), PathBuf::from);
-    fs::create_dir_all(&target).expect("the directory is created");
-    generate(&schema, &target);
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let target = std::env::args_os().nth(1).map_or_else(|| crates.clone(), PathBuf::from);
+    let etcd = target.join("etcd/proto/generated");
+    let auth = target.join("auth/proto/generated");
+    for directory in [&etcd, &auth] {
+        fs::create_dir_all(directory).expect("the directory is created");
+    }
+
+    generate(&[crates.join("etcd/proto"), crates.join("auth/proto")], &etcd);
+    fs::rename(etcd.join("authpb.rs"), auth.join("authpb.rs")).expect("the file is moved");
 }
 
 /// Writes the Rust code of all packages, and the schema for the JSON gateway.
-fn generate(schema: &Path, target: &Path) {
-    let mut descriptors = protox::compile(FILES, [schema]).expect("the schema is valid");
+fn generate(schemas: &[PathBuf], target: &Path) {
+    let mut descriptors = protox::compile(FILES, schemas).expect("the schema is valid");
 
     // The JSON gateway needs no comments, which are most of the schema's size.
     let mut gateway = descriptors.clone();

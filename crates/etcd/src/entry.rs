@@ -145,21 +145,19 @@ fn add_leases(txn: &TxnRequest, leases: &mut BTreeSet<i64>) {
     }
 }
 
-impl Auth {
-    /// Returns a log entry that gives another group these users and roles, unless it has newer ones.
-    pub fn copy_entry(&self) -> Bytes {
-        [&[COPY][..], &self.encode()].concat().into()
-    }
+/// Returns a log entry that gives another group these users and roles, unless it has newer ones.
+pub fn copy_entry(auth: &Auth) -> Bytes {
+    [&[COPY][..], &auth.encode()].concat().into()
+}
 
-    /// Checks that nothing has changed since a command was permitted.
-    fn admit(&self, checked: Option<u64>, needs_user: bool) -> Result<(), Refusal> {
-        match checked {
-            _ if !self.is_enabled() => Ok(()),
-            Some(revision) if revision == self.revision() => Ok(()),
-            Some(_) => Err(Refusal::AUTH_CHANGED),
-            None if needs_user => Err(Refusal::USER_EMPTY),
-            None => Ok(()),
-        }
+/// Checks that nothing has changed since a command was permitted.
+fn admit(auth: &Auth, checked: Option<u64>, needs_user: bool) -> Result<(), Refusal> {
+    match checked {
+        _ if !auth.is_enabled() => Ok(()),
+        Some(revision) if revision == auth.revision() => Ok(()),
+        Some(_) => Err(Refusal::AUTH_CHANGED),
+        None if needs_user => Err(Refusal::USER_EMPTY),
+        None => Ok(()),
     }
 }
 
@@ -190,7 +188,7 @@ impl<M: OrderedMap> Store<M> {
             // Members compact the history and end expired leases by themselves.
             let needs_user =
                 !matches!(command, Command::Compact(_) | Command::LeaseBegin(_) | Command::LeaseExpire(_));
-            self.auth.admit(checked, needs_user)?;
+            admit(&self.auth, checked, needs_user)?;
             if let Some(user) = user {
                 let user = str::from_utf8(&user).ok().filter(|user| !user.is_empty());
                 command
@@ -207,8 +205,8 @@ impl<M: OrderedMap> Store<M> {
         };
         // Decoding a slice copies the fields. Otherwise a permission would keep the entry's buffer in memory.
         let change = AuthChange::decode(&entry[1..]).ok().and_then(|change| change.change);
-        self.auth.admit(checked, true)?;
-        for (key, value) in self.auth.change(change.ok_or_else(malformed)?)? {
+        admit(&self.auth, checked, true)?;
+        for (key, value) in self.auth.change(change.ok_or_else(malformed)?.into())? {
             match value {
                 Some(value) => self.map.put(key, value),
                 None => self.map.remove(key),

@@ -89,7 +89,7 @@ impl<M: OrderedMap> Store<M> {
         is_enabled: bool,
         revision: u64,
     ) -> Result<(), Error<M::Error>> {
-        for (key, value) in self.auth.import((users, roles), is_enabled, revision)? {
+        for (key, value) in self.auth.import(users, roles, is_enabled, revision)? {
             self.map.put(key, value.unwrap_or_default());
         }
         Ok(())

@@ -45,11 +45,7 @@ pub mod synodpb {
     include!("../proto/generated/synodpb.rs");
 }
 
-/// Users, roles and permissions.
-#[allow(clippy::all, reason = "generated")]
-pub mod authpb {
-    include!("../proto/generated/authpb.rs");
-}
+pub use synod_auth::proto as authpb;
 
 /// Messages and services as an encoded `FileDescriptorSet`, for conversions to JSON. Contains only the fields
 /// that etcd has, with etcd's names.

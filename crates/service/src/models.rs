@@ -6,7 +6,7 @@ use crate::registration::data_models;
 use std::collections::BTreeSet;
 use synod_consul::Consul;
 use synod_etcd::Store;
-use synod_etcd::auth::Auth;
+use synod_auth::Auth;
 use synod_keyspaces::processes::{self, OfflineError, Unfinished};
 use synod_keyspaces::{Keyspaces, Registry};
 use synod_locks::Locks;

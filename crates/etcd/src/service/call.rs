@@ -102,7 +102,7 @@ impl Call {
             }
             let (recipe, result) = &mut **self.recipe.as_mut().expect("a call has an operation or a recipe");
             if let Err(refusal) = recipe.recheck(cx.store.auth(), &self.login) {
-                return Step::Done(Err(refusal));
+                return Step::Done(Err(refusal.into()));
             }
             match recipe.step(cx, result.take()) {
                 Next::Execute(body) => self.operation = Some(Operation::new(body, true)),

@@ -30,7 +30,7 @@ mod audit;
 mod call;
 mod errors;
 mod lease;
-mod login;
+
 mod long_read;
 mod maintenance;
 mod operation;
@@ -47,12 +47,12 @@ mod watch_stream;
 
 pub use call::{Call, Step};
 pub use lease::ttl_min;
-pub use login::{Login, Verified};
 pub use maintenance::{AutoCompaction, SweepStep, Sweeper};
-pub use permissions::{Access, PERMISSIONS, Route};
+pub use permissions::{PERMISSIONS, find_route};
 pub use request::{HostCall, MembersCall};
 pub use response::Response;
 pub use rpc::{Rpc, RpcKind, decode};
+pub use synod_auth::{Access, Login, Route, Verified};
 pub use watch_sets::StreamId;
 pub use watch_stream::{WatchStep, WatchStream};
 

@@ -269,7 +269,8 @@ impl Operation {
         let Body::ChangeUsers(change) = &self.body else { unreachable!("only such a change has a password") };
         let change = users::with_hash(change, hash);
         let ServiceState { config, auth_bytes_proposed, .. } = cx.state;
-        let reserved = cx.store.auth().check_room(&change, *auth_bytes_proposed, config.auth_limits)?;
+        let reserved =
+            cx.store.auth().check_room(&change.clone().into(), *auth_bytes_proposed, config.auth_limits)?;
         *auth_bytes_proposed += reserved;
         let entry = change_entry(change);
         let entry = self.checked.map_or(entry.clone(), |revision| checked_entry(revision, &entry));

@@ -4,34 +4,10 @@
 //! etcd's JSON API makes gRPC calls, so it needs no entries of its own. For etcd's calls, the permissions are
 //! those of its newest patch releases. `docs/security.md` explains them to users.
 
-use crate::Refusal;
-use crate::auth::Auth;
-use crate::proto::authpb::Scope;
-use crate::proto::authpb::permission::Type;
 use Access::{Admin, AdminOrOwn, Any, Keys, Open, Read, User, Write};
 use Scope::{ConsulCatalog, ConsulKeys, ConsulSessions};
 use Scope::{Coordinator, Events, Keyspace, Participant, Sagas, Transactions};
-
-/// The permission of a call or route, while authentication is enabled. The role `root` has all of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    /// No login.
-    Open,
-    /// Any user, also one without roles.
-    User,
-    /// The role `root`. The request is written to the audit log.
-    Admin,
-    /// Any user for its own user and roles, and for the list of alarms. Otherwise [`Access::Admin`].
-    AdminOrOwn,
-    /// Permissions for the keys of the etcd store that the request names, and for those of its leases.
-    Keys,
-    /// A permission to read in a scope. The handler also checks the keys and participants of the request.
-    Read(Scope),
-    /// Same as [`Access::Read`], for writing.
-    Write(Scope),
-    /// Same as [`Access::Read`], for a permission of any type.
-    Any(Scope),
-}
+use synod_auth::{Access, Route, Scope};
 
 /// All gRPC calls by their path, and all HTTP routes by their method and their path in the OpenAPI document.
 /// The endpoints of Consul's API begin with `Consul`.
@@ -200,35 +176,7 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("Consul DNS", Read(ConsulCatalog)),
 ];
 
-/// An entry of [`PERMISSIONS`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Route {
-    /// Path of a gRPC call, or method and path of an HTTP route.
-    pub name: &'static str,
-    /// The permission that it needs.
-    pub access: Access,
-}
-
-impl Route {
-    /// Returns the entry with this name.
-    pub fn find(name: &str) -> Option<Route> {
-        PERMISSIONS.iter().find(|(known, _)| *known == name).map(|&(name, access)| Route { name, access })
-    }
-}
-
-impl Access {
-    /// Checks the part of the permission that does not depend on the content of the request.
-    ///
-    /// # Errors
-    /// The refusal for the client.
-    pub fn check(self, auth: &Auth, user: Option<&str>) -> Result<(), Refusal> {
-        match self {
-            Open => Ok(()),
-            User | AdminOrOwn | Keys => auth.check_user(user),
-            Admin => auth.check_admin(user),
-            Read(scope) => auth.check_scope(user, scope, Some(Type::Read)),
-            Write(scope) => auth.check_scope(user, scope, Some(Type::Write)),
-            Any(scope) => auth.check_scope(user, scope, None),
-        }
-    }
+/// Returns the entry of [`PERMISSIONS`] with this name.
+pub fn find_route(name: &str) -> Option<Route> {
+    PERMISSIONS.iter().find(|(known, _)| *known == name).map(|&(name, access)| Route { name, access })
 }

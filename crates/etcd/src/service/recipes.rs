@@ -28,6 +28,7 @@ use crate::{Code, Command, Refusal, Response as Applied, Watched};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::mem;
+use synod_auth::AuthError;
 
 /// Time to live in seconds of a lease that a request did not name, as in etcd.
 const TTL: i64 = 60;
@@ -109,7 +110,7 @@ impl Recipe {
     }
 
     /// Checks the permissions of a recipe that waits for changes. Its operations check their own.
-    pub(super) fn recheck(&self, auth: &Auth, login: &Login) -> Result<(), Refusal> {
+    pub(super) fn recheck(&self, auth: &Auth, login: &Login) -> Result<(), AuthError> {
         let may_read = |prefix: &[u8]| auth.check_read(login.user(auth)?, prefix, &end_of(prefix));
         match self {
             _ if !auth.is_enabled() => Ok(()),

@@ -4,7 +4,7 @@ use super::errors::unreadable;
 use super::long_read::{Framing, LongRead};
 use super::recipes::Recipe;
 use super::{Access, Freshness, Login};
-use crate::auth::Auth;
+use crate::auth::{Auth, check_command, check_txn};
 use crate::kv::Query;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::auth_change::Change;
@@ -218,16 +218,16 @@ impl Body {
     fn check_keys(&self, store: &Store<SharedMap>, user: Option<&str>) -> Result<(), Refusal> {
         let auth = store.auth();
         match self {
-            Body::Command(command, _) => auth.check_command(user, command),
+            Body::Command(command, _) => Ok(check_command(auth, user, command)?),
             Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range, _)) => {
-                auth.check_read(user, &range.key, &range.range_end)
+                Ok(auth.check_read(user, &range.key, &range.range_end)?)
             }
-            Body::ReadTxn(txn, _) => auth.check_txn(user, txn),
+            Body::ReadTxn(txn, _) => Ok(check_txn(auth, user, txn)?),
             Body::Query(Query::Leases, _) => store.check_keys_of_all_leases(user).map_err(unreadable),
             Body::Renew(lease) => store.check_lease_keys(user, *lease).map_err(unreadable),
             // A new lease has no keys. The keys of a time to live are checked when they have been read.
             Body::Grant(_) | Body::TimeToLive(_) => Ok(()),
-            _ => auth.check_admin(user),
+            _ => Ok(auth.check_admin(user)?),
         }
     }
 

@@ -56,7 +56,7 @@ impl Rpc {
     /// The method is not supported. That includes any method without an entry in the table of permissions.
     pub fn of(path: &str) -> Result<Rpc, Refusal> {
         let found = || {
-            let route = Route::find(path)?;
+            let route = super::find_route(path)?;
             let (service, method) = path.strip_prefix('/')?.split_once('/')?;
             let (kind, decoder) = match service {
                 "etcdserverpb.KV" => (RpcKind::Unary, key_value(method)?),

@@ -209,11 +209,11 @@ impl WatchStream {
         let auth = cx.store.auth();
         match request {
             RequestUnion::CreateRequest(create) => {
-                auth.check_read(self.login.user(auth)?, &create.key, &create.range_end)
+                Ok(auth.check_read(self.login.user(auth)?, &create.key, &create.range_end)?)
             }
             // The response has the revision. A stream with watchers is permitted to know it.
             RequestUnion::ProgressRequest(_) if self.watches.is_empty() && auth.is_enabled() => {
-                auth.check_user(self.login.user(auth)?)
+                Ok(auth.check_user(self.login.user(auth)?)?)
             }
             RequestUnion::ProgressRequest(_) | RequestUnion::CancelRequest(_) => Ok(()),
         }
@@ -325,13 +325,13 @@ impl WatchStream {
             // A watcher without keys has met a compaction, and receives only that notice.
             let Some((key, end)) = cx.state.watches.watchers.keys_of(self.id.watcher(id)) else { continue };
             let permitted = user.clone().and_then(|user| auth.check_read(user, &key, &end));
-            refused.extend(permitted.err().map(|refusal| (id, refusal)));
+            refused.extend(permitted.err().map(|error| (id, Refusal::from(error))));
         }
         self.unchecked_from = ids.next();
 
         let Some((_, refusal)) = refused.first() else { return };
         self.ready.push_back(WatchStep::Refused(refusal.clone()));
-        self.revoked = user.err();
+        self.revoked = user.err().map(Refusal::from);
         for (id, refusal) in refused {
             self.cancel(cx, id, reason_of(&refusal));
         }

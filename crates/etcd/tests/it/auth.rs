@@ -2,7 +2,8 @@
 
 use crate::support::{delete_op, put, put_op, range, range_op, txn, txn_op};
 use bytes::Bytes;
-use synod_etcd::auth::{Auth, ROOT};
+use synod_auth::AuthError;
+use synod_etcd::auth::{Auth, ROOT, check_command};
 use synod_etcd::proto::authpb::permission::Type;
 use synod_etcd::proto::authpb::{Permission, Scope};
 use synod_etcd::proto::etcdserverpb::auth_change::Change;
@@ -133,18 +134,18 @@ fn ranges_need_permissions_that_cover_them_together() {
     let denied =
         [("a", ""), ("a", "c"), ("b", "g"), ("f", ""), ("b", "\0"), ("k", "l"), ("a", "\0"), ("h", "g")];
     for (key, end) in denied {
-        assert_eq!(can_read(key, end), Err(Refusal::PERMISSION_DENIED), "{key} {end:?}");
+        assert_eq!(can_read(key, end), Err(AuthError::PermissionDenied), "{key} {end:?}");
     }
     assert_eq!(store.auth().check_write(Some("u"), b"d", b"g"), Ok(()));
-    assert_eq!(store.auth().check_write(Some("u"), b"c", b""), Err(Refusal::PERMISSION_DENIED));
+    assert_eq!(store.auth().check_write(Some("u"), b"c", b""), Err(AuthError::PermissionDenied));
     assert_eq!(store.auth().check_write(Some(ROOT), b"a", b"\0"), Ok(()));
-    assert_eq!(store.auth().check_read(None, b"b", b""), Err(Refusal::USER_EMPTY));
+    assert_eq!(store.auth().check_read(None, b"b", b""), Err(AuthError::UserEmpty));
 }
 
 #[test]
 fn all_operations_of_a_transaction_are_checked() {
     let store = enabled(&[(Type::Readwrite, "a", ""), (Type::Write, "w", "")]);
-    let check = |txn: TxnRequest| store.auth().check_command(Some("u"), &Command::Txn(txn));
+    let check = |txn: TxnRequest| check_command(store.auth(), Some("u"), &Command::Txn(txn));
     assert_eq!(check(txn(vec![], vec![put_op("a", "1"), put_op("w", "1")], vec![range_op("a", "")])), Ok(()));
     let compare = Compare { key: "w".into(), ..Default::default() };
     let nested = txn_op(txn(vec![], vec![put_op("b", "1")], vec![]));
@@ -154,11 +155,11 @@ fn all_operations_of_a_transaction_are_checked() {
         txn(vec![], vec![], vec![delete_op("a", "c")]),
         txn(vec![], vec![nested], vec![]),
     ] {
-        assert_eq!(check(wrong), Err(Refusal::PERMISSION_DENIED));
+        assert_eq!(check(wrong), Err(AuthError::PermissionDenied));
     }
     let reads = PutRequest { prev_kv: true, ..put("w", "1") };
-    let refused = store.auth().check_command(Some("u"), &Command::Put(reads));
-    assert_eq!(refused, Err(Refusal::PERMISSION_DENIED), "the previous value is a read");
+    let refused = check_command(store.auth(), Some("u"), &Command::Put(reads));
+    assert_eq!(refused, Err(AuthError::PermissionDenied), "the previous value is a read");
 }
 
 #[test]
@@ -251,16 +252,19 @@ fn the_quota_refuses_only_changes_that_add_memory() {
     let mut store = enabled(&[]);
     for each in [add_user("v"), add_role("s"), give_role("v", "s"), permit("s", Type::Readwrite, "a", "b")] {
         let before = store.auth().memory_bytes();
-        let added = store.auth().check_room(&each, 0, quota(u64::MAX)).unwrap();
-        assert_eq!(store.auth().check_room(&each, 0, quota(before + added)), Ok(added));
-        assert!(store.auth().check_room(&each, 1, quota(before + added)).is_err(), "pending changes count");
+        let added = store.auth().check_room(&each.clone().into(), 0, quota(u64::MAX)).unwrap();
+        assert_eq!(store.auth().check_room(&each.clone().into(), 0, quota(before + added)), Ok(added));
+        assert!(
+            store.auth().check_room(&each.clone().into(), 1, quota(before + added)).is_err(),
+            "pending changes count"
+        );
         change(&mut store, each.clone()).unwrap();
         assert_eq!(store.auth().memory_bytes(), before + added);
-        assert_eq!(store.auth().check_room(&each, 0, quota(0)), Ok(0), "it exists now");
+        assert_eq!(store.auth().check_room(&each.clone().into(), 0, quota(0)), Ok(0), "it exists now");
     }
     let delete = Change::UserDelete(AuthUserDeleteRequest { name: "v".into() });
     for restriction in [permit("s", Type::Read, "a", "b"), delete] {
-        assert_eq!(store.auth().check_room(&restriction, 0, quota(0)), Ok(0));
+        assert_eq!(store.auth().check_room(&restriction.into(), 0, quota(0)), Ok(0));
     }
 }
 

@@ -11,7 +11,7 @@ use synod_etcd::service::{Access, SMALL_MESSAGE_BYTES_MAX};
 use synod_etcd::{Code, Refusal};
 
 /// Check of a permission of a user.
-pub(crate) type Permission<'a> = &'a dyn Fn(&Auth, Option<&str>) -> Result<(), Refusal>;
+pub(crate) type Permission<'a> = &'a dyn Fn(&Auth, Option<&str>) -> Result<(), synod_auth::AuthError>;
 
 /// The client of a request, at this member.
 #[derive(Clone)]
@@ -40,7 +40,7 @@ impl Client {
         let login = self.credentials.login(&self.member);
         let state = self.member.state();
         let auth = state.store().auth();
-        permission(auth, login.user(auth)?)
+        Ok(permission(auth, login.user(auth)?)?)
     }
 
     /// Verifies the credentials, and checks a permission. Needs no quorum: without one, the last known users

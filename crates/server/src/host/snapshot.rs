@@ -135,7 +135,7 @@ async fn respond(member: &Member, exporter: &Exporter<'_>, login: &Login, respon
     };
     let sent = tokio::select! {
         biased;
-        refusal = revoked(member, permit) => Err(Some(refusal)),
+        refusal = revoked(member, permit) => Err(Some(Refusal::from(refusal))),
         sent = send_while_trusted(member, exporter, snapshot, Sink::Client(&mut messages)) => sent,
     };
     match sent {

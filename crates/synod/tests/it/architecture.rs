@@ -14,12 +14,13 @@ use std::process::Command;
 const ARROWS: &[(&str, &[&str])] = &[
     ("protocols", &[]),
     ("replica", &["protocols"]),
-    ("etcd", &["protocols", "replica"]),
+    ("auth", &["protocols", "replica"]),
+("etcd", &["protocols", "replica", "auth"]),
     ("zookeeper", &["protocols", "replica"]),
     ("locks", &["protocols", "replica"]),
     ("keyspaces", &["protocols", "replica"]),
-    ("consul", &["protocols", "replica"]),
-    ("service", &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks"]),
+    ("consul", &["protocols", "replica", "auth"]),
+    ("service", &["protocols", "replica", "auth", "consul", "etcd", "zookeeper", "keyspaces", "locks"]),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
     ("embed", &["protocols", "replica", "storage", "runtime"]),
@@ -30,9 +31,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "server",
         &[
             "protocols",
-            "replica",
-            "consul",
-            "etcd",
+            "replica", "auth", "consul", "etcd",
             "zookeeper",
             "keyspaces",
             "locks",
@@ -47,7 +46,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("check", &[]),
     (
         "sim",
-        &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service", "check"],
+        &["protocols", "replica", "auth", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service", "check"],
     ),
     ("mutants", &["protocols"]),
     ("lab", &["protocols", "keyspaces", "sim", "check", "mutants", "http", "console"]),
@@ -77,7 +76,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 
 /// Crates without I/O. The simulator links all of them.
 const PURE: &[&str] =
-    &["protocols", "replica", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service"];
+    &["protocols", "replica", "auth", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service"];
 
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];

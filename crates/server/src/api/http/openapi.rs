@@ -124,7 +124,7 @@ impl Path {
         let operation = |(method, operation): (&String, &Value)| {
             let method = Method::from_bytes(method.to_ascii_uppercase().as_bytes()).ok()?;
             // An operation without a permission is not served.
-            let route = Route::find(&format!("{method} {path}"))?;
+            let route = synod_etcd::service::find_route(&format!("{method} {path}"))?;
             let parameters = operation["parameters"].as_array().into_iter().flatten();
             let parameters = parameters.filter(|parameter| parameter["in"] == "query");
             let parameters = parameters.filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()));

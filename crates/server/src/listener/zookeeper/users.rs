@@ -4,7 +4,7 @@ use crate::host::{Audited, Client, Credentials, Member, basic_authorization};
 use crate::net::Caller;
 use http::HeaderValue;
 use std::rc::Rc;
-use synod_etcd::Refusal;
+
 use synod_etcd::auth::Auth;
 use synod_zookeeper::service::{Access, Login};
 
@@ -58,7 +58,7 @@ impl Proofs {
     }
 }
 
-fn check_role(auth: &Auth, user: Option<&str>) -> Result<(), Refusal> {
+fn check_role(auth: &Auth, user: Option<&str>) -> Result<(), synod_auth::AuthError> {
     let has_role =
         user.and_then(|name| auth.user(name)).is_some_and(|user| user.roles.iter().any(|role| role == ROLE));
     if has_role { Ok(()) } else { auth.check_admin(user) }

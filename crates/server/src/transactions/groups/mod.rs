@@ -182,7 +182,7 @@ async fn let_join(
     let (coordinator, key, endpoints, is_known) = join().await?;
     // A known group is refused if it was removed. Otherwise it copies the users itself.
     if !is_known && with_layout(member, |layout| layout.group_of(coordinator).map(drop)).is_none() {
-        let entry = member.state().users().copy_entry();
+        let entry = synod_etcd::copy_entry(member.state().users());
         caller.ask(member, (endpoint, key), &Question::CopyUsers { entry }, CALL_WAIT).await?;
     }
     Ok((coordinator, key, endpoints))
@@ -295,7 +295,7 @@ impl Transactions {
                     let _ = self.catch_up().await;
                 }
                 let state = member.state();
-                Reply::Users { entry: (state.users().version() > known).then(|| state.users().copy_entry()) }
+                Reply::Users { entry: (state.users().version() > known).then(|| synod_etcd::copy_entry(state.users())) }
             }
             Question::Join { invitation, .. } => {
                 self.join(sender.key, Keyring::of(member)?.public(), invitation).await?
@@ -331,7 +331,7 @@ impl Transactions {
 
 async fn copy_users(member: &Member, entry: Bytes) -> Result<Result<(), String>, HostError> {
     // The first byte of an entry selects its kind.
-    if entry.first() != synod_etcd::auth::Auth::default().copy_entry().first() {
+    if entry.first() != synod_etcd::copy_entry(&Default::default()).first() {
         return Ok(Err("the copy of the users is invalid: use one version of Synod".into()));
     }
     if entry.len() as u64 > member.config.request_size_max {

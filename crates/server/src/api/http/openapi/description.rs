@@ -40,7 +40,7 @@ pub(super) fn document() -> Value {
             operation["operationId"] = id.join("-").into();
             let name = format!("{} {path}", method.to_uppercase());
             let route =
-                Route::find(&name).unwrap_or_else(|| panic!("add `{name}` to the table of permissions"));
+                synod_etcd::service::find_route(&name).unwrap_or_else(|| panic!("add `{name}` to the table of permissions"));
             operation["x-needs"] = access::described(route.access).into();
             if route.access == Access::Open {
                 operation["security"] = json!([]);

@@ -1,7 +1,7 @@
 //! Subjects of permissions. etcd has only one: a range of keys in its store.
 
-use crate::proto::authpb::{Permission, Role, Scope};
-use crate::refusal::{Code, Refusal};
+use crate::AuthError;
+use crate::proto::{Permission, Role, Scope};
 
 /// Maximum length of the name of a permission's keyspace or participant, in bytes.
 const NAME_BYTES_MAX: usize = 64;
@@ -66,7 +66,7 @@ impl Permission {
     }
 
     /// Checks that name and keys fit the scope. An ignored restriction would grant more than was meant.
-    pub(super) fn validate(&self) -> Result<(), Refusal> {
+    pub(super) fn validate(&self) -> Result<(), AuthError> {
         let why = match Scope::try_from(self.scope) {
             Err(_) => format!("the scope {} is unknown: upgrade the members", self.scope),
             Ok(scope) if scope.has_name() && !(1..=NAME_BYTES_MAX).contains(&self.name.len()) => {
@@ -84,6 +84,6 @@ impl Permission {
             }
             Ok(_) => return Ok(()),
         };
-        Err(Refusal::new(Code::InvalidArgument, why))
+        Err(AuthError::Invalid(why))
     }
 }

@@ -4,9 +4,9 @@
 //! may differ.
 
 use super::{Auth, has_role};
-use crate::proto::authpb::{Permission, Role, User};
-use crate::proto::etcdserverpb::auth_change::Change;
-use crate::refusal::{Code, Limit, Refusal};
+use crate::AuthError;
+use crate::proto::{Permission, Role, User};
+use crate::{AuthLimit, Change};
 
 /// Estimated memory of a user or role without its name and grants, in bytes. It includes a password's hash.
 const RECORD_BYTES: u64 = 512;
@@ -44,14 +44,16 @@ impl Auth {
     ///
     /// # Errors
     /// A refusal if the change adds memory beyond a limit.
-    pub fn check_room(&self, change: &Change, pending: u64, limits: AuthLimits) -> Result<u64, Refusal> {
+    pub fn check_room(&self, change: &Change, pending: u64, limits: AuthLimits) -> Result<u64, AuthError> {
         let Some(added) = self.added_bytes(change) else { return Ok(0) };
         let AuthLimits { total_bytes_max: quota, record_bytes_max, name_bytes_max } = limits;
         let record = match change {
-            Change::UserAdd(add) => check_name_size(&add.name, name_bytes_max).map(|()| None)?,
-            Change::RoleAdd(add) => check_name_size(&add.name, name_bytes_max).map(|()| None)?,
-            Change::UserGrantRole(grant) => Some(self.user(&grant.user).map_or(0, user_bytes)),
-            Change::RoleGrantPermission(grant) => Some(self.role(&grant.name).map_or(0, role_bytes)),
+            Change::AddUser { user: name, .. } | Change::AddRole { role: name } => {
+                check_name_size(name, name_bytes_max)?;
+                None
+            }
+            Change::GrantRole { user, .. } => Some(self.user(user).map_or(0, user_bytes)),
+            Change::GrantPermission { role, .. } => Some(self.role(role).map_or(0, role_bytes)),
             _ => None,
         };
         if record.is_some_and(|bytes| bytes + pending + added > record_bytes_max) {
@@ -59,13 +61,13 @@ impl Auth {
                 "the user or role, with the changes in progress, would exceed auth-record-size-max \
                  ({record_bytes_max} bytes): grant one at a time, divide the grants, or raise it"
             );
-            return Err(Refusal::exhausted(Limit::AuthRecordSize, text));
+            return Err(AuthError::Limit(AuthLimit::RecordSize, text));
         }
         if self.memory_bytes() + pending + added > quota {
             let text = format!(
                 "users and roles would exceed auth-quota ({quota} bytes): delete unused ones, or raise it"
             );
-            return Err(Refusal::exhausted(Limit::AuthQuota, text));
+            return Err(AuthError::Limit(AuthLimit::Quota, text));
         }
         Ok(added)
     }
@@ -73,15 +75,15 @@ impl Auth {
     /// Returns `None` if the change adds nothing. A missing user or role may exist when it is applied.
     fn added_bytes(&self, change: &Change) -> Option<u64> {
         match change {
-            Change::UserAdd(add) => self.user(&add.name).is_none().then(|| record_bytes(add.name.len())),
-            Change::RoleAdd(add) => self.role(&add.name).is_none().then(|| record_bytes(add.name.len())),
-            Change::UserGrantRole(grant) => {
-                let exists = self.user(&grant.user).is_some_and(|user| has_role(user, &grant.role));
-                (!exists).then(|| GRANT_BYTES + grant.role.len() as u64)
+            Change::AddUser { user, .. } => self.user(user).is_none().then(|| record_bytes(user.len())),
+            Change::AddRole { role } => self.role(role).is_none().then(|| record_bytes(role.len())),
+            Change::GrantRole { user, role } => {
+                let exists = self.user(user).is_some_and(|user| has_role(user, role));
+                (!exists).then(|| GRANT_BYTES + role.len() as u64)
             }
-            Change::RoleGrantPermission(grant) => {
-                let new = grant.perm.as_ref()?;
-                let mut old = self.role(&grant.name).into_iter().flat_map(Role::permissions);
+            Change::GrantPermission { role, permission } => {
+                let new = permission.as_ref()?;
+                let mut old = self.role(role).into_iter().flat_map(Role::permissions);
                 let exists = old.any(|old| old.has_same_subject(new));
                 (!exists).then(|| permission_bytes(new))
             }
@@ -90,12 +92,12 @@ impl Auth {
     }
 }
 
-pub(super) fn check_name_size(name: &str, bytes_max: usize) -> Result<(), Refusal> {
+pub(super) fn check_name_size(name: &str, bytes_max: usize) -> Result<(), AuthError> {
     if name.len() <= bytes_max {
         return Ok(());
     }
     let text = format!("the name has {} bytes: use at most auth-name-size-max ({bytes_max})", name.len());
-    Err(Refusal::new(Code::InvalidArgument, text).at(Limit::AuthNameSize))
+    Err(AuthError::Limit(AuthLimit::NameSize, text))
 }
 
 /// A name is in its record, and is also the record's key.

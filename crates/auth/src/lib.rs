@@ -1,36 +1,48 @@
-//! Users, roles and permissions, with the semantics of etcd. Permissions in further
-//! [scopes](crate::proto::authpb::Scope) cover the other parts of Synod.
+//! Users, roles, permissions and tokens for all APIs, without I/O.
 //!
-//! All replicas have them. A member checks a client's request against its own copy before it proposes the
-//! request. The log entry has the revision of that copy, see [`checked_entry`](crate::checked_entry). If
-//! users or roles have changed since then, all replicas refuse the entry, and the client tries again. So no
-//! request takes effect after its permission was revoked.
+//! The RBAC model is etcd's. Permissions in additional [scopes](Scope) cover the other parts of Synod. Every
+//! replica has an [`Auth`], which changes only through the log. Each API declares the [`Route`]s of its
+//! requests, and a member turns a client's [`Proof`] into a [`Login`] before it checks them.
 //!
-//! The store knows passwords only as hashes, and does not compute or verify them.
+//! Passwords are stored as bcrypt hashes. The host computes and verifies them, because that is slow.
 
 mod access;
 mod change;
+mod error;
+mod login;
 mod memory;
-mod refusals;
+mod route;
 mod scope;
+mod tokens;
 
+/// Users, roles and permissions as protobuf messages, generated from `proto/permissions.proto`.
+#[allow(clippy::all, reason = "generated")]
+pub mod proto {
+    include!("../proto/generated/authpb.rs");
+}
+
+use crate::proto::{Role, Settings, User};
+use bytes::Bytes;
+pub use change::{Change, Writes};
+pub use error::{AuthError, AuthLimit};
+pub use login::{KnownPasswords, Login, Password, Proof, Verified, basic_authorization};
 pub use memory::{AuthLimits, NAME_BYTES_MAX};
-
+use prost::Message;
+pub use proto::Scope;
+pub use proto::permission::Type as PermissionType;
+pub use route::{Access, Route};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::ControlFlow;
-
-use bytes::Bytes;
-use prost::Message;
-
-use crate::layout::AUTH;
-use crate::proto::authpb::{Role, Settings, User};
-use crate::refusal::Error;
 use synod_replica::map::OrderedMap;
+use synod_replica::model::ModelError;
+pub use tokens::{Issuer, Token, UsedTokens};
 
 /// Name of the user that must exist before permissions can be enabled, and of the role with all permissions.
 pub const ROOT: &str = "root";
 
+/// First byte of all map keys.
+pub const AUTH: u8 = b'u';
 /// Second byte of the map key of a user. Its name follows.
 const USERS: u8 = b'u';
 /// Second byte of the map key of a role. Its name follows.
@@ -46,17 +58,20 @@ pub struct Auth {
 
 impl Auth {
     /// Reads users and roles from the map.
-    pub(crate) fn load<M: OrderedMap>(map: &M) -> Result<Self, Error<M::Error>> {
+    ///
+    /// # Errors
+    /// The map fails, or has an invalid record.
+    pub fn load<M: OrderedMap>(map: &M) -> Result<Self, ModelError<M::Error>> {
         let mut auth = Self::default();
         let mut is_valid = true;
         map.scan(&[AUTH], Some(&[AUTH + 1]), &mut |key, value| {
             is_valid = auth.take_stored(key, value).is_some();
             if is_valid { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
-        .map_err(Error::Map)?;
+        .map_err(ModelError::Map)?;
         match is_valid {
             true => Ok(auth),
-            false => Err(Error::Corrupt { table: "users and roles", what: "an invalid record" }),
+            false => Err(ModelError::Corrupt { table: "users and roles", what: "an invalid record" }),
         }
     }
 
@@ -102,6 +117,13 @@ impl Auth {
     /// Returns a user.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
+    }
+
+    /// Returns the hash of a user's password. A user who was added without a password has none, even if one
+    /// was set later.
+    pub fn password_hash(&self, name: &str) -> Option<&str> {
+        let user = self.user(name).filter(|user| !user.options.is_some_and(|options| options.no_password))?;
+        str::from_utf8(&user.password).ok().filter(|hash| !hash.is_empty())
     }
 
     /// Returns the names of all users, in order.
