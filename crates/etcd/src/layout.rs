@@ -21,7 +21,6 @@ pub const LARGE_VALUES: u8 = b'w';
 pub const LARGE_VALUE_BYTES_MIN: usize = 128;
 
 pub(crate) const ATTACHED: u8 = b'a';
-pub(crate) const AUTH: u8 = synod_auth::AUTH;
 pub(crate) const LEASES: u8 = b'l';
 pub(crate) const META: u8 = b'm';
 pub(crate) const VERSIONS: u8 = b'v';

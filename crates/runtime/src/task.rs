@@ -1,16 +1,99 @@
 //! Tasks on the server's thread, and data that they share with other threads.
 
+use std::any::Any;
+use std::cell::RefCell;
+use std::future::{pending, poll_fn};
+use std::panic::{AssertUnwindSafe, Location, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use tokio::task::JoinHandle;
+use std::task::Poll;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::{JoinError, JoinHandle};
 
-/// Starts a task that has no result, like [`tokio::task::spawn_local`].
+thread_local! {
+    static SUPERVISOR: RefCell<Option<Supervisor>> = const { RefCell::new(None) };
+}
+
+/// Stops a member when one of its background tasks panics. The member would otherwise look healthy without,
+/// for example, its backups or its quota.
+#[derive(Clone, Debug)]
+pub struct Supervisor(UnboundedSender<String>);
+
+impl Supervisor {
+    /// Creates a supervisor, and the receiver of the reasons to stop.
+    pub(crate) fn new() -> (Supervisor, UnboundedReceiver<String>) {
+        let (sender, receiver) = unbounded_channel();
+        (Supervisor(sender), receiver)
+    }
+
+    /// Returns the supervisor of this thread, if the thread belongs to a member.
+    pub fn current() -> Option<Supervisor> {
+        SUPERVISOR.with_borrow(Clone::clone)
+    }
+
+    /// Supervises the background tasks of this thread.
+    pub fn install(self) {
+        SUPERVISOR.set(Some(self));
+    }
+
+    /// Stops the member with a fatal error.
+    pub fn fail(&self, why: String) {
+        // Ignore send errors: the member has stopped.
+        let _ = self.0.send(why);
+    }
+}
+
+/// Starts a background task on this thread. Its panic stops the member.
+#[track_caller]
+pub fn spawn_local(future: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
+    spawn(Box::pin(future), Location::caller(), |panic| match Supervisor::current() {
+        Some(supervisor) => supervisor.fail(format!("a background task has failed with {panic}")),
+        None => tracing::error!("a background task has failed with {panic}"),
+    })
+}
+
+/// Starts a task that serves one connection or one request. Its panic ends only the task, so that a client
+/// who finds a bug in a decoder cannot stop the member.
+#[track_caller]
+pub fn spawn_connection(future: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
+    spawn(Box::pin(future), Location::caller(), |panic| tracing::error!("dropped a client after {panic}"))
+}
+
+/// Runs slow work on another thread.
 ///
+/// # Panics
+/// If the work panics.
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => resume_unwind(panic),
+        // The runtime is shutting down, and drops the caller too.
+        Err(Err(_)) => pending().await,
+    }
+}
+
+/// Describes a caught panic for the operator.
+pub fn describe_panic(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+    format!("an internal error (a panic: {})", text.unwrap_or("no message"))
+}
+
 /// Tokio's functions for a task are compiled again for each type of future. Here all futures have one type,
 /// which makes the build faster.
-pub fn spawn_local(future: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
-    let future: Pin<Box<dyn Future<Output = ()>>> = Box::pin(future);
-    tokio::task::spawn_local(future)
+fn spawn(
+    mut future: Pin<Box<dyn Future<Output = ()>>>,
+    origin: &'static Location<'static>,
+    on_panic: fn(String),
+) -> JoinHandle<()> {
+    tokio::task::spawn_local(poll_fn(move |cx| {
+        catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))).unwrap_or_else(|panic| {
+            on_panic(format!(
+                "{} in the task from {origin}. Please report this bug",
+                describe_panic(&*panic)
+            ));
+            Poll::Ready(())
+        })
+    }))
 }
 
 /// Returns when all other tasks that can run now have run, including those whose sockets have data.
@@ -23,7 +106,7 @@ pub(crate) async fn run_others() {
 }
 
 /// Locks a mutex, also after another thread has panicked.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -58,6 +141,20 @@ mod tests {
             sender.write_all(b"synod").await.expect("sent");
             run_others().await;
             assert_eq!(received.get(), 5);
+        });
+    }
+
+    #[test]
+    fn only_the_panic_of_a_background_task_reaches_the_supervisor() {
+        let (supervisor, mut failures) = Supervisor::new();
+        supervisor.install();
+        let runtime = tokio::runtime::Builder::new_current_thread().build_local(Default::default()).unwrap();
+        runtime.block_on(async {
+            spawn_connection(async { panic!("in a decoder") }).await.unwrap();
+            assert!(failures.try_recv().is_err());
+
+            spawn_local(run_blocking(|| panic!("in a backup"))).await.unwrap();
+            assert!(failures.try_recv().unwrap().contains("in a backup"));
         });
     }
 }

@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::fmt;
 use std::time::Duration;
+use synod_protocols::commit::one_line;
+use synod_service::member::{self, AuditResult};
 
 /// Target of audit events. Their fields are `client`, `action`, `target`, and if present `user` and `error`.
 pub const AUDIT_TARGET: &str = "audit";
@@ -16,6 +18,25 @@ const OMITTED: &str = "Omitted";
 thread_local! {
     /// Budget of the member on this thread.
     static BUDGET: AuditBudget = AuditBudget::default();
+}
+
+/// Writes an entry of the member to the audit log.
+pub(crate) fn report(member::Audit { address, user, route, target, result }: member::Audit) {
+    let (kind, error) = match result {
+        AuditResult::Done => (AuditKind::Done, None),
+        AuditResult::Failed(error) => (AuditKind::Failed, Some(error)),
+        AuditResult::Refused(error) => (AuditKind::Refused, Some(error)),
+        AuditResult::Redirected => return,
+    };
+    let audit = Audit {
+        client: address.map_or_else(|| "unknown".to_owned(), |address| address.to_string()),
+        user: user.as_deref().map(one_line),
+        // A gRPC call is named without its service.
+        action: route.strip_prefix('/').and_then(|path| path.rsplit('/').next()).unwrap_or(route),
+        target: one_line(&target),
+        error: error.as_deref().map(one_line),
+    };
+    audit.report(kind);
 }
 
 /// A request that has ended, and that was administrative or lacked a permission.

@@ -8,6 +8,7 @@ mod config;
 pub mod decoders;
 mod engine;
 mod groups;
+mod handle;
 mod host;
 mod listener;
 mod net;

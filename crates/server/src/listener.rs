@@ -6,7 +6,7 @@ mod zookeeper;
 use crate::api::consul;
 use crate::api::http::{self, Audience};
 use crate::config::{Config, Url};
-use crate::host::{EtcdService, Member, api, joining};
+use crate::host::{Host, Member, api, joining};
 use crate::net::{Caller, ClientConnection, Metered};
 use crate::transactions::Transactions;
 use futures_util::future::join_all;
@@ -76,7 +76,7 @@ fn wanted_ports(config: &Config) -> Vec<(Vec<Url>, Api, &'static str)> {
     ]
 }
 
-impl Listener<EtcdService> for ClientPorts {
+impl Listener<Host> for ClientPorts {
     type Open = (ClientPorts, Vec<OpenPort>);
 
     async fn open(self, config: &Config) -> Result<(Self::Open, Option<SocketAddr>), Error> {
@@ -110,6 +110,7 @@ impl Listener<EtcdService> for ClientPorts {
     }
 
     fn serve(member: &Rc<Member>, (ClientPorts { on_start, has_been_ready }, ports): Self::Open) {
+        crate::host::start(member);
         on_start(member);
         zookeeper::start(member);
         let transactions = Transactions::start(member);
@@ -160,7 +161,7 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
     if let Some(socket) = datagrams {
         spawn_local(consul::dns::serve_udp(Rc::clone(&member), socket));
     }
-    let clients = Rc::clone(&member.service().clients);
+    let clients = Arc::clone(&member.service().clients);
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
@@ -171,7 +172,7 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
                 let member = Rc::clone(&member);
                 let transactions = transactions.clone();
                 let tls = tls.clone();
-                spawn_local(async move {
+                synod_runtime::task::spawn_connection(async move {
                     let port = (tls.as_deref(), api);
                     // A connection without a request is idle, also before and during its handshake.
                     tokio::select! {
@@ -192,7 +193,7 @@ async fn serve_client(
     transactions: &Transactions,
     (tls, api): (Option<&PortTls>, Api),
     stream: TcpStream,
-    client: &Rc<ClientConnection>,
+    client: &Arc<ClientConnection>,
 ) -> Option<()> {
     // Otherwise connections to crashed clients would count forever.
     let tuned = stream
@@ -235,7 +236,7 @@ async fn serve_api(
     let member = &transactions.member;
     match api {
         Api::Etcd(Audience::Clients) if is_http2 => {
-            let clients = Rc::clone(&member.service().clients);
+            let clients = Arc::clone(&member.service().clients);
             // Without the boxes, each connection would need the memory of the largest protocol.
             Box::pin(api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller)).await;
         }

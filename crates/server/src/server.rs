@@ -1,7 +1,7 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
 use crate::config::Config;
-use crate::host::{ConsulState, EtcdService, joining, maintenance};
+use crate::host::{ConsulState, Host, joining, maintenance};
 use crate::listener::ClientPorts;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +35,7 @@ impl Server {
         let stop = Arc::new(OnceLock::new());
         let own_stop = Arc::clone(&stop);
         let running = Running::begin(config.to_runtime(), config, move |config| {
-            let mut service = EtcdService::new(config);
+            let mut service = Host::new(config);
             service.consul = ConsulState { stop: own_stop, ..ConsulState::default() }.into();
             service.groups.secret = group_secret;
             (service, port)

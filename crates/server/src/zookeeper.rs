@@ -6,6 +6,7 @@ use crate::net::ClientConnection;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use synod_protocols::Time;
 use synod_protocols::log::Ticket;
 use synod_replica::Reply;
@@ -30,7 +31,7 @@ pub(crate) struct ZooKeeper {
 pub(crate) struct Mailbox {
     /// The service limits the size of the unsent outputs.
     pub(crate) outputs: UnboundedSender<Output>,
-    pub(crate) client: Rc<ClientConnection>,
+    pub(crate) client: Arc<ClientConnection>,
 }
 
 impl ZooKeeper {

@@ -18,6 +18,7 @@ pub mod alarms;
 pub mod backup;
 mod etcd;
 mod machine;
+pub mod member;
 mod models;
 mod registration;
 #[cfg(test)]

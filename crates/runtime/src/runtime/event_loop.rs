@@ -41,6 +41,7 @@ impl<S: Service> Runtime<S> {
         let mut armed = Time::ZERO;
         let mut replies = Vec::new();
         self.turn(&mut replies, false)?;
+        S::after_turn(self);
         loop {
             let now = clock::now();
             let wanted = self.next_deadline(now);
@@ -90,7 +91,9 @@ impl<S: Service> Runtime<S> {
             while let Ok(reply) = weak_disk.try_recv() {
                 self.core.borrow_mut().weak.on_disk(clock::now(), reply);
             }
-            if self.turn(&mut replies, is_due)? == Sends::AfterAnswers {
+            let sends = self.turn(&mut replies, is_due)?;
+            S::after_turn(self);
+            if sends == Sends::AfterAnswers {
                 // The tasks of the connections write the answers meanwhile.
                 tokio::task::yield_now().await;
                 self.flush_links(&mut self.core.borrow_mut(), clock::now());

@@ -5,7 +5,7 @@
 
 use super::applied::NotReached;
 use super::weak::Weak;
-use super::{Core, Election, Event, Events, MemberInfo, QueryOf, Runtime, Service};
+use super::{Core, Election, Event, Events, MemberInfo, Peers, QueryOf, Runtime, Service};
 use crate::Error;
 use crate::transport::{FaultChange, Link};
 use litemap::LiteMap;
@@ -53,6 +53,17 @@ impl<S: Service> Runtime<S> {
         self.requests.last.set(ticket.0);
         self.tell(Event::Client { ticket, request });
         ticket
+    }
+
+    /// Same as [`Runtime::submit`], with a ticket that the service has chosen. It must be above all others.
+    pub fn submit_as(&self, ticket: Ticket, request: Request<QueryOf<S>>) {
+        self.tell(Event::Client { ticket, request });
+    }
+
+    /// Lends the replica to a pure service, which must not step it.
+    pub fn with_replica<T>(&self, work: impl FnOnce(&mut Replica<S::Machine>, Peers<'_>) -> T) -> T {
+        let Core { replica, members, links, weak, .. } = &mut *self.core.borrow_mut();
+        work(replica, Peers { members, links, weak })
     }
 
     /// Returns the number of tasks that wait in [`Runtime::request`].

@@ -1,5 +1,6 @@
 //! Membership: the current members, their records, and the links to keep.
 
+use super::weak::Weak;
 use super::{Core, Runtime, Service};
 use crate::config::{Config, Settings};
 use crate::task::spawn_local;
@@ -31,6 +32,27 @@ pub struct MemberInfo {
     pub peers: Option<String>,
     /// Address for clients, `host:port`: as reported by the member when it connected, or else as configured.
     pub clients: Option<String>,
+}
+
+/// The runtime's knowledge of the other members, see [`Runtime::with_replica`].
+pub struct Peers<'a> {
+    pub(super) members: &'a Members,
+    /// Same as [`Runtime::links`].
+    pub links: &'a LiteMap<NodeId, Link>,
+    /// Same as [`Runtime::weak`].
+    pub weak: &'a Weak,
+}
+
+impl Peers<'_> {
+    /// Returns the name and the addresses that the membership or the charter has for a member.
+    pub fn record(&self, member: &LogMember) -> Option<MemberRecord> {
+        self.members.record(member)
+    }
+
+    /// Returns the address for clients that a peer has announced.
+    pub fn client_address(&self, peer: NodeId) -> Option<String> {
+        self.links.get(&peer)?.clients.clone()
+    }
 }
 
 /// Current membership, as this member's log has it.
@@ -184,12 +206,14 @@ impl Members {
         self.newer.retain(|id, ()| Some(*id) > newest);
     }
 
+    fn record(&self, member: &LogMember) -> Option<MemberRecord> {
+        // The reply to a membership change is sent before the change arrives here, so the entry comes first.
+        MemberRecord::from_context(&member.context).or_else(|| self.records.get(&member.id).cloned())
+    }
+
     fn info(&self, member: &LogMember, link: Option<&Link>, own_clients: Option<String>) -> MemberInfo {
-        // The reply to a membership change is sent before the change arrives here, so read the record from
-        // the entry.
-        let record =
-            MemberRecord::from_context(&member.context).or_else(|| self.records.get(&member.id).cloned());
-        let said = match link {
+        let record = self.record(member);
+        let announced = match link {
             Some(link) => link.clients.clone(),
             None => own_clients.filter(|_| member.id == self.me),
         };
@@ -199,7 +223,7 @@ impl Members {
             started: record.as_ref().is_some_and(|record| matches!(record.admission, Admission::Key(_))),
             part: member.part,
             peers: record.as_ref().map(|record| record.peers.clone()),
-            clients: said.or_else(|| record.and_then(|record| record.clients)),
+            clients: announced.or_else(|| record.and_then(|record| record.clients)),
         }
     }
 }

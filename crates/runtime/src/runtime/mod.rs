@@ -48,7 +48,7 @@ pub use applied::NotReached;
 pub use elections::{Election, ElectionEvent};
 pub use events::role_name;
 pub use handle::RequestError;
-pub use members::MemberInfo;
+pub use members::{MemberInfo, Peers};
 pub use peer_calls::{PEER_CALL_BYTES_MAX, PeerCall, PeerCallError};
 pub use running::{Running, Stop, is_public, listen};
 pub use service::{Listener, Service};
@@ -222,7 +222,7 @@ pub struct Runtime<S: Service> {
     distrust: Notify,
     /// Error found between two turns. The next turn stops the member with it.
     failure: RefCell<Option<Error>>,
-    said: RefCell<LiteMap<(NodeId, String), Time>>,
+    logged: RefCell<LiteMap<(NodeId, String), Time>>,
     stopping: Cell<bool>,
     /// Dropped last, so that the directory stays locked while the state and the log are closed.
     directory: Rc<RefCell<Directory>>,
@@ -300,7 +300,7 @@ impl<S: Service> Runtime<S> {
             takes_part: watch::Sender::new(false),
             distrust: Notify::new(),
             failure: RefCell::default(),
-            said: RefCell::default(),
+            logged: RefCell::default(),
             stopping: Cell::new(false),
         })
     }
@@ -335,13 +335,13 @@ impl<S: Service> Runtime<S> {
     /// a minute.
     pub fn log_once(&self, peer: NodeId, line: String) {
         let now = clock::now();
-        let mut said = self.said.borrow_mut();
-        said.retain(|_, when| now.since(*when) < LOG_AGAIN_AFTER);
+        let mut logged = self.logged.borrow_mut();
+        logged.retain(|_, when| now.since(*when) < LOG_AGAIN_AFTER);
         let key = (peer, line);
         // Bounded, because a peer could send ever new texts.
-        if said.len() < 1000 && !said.contains_key(&key) {
+        if logged.len() < 1000 && !logged.contains_key(&key) {
             tracing::warn!("{}", key.1);
-            said.insert(key, now);
+            logged.insert(key, now);
         }
     }
 

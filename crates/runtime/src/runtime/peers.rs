@@ -9,7 +9,7 @@
 
 use super::{Event, Runtime, Service, introduction};
 use crate::os::clock;
-use crate::task::spawn_local;
+use crate::task::{spawn_connection, spawn_local};
 use crate::transport::{
     Arriving, Connection, FrameBuffer, FrameError, HELLO_TIMEOUT, Kind, ReadHalf, Refused, Strangers, accept,
     connect, tune,
@@ -222,7 +222,7 @@ impl<S: Service> Runtime<S> {
                 Ok((stream, address)) => {
                     let member = Rc::clone(&self);
                     let stranger = strangers.add();
-                    spawn_local(async move {
+                    spawn_connection(async move {
                         let result = tokio::select! {
                             result = timeout(HELLO_TIMEOUT, member.accept_peer(stream)) => result,
                             () = stranger.notified() => return,

@@ -8,7 +8,7 @@ use crate::Error;
 use crate::config::{Config, REQUEST_BYTES_MAX_MAX, Settings};
 use crate::keys::random_number;
 use crate::os::clock;
-use crate::task::spawn_local;
+use crate::task::{Supervisor, describe_panic, spawn_local};
 use crate::tls::PeerTls;
 use std::cell::RefCell;
 use std::io;
@@ -141,8 +141,8 @@ impl Running {
     pub fn join(&mut self) -> Result<(), Error> {
         match self.thread.take().map(JoinHandle::join) {
             Some(Ok(result)) => result,
-            Some(Err(_)) => {
-                Err(Error::Fatal("an internal error (a panic): see the earlier log messages".to_owned()))
+            Some(Err(panic)) => {
+                Err(Error::Fatal(format!("{}. Please report this bug", describe_panic(&*panic))))
             }
             None => Ok(()),
         }
@@ -216,6 +216,7 @@ fn run<S: Service, D: Listener<S>>(
                 weak,
                 recorder,
             );
+            supervise(Rc::clone(&member));
             let begun = Rc::clone(&member);
             spawn_local(async move {
                 begun.begin().await;
@@ -240,6 +241,7 @@ fn run<S: Service, D: Listener<S>>(
                     other => other,
                 });
             member.wind_up();
+            S::after_turn(&member);
             sleep(FAREWELL).await;
             // Unlock the directory last, after the disk thread has ended with the member.
             drop(member);
@@ -249,6 +251,17 @@ fn run<S: Service, D: Listener<S>>(
             drop(runtime);
             drop(directory);
         })
+}
+
+/// Stops the member when a background task panics.
+fn supervise<S: Service>(member: Rc<Runtime<S>>) {
+    let (supervisor, mut failures) = Supervisor::new();
+    supervisor.install();
+    spawn_local(async move {
+        if let Some(why) = failures.recv().await {
+            member.fail(Error::Fatal(why));
+        }
+    });
 }
 
 /// Waits for the request of a planned stop, and then lets the member stop as soon as nobody depends on it.

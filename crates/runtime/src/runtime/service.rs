@@ -63,14 +63,19 @@ pub trait Service: Sized + 'static {
         Ok(())
     }
 
+    /// Runs after each turn and after [`Service::stop`], while nothing of the member is borrowed.
+    fn after_turn(_member: &Rc<Runtime<Self>>) {}
+
     /// Returns the time at which [`Service::expire`] is due.
-    fn deadline(&self) -> Option<Time>;
+    fn deadline(&self) -> Option<Time> {
+        None
+    }
 
     /// Fails the calls that have timed out.
-    fn expire(&mut self, now: Time);
+    fn expire(&mut self, _now: Time) {}
 
     /// Handles a change of this member's role or of the known leader.
-    fn on_role(&mut self, role: Role, epoch: Epoch, leader: Option<NodeId>);
+    fn on_role(&mut self, _role: Role, _epoch: Epoch, _leader: Option<NodeId>) {}
 
     /// Begins no further work that a change of the leader would interrupt, because this leader is about to
     /// stop.

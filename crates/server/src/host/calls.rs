@@ -7,6 +7,7 @@ use super::disk_alarm::DiskAlarm;
 use super::driver::READ_PARTS_MAX;
 use super::integrity::Trust;
 use super::maintenance::backups::BackupStats;
+use super::runner::Runner;
 use super::unary::{self, Recipient};
 use super::watch::Subscriptions;
 use crate::config::Config;
@@ -31,6 +32,7 @@ use synod_protocols::{NodeId, Time};
 use synod_replica::{ClientError, ClusterId, Outcome, ReplicaStatus, Reply};
 use synod_runtime::os::clock;
 use synod_runtime::runtime::{MemberInfo, RequestError};
+use synod_service::member;
 use synod_service::{Response, etcd_reply};
 use tokio::sync::Semaphore;
 
@@ -54,7 +56,10 @@ pub(crate) enum ProcessEvent {
 }
 
 /// The etcd API of a member.
-pub(crate) struct EtcdService {
+pub(crate) struct Host {
+    /// `None` until the data directory has an identity.
+    pub(super) member: Option<member::Member>,
+    pub(super) runner: Rc<Runner>,
     /// State of the pure service.
     pub(super) state: ServiceState,
     schemes: Schemes,
@@ -64,7 +69,7 @@ pub(crate) struct EtcdService {
     deadlines: BTreeSet<(Time, Ticket)>,
     pub(super) auth: Logins,
     /// Client connections, and the limits on them.
-    pub(crate) clients: Rc<Clients>,
+    pub(crate) clients: Arc<Clients>,
     pub(crate) consul: Rc<super::ConsulState>,
     pub(crate) zookeeper: Rc<ZooKeeper>,
     pub(super) disk_alarm: DiskAlarm,
@@ -134,9 +139,11 @@ impl Stats {
     }
 }
 
-impl EtcdService {
-    pub(crate) fn new(config: &Config) -> EtcdService {
-        EtcdService {
+impl Host {
+    pub(crate) fn new(config: &Config) -> Host {
+        Host {
+            member: None,
+            runner: Runner::new(),
             state: service_state(config, ClusterId(0), NodeId(0)),
             tell_host: Box::new(drop),
             told: Default::default(),
@@ -161,6 +168,14 @@ impl EtcdService {
         }
     }
 
+    pub(crate) fn member(&self) -> &member::Member {
+        self.member.as_ref().expect("the member has started")
+    }
+
+    pub(super) fn member_mut(&mut self) -> &mut member::Member {
+        self.member.as_mut().expect("the member has started")
+    }
+
     /// Sets the cluster and member ids for response headers, once they are known. No client is served before.
     pub(super) fn belong_to(&mut self, config: &Config, cluster: ClusterId, member: NodeId) {
         self.state = service_state(config, cluster, member);
@@ -178,7 +193,7 @@ impl EtcdService {
         self.waiting.insert(ticket, Waiter::Call(member, call, recipient));
     }
 
-    /// Same as [`EtcdService::wait_for_call`], for a call about the members.
+    /// Same as [`Host::wait_for_call`], for a call about the members.
     pub(super) fn wait_for_members(&mut self, ticket: Ticket, kind: ResponseKind, recipient: Recipient) {
         self.maybe_expire_early(ticket, &recipient);
         self.waiting.insert(ticket, Waiter::Members(kind, recipient));

@@ -27,7 +27,7 @@ pub(super) struct Driver {
     first: Option<Step>,
     /// Reply to the request in progress.
     reply: Option<LocalBoxFuture<'static, Reply>>,
-    connection: Rc<ClientConnection>,
+    connection: Arc<ClientConnection>,
     /// Held from the first part of a long read until its response is sent.
     pub(super) slot: Option<ReadSlot>,
     /// Held while this is the first of the throttled calls.
@@ -57,7 +57,7 @@ impl Output {
 impl Driver {
     pub(super) fn new(
         member: &Rc<Member>,
-        connection: Rc<ClientConnection>,
+        connection: Arc<ClientConnection>,
         call: Call,
         first: Option<Step>,
     ) -> Driver {

@@ -5,7 +5,7 @@
 //! | `api.rs` | accepts gRPC calls, and executes those that need files, links or secrets |
 //! | `unary.rs`, `streams.rs` | begin a call, and send its responses |
 //! | `driver.rs`, `watch.rs` | carry out the steps of calls and watch streams, with back-pressure |
-//! | `calls.rs`, `service.rs` | [`EtcdService`]: waiting calls, and the hooks of the runtime |
+//! | `calls.rs`, `service.rs` | [`Host`]: waiting calls, and the hooks of the runtime |
 //! | `integrity.rs` | refuses calls while the state is not trusted |
 //! | `joining.rs` | refuses clients until a further group is added |
 //! | `keyring.rs` | the key pair of a group |
@@ -21,9 +21,12 @@ mod auth;
 mod calls;
 mod changes;
 mod client;
+mod completer;
 mod consul;
 mod defragment;
 mod driver;
+mod effects;
+mod environment;
 pub(crate) mod export;
 pub(crate) mod groups;
 mod health;
@@ -32,9 +35,12 @@ pub(crate) mod joining;
 pub(crate) mod keyring;
 mod label;
 pub(crate) mod maintenance;
+mod passwords;
 mod removal;
+mod runner;
 mod service;
 pub(crate) mod session;
+mod settings;
 mod snapshot;
 mod streams;
 mod unary;
@@ -43,15 +49,17 @@ mod watch;
 pub(crate) use audit::Audited;
 pub use auth::basic_authorization;
 pub(crate) use auth::{Credentials, Identity, revoked};
-pub(crate) use calls::{EtcdService, Machine, ProcessEvent, refusal_of};
+pub(crate) use calls::{Host, Machine, ProcessEvent, refusal_of};
 pub(crate) use client::{Client, Permission};
+pub(crate) use completer::{Completer, Sink};
 pub(crate) use consul::ConsulState;
 pub(crate) use maintenance::{disk_alarm, stall};
+pub(crate) use runner::{connect, handle, services, start, tell};
 pub(crate) use synod_etcd::service::Route;
 pub use synod_etcd::service::{Access, PERMISSIONS};
 pub(crate) use synod_runtime::runtime::RequestError as AskError;
 
 /// A member that serves the store.
-pub(crate) type Member = synod_runtime::runtime::Runtime<EtcdService>;
+pub(crate) type Member = synod_runtime::runtime::Runtime<Host>;
 /// The state of such a member that only a turn changes.
-pub(crate) type Core = synod_runtime::runtime::Core<EtcdService>;
+pub(crate) type Core = synod_runtime::runtime::Core<Host>;

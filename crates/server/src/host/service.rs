@@ -1,6 +1,7 @@
 //! [`Service`] implementation of the store.
 
-use super::{Core, EtcdService, Machine, Member, integrity, label, watch};
+use super::runner::Runner;
+use super::{Core, Host, Machine, Member, integrity, label, watch};
 use crate::config::Config;
 use bytes::Bytes;
 use std::rc::Rc;
@@ -11,6 +12,7 @@ use synod_replica::map::AnyMap;
 use synod_runtime::Error;
 use synod_runtime::config::Settings;
 use synod_runtime::runtime::{Persisted, Service};
+use synod_service::member::{self, FIRST_TICKET, Input};
 use synod_storage::Directory;
 use synod_storage::state::FileMap;
 use tokio::sync::mpsc::UnboundedSender;
@@ -18,7 +20,7 @@ use tokio::sync::mpsc::UnboundedSender;
 const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its \
     disk has space, and start the member again";
 
-impl Service for EtcdService {
+impl Service for Host {
     type Config = Config;
     type Machine = Machine;
 
@@ -28,6 +30,7 @@ impl Service for EtcdService {
         directory: &Directory,
         persisted: UnboundedSender<Persisted>,
     ) -> Result<Machine, Error> {
+        self.member = Some(member::Member::new(super::settings::of_member(config)));
         self.belong_to(config, config.cluster_id(), config.id());
         let refused = |why: String| Error::of_state(directory, why);
         let tell = move |ticket| {
@@ -50,6 +53,10 @@ impl Service for EtcdService {
         let status = core.status();
         let mut calls = member.service_mut();
         for reply in replies {
+            if reply.ticket >= FIRST_TICKET {
+                calls.member_mut().step(Input::Reply(reply));
+                continue;
+            }
             let Some(reply) = calls.zookeeper.maybe_take(reply) else { continue };
             calls.answer(reply, (core.state(), &status), |members| member.describe_members(core, members));
         }
@@ -71,12 +78,16 @@ impl Service for EtcdService {
         Ok(())
     }
 
+    fn after_turn(member: &Rc<Member>) {
+        Runner::of(member).after_turn(member);
+    }
+
     fn deadline(&self) -> Option<Time> {
-        EtcdService::deadline(self)
+        Host::deadline(self)
     }
 
     fn expire(&mut self, now: Time) {
-        EtcdService::expire(self, now);
+        Host::expire(self, now);
     }
 
     fn on_role(&mut self, role: Role, _epoch: Epoch, leader: Option<NodeId>) {
@@ -85,6 +96,7 @@ impl Service for EtcdService {
     }
 
     fn begin_to_drain(&mut self) {
+        self.runner.tell(Input::Drain);
         self.drain();
     }
 
@@ -93,7 +105,8 @@ impl Service for EtcdService {
     }
 
     fn stop(&mut self) {
-        EtcdService::stop(self);
+        self.runner.tell(Input::Stop);
+        Host::stop(self);
     }
 
     fn label(command: Bytes) -> Option<String> {

@@ -1,6 +1,6 @@
 //! Calls with one request and one response, which may be sent in parts.
 //!
-//! Most of them need one request to the replica, and have no task: [`EtcdService`](super::EtcdService) keeps
+//! Most of them need one request to the replica, and have no task: [`Host`](super::Host) keeps
 //! them until the reply. The others continue in a task.
 
 use super::driver::{self, Driver, Output};

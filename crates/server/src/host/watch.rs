@@ -7,6 +7,7 @@ use crate::net::{Charge, ClientConnection};
 use futures_util::future::OptionFuture;
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use synod_etcd::Refusal;
 use synod_etcd::service::{Access, StreamId, WatchStep, WatchStream, decode};
 use synod_runtime::os::clock;
@@ -84,7 +85,7 @@ pub(super) async fn serve(
     let connection = responses.connection();
     let login = client.credentials.login(member);
     let mut stream = WatchStream::open(&mut member.service_mut().state, login, clock::now());
-    let mut subscription = Subscription::new(member, stream.id(), Some(Rc::clone(&connection)));
+    let mut subscription = Subscription::new(member, stream.id(), Some(Arc::clone(&connection)));
     let mut is_open = true;
     let mut was_restricted = client.is_restricted();
     let mut catching_up: Option<JoinHandle<Result<(), Refusal>>> = None;
@@ -157,7 +158,7 @@ pub(super) struct Subscription {
     stream: StreamId,
     wake: Rc<Notify>,
     /// Connection to which the changes are sent, if any. They are read only while it has room.
-    connection: Option<Rc<ClientConnection>>,
+    connection: Option<Arc<ClientConnection>>,
     history: Option<HistoryRead>,
 }
 
@@ -172,7 +173,7 @@ impl Subscription {
     pub(super) fn new(
         member: &Rc<Member>,
         stream: StreamId,
-        connection: Option<Rc<ClientConnection>>,
+        connection: Option<Arc<ClientConnection>>,
     ) -> Subscription {
         let wake = Rc::new(Notify::new());
         member.service_mut().subscriptions.wakers.insert(stream, Rc::clone(&wake));

@@ -7,7 +7,7 @@ use crate::net::http1::{self, ApiError};
 use crate::net::{ClientConnection, policy};
 use http::StatusCode;
 use std::io;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
@@ -37,7 +37,7 @@ pub(super) async fn begin(
     member: &Member,
     tls: &PortTls,
     socket: TcpStream,
-    client: &Rc<ClientConnection>,
+    client: &Arc<ClientConnection>,
 ) -> Option<(Stream, bool)> {
     let address = socket.peer_addr().ok()?;
     let handshake = async {
@@ -79,7 +79,7 @@ async fn is_plain(socket: &TcpStream) -> io::Result<bool> {
 }
 
 /// Answers the requests of a client without TLS with the advice to use it.
-async fn explain(member: &Member, socket: TcpStream, client: &Rc<ClientConnection>) {
+async fn explain(member: &Member, socket: TcpStream, client: &Arc<ClientConnection>) {
     match speaks_http2(&socket).await {
         Some(true) => {
             let bounds = Bounds {

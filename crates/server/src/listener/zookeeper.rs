@@ -14,6 +14,7 @@ use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_etcd::Limit::AnswerTimeout;
 use synod_protocols::NodeId;
@@ -168,7 +169,7 @@ async fn send(member: &Member, writer: &mut WriteHalf<Stream>, bytes: &[u8]) -> 
 /// A connection that the service knows, until this value is dropped.
 struct Connection<'a> {
     member: &'a Member,
-    client: &'a Rc<ClientConnection>,
+    client: &'a Arc<ClientConnection>,
     api: Rc<ZooKeeper>,
     id: ConnectionId,
     address: SocketAddr,
@@ -181,14 +182,14 @@ struct Connection<'a> {
 impl<'a> Connection<'a> {
     fn open(
         member: &'a Member,
-        client: &'a Rc<ClientConnection>,
+        client: &'a Arc<ClientConnection>,
         identity: Client,
     ) -> (Connection<'a>, UnboundedReceiver<Output>) {
         let api = Rc::clone(&member.service().zookeeper);
         let address = identity.address;
         let id = api.service.borrow_mut().open(clock::now(), identity);
         let (outputs, receiver) = unbounded_channel();
-        api.mailboxes.borrow_mut().insert(id, Mailbox { outputs, client: Rc::clone(client) });
+        api.mailboxes.borrow_mut().insert(id, Mailbox { outputs, client: Arc::clone(client) });
         (
             Connection {
                 member,

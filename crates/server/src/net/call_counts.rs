@@ -3,11 +3,11 @@
 use super::limit_counts::LimitCounts;
 use super::metered::Traffic;
 use litemap::LiteMap;
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use synod_etcd::{Code, Refusal};
 use synod_runtime::metrics::Histogram;
+use synod_runtime::task::lock;
 
 /// Names of the status codes, in the order of their numbers. These are the names that gRPC's libraries for
 /// Prometheus use.
@@ -34,30 +34,30 @@ const CODES: [&str; 17] = [
 /// Calls of all methods since the start of the member.
 #[derive(Default)]
 pub(crate) struct CallCounts {
-    methods: RefCell<LiteMap<Box<str>, Rc<MethodCounts>>>,
+    methods: Mutex<LiteMap<Box<str>, Arc<Mutex<MethodCounts>>>>,
     pub(crate) traffic: Traffic,
-    pub(crate) limits: Rc<LimitCounts>,
+    pub(crate) limits: Arc<LimitCounts>,
 }
 
 /// Calls of one method.
 #[derive(Default)]
 pub(crate) struct MethodCounts {
-    started: Cell<u64>,
+    started: u64,
     /// Numbers of ended calls, by the number of their status code.
-    ended: [Cell<u64>; CODES.len()],
+    ended: [u64; CODES.len()],
     pub(crate) durations: Histogram,
 }
 
 impl MethodCounts {
     /// Number of calls that have started.
     pub(crate) fn started(&self) -> u64 {
-        self.started.get()
+        self.started
     }
 
     /// Returns the status codes with which calls have ended, and the numbers of these calls. `OK` is always
     /// among them, because dashboards subtract the ended calls from the started ones.
     pub(crate) fn ended(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let all = CODES.into_iter().zip(self.ended.iter().map(Cell::get));
+        let all = CODES.into_iter().zip(self.ended);
         all.filter(|(code, calls)| *calls > 0 || *code == CODES[0])
     }
 }
@@ -65,13 +65,12 @@ impl MethodCounts {
 impl CallCounts {
     /// Counts a call that starts. `path` is the path of a known method, so the number of paths is bounded.
     pub(super) fn start(&self, path: &str) -> CountedCall {
-        let known = self.methods.borrow().get(path).cloned();
-        let method =
-            known.unwrap_or_else(|| Rc::clone(self.methods.borrow_mut().entry(path.into()).or_default()));
-        method.started.set(method.started.get() + 1);
+        let known = lock(&self.methods).get(path).cloned();
+        let method = known.unwrap_or_else(|| Arc::clone(lock(&self.methods).entry(path.into()).or_default()));
+        lock(&method).started += 1;
         CountedCall {
             method,
-            limits: Rc::clone(&self.limits),
+            limits: Arc::clone(&self.limits),
             code: Some(Code::Cancelled),
             begun: Instant::now(),
         }
@@ -79,16 +78,16 @@ impl CallCounts {
 
     /// Calls `visit` with the path and the counts of each method that was called.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&str, &MethodCounts)) {
-        for (path, method) in &*self.methods.borrow() {
-            visit(path, method);
+        for (path, method) in &*lock(&self.methods) {
+            visit(path, &lock(method));
         }
     }
 }
 
 /// A call in progress. It ends when this value is dropped.
 pub(super) struct CountedCall {
-    method: Rc<MethodCounts>,
-    limits: Rc<LimitCounts>,
+    method: Arc<Mutex<MethodCounts>>,
+    limits: Arc<LimitCounts>,
     code: Option<Code>,
     begun: Instant,
 }
@@ -108,9 +107,9 @@ impl CountedCall {
 
 impl Drop for CountedCall {
     fn drop(&mut self) {
-        let ended = &self.method.ended[self.code.map_or(0, |code| usize::from(code.number()))];
-        ended.set(ended.get() + 1);
-        self.method.durations.observe(self.begun.elapsed());
+        let mut method = lock(&self.method);
+        method.ended[self.code.map_or(0, |code| usize::from(code.number()))] += 1;
+        method.durations.observe(self.begun.elapsed());
     }
 }
 

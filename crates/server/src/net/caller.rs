@@ -3,29 +3,42 @@
 use super::limits::ClientConnection;
 use crate::config::Config;
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::sync::Arc;
+use synod_auth::Proof;
 use synod_runtime::tls::Stream;
+use synod_service::member;
 
 /// A client, as identified by its connection.
 #[derive(Clone)]
 pub(crate) struct Caller {
-    pub(crate) connection: Rc<ClientConnection>,
+    pub(crate) connection: Arc<ClientConnection>,
     pub(crate) address: Option<SocketAddr>,
     /// Common name of its verified certificate.
-    pub(crate) common_name: Option<Rc<str>>,
+    pub(crate) common_name: Option<Arc<str>>,
 }
 
 impl Caller {
-    pub(crate) fn new(stream: &Stream, connection: &Rc<ClientConnection>, config: &Config) -> Caller {
+    pub(crate) fn new(stream: &Stream, connection: &Arc<ClientConnection>, config: &Config) -> Caller {
         Caller {
-            common_name: stream.common_name().filter(|_| config.certificate_login).map(Rc::from),
+            common_name: stream.common_name().filter(|_| config.certificate_login).map(Arc::from),
             ..Caller::at(stream.socket().peer_addr().ok(), connection)
         }
     }
 
+    /// Returns this client for a call to the member, with the request's token or password.
+    pub(crate) fn with(&self, proof: Option<Proof>) -> member::Caller {
+        member::Caller {
+            connection: self.connection.id(),
+            address: self.address,
+            certificate: self.common_name.clone(),
+            proof,
+            deadline: None,
+        }
+    }
+
     /// Creates a client without a certificate.
-    pub(crate) fn at(address: Option<SocketAddr>, connection: &Rc<ClientConnection>) -> Caller {
-        let connection = Rc::clone(connection);
+    pub(crate) fn at(address: Option<SocketAddr>, connection: &Arc<ClientConnection>) -> Caller {
+        let connection = Arc::clone(connection);
         Caller { connection, address, common_name: None }
     }
 

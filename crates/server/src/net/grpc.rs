@@ -25,7 +25,7 @@ use http::{Method, Request, Response, StatusCode};
 use prost::Message;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_etcd::{Code, Limit, Refusal};
@@ -109,7 +109,7 @@ pub(crate) enum Accepted<M> {
 /// and `take` receives the calls. Once `is_stopping` returns true, shuts the connection down gracefully.
 pub(crate) async fn serve<M>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    client: &Rc<ClientConnection>,
+    client: &Arc<ClientConnection>,
     policy: &Policy,
     Bounds { streams_max, message_bytes_max, header_bytes_max, answer_timeout }: Bounds,
     is_stopping: impl Fn() -> bool,
@@ -328,7 +328,7 @@ impl<M> Incoming<M> {
     /// Begins the call with the result of [`Incoming::poll`], or refuses it.
     fn complete(
         self,
-        client: &Rc<ClientConnection>,
+        client: &Arc<ClientConnection>,
         frame: Result<Bytes, Option<Refusal>>,
         body_max: usize,
     ) -> Option<Call<M>> {
@@ -416,7 +416,7 @@ impl<M> Incoming<M> {
     }
 }
 
-fn held_message(client: &Rc<ClientConnection>, bytes: usize) -> Option<(Held, usize)> {
+fn held_message(client: &Arc<ClientConnection>, bytes: usize) -> Option<(Held, usize)> {
     (bytes >= HELD_MESSAGE_BYTES_MIN).then(|| (Held::new(client), bytes))
 }
 
@@ -477,8 +477,8 @@ impl Responder {
         self
     }
 
-    pub(crate) fn connection(&self) -> Rc<ClientConnection> {
-        Rc::clone(self.request.connection())
+    pub(crate) fn connection(&self) -> Arc<ClientConnection> {
+        Arc::clone(self.request.connection())
     }
 
     /// Returns the call's message. A compressed one costs its client little, so it counts from now on.

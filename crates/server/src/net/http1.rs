@@ -13,7 +13,7 @@ use serde_json::json;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_etcd::{Limit, Refusal};
@@ -47,7 +47,7 @@ pub(crate) struct Bounds {
 /// second argument is the origin of the web page that sent the request, if any.
 pub(crate) async fn serve(
     stream: Stream,
-    client: &Rc<ClientConnection>,
+    client: &Arc<ClientConnection>,
     policy: &Policy,
     Bounds { header_bytes_max, body_bytes_max, answer_timeout, idle_timeout }: Bounds,
     answer: impl AsyncFn(Request<Incoming>, Option<HeaderValue>) -> Response<Content>,

@@ -1,11 +1,12 @@
 //! Counts and logs the requests that a limit has refused.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 use synod_etcd::Refusal;
 use synod_protocols::Time;
 use synod_runtime::os::clock;
+use synod_runtime::task::lock;
 
 /// Minimum time between two lines of the log about one limit.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
@@ -18,11 +19,11 @@ const OPTIONS: &[&[&str]] = &[
 ];
 
 /// For each option: its refusals since the start, and the earliest time of its next line in the log.
-pub(crate) struct LimitCounts(RefCell<BTreeMap<&'static str, (u64, Time)>>);
+pub(crate) struct LimitCounts(Mutex<BTreeMap<&'static str, (u64, Time)>>);
 
 impl Default for LimitCounts {
     fn default() -> Self {
-        LimitCounts(RefCell::new(OPTIONS.concat().into_iter().map(|name| (name, (0, Time::ZERO))).collect()))
+        LimitCounts(Mutex::new(OPTIONS.concat().into_iter().map(|name| (name, (0, Time::ZERO))).collect()))
     }
 }
 
@@ -36,7 +37,7 @@ impl LimitCounts {
 
     /// Counts a refusal by the limit that `option` sets. The message is logged, so it must have no secrets.
     pub(crate) fn count(&self, option: &'static str, message: &str) {
-        let mut counts = self.0.borrow_mut();
+        let mut counts = lock(&self.0);
         let now = clock::now();
         let (count, log_at) = counts.entry(option).or_default();
         *count += 1;
@@ -49,6 +50,6 @@ impl LimitCounts {
 
     /// Returns each option with the number of its refusals.
     pub(crate) fn counts(&self) -> Vec<(&'static str, u64)> {
-        self.0.borrow().iter().map(|(option, (count, _))| (*option, *count)).collect()
+        lock(&self.0).iter().map(|(option, (count, _))| (*option, *count)).collect()
     }
 }

@@ -4,22 +4,23 @@
 //! connections without requests never keep other clients out. One client address gets at most half of the
 //! connections and of the requests, except loopback.
 
+use super::Counter;
 use super::call_counts::{CallCounts, CountedCall};
 use super::read_slots::{ReadSlot, ReadSlots};
 use crate::config::Config;
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
-use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Waker};
 use std::time::Duration;
 use synod_etcd::{Limit, Refusal};
 use synod_protocols::Time;
 use synod_runtime::os::clock;
+use synod_runtime::task::lock;
+use synod_service::member::ConnectionId;
 use synod_storage::files::file_limit;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
@@ -57,12 +58,12 @@ pub(crate) struct Clients {
     /// Size of all answers that clients have not read, in bytes.
     unread_bytes: Arc<Total>,
     /// Size of all incomplete requests, in bytes.
-    incoming_bytes: Cell<usize>,
-    open: RefCell<Open>,
+    incoming_bytes: Counter,
+    open: Mutex<Open>,
     /// Number of idle connections that were closed for newer ones.
-    pub closed: Cell<u64>,
+    pub closed: Counter,
     /// Number of connections that were refused.
-    pub refused: Cell<u64>,
+    pub refused: Counter,
     /// gRPC calls since the start.
     pub calls: CallCounts,
 }
@@ -70,7 +71,7 @@ pub(crate) struct Clients {
 #[derive(Default)]
 struct Open {
     last: u64,
-    connections: HashMap<u64, Rc<ClientConnection>>,
+    connections: HashMap<u64, Arc<ClientConnection>>,
     addresses: HashMap<IpAddr, Address>,
     /// Time before which no connection is idle.
     busy_until: Time,
@@ -80,7 +81,7 @@ struct Open {
 #[derive(Default)]
 struct Address {
     connections: usize,
-    load: Rc<Load>,
+    load: Arc<Load>,
     busy_until: Time,
 }
 
@@ -88,28 +89,28 @@ struct Address {
 #[derive(Default)]
 struct Load {
     /// Number of requests in progress, without streams.
-    requests: Cell<usize>,
+    requests: Counter,
     /// Number of open streams.
-    streams: Cell<usize>,
+    streams: Counter,
     /// Size of the incomplete requests, in bytes.
-    incoming_bytes: Cell<usize>,
+    incoming_bytes: Counter,
     /// Size of the unread answers, in bytes.
     unread_bytes: Arc<Total>,
-    read_slots: OnceCell<ReadSlots>,
+    read_slots: OnceLock<ReadSlots>,
 }
 
 impl Load {
-    fn number_of(&self, is_stream: bool) -> &Cell<usize> {
+    fn number_of(&self, is_stream: bool) -> &Counter {
         if is_stream { &self.streams } else { &self.requests }
     }
 }
 
 impl Clients {
-    pub(crate) fn new(config: &Config) -> Rc<Clients> {
+    pub(crate) fn new(config: &Config) -> Arc<Clients> {
         // The rest is for the log, the state, and connections with members and participants.
         let files = usize::try_from(file_limit()).unwrap_or(usize::MAX);
         let bytes = |size: u64| usize::try_from(size).unwrap_or(usize::MAX);
-        Rc::new(Clients {
+        Arc::new(Clients {
             connections_max: config.client_connections_max.min(files - files / 4).max(1),
             requests_max: config.requests_max,
             streams_max: config.open_streams_max,
@@ -117,17 +118,22 @@ impl Clients {
             read_slots: ReadSlots::new(bytes(config.answer_buffer)),
             unread_bytes_max: bytes(config.answer_buffer),
             unread_bytes: Arc::default(),
-            incoming_bytes: Cell::new(0),
-            open: RefCell::default(),
-            closed: Cell::new(0),
-            refused: Cell::new(0),
+            incoming_bytes: Counter::default(),
+            open: Mutex::default(),
+            closed: Counter::default(),
+            refused: Counter::default(),
             calls: CallCounts::default(),
         })
     }
 
+    /// Returns a connection, if it is still open.
+    pub(crate) fn find(&self, id: ConnectionId) -> Option<Arc<ClientConnection>> {
+        lock(&self.open).connections.get(&id.0).cloned()
+    }
+
     /// Number of open connections.
     pub(crate) fn connections(&self) -> usize {
-        self.open.borrow().connections.len()
+        lock(&self.open).connections.len()
     }
 
     /// Size of all answers that clients have not read, in bytes.
@@ -141,10 +147,10 @@ impl Clients {
     }
 
     /// Admits a new connection. Closes idle ones if there are too many. Returns `None` if none is idle.
-    pub(crate) fn admit(self: &Rc<Self>, address: IpAddr) -> Option<Admitted> {
+    pub(crate) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Admitted> {
         let address = address.to_canonical();
         let now = clock::now();
-        let mut open = self.open.borrow_mut();
+        let mut open = lock(&self.open);
         let is_local = address.is_loopback();
         let at_address = open.addresses.get(&address).map_or(0, |address| address.connections);
         let is_reserved =
@@ -155,7 +161,7 @@ impl Clients {
             open.connections.len() < self.connections_max || open.close_idle(now, None, self)
         };
         if !has_room && !is_reserved {
-            self.refused.set(self.refused.get() + 1);
+            self.refused.add(1);
             self.calls.limits.note(&Refusal::exhausted(Limit::Connections, "all connections are in use"));
             return None;
         }
@@ -163,26 +169,26 @@ impl Clients {
         let number = open.last;
         let at_address = open.addresses.entry(address).or_default();
         at_address.connections += 1;
-        let client = Rc::new(ClientConnection {
+        let client = Arc::new(ClientConnection {
             number,
             address,
-            all: Rc::clone(self),
+            all: Arc::clone(self),
             is_local,
-            requests: Cell::new(0),
-            incoming_bytes: Cell::new(0),
-            load: Rc::clone(&at_address.load),
-            active_at: Cell::new(now),
+            requests: Counter::default(),
+            incoming_bytes: Counter::default(),
+            load: Arc::clone(&at_address.load),
+            active_at: Mutex::new(now),
             close: Notify::new(),
             history_reads: Semaphore::new(HISTORY_READS_MAX),
             read_slots: ReadSlots::new(self.unread_bytes_max / CONNECTION_SHARE),
-            driver: RefCell::default(),
+            driver: Mutex::default(),
             unread: Arc::new(Unread {
                 at_address: Arc::clone(&at_address.load.unread_bytes),
                 all: Arc::clone(&self.unread_bytes),
                 ..Unread::default()
             }),
         });
-        open.connections.insert(number, Rc::clone(&client));
+        open.connections.insert(number, Arc::clone(&client));
         Some(Admitted(client))
     }
 }
@@ -214,7 +220,7 @@ impl Open {
             .values()
             .filter(|client| !client.is_busy() && address.is_none_or(|address| client.address == address));
         let mut idle: Vec<(Time, u64)> =
-            candidates.map(|client| (client.active_at.get(), client.number)).collect();
+            candidates.map(|client| (*lock(&client.active_at), client.number)).collect();
         if idle.is_empty() {
             *busy_until = now + SEARCH_PAUSE;
             return false;
@@ -226,11 +232,11 @@ impl Open {
                 client.close.notify_one();
             }
         }
-        clients.closed.set(clients.closed.get() + count as u64);
+        clients.closed.add(count);
         true
     }
 
-    fn remove(&mut self, number: u64) -> Option<Rc<ClientConnection>> {
+    fn remove(&mut self, number: u64) -> Option<Arc<ClientConnection>> {
         let client = self.connections.remove(&number)?;
         if let Some(address) = self.addresses.get_mut(&client.address) {
             address.connections -= 1;
@@ -243,10 +249,10 @@ impl Open {
 }
 
 /// An admitted connection. It counts until this value is dropped.
-pub(crate) struct Admitted(Rc<ClientConnection>);
+pub(crate) struct Admitted(Arc<ClientConnection>);
 
 impl Admitted {
-    pub(crate) fn client(&self) -> &Rc<ClientConnection> {
+    pub(crate) fn client(&self) -> &Arc<ClientConnection> {
         &self.0
     }
 
@@ -260,7 +266,7 @@ impl Drop for Admitted {
     fn drop(&mut self) {
         self.0.hold(0);
         // Does nothing if the connection has made room for a newer one.
-        self.0.all.open.borrow_mut().remove(self.0.number);
+        lock(&self.0.all.open).remove(self.0.number);
     }
 }
 
@@ -268,29 +274,33 @@ impl Drop for Admitted {
 pub(crate) struct ClientConnection {
     number: u64,
     address: IpAddr,
-    all: Rc<Clients>,
+    all: Arc<Clients>,
     /// True if the client is on the same machine.
     is_local: bool,
     /// Number of requests in progress and open streams on this connection.
-    requests: Cell<usize>,
+    requests: Counter,
     /// Size of the incomplete requests on this connection, in bytes.
-    incoming_bytes: Cell<usize>,
-    load: Rc<Load>,
+    incoming_bytes: Counter,
+    load: Arc<Load>,
     /// Time at which the last request ended, or at which the connection was accepted.
-    active_at: Cell<Time>,
+    active_at: Mutex<Time>,
     close: Notify,
     /// Permits for the reads of the history by this connection's watchers.
     pub(crate) history_reads: Semaphore,
     read_slots: ReadSlots,
     unread: Arc<Unread>,
     /// Task that drives the connection, if it needs to know of waiting answers.
-    driver: RefCell<Option<Waker>>,
+    driver: Mutex<Option<Waker>>,
 }
 
 impl ClientConnection {
+    pub(crate) fn id(&self) -> ConnectionId {
+        ConnectionId(self.number)
+    }
+
     /// Sets the task that drives the connection. It is woken when an answer begins to wait for the client.
     pub(crate) fn driven_by(&self, cx: &Context<'_>) {
-        match &mut *self.driver.borrow_mut() {
+        match &mut *lock(&self.driver) {
             Some(driver) => driver.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),
         }
@@ -327,8 +337,8 @@ impl ClientConnection {
     ///
     /// # Errors
     /// A refusal if this client address has too many requests in progress.
-    pub(crate) fn begin(self: &Rc<Self>) -> Result<InProgress, Refusal> {
-        if self.load.requests.get() >= self.share(self.all.requests_max) {
+    pub(crate) fn begin(self: &Arc<Self>) -> Result<InProgress, Refusal> {
+        if !self.load.requests.increment_below(self.share(self.all.requests_max)) {
             return Err(Refusal::BUSY);
         }
         Ok(self.begin_as(false))
@@ -339,19 +349,17 @@ impl ClientConnection {
     ///
     /// # Errors
     /// A refusal if this client address has too many open streams.
-    pub(crate) fn begin_stream(self: &Rc<Self>) -> Result<InProgress, Refusal> {
-        if self.load.streams.get() >= self.share(self.all.streams_max) {
+    pub(crate) fn begin_stream(self: &Arc<Self>) -> Result<InProgress, Refusal> {
+        if !self.load.streams.increment_below(self.share(self.all.streams_max)) {
             let text = "too many streams are open: use one stream for several watches or leases";
             return Err(Refusal::exhausted(Limit::OpenStreams, text));
         }
         Ok(self.begin_as(true))
     }
 
-    fn begin_as(self: &Rc<Self>, is_stream: bool) -> InProgress {
-        self.requests.set(self.requests.get() + 1);
-        let number = self.load.number_of(is_stream);
-        number.set(number.get() + 1);
-        InProgress { client: Rc::clone(self), is_stream }
+    fn begin_as(self: &Arc<Self>, is_stream: bool) -> InProgress {
+        self.requests.add(1);
+        InProgress { client: Arc::clone(self), is_stream }
     }
 
     /// Records the size of the incomplete requests on this connection, in bytes, without streams. Returns
@@ -362,8 +370,12 @@ impl ClientConnection {
     }
 
     fn hold_instead(&self, before: usize, bytes: usize) -> bool {
-        for total in [&self.load.incoming_bytes, &self.all.incoming_bytes] {
-            total.set(total.get() - before + bytes);
+        // Most calls change nothing, and other threads share these numbers.
+        if bytes != before {
+            for total in [&self.load.incoming_bytes, &self.all.incoming_bytes] {
+                total.subtract(before);
+                total.add(bytes);
+            }
         }
         self.load.incoming_bytes.get() <= self.share(self.all.incoming_bytes_max)
             && self.all.incoming_bytes.get() <= self.all.incoming_bytes_max
@@ -408,7 +420,7 @@ impl ClientConnection {
         let changes = self.unread.bytes.changes.load(Ordering::Relaxed);
         let left = limit - changes.min(share_of_changes(limit));
         // Watchers fill their share again and again, so it must not keep requests waiting.
-        if self.unread.bytes.get() - changes <= left / 2 {
+        if self.unread.bytes.get().saturating_sub(changes) <= left / 2 {
             return false;
         }
         self.unread.waker.register(cx.waker());
@@ -434,12 +446,12 @@ impl ClientConnection {
     }
 
     /// True if an answer of this size, in bytes, can be counted.
-    fn has_room(&self, bytes: usize) -> bool {
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
         // The first answer may have any size.
         self.unread_limits().into_iter().all(|(total, limit)| {
             // A large revision can exceed the watchers' share. That must not stop the renewal of leases.
             let excess = total.changes.load(Ordering::Relaxed).saturating_sub(share_of_changes(limit));
-            total.get() == 0 || total.get() - excess + bytes <= limit
+            total.get() == 0 || total.get().saturating_sub(excess) + bytes <= limit
         })
     }
 
@@ -473,7 +485,7 @@ fn share_of_changes(limit: usize) -> usize {
 
 /// A request in progress, or an open stream.
 pub(crate) struct InProgress {
-    client: Rc<ClientConnection>,
+    client: Arc<ClientConnection>,
     is_stream: bool,
 }
 
@@ -493,7 +505,7 @@ impl InProgress {
         bytes < COUNTED_BYTES && !self.is_stream || self.client.has_room(bytes)
     }
 
-    pub(crate) fn connection(&self) -> &Rc<ClientConnection> {
+    pub(crate) fn connection(&self) -> &Arc<ClientConnection> {
         &self.client
     }
 
@@ -504,7 +516,7 @@ impl InProgress {
 
     /// Wakes the task that drives the connection, so that it measures how long the client reads nothing.
     pub(crate) fn wait_for_client(&self) {
-        if let Some(driver) = &*self.client.driver.borrow() {
+        if let Some(driver) = &*lock(&self.client.driver) {
             driver.wake_by_ref();
         }
     }
@@ -513,22 +525,21 @@ impl InProgress {
 impl Drop for InProgress {
     fn drop(&mut self) {
         let InProgress { client, is_stream } = self;
-        client.requests.set(client.requests.get() - 1);
-        let number = client.load.number_of(*is_stream);
-        number.set(number.get() - 1);
-        client.active_at.set(clock::now());
+        client.requests.subtract(1);
+        client.load.number_of(*is_stream).subtract(1);
+        *lock(&client.active_at) = clock::now();
     }
 }
 
 /// Size of the incomplete request of a stream, counted until this value is dropped.
 pub(crate) struct Held {
-    client: Rc<ClientConnection>,
+    client: Arc<ClientConnection>,
     bytes: usize,
 }
 
 impl Held {
-    pub(crate) fn new(client: &Rc<ClientConnection>) -> Held {
-        Held { client: Rc::clone(client), bytes: 0 }
+    pub(crate) fn new(client: &Arc<ClientConnection>) -> Held {
+        Held { client: Arc::clone(client), bytes: 0 }
     }
 
     /// Sets the size in bytes. Returns false if it has grown, and all incomplete requests together are too
@@ -545,8 +556,7 @@ impl Drop for Held {
     }
 }
 
-/// Answers that the client of a connection has not read. They are counted atomically only because the owner
-/// of a [`Bytes`] has to be [`Send`].
+/// Answers that the client of a connection has not read.
 #[derive(Default)]
 pub(crate) struct Unread {
     bytes: Total,
@@ -642,7 +652,7 @@ impl Drop for Charge {
 mod tests {
     use super::*;
 
-    fn clients(connections_max: usize) -> Rc<Clients> {
+    fn clients(connections_max: usize) -> Arc<Clients> {
         Clients::new(&Config {
             client_connections_max: connections_max,
             requests_max: 4,
@@ -656,7 +666,7 @@ mod tests {
     }
 
     fn is_closed(admitted: &Admitted) -> bool {
-        !admitted.0.all.open.borrow().connections.contains_key(&admitted.0.number)
+        !lock(&admitted.0.all.open).connections.contains_key(&admitted.0.number)
     }
 
     #[test]
@@ -710,7 +720,7 @@ mod tests {
     #[test]
     fn open_streams_keep_their_connection_and_have_a_limit_of_their_own() {
         let mut clients = clients(2);
-        Rc::get_mut(&mut clients).expect("no connection has it").streams_max = 6;
+        Arc::get_mut(&mut clients).expect("no connection has it").streams_max = 6;
         let open: Vec<Admitted> = (0..2).filter_map(|i| clients.admit(address(i))).collect();
         let streams: Vec<InProgress> = (0..5).filter_map(|_| open[0].client().begin_stream().ok()).collect();
         assert_eq!(streams.len(), 3, "one address gets half of the streams");

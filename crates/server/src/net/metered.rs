@@ -1,18 +1,17 @@
 //! Counts the bytes of connections, for metrics.
 
-use std::cell::Cell;
+use super::Counter;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use synod_runtime::runtime::add;
 use synod_runtime::tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Numbers of bytes, without the overhead of TLS.
 #[derive(Default)]
 pub(crate) struct Traffic {
-    pub(crate) received: Cell<u64>,
-    pub(crate) sent: Cell<u64>,
+    pub(crate) received: Counter,
+    pub(crate) sent: Counter,
 }
 
 /// A connection that adds its bytes to `traffic`.
@@ -23,7 +22,7 @@ pub(crate) struct Metered<'a> {
 
 impl Metered<'_> {
     fn count_sent(&self, bytes: usize) -> usize {
-        add(&self.traffic.sent, bytes as u64);
+        self.traffic.sent.add(bytes);
         bytes
     }
 }
@@ -36,7 +35,7 @@ impl AsyncRead for Metered<'_> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        add(&self.traffic.received, (buffer.filled().len() - before) as u64);
+        self.traffic.received.add(buffer.filled().len() - before);
         read
     }
 }

@@ -5,6 +5,7 @@
 mod authority;
 mod call_counts;
 mod caller;
+mod counter;
 pub(crate) mod grpc;
 pub(crate) mod http1;
 mod limit_counts;
@@ -14,6 +15,7 @@ mod origin;
 mod read_slots;
 
 pub(crate) use caller::Caller;
+pub(crate) use counter::Counter;
 pub(crate) use limits::{Charge, ClientConnection, Clients};
 pub(crate) use metered::Metered;
 pub(crate) use origin::policy;

@@ -357,7 +357,7 @@ impl Task {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::EtcdService;
+    use crate::host::Host;
     use crate::{Config, MemberAddress, local_addresses};
     use std::net::SocketAddr;
     use synod_runtime::runtime::{Listener, Running};
@@ -365,7 +365,7 @@ mod tests {
     /// Starts a supervised task that panics, instead of serving clients.
     struct Panics;
 
-    impl Listener<EtcdService> for Panics {
+    impl Listener<Host> for Panics {
         type Open = ();
 
         async fn open(self, _: &Config) -> Result<((), Option<SocketAddr>), Error> {
@@ -395,8 +395,7 @@ mod tests {
             segment_size: 1 << 20,
             ..Config::default()
         };
-        let running =
-            Running::begin(config.to_runtime(), config, |config| (EtcdService::new(config), Panics));
+        let running = Running::begin(config.to_runtime(), config, |config| (Host::new(config), Panics));
         let error = running.expect("it starts").join().expect_err("it stops by itself").to_string();
         assert!(error.contains("(a panic) in transactions"), "{error}");
     }

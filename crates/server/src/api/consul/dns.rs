@@ -136,7 +136,8 @@ fn explain(response: &mut Message, text: &str) {
 
 fn is_permitted(member: &Member) -> bool {
     let user = member.config.consul_dns_user.as_deref();
-    synod_etcd::service::find_route("Consul DNS").is_some_and(|route| route.access.check(member.state().users(), user).is_ok())
+    synod_etcd::service::find_route("Consul DNS")
+        .is_some_and(|route| route.access.check(member.state().users(), user).is_ok())
 }
 
 fn add_records(query: &Query, found: &[Target], response: &mut Message) {

@@ -31,8 +31,9 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 const ATTEMPTS_MAX: usize = 3;
 
 /// The entry of each endpoint in the table of permissions.
-static ROUTES: LazyLock<Vec<Option<Route>>> =
-    LazyLock::new(|| ENDPOINTS.iter().map(|one| synod_etcd::service::find_route(&format!("Consul {}", one.name()))).collect());
+static ROUTES: LazyLock<Vec<Option<Route>>> = LazyLock::new(|| {
+    ENDPOINTS.iter().map(|one| synod_etcd::service::find_route(&format!("Consul {}", one.name()))).collect()
+});
 
 /// Answers a request. Its path begins with `mount`, and then with Consul's.
 pub(crate) async fn answer(

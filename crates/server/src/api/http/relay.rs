@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_keyspaces::Limit;
 use synod_protocols::NodeId;
@@ -139,7 +140,7 @@ async fn respond(transactions: &Transactions, question: Question, body: Bytes) -
             &ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not-started", why).response(),
         );
     }
-    let clients = Rc::clone(&member.service().clients);
+    let clients = Arc::clone(&member.service().clients);
     let address = identity.address;
     let admitted = clients.admit(address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip()));
     let Some(admitted) = admitted else { return encode_response(&busy().response()) };

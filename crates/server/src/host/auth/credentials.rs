@@ -14,6 +14,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use synod_etcd::Refusal;
 use synod_etcd::service::{self, Login};
 use synod_runtime::os::clock;
@@ -29,7 +30,7 @@ struct Shown {
     address: Option<SocketAddr>,
     proof: Option<Proof>,
     /// Common name of the client's certificate.
-    common_name: Option<Rc<str>>,
+    common_name: Option<Arc<str>>,
     /// The user, once the proof was accepted. A token then does not expire before the call ends, because
     /// calls may wait for a lock for any time.
     accepted: RefCell<Option<Token>>,
@@ -59,7 +60,7 @@ impl From<Identity> for Credentials {
         // Like any token, this one is refused if the password has changed since.
         let token = user.map(|(user, revision)| Token::new(user, revision));
         let proof = token.as_ref().map(|_| Proof::Token(String::new()));
-        let common_name = certificate.map(Rc::from);
+        let common_name = certificate.map(Arc::from);
         Credentials(Rc::new(Shown { address, proof, common_name, accepted: token.into() }))
     }
 }

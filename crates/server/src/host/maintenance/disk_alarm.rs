@@ -10,7 +10,7 @@
 //! the memory of its indexes.
 
 use crate::engine::InFiles;
-use crate::host::{EtcdService, Member};
+use crate::host::{Host, Member};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use synod_replica::disk_space::{DiskSpace, must_refuse_writes};
 use synod_replica::{Readiness, Request};
 use synod_runtime::task::spawn_local;
 use synod_service::alarms::Command;
+use synod_service::member::SpaceLimit;
 use synod_storage::state::FlushSlot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -248,11 +249,19 @@ pub(crate) fn problem(member: &Member) -> Option<String> {
     }
 }
 
-impl EtcdService {
+impl Host {
     /// Free space at the last measurement.
     pub(crate) fn disk_alarm(&self) -> DiskAlarm {
         self.disk_alarm
     }
+}
+
+pub(crate) fn space_limit(member: &Member) -> Option<SpaceLimit> {
+    reached_limit(member).map(|limit| match limit {
+        Limit::DiskReserve => SpaceLimit::DiskReserve,
+        Limit::StateIndexQuota => SpaceLimit::IndexQuota,
+        _ => SpaceLimit::Quota,
+    })
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use h2::server::SendResponse;
 use http::header::{HeaderMap, HeaderValue};
 use prost::Message;
 use std::future::poll_fn;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_etcd::service::Response;
 use synod_etcd::{Code, Limit, Refusal};
@@ -122,8 +122,8 @@ impl Messages {
         Ok(())
     }
 
-    pub(crate) fn connection(&self) -> Rc<ClientConnection> {
-        Rc::clone(self.request.connection())
+    pub(crate) fn connection(&self) -> Arc<ClientConnection> {
+        Arc::clone(self.request.connection())
     }
 
     /// Sends a frame in pieces. Each piece shows that the client has read something.

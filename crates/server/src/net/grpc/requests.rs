@@ -8,7 +8,7 @@ use crate::net::limits::{ClientConnection, Held, too_many_incomplete};
 use bytes::{Bytes, BytesMut};
 use h2::RecvStream;
 use http::{HeaderValue, Request};
-use std::rc::Rc;
+use std::sync::Arc;
 use synod_etcd::{Code, Refusal};
 use synod_http::grpc::PREFIX_BYTES;
 use synod_protocols::Time;
@@ -30,7 +30,7 @@ impl<M> StreamedCall<M> {
     /// Accepts a call, and sends the response's headers. Returns `None` if the client has disconnected, or
     /// has too many streams. `message_max` is the maximum size of a message in bytes.
     pub(super) fn accept(
-        client: &Rc<ClientConnection>,
+        client: &Arc<ClientConnection>,
         call: Incoming<M>,
         request: Request<RecvStream>,
         message_max: usize,

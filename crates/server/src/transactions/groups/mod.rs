@@ -295,7 +295,9 @@ impl Transactions {
                     let _ = self.catch_up().await;
                 }
                 let state = member.state();
-                Reply::Users { entry: (state.users().version() > known).then(|| synod_etcd::copy_entry(state.users())) }
+                Reply::Users {
+                    entry: (state.users().version() > known).then(|| synod_etcd::copy_entry(state.users())),
+                }
             }
             Question::Join { invitation, .. } => {
                 self.join(sender.key, Keyring::of(member)?.public(), invitation).await?

@@ -20,6 +20,7 @@ use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use serde_json::json;
 use std::rc::Rc;
+use std::sync::Arc;
 use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
 use synod_etcd::{Code, Limit, Refusal};
 use synod_runtime::task::spawn_local;
@@ -73,7 +74,7 @@ async fn forward(
     let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await?;
     if let Some(streamed) = range::streamed_method(method, &requests) {
         let responses = Responses::to(member, caller, &streamed, &head.headers, requests).await?;
-        return range::join(responses, method, Rc::clone(&caller.connection)).await;
+        return range::join(responses, method, Arc::clone(&caller.connection)).await;
     }
     let mut responses = Responses::to(member, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {

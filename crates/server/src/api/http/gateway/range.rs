@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use prost::Message;
 use prost_reflect::MethodDescriptor;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_etcd::Refusal;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
@@ -34,7 +34,7 @@ pub(super) fn streamed_method(method: &MethodDescriptor, requests: &[Bytes]) -> 
 pub(super) async fn join(
     mut responses: Responses,
     range: &'static MethodDescriptor,
-    client: Rc<ClientConnection>,
+    client: Arc<ClientConnection>,
 ) -> Result<Response<Content>, Refusal> {
     let mut part = next_part(&mut responses).await?;
     if part.header.is_some() {

@@ -39,8 +39,8 @@ pub(super) fn document() -> Value {
             let id: Vec<&str> = std::iter::once(method.as_str()).chain(words).collect();
             operation["operationId"] = id.join("-").into();
             let name = format!("{} {path}", method.to_uppercase());
-            let route =
-                synod_etcd::service::find_route(&name).unwrap_or_else(|| panic!("add `{name}` to the table of permissions"));
+            let route = synod_etcd::service::find_route(&name)
+                .unwrap_or_else(|| panic!("add `{name}` to the table of permissions"));
             operation["x-needs"] = access::described(route.access).into();
             if route.access == Access::Open {
                 operation["security"] = json!([]);

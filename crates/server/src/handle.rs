@@ -1,0 +1,235 @@
+//! The front ends' only way to the member: batches of messages in both directions.
+//!
+//! Each thread with front ends has one [`Handle`]. It collects the inputs of all tasks that are ready, and
+//! sends them as one batch. The host returns one batch for each run of the member. The channels need no
+//! bound of their own, because [`Clients`] limits the calls, and each stream waits for credit.
+
+use crate::config::Config;
+use crate::net::{Charge, Clients};
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::mem;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use synod_runtime::config::Settings;
+use synod_runtime::task::spawn_local;
+use synod_service::member::{Caller, Input, Message, Output, Rejection, Request, Response, TaskId};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::sync::{Notify, watch};
+
+/// Number of bits of a call's id that count the calls of its handle. The bits above are the handle's number.
+const CALL_BITS: u32 = 54;
+
+/// A thread's connection to the member.
+#[derive(Clone)]
+pub(crate) struct Handle(Rc<Shared>);
+
+/// The parts of a [`Handle`], on their way to its thread.
+pub(crate) struct Channel {
+    pub number: usize,
+    pub config: Arc<Settings<Config>>,
+    pub clients: Arc<Clients>,
+    pub phase: watch::Receiver<Phase>,
+    pub inputs: UnboundedSender<Vec<Input>>,
+    pub outputs: UnboundedReceiver<Vec<Delivery>>,
+}
+
+/// Progress of a member from its start to its stop.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// The member would reject all calls, for this reason.
+    Starting(Rejection),
+    Serving,
+    Stopping,
+}
+
+/// An output on its way to a front end.
+pub(crate) struct Delivery {
+    pub call: TaskId,
+    pub output: Output,
+    /// Counts the output as unread until the front end takes it.
+    pub charges: Vec<Charge>,
+}
+
+/// An open call. Dropping it before its end cancels it.
+pub(crate) struct Call {
+    handle: Handle,
+    id: TaskId,
+    /// True if the member has not heard yet that the last part was taken.
+    owes_credit: Cell<bool>,
+    has_ended: Cell<bool>,
+}
+
+struct Shared {
+    config: Arc<Settings<Config>>,
+    clients: Arc<Clients>,
+    phase: watch::Receiver<Phase>,
+    last_call: Cell<u64>,
+    calls: RefCell<HashMap<TaskId, Receiver>>,
+    batch: RefCell<Vec<Input>>,
+    has_batch: Notify,
+}
+
+enum Receiver {
+    Callback(Box<dyn FnOnce(Output, Call)>),
+    Queue(VecDeque<Delivery>, Option<Waker>),
+}
+
+impl Handle {
+    /// Creates the handle of this thread, and starts the task that exchanges its batches.
+    pub(crate) fn start(channel: Channel) -> Handle {
+        let Channel { number, config, clients, phase, inputs, mut outputs } = channel;
+        let handle = Handle(Rc::new(Shared {
+            config,
+            clients,
+            phase,
+            last_call: Cell::new((number as u64) << CALL_BITS),
+            calls: RefCell::default(),
+            batch: RefCell::default(),
+            has_batch: Notify::new(),
+        }));
+
+        let own = handle.clone();
+        spawn_local(async move {
+            loop {
+                tokio::select! {
+                    // Ignore send errors: the member has stopped, and this thread is about to.
+                    () = own.0.has_batch.notified() => drop(inputs.send(own.0.batch.take())),
+                    Some(batch) = outputs.recv() => batch.into_iter().for_each(|it| own.deliver(it)),
+                }
+            }
+        });
+        handle
+    }
+
+    /// Returns the number of the handle that has begun a call.
+    pub(crate) fn number_of(call: TaskId) -> usize {
+        (call.0 >> CALL_BITS) as usize
+    }
+
+    pub(crate) fn config(&self) -> &Settings<Config> {
+        &self.0.config
+    }
+
+    /// Returns the connections of all threads, with their limits and counters.
+    pub(crate) fn clients(&self) -> &Arc<Clients> {
+        &self.0.clients
+    }
+
+    pub(crate) fn phase(&self) -> watch::Receiver<Phase> {
+        self.0.phase.clone()
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        matches!(*self.0.phase.borrow(), Phase::Stopping)
+    }
+
+    /// Makes a call that has one response.
+    pub(crate) async fn call(&self, caller: Caller, request: Request) -> Result<Response, Rejection> {
+        match self.open(caller, request).next().await {
+            Output::End(result) => result,
+            Output::Part(part) => unreachable!("a stream needs `Handle::open`: {part:?}"),
+        }
+    }
+
+    /// Begins a call that may have several messages in each direction.
+    pub(crate) fn open(&self, caller: Caller, request: Request) -> Call {
+        self.call_with(self.begin(caller, request, Receiver::Queue(VecDeque::new(), None)))
+    }
+
+    /// Begins a call that needs no task. `on_output` receives its first output, and the call for any others.
+    /// It must not own a handle, because the handle owns it.
+    pub(crate) fn submit(
+        &self,
+        caller: Caller,
+        request: Request,
+        on_output: impl FnOnce(Output, Call) + 'static,
+    ) {
+        self.begin(caller, request, Receiver::Callback(Box::new(on_output)));
+    }
+
+    fn begin(&self, caller: Caller, request: Request, receiver: Receiver) -> TaskId {
+        let id = TaskId(self.0.last_call.get() + 1);
+        self.0.last_call.set(id.0);
+        self.0.calls.borrow_mut().insert(id, receiver);
+        self.push(Input::Call { id, caller, request });
+        id
+    }
+
+    fn call_with(&self, id: TaskId) -> Call {
+        Call { handle: self.clone(), id, owes_credit: Cell::new(false), has_ended: Cell::new(false) }
+    }
+
+    fn push(&self, input: Input) {
+        let mut batch = self.0.batch.borrow_mut();
+        if batch.is_empty() {
+            self.0.has_batch.notify_one();
+        }
+        batch.push(input);
+    }
+
+    fn deliver(&self, delivery: Delivery) {
+        let mut calls = self.0.calls.borrow_mut();
+        let Some(receiver) = calls.get_mut(&delivery.call) else { return };
+        if let Receiver::Queue(queue, waker) = receiver {
+            queue.push_back(delivery);
+            waker.take().into_iter().for_each(Waker::wake);
+        } else if let Receiver::Callback(on_output) =
+            mem::replace(receiver, Receiver::Queue(VecDeque::new(), None))
+        {
+            drop(calls);
+            let call = self.call_with(delivery.call);
+            on_output(call.take(delivery), call);
+        }
+    }
+}
+
+impl Call {
+    /// Returns the next output. Asking for it tells the member that the client has taken the previous one.
+    /// Can be cancelled without losing an output.
+    pub(crate) async fn next(&self) -> Output {
+        if self.owes_credit.take() {
+            self.handle.push(Input::Credit(self.id));
+        }
+        poll_fn(|cx| {
+            let mut calls = self.handle.0.calls.borrow_mut();
+            let Some(Receiver::Queue(queue, waker)) = calls.get_mut(&self.id) else {
+                unreachable!("an open call has a queue")
+            };
+            let Some(delivery) = queue.pop_front() else {
+                *waker = Some(cx.waker().clone());
+                return Poll::Pending;
+            };
+            Poll::Ready(self.take(delivery))
+        })
+        .await
+    }
+
+    pub(crate) fn send(&self, message: Message) {
+        self.handle.push(Input::Message(self.id, message));
+    }
+
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    fn take(&self, Delivery { output, charges, .. }: Delivery) -> Output {
+        drop(charges);
+        match output {
+            Output::Part(_) => self.owes_credit.set(true),
+            Output::End(_) => self.has_ended.set(true),
+        }
+        output
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.handle.0.calls.borrow_mut().remove(&self.id);
+        if !self.has_ended.get() {
+            self.handle.push(Input::Cancel(self.id));
+        }
+    }
+}

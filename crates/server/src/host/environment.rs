@@ -1,0 +1,59 @@
+//! The facts that the pure member reads from the server.
+
+use super::Member;
+use super::runner::Runner;
+use crate::net::Clients;
+use synod_protocols::NodeId;
+use synod_protocols::log::Member as LogMember;
+use synod_replica::clock::Clock;
+use synod_replica::identity::MemberRecord;
+use synod_runtime::keys::random_number;
+use synod_runtime::runtime::Peers;
+use synod_service::member::{ConnectionId, Environment, Room, SpaceLimit, TaskId};
+
+pub(super) struct HostEnvironment<'a> {
+    /// Only for its configuration and clocks, because its replica and its service are borrowed.
+    pub member: &'a Member,
+    pub peers: Peers<'a>,
+    pub clients: &'a Clients,
+    pub runner: &'a Runner,
+    pub space_limit: Option<SpaceLimit>,
+}
+
+impl Environment for HostEnvironment<'_> {
+    fn random(&mut self) -> u64 {
+        random_number().expect("the system has provided random numbers at the start")
+    }
+
+    fn wall_clock(&self) -> Clock {
+        self.member.wall_clock()
+    }
+
+    fn record(&self, member: &LogMember) -> Option<MemberRecord> {
+        self.peers.record(member)
+    }
+
+    fn client_address(&self, member: NodeId) -> Option<String> {
+        match member == self.member.id {
+            true => self.member.config.advertised_client_address(),
+            false => self.peers.client_address(member),
+        }
+    }
+
+    fn has_room(&self, connection: ConnectionId, room: Room) -> bool {
+        // The responses for a closed connection are dropped, so they need no room.
+        self.clients.find(connection).is_none_or(|connection| match room {
+            Room::Response(bytes) => connection.has_room(bytes),
+            Room::Stream => connection.has_room_for_changes(),
+        })
+    }
+
+    fn reserve(&mut self, connection: ConnectionId, call: TaskId, bytes: usize) {
+        let charge = self.clients.find(connection).map(|connection| connection.charge_changes(bytes));
+        self.runner.charges.borrow_mut().entry(call).or_default().extend(charge);
+    }
+
+    fn space_limit(&self) -> Option<SpaceLimit> {
+        self.space_limit
+    }
+}

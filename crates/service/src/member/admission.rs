@@ -1,0 +1,232 @@
+//! The one check that every request passes: quarantine, joining, identity, permission and space.
+//!
+//! [`Guarded`] owns a call and never lends it, so a call is polled only while its [`Policy`] holds.
+//!
+//! A state in quarantine may be empty or old, and would then permit everything. So the member serves only
+//! requests that do not use the state, and only while it still has the users from before the damage.
+
+use super::logins::{Identification, Refresh};
+use super::{
+    Audit, AuditResult, Call, CatchUp, Check, Context, Needs, Notice, Output, Policy, Rejection, Response,
+    groups,
+};
+use std::mem;
+use std::task::{Poll, ready};
+use synod_auth::{Access, Login, Proof};
+use synod_replica::Readiness;
+
+/// A call behind its admission check.
+pub(super) struct Guarded {
+    call: Box<dyn Call>,
+    /// `None` before the first poll.
+    admission: Option<Admission>,
+    has_ended: bool,
+}
+
+struct Admission {
+    policy: Policy,
+    stage: Stage,
+    /// True once a denial has made the member look for newer users.
+    has_retried: bool,
+    /// True once [`CatchUp::Always`] has begun its barrier.
+    has_caught_up: bool,
+}
+
+enum Stage {
+    Identifying(Identification),
+    CatchingUp(Refresh),
+    /// Has the [revision](synod_auth::Auth::checked) of the users that have permitted the call.
+    Admitted(Option<u64>),
+}
+
+/// The call for [`Request::Admit`](super::Request::Admit).
+pub(super) struct Admit(pub Policy);
+
+impl Call for Admit {
+    fn policy(&self, _: &Context<'_>) -> Policy {
+        Policy { is_audited: false, ..self.0.clone() }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Rejection>> {
+        Poll::Ready(Ok(Response::Admitted(cx.login().clone())))
+    }
+}
+
+impl Guarded {
+    pub(super) fn new(call: Box<dyn Call>) -> Guarded {
+        Guarded { call, admission: None, has_ended: false }
+    }
+
+    /// Admits, runs, audits and closes the call.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.has_ended {
+            let result = if cx.task.is_cancelled { None } else { Some(ready!(self.respond(cx))) };
+            self.has_ended = true;
+            cx.services.logins.leave_queue(cx.task.id, cx.tasks);
+            if let Some(admission) = &self.admission {
+                maybe_audit(cx, &admission.policy, result.as_ref());
+            }
+            cx.out.outputs.extend(result.map(|result| (cx.task.id, Output::End(result))));
+        }
+        self.call.close(cx)
+    }
+
+    fn respond(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Rejection>> {
+        if cx.conditions.is_stopping {
+            return Poll::Ready(Err(Rejection::Stopped));
+        }
+        if cx.caller().deadline.is_some_and(|deadline| cx.until(deadline).is_ready()) {
+            return Poll::Ready(Err(Rejection::Deadline));
+        }
+        if mem::take(&mut cx.task.needs_admission) {
+            self.admission = None;
+        }
+
+        let admission = self.admission.get_or_insert_with(|| Admission {
+            policy: self.call.policy(cx),
+            stage: Stage::Identifying(Identification::default()),
+            has_retried: false,
+            has_caught_up: false,
+        });
+        ready!(admission.poll(cx, &*self.call))?;
+        self.call.poll(cx)
+    }
+}
+
+impl Admission {
+    fn poll(&mut self, cx: &mut Context<'_>, call: &dyn Call) -> Poll<Result<(), Rejection>> {
+        if matches!(self.stage, Stage::Admitted(_)) && self.policy.check == Check::Once {
+            return Poll::Ready(check_quarantine(cx, &self.policy).map_err(|_| Rejection::Interrupted));
+        }
+        check_quarantine(cx, &self.policy)?;
+        check_started(cx, &self.policy)?;
+        groups::admit(cx, &self.policy)?;
+
+        loop {
+            self.stage = match &mut self.stage {
+                Stage::Admitted(users) if cx.state().users().still_permits(*users) => {
+                    return Poll::Ready(Ok(()));
+                }
+                Stage::Admitted(_) => {
+                    self.has_retried = false;
+                    Stage::Identifying(Identification::default())
+                }
+                Stage::CatchingUp(refresh) => {
+                    ready!(refresh.poll(cx)).map_err(Rejection::Behind)?;
+                    Stage::Identifying(Identification::default())
+                }
+                Stage::Identifying(identification) => {
+                    // A client that asks for a new token may still send its old one.
+                    if self.policy.route.access != Access::Open {
+                        ready!(identify(cx, identification))?;
+                    }
+                    self.decide(cx, call)?
+                }
+            };
+        }
+    }
+
+    /// Checks the permissions and the space for an identified client.
+    fn decide(&mut self, cx: &Context<'_>, call: &dyn Call) -> Result<Stage, Rejection> {
+        let Policy { route, check, catch_up, adds_data, .. } = self.policy;
+        let permitted = match check {
+            Check::PerMessage => Ok(()),
+            Check::Once | Check::Continuously => cx.check(|users, user| {
+                route.access.check(users, user)?;
+                call.permit(users, user)
+            }),
+        };
+
+        // Another member may have granted or revoked the permission meanwhile.
+        let is_denied = permitted.as_ref().is_err_and(|error| error.is_denial());
+        if is_denied && catch_up != CatchUp::Never && !mem::replace(&mut self.has_retried, true) {
+            let is_required = catch_up == CatchUp::BeforeDenial;
+            return Ok(Stage::CatchingUp(if is_required {
+                Refresh::required()
+            } else {
+                Refresh::best_effort(cx)
+            }));
+        }
+        permitted?;
+        if catch_up == CatchUp::Always && !mem::replace(&mut self.has_caught_up, true) {
+            return Ok(Stage::CatchingUp(Refresh::within_group()));
+        }
+
+        match adds_data.then(|| cx.space_limit()).flatten() {
+            Some(limit) => Err(Rejection::NoSpace(limit)),
+            None => Ok(Stage::Admitted(cx.state().users().checked())),
+        }
+    }
+}
+
+fn check_quarantine(cx: &Context<'_>, policy: &Policy) -> Result<(), Rejection> {
+    let is_corrupt = || cx.replica.readiness() == Readiness::Corrupt;
+    let knows_users = || cx.conditions.trusted_users == Some(cx.state().users().checked()) || is_corrupt();
+    let is_served = match policy.needs {
+        Needs::Monitoring | Needs::Process => policy.route.access == Access::Open || knows_users(),
+        Needs::State | Needs::FirstGroup => cx.is_trusted() && !cx.conditions.is_abstaining,
+    };
+    match is_served {
+        true => Ok(()),
+        false if is_corrupt() => Err(Rejection::Corrupt),
+        false => Err(Rejection::Damaged),
+    }
+}
+
+/// Refuses requests until the state has the users from when this member was added, or last ran.
+fn check_started(cx: &Context<'_>, policy: &Policy) -> Result<(), Rejection> {
+    let is_public = policy.route.access == Access::Open && policy.needs < Needs::State;
+    match is_public || cx.conditions.has_started {
+        true => Ok(()),
+        false => Err(Rejection::NotStarted(cx.replica.readiness())),
+    }
+}
+
+/// Sets the login of the call. An accepted token does not expire, because a call may wait for any time.
+fn identify(cx: &mut Context<'_>, identification: &mut Identification) -> Poll<Result<(), Rejection>> {
+    let Some(proof) = cx.task.caller.proof.take() else {
+        let name = cx.caller().certificate.as_deref();
+        cx.task.login = name.map_or(Login::Anonymous, |name| Login::Certificate(name.to_owned()));
+        return Poll::Ready(Ok(()));
+    };
+    let mut login = mem::take(&mut cx.task.login);
+    let progress = identification.poll(cx, &proof, &mut login);
+    cx.task.caller.proof = Some(proof);
+    cx.task.login = login;
+    progress
+}
+
+/// Reports a call that was administrative or lacked a permission. A cancelled one has no `result`.
+fn maybe_audit(cx: &mut Context<'_>, policy: &Policy, result: Option<&Result<Response, Rejection>>) {
+    let result = match (cx.task.audit.take(), result) {
+        (_, Some(Err(Rejection::Access(error)))) => AuditResult::Refused(error.to_string()),
+        (Some(refused @ AuditResult::Refused(_)), _) => refused,
+        (Some(AuditResult::Redirected), _) => return,
+        _ if !policy.is_audited => return,
+        (_, Some(Err(rejection))) => AuditResult::Failed(rejection.to_string()),
+        (result, Some(Ok(_))) => result.unwrap_or(AuditResult::Done),
+        (_, None) => {
+            AuditResult::Failed("the request ended without a response: its outcome is unknown".to_owned())
+        }
+    };
+    let entry = audit_entry(cx, policy.route.name, cx.login(), cx.caller().proof.as_ref(), result);
+    cx.notify(Notice::Audit(Audit { target: policy.target.clone(), ..entry }));
+}
+
+/// Returns an entry about this call's client, without a target.
+pub(super) fn audit_entry(
+    cx: &Context<'_>,
+    route: &'static str,
+    login: &Login,
+    proof: Option<&Proof>,
+    mut result: AuditResult,
+) -> Audit {
+    let certificate = cx.caller().certificate.as_deref().filter(|_| proof.is_none());
+    let user = login.name().or(certificate).map(str::to_owned);
+    if let (AuditResult::Refused(error), Some(Proof::Password { user: name, .. })) = (&mut result, proof)
+        && user.is_none()
+    {
+        *error += &format!(" (login as {name})");
+    }
+    Audit { address: cx.caller().address, user, route, target: String::new(), result }
+}

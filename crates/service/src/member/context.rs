@@ -1,0 +1,307 @@
+//! The member as a task sees it during one poll.
+//!
+//! A method that returns [`Poll::Pending`] has arranged for the task to be polled again.
+
+use super::tasks::{TaskState, Tasks};
+use super::{
+    AuditResult, Caller, Completion, Config, Effect, Environment, Message, Notice, Outbox, Output, Rejection,
+    Response, Room, Services, SpaceLimit, TaskId,
+};
+use crate::{Machine, Query};
+use std::mem;
+use std::task::{Poll, ready};
+use std::time::Duration;
+use synod_auth::{Auth, AuthError, Login};
+use synod_protocols::log::{Epoch, Index, Role, Ticket};
+use synod_protocols::{NodeId, Time};
+use synod_replica::model::ModelError;
+use synod_replica::{ClientError, Outcome, Readiness, Replica, Reply, Request};
+
+/// The fields can be borrowed separately.
+pub(super) struct Context<'a> {
+    pub now: Time,
+    pub config: &'a Config,
+    /// For reading, and for what the data models record for their services. Only the host steps it.
+    pub replica: &'a mut Replica<Machine>,
+    pub env: &'a mut dyn Environment,
+    pub services: &'a mut Services,
+    pub out: &'a mut Outbox,
+    /// For spawning and waking other tasks.
+    pub tasks: &'a mut Tasks,
+    pub conditions: &'a mut Conditions,
+    pub task: &'a mut TaskState,
+}
+
+/// State of the member at the beginning of a run.
+#[derive(Default)]
+pub(super) struct Conditions {
+    pub has_started: bool,
+    pub is_trusted: bool,
+    /// True if the log is damaged, so that the state receives no more entries.
+    pub is_abstaining: bool,
+    pub is_leader: bool,
+    pub leader: Option<NodeId>,
+    pub epoch: Epoch,
+    pub is_draining: bool,
+    pub is_stopping: bool,
+    /// [`Auth::checked`] of the last trusted state, if there was one.
+    pub trusted_users: Option<Option<u64>>,
+}
+
+impl Conditions {
+    /// Reads the replica, and wakes the tasks that a change concerns.
+    pub(super) fn update(&mut self, replica: &Replica<Machine>, tasks: &mut Tasks) {
+        let log = replica.log_status();
+        let is_trusted = replica.is_state_trusted();
+        let new = Conditions {
+            has_started: replica.has_applied_admission(),
+            is_trusted,
+            is_abstaining: replica.readiness() == Readiness::Abstaining,
+            is_leader: log.role == Role::Leader,
+            leader: log.leader,
+            epoch: log.epoch,
+            trusted_users: is_trusted.then(|| replica.machine().users().checked()).or(self.trusted_users),
+            ..*self
+        };
+
+        if new.is_trusted != self.is_trusted || new.is_abstaining != self.is_abstaining {
+            tasks.wake_all();
+        } else if new.trusted_users != self.trusted_users {
+            tasks.defer_all();
+        }
+        if new.leader != self.leader || new.is_leader != self.is_leader || new.epoch != self.epoch {
+            tasks.on_leader_change();
+        }
+        *self = new;
+    }
+}
+
+/// The state.
+impl Context<'_> {
+    /// Returns the applied state, which may be stale.
+    pub(super) fn state(&self) -> &Machine {
+        self.replica.machine()
+    }
+
+    /// True unless the state is in quarantine, where it may be empty, old or wrong.
+    pub(super) fn is_trusted(&self) -> bool {
+        self.conditions.is_trusted
+    }
+
+    /// Reports that the state cannot be read, which begins a quarantine.
+    pub(super) fn on_state_error(&mut self, what: &'static str, error: ModelError) -> Rejection {
+        self.notify(Notice::StateError(what, error));
+        if mem::take(&mut self.conditions.is_trusted) {
+            self.tasks.wake_all();
+        }
+        Rejection::Damaged
+    }
+
+    /// Returns the limit that refuses additional data, if any.
+    pub(super) fn space_limit(&self) -> Option<SpaceLimit> {
+        self.env.space_limit()
+    }
+
+    /// Returns the best estimate of the time since 1970.
+    pub(super) fn wall_time(&self) -> Duration {
+        self.env.wall_clock().time(self.now)
+    }
+
+    pub(super) fn notify(&mut self, notice: Notice) {
+        self.out.notices.push(notice);
+    }
+}
+
+/// Requests to the replica, and effects.
+impl Context<'_> {
+    /// Submits a request unless `pending` has its ticket, and waits for the outcome. That empties `pending`.
+    pub(super) fn request(
+        &mut self,
+        pending: &mut Option<Ticket>,
+        request: impl FnOnce() -> Request<Query>,
+    ) -> Poll<Result<Outcome<Machine>, ClientError>> {
+        let ticket = *pending.get_or_insert_with(|| self.submit(request()));
+        let outcome = ready!(self.reply(ticket));
+        *pending = None;
+        Poll::Ready(match outcome {
+            Outcome::Failed(error) => Err(error),
+            outcome => Ok(outcome),
+        })
+    }
+
+    /// Waits until this member has applied all writes that were acknowledged before the first poll.
+    pub(super) fn barrier(&mut self, pending: &mut Option<Ticket>) -> Poll<Result<(), ClientError>> {
+        self.request(pending, || Request::Read(Query::Reached)).map_ok(drop)
+    }
+
+    /// Submits a request. Its reply wakes this task, which must take it or [forget](Context::forget) it.
+    pub(super) fn submit(&mut self, request: Request<Query>) -> Ticket {
+        let ticket = self.tasks.ticket(Some(self.task.id));
+        self.out.requests.push((ticket, request));
+        ticket
+    }
+
+    /// Waits for the reply with this ticket.
+    pub(super) fn reply(&mut self, ticket: Ticket) -> Poll<Outcome<Machine>> {
+        let replies = &mut self.task.replies;
+        let reply = replies.iter().position(|reply| reply.ticket == ticket).and_then(|at| replies.remove(at));
+        reply.map_or(Poll::Pending, |reply| Poll::Ready(reply.outcome))
+    }
+
+    /// Takes the oldest reply, for a task with many requests.
+    pub(super) fn next_reply(&mut self) -> Option<Reply<Machine>> {
+        self.task.replies.pop_front()
+    }
+
+    /// Starts an effect unless `pending` has its ticket, and waits for the result. That empties `pending`.
+    pub(super) fn effect(
+        &mut self,
+        pending: &mut Option<Ticket>,
+        effect: impl FnOnce() -> Effect,
+    ) -> Poll<Completion> {
+        let ticket = *pending.get_or_insert_with(|| self.start(effect()));
+        let completion = ready!(self.completion(ticket));
+        *pending = None;
+        Poll::Ready(completion)
+    }
+
+    /// Starts an effect. Its completion wakes this task, and the end of the task abandons it.
+    pub(super) fn start(&mut self, effect: Effect) -> Ticket {
+        let ticket = self.tasks.ticket(Some(self.task.id));
+        self.task.effects.insert(ticket, None);
+        self.out.effects.push((self.task.id, ticket, effect));
+        ticket
+    }
+
+    /// Waits for the result of the effect with this ticket.
+    pub(super) fn completion(&mut self, ticket: Ticket) -> Poll<Completion> {
+        let Some(completion) = self.task.effects.get_mut(&ticket).and_then(Option::take) else {
+            return Poll::Pending;
+        };
+        self.task.effects.remove(&ticket);
+        Poll::Ready(completion)
+    }
+
+    /// Starts an effect whose result does not matter. It is never abandoned.
+    pub(super) fn emit(&mut self, effect: Effect) {
+        self.out.effects.push((self.task.id, self.tasks.ticket(None), effect));
+    }
+
+    /// Discards the reply to a request, or abandons an effect.
+    pub(super) fn forget(&mut self, ticket: Ticket) {
+        self.tasks.close_ticket(ticket);
+        self.task.replies.retain(|reply| reply.ticket != ticket);
+        self.out.abandoned.extend(self.task.effects.remove(&ticket).map(|_| ticket));
+    }
+}
+
+/// Waiting. Each wake-up happens once, so a task asks again in every poll for what it still needs.
+impl Context<'_> {
+    /// Returns the id by which others can [wake](Tasks::wake) this task.
+    pub(super) fn id(&self) -> TaskId {
+        self.task.id
+    }
+
+    /// Waits until a time.
+    pub(super) fn until(&mut self, time: Time) -> Poll<()> {
+        if self.now >= time {
+            return Poll::Ready(());
+        }
+        self.wake_at(time);
+        Poll::Pending
+    }
+
+    /// Polls this task again at a time, or in a later run if that has passed.
+    pub(super) fn wake_at(&mut self, time: Time) {
+        self.tasks.set_timer(self.task, time);
+    }
+
+    /// Waits until this member has applied the log up to `index`.
+    pub(super) fn applied(&mut self, index: Index) -> Poll<()> {
+        if self.replica.applied() >= index {
+            return Poll::Ready(());
+        }
+        self.tasks.set_index(self.task, index);
+        Poll::Pending
+    }
+
+    /// Polls this task again when the leader, the epoch or [`Conditions::is_draining`] changes.
+    pub(super) fn wake_on_leader_change(&mut self) {
+        self.tasks.follow_leader(self.task.id);
+    }
+
+    /// Polls this task first in the next run, without causing one. A job follows the state in this way.
+    pub(super) fn wake_on_next_run(&mut self) {
+        self.tasks.follow_run(self.task.id);
+    }
+
+    /// Lets the host and other tasks run before this one continues.
+    pub(super) fn yield_now<T>(&mut self) -> Poll<T> {
+        self.tasks.defer(self.task.id);
+        Poll::Pending
+    }
+
+    /// Waits for the permission to make one step that may take milliseconds. Such steps take turns.
+    pub(super) fn long_step(&mut self) -> Poll<()> {
+        self.tasks.long_step(self.task)
+    }
+}
+
+/// The client of a call.
+impl Context<'_> {
+    pub(super) fn caller(&self) -> &Caller {
+        &self.task.caller
+    }
+
+    /// Returns the identity that admission has verified.
+    pub(super) fn login(&self) -> &Login {
+        &self.task.login
+    }
+
+    /// Checks a permission with the users and roles that this member has now.
+    pub(super) fn check(
+        &self,
+        permission: impl FnOnce(&Auth, Option<&str>) -> Result<(), AuthError>,
+    ) -> Result<(), AuthError> {
+        let users = self.state().users();
+        if users.is_enabled() { permission(users, self.login().user(users)?) } else { Ok(()) }
+    }
+
+    /// Passes admission again before the next poll, with a new policy. The call must have changed nothing.
+    pub(super) fn readmit<T>(&mut self) -> Poll<T> {
+        self.task.needs_admission = true;
+        self.tasks.wake(self.task.id);
+        Poll::Pending
+    }
+
+    /// Sets the result for the audit log. A call needs this if its response is an error of its own API.
+    pub(super) fn audit(&mut self, result: AuditResult) {
+        self.task.audit = Some(result);
+    }
+
+    /// Takes the client's next message. A new one wakes the task.
+    pub(super) fn next_message(&mut self) -> Option<Message> {
+        self.task.messages.pop_front()
+    }
+
+    /// Sends a response that is not the last.
+    pub(super) fn send(&mut self, response: Response) {
+        self.task.unread += 1;
+        self.out.outputs.push((self.task.id, Output::Part(response)));
+    }
+
+    /// Waits until the client has taken all responses. This is the backpressure of a stream.
+    pub(super) fn credit(&self) -> Poll<()> {
+        if self.task.unread == 0 { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// True if the client's connection may have more unread responses.
+    pub(super) fn has_room(&self, room: Room) -> bool {
+        self.env.has_room(self.task.caller.connection, room)
+    }
+
+    /// Counts the next response as unread while it is on its way to the front end.
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.env.reserve(self.task.caller.connection, self.task.id, bytes);
+    }
+}

@@ -1,0 +1,257 @@
+//! The data that a member and its host exchange.
+
+use super::{Policy, Rejection, SpaceLimit};
+use crate::{Machine, Query};
+use bytes::Bytes;
+use core::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_auth::{Login, Password, Proof};
+use synod_protocols::log::{Member as LogMember, Ticket};
+use synod_protocols::{NodeId, Time};
+use synod_replica::clock::Clock;
+use synod_replica::identity::MemberRecord;
+use synod_replica::model::ModelError;
+use synod_replica::{ClusterId, Reply};
+
+/// Settings of a member.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Id of the cluster.
+    pub cluster: ClusterId,
+    /// Id of this member.
+    pub id: NodeId,
+    /// Time after which the replica fails a request.
+    pub request_timeout: Duration,
+    /// Time without a leader's messages after which an election begins.
+    pub election_timeout: Duration,
+    /// Maximum number of calls that wait for a log index. Additional ones are refused.
+    pub requests_max: usize,
+    /// Maximum number of passwords that wait for their hash. Additional ones are refused.
+    pub logins_max: usize,
+    /// Settings for a cluster with several groups.
+    pub groups: super::groups::Config,
+}
+
+impl Config {
+    /// Returns the default settings for a member.
+    pub fn new(cluster: ClusterId, id: NodeId) -> Config {
+        Config {
+            cluster,
+            id,
+            request_timeout: Duration::from_secs(5),
+            election_timeout: Duration::from_secs(1),
+            requests_max: 10_000,
+            logins_max: 1_000,
+            groups: Default::default(),
+        }
+    }
+}
+
+/// Id of a task. The host chooses those of calls: below 2<sup>63</sup>, and never the same one twice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TaskId(pub u64);
+
+/// Id of a client's connection, chosen by the host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u64);
+
+/// The client of a call.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    /// Its connection.
+    pub connection: ConnectionId,
+    /// Its address.
+    pub address: Option<SocketAddr>,
+    /// Common name of its verified certificate. It names the user unless there is a proof.
+    pub certificate: Option<Arc<str>>,
+    /// Its token or password.
+    pub proof: Option<Proof>,
+    /// Time at which it stops waiting.
+    pub deadline: Option<Time>,
+}
+
+/// An event for a member.
+#[derive(Debug)]
+pub enum Input {
+    /// A client begins a call. Unless it is cancelled, the call ends with exactly one [`Output::End`].
+    Call {
+        /// Id of the new call.
+        id: TaskId,
+        /// The client.
+        caller: Caller,
+        /// The request.
+        request: Request,
+    },
+    /// A client sends more on an open call. The call's responses say when it may, which bounds the queue.
+    Message(TaskId, Message),
+    /// A client has taken one [`Output::Part`].
+    Credit(TaskId),
+    /// A client has left.
+    Cancel(TaskId),
+    /// The replica answers one of [`Outbox::requests`].
+    Reply(Reply<Machine>),
+    /// The host has executed one of [`Outbox::effects`].
+    Completed(Ticket, Completion),
+    /// This leader is about to stop, so it should begin no work that a change of leader would interrupt.
+    Drain,
+    /// The member stops. All calls end with [`Rejection::Stopped`].
+    Stop,
+}
+
+/// A client's request.
+#[derive(Debug)]
+pub enum Request {
+    /// Passes admission and does nothing else. A front end sends it before it decodes a large request.
+    Admit(Policy),
+}
+
+/// Additional input of a streaming call.
+#[derive(Debug)]
+pub enum Message {
+    /// Whole messages of the call's protocol, without their framing.
+    Frames(Vec<Bytes>),
+    /// The client sends no more, but still receives.
+    End,
+}
+
+/// A response to a [`Request`] of the same name.
+#[derive(Debug)]
+pub enum Response {
+    /// The client's verified identity.
+    Admitted(Login),
+}
+
+/// An output of a call.
+#[derive(Debug)]
+pub enum Output {
+    /// A response that is not the last. The host returns an [`Input::Credit`] when the client has taken it.
+    Part(Response),
+    /// The end of the call.
+    End(Result<Response, Rejection>),
+}
+
+/// Work that needs the host's threads, files, sockets or counters.
+#[derive(Debug)]
+pub enum Effect {
+    /// Hashes a new password. Yields [`Completion::Hashed`], even if it is abandoned.
+    HashPassword(Password),
+    /// Compares a password with a hash. Yields [`Completion::Verified`], even if it is abandoned.
+    VerifyPassword {
+        /// The client's password.
+        password: Password,
+        /// The stored hash. Without one the comparison fails, but it must take as long.
+        hash: Option<String>,
+    },
+}
+
+/// Result of an [`Effect`].
+#[derive(Debug)]
+pub enum Completion {
+    /// The effect has no result.
+    Done,
+    /// The response for the client of the call.
+    Response(Response),
+    /// The hash of a password.
+    Hashed(String),
+    /// True if the password is right.
+    Verified(bool),
+}
+
+/// The results of a run. The host executes each list in order, and empties it.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    /// Events for the operator and the replica.
+    pub notices: Vec<Notice>,
+    /// Requests to the replica.
+    pub requests: Vec<(Ticket, synod_replica::Request<Query>)>,
+    /// Work for the host, with the task that wants it.
+    pub effects: Vec<(TaskId, Ticket, Effect)>,
+    /// Effects whose task has ended. The host may cancel them, and must send nothing more to their clients.
+    pub abandoned: Vec<Ticket>,
+    /// Responses to clients.
+    pub outputs: Vec<(TaskId, Output)>,
+}
+
+/// An event that the host reports.
+#[derive(Debug)]
+pub enum Notice {
+    /// A line for the log.
+    Info(String),
+    /// A warning for the log.
+    Warning(String),
+    /// A warning that clients can cause at any rate, so the host omits repetitions.
+    RepeatedWarning(String),
+    /// A limit has refused a request, and no response tells the front end.
+    Limit {
+        /// Name of the limit.
+        name: &'static str,
+        /// Explanation, without secrets.
+        message: String,
+    },
+    /// An entry for the audit log.
+    Audit(Audit),
+    /// The state cannot be read. The host calls [`synod_replica::Replica::on_state_error`].
+    StateError(&'static str, ModelError),
+}
+
+/// A request that was administrative, or that lacked a permission.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audit {
+    /// Address of the client.
+    pub address: Option<SocketAddr>,
+    /// The user, if the client has proved one.
+    pub user: Option<String>,
+    /// Name of the route.
+    pub route: &'static str,
+    /// Subject of the request, which may be empty.
+    pub target: String,
+    /// Result of the request.
+    pub result: AuditResult,
+}
+
+/// Result of an audited request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AuditResult {
+    /// It has succeeded.
+    Done,
+    /// It was permitted, but has failed with this error.
+    Failed(String),
+    /// Access was refused with this error.
+    Refused(String),
+    /// Another member executes and reports it.
+    Redirected,
+}
+
+/// Kind of room in a connection's buffer for unread responses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Room {
+    /// For one response of this size, in bytes.
+    Response(usize),
+    /// For the next part of a stream, of any size. Streams leave some of the buffer to other responses.
+    Stream,
+}
+
+/// Facts that a member reads from its host during a run. No method waits.
+pub trait Environment {
+    /// Returns a number that clients cannot predict.
+    fn random(&mut self) -> u64;
+
+    /// Returns the wall clock, as checked within this group.
+    fn wall_clock(&self) -> Clock;
+
+    /// Returns the name and the addresses that the membership or the charter has for a member.
+    fn record(&self, member: &LogMember) -> Option<MemberRecord>;
+
+    /// Returns the address for clients that a member has announced since this one started.
+    fn client_address(&self, member: NodeId) -> Option<String>;
+
+    /// True if a connection may have more unread responses.
+    fn has_room(&self, connection: ConnectionId, room: Room) -> bool;
+
+    /// Counts `bytes` as unread until the front end has taken the call's first output of this run.
+    fn reserve(&mut self, connection: ConnectionId, call: TaskId, bytes: usize);
+
+    /// Returns the limit that refuses additional data, if any.
+    fn space_limit(&self) -> Option<SpaceLimit>;
+}

@@ -1,0 +1,174 @@
+//! A member without I/O: every decision between a client's request and the replica.
+//!
+//! The server and the simulator are its two hosts. A host passes [`Input`]s to [`Member::step`], calls
+//! [`Member::run`], and executes the [`Outbox`]. It runs the member after new inputs, after each flush of the
+//! replica, and at [`Member::deadline`].
+//!
+//! Inside, all work is done by *tasks*: state machines that are polled when something that they wait for has
+//! happened. A `Call` serves one request of a client, and a `Job` works in the background. Only
+//! `admission.rs` can poll a call, so no request reaches the state without passing its checks.
+//!
+//! To add a service, write a module with its calls, and add a variant to [`Request`] and [`Response`].
+
+mod admission;
+mod context;
+pub mod groups;
+mod interface;
+mod logins;
+mod policy;
+pub mod session;
+mod tasks;
+
+pub use interface::{
+    Audit, AuditResult, Caller, Completion, Config, ConnectionId, Effect, Environment, Input, Message,
+    Notice, Outbox, Output, Request, Response, Room, TaskId,
+};
+pub use policy::{CatchUp, Check, Needs, Policy, Rejection, SpaceLimit};
+
+use crate::Machine;
+use admission::{Admit, Guarded};
+use context::{Conditions, Context};
+use logins::Logins;
+use std::task::Poll;
+use synod_auth::{Auth, AuthError};
+use synod_protocols::Time;
+use synod_protocols::log::Ticket;
+use synod_replica::Replica;
+use tasks::{Tasks, Work};
+
+/// Lowest ticket of a member's requests and effects. A host may use lower ones for its own requests.
+pub const FIRST_TICKET: Ticket = Ticket(1 << 62);
+
+/// One incarnation of a member. A crash loses it.
+pub struct Member {
+    config: Config,
+    services: Services,
+    tasks: Tasks,
+    conditions: Conditions,
+}
+
+/// State that the tasks of a member share. A host reads it for status and metrics.
+pub struct Services {
+    logins: Logins,
+    /// Knowledge about the other groups.
+    pub groups: groups::Groups,
+}
+
+/// A client's request in progress.
+trait Call {
+    /// Returns the requirements of the request. Each admission asks once.
+    fn policy(&self, cx: &Context<'_>) -> Policy;
+
+    /// Checks the permissions that depend on the request's content, in addition to [`Policy::route`].
+    fn permit(&self, _users: &Auth, _user: Option<&str>) -> Result<(), AuthError> {
+        Ok(())
+    }
+
+    /// Continues the admitted request, and returns its last response. A poll may be spurious.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Rejection>>;
+
+    /// Cleans up after the response, a rejection or a cancellation, even if the request was never admitted.
+    /// It is polled until it is ready, and the state may be in quarantine.
+    fn close(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
+}
+
+/// Background work, which has no client.
+trait Job {
+    /// Continues the work. A poll may be spurious.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()>;
+
+    /// True if the job checks [`Context::is_trusted`] itself. Other jobs pause during a quarantine.
+    fn runs_in_quarantine(&self) -> bool {
+        false
+    }
+}
+
+impl Member {
+    /// Creates a member that has just started.
+    pub fn new(config: Config) -> Member {
+        let mut tasks = Tasks::default();
+        let services = Services {
+            logins: Logins::default(),
+            // Each service spawns its jobs here.
+            groups: groups::Groups::start(&config, &mut tasks),
+        };
+        Member { config, services, tasks, conditions: Conditions::default() }
+    }
+
+    /// Takes an input, which takes effect in the next run. Inputs for a task that has ended are ignored.
+    pub fn step(&mut self, input: Input) {
+        match input {
+            Input::Call { id, caller, request } => {
+                let call = self.call_for(request);
+                self.tasks.insert(id, caller, Work::Call(Guarded::new(call)));
+            }
+            Input::Message(id, message) => self.tasks.deliver(id, |task| task.messages.push_back(message)),
+            Input::Credit(id) => self.tasks.deliver(id, |task| task.unread = task.unread.saturating_sub(1)),
+            Input::Cancel(id) => self.tasks.deliver(id, |task| task.is_cancelled = true),
+            Input::Reply(reply) => self.tasks.on_reply(reply),
+            Input::Completed(ticket, completion) => {
+                self.services.logins.on_completed(ticket, &mut self.tasks);
+                self.tasks.on_completed(ticket, completion);
+            }
+            Input::Drain => {
+                self.conditions.is_draining = true;
+                self.tasks.on_leader_change();
+            }
+            Input::Stop => {
+                self.conditions.is_stopping = true;
+                self.tasks.wake_all();
+            }
+        }
+    }
+
+    /// Polls the tasks that can continue. The host must have passed all replies that the replica has emitted.
+    pub fn run(
+        &mut self,
+        now: Time,
+        replica: &mut Replica<Machine>,
+        env: &mut dyn Environment,
+        out: &mut Outbox,
+    ) {
+        let Member { config, services, tasks, conditions } = self;
+        conditions.update(replica, tasks);
+        tasks.begin_run(now, replica.applied());
+
+        while let Some(mut polled) = tasks.take_ready() {
+            let task = &mut polled.state;
+            let mut cx = Context { now, config, replica, env, services, out, tasks, conditions, task };
+            let progress = match &mut polled.work {
+                Work::Call(call) => call.poll(&mut cx),
+                Work::Job(job) if cx.is_trusted() || job.runs_in_quarantine() => job.poll(&mut cx),
+                Work::Job(_) => Poll::Pending,
+            };
+            match progress {
+                Poll::Ready(()) => tasks.remove(&polled.state, out),
+                Poll::Pending => tasks.put_back(polled),
+            }
+        }
+    }
+
+    /// Returns the time of the next run. It is in the past if tasks have yielded, and the host should then
+    /// serve its other work first.
+    pub fn deadline(&self) -> Option<Time> {
+        self.tasks.deadline()
+    }
+
+    /// Returns the state of the services.
+    pub fn services(&self) -> &Services {
+        &self.services
+    }
+
+    /// Returns the number of requests that wait for the replica or for an effect.
+    pub fn requests_waiting(&self) -> usize {
+        self.tasks.tickets_open()
+    }
+
+    fn call_for(&mut self, request: Request) -> Box<dyn Call> {
+        match request {
+            Request::Admit(policy) => Box::new(Admit(policy)),
+        }
+    }
+}
