@@ -59,7 +59,7 @@ impl Auth {
         if record.is_some_and(|bytes| bytes + pending + added > record_bytes_max) {
             let text = format!(
                 "the user or role, with the changes in progress, would exceed auth-record-size-max \
-                 ({record_bytes_max} bytes): grant one at a time, divide the grants, or raise it"
+                 ({record_bytes_max} bytes): grant one at a time, or divide the grants"
             );
             return Err(AuthError::Limit(AuthLimit::RecordSize, text));
         }

@@ -152,12 +152,12 @@ impl Refusal {
     }
 
     /// Returns the text for the client's program, and an explanation, which may be empty. One of them names
-    /// the option of the limit.
+    /// the limit.
     pub fn text_and_reason(&self) -> (&str, Cow<'_, str>) {
         match (self.message.split_once('\n'), self.limit.map(Limit::name)) {
             (Some((text, reason)), _) => (text, reason.into()),
             (None, Some(name)) if !self.message.contains(name) => {
-                (&self.message, format!("the member's option {name} sets this limit").into())
+                (&self.message, format!("the request exceeds the member's limit {name}").into())
             }
             (None, _) => (&self.message, "".into()),
         }
@@ -183,7 +183,7 @@ impl Refusal {
     /// A transaction with more levels than [`Limits::txn_depth_max`](crate::Limits).
     pub const TXN_TOO_DEEP: Self = Self::fixed(
         Code::InvalidArgument,
-        "the transaction is nested too deeply: use at most as many levels as txn-depth-max allows",
+        "the transaction is nested too deeply: use at most txn-depth-max (42) levels",
     )
     .at(Limit::TxnDepth);
     /// A transaction that costs more than its [limit](crate::CommandLimits).

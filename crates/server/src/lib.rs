@@ -23,7 +23,10 @@ pub use backup::{
     Founders, Remains, Restored, RestoredEtcd, SnapshotInfo, recover, restore_etcd_snapshot,
     restore_snapshot, verify_snapshot,
 };
-pub use config::{CompactionMode, Config, HttpApiConfig, Url, ZooKeeperConfig, parse_duration, parse_size};
+pub use config::{
+    About, Arity, CompactionMode, Config, Declaration, HttpApiConfig, LogFormat, Url, ZooKeeperConfig,
+    parse_duration, parse_size,
+};
 pub use host::api::VERSION as ETCD_VERSION;
 pub use host::joining::GroupSecret;
 pub use host::{Access, PERMISSIONS, basic_authorization};

@@ -14,7 +14,7 @@ use crate::serve::{self, Serve};
 use clap::{Args, FromArgMatches};
 use sources::Given;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use synod_client::failure::{Done, Failure};
 use synod_replica::identity::shell_word;
 use synod_server::{Config, ETCD_VERSION, has_etcd_data};
@@ -55,7 +55,7 @@ pub fn expand(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-pub fn run(options: &Etcd) -> Done {
+pub fn run(options: &Etcd, program: &clap::Command) -> Done {
     if options.flags.iter().any(|flag| flag == "--version" || flag == "-version") {
         println!("etcd Version: {ETCD_VERSION}\nSynod Version: {}", env!("CARGO_PKG_VERSION"));
         return Ok(());
@@ -66,21 +66,25 @@ pub fn run(options: &Etcd) -> Done {
     // Without arguments, this reads the variables of `synod serve`.
     let own = Serve::augment_args(clap::Command::new("synod")).try_get_matches_from(["synod"]);
     let own = own.and_then(|matches| Serve::from_arg_matches(&matches));
-    let mut own = own.map_err(|error| Failure::Usage(error.to_string()))?;
-    let config = configuration(&mut given, &mut own)?;
+    let own = own.map_err(|error| Failure::Usage(error.to_string()))?;
+    let config = configuration(&mut given, &own)?;
     // With data of both, an import would replace those of Synod. The start gives other advice.
     if has_etcd_data(&config.data_dir) && !config.data_dir.join("IDENTITY").exists() {
         return Err(Failure::Storage(import_advice(&config)));
     }
-    serve::start(&own, config, &given.warnings)
+    serve::start(&own, config, &given.warnings, program)
 }
 
 /// Converts etcd's options. They override those of Synod in `own`.
-fn configuration(given: &mut Given, own: &mut Serve) -> Result<Config, Failure> {
-    let mut config = serve::configuration(own, options::convert(given).map_err(Failure::Usage)?)?;
+fn configuration(given: &mut Given, own: &Serve) -> Result<Config, Failure> {
+    let mut config = serve::configuration(own)?;
+    options::convert(given).map_err(Failure::Usage)?.apply(&mut config)?;
     config.name = given.get("name").unwrap_or("default").to_owned();
-    let data_dir = given.get("data-dir").map(PathBuf::from).or_else(|| own.data_dir.clone());
-    config.data_dir = data_dir.unwrap_or_else(|| format!("{}.etcd", config.name).into());
+    if let Some(directory) = given.get("data-dir") {
+        config.data_dir = directory.into();
+    } else if !own.member.contains("data-dir") {
+        config.data_dir = format!("{}.etcd", config.name).into();
+    }
     if given.get("election-timeout").is_some() {
         // As in etcd, a request outlasts an election.
         config.request_timeout = config.request_timeout.max(config.election_timeout.saturating_mul(2));
@@ -88,17 +92,6 @@ fn configuration(given: &mut Given, own: &mut Serve) -> Result<Config, Failure> 
     addresses::apply(given, &mut config).map_err(Failure::Usage)?;
     // With only `trusted-ca-file`, etcd requires certificates, but takes no user from them.
     config.certificate_login &= config.client_transport_security.client_cert_auth;
-    if let Some(level) = given.get("log-level") {
-        let level = match level {
-            "debug" => "info",
-            "dpanic" | "panic" | "fatal" => "error",
-            other => other,
-        };
-        own.log.log_level = Some(level.to_owned());
-    }
-    if let Some(format) = given.get("log-format") {
-        own.log.log_format = Some(format.replace("console", "text"));
-    }
     Ok(config)
 }
 

@@ -73,8 +73,8 @@ pub fn run() -> ExitCode {
     let done = match parsed.command {
         #[cfg(feature = "tools")]
         Command::Tool(tool) => return tools::run(*tool).unwrap_or_else(report),
-        Command::Serve(options) => serve::run(&options),
-        Command::Etcd(options) => etcd::run(&options),
+        Command::Serve(options) => serve::run(&options, &cli::command()),
+        Command::Etcd(options) => etcd::run(&options, &cli::command()),
         Command::Cert(options) => cert::run(&options),
         Command::Put(options) => put::run(&options),
         Command::Get(options) => get::run(&options),

@@ -504,7 +504,7 @@ impl Supervisor {
 /// True for the environment variables with which `synod serve` finds or checks certificates and secrets.
 pub fn is_tls_variable(name: &str) -> bool {
     name.starts_with("SYNOD_")
-        && (name.contains("_CERT_") || name.ends_with("_FILE") || name.ends_with("_TLS"))
+        && (name.ends_with("_FILE") || ["_CERT_", "_CIPHER_", "_TLS"].iter().any(|part| name.contains(part)))
 }
 
 /// Adds a link to a set, or removes it.

@@ -117,7 +117,7 @@ impl Reply {
     pub fn at(mut self, option: &'static str) -> Reply {
         let text = String::from_utf8_lossy(&self.body);
         if option != Limit::Fixed.name() && !text.contains(option) {
-            self.body = format!("{text} (the member's option {option} sets this limit)").into();
+            self.body = format!("{text} (the member's limit {option})").into();
         }
         Reply { limit: Some(option), ..self }
     }

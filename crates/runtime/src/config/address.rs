@@ -2,6 +2,7 @@
 
 use super::InvalidValue;
 use serde::Deserialize;
+use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -38,6 +39,13 @@ impl FromStr for MemberAddress {
             return Err(form());
         }
         Ok(MemberAddress { name: name.trim().to_owned(), peers, clients })
+    }
+}
+
+impl fmt::Display for MemberAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.name, self.peers)?;
+        self.clients.iter().try_for_each(|clients| write!(f, ",{clients}"))
     }
 }
 

@@ -8,7 +8,6 @@ pub use settings::Settings;
 
 use crate::tls::Security;
 use address::invalid;
-use serde::Deserialize;
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -32,8 +31,7 @@ pub const PROTOCOLS: &[&str] = REPLICATED_LOGS;
 pub struct InvalidValue(pub String);
 
 /// Behaviour of a member that starts with an empty data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Start {
     /// Found a new cluster, if all founding members are reachable and their directories are empty too.
     /// Otherwise the cluster already exists: the member needs a join token, or is refused because it has lost

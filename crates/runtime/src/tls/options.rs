@@ -4,14 +4,12 @@ use super::provider;
 use rustls::crypto::CryptoProvider;
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
-use serde::Deserialize;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// TLS options of a port, with the names of etcd's configuration file. The files are in PEM format. A member
 /// notices changes of their content.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Security {
     /// Certificate of this member, followed by its intermediate certificates. The port uses TLS if and only
     /// if it is set. Default none.
@@ -39,13 +37,11 @@ pub struct Security {
 }
 
 /// A version of TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
     /// TLS 1.2.
-    #[serde(rename = "TLS1.2")]
     Tls12,
     /// TLS 1.3.
-    #[serde(rename = "TLS1.3")]
     Tls13,
 }
 

@@ -3,10 +3,9 @@
 use super::{Config, Url};
 use ipnet::IpNet;
 use std::net::IpAddr;
-use synod_consul::KEY_BYTES_MAX;
 use synod_consul::api::RequestLimits;
 use synod_consul::dns::is_host_name;
-use synod_runtime::config::{REQUEST_BYTES_MAX_MAX, check_listen, check_range};
+use synod_runtime::config::check_listen;
 
 impl Config {
     /// Returns the listen addresses for Consul's HTTP API and for DNS.
@@ -25,20 +24,16 @@ impl Config {
     pub(crate) fn consul_limits(&self) -> RequestLimits {
         RequestLimits {
             ops_max: self.txn_ops_max,
-            key_bytes_max: self.consul_key_size_max as usize,
             value_bytes_max: self.consul_value_size_max as usize,
             record_bytes_max: self.consul_record_size_max as usize,
+            ..RequestLimits::default()
         }
     }
 
     pub(super) fn check_consul(&self, problems: &mut Vec<String>) {
         let option = "consul-value-size-max";
         let bytes = self.consul_value_size_max;
-        check_range(option, bytes, 1 << 10..=REQUEST_BYTES_MAX_MAX as u64, problems);
         self.check_request_size(option, bytes, RequestLimits::default().value_bytes_max, problems);
-        check_range("consul-key-size-max", self.consul_key_size_max, 64..=KEY_BYTES_MAX as u64, problems);
-        check_range("consul-record-size-max", self.consul_record_size_max, 1 << 10..=512 << 10, problems);
-        check_range("consul-records-max", self.consul_records_max, 1..=1 << 18, problems);
         for (option, urls) in ["consul-listen", "consul-dns-listen"].into_iter().zip(self.consul_urls()) {
             urls.iter().for_each(|url| check_listen(option, &url.address, problems));
         }

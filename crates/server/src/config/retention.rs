@@ -1,13 +1,11 @@
 //! Options of the automatic compaction, with the names and forms of etcd.
 
 use super::parse_duration;
-use serde::Deserialize;
 use std::time::Duration;
 use synod_runtime::config::InvalidValue;
 
 /// Unit of the history that automatic compaction keeps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CompactionMode {
     /// The history of a period.
     #[default]

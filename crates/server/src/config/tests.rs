@@ -2,7 +2,11 @@
 
 use super::units::parse_reserve;
 use super::*;
+use std::path::PathBuf;
+use std::time::Duration;
+use synod_replica::disk_space::Reserve;
 use synod_runtime::config::check_form;
+use synod_runtime::tls::Security;
 
 fn three() -> Config {
     let members = ["n1=127.0.0.1:1", "n2=127.0.0.1:2", "n3=127.0.0.1:3,127.0.0.1:4"];
@@ -57,6 +61,7 @@ fn each_problem_is_one_line_that_names_its_option_and_remedy() {
         (problem(|c| c.consul_datacenter = "a.b".into()), "consul-datacenter: \"a.b\" is invalid"),
         (problem(|c| c.consul_check_networks = vec!["lan".into()]), "\"lan\" is not a network"),
         (problem(|c| c.http_api.keyspaces_max = 257), "http-api.keyspaces-max: 257 is out of range"),
+        (problem(|c| c.workers = Some(257)), "workers: 257 is out of range"),
         (problem(|c| c.segment_size = 1), "segment-size: 1 is out of range"),
         (
             problem(|c| c.auto_compaction_retention = "1ms".into()),
@@ -79,9 +84,9 @@ fn each_problem_is_one_line_that_names_its_option_and_remedy() {
             "peer-secret-file: is not needed with certificates",
         ),
     ];
-    for (said, expected) in cases {
-        assert!(said.contains(expected), "{said:?} does not say {expected:?}");
-        assert!(!said.contains('\n'));
+    for (line, expected) in cases {
+        assert!(line.contains(expected), "{line:?} does not say {expected:?}");
+        assert!(!line.contains('\n'));
     }
 }
 
@@ -110,17 +115,6 @@ fn durations_and_sizes_are_parsed_with_their_units() {
     assert_eq!(parse_reserve("2GiB"), Ok(Reserve::Bytes(2 << 30)));
     assert_eq!(parse_reserve(" 5 % "), Ok(Reserve::Percent(5)));
     assert!(parse_reserve("51%").is_err() && parse_reserve("-1%").is_err() && parse_reserve("x").is_err());
-}
-
-#[test]
-fn unknown_fields_of_a_configuration_are_refused() {
-    let json = r#"{"name": "n2", "election-timeout": "300ms", "segment-size": "1MiB", "request-buffer": 1048576,
-                   "members": [{"name": "n2", "peers": "127.0.0.1:2380"}]}"#;
-    let config: Config = serde_json::from_str(json).expect("a configuration");
-    assert_eq!(config.election_timeout, Duration::from_millis(300));
-    assert_eq!((config.segment_size, config.request_buffer), (1 << 20, 1 << 20));
-    let error = serde_json::from_str::<Config>(r#"{"elections": "300ms"}"#).expect_err("unknown");
-    assert!(error.to_string().contains("unknown field `elections`"), "{error}");
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Durations and sizes with units, as in flags and configuration files.
 
-use serde::{Deserialize, Deserializer};
-use std::fmt;
 use std::time::Duration;
 use synod_replica::disk_space::Reserve;
 use synod_runtime::config::InvalidValue;
@@ -69,30 +67,21 @@ fn split_unit(text: &str) -> (Option<f64>, &str) {
     (text[..end].parse().ok(), text[end..].trim())
 }
 
-pub(super) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    parse_duration(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
-}
-
-pub(super) fn reserve<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Reserve, D::Error> {
-    parse_reserve(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
-}
-
-pub(super) fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    struct Size;
-    impl serde::de::Visitor<'_> for Size {
-        type Value = u64;
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a size, such as \"64MiB\" or a number of bytes")
-        }
-        fn visit_u64<E: serde::de::Error>(self, bytes: u64) -> Result<u64, E> {
-            Ok(bytes)
-        }
-        fn visit_i64<E: serde::de::Error>(self, bytes: i64) -> Result<u64, E> {
-            u64::try_from(bytes).map_err(|_| E::custom(format!("{bytes} is not a size")))
-        }
-        fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<u64, E> {
-            parse_size(text).map_err(E::custom)
-        }
+/// Formats a duration in the largest unit that keeps it exact.
+pub(super) fn format_duration(time: Duration) -> String {
+    let nanos = time.as_nanos();
+    let units = [("h", 3_600_000_000_000), ("m", 60_000_000_000), ("s", 1_000_000_000), ("ms", 1_000_000)];
+    match units.into_iter().find(|(_, unit)| nanos >= *unit && nanos.is_multiple_of(*unit)) {
+        Some((name, unit)) => format!("{}{name}", nanos / unit),
+        None => format!("{nanos}ns"),
     }
-    deserializer.deserialize_any(Size)
+}
+
+/// Formats a size in the largest unit that keeps it exact, allowing halves as in `1.5MiB`.
+pub(super) fn format_size(bytes: u64) -> String {
+    let units = [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    match units.into_iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(unit / 2)) {
+        Some((name, unit)) => format!("{}{name}", bytes as f64 / unit as f64),
+        None => bytes.to_string(),
+    }
 }

@@ -1,13 +1,11 @@
 //! Addresses in the form of etcd's options.
 
-use serde::Deserialize;
 use std::fmt;
 use std::str::FromStr;
 use synod_runtime::config::{InvalidValue, check_form};
 
 /// An address with a scheme: `http://host:port` or `https://host:port`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
     /// True for `https`.
     pub has_tls: bool,
@@ -33,14 +31,6 @@ impl FromStr for Url {
                 "{text:?} is not a supported URL: write http://host:port or https://host:port"
             ))),
         }
-    }
-}
-
-impl TryFrom<String> for Url {
-    type Error = InvalidValue;
-
-    fn try_from(text: String) -> Result<Url, InvalidValue> {
-        text.parse()
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) async fn serve(member: &Rc<Member>, stream: impl AsyncRead + AsyncWri
     let bounds = Bounds {
         streams_max: config.client_streams_max,
         message_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
-        header_bytes_max: config.header_size_max as usize,
+        header_bytes_max: crate::config::HEADER_BYTES_MAX,
         answer_timeout: config.answer_timeout,
     };
     let take = |call: Accepted<Rpc>| match call {

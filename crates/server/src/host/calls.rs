@@ -360,11 +360,9 @@ fn service_state(config: &Config, cluster: ClusterId, member: NodeId) -> Service
         member,
         limits: Limits {
             request_bytes_max: bytes,
-            key_bytes_max: config.key_size_max as usize,
-            txn_depth_max: config.txn_depth_max,
             answer_bytes_max: MESSAGE_BYTES_MAX.min(config.answer_size_max as usize),
-            answer_compactions_max: config.answer_compactions_max,
             txn_ops_max: config.txn_ops_max,
+            ..Limits::default()
         },
         command_limits: CommandLimits {
             deletion_bytes_max: config.delete_buffer,
@@ -374,11 +372,7 @@ fn service_state(config: &Config, cluster: ClusterId, member: NodeId) -> Service
         watchers_max: config.watchers_max,
         progress_interval: config.watch_progress_notify_interval,
         leases_max: config.leases_max,
-        auth_limits: AuthLimits {
-            total_bytes_max: config.auth_quota,
-            record_bytes_max: config.auth_record_size_max,
-            name_bytes_max: config.auth_name_size_max as usize,
-        },
+        auth_limits: AuthLimits { total_bytes_max: config.auth_quota, ..AuthLimits::default() },
         ttl_min: service::ttl_min(config.election_timeout),
         fragment_bytes_max: bytes,
         part_entries: service::PART_ENTRIES,

@@ -184,7 +184,7 @@ async fn send_while_trusted(
 
 /// Returns a snapshot with everything that was acknowledged before.
 async fn open(member: &Member, exporter: &Exporter<'_>) -> Result<Snapshot, Refusal> {
-    let places = member.config.snapshots_max;
+    let places = crate::config::SNAPSHOTS_MAX;
     let busy = || {
         let text = format!("this member already sends snapshots-max ({places}) snapshots: try again later");
         Refusal::exhausted(Limit::Snapshots, text)

@@ -205,7 +205,7 @@ fn check_headers(client: &ClientConnection, headers: &HeaderMap, bytes_max: usiz
     if sizes.sum::<usize>() <= bytes_max {
         return Ok(());
     }
-    let text = format!("the headers exceed header-size-max ({bytes_max} bytes): send fewer, or raise it");
+    let text = format!("the headers exceed header-size-max ({bytes_max} bytes): send fewer");
     let refusal = Refusal::new(Code::InvalidArgument, text).at(Limit::HeaderSize);
     client.note(&refusal);
     Err(refusal)

@@ -238,7 +238,7 @@ impl ApiError {
     /// Names the option whose limit has refused the request: in the message, the log and the metrics.
     pub(crate) fn at(mut self, option: &'static str) -> ApiError {
         if option != synod_keyspaces::Limit::Fixed.name() && !self.message.contains(option) {
-            self.message += &format!(" (the member's option {option} sets this limit)");
+            self.message += &format!(" (the member's limit {option})");
         }
         ApiError { limit: Some(option), ..self }
     }

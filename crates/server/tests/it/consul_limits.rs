@@ -13,12 +13,12 @@ fn start() -> Cluster {
         open_ports(config);
         config.election_timeout = std::time::Duration::from_secs(2);
         if config.name == "n1" {
-            (config.consul_key_size_max, config.consul_value_size_max) = (64, 1 << 10);
+            config.consul_value_size_max = 1 << 10;
             (config.consul_record_size_max, config.consul_records_max) = (1 << 10, 1);
             (config.request_size_max, config.result_size_max) = (4 << 10, 32 << 20);
             (config.txn_ops_max, config.txn_keys_max) = (3, 1_000);
         } else {
-            (config.consul_key_size_max, config.consul_value_size_max) = (15 << 10, 16 << 20);
+            config.consul_value_size_max = 16 << 20;
             (config.consul_record_size_max, config.request_size_max) = (512 << 10, 16 << 20);
             config.txn_ops_max = 2_000;
         }
@@ -50,8 +50,9 @@ fn each_limit_follows_its_option_and_is_counted() {
     let cluster = start();
     let low = &cluster.configs[0];
     let high = &cluster.configs[1];
-    let key = "k".repeat(64);
-    surely(low, "PUT", &format!("kv/{key}"), &text(1_024));
+    let key = "k".repeat(4 << 10);
+    surely(high, "PUT", &format!("kv/{key}"), &json!(1));
+    surely(low, "PUT", "kv/k", &text(1_024));
     surely(high, "PUT", "session/create", &json!({"Checks": []}));
     surely(high, "PUT", "txn", &(0..1_001).map(|number| op("set", &format!("a/{number}"))).collect());
     let checks = vec![json!({"TTL": "1h"}); 4];
@@ -97,7 +98,7 @@ fn a_member_with_the_lowest_limits_reads_watches_and_deletes_the_largest_records
 
     let session = surely(high, "PUT", "session/create", &json!({"Checks": []})).json();
     let id = session["ID"].as_str().expect("an id");
-    let key = format!("kv/{}", "%20".repeat(15 << 10));
+    let key = format!("kv/{}", "%20".repeat(4 << 10));
     assert_eq!(surely(high, "PUT", &format!("{key}?acquire={id}"), none).json(), true);
     let index = surely(low, "GET", &key, none).json()[0]["ModifyIndex"].take();
     std::thread::scope(|scope| {

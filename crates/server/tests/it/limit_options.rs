@@ -1,4 +1,4 @@
-//! Each limit of etcd's API is an option, which members may set differently.
+//! The limits of etcd's API. Members may set those that are options differently.
 
 use crate::auth::change;
 use crate::client::{ask, exchange, page};
@@ -48,22 +48,16 @@ fn post(endpoint: &str, path: &str, body: &str) -> Answer<String> {
 }
 
 #[test]
-fn each_label_of_the_refusals_is_a_documented_option_that_its_errors_name() {
+fn each_label_of_the_refusals_is_documented_and_named_by_its_errors() {
     let (_cluster, endpoints) = start(1, |_| {});
     let (_, metrics) = until("metrics", || page(&endpoints[0], "/metrics"));
     let labels = metrics.lines().filter_map(|line| line.strip_prefix("synod_limit_refusals_total{limit=\""));
     let labels: Vec<&str> = labels.filter_map(|rest| rest.split('"').next()).collect();
     assert!(Limit::NAMES.iter().all(|name| labels.contains(name)));
-    let is_option = |name: &str| {
-        let file = name.rsplit('.').fold(json!([]), |value, key| json!({key: value}));
-        let error = serde_json::from_value::<Config>(file).expect_err("no limit is a list");
-        !error.to_string().contains("unknown field")
-    };
-    assert!(!is_option("key-size"));
     let guide = include_str!("../../../../docs/configuration.md");
     let keys: String = guide.lines().filter_map(|row| row.split('|').nth(1)).collect();
     for name in labels.into_iter().filter(|name| *name != "fixed") {
-        assert!(is_option(name) && keys.contains(&format!("`{name}`")), "{name}");
+        assert!(keys.contains(&format!("`{name}`")), "{name}");
     }
     assert!(Refusal::BUSY.at(Limit::Logins).text_and_reason().1.contains("logins-max"));
 }
@@ -71,12 +65,12 @@ fn each_label_of_the_refusals_is_a_documented_option_that_its_errors_name() {
 #[test]
 fn a_member_with_the_lowest_limits_reads_watches_and_deletes_the_longest_key() {
     let (mut cluster, endpoints) = start(2, |config| {
-        (config.key_size_max, config.request_size_max, config.request_buffer) = (64, 1 << 10, 1 << 10);
+        config.request_size_max = 1 << 10;
+        config.request_buffer = 1 << 10;
     });
     let low = &endpoints[0];
     let high = &endpoints[1];
     let key = "k".repeat(KEY_BYTES_MAX);
-    assert_refused(low, "key-size-max", || put(low, &key[..65], "1"));
     assert_refused(high, "key-size-max", || put(high, &format!("{key}k"), "1"));
     put_surely(high, &key, "1");
     assert_eq!(get_surely(low, &key), Some("1".into()));
@@ -115,23 +109,24 @@ fn nested(levels: usize) -> pb::TxnRequest {
 }
 
 #[test]
-fn a_member_with_a_low_depth_applies_the_deepest_transaction_of_another() {
-    let (_cluster, endpoints) = start(2, |config| config.txn_depth_max = 1);
-    let low = &endpoints[0];
-    let high = &endpoints[1];
+fn the_deepest_transaction_is_replicated_and_a_deeper_one_is_refused() {
+    let (_cluster, endpoints) = start(2, |_| {});
+    let endpoint = &endpoints[0];
     let _: pb::TxnResponse =
-        until("it is applied", || call(high, "/etcdserverpb.KV/Txn", &nested(TXN_DEPTH_MAX), CALL).ok());
+        until("it is applied", || call(endpoint, "/etcdserverpb.KV/Txn", &nested(TXN_DEPTH_MAX), CALL).ok());
     let in_json = |levels: usize| {
         let begin = r#"{"success":[{"request_txn":"#.repeat(levels - 1);
         let end = "}]}".repeat(levels - 1);
         begin + r#"{"success":[{"request_range":{"key":"YQ=="}}]}"# + &end
     };
-    assert!(until("it is read", || post(high, "/v3/kv/txn", &in_json(TXN_DEPTH_MAX)).ok()).contains("kvs"));
-    for (endpoint, levels) in [(low, 2), (high, TXN_DEPTH_MAX + 1), (high, 60)] {
+    assert!(
+        until("it is read", || post(endpoint, "/v3/kv/txn", &in_json(TXN_DEPTH_MAX)).ok()).contains("kvs")
+    );
+    for levels in [TXN_DEPTH_MAX + 1, 60] {
         assert_refused(endpoint, "txn-depth-max", || send(endpoint, "KV/Txn", &nested(levels)));
         assert_refused(endpoint, "txn-depth-max", || post(endpoint, "/v3/kv/txn", &in_json(levels)));
     }
-    assert_eq!(get_surely(low, "a"), Some(TXN_DEPTH_MAX.to_string()));
+    assert_eq!(get_surely(&endpoints[1], "a"), Some(TXN_DEPTH_MAX.to_string()));
 }
 
 #[test]
@@ -149,15 +144,15 @@ fn the_largest_values_are_read_in_pages_within_the_lowest_size_of_answers() {
 }
 
 #[test]
-fn names_json_headers_and_learners_follow_their_options() {
+fn names_json_headers_and_learners_are_limited() {
     let (_cluster, endpoints) = start(1, |config| {
-        (config.auth_name_size_max, config.json_values_max) = (16, 1_000);
-        (config.header_size_max, config.learners_max) = (64 << 10, 2);
+        config.json_values_max = 1_000;
+        config.learners_max = 2;
     });
     let endpoint = &endpoints[0];
     let role = |bytes| pb::AuthRoleAddRequest { name: "r".repeat(bytes) };
-    change(endpoint, "RoleAdd", &role(16));
-    assert_refused(endpoint, "auth-name-size-max", || send(endpoint, "Auth/RoleAdd", &role(17)));
+    change(endpoint, "RoleAdd", &role(1_024));
+    assert_refused(endpoint, "auth-name-size-max", || send(endpoint, "Auth/RoleAdd", &role(1_025)));
     let values = json!({"key": "YQ==", "other": vec![0; 1_000]}).to_string();
     assert_refused(endpoint, "json-values-max", || post(endpoint, "/v3/kv/range", &values));
 
@@ -170,8 +165,8 @@ fn names_json_headers_and_learners_follow_their_options() {
             call_with_metadata(stream, method, &[("x", &"x".repeat(bytes))], body, CALL).await.expect("sent")
         })
     };
-    with_header(63 << 10).expect("accepted");
-    assert_refused(endpoint, "header-size-max", || with_header(64 << 10));
+    with_header(15 << 10).expect("accepted");
+    assert_refused(endpoint, "header-size-max", || with_header(16 << 10));
 
     let add = |port: u16| {
         let peer_urls = vec![format!("http://127.0.0.1:{port}")];
@@ -183,13 +178,13 @@ fn names_json_headers_and_learners_follow_their_options() {
 }
 
 #[test]
-fn the_largest_role_reaches_a_member_with_a_lower_limit_in_a_snapshot() {
-    let (mut cluster, endpoints) = start(2, |config| config.auth_record_size_max = 16 << 20);
-    let high = &endpoints[0];
-    let low = &endpoints[1];
+fn the_largest_role_reaches_a_member_with_a_lower_quota_in_a_snapshot() {
+    let (mut cluster, endpoints) = start(2, |config| config.auth_quota = 1 << 20);
+    let low = &endpoints[0];
+    let high = &endpoints[1];
     change(high, "RoleAdd", &pb::AuthRoleAddRequest { name: "r".into() });
     let grant = |endpoint: &str, byte: u8| {
-        let key = vec![byte; 1_520_000].into();
+        let key = vec![byte; 380_000].into();
         let perm = Some(synod_etcd::proto::authpb::Permission { key, ..Default::default() });
         send(
             endpoint,
@@ -199,16 +194,16 @@ fn the_largest_role_reaches_a_member_with_a_lower_limit_in_a_snapshot() {
     };
     (1..=11).for_each(|byte| drop(until("it is granted", || grant(high, byte).ok())));
     assert_refused(high, "auth-record-size-max", || grant(high, 12));
-    let data_dir = cluster.configs[1].data_dir.clone();
+    let data_dir = cluster.configs[0].data_dir.clone();
     until("the log is compacted", || {
-        put_surely(low, "a", "1");
+        put_surely(low, "a", &"x".repeat(500_000));
         (!data_dir.join("log/00000001.log").exists()).then_some(())
     });
-    cluster.down(1);
+    cluster.down(0);
     std::fs::remove_dir_all(data_dir.join("state")).expect("removed");
-    cluster.up(1);
+    cluster.up(0);
     let read = || send(low, "Auth/RoleGet", &pb::AuthRoleGetRequest { role: "r".into() }).ok();
-    assert!(until("the role is read", read).len() > 16_720_000);
+    assert!(until("the role is read", read).len() > 4_180_000);
     until("the role is gone", || {
         let refused = send(low, "Auth/RoleDelete", &pb::AuthRoleDeleteRequest { role: "r".into() }).err()?;
         refused.message.contains("role name not found").then_some(())
@@ -216,24 +211,22 @@ fn the_largest_role_reaches_a_member_with_a_lower_limit_in_a_snapshot() {
 }
 
 #[test]
-fn the_size_and_number_of_http_headers_follow_their_option() {
-    let (_cluster, endpoints) = start(1, |config| config.http_header_size_max = 128 << 10);
+fn the_size_and_number_of_http_headers_are_limited() {
+    let (_cluster, endpoints) = start(1, |_| {});
     let endpoint = &endpoints[0];
     // The member closes the connection after a refusal, so its answer may be lost.
     let status = |count: usize, bytes: usize| {
         let answer = exchange(endpoint, "GET", "/version", &vec![("x", &*"x".repeat(bytes)); count], "");
         answer.map_or(431, |answer| answer.status)
     };
-    assert_eq!([status(1, 127 << 10), status(250, 1)], [200; 2]);
-    assert_eq!([status(1, 128 << 10), status(257, 1)], [431; 2]);
+    assert_eq!([status(1, 47 << 10), status(90, 1)], [200; 2]);
+    assert_eq!([status(1, 48 << 10), status(97, 1)], [431; 2]);
     until("both are counted", || (refusals(endpoint, "http-header-size-max") == 2).then_some(()));
 }
 
 #[test]
 fn the_json_api_names_the_option_beside_the_text_of_etcd() {
-    let (_cluster, endpoints) = start(1, |config| {
-        (config.txn_ops_max, config.http_header_size_max) = (1, 1 << 20);
-    });
+    let (_cluster, endpoints) = start(1, |config| config.txn_ops_max = 1);
     let endpoint = &endpoints[0];
     let read = json!({"request_range": {"key": "YQ=="}});
     put_surely(endpoint, "a", "1");
@@ -242,21 +235,9 @@ fn the_json_api_names_the_option_beside_the_text_of_etcd() {
     assert!(answer.header("synod-reason").expect("a reason").contains("txn-ops-max"));
     assert_eq!(refusals(endpoint, "txn-ops-max"), 1);
 
-    let token = "x".repeat(900_000);
+    let token = "x".repeat(47 << 10);
     let answer = ask(endpoint, "POST", "/v3/kv/put", &[("authorization", &token)], r#"{"key":"YQ=="}"#);
     assert_eq!((answer.status, refusals(endpoint, "header-size-max")), (400, 1), "{answer:?}");
-}
-
-#[test]
-fn a_client_that_falls_behind_the_events_is_counted() {
-    let (_cluster, endpoints) = start(1, |config| config.event_backlog_max = 1);
-    let endpoint = &endpoints[0];
-    let mut watcher = std::net::TcpStream::connect(endpoint).expect("it listens");
-    write!(watcher, "GET /events HTTP/1.1\r\nhost: {endpoint}\r\n\r\n").expect("sent");
-    until("a turn has two events", || {
-        put_surely(endpoint, "a", "1");
-        (refusals(endpoint, "event-backlog-max") == 1).then_some(())
-    });
 }
 
 #[test]

@@ -401,21 +401,21 @@ fn a_connection_is_closed_if_its_client_does_not_read_the_answers_over_http() {
 }
 
 #[test]
-fn snapshots_and_streams_of_events_follow_their_options() {
+fn snapshots_and_streams_of_events_are_limited() {
     const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
-    let cluster = Cluster::with(1, |config| {
-        (config.snapshots_max, config.event_streams_max, config.answer_timeout) = (1, 1, TIMEOUT);
-    });
+    let cluster = Cluster::with(1, |config| config.answer_timeout = TIMEOUT);
     let endpoint = cluster.endpoint(0);
     (0..4).for_each(|_| put_surely(&endpoint, "large", &"x".repeat(1 << 20)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let _open = [(); 2].map(|()| {
+    let _snapshots =
+        [(); 3].map(|()| runtime.block_on(unread_response(&endpoint, SNAPSHOT, &pb::SnapshotRequest {})));
+    let _streams = [(); 17].map(|()| {
         let mut events = TcpStream::connect(&endpoint).expect("the port is open");
         events
             .write_all(b"GET /events HTTP/1.1\r\n\r\n")
             .and_then(|()| events.peek(&mut [0]))
             .expect("an answer");
-        (events, runtime.block_on(unread_response(&endpoint, SNAPSHOT, &pb::SnapshotRequest {})))
+        events
     });
     for option in ["snapshots-max", "event-streams-max"] {
         assert_eq!(crate::limit_options::refusals(&endpoint, option), 1, "{option}");

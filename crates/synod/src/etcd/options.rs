@@ -1,11 +1,10 @@
 //! The rule for each option of etcd 3.4 to 3.6.
 
 use super::sources::Given;
-use crate::serve::merge;
-use Form::{Interval, Limit, List, Millis, Origins, Retention, Switch, Text};
+use crate::serve::Options;
+use Form::{Interval, Limit, List, LogFormat, LogLevel, Millis, Origins, Retention, Switch, Text};
 use Rule::{Ignored, Key, Separate, Tls, Unsupported};
 use synod_server::REQUEST_BYTES_MAX_MAX;
-use toml::{Table, Value};
 
 /// Sections for TLS. They have the same names in the files of etcd and of Synod.
 pub const CLIENTS: &str = "client-transport-security";
@@ -33,6 +32,8 @@ enum Form {
     List,
     Origins,
     Millis,
+    LogFormat,
+    LogLevel,
     /// A number that is lowered to this maximum. Zero and less select the default.
     Limit(i64),
     /// A duration of Go, or a number of nanoseconds.
@@ -44,11 +45,13 @@ enum Form {
 /// Names of options without `experimental-`, separated by spaces, and their rule.
 const RULES: &[(&str, Rule)] = &[
     (
-        "config-file name data-dir log-level log-format listen-client-urls listen-client-http-urls \
+        "config-file name data-dir listen-client-urls listen-client-http-urls \
          listen-metrics-urls listen-peer-urls advertise-client-urls initial-advertise-peer-urls \
          initial-cluster initial-cluster-state",
         Separate,
     ),
+    ("log-format", Key("log-format", LogFormat)),
+    ("log-level", Key("log-level", LogLevel)),
     ("heartbeat-interval", Key("heartbeat", Millis)),
     ("election-timeout", Key("election-timeout", Millis)),
     ("quota-backend-bytes", Key("quota-backend-bytes", Limit(i64::MAX))),
@@ -174,20 +177,22 @@ pub fn in_section(section: &str, key: &str) -> Option<String> {
 }
 
 /// Returns the keys of Synod's configuration that the options set, and adds warnings.
-pub fn convert(Given { values, warnings }: &mut Given) -> Result<Table, String> {
-    let mut table = Table::new();
+pub fn convert(Given { values, warnings }: &mut Given) -> Result<Options, String> {
+    let mut options = Options::default();
     let mut refusals = Vec::new();
     for (name, text) in values.iter() {
-        let mut pair = |key: &str, form: Form| {
-            let value = form.convert(text, |why| warnings.push(format!("{name} {why}")));
-            let value = value.map_err(|expected| format!("{name}: {text:?} is invalid: write {expected}"))?;
-            Ok::<_, String>(Table::from_iter(value.map(|value| (key.to_owned(), value))))
+        let mut set = |key: &str, form: Form| {
+            let texts = form.convert(text, |why| warnings.push(format!("{name} {why}")));
+            let texts = texts.map_err(|expected| format!("{name}: {text:?} is invalid: write {expected}"))?;
+            if let Some(texts) = texts {
+                options.insert(key, texts);
+            }
+            Ok::<_, String>(())
         };
         match rule(name) {
-            Some(Key(key, form)) => table.extend(pair(key, form)?),
+            Some(Key(key, form)) => set(key, form)?,
             Some(Tls(sections, key, form)) => {
-                let keys = Value::Table(pair(key, form)?);
-                merge(&mut table, sections.iter().map(|name| ((*name).to_owned(), keys.clone())).collect());
+                sections.iter().try_for_each(|section| set(&format!("{section}.{key}"), form))?;
             }
             Some(Ignored(why)) => warnings.push(format!("{name} is ignored: {why}")),
             // etcd prefers the files too.
@@ -199,7 +204,7 @@ pub fn convert(Given { values, warnings }: &mut Given) -> Result<Table, String> 
             Some(Unsupported(..) | Separate) | None => {}
         }
     }
-    if refusals.is_empty() { Ok(table) } else { Err(refusals.join("\n")) }
+    if refusals.is_empty() { Ok(options) } else { Err(refusals.join("\n")) }
 }
 
 fn rule(name: &str) -> Option<Rule> {
@@ -208,29 +213,36 @@ fn rule(name: &str) -> Option<Rule> {
 
 impl Form {
     /// Returns the value for Synod, or `None` for its default. An error describes the expected form.
-    fn convert(self, text: &str, warn: impl FnOnce(String)) -> Result<Option<Value>, &'static str> {
+    fn convert(self, text: &str, warn: impl FnOnce(String)) -> Result<Option<Vec<String>>, &'static str> {
         let items = || text.split(',').map(str::trim);
-        Ok(match (self, text.parse::<i64>()) {
+        let value: Option<String> = match (self, text.parse::<i64>()) {
             (Text, _) | (Retention, Ok(_)) => Some(text.into()),
-            (Switch, _) => Some((text == "true").into()),
+            (Switch, _) => Some((text == "true").to_string()),
+            (LogFormat, _) => Some(text.replace("console", "text")),
+            (LogLevel, _) => Some(String::from(match text {
+                "debug" => "info",
+                "dpanic" | "panic" | "fatal" => "error",
+                other => other,
+            })),
             (Origins, _) if items().any(|origin| origin == "*") => {
                 warn("is ignored: list the origins of web pages instead of *".to_owned());
                 None
             }
-            (List | Origins, _) => Some(items().collect::<Vec<_>>().into()),
+            (List | Origins, _) => return Ok(Some(items().map(String::from).collect())),
             (Millis | Limit(_), Err(_)) => return Err("a number"),
-            (Millis, Ok(millis)) => Some(format!("{millis}ms").into()),
+            (Millis, Ok(millis)) => Some(format!("{millis}ms")),
             (Limit(max), Ok(number)) => {
                 if number > max {
                     warn(format!("is lowered to {max}, the maximum of Synod"));
                 }
-                (number > 0).then(|| number.min(max).into())
+                (number > 0).then(|| number.min(max).to_string())
             }
-            (Interval, Ok(nanos)) => (nanos > 0).then(|| format!("{nanos}ns").into()),
+            (Interval, Ok(nanos)) => (nanos > 0).then(|| format!("{nanos}ns")),
             (Interval | Retention, Err(_)) => {
                 let time = humantime::parse_duration(text).map_err(|_| "a duration such as 1h30m")?;
-                (!time.is_zero()).then(|| format!("{}s", time.as_secs_f64()).into())
+                (!time.is_zero()).then(|| format!("{}s", time.as_secs_f64()))
             }
-        })
+        };
+        Ok(value.map(|value| vec![value]))
     }
 }

@@ -7,7 +7,7 @@ fn converted(line: &str) -> Result<(Config, String), String> {
         line.split_whitespace().map(String::from).partition(|word| word.starts_with("ETCD_"));
     let variables = variables.iter().filter_map(|word| word.split_once('='));
     let mut given = Given::read(&flags, variables.map(|(name, value)| (name.into(), value.into())))?;
-    let config = configuration(&mut given, &mut Serve::default()).map_err(|why| why.text().to_owned())?;
+    let config = configuration(&mut given, &Serve::default()).map_err(|why| why.text().to_owned())?;
     config.validate().map_err(|problems| problems.join("\n"))?;
     Ok((config, given.warnings.join("\n")))
 }
@@ -67,8 +67,9 @@ fn a_key_at_the_top_level_does_not_turn_off_the_protection_of_a_section() {
 
 #[test]
 fn the_variable_of_synod_for_the_data_directory_overrides_the_default_of_etcd() {
-    let mut own = Serve { data_dir: Some("volume".into()), ..Serve::default() };
-    let config = configuration(&mut Given::default(), &mut own).map_err(|why| why.text().to_owned());
+    let mut own = Serve::default();
+    own.member.insert("data-dir", vec!["volume".into()]);
+    let config = configuration(&mut Given::default(), &own).map_err(|why| why.text().to_owned());
     assert_eq!(config.expect("valid").data_dir, Path::new("volume"));
 }
 

@@ -1,7 +1,6 @@
 //! Log and audit log of `synod serve`: the subscriber for the `tracing` events of its member.
 
 use super::background::Background;
-use clap::Args;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,8 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use synod_client::failure::Failure;
-use synod_server::AUDIT_TARGET;
-use toml::Table;
+use synod_server::{AUDIT_TARGET, Config, LogFormat};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
@@ -21,44 +19,8 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// Options about the log. They can also be set in the member's file.
-#[derive(Args, Debug, Default)]
-pub struct LogOptions {
-    /// Format of log messages [default: text]
-    #[arg(long, env = "SYNOD_LOG_FORMAT", value_name = "text|json")]
-    pub log_format: Option<String>,
-    /// Lowest severity of log messages [default: info]
-    #[arg(long, env = "SYNOD_LOG_LEVEL", value_name = "error|warn|info")]
-    pub log_level: Option<String>,
-    /// File to which administrative and refused requests are added, or `-` for standard output
-    #[arg(long, env = "SYNOD_AUDIT_LOG", value_name = "FILE")]
-    pub audit_log: Option<String>,
-}
-
-const FORMAT: &str = "log-format";
-const LEVEL: &str = "log-level";
-const AUDIT: &str = "audit-log";
-
 /// Names of the severities.
 const LEVELS: [(Level, &str); 3] = [(Level::ERROR, "error"), (Level::WARN, "warn"), (Level::INFO, "info")];
-
-impl LogOptions {
-    /// Moves the options of the file that are about the log out of its table. Those given here override them.
-    pub fn take_from(&self, table: &mut Table) -> Result<LogOptions, Failure> {
-        let mut take = |key: &str, given: &Option<String>| -> Result<Option<String>, Failure> {
-            let value = table.remove(key).map(|value| match value.as_str() {
-                Some(text) => Ok(text.to_owned()),
-                None => Err(Failure::Usage(format!("{key}: write a text in quotes"))),
-            });
-            Ok(given.clone().or(value.transpose()?))
-        };
-        Ok(LogOptions {
-            log_format: take(FORMAT, &self.log_format)?,
-            log_level: take(LEVEL, &self.log_level)?,
-            audit_log: take(AUDIT, &self.audit_log)?,
-        })
-    }
-}
 
 /// Writes the log messages of a member to standard error, one line each.
 pub struct Logger {
@@ -73,29 +35,12 @@ pub struct Logger {
 
 impl Logger {
     /// Opens the log of a member.
-    pub fn open(member: &str, options: &LogOptions) -> Result<Logger, Failure> {
-        let is_json = match options.log_format.as_deref() {
-            None | Some("text") => false,
-            Some("json") => true,
-            Some(other) => {
-                return Err(Failure::Usage(format!("{FORMAT}: {other:?} is unknown: use text or json")));
-            }
-        };
-        let level = match options.log_level.as_deref() {
-            None => Level::INFO,
-            Some(text) => match LEVELS.iter().find(|(_, name)| *name == text) {
-                Some((level, _)) => *level,
-                None => {
-                    let why = format!("{LEVEL}: {text:?} is unknown: use error, warn or info");
-                    return Err(Failure::Usage(why));
-                }
-            },
-        };
-        let audit = options.audit_log.as_deref().map(open_audit).transpose()?;
+    pub fn open(config: &Config) -> Result<Logger, Failure> {
+        let audit = config.audit_log.as_deref().map(open_audit).transpose()?;
         Ok(Logger {
-            member: member.to_owned(),
-            is_json,
-            level,
+            member: config.name.clone(),
+            is_json: config.log_format == LogFormat::Json,
+            level: config.log_level,
             output: Background::start(io::stderr()),
             lost: AtomicU64::new(0),
             audit: audit.map(Mutex::new),
@@ -118,13 +63,13 @@ impl Logger {
             let line = self.audit_line(&fields);
             let written = file.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes());
             if let Err(error) = written {
-                self.say(Level::ERROR, &format!("cannot write the audit log: {error}"));
+                self.log(Level::ERROR, &format!("cannot write the audit log: {error}"));
             }
         }
-        self.say(*event.metadata().level(), fields.get("message").unwrap_or_default());
+        self.log(*event.metadata().level(), fields.get("message").unwrap_or_default());
     }
 
-    fn say(&self, level: Level, text: &str) {
+    fn log(&self, level: Level, text: &str) {
         if level > self.level {
             return;
         }
@@ -150,7 +95,7 @@ impl Logger {
 
     /// Returns a failure without its text if the text was written to the log.
     pub fn report(&self, failure: Failure) -> Failure {
-        self.say(Level::ERROR, failure.text());
+        self.log(Level::ERROR, failure.text());
         failure.without_text()
     }
 
@@ -218,7 +163,8 @@ fn open_audit(path: &str) -> Result<Box<dyn Write + Send>, Failure> {
         return Ok(Box::new(Background::start(io::stdout())));
     }
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
-    let file = file.map_err(|error| Failure::Usage(format!("{AUDIT}: {path} cannot be written: {error}")))?;
+    let file =
+        file.map_err(|error| Failure::Usage(format!("audit-log: {path} cannot be written: {error}")))?;
     // Only files never block for long.
     match file.metadata().is_ok_and(|metadata| metadata.is_file()) {
         true => Ok(Box::new(file)),
@@ -231,37 +177,19 @@ mod tests {
     use super::*;
     use serde_json::Value;
 
-    fn logger(format: &str, level: &str) -> Result<Logger, Failure> {
-        let options = LogOptions {
-            log_format: Some(format.to_owned()),
-            log_level: Some(level.to_owned()),
-            audit_log: None,
-        };
-        Logger::open("n1", &options)
+    fn logger(log_format: LogFormat) -> Logger {
+        Logger::open(&Config { log_format, ..Config::default() }).expect("no file is opened")
     }
 
     #[test]
     fn a_line_has_time_severity_and_member() {
-        let line = logger("text", "info").expect("valid").line(Level::WARN, "two\nlines \x1b[31m");
+        let line = logger(LogFormat::Text).line(Level::WARN, "two\nlines \x1b[31m");
         let (time, rest) = line.split_once(' ').expect("a time");
         assert!(humantime::parse_rfc3339(time).is_ok() && time.len() == 24, "{line}");
         assert_eq!(rest, "WARN  n1: two lines  [31m\n");
-        let line = logger("json", "info").expect("valid").line(Level::INFO, "two\nlines");
+        let line = logger(LogFormat::Json).line(Level::INFO, "two\nlines");
         let parsed: Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!((&parsed["level"], &parsed["message"]), (&json!("info"), &json!("two\nlines")));
         assert_eq!(line.lines().count(), 1);
-    }
-
-    #[test]
-    fn options_override_the_file_and_unknown_values_are_refused() {
-        let mut table: Table =
-            "name = \"n1\"\nlog-format = \"json\"\nlog-level = \"warn\"".parse().expect("TOML");
-        let given = LogOptions { log_level: Some("error".into()), ..LogOptions::default() };
-        let found = given.take_from(&mut table).expect("valid");
-        assert_eq!((found.log_format.as_deref(), found.log_level.as_deref()), (Some("json"), Some("error")));
-        assert_eq!(table.len(), 1, "the rest is the member's configuration");
-        assert!(logger("xml", "info").is_err() && logger("text", "loud").is_err());
-        let mut table: Table = "log-level = 3".parse().expect("TOML");
-        assert!(LogOptions::default().take_from(&mut table).is_err());
     }
 }

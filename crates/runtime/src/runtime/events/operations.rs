@@ -87,6 +87,19 @@ mod tests {
     }
 
     #[test]
+    fn a_watcher_that_falls_behind_is_reported_and_disconnected() {
+        let mut events = Events::new(NodeId(2));
+        let (report, reports) = std::sync::mpsc::channel();
+        let _unread = events.watch(Time::ZERO, "raft", (1, 2), move || report.send(()).expect("sent"));
+        events.note(Time::ZERO, "the second event, after the greeting");
+        assert!(events.watched());
+
+        events.note(Time::ZERO, "one too many");
+        assert!(!events.watched());
+        assert_eq!(reports.try_iter().count(), 1);
+    }
+
+    #[test]
     fn operations_above_the_limit_are_reported_as_one_gap() {
         let mut events = Events::new(NodeId(2));
         let second = Time(1_000_000_000);

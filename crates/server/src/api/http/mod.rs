@@ -97,7 +97,7 @@ pub(crate) async fn serve(transactions: &Transactions, stream: Stream, caller: C
     // Strangers may reach a port for monitoring. Their bodies must not use up the buffer of the clients.
     let reads_bodies = audience != Audience::Monitoring;
     let bounds = http1::Bounds {
-        header_bytes_max: config.http_header_size_max as usize,
+        header_bytes_max: crate::config::HTTP_HEADER_BYTES_MAX,
         body_bytes_max: if reads_bodies { body_bytes_max(config) } else { 0 },
         answer_timeout: config.answer_timeout,
         idle_timeout: if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT },

@@ -83,13 +83,13 @@ pub(super) fn status(member: &Member) -> serde_json::Value {
 /// Streams the events, for as long as the user may read them.
 pub(super) fn events(call: &Call) -> Response<Content> {
     let member = &call.client.member;
-    let limits = (member.config.event_streams_max, member.config.event_backlog_max);
+    let limits = (crate::config::EVENT_STREAMS_MAX, crate::config::EVENT_BACKLOG_MAX);
     let clients = member.service().clients.clone();
     let watcher = member.events().watch(clock::now(), member.protocol, limits, move || {
         clients.calls.limits.count(Limit::EventBacklog.name(), "a client of /events reads too slowly");
     });
     let Some(mut events) = watcher else {
-        let why = "event-streams-max clients already watch the events: close one of them, or raise it";
+        let why = "event-streams-max clients already watch the events: close one of them";
         member.service().clients.calls.limits.note(&Refusal::exhausted(Limit::EventStreams, why));
         return text(StatusCode::SERVICE_UNAVAILABLE, why);
     };

@@ -183,7 +183,7 @@ async fn hashing_permit(
 ) -> Result<OwnedSemaphorePermit, Refusal> {
     let hashes = Arc::clone(&member.service().auth.hashes);
     // Each call that waits or computes has a reference, and so has the member.
-    if Arc::strong_count(&hashes) > member.config.logins_max + 1 {
+    if Arc::strong_count(&hashes) > crate::config::LOGINS_MAX + 1 {
         return Err(Refusal::BUSY.at(Limit::Logins));
     }
     let wait = deadline.map_or(Duration::MAX, |deadline| deadline.since(clock::now()) / 4 * 3);

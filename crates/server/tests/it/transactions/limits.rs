@@ -92,15 +92,16 @@ fn paused_saga(service: &str, work: &[Value]) -> Value {
 #[test]
 fn sizes_of_requests_follow_their_options() {
     let member = Member::start(|config| {
-        (config.request_size_max, config.txn_ops_max, config.http_api.key_size_max) = (2_000, 2, 64);
+        config.request_size_max = 20_000;
+        config.txn_ops_max = 2;
         (config.http_api.operations_max, config.http_api.timeout_max) = (8, Duration::from_secs(100));
     });
     for model in ["linearizable", "sequential", "causal", "eventual"] {
         member.accepts(&format!("PUT /v1/keyspaces/{model}"), &json!({"model": model}));
         let key = |bytes| format!("PUT /v1/keyspaces/{model}/keys/{}", text(bytes));
-        member.accepts(&key(64), &json!({"value": "1"}));
-        member.refuses("http-api.key-size-max", 413, &key(65), &json!({"value": "1"}));
-        member.refuses("request-size-max", 413, &key(1), &json!({"value": text(2_000)}));
+        member.accepts(&key(4_096), &json!({"value": "1"}));
+        member.refuses("http-api.key-size-max", 413, &key(4_097), &json!({"value": "1"}));
+        member.refuses("request-size-max", 413, &key(1), &json!({"value": text(20_000)}));
         let batch = format!("POST /v1/keyspaces/{model}/batch");
         let writes = [1, 2, 3].map(text);
         let writes = writes.map(|key| json!({"key": key, "value": "1"}));
@@ -110,9 +111,9 @@ fn sizes_of_requests_follow_their_options() {
     let set = json!({"kind": "set", "insert": ["a", "b", "c"]});
     member.refuses("txn-ops-max", 413, "PUT /v1/keyspaces/causal/keys/s", &set);
     for (option, work) in [
-        ("http-api.key-size-max", vec![put(&text(65), 1)]),
+        ("http-api.key-size-max", vec![put(&text(4_097), 1)]),
         ("http-api.operations-max", vec![put("k", 1); 9]),
-        ("request-size-max", vec![put("k", 2_000)]),
+        ("request-size-max", vec![put("k", 20_000)]),
     ] {
         member.refuses(option, 413, RUN, &transaction(&work));
         member.refuses(option, 413, BEGIN, &paused_saga("bank1", &work));
@@ -215,9 +216,9 @@ fn transactions_that_wait_for_a_silent_service_are_limited() {
 
 #[test]
 fn after_limits_are_lowered_keys_are_read_and_deleted_and_sagas_end() {
-    let key = text(Limits::HIGHEST.key_bytes_max);
+    let key = text(Limits::default().key_bytes_max);
     let member = Member::start(|config| {
-        (config.request_size_max, config.http_api.key_size_max) = (16 << 20, key.len() as u64);
+        config.request_size_max = 16 << 20;
     });
     member.accepts("PUT /v1/keyspaces/feed", &json!({"model": "causal"}));
     let paths =
@@ -225,7 +226,7 @@ fn after_limits_are_lowered_keys_are_read_and_deleted_and_sagas_end() {
     paths.iter().for_each(|path| _ = member.accepts(&format!("PUT {path}"), &json!({"value": "1"})));
     let saga = member.accepts(BEGIN, &paused_saga("bank2", &[put(&key, 4_300_000)]));
     let member = member.restart(|config| {
-        (config.request_size_max, config.http_api.key_size_max) = (1 << 10, 64);
+        config.request_size_max = 1 << 10;
         config.http_api.keyspaces_max = 1;
     });
     for path in paths {

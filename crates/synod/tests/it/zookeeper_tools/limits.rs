@@ -9,9 +9,9 @@ use synod_client::zookeeper::Session;
 use synod_zookeeper::protocol::*;
 
 const HIGHEST: &str = "request-size-max = '16MiB'\nzookeeper.request-size-max = '16MiB'\n\
-                       zookeeper.acl-size-max = '64KiB'\nzookeeper.credentials-max = 256";
+                       zookeeper.acl-size-max = '64KiB'";
 const LOWEST: &str = "request-size-max = '1KiB'\nzookeeper.request-size-max = '256KiB'\n\
-                      zookeeper.acl-size-max = '1KiB'\nzookeeper.credentials-max = 8\nkey-size-max = 64\n\
+                      zookeeper.acl-size-max = '1KiB'\n\
                       delete-buffer = '1MiB'\nresult-size-max = '32MiB'\nwatchers-max = 1\nleases-max = 50";
 
 fn refusals(server: &Server, option: &str) -> u64 {
@@ -73,11 +73,11 @@ fn each_limit_follows_its_option_and_is_counted() {
                 vec![node("/a", 0, 1_024), node("/b", 0, 1_025)],
                 Some(ErrorCode::INVALID_ACL),
             ),
-            ("zookeeper.credentials-max", logins(8), Some(ErrorCode::AUTH_FAILED)),
+            ("zookeeper.credentials-max", logins(64), Some(ErrorCode::AUTH_FAILED)),
             ("fixed", vec![login(&"u".repeat(1_024))], Some(ErrorCode::AUTH_FAILED)),
             (
                 "key-size-max",
-                vec![create(&path(64), 0), create(&path(65), 0)],
+                vec![create(&path(65_520), 0), create(&path(65_521), 0)],
                 Some(ErrorCode::BAD_ARGUMENTS),
             ),
             ("result-size-max", vec![reads(70), reads(129)], Some(ErrorCode::MARSHALLING)),
@@ -108,7 +108,7 @@ fn the_largest_node_is_read_watched_and_deleted_under_the_lowest_limits() {
         let server = start(HIGHEST);
         let mut session = server.session().await;
         let writes = vec![node(&path, bytes, 64 << 10), create(&ephemeral, Create::EPHEMERAL)];
-        let replies = session.pipeline(&[logins(255), writes].concat()).await.expect("replies");
+        let replies = session.pipeline(&[logins(63), writes].concat()).await.expect("replies");
         assert_eq!(replies.into_iter().find_map(Result::err), None);
         drop(server);
 

@@ -83,7 +83,7 @@ impl Responses {
             .filter_map(|name| metadata(headers, &name).map(|value| (name, value.clone())));
         // HTTP/2 would close the connection for very large headers, as if the member had stopped.
         let bytes: usize = passed_on.clone().map(|(_, value)| value.len()).sum();
-        if bytes > HEADER_READ_FACTOR * member.config.header_size_max as usize {
+        if bytes > HEADER_READ_FACTOR * crate::config::HEADER_BYTES_MAX {
             return Err(headers_too_large());
         }
         connection.metadata.extend(passed_on);
