@@ -242,9 +242,15 @@ struct Open {
     shown: String,
 }
 
-/// Number of a state, and the open operations that have taken effect: required ones, then those of unknown
-/// outcome.
-type Configuration = (u32, Vec<u64>, Vec<u64>);
+/// A possible state of an object, and the open operations that have taken effect in it.
+#[derive(Clone)]
+struct Configuration {
+    state: u32,
+    /// Required operations.
+    done: Vec<u64>,
+    /// Operations of unknown outcome.
+    used: Vec<u64>,
+}
 
 /// Minimal sets of operations of unknown outcome, by state and by required operations that have taken effect.
 type MinimalSets = HashMap<(u32, Vec<u64>), Vec<Vec<u64>>>;
@@ -410,7 +416,11 @@ impl Watcher {
         let name = name.filter(|_| self.divides);
         let init = || {
             let (object, state) = self.objects.add();
-            Part { object, configurations: vec![(state, Vec::new(), Vec::new())], open: Vec::new() }
+            Part {
+                object,
+                configurations: vec![Configuration { state, done: Vec::new(), used: Vec::new() }],
+                open: Vec::new(),
+            }
         };
         self.parts.entry(name.clone()).or_insert_with(init).open.push(id);
         self.open.insert(id, Open { number, part: name, required, shown: named(operation) });
@@ -426,7 +436,8 @@ impl Watcher {
             return self.give_up(line, "the limit of configurations was reached");
         };
         if next.is_empty() {
-            let state = |(state, ..): &Configuration| self.objects.describe(part.object, *state);
+            let state =
+                |Configuration { state, .. }: &Configuration| self.objects.describe(part.object, *state);
             let states = part.configurations.iter().map(state);
             let mut states: Vec<String> = states.take(64).collect();
             states.sort();
@@ -470,7 +481,7 @@ fn extend(
     let mut found = MinimalSets::new();
     let mut queue: VecDeque<Configuration> = part.configurations.iter().cloned().collect();
     let mut entered = 0;
-    while let Some((state, done, used)) = queue.pop_front() {
+    while let Some(Configuration { state, done, used }) = queue.pop_front() {
         if done.contains(&id) {
             let done: Vec<u64> = done.into_iter().filter(|other| *other != id).collect();
             keep_minimal(found.entry((state, done)).or_default(), used);
@@ -490,15 +501,15 @@ fn extend(
             }
             let Some(after) = objects.step(part.object, state, operation.number) else { continue };
             if operation.required {
-                queue.push_back((after, with(&done, *next), used.clone()));
+                queue.push_back(Configuration { state: after, done: with(&done, *next), used: used.clone() });
             } else if after != state {
-                queue.push_back((after, done.clone(), with(&used, *next)));
+                queue.push_back(Configuration { state: after, done: done.clone(), used: with(&used, *next) });
             }
         }
     }
-    let all = found
-        .into_iter()
-        .flat_map(|((state, done), sets)| sets.into_iter().map(move |used| (state, done.clone(), used)));
+    let all = found.into_iter().flat_map(|((state, done), sets)| {
+        sets.into_iter().map(move |used| Configuration { state, done: done.clone(), used })
+    });
     Some(all.collect())
 }
 

@@ -41,7 +41,24 @@ struct Reading {
     ask: Ask,
     /// Value of [`Writer::replaced`] when the reads were issued. If it has changed, the reads may be stale.
     replaced: u64,
-    extents: Vec<(Ticket, Extent, Option<ReadResult>)>,
+    extents: Vec<ExtentRead>,
+}
+
+#[derive(Debug)]
+struct ExtentRead {
+    ticket: Ticket,
+    extent: Extent,
+    /// `None` while the read is in flight.
+    result: Option<ReadResult>,
+}
+
+/// A record that was read back, with the positions of its entries.
+struct Decoded<R> {
+    first: Index,
+    last: Index,
+    /// Encoded size in bytes.
+    len: usize,
+    record: R,
 }
 
 /// All unanswered requests. The protocol bounds their number.
@@ -85,8 +102,11 @@ impl Asks {
             self.waiting.push(ask);
             return None;
         };
-        let extents = extents(&runs).into_iter().map(|extent| (ticket(), extent, None)).collect::<Vec<_>>();
-        disk.extend(extents.iter().map(|(ticket, extent, _)| DiskCommand::Read {
+        let extents = extents(&runs)
+            .into_iter()
+            .map(|extent| ExtentRead { ticket: ticket(), extent, result: None })
+            .collect::<Vec<_>>();
+        disk.extend(extents.iter().map(|ExtentRead { ticket, extent, .. }| DiskCommand::Read {
             ticket: *ticket,
             segment: extent.segment,
             offset: extent.offset,
@@ -109,15 +129,15 @@ impl Asks {
         result: Result<Bytes, DiskFault>,
         writer: &Writer,
     ) -> Answer {
-        let holds = |reading: &Reading| reading.extents.iter().any(|(own, ..)| *own == ticket);
+        let holds = |reading: &Reading| reading.extents.iter().any(|read| read.ticket == ticket);
         let Some(at) = self.reading.iter().position(holds) else { return Answer::NotYet };
         let reading = &mut self.reading[at];
-        for (own, _, slot) in &mut reading.extents {
-            if *own == ticket {
-                *slot = Some(result.clone());
+        for read in &mut reading.extents {
+            if read.ticket == ticket {
+                read.result = Some(result.clone());
             }
         }
-        if reading.extents.iter().any(|(_, _, slot)| slot.is_none()) {
+        if reading.extents.iter().any(|read| read.result.is_none()) {
             return Answer::NotYet;
         }
         let reading = self.reading.remove(at);
@@ -159,10 +179,10 @@ fn extents(runs: &[Run]) -> Vec<Extent> {
 
 /// Decodes the requested records, and drops those that later records replaced.
 fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<Vec<AnyRecord>, Damage> {
-    let mut found: Vec<(Index, Index, usize, AnyRecord)> = Vec::new();
-    for (_, extent, bytes) in &reading.extents {
+    let mut found: Vec<Decoded<AnyRecord>> = Vec::new();
+    for ExtentRead { extent, result, .. } in &reading.extents {
         let segment = extent.segment;
-        let mut rest = bytes.clone().expect("the reading is complete").map_err(|fault| Damage {
+        let mut rest = result.clone().expect("the reading is complete").map_err(|fault| Damage {
             segment,
             what: format!("segment {} of the log cannot be read back: {fault}", segment.0),
         })?;
@@ -190,10 +210,10 @@ fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<V
                     let record =
                         protocol.decode_record(&mut reader).map_err(|why| damaged(&why.to_string()))?;
                     if let Some((first, last)) = record.span() {
-                        while found.last().is_some_and(|(earlier, ..)| *earlier >= first) {
+                        while found.last().is_some_and(|earlier| earlier.first >= first) {
                             found.pop();
                         }
-                        found.push((first, last, before - reader.remaining(), record));
+                        found.push(Decoded { first, last, len: before - reader.remaining(), record });
                     }
                 }
             }
@@ -204,17 +224,17 @@ fn decode(protocol: LogProtocol, reading: &Reading, writer: &Writer) -> Result<V
     Ok(select(found, reading.ask))
 }
 
-/// Returns the records that answer a request. Each has its first and last position, and its size in bytes.
+/// Returns the records that answer a request.
 ///
 /// Only the first positions ascend: a record whose end was replaced can reach beyond several later ones.
-fn select<R>(mut found: Vec<(Index, Index, usize, R)>, Ask { from, to, bytes_max }: Ask) -> Vec<R> {
-    let newest = found.partition_point(|(first, ..)| *first <= from).checked_sub(1);
-    let Some(start) = newest.filter(|at| from <= found[*at].1) else { return Vec::new() };
+fn select<R>(mut found: Vec<Decoded<R>>, Ask { from, to, bytes_max }: Ask) -> Vec<R> {
+    let newest = found.partition_point(|record| record.first <= from).checked_sub(1);
+    let Some(start) = newest.filter(|at| from <= found[*at].last) else { return Vec::new() };
     let mut end = start;
     let mut bytes = 0;
-    while let Some((first, last, len, _)) = found.get(end) {
+    while let Some(Decoded { first, last, len, .. }) = found.get(end) {
         // A record that the next one partly replaces is returned only together with the next one.
-        let whole = end == start || found[end - 1].1 < *first;
+        let whole = end == start || found[end - 1].last < *first;
         if whole && end > start && (bytes >= bytes_max || *first > to) {
             break;
         }
@@ -222,7 +242,7 @@ fn select<R>(mut found: Vec<(Index, Index, usize, R)>, Ask { from, to, bytes_max
         bytes += len;
         end += 1;
     }
-    found.drain(start..end).map(|(.., record)| record).collect()
+    found.drain(start..end).map(|decoded| decoded.record).collect()
 }
 
 #[cfg(test)]
@@ -233,8 +253,13 @@ mod tests {
     fn an_answer_begins_with_the_newest_record_of_its_first_position() {
         let spans = [(1, 1), (2, 2), (3, 20), (5, 6), (7, 8)];
         let answer = |from| {
-            let found = spans.map(|(first, last)| (Index(first), Index(last), 100, first));
-            select(found.to_vec(), Ask { from: Index(from), to: Index(20), bytes_max: 1 })
+            let found = spans.map(|(first, last)| Decoded {
+                first: Index(first),
+                last: Index(last),
+                len: 100,
+                record: first,
+            });
+            select(found.into(), Ask { from: Index(from), to: Index(20), bytes_max: 1 })
         };
         assert_eq!(answer(7), [7]);
         assert_eq!(answer(4), [3, 5], "a record comes with the one that replaces its end");

@@ -108,30 +108,41 @@ pub enum Verdict {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DedupTable {
     /// Rows in ascending order of members.
-    rows: Vec<(NodeId, Start, u64)>,
+    rows: Vec<Row>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Row {
+    member: NodeId,
+    start: Start,
+    /// Sequence number of the last applied command.
+    last: u64,
 }
 
 impl DedupTable {
     /// Sequence number of the command that applies next for this start of a member.
     pub fn next(&self, member: NodeId, start: Start) -> u64 {
-        match self.rows.binary_search_by_key(&member, |row| row.0) {
-            Ok(at) if self.rows[at].1 == start => self.rows[at].2 + 1,
+        match self.rows.binary_search_by_key(&member, |row| row.member) {
+            Ok(at) if self.rows[at].start == start => self.rows[at].last + 1,
             _ => 1,
         }
     }
 
     /// Decides whether a committed command applies, and records it if so.
     pub fn admit(&mut self, sender: Sender) -> Verdict {
-        let at = match self.rows.binary_search_by_key(&sender.member, |row| row.0) {
+        let at = match self.rows.binary_search_by_key(&sender.member, |row| row.member) {
             Ok(at) => at,
             Err(_) if sender.sequence != 1 => return Verdict::Gap,
             Err(at) => {
-                self.rows.insert(at, (sender.member, sender.start, 1));
-                assert!(self.rows.is_sorted_by(|one, next| one.0 < next.0), "each member has one row");
+                self.rows.insert(at, Row { member: sender.member, start: sender.start, last: 1 });
+                assert!(
+                    self.rows.is_sorted_by(|one, next| one.member < next.member),
+                    "each member has one row"
+                );
                 return Verdict::Apply;
             }
         };
-        let (_, start, last) = &mut self.rows[at];
+        let Row { start, last, .. } = &mut self.rows[at];
         let is_same = sender.start == *start;
         if !is_same && sender.start.incarnation <= start.incarnation {
             return Verdict::Stale;
@@ -157,7 +168,7 @@ impl DedupTable {
 
     /// Appends the encoding, which is part of the metadata.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_list(out, &self.rows, |(member, start, last), out| {
+        put_list(out, &self.rows, |Row { member, start, last }, out| {
             put_varint(out, member.0);
             start.encode(out);
             put_varint(out, *last);
@@ -166,16 +177,16 @@ impl DedupTable {
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<DedupTable, DecodeError> {
         let rows = reader.list("the deduplication table", |reader| {
-            Ok((
-                NodeId(reader.varint("a row's member")?),
-                Start::decode(reader)?,
-                reader.varint("a row's last command")?,
-            ))
+            Ok(Row {
+                member: NodeId(reader.varint("a row's member")?),
+                start: Start::decode(reader)?,
+                last: reader.varint("a row's last command")?,
+            })
         })?;
-        if let Some(bad) = rows.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
+        if let Some(bad) = rows.windows(2).find(|pair| pair[0].member >= pair[1].member) {
             return Err(DecodeError::Invalid {
                 what: "the order of the deduplication table",
-                value: bad[1].0.0,
+                value: bad[1].member.0,
             });
         }
         Ok(DedupTable { rows })

@@ -7,7 +7,7 @@
 //! An unplanned change of leader has no handover, because clients may have been unable to renew for long.
 
 use crate::expiry::Expiry;
-use crate::leases::{LeaseHandover, LeaseTerm, Leases};
+use crate::leases::{LeaseHandover, LeaseTerm, Leases, RemainingTime};
 use crate::types::ModelId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,8 +51,11 @@ impl Handovers {
         let changed: BTreeSet<i64> = known.take_changed().into_iter().collect();
         let millis = |left: Duration| left.as_nanos().div_ceil(1_000_000) as u64;
         let remaining = expiry.remaining(now).filter(|(id, _)| !changed.contains(id));
-        let leases: Vec<_> =
-            remaining.filter_map(|(id, left)| Some((id, known.grant(id)?, millis(left)))).collect();
+        let leases: Vec<_> = remaining
+            .filter_map(|(id, left)| {
+                Some(RemainingTime { id, grant: known.grant(id)?, left_ms: millis(left) })
+            })
+            .collect();
         let parts = leases.chunks(MESSAGE_LEASES_MAX).take(MESSAGES_MAX - self.unsent.len());
         self.unsent.extend(parts.map(|leases| LeaseHandover { model, term, leases: leases.to_vec() }));
     }
@@ -93,7 +96,7 @@ impl Handovers {
     ) {
         let received =
             self.received.extract_if(.., |(_, from)| (from.model, from.term) == (model, predecessor));
-        for (id, grant, left_ms) in received.flat_map(|(_, handover)| handover.leases) {
+        for RemainingTime { id, grant, left_ms } in received.flat_map(|(_, handover)| handover.leases) {
             if known.grant(id) == Some(grant) {
                 expiry.inherit(id, now + Duration::from_millis(left_ms).max(grace));
             }

@@ -61,11 +61,24 @@ pub struct LeaseHandover {
     pub model: ModelId,
     /// The term that has ended.
     pub term: LeaseTerm,
-    /// Id of each lease, the number of its grant, and its remaining milliseconds.
-    pub leases: Vec<(i64, u64, u64)>,
+    /// The leases.
+    pub leases: Vec<RemainingTime>,
 }
 
 wire_format!(struct LeaseHandover { model, term, leases });
+
+/// Remaining time of one lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RemainingTime {
+    /// Id of the lease.
+    pub id: i64,
+    /// Number of its grant.
+    pub grant: u64,
+    /// Time left, in milliseconds.
+    pub left_ms: u64,
+}
+
+wire_format!(struct RemainingTime { id, grant, left_ms });
 
 /// A lease as it was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -83,12 +83,40 @@ pub enum Scanned {
 /// End of a log, where new frames are appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    /// Last segment, its first free offset and its length in bytes; `None` if there is no segment.
-    pub open: Option<(SegmentId, u64, u64)>,
+    /// Last segment, if there is one.
+    pub open: Option<OpenSegment>,
     /// Sequence number of the next frame.
     pub next_sequence: u64,
     /// Salt of the log.
     pub salt: u64,
+}
+
+/// The segment to which the log appends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenSegment {
+    /// Its number.
+    pub segment: SegmentId,
+    /// First free offset.
+    pub offset: u64,
+    /// Length in bytes.
+    pub len: u64,
+}
+
+/// Result of the scanner's last read.
+#[derive(Debug)]
+struct Chunk {
+    bytes: Bytes,
+    segment: SegmentId,
+    offset: u64,
+}
+
+/// Position of a closing frame that is missing.
+#[derive(Clone, Copy, Debug)]
+struct Unclosed {
+    segment: SegmentId,
+    offset: u64,
+    /// First sequence number of the next segment.
+    first_sequence: u64,
 }
 
 /// Reads a log from disk in order.
@@ -108,8 +136,7 @@ pub struct Scanner<'d> {
     /// Bytes directly before `offset` whose sync is not known to have succeeded. They are kept, because the
     /// page cache may drop them after a failed sync.
     last_batch: Vec<Bytes>,
-    /// Bytes of the last read, their segment and their offset.
-    chunk: (Bytes, SegmentId, u64),
+    chunk: Chunk,
     /// End of a valid mark at `offset`, if there is one. The mark must stay on disk, because it covers the
     /// last frame until the next frame does.
     mark_end: Option<u64>,
@@ -119,7 +146,7 @@ pub struct Scanner<'d> {
     lost_end: Option<String>,
     /// End of the previous segment and first frame of this one, until a later batch proves that the previous
     /// segment is closed durably.
-    unclosed: Option<(SegmentId, u64, u64)>,
+    unclosed: Option<Unclosed>,
     ended: bool,
 }
 
@@ -144,7 +171,7 @@ impl<'d> Scanner<'d> {
             offset: 0,
             next_sequence: 1,
             last_batch: Vec::new(),
-            chunk: (Bytes::new(), SegmentId(0), 0),
+            chunk: Chunk { bytes: Bytes::new(), segment: SegmentId(0), offset: 0 },
             mark_end: None,
             damage: None,
             lost_end: None,
@@ -256,12 +283,12 @@ impl<'d> Scanner<'d> {
             // Also without a write: a killed process may have cleared the segment.
             disk.sync(segment).map_err(StartError::Disk)?;
             if keep {
-                open = Some((segment, offset, len));
+                open = Some(OpenSegment { segment, offset, len });
             } else {
                 disk.remove(segment).map_err(StartError::Disk)?;
             }
         }
-        if let Some((segment, offset, first_sequence)) = self.unclosed {
+        if let Some(Unclosed { segment, offset, first_sequence }) = self.unclosed {
             let LogIdentity { cluster, node, .. } = self.identity;
             let frame = closing_frame(&Place { cluster, node, salt, segment, offset }, first_sequence);
             Closing { segment, offset, frame }.execute(disk).map_err(StartError::Disk)?;
@@ -301,7 +328,8 @@ impl<'d> Scanner<'d> {
             self.move_to(self.at + 1, SEGMENT_HEADER_BYTES as u64)?;
             // The segment may be truncated behind its last frame, which loses nothing.
             let has_room = end + FRAME_HEADER_BYTES as u64 <= len;
-            self.unclosed = has_room.then_some((segment, end, self.next_sequence));
+            self.unclosed =
+                has_room.then_some(Unclosed { segment, offset: end, first_sequence: self.next_sequence });
         }
         Ok(is_next)
     }
@@ -468,15 +496,14 @@ impl<'d> Scanner<'d> {
     /// chunk lacks them.
     fn bytes_at(&mut self, at: usize, offset: u64, len_min: usize) -> Result<Bytes, StartError> {
         let (segment, _) = self.segments[at];
-        let (chunk, chunk_segment, chunk_offset) = &self.chunk;
-        if *chunk_segment == segment
-            && let Some(start) = offset.checked_sub(*chunk_offset)
-            && start + len_min as u64 <= chunk.len() as u64
+        if self.chunk.segment == segment
+            && let Some(start) = offset.checked_sub(self.chunk.offset)
+            && start + len_min as u64 <= self.chunk.bytes.len() as u64
         {
-            return Ok(chunk.slice(start as usize..));
+            return Ok(self.chunk.bytes.slice(start as usize..));
         }
         let chunk = self.disk.read(segment, offset, len_min.max(CHUNK_BYTES)).map_err(StartError::Disk)?;
-        self.chunk = (chunk.clone(), segment, offset);
+        self.chunk = Chunk { bytes: chunk.clone(), segment, offset };
         Ok(chunk)
     }
 

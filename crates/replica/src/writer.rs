@@ -13,7 +13,7 @@ use crate::frame::{
 use crate::incarnations::{Incarnations, Met, Start};
 use crate::metadata::LogStart;
 use crate::positions::{FrameAt, Positions};
-use crate::recovery::{LogEnd, ScannedFrame};
+use crate::recovery::{LogEnd, OpenSegment, ScannedFrame};
 use crate::segments::Segments;
 use crate::survey::Summary;
 use bytes::{Buf, Bytes};
@@ -126,8 +126,7 @@ pub struct Writer {
     salt: u64,
     segment_bytes: u64,
     batch_bytes_max: usize,
-    /// The current segment: its number, first free offset and length in bytes.
-    open: Option<(SegmentId, u64, u64)>,
+    open: Option<OpenSegment>,
     batches: VecDeque<Batch>,
     /// Memory for the frames of the next batch.
     spare: Vec<Waiting>,
@@ -311,7 +310,7 @@ impl Writer {
     /// True if the next write will begin a new segment, which then needs a `Restated` frame. The caller
     /// appends that frame after all waiting ones, whose state it reflects.
     pub(crate) fn wants_restated(&self) -> bool {
-        let Some((_, offset, len)) = self.open else { return false };
+        let Some(OpenSegment { offset, len, .. }) = self.open else { return false };
         let next = self.batches.front().filter(|_| self.in_flight.is_none());
         next.is_some_and(|batch| len.saturating_sub(offset) < needed_bytes(batch.bytes.len()))
     }
@@ -344,11 +343,13 @@ impl Writer {
         let first_sequence = frames.first().expect("a batch has a frame").sequence;
         let last_sequence = frames.last().expect("a batch has a frame").sequence;
         let (segment, offset, len, create) = match self.open {
-            Some((segment, offset, len)) if !begins_segment && len.saturating_sub(offset) >= needed => {
+            Some(OpenSegment { segment, offset, len })
+                if !begins_segment && len.saturating_sub(offset) >= needed =>
+            {
                 (segment, offset, len, None)
             }
             open => {
-                let segment = SegmentId(open.map_or(1, |(segment, ..)| segment.0 + 1));
+                let segment = SegmentId(open.map_or(1, |open| open.segment.0 + 1));
                 let len = self.segment_bytes.max(needed + SEGMENT_HEADER_BYTES as u64);
                 let mut header = Vec::with_capacity(SEGMENT_HEADER_BYTES);
                 encode_segment_header(
@@ -382,7 +383,7 @@ impl Writer {
         self.spare = frames;
         self.waiting_first =
             self.batches.iter().flat_map(|batch| &batch.frames).filter_map(|frame| Some(frame.span?.0)).min();
-        self.open = Some((segment, offset + frames_len, len));
+        self.open = Some(OpenSegment { segment, offset: offset + frames_len, len });
         match begins_segment {
             true => {
                 let everything = self.spare.first().map_or(0, |first| frame_len(first.body_len) as u64);
@@ -402,7 +403,7 @@ impl Writer {
 
     /// Returns the write that closes the current segment, if there is one. [`needed_bytes`] has left room.
     fn closing(&self, next_sequence: u64) -> Option<Box<Closing>> {
-        let (segment, offset, _) = self.open?;
+        let OpenSegment { segment, offset, .. } = self.open?;
         let frame = closing_frame(&self.place(segment, offset), next_sequence);
         Some(Box::new(Closing { segment, offset, frame }))
     }
@@ -419,7 +420,7 @@ impl Writer {
         if self.in_flight.is_some() || !self.batches.is_empty() {
             return None;
         }
-        let (segment, offset, len) = self.open?;
+        let OpenSegment { segment, offset, len } = self.open?;
         let mut bytes = Vec::with_capacity(MARK_BYTES_USUAL);
         bytes.resize(FRAME_HEADER_BYTES, 0);
         summary(&mut bytes);
@@ -509,7 +510,7 @@ impl Writer {
 
     /// The segment that is being written.
     pub(crate) fn last_segment(&self) -> Option<SegmentId> {
-        self.open.map(|(segment, ..)| segment)
+        self.open.map(|open| open.segment)
     }
 
     /// True until the segment is returned for deletion.

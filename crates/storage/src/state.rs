@@ -42,7 +42,8 @@ use bytes::Bytes;
 use file::Folder;
 use flush::{Flush, Flusher, Hints, Work};
 use memtable::Memtable;
-use merge::{MergeStats, Merger};
+pub use merge::MergeStats;
+use merge::Merger;
 use progress::{Progress, Stored};
 use row_cache::RowCache;
 use scrub::Scrubber;
@@ -267,11 +268,9 @@ impl FileMap {
         self.tree.healed_roots.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of merges that are running, the number of completed ones, and the time that those
-    /// took.
-    pub fn merges(&self) -> (u64, u64, Duration) {
-        let MergeStats { is_running, completed, time } = *lock(&self.merges);
-        (is_running.into(), completed, time)
+    /// Returns the statistics of the merges since the start.
+    pub fn merges(&self) -> MergeStats {
+        *lock(&self.merges)
     }
 
     /// Returns the durations of syncing a new root, which ends each flush and each merge.

@@ -167,8 +167,13 @@ struct Few<'a> {
     steps: Vec<Vec<Option<Step<'a>>>>,
 }
 
-/// Reads, writes, and true if the writes append.
-type Accesses<'a> = (Vec<(&'a str, &'a Value)>, Vec<(&'a str, &'a Value)>, bool);
+/// Keys and values that an operation reads and writes.
+struct Accesses<'a> {
+    reads: Vec<(&'a str, &'a Value)>,
+    writes: Vec<(&'a str, &'a Value)>,
+    /// True if the writes append.
+    appends: bool,
+}
 
 /// Returns the reads and writes of an operation. `None` if it may access values in other ways.
 fn accesses(operation: &Operation) -> Option<Accesses<'_>> {
@@ -214,7 +219,7 @@ fn accesses(operation: &Operation) -> Option<Accesses<'_>> {
         }
         _ => return None,
     }
-    Some((reads, writes, appends))
+    Some(Accesses { reads, writes, appends })
 }
 
 /// Operations that wrote a value: how many did not fail, the last of them, and one that failed.
@@ -234,7 +239,7 @@ impl<'a> Few<'a> {
         let mut appends = false;
         for index in operations {
             let operation = &history.operations[index.0];
-            let (reads, writes, has_appends) = accesses(operation)?;
+            let Accesses { reads, writes, appends: has_appends } = accesses(operation)?;
             let reads = reads.into_iter().map(|(key, value)| Read { key, value, source: Source::Unknown });
             members.push(Member { operation, reads: reads.collect(), writes });
             appends |= has_appends;
@@ -256,7 +261,7 @@ impl<'a> Few<'a> {
         let mut writers: HashMap<(&str, &Value), Writers> =
             reads.map(|read| ((read.key, read.value), Writers::default())).collect();
         for (index, operation) in self.history.operations.iter().enumerate() {
-            let (_, writes, appends) = accesses(operation)?;
+            let Accesses { writes, appends, .. } = accesses(operation)?;
             if appends {
                 return None;
             }

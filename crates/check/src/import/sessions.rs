@@ -20,8 +20,14 @@ const TRANSACTION_BYTES: usize = 1_200;
 /// Estimated memory of a read or write in bytes.
 const MICRO_BYTES: usize = 200;
 
-/// A transaction: its session, its micro-operations, true if it committed, and its first and last line.
-type Transaction = (String, Vec<Value>, bool, [u64; 2]);
+#[derive(Default)]
+struct Transaction {
+    session: String,
+    operations: Vec<Value>,
+    is_aborted: bool,
+    first_line: u64,
+    last_line: u64,
+}
 
 /// Collects reads and writes by session and transaction.
 #[derive(Default)]
@@ -60,8 +66,8 @@ impl Sessions {
         self.reads_and_writes += 1;
         let at = self.transaction(session, transaction);
         let function = if writes { "w" } else { "r" };
-        self.transactions[at].1.push(json!([function, key, value]));
-        self.transactions[at].3[1] = self.line;
+        self.transactions[at].operations.push(json!([function, key, value]));
+        self.transactions[at].last_line = self.line;
     }
 
     /// Returns the index of a transaction, adding it if it is new.
@@ -76,7 +82,12 @@ impl Sessions {
         let next = self.transactions.len();
         let at = *self.known.entry(name.clone()).or_insert(next);
         if at == next {
-            self.transactions.push((session.to_owned(), Vec::new(), true, [self.line; 2]));
+            self.transactions.push(Transaction {
+                session: session.to_owned(),
+                first_line: self.line,
+                last_line: self.line,
+                ..Transaction::default()
+            });
         }
         self.latest = Some((name, at));
         at
@@ -84,7 +95,7 @@ impl Sessions {
 
     /// Marks a transaction as aborted.
     pub(super) fn abort(&mut self, at: usize) {
-        self.transactions[at].2 = false;
+        self.transactions[at].is_aborted = true;
     }
 
     /// Treats a read of zero as a read of the initial value if nobody writes zero to that key. Does nothing
@@ -93,7 +104,7 @@ impl Sessions {
         if self.zeroed.is_empty() || self.reads_null {
             return;
         }
-        for operation in self.transactions.iter_mut().flat_map(|(_, operations, ..)| operations) {
+        for operation in self.transactions.iter_mut().flat_map(|transaction| &mut transaction.operations) {
             if operation[2] == 0 && !operation[1].as_str().is_some_and(|key| self.zeroed.contains(key)) {
                 operation[2] = Value::Null;
             }
@@ -121,7 +132,7 @@ impl Sessions {
             Some(progress) => interleaved(self.transactions, progress),
             None => self.transactions,
         };
-        for (session, mut operations, committed, [first, last]) in transactions {
+        for Transaction { session, mut operations, is_aborted, first_line, last_line } in transactions {
             let nothing =
                 operations.iter_mut().map(|operation| &mut operation[2]).filter(|value| value.is_null());
             nothing.for_each(|value| value.clone_from(&initial));
@@ -135,13 +146,10 @@ impl Sessions {
             };
             let mut call = Call::new("txn");
             call.more.insert("ops".to_owned(), asked);
-            recorder.line = first;
+            recorder.line = first_line;
             let handle = recorder.invoke_at(None, &session, None, call);
-            let outcome = match committed {
-                true => Outcome::Ok(reply),
-                false => Outcome::fail("aborted"),
-            };
-            recorder.line = last;
+            let outcome = if is_aborted { Outcome::fail("aborted") } else { Outcome::Ok(reply) };
+            recorder.line = last_line;
             recorder.complete_at(None, handle, outcome);
         }
         recorder.finish()
@@ -153,8 +161,8 @@ impl Sessions {
 fn progress(transactions: &[Transaction]) -> Option<Vec<u64>> {
     let mut found = Vec::with_capacity(transactions.len());
     let mut sessions: FxHashSet<&str> = FxHashSet::default();
-    for session in transactions.chunk_by(|one, next| one.0 == next.0) {
-        if !sessions.insert(&session[0].0) {
+    for session in transactions.chunk_by(|one, next| one.session == next.session) {
+        if !sessions.insert(&session[0].session) {
             return None;
         }
         let length = session.len() as u64;

@@ -120,20 +120,31 @@ pub(crate) fn consistent(history: &History, observed: &Observed, bytes_max: usiz
     if let Some(cycle) = Graph::new(observed.transactions.len(), observed.causes()).cycle() {
         return Answer::No(reason(history, observed, &cycle, &Inferred::default()));
     }
-    let mut found: Option<(u32, u32, u32, u32)> = None;
-    let mut late: Option<(u32, u32, u32)> = None;
+    let mut found: Option<OverwrittenRead> = None;
+    let mut late: Option<InitialRead> = None;
     let walked = each_past(observed, bytes_max, &mut |node, row, rows| {
         for Read { key, from } in &observed.transactions[node as usize].reads {
             for chain in writers.chains(*key) {
                 let Some(between) = chain.latest(row[chain.id as usize]) else { continue };
                 let between = between.node;
                 match from {
-                    None => late = late.or(Some((chain.writers()[0].node, node, *key))),
+                    None => {
+                        late = late.or(Some(InitialRead {
+                            writer: chain.writers()[0].node,
+                            reader: node,
+                            key: *key,
+                        }))
+                    }
                     Some(from) => {
                         let source = &observed.transactions[*from as usize];
                         let follows = rows[between as usize][source.chain as usize] > source.place;
                         if between != *from && follows {
-                            found = found.or(Some((*from, between, node, *key)));
+                            found = found.or(Some(OverwrittenRead {
+                                from: *from,
+                                between,
+                                reader: node,
+                                key: *key,
+                            }));
                         }
                     }
                 }
@@ -143,10 +154,10 @@ pub(crate) fn consistent(history: &History, observed: &Observed, bytes_max: usiz
     if walked.is_none() {
         return too_large();
     }
-    if let Some((writer, reader, key)) = late {
+    if let Some(InitialRead { writer, reader, key }) = late {
         return Answer::No(initial_reason(history, observed, writer, reader, key));
     }
-    let Some((from, between, reader, key)) = found else {
+    let Some(OverwrittenRead { from, between, reader, key }) = found else {
         return Answer::yes("effects never come before causes");
     };
     let mut way = path(observed, from, between);
@@ -158,6 +169,23 @@ pub(crate) fn consistent(history: &History, observed: &Observed, bytes_max: usiz
         key_name(&observed.keys[key as usize])
     );
     Answer::No(shown)
+}
+
+/// A read of the value of `from`, although the later write `between` is among its causes.
+#[derive(Clone, Copy)]
+struct OverwrittenRead {
+    from: u32,
+    between: u32,
+    reader: u32,
+    key: u32,
+}
+
+/// A read of the initial value, although a write is among its causes.
+#[derive(Clone, Copy)]
+struct InitialRead {
+    writer: u32,
+    reader: u32,
+    key: u32,
 }
 
 /// Checks causal memory (CM): the reads of each session fit one order of everything in its past.

@@ -117,14 +117,28 @@ struct Forwarded {
     bytes: usize,
 }
 
+impl Forwarded {
+    fn id(&self) -> BatchId {
+        BatchId { from: self.from, incarnation: self.incarnation, first: self.first }
+    }
+}
+
+/// Identity of a forwarded batch.
+#[derive(Debug)]
+struct BatchId {
+    from: NodeId,
+    incarnation: Incarnation,
+    /// Sequence number of its first command.
+    first: u64,
+}
+
 /// Contents of one proposal, needed if it is refused.
 #[derive(Debug, Default)]
 pub(super) struct Proposal {
     ticket: Ticket,
     /// First command of this member's own clients.
     own: Option<u64>,
-    /// Sender, incarnation and first command of each forwarded batch.
-    forwarded: Vec<(NodeId, Incarnation, u64)>,
+    forwarded: Vec<BatchId>,
 }
 
 /// Messages from peers.
@@ -416,7 +430,7 @@ impl<S: StateMachine> Replica<S> {
             }
             bytes += batch.bytes;
             commands.append(&mut batch.commands);
-            proposal.forwarded.push((batch.from, batch.incarnation, batch.first));
+            proposal.forwarded.push(batch.id());
         }
         while self.may_send(now)
             && let Some(batch) = self.clients.outgoing.next_batch()
@@ -453,7 +467,7 @@ impl<S: StateMachine> Replica<S> {
             None if self.proposals.inbox.is_empty() => return,
             None => {
                 let batch = self.proposals.inbox.remove(0);
-                proposal.forwarded.push((batch.from, batch.incarnation, batch.first));
+                proposal.forwarded.push(batch.id());
                 batch.commands
             }
         };
@@ -504,7 +518,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn on_refused(&mut self, now: Time, ticket: Ticket, why: Refusal, out: &mut Outbox<S>) {
         if let Ok(at) = self.proposals.sent.binary_search_by_key(&ticket, |proposal| proposal.ticket) {
             let proposal = self.proposals.sent.remove(at).expect("just found");
-            for (from, incarnation, first) in proposal.forwarded {
+            for BatchId { from, incarnation, first } in proposal.forwarded {
                 self.proposals.refused.insert(from, (incarnation, first));
                 out.send(from, PeerMessage::ForwardRefused { incarnation, first, why });
             }

@@ -18,8 +18,8 @@ const TRANSFERS: [&str; 2] = ["TimeoutNow", "TakeOver"];
 /// An election, as one member has seen it.
 #[derive(Clone, Debug, Default)]
 pub struct Election {
-    /// The winner, its epoch, and the time at which this member learnt of it. `None` while it lasts.
-    pub result: Option<(NodeId, Epoch, Time)>,
+    /// The result, or `None` while it lasts.
+    pub result: Option<ElectionResult>,
     /// The leader before it, if this member has known one.
     pub previous: Option<NodeId>,
     /// Time of that leader's last message.
@@ -30,6 +30,17 @@ pub struct Election {
     pub events: Vec<ElectionEvent>,
     /// Number of events that were dropped.
     pub omitted: usize,
+}
+
+/// Result of an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ElectionResult {
+    /// The winner.
+    pub leader: NodeId,
+    /// The winner's epoch.
+    pub epoch: Epoch,
+    /// Time at which this member learnt of it.
+    pub time: Time,
 }
 
 /// An event of an election.
@@ -126,15 +137,19 @@ impl Elections {
         let next = Election { previous: Some(leader), ..Election::default() };
         let election = std::mem::replace(&mut self.next, next);
         // A member that finds its leader again has seen no election.
-        if self.last_result().is_none_or(|(winner, won, _)| (winner, won) != (leader, epoch)) {
+        if self.last_result().is_none_or(|last| (last.leader, last.epoch) != (leader, epoch)) {
             if self.ended.len() == ELECTIONS_MAX {
                 self.ended.pop_front();
             }
-            self.ended.push_back(Election { result: Some((leader, epoch, time)), cause, ..election });
+            self.ended.push_back(Election {
+                result: Some(ElectionResult { leader, epoch, time }),
+                cause,
+                ..election
+            });
         }
     }
 
-    fn last_result(&self) -> Option<(NodeId, Epoch, Time)> {
+    fn last_result(&self) -> Option<ElectionResult> {
         self.ended.back()?.result
     }
 
@@ -147,7 +162,7 @@ impl Elections {
         let event = ElectionEvent { time, kind, peer: Some(peer), name, detail: message.detail() };
         let is_late = self.next.events.is_empty()
             && !TRANSFERS.contains(&name)
-            && self.last_result().is_some_and(|(.., end)| time.since(end) < LATE_MESSAGES);
+            && self.last_result().is_some_and(|last| time.since(last.time) < LATE_MESSAGES);
         match self.ended.back_mut().filter(|_| is_late) {
             Some(last) => last.push(event),
             None => self.push(event),

@@ -45,7 +45,7 @@ pub mod weak;
 
 pub use admission::Waits;
 pub use applied::NotReached;
-pub use elections::{Election, ElectionEvent};
+pub use elections::{Election, ElectionEvent, ElectionResult};
 pub use events::role_name;
 pub use handle::RequestError;
 pub use members::{MemberInfo, Peers};

@@ -10,9 +10,14 @@ use std::{fmt, fs};
 /// Minimum time between two checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Identifies the content of a file: inode, size, and time of the last change in seconds and nanoseconds.
-/// `None` if the file is missing.
-type Stamp = Option<(u64, u64, i64, i64)>;
+/// Metadata that changes with a file's content.
+#[derive(PartialEq)]
+struct Stamp {
+    inode: u64,
+    size: u64,
+    ctime: i64,
+    ctime_nsec: i64,
+}
 
 /// A function that creates a configuration from files, or says why it cannot.
 type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
@@ -27,7 +32,7 @@ pub struct Reloading<T> {
 struct State<T> {
     current: Arc<T>,
     /// Stamps of the files at the latest attempt to load them.
-    stamps: Vec<Stamp>,
+    stamps: Vec<Option<Stamp>>,
     checked: Instant,
 }
 
@@ -53,7 +58,7 @@ impl<T> Reloading<T> {
         let mut state = crate::task::lock(&self.state);
         if state.checked.elapsed() >= CHECK_INTERVAL {
             state.checked = Instant::now();
-            let stamps: Vec<Stamp> = self.files.iter().map(|path| stamp(path)).collect();
+            let stamps: Vec<Option<Stamp>> = self.files.iter().map(|path| stamp(path)).collect();
             if stamps != state.stamps {
                 state.stamps = stamps;
                 match (self.load)() {
@@ -77,9 +82,14 @@ impl<T> fmt::Debug for Reloading<T> {
     }
 }
 
-fn stamp(path: &Path) -> Stamp {
+fn stamp(path: &Path) -> Option<Stamp> {
     let found = fs::metadata(path).ok()?;
-    Some((found.ino(), found.size(), found.ctime(), found.ctime_nsec()))
+    Some(Stamp {
+        inode: found.ino(),
+        size: found.size(),
+        ctime: found.ctime(),
+        ctime_nsec: found.ctime_nsec(),
+    })
 }
 
 #[cfg(test)]

@@ -135,6 +135,13 @@ impl Default for FrameBuffer {
     }
 }
 
+/// A frame's header, before it is validated.
+struct Header {
+    len: usize,
+    checksum: u32,
+    kind: u8,
+}
+
 impl FrameBuffer {
     /// Raises the body limit to `FRAME_BYTES_MAX`, after the peer was authenticated.
     pub fn trust(&mut self) {
@@ -144,7 +151,7 @@ impl FrameBuffer {
     /// Returns the buffer to read into. It always has free space.
     pub fn space(&mut self) -> &mut BytesMut {
         let wanted = match self.header() {
-            Some((len, ..)) => (len + HEADER_BYTES).saturating_sub(self.bytes.len()).min(READ_BYTES),
+            Some(Header { len, .. }) => (len + HEADER_BYTES).saturating_sub(self.bytes.len()).min(READ_BYTES),
             None => HEADER_BYTES,
         };
         if self.bytes.capacity() - self.bytes.len() < wanted.max(READ_BYTES_MIN) {
@@ -155,7 +162,7 @@ impl FrameBuffer {
 
     /// Returns the next complete frame, if any. Its body shares the buffer's memory.
     pub fn next_frame(&mut self) -> Result<Option<(Kind, Bytes)>, FrameError> {
-        let Some((len, checksum, kind)) = self.header() else { return Ok(None) };
+        let Some(Header { len, checksum, kind }) = self.header() else { return Ok(None) };
         if len > self.body_max {
             return Err(FrameError::TooLong { len, max: self.body_max });
         }
@@ -190,11 +197,11 @@ impl FrameBuffer {
         Some(true)
     }
 
-    fn header(&self) -> Option<(usize, u32, u8)> {
+    fn header(&self) -> Option<Header> {
         let header = self.bytes.get(..HEADER_BYTES)?;
         let number =
             |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-        Some((number(0) as usize, number(4), header[8]))
+        Some(Header { len: number(0) as usize, checksum: number(4), kind: header[8] })
     }
 }
 

@@ -142,7 +142,7 @@ fn peer_messages() -> Vec<Vec<u8>> {
         PeerMessage::LeaseHandover(synod_replica::leases::LeaseHandover {
             model: synod_replica::ModelId(0),
             term: Default::default(),
-            leases: vec![(-7, 1, 900)],
+            leases: vec![synod_replica::leases::RemainingTime { id: -7, grant: 1, left_ms: 900 }],
         }),
         PeerMessage::LeaseAsks {
             incarnation: Incarnation(2),

@@ -28,11 +28,15 @@ pub(super) enum Request {
     Defragment(oneshot::Sender<Stored>),
 }
 
-#[derive(Clone, Copy, Default)]
-pub(super) struct MergeStats {
-    pub(super) is_running: bool,
-    pub(super) completed: u64,
-    pub(super) time: Duration,
+/// Statistics of the merges of the state's tables.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MergeStats {
+    /// True while a merge runs.
+    pub is_running: bool,
+    /// Number of completed merges.
+    pub completed: u64,
+    /// Total duration of the completed merges.
+    pub time: Duration,
 }
 
 pub(super) struct Merger {

@@ -36,11 +36,18 @@ pub(super) fn of_memtable<'a>(memtable: &'a Memtable, (from, to): KeyRange<'a>) 
 /// The newest write of each key, in order of the keys. It must not be used after an error.
 pub(super) struct Scan<'a> {
     sources: Vec<Source<'a>>,
-    /// The next key of each source, with the source's position. They descend.
-    heads: Vec<(Bytes, usize, Entry<'a>)>,
+    /// The next key of each source, in descending order.
+    heads: Vec<Head<'a>>,
     /// The source whose head was taken last. It advances only if the scan continues.
     taken: Option<usize>,
     last_key: Option<Bytes>,
+}
+
+struct Head<'a> {
+    key: Bytes,
+    /// Position in [`Scan::sources`].
+    source: usize,
+    entry: Entry<'a>,
 }
 
 impl<'a> Scan<'a> {
@@ -53,8 +60,8 @@ impl<'a> Scan<'a> {
 
     fn advance(&mut self, source: usize) {
         if let Some((key, entry)) = self.sources[source].next() {
-            let at = self.heads.partition_point(|(other, position, _)| (other, *position) > (&key, source));
-            self.heads.insert(at, (key, source, entry));
+            let at = self.heads.partition_point(|head| (&head.key, head.source) > (&key, source));
+            self.heads.insert(at, Head { key, source, entry });
         }
     }
 }
@@ -67,7 +74,7 @@ impl Iterator for Scan<'_> {
             if let Some(source) = self.taken.take() {
                 self.advance(source);
             }
-            let (key, source, entry) = self.heads.pop()?;
+            let Head { key, source, entry } = self.heads.pop()?;
             self.taken = Some(source);
             let value = match entry {
                 Entry::Unreadable(error) => Err(error),

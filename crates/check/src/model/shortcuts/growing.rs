@@ -79,19 +79,30 @@ struct Group<'a> {
     reads: Vec<u32>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Invocation {
+    time: u64,
+    index: u32,
+    group: usize,
+}
+
 fn order(entries: &[Entry<Set>], groups: &[Group<'_>]) -> Shortcut {
     let mut order = Vec::with_capacity(entries.len());
-    let mut latest: Option<(u64, u32, usize)> = None;
+    let mut latest: Option<Invocation> = None;
     for at in 0..groups.len() {
         for mut own in [groups[at].adds.clone(), groups[at].reads.clone()] {
             sort_by_time(&mut own, |index| entries[index as usize].invoke);
             let early =
-                |index: &&u32| latest.is_some_and(|(invoke, ..)| entries[**index as usize].ret < invoke);
+                |index: &&u32| latest.is_some_and(|latest| entries[**index as usize].ret < latest.time);
             if let Some(index) = own.iter().find(early) {
                 return out_of_order(groups, at, *index, latest.expect("compared above"));
             }
             if let Some(last) = own.last() {
-                latest = latest.max(Some((entries[*last as usize].invoke, *last, at)));
+                latest = latest.max(Some(Invocation {
+                    time: entries[*last as usize].invoke,
+                    index: *last,
+                    group: at,
+                }));
             }
             order.extend(own);
         }
@@ -101,8 +112,8 @@ fn order(entries: &[Entry<Set>], groups: &[Group<'_>]) -> Shortcut {
 
 /// Explains an operation `index` of a later group that returned before one of an earlier group was invoked.
 /// The evidence includes a read of the earlier group and an addition that it lacks.
-fn out_of_order(groups: &[Group<'_>], at: usize, index: u32, latest: (u64, u32, usize)) -> Shortcut {
-    let (_, other, earlier) = latest;
+fn out_of_order(groups: &[Group<'_>], at: usize, index: u32, latest: Invocation) -> Shortcut {
+    let Invocation { index: other, group: earlier, .. } = latest;
     let mut kept = vec![index, other];
     kept.extend(groups[earlier].reads.first());
     kept.extend(groups[at].reads.first());

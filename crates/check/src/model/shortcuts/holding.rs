@@ -13,7 +13,7 @@ use crate::model::{Entry, Lock, LockAnswer, LockOp, NEVER, Shortcut};
 /// Looks for overlapping holds of a lock that does not expire.
 pub(crate) fn decide(entries: &[Entry<Lock>]) -> Shortcut {
     let releases = releases(entries);
-    let mut holds: Vec<(u64, u64, u32)> = Vec::new();
+    let mut holds: Vec<Hold> = Vec::new();
     for (index, entry) in (0..).zip(entries) {
         let LockOp::Acquire(_, owner) = &entry.op else { continue };
         if !matches!(entry.answer, Some(LockAnswer::Done | LockAnswer::Token(_))) {
@@ -24,22 +24,33 @@ pub(crate) fn decide(entries: &[Entry<Lock>]) -> Shortcut {
             own.get(later).map_or(NEVER, |(_, invoke)| *invoke)
         });
         if entry.ret < until {
-            holds.push((entry.ret, until, index));
+            holds.push(Hold { from: entry.ret, until, index });
         }
     }
     holds.sort_unstable();
-    let Some(pair) = holds.windows(2).find(|pair| pair[1].0 < pair[0].1) else { return Shortcut::None };
+    let Some(pair) = holds.windows(2).find(|pair| pair[1].from < pair[0].until) else {
+        return Shortcut::None;
+    };
     let owner = |index: u32| match &entries[index as usize].op {
         LockOp::Acquire(_, owner) => client_name(owner),
         LockOp::Release(..) | LockOp::Use(..) => String::new(),
     };
-    let first = pair[0].2;
-    let second = pair[1].2;
+    let first = pair[0].index;
+    let second = pair[1].index;
     let words = match owner(first) == owner(second) {
         true => format!("Mutex: {} acquired the lock twice without releasing it.", owner(first)),
         false => format!("Mutex: {} acquired the lock while {} held it.", owner(second), owner(first)),
     };
     Shortcut::Few(vec![first.min(second), first.max(second)], words)
+}
+
+/// An interval in which a client certainly held the lock.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Hold {
+    from: u64,
+    until: u64,
+    /// The operation that acquired it.
+    index: u32,
 }
 
 /// Releases that one client may have made, ordered by their return. Each has the earliest invocation among

@@ -107,13 +107,13 @@ fn few(first: &EtcdState, entries: &[Entry<Etcd>], stop: Stop<'_>) -> Option<(Ve
             let words = format!("The store was at revision {} before the first operation.", first.revision);
             return Some((vec![index], words));
         }
-        answered.push((revision, !makes, entry.invoke, index));
+        answered.push(Answered { revision, reads: !makes, invoke: entry.invoke, index });
     }
     answered.sort_unstable();
     let mut latest = None::<(u64, u32)>;
     let mut made = None::<(i64, u32)>;
     let mut written: HashMap<&str, u32> = HashMap::new();
-    for (revision, reads, invoke, index) in answered {
+    for Answered { revision, reads, invoke, index } in answered {
         let entry = &entries[index as usize];
         if let Some((_, later)) = latest.filter(|(invoke, _)| entry.ret < *invoke) {
             let words = "One returned before the other was invoked, although its revision is not lower.";
@@ -192,8 +192,15 @@ fn order(first: &EtcdState, entries: &[Entry<Etcd>], cut: u64, stop: Stop<'_>) -
     }
 }
 
-/// An answered operation: its revision, false if it created this revision, its invocation and its index.
-type Answered = (i64, bool, u64, u32);
+/// An operation with a response. The order of the fields is the order in which such operations take effect.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Answered {
+    revision: i64,
+    /// False if it created this revision.
+    reads: bool,
+    invoke: u64,
+    index: u32,
+}
 
 struct Walk<'a> {
     entries: &'a [Entry<Etcd>],
@@ -270,7 +277,12 @@ impl<'a> Walk<'a> {
         for (index, entry) in (0..).zip(entries).filter(|(_, entry)| entry.invoke < cut) {
             match &entry.answer {
                 Some(answer) if entry.ret <= cut => {
-                    answered.push((answer.revision?, !changes(&entry.op, answer)?, entry.invoke, index));
+                    answered.push(Answered {
+                        revision: answer.revision?,
+                        reads: !changes(&entry.op, answer)?,
+                        invoke: entry.invoke,
+                        index,
+                    });
                 }
                 Some(answer) if changes(&entry.op, answer) != Some(true) => {}
                 _ if entry.op.writes(None).is_empty() => {}
@@ -281,28 +293,30 @@ impl<'a> Walk<'a> {
         sort_by_time(&mut optional, |index| entries[index as usize].invoke);
         let revisions = gaps_between(first.revision, &answered, optional.len())?;
         // For each answer, the earliest return of it and all after it.
-        let mut deadlines: Vec<u64> = answered.iter().map(|(.., at)| entries[*at as usize].ret).collect();
+        let mut deadlines: Vec<u64> =
+            answered.iter().map(|answer| entries[answer.index as usize].ret).collect();
         for at in (1..deadlines.len()).rev() {
             deadlines[at - 1] = deadlines[at - 1].min(deadlines[at]);
         }
-        if answered.iter().zip(&deadlines).any(|((_, _, invoke, _), deadline)| invoke > deadline) {
+        if answered.iter().zip(&deadlines).any(|(answer, deadline)| answer.invoke > *deadline) {
             return None;
         }
         let write = |index: &u32| {
             let Entry { op, invoke, .. } = &entries[*index as usize];
             let earlier = answered[..deadlines.partition_point(|deadline| deadline < invoke)].last();
-            let first = revisions.partition_point(|gap| earlier.is_some_and(|earlier| *gap <= earlier.0));
+            let first =
+                revisions.partition_point(|gap| earlier.is_some_and(|earlier| *gap <= earlier.revision));
             Optional { op, first }
         };
         let writes: Vec<Optional<'a>> = optional.iter().map(write).collect();
-        let answers = answered.iter().filter_map(|(revision, reads, _, index)| {
+        let answers = answered.iter().filter_map(|Answered { revision, reads, index, .. }| {
             let Entry { op, answer, .. } = &entries[*index as usize];
             Some((op, answer.as_ref()?, revision - i64::from(!reads), *revision))
         });
         Some(Walk {
             entries,
             state: first.clone(),
-            last: answered.last().map_or(first.revision, |last| last.0),
+            last: answered.last().map_or(first.revision, |last| last.revision),
             gaps: Gaps::new(first.revision, revisions, &writes, answers),
             answered,
             used: vec![false; optional.len()],
@@ -313,13 +327,13 @@ impl<'a> Walk<'a> {
 
     /// Index in `answered` of the first operation at this revision or a later one.
     fn first_from(&self, revision: i64) -> usize {
-        self.answered.partition_point(|(other, ..)| *other < revision)
+        self.answered.partition_point(|other| other.revision < revision)
     }
 
     /// Operations answered at a revision that did not create it, ordered by invocation.
     fn others(&self, revision: i64) -> impl Iterator<Item = u32> {
         let own = self.answered[self.first_from(revision)..].iter();
-        own.take_while(move |(other, ..)| *other == revision).filter(|(_, reads, ..)| *reads).map(|own| own.3)
+        own.take_while(move |other| other.revision == revision).filter(|own| own.reads).map(|own| own.index)
     }
 
     fn run(mut self, stop: Stop<'_>) -> Found {
@@ -368,7 +382,8 @@ impl<'a> Walk<'a> {
     /// Returns the level of the next revision.
     fn level(&self) -> Level {
         let revision = self.state.revision + 1;
-        if let Some((made, false, _, writer)) = self.answered.get(self.first_from(revision))
+        if let Some(Answered { revision: made, reads: false, index: writer, .. }) =
+            self.answered.get(self.first_from(revision))
             && *made == revision
         {
             return Level { gap: None, candidates: vec![*writer], next: 0, before: Vec::new() };
@@ -469,7 +484,7 @@ impl<'a> Walk<'a> {
 fn gaps_between(first: i64, answered: &[Answered], most: usize) -> Option<Vec<i64>> {
     let mut gaps = Vec::new();
     let mut current = first;
-    for (revision, reads, ..) in answered {
+    for Answered { revision, reads, .. } in answered {
         let before = revision.checked_sub(i64::from(!reads)).filter(|before| *before >= current)?;
         if before.abs_diff(current) > (most - gaps.len()) as u64 {
             return None;

@@ -10,12 +10,21 @@ use crate::answer::explain::{client, key_name};
 use crate::history::Outcome;
 use crate::transactions::Isolation;
 
+struct ListRead<'a> {
+    /// The transaction that reads.
+    index: u32,
+    key: u32,
+    list: &'a [Value],
+    /// Number of elements that other transactions appended.
+    of_others: usize,
+}
+
 impl<'a> Dependencies<'a> {
     /// Returns the longest version of each list as indices of its elements. Records anomalies that every
     /// level forbids.
     pub(super) fn versions(&mut self, parsed: &Parsed<'a>, lists: &mut [List<'a>]) -> Vec<Vec<u32>> {
         let mut longest: Vec<(&[Value], u32)> = vec![(&[], 0); self.keys.len()];
-        let mut reads: Vec<(u32, u32, &'a [Value], usize)> = Vec::with_capacity(parsed.micros.len());
+        let mut reads: Vec<ListRead<'a>> = Vec::with_capacity(parsed.micros.len());
         for (index, micros) in (0..).zip(parsed.each()) {
             for (place, micro) in micros.iter().enumerate() {
                 let Micro::Read(key, list) = micro else { continue };
@@ -41,7 +50,7 @@ impl<'a> Dependencies<'a> {
                     self.note(&[index], "internal inconsistency", &words);
                     continue;
                 }
-                reads.push((index, *key, list, list.len() - own.len()));
+                reads.push(ListRead { index, key: *key, list, of_others: list.len() - own.len() });
                 let whole = &mut longest[*key as usize];
                 if list.len() > whole.0.len() {
                     *whole = (list, index);
@@ -53,7 +62,7 @@ impl<'a> Dependencies<'a> {
             versions.push(self.version(key, version, *by, &mut lists[key]));
             self.keeps_order(key, *by, &lists[key]);
         }
-        for (index, key, list, of_others) in reads {
+        for ListRead { index, key, list, of_others } in reads {
             let appended = parsed.of(index).iter().filter_map(|micro| match micro {
                 Micro::Append(other, at) if *other == key => Some(&lists[key as usize].all[*at as usize]),
                 _ => None,

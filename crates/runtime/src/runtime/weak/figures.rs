@@ -6,56 +6,70 @@ use serde_json::{Map, Value, json};
 use synod_keyspaces::KeyspaceId;
 use synod_protocols::weak::ReplicaStatus;
 
-/// A metric: name, true if it is a counter, description, and function that returns its value.
-type Figure = (&'static str, bool, &'static str, fn(&Weak, KeyspaceId, &Hosted) -> u64);
+struct Metric {
+    name: &'static str,
+    is_counter: bool,
+    help: &'static str,
+    read: Read,
+}
+
+type Read = fn(&Weak, KeyspaceId, &Hosted) -> u64;
+
+const fn gauge(name: &'static str, help: &'static str, read: Read) -> Metric {
+    Metric { name, is_counter: false, help, read }
+}
+
+const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
+    Metric { name, is_counter: true, help, read }
+}
 
 /// The metrics, in the order in which they are displayed.
-const FIGURES: [Figure; 18] = [
-    ("keys", false, "Number of objects, including deleted ones that are still stored.", |_, _, hosted| {
+const METRICS: [Metric; 18] = [
+    gauge("keys", "Number of objects, including deleted ones that are still stored.", |_, _, hosted| {
         hosted.replica.state().store().objects().count() as u64
     }),
-    ("memory-bytes", false, "Estimated memory of the objects.", |_, _, hosted| {
+    gauge("memory-bytes", "Estimated memory of the objects.", |_, _, hosted| {
         hosted.replica.state().store().memory_bytes() as u64
     }),
-    ("memory-bytes-limit", false, "Quota of the objects' memory.", |_, _, hosted| {
+    gauge("memory-bytes-limit", "Quota of the objects' memory.", |_, _, hosted| {
         hosted.replica.state().quota_bytes() as u64
     }),
-    (
+    gauge(
         "buffered-bytes",
-        false,
         "Estimated memory of updates that wait for members or dependencies.",
         |_, _, hosted| hosted.replica.figures().buffered_bytes,
     ),
-    ("updates", false, "Updates applied.", |_, _, hosted| hosted.replica.state().seen().len()),
-    (
+    gauge("updates", "Updates applied.", |_, _, hosted| hosted.replica.state().seen().len()),
+    gauge(
         "behind",
-        false,
         "Updates that another member has reported and this one does not have yet.",
         |_, _, hosted| {
             let seen = hosted.replica.state().seen();
             hosted.digests.latest().map(|theirs| theirs.seen.count_missing_in(seen)).max().unwrap_or(0)
         },
     ),
-    ("tombstones", false, "Deleted registers that are still stored.", |_, _, hosted| {
+    gauge("tombstones", "Deleted registers that are still stored.", |_, _, hosted| {
         hosted.replica.state().store().tombstones() as u64
     }),
-    ("waiting", false, "Requests in progress.", |weak, space, _| {
+    gauge("waiting", "Requests in progress.", |weak, space, _| {
         weak.waiting.values().filter(|waiting| waiting.space == space).count() as u64
     }),
-    ("answered", true, "Answered requests.", |_, _, hosted| hosted.answered),
-    ("refused", true, "Refused requests.", |_, _, hosted| hosted.refused),
-    ("ignored", true, "Ignored messages: malformed, or from strangers.", |_, _, hosted| {
+    counter("answered", "Answered requests.", |_, _, hosted| hosted.answered),
+    counter("refused", "Refused requests.", |_, _, hosted| hosted.refused),
+    counter("ignored", "Ignored messages: malformed, or from unknown members.", |_, _, hosted| {
         hosted.replica.state().ignored()
     }),
-    ("messages-sent", true, "Messages sent to other members.", |_, _, hosted| hosted.sent),
-    ("messages-received", true, "Messages received from other members.", |_, _, hosted| hosted.received),
-    ("log-bytes", false, "Size of the log.", |_, _, hosted| hosted.replica.figures().log_bytes),
-    ("log-bytes-written", true, "Bytes written to the log.", |_, _, hosted| {
+    counter("messages-sent", "Messages sent to other members.", |_, _, hosted| hosted.sent),
+    counter("messages-received", "Messages received from other members.", |_, _, hosted| hosted.received),
+    gauge("log-bytes", "Size of the log.", |_, _, hosted| hosted.replica.figures().log_bytes),
+    counter("log-bytes-written", "Bytes written to the log.", |_, _, hosted| {
         hosted.replica.figures().bytes_written
     }),
-    ("log-syncs", true, "Syncs of the log.", |_, _, hosted| hosted.replica.figures().syncs),
-    ("log-compactions", true, "Truncations of the log.", |_, _, hosted| hosted.replica.figures().compactions),
-    ("members", false, "Members of the keyspace.", |_, _, hosted| {
+    counter("log-syncs", "Syncs of the log.", |_, _, hosted| hosted.replica.figures().syncs),
+    counter("log-compactions", "Truncations of the log.", |_, _, hosted| {
+        hosted.replica.figures().compactions
+    }),
+    gauge("members", "Members of the keyspace.", |_, _, hosted| {
         hosted.replica.state().roster().members.len() as u64
     }),
 ];
@@ -83,8 +97,8 @@ impl Weak {
                 // Members with the same content have the same digest.
                 "digest": format!("{:016x}", state.store().root()),
             });
-            for (name, _, _, figure) in FIGURES {
-                shown[name] = figure(self, *id, hosted).into();
+            for Metric { name, read, .. } in METRICS {
+                shown[name] = read(self, *id, hosted).into();
             }
             all.insert(hosted.space.name.clone(), shown);
         }
@@ -93,13 +107,13 @@ impl Weak {
 
     /// Adds the metrics of all weak keyspaces.
     pub fn metrics(&self, out: &mut Metrics) {
-        for (name, grows, help, figure) in FIGURES {
+        for Metric { name, is_counter, help, read } in METRICS {
             let (kind, suffix) =
-                if grows { (MetricType::Counter, "_total") } else { (MetricType::Gauge, "") };
+                if is_counter { (MetricType::Counter, "_total") } else { (MetricType::Gauge, "") };
             let name = format!("synod_keyspace_{}{suffix}", name.replace('-', "_"));
             out.describe(&name, kind, help);
             for (id, hosted) in &self.hosted {
-                out.sample(&name, &[("keyspace", &hosted.space.name)], figure(self, *id, hosted));
+                out.sample(&name, &[("keyspace", &hosted.space.name)], read(self, *id, hosted));
             }
         }
         for (name, help, value) in [

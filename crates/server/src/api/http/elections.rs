@@ -78,12 +78,12 @@ pub(super) fn report(member: &Member) -> Report {
         detail: event.detail,
     };
     let elections = member.elections().into_iter().map(|election| Election {
-        term: election.result.map(|(_, epoch, _)| epoch.0),
-        leader: election.result.map(|(leader, ..)| member.name_of(leader)),
+        term: election.result.map(|result| result.epoch.0),
+        leader: election.result.map(|result| member.name_of(result.leader)),
         previous: election.previous.map(|leader| member.name_of(leader)),
         cause: election.cause.to_owned(),
         last_heard_us: election.last_heard.map(micros),
-        ended_us: election.result.map(|(.., time)| micros(time)),
+        ended_us: election.result.map(|result| micros(result.time)),
         reported_by: vec![me.clone()],
         events: election.events.into_iter().map(event).collect(),
         omitted: election.omitted,

@@ -160,7 +160,7 @@ fn a_merge_does_not_copy_damage() {
     flip(&files(directory.path(), ".table")[0], 5);
     (0..2 * RUNS_MAX).for_each(|_| store(&mut map, &[("b", Some("2"))]));
     assert!(map.is_damaged() && map.get(b"a").is_err());
-    assert_eq!(map.merges().1, 0);
+    assert_eq!(map.merges().completed, 0);
 }
 
 #[test]
