@@ -339,7 +339,11 @@ impl Model for Whole {
     type Answer = Option<Value>;
     type State = Vec<Cell>;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(Self::Op, Option<Self::Answer>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(Self::Op, Option<Self::Answer>), synod_check::model::InvalidOperation> {
         self.0.decode(call, reply)
     }
     fn part<'a>(&self, _op: &'a Self::Op) -> Option<&'a str> {

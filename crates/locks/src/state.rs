@@ -51,11 +51,17 @@ impl Locks {
     }
 
     /// Returns the request of a claim, unless that has ended.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     pub fn claim(&self, id: Owner) -> Result<Option<Claim>, ModelError> {
         self.read(&claim_key(id))
     }
 
     /// Returns a claim, unless it has ended.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     pub fn status(&self, id: Owner) -> Result<Option<Status>, ModelError> {
         let Some(claim) = self.claim(id)? else { return Ok(None) };
         let held = locks::get(&self.table, claim.lock.as_bytes())?.filter(|lock| lock.holders.contains(&id));
@@ -69,11 +75,17 @@ impl Locks {
     }
 
     /// True if the sequencer's claim holds its lock, in its mode and generation.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     pub fn is_valid(&self, sequencer: &Sequencer) -> Result<bool, ModelError> {
         Ok(self.status(sequencer.claim)?.is_some_and(|status| status.sequencer.as_ref() == Some(sequencer)))
     }
 
     /// True if fewer than `max` claims and lock-delays exist, or if the claim's key has been used.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     pub fn has_room(&self, claim: &Claim, max: usize) -> Result<bool, ModelError> {
         match &claim.key {
             _ if self.table.leases().len() < max => Ok(true),
@@ -83,6 +95,9 @@ impl Locks {
     }
 
     /// Returns the first `max` claims that wait for a lock, from the claim `from` on.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     pub fn waiting(&self, lock: &str, from: Owner, max: usize) -> Result<Vec<Owner>, ModelError> {
         let mut ids = Vec::new();
         self.table.scan_from(&queue_key(lock), &waiting_key(lock, from), &mut |_, id| {
@@ -113,6 +128,9 @@ impl Locks {
     ///
     /// All claims end, because their sequencers may have become stale in that history. A holder may still
     /// rely on its lease, so its time to live is added to its lock-delay.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     pub fn skip_to(&mut self, last: Generation) -> Result<(), ModelError> {
         for (id, _) in self.table.leases().iter().collect::<Vec<_>>() {
             self.end(Owner(id), |claim| claim.ttl_ms + claim.delay_ms)?;

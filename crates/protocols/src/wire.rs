@@ -55,6 +55,9 @@ pub trait Wire: Sized {
     fn encode(&self, out: &mut Vec<u8>);
 
     /// Reads one value. Never panics, whatever the input.
+    ///
+    /// # Errors
+    /// Fails if the input is truncated or malformed.
     fn decode(input: &mut Reader) -> Result<Self, DecodeError>;
 
     /// Returns the encoding of this value alone.
@@ -65,6 +68,9 @@ pub trait Wire: Sized {
     }
 
     /// Decodes exactly one value from the whole of `input`.
+    ///
+    /// # Errors
+    /// Fails if the input is truncated or malformed, or has bytes after the value.
     fn from_bytes(input: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(input);
         let value = Self::decode(&mut reader)?;
@@ -99,6 +105,9 @@ impl Reader {
     }
 
     /// Reads one byte.
+    ///
+    /// # Errors
+    /// [`DecodeError::Short`] if the input ends too early.
     #[inline]
     pub fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         let byte = *self.input.first().ok_or(DecodeError::Short { what })?;
@@ -107,6 +116,9 @@ impl Reader {
     }
 
     /// Reads an array of bytes, which has no length before it.
+    ///
+    /// # Errors
+    /// [`DecodeError::Short`] if the input ends too early.
     pub fn array<const LEN: usize>(&mut self, what: &'static str) -> Result<[u8; LEN], DecodeError> {
         let array = *self.input.first_chunk::<LEN>().ok_or(DecodeError::Short { what })?;
         self.input.advance(LEN);
@@ -114,6 +126,9 @@ impl Reader {
     }
 
     /// Reads a varint. Encodings longer than ten bytes or beyond 64 bits are refused.
+    ///
+    /// # Errors
+    /// Fails if the varint is truncated or too long.
     #[inline]
     pub fn varint(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         match self.input.first() {
@@ -143,6 +158,9 @@ impl Reader {
     }
 
     /// Reads a flag: 0 or 1.
+    ///
+    /// # Errors
+    /// Fails at the end of the input, and for any other value.
     pub fn flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
         match self.byte(what)? {
             0 => Ok(false),
@@ -152,6 +170,9 @@ impl Reader {
     }
 
     /// Reads a byte string with its length before it. It shares the input's memory.
+    ///
+    /// # Errors
+    /// Fails if the length is malformed, or exceeds the rest of the input.
     pub fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
         let len = self.count(what)?;
         Ok(self.input.split_to(len))
@@ -159,6 +180,9 @@ impl Reader {
 
     /// Reads the count of a list. It is checked against the remaining bytes, so that a hostile count
     /// allocates nothing.
+    ///
+    /// # Errors
+    /// Fails if the length is malformed, or exceeds the rest of the input.
     #[inline]
     pub fn count(&mut self, what: &'static str) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.varint(what)?).ok();
@@ -166,6 +190,9 @@ impl Reader {
     }
 
     /// Reads a list: its [count](Reader::count), then its items.
+    ///
+    /// # Errors
+    /// Fails if the count is invalid, or with the first error of `item`.
     pub fn list<T>(
         &mut self,
         what: &'static str,

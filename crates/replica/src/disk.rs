@@ -39,9 +39,15 @@ impl std::error::Error for DiskFault {}
 /// The segment files of one member's log.
 pub trait Disk {
     /// Returns the existing segments in ascending order, with their lengths in bytes.
+    ///
+    /// # Errors
+    /// Fails if the segments cannot be listed.
     fn segments(&mut self) -> Result<Vec<(SegmentId, u64)>, DiskFault>;
 
     /// Reads `len` bytes from `offset`, or fewer at the end of the segment.
+    ///
+    /// # Errors
+    /// Fails if the segment is missing or unreadable.
     fn read(&mut self, segment: SegmentId, offset: u64, len: usize) -> Result<Bytes, DiskFault>;
 
     /// Creates a segment of `bytes` bytes. Its [header](crate::frame::SEGMENT_HEADER_BYTES) is zeros. The
@@ -51,23 +57,38 @@ pub trait Disk {
     ///
     /// The segment is durable after the next [`Disk::sync`] of it. An existing segment with this number is
     /// replaced: its creation was interrupted, or failed on a full disk.
+    ///
+    /// # Errors
+    /// Fails if the disk is full or reports an I/O error.
     fn create(&mut self, segment: SegmentId, bytes: u64) -> Result<(), DiskFault>;
 
     /// Overwrites bytes inside a segment. They are durable after the next [`Disk::sync`]. A crash before that
     /// may leave all, part or none of them.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, after which any part of the bytes may have been written.
     fn write(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), DiskFault>;
 
     /// Like [`Disk::write`], at the end of the log. It may also overwrite later bytes of the segment with
     /// zeros.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, after which any part of the bytes may have been written.
     fn append(&mut self, segment: SegmentId, offset: u64, bytes: &[u8]) -> Result<(), DiskFault> {
         self.write(segment, offset, bytes)
     }
 
     /// Makes everything written to the segment durable.
+    ///
+    /// # Errors
+    /// Fails on an I/O error. The unsynced writes may then be lost, even if a later sync succeeds.
     fn sync(&mut self, segment: SegmentId) -> Result<(), DiskFault>;
 
     /// Removes a segment if it exists. The removal becomes durable later; a crash before that may restore the
     /// segment.
+    ///
+    /// # Errors
+    /// Fails if an existing segment cannot be removed.
     fn remove(&mut self, segment: SegmentId) -> Result<(), DiskFault>;
 }
 
@@ -125,6 +146,9 @@ pub struct Closing {
 
 impl Closing {
     /// Writes and syncs the frame. The header of the next segment must be durable.
+    ///
+    /// # Errors
+    /// Returns the fault of the first write or sync that fails.
     pub fn execute(&self, disk: &mut dyn Disk) -> Result<(), DiskFault> {
         disk.write(self.segment, self.offset, &self.frame)?;
         disk.sync(self.segment)
@@ -132,6 +156,9 @@ impl Closing {
 }
 
 /// Syncs a segment after the write of a [`DiskCommand::Append`], and then closes the previous one.
+///
+/// # Errors
+/// Returns the fault of the first write or sync that fails.
 pub fn sync_append(
     disk: &mut dyn Disk,
     segment: SegmentId,

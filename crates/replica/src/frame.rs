@@ -84,6 +84,10 @@ pub fn encode_segment_header(
 }
 
 /// Reads a segment's header from the first bytes of the segment.
+///
+/// # Errors
+/// [`HeaderError::Unreadable`] if the header is truncated or damaged, and [`HeaderError::Foreign`] if it
+/// belongs to another log or format.
 pub fn decode_segment_header(
     bytes: &[u8],
     identity: &LogIdentity,
@@ -240,19 +244,51 @@ pub fn frame_len(body_len: usize) -> usize {
     (FRAME_HEADER_BYTES + body_len).next_multiple_of(FRAME_ALIGNMENT)
 }
 
+/// Reason why bytes are not the header of a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FrameHeaderError {
+    /// There are fewer bytes than a header has.
+    Truncated,
+    /// All bytes are zero, as in space that was never written.
+    Zeros,
+    /// A field has an impossible value.
+    Invalid,
+}
+
+impl FrameHeaderError {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Truncated => "a frame's header is cut off",
+            Self::Zeros => "there are zeros instead of a frame",
+            Self::Invalid => NO_FRAME,
+        }
+    }
+}
+
+impl std::fmt::Display for FrameHeaderError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl std::error::Error for FrameHeaderError {}
+
 /// Reads the header at the start of `bytes`, without verifying its salt or its checksum.
-pub fn peek_frame_header(bytes: &[u8]) -> Result<FrameHeader, &'static str> {
+///
+/// # Errors
+/// Fails if `bytes` cannot be the beginning of a frame.
+pub fn peek_frame_header(bytes: &[u8]) -> Result<FrameHeader, FrameHeaderError> {
     let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
-        return Err("a frame's header is cut off");
+        return Err(FrameHeaderError::Truncated);
     };
     let Some(kind) = FrameKind::from_byte(header[28]).filter(|_| header[29..] == [0; 3]) else {
         let is_zero = *header == [0; FRAME_HEADER_BYTES];
-        return Err(if is_zero { "there are zeros instead of a frame" } else { NO_FRAME });
+        return Err(if is_zero { FrameHeaderError::Zeros } else { FrameHeaderError::Invalid });
     };
     let sequence = le64(header, 16);
     let unsynced = u64::from(le32(header, 24));
     if !(1..=sequence).contains(&unsynced) {
-        return Err(NO_FRAME);
+        return Err(FrameHeaderError::Invalid);
     }
     let salt = le64(header, 0);
     let body_len = le32(header, 8) as usize;
@@ -297,7 +333,7 @@ pub fn parse_frame(bytes: &Bytes, place: &Place) -> Parsed {
     }
     let header = match peek_frame_header(bytes) {
         Ok(header) => header,
-        Err(why) => return Parsed::Bad(why),
+        Err(error) => return Parsed::Bad(error.as_str()),
     };
     if header.salt != place.salt {
         return Parsed::Bad(NO_FRAME);

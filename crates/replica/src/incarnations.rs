@@ -209,6 +209,9 @@ impl Incarnations {
     }
 
     /// Decodes the output of `Incarnations::encode`.
+    ///
+    /// # Errors
+    /// Fails if the input is truncated or malformed.
     pub fn decode(input: &mut Reader) -> Result<Incarnations, DecodeError> {
         let own = input.list("own starts", own)?;
         let met = input.list("starts of peers", Met::decode)?;

@@ -46,9 +46,15 @@ pub trait StateMachine {
     ///
     /// `time` is the leader's clock when it proposed the command. It is equal on all members, but it can be
     /// wrong and [go back](WallTime::followed_by), so nothing may expire by it.
+    ///
+    /// # Errors
+    /// Fails only if the stored state is inaccessible or damaged.
     fn apply(&mut self, index: Index, time: WallTime, command: Bytes) -> Result<Self::Response, Self::Error>;
 
     /// Answers a query from the applied state, committed or not.
+    ///
+    /// # Errors
+    /// Fails if the stored state is unreadable or damaged.
     fn query(&mut self, query: Self::Query) -> Result<Self::Answer, Self::Error>;
 
     /// Calls `visit` for each data model with leases, whose time the leader counts.
@@ -78,9 +84,15 @@ pub trait StateMachine {
     }
 
     /// Returns the metadata of the last successful commit or installed snapshot.
+    ///
+    /// # Errors
+    /// Fails if the stored state is unreadable or damaged.
     fn metadata(&self) -> Result<Option<Stored>, Self::Error>;
 
     /// Stores all changes since the last commit together with the replica's metadata, atomically.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot apply the changes.
     fn commit(&mut self, stored: Stored) -> Result<(), Self::Error>;
 
     /// Begins to make all commits so far durable, and returns at once.
@@ -88,6 +100,9 @@ pub trait StateMachine {
     /// On completion the host passes [`Input::Persisted`](crate::Input::Persisted) with this ticket to the
     /// replica. How the host learns of the completion is up to host and state machine. At most one persist is
     /// in flight.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot begin to write, for example after an earlier write has failed.
     fn persist(&mut self, ticket: Ticket) -> Result<(), Self::Error>;
 
     /// Called when the persist with this ticket is complete.
@@ -95,17 +110,26 @@ pub trait StateMachine {
 
     /// Returns the state as of the last commit. Later commits do not change the view. Only a few views exist
     /// at a time. For a peer's snapshot, the replica first commits everything that is applied.
+    ///
+    /// # Errors
+    /// Fails if the stored state is unreadable or damaged.
     fn view(&mut self) -> Result<Self::View, Self::Error>;
 
     /// Reads the part of a view that begins at `from`; empty means the beginning.
     ///
     /// The part has about `bytes_max` bytes, and at least one item. The same arguments always give the same
     /// part.
+    ///
+    /// # Errors
+    /// Fails if the stored state is unreadable or damaged.
     fn read(&self, view: &Self::View, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error>;
 
     /// Continues to store the staged parts, without waiting. Returns true if `next` would not wait for them.
     ///
     /// The replica repeats the call until then, because a member that waits cannot answer its peers.
+    ///
+    /// # Errors
+    /// Fails if the staged data cannot be stored.
     fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Self::Error> {
         Ok(true)
     }
@@ -114,6 +138,9 @@ pub trait StateMachine {
     ///
     /// Parts arrive in order. `first` discards what was staged before. The inner error gives the reason why
     /// `part` is not valid output of [`StateMachine::read`].
+    ///
+    /// # Errors
+    /// Fails if the staged data cannot be stored.
     fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, Self::Error>;
 
     /// True if the staged parts, which are a whole view of one peer, differ from what that peer has written.
@@ -128,6 +155,9 @@ pub trait StateMachine {
     ///
     /// The result is durable on return. A crash leaves either the old state or the new one. This ends a
     /// [`StateMachine::persist`] in flight; the host need not answer it.
+    ///
+    /// # Errors
+    /// Fails if the new state cannot be made durable.
     fn install(&mut self, stored: Stored) -> Result<(), Self::Error>;
 
     /// Describes the damage that checksums have shown since the last [`StateMachine::install`]. The replica
@@ -151,6 +181,9 @@ pub trait StateMachine {
 
     /// Returns to the state that a crash would leave, or to a later commit. It includes all commits before
     /// the last [`StateMachine::persist`]. Called only after [`StateMachine::damage`].
+    ///
+    /// # Errors
+    /// Fails if the stored state cannot be restored.
     fn revert(&mut self) -> Result<(), Self::Error> {
         Ok(())
     }
@@ -160,6 +193,9 @@ pub trait StateMachine {
     /// or [`DIGEST_ALTERED`](crate::comparison::DIGEST_ALTERED).
     ///
     /// `None` if the state machine has no such digest. Its replicas are then not compared.
+    ///
+    /// # Errors
+    /// Fails if the stored state is unreadable or damaged.
     fn digest(&mut self) -> Result<Option<DigestTask<Self::Error>>, Self::Error> {
         Ok(None)
     }

@@ -8,6 +8,9 @@ use synod_replica::identity::Digits;
 pub use synod_storage::key::random;
 
 /// Returns a random number from the operating system.
+///
+/// # Errors
+/// Fails if the operating system's generator is unavailable.
 pub fn random_number() -> Result<u64, Error> {
     random().map(u64::from_le_bytes).map_err(|error| Error::System { what: "random numbers", error })
 }

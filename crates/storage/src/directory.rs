@@ -52,6 +52,10 @@ pub struct Directory {
 
 impl Directory {
     /// Locks a directory, creating it if it does not exist. Checks that it is blank or belongs to `owner`.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be written, is locked by another process, is damaged, or has data that
+    /// this member must not use, such as another member's or etcd's.
     pub fn open(path: &Path, owner: Owner<'_>) -> Result<Directory, DirectoryError> {
         let path = path.to_owned();
         let refused = |why: String| DirectoryError::Unusable { path: path.clone(), why };
@@ -135,6 +139,9 @@ impl Directory {
     }
 
     /// Assigns the directory to a member, durably.
+    ///
+    /// # Errors
+    /// Fails if the file IDENTITY cannot be written or synced.
     pub fn adopt(&mut self, identity: Identity) -> Result<(), DirectoryError> {
         write_identity(&self.path, &identity).map_err(|error| DirectoryError::Unusable {
             path: self.path.clone(),
@@ -145,6 +152,9 @@ impl Directory {
     }
 
     /// Writes the file IDENTITY again and returns true, if it is damaged or missing.
+    ///
+    /// # Errors
+    /// Fails if the file IDENTITY cannot be written or synced.
     pub fn heal_identity(&self) -> io::Result<bool> {
         let Some(identity) = &self.identity else { return Ok(false) };
         let found = fs::read(self.path.join("IDENTITY"));
@@ -155,6 +165,9 @@ impl Directory {
     }
 
     /// Writes the file KEY again and returns true, if it is damaged or missing.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written or synced.
     pub fn heal_key(&self) -> io::Result<bool> {
         let path = self.path.join("KEY");
         if matches!(DirectoryKey::read(&path), Ok(Some(found)) if found.public() == self.key.public()) {
@@ -166,16 +179,25 @@ impl Directory {
 
     /// Records durably that the member has started and written to its log. From now on an empty log means
     /// data loss.
+    ///
+    /// # Errors
+    /// Fails if the file IDENTITY cannot be written or synced.
     pub fn mark_started(&mut self) -> Result<(), DirectoryError> {
         self.mark(LogState::Started)
     }
 
     /// Records durably that a peer proved data loss in this directory. The member never starts on it again.
+    ///
+    /// # Errors
+    /// Fails if the file IDENTITY cannot be written or synced.
     pub fn mark_refused(&mut self) -> Result<(), DirectoryError> {
         self.mark(LogState::Refused)
     }
 
     /// Records durably that the member was removed. It never starts on this directory again.
+    ///
+    /// # Errors
+    /// Fails if the file IDENTITY cannot be written or synced.
     pub fn mark_removed(&mut self) -> Result<(), DirectoryError> {
         self.mark(LogState::Removed)
     }
@@ -195,6 +217,9 @@ pub fn has_etcd_data(path: &Path) -> bool {
 
 /// Creates the regular file `member` durably, unless it exists. etcd needs a directory of that name. Without
 /// the file, it would ignore Synod's data and serve an empty store.
+///
+/// # Errors
+/// Fails if `member` is a directory with contents, or if the file cannot be created durably.
 pub fn keep_etcd_out(path: &Path) -> io::Result<()> {
     let marker = path.join("member");
     if marker.is_file() {
@@ -221,6 +246,9 @@ pub fn is_embedded(path: &Path) -> bool {
 }
 
 /// Locks a member's data directory without checking it against a configuration.
+///
+/// # Errors
+/// Fails if the file IDENTITY is missing or damaged, or if the directory cannot be locked.
 pub fn hold(path: &Path) -> Result<(Lock, Identity), DirectoryError> {
     let bytes = fs::read(path.join("IDENTITY")).map_err(|error| DirectoryError::Unusable {
         path: path.to_owned(),
@@ -231,6 +259,9 @@ pub fn hold(path: &Path) -> Result<(Lock, Identity), DirectoryError> {
 }
 
 /// Writes the IDENTITY file durably.
+///
+/// # Errors
+/// Fails if the file IDENTITY cannot be written or synced.
 pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
     let temporary = path.join("IDENTITY.new");
     let mut file = File::create(&temporary)?;
@@ -262,6 +293,9 @@ const REBUILD: &str = "If files of this directory were moved, move them back. If
     (`synod member replace NAME`), or restore a backup if it is the only one";
 
 /// Syncs a directory, which makes creations, renames and removals in it durable.
+///
+/// # Errors
+/// Fails if the directory cannot be opened or synced.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
@@ -297,6 +331,9 @@ fn sync_tree(path: &Path, depth: usize) -> io::Result<()> {
 
 /// Syncs the directories above `path`, which may have been created with it. Skips those that this process
 /// may not sync, because it has not created them.
+///
+/// # Errors
+/// Fails if `path` does not exist, or if a sync reports an I/O error.
 pub fn sync_parents(path: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     let path = path.canonicalize()?;
@@ -313,6 +350,9 @@ pub fn sync_parents(path: &Path) -> io::Result<()> {
 
 /// Creates a directory and its parents. Only their owner can read them, because the state contains passwords
 /// of databases.
+///
+/// # Errors
+/// Fails if a directory cannot be created. An existing one is not an error.
 pub fn create_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
@@ -343,6 +383,9 @@ impl Drop for Lock {
 }
 
 /// Locks a data directory without reading any of its files.
+///
+/// # Errors
+/// Fails if another process holds the lock, or if the file LOCK cannot be written.
 pub fn lock(path: &Path) -> Result<Lock, DirectoryError> {
     let refused = |error: io::Error| DirectoryError::Unusable {
         path: path.to_owned(),

@@ -13,6 +13,9 @@ pub const SIGNATURE_BYTES: usize = 64;
 const CONTEXT: &[u8] = b"synod peer 4\0";
 
 /// Returns random bytes from the operating system.
+///
+/// # Errors
+/// Fails if the operating system's generator is unavailable.
 pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
@@ -30,6 +33,9 @@ impl std::fmt::Debug for DirectoryKey {
 
 impl DirectoryKey {
     /// Reads the key file. Returns `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable, or does not contain a key.
     pub fn read(path: &Path) -> io::Result<Option<DirectoryKey>> {
         match fs::read_to_string(path) {
             Ok(text) => match Digits::parse(text.trim_end()) {
@@ -44,6 +50,9 @@ impl DirectoryKey {
     }
 
     /// Generates a key and writes it to a file that only its owner can read. The caller syncs the directory.
+    ///
+    /// # Errors
+    /// Fails if there are no random numbers, or if the file cannot be written.
     pub fn create(path: &Path) -> io::Result<DirectoryKey> {
         let key = DirectoryKey(SigningKey::from_bytes(&random()?));
         key.write(path).map(|()| key)

@@ -310,6 +310,9 @@ pub struct DiskThread {
 
 impl DiskThread {
     /// Starts the thread. Replies arrive in the order of the commands.
+    ///
+    /// # Errors
+    /// Fails if the operating system cannot create the thread.
     pub fn start(mut disk: FileDisk) -> io::Result<(DiskThread, async_mpsc::UnboundedReceiver<TimedReply>)> {
         let (commands, incoming) = mpsc::channel::<DiskCommand>();
         let (replies, outgoing) = async_mpsc::unbounded_channel();

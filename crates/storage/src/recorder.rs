@@ -32,6 +32,9 @@ pub struct Recorder {
 
 impl Recorder {
     /// Starts a recording with `header`, one line of JSON.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written, or the thread cannot be created.
     pub fn start(path: &Path, header: &str, bytes_max: u64) -> io::Result<Recorder> {
         // It contains everything that clients write.
         let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(path)?;

@@ -12,6 +12,9 @@ const MERGED_BYTES_MAX: u64 = 768 << 20;
 
 /// Measures the space on the file system of a data directory. `unstored` is the size of everything that the
 /// member may soon write. Reads the metadata of all files of the state, so call it on a thread of its own.
+///
+/// # Errors
+/// Fails if the directory is inaccessible, or its file system does not report its size.
 pub fn measure(directory: &Path, unstored: u64) -> io::Result<DiskSpace> {
     let (free, total) = free_and_total(directory)?;
     // A merge writes the new tables before it removes the old ones, and deletions keep the values until the
@@ -21,6 +24,9 @@ pub fn measure(directory: &Path, unstored: u64) -> io::Result<DiskSpace> {
 }
 
 /// Returns the free space and the size of a directory's file system, in bytes. Does not wait for the disk.
+///
+/// # Errors
+/// Fails if the directory is inaccessible, or its file system does not report its size.
 pub fn free_and_total(directory: &Path) -> io::Result<(u64, u64)> {
     let found = statvfs(directory)?;
     // Some network file systems report only zeros. The alarm would never end.

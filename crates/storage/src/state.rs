@@ -238,6 +238,9 @@ impl FileMap {
 
     /// Returns the first failed write of a background thread, in every call from then on. The member must
     /// stop then. Damage is not such an error.
+    ///
+    /// # Errors
+    /// Fails once a flush or a merge has been unable to write.
     pub fn check(&self) -> Result<(), StateError> {
         self.tree.check()
     }
@@ -286,6 +289,9 @@ impl FileMap {
     }
 
     /// Begins to store all memtables. Returns false if that must wait for another flush, or for a repair.
+    ///
+    /// # Errors
+    /// Fails once a flush or a merge has been unable to write.
     pub fn flush(&mut self) -> Result<bool, StateError> {
         self.settle(false)?;
         let is_ready = self.can_seal();
@@ -307,6 +313,9 @@ impl FileMap {
     /// True if optional writes should wait. If a full memtable waits for an earlier one, or the state is
     /// damaged, they would fill the memory. If a received state is complete, each new memtable would postpone
     /// its installation.
+    ///
+    /// # Errors
+    /// Fails once a flush or a merge has been unable to write.
     pub fn is_behind(&mut self) -> Result<bool, StateError> {
         self.settle(false)?;
         let is_installing = self.staging.as_ref().is_some_and(|staging| staging.is_complete);

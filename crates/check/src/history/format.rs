@@ -173,6 +173,9 @@ impl History {
     /// assert_eq!(History::read(&bytes[..], ReadLimits::default())?, history);
     /// # Ok::<(), synod_check::Error>(())
     /// ```
+    ///
+    /// # Errors
+    /// Fails if the output cannot be written.
     pub fn write(&self, output: impl Write) -> Result<(), Error> {
         enum Event {
             Invoke(usize),
@@ -251,6 +254,9 @@ pub struct HistoryWriter<W: Write> {
 
 impl<W: Write> HistoryWriter<W> {
     /// Creates a writer and writes the header.
+    ///
+    /// # Errors
+    /// Fails if the output cannot be written.
     pub fn new(output: W, header: &Header) -> Result<HistoryWriter<W>, Error> {
         let mut writer = HistoryWriter { output };
         let mut line = Line::new("synod-history", VERSION.into());
@@ -263,6 +269,9 @@ impl<W: Write> HistoryWriter<W> {
     }
 
     /// Writes the invocation of an operation.
+    ///
+    /// # Errors
+    /// Fails if the output cannot be written.
     pub fn invoke(&mut self, asked: &InvocationMetadata<'_>, call: &Call) -> Result<(), Error> {
         let mut line = Line::new("event", "invoke".into());
         line.add("id", Some(asked.id.into()));
@@ -278,6 +287,9 @@ impl<W: Write> HistoryWriter<W> {
     }
 
     /// Writes the outcome of an operation.
+    ///
+    /// # Errors
+    /// Fails if the output cannot be written.
     pub fn complete(&mut self, id: u64, time: Option<Nanos>, outcome: &Outcome) -> Result<(), Error> {
         let none = Map::new();
         let (event, value, error, more) = match outcome {
@@ -294,6 +306,9 @@ impl<W: Write> HistoryWriter<W> {
     }
 
     /// Writes a note.
+    ///
+    /// # Errors
+    /// Fails if the output cannot be written.
     pub fn note(
         &mut self,
         time: Option<Nanos>,
@@ -309,6 +324,9 @@ impl<W: Write> HistoryWriter<W> {
     }
 
     /// Flushes and returns the output.
+    ///
+    /// # Errors
+    /// Fails if the output cannot be written.
     pub fn finish(mut self) -> Result<W, Error> {
         self.output.flush()?;
         Ok(self.output)

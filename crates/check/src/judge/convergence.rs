@@ -76,7 +76,7 @@ fn validate(history: &History, object: Object) -> Result<(), Error> {
             return Err(Error::NotOfThisObject {
                 operation: index,
                 call: operation.call.to_string(),
-                problem,
+                problem: problem.0,
             });
         }
     }

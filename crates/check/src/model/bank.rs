@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Entry, Model, Shortcut, boolean, integer, shortcuts, unknown};
+use super::{Entry, InvalidOperation, Model, Shortcut, boolean, integer, shortcuts, unknown};
 use crate::history::{Call, History, Reply};
 
 /// Value of a header's `initial` if the recorder did not know the balances, as in Jepsen's histories.
@@ -80,7 +80,8 @@ fn balance_of<'a>(balances: &'a mut Balances, account: &str) -> &'a mut i64 {
 impl Bank {
     /// Creates the model from a history's header.
     ///
-    /// Errors: `initial` is not null, an object of integers or "unknown"; or it is "unknown" although
+    /// # Errors
+    /// Fails if `initial` is not null, an object of integers or "unknown", or if it is "unknown" although
     /// overdrafts are refused.
     pub fn of(history: &History) -> Result<Bank, crate::Error> {
         let malformed =
@@ -119,11 +120,16 @@ impl Model for Bank {
     /// The balances; `None` until the first read if the initial balances are unknown.
     type State = Option<Vec<(String, i64)>>;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(BankOp, Option<BankAnswer>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(BankOp, Option<BankAnswer>), InvalidOperation> {
         if let Some(key) = &call.key {
             return Err(format!(
                 "a bank has accounts instead of keys, found the key {key:?}; judge each bank separately"
-            ));
+            )
+            .into());
         }
         let op = match &*call.op {
             "transfer" => {
@@ -133,7 +139,7 @@ impl Model for Bank {
                 BankOp::Transfer(account(call.more.get("from"))?, account(call.more.get("to"))?, amount)
             }
             "read" => BankOp::Read,
-            _ => return Err(unknown(call, "bank", "transfer and read")),
+            _ => return Err(unknown(call, "bank", "transfer and read").into()),
         };
         let Some(reply) = reply else { return Ok((op, None)) };
         let answer = match (&op, &reply.value) {

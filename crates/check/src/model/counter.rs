@@ -1,6 +1,6 @@
 //! Counters: `add` (or `increment`, `decrement`) and `read`.
 
-use super::{Entry, Model, Shortcut, integer, unknown};
+use super::{Entry, InvalidOperation, Model, Shortcut, integer, unknown};
 use crate::history::{Call, History, Reply};
 use crate::model::shortcuts::counting;
 
@@ -31,7 +31,11 @@ impl Model for Counter {
     type Answer = Option<i64>;
     type State = i64;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(CounterOp, Option<Option<i64>>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(CounterOp, Option<Option<i64>>), InvalidOperation> {
         let key = call.key.as_deref().unwrap_or_default().to_owned();
         let amount =
             || call.value.as_ref().map_or(Ok(1), |value| integer("the amount of an addition", value));
@@ -43,7 +47,7 @@ impl Model for Counter {
                 CounterOp::Add(key, less)
             }
             "read" | "get" => CounterOp::Read(key),
-            _ => return Err(unknown(call, "counter", "add, increment, decrement and read")),
+            _ => return Err(unknown(call, "counter", "add, increment, decrement and read").into()),
         };
         let Some(reply) = reply else { return Ok((op, None)) };
         let seen = match (&op, &reply.value) {
@@ -52,7 +56,7 @@ impl Model for Counter {
                 Some(integer("the answer of a counter", value)?)
             }
             (CounterOp::Read(_), Some(other)) => {
-                return Err(format!("the answer of a counter is an integer, found {other}"));
+                return Err(format!("the answer of a counter is an integer, found {other}").into());
             }
             (CounterOp::Add(..), _) => None,
         };

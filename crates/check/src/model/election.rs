@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Model, boolean, integer, unknown};
+use super::{InvalidOperation, Model, boolean, integer, unknown};
 use crate::history::{Call, Operation, Outcome, Reply};
 
 /// An election with at most one leader at a time.
@@ -57,13 +57,13 @@ impl Model for Election {
         &self,
         call: &Call,
         reply: Option<&Reply>,
-    ) -> Result<(ElectionOp, Option<ElectionAnswer>), String> {
+    ) -> Result<(ElectionOp, Option<ElectionAnswer>), InvalidOperation> {
         let key = call.key.as_deref().unwrap_or_default().to_owned();
         let op = match &*call.op {
             "campaign" => ElectionOp::Campaign(key, String::new()),
             "resign" => ElectionOp::Resign(key, String::new()),
             "leader" => ElectionOp::Leader(key),
-            _ => return Err(unknown(call, "leader election", "campaign, resign and leader")),
+            _ => return Err(unknown(call, "leader election", "campaign, resign and leader").into()),
         };
         let Some(reply) = reply else { return Ok((op, None)) };
         let answer = match (&op, &reply.value) {
@@ -86,7 +86,7 @@ impl Model for Election {
     fn decode_operation(
         &self,
         operation: &Operation,
-    ) -> Result<(ElectionOp, Option<ElectionAnswer>), String> {
+    ) -> Result<(ElectionOp, Option<ElectionAnswer>), InvalidOperation> {
         let reply = match &operation.outcome {
             Outcome::Ok(reply) => Some(reply),
             Outcome::Fail { .. } | Outcome::Unknown { .. } => None,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::etcd_txn::EtcdTxn;
-use super::{Entry, Model, Shortcut, argument, integer, unknown};
+use super::{Entry, InvalidOperation, Model, Shortcut, argument, integer, unknown};
 use crate::history::{Call, History, Reply};
 use crate::model::shortcuts::revisions;
 
@@ -270,9 +270,15 @@ impl Model for Etcd {
     type Answer = EtcdAnswer;
     type State = EtcdState;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(EtcdOp, Option<EtcdAnswer>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(EtcdOp, Option<EtcdAnswer>), InvalidOperation> {
         if !(0..=FIRST_REVISION_MAX).contains(&self.revision) {
-            return Err(format!("the `revision` of the header is from 0 to 2^62, found {}", self.revision));
+            return Err(
+                format!("the `revision` of the header is from 0 to 2^62, found {}", self.revision).into()
+            );
         }
         let key =
             || call.key.as_deref().map(str::to_owned).ok_or_else(|| format!("`{}` needs a `key`", call.op));
@@ -289,7 +295,11 @@ impl Model for Etcd {
                 EtcdOp::Cas(key()?, expect, argument(call)?)
             }
             "txn" => EtcdOp::Txn(Box::new(EtcdTxn::of(call)?)),
-            _ => return Err(unknown(call, "store with revisions", "get, range, put, delete, cas and txn")),
+            _ => {
+                return Err(
+                    unknown(call, "store with revisions", "get, range, put, delete, cas and txn").into()
+                );
+            }
         };
         let Some(reply) = reply else { return Ok((op, None)) };
         let revision = optional(&reply.more, "revision")?;
@@ -308,7 +318,7 @@ impl Model for Etcd {
             (EtcdOp::Cas(..), _) => return Err("the answer to `cas` is true or false".into()),
             (EtcdOp::Delete(_), Some(Value::Bool(done))) => answer.done = Some(*done),
             (EtcdOp::Delete(_), Some(other)) if !other.is_null() => {
-                return Err(format!("the answer to `delete` is true, false or none, found {other}"));
+                return Err(format!("the answer to `delete` is true, false or none, found {other}").into());
             }
             (EtcdOp::Delete(_) | EtcdOp::Put(..), _) => {}
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::{Entry, Model, Shortcut};
+use super::{Entry, InvalidOperation, Model, Shortcut};
 use crate::history::{Call, History, Reply};
 use crate::model::shortcuts::{pieces, zones};
 use rustc_hash::FxHashSet;
@@ -63,7 +63,11 @@ impl Model for KeyValue {
     type Answer = Option<Value>;
     type State = Value;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(Self::Op, Option<Self::Answer>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(Self::Op, Option<Self::Answer>), InvalidOperation> {
         let key = call.key.clone().unwrap_or_default();
         let argument = || match &call.value {
             Some(value) if !value.is_null() => Ok(value.clone()),
@@ -84,13 +88,14 @@ impl Model for KeyValue {
             }
             "append" => match argument()? {
                 Value::String(suffix) => KeyValueOp::Append(key, suffix),
-                other => return Err(format!("`append` needs a string as its `value`, found {other}")),
+                other => return Err(format!("`append` needs a string as its `value`, found {other}").into()),
             },
             other => {
                 return Err(format!(
                     "`{other}` is not an operation of a register or key-value store; use get (read), put \
                      (write), delete, cas or append"
-                ));
+                )
+                .into());
             }
         };
         let Some(reply) = reply else { return Ok((op, None)) };
@@ -105,7 +110,7 @@ impl Model for KeyValue {
                 Err("a `cas` that was answered needs a `value` in its answer: true if it was set, false if the comparison failed".into())
             }
             (KeyValueOp::Delete(_), Some(value)) if !value.is_boolean() => {
-                Err(format!("the answer to `delete` is a boolean (whether the key existed) or nothing, found {value}"))
+                Err(format!("the answer to `delete` is a boolean (whether the key existed) or nothing, found {value}").into())
             }
             (KeyValueOp::Delete(_), value) => Ok((op, Some(value.clone()))),
             // A store may return something here, such as a version or the old value. It is not checked.
@@ -290,8 +295,8 @@ mod tests {
     #[test]
     fn an_operation_of_another_object_is_refused_with_what_there_is() {
         let problem = KeyValue::new().decode(&Call::new("enqueue"), None).expect_err("no such operation");
-        assert!(problem.contains("enqueue") && problem.contains("append"), "{problem}");
+        assert!(problem.0.contains("enqueue") && problem.0.contains("append"), "{problem}");
         let problem = KeyValue::new().decode(&Call::get("x"), Some(&Reply::none())).expect_err("no value");
-        assert!(problem.contains("needs a `value`"), "{problem}");
+        assert!(problem.0.contains("needs a `value`"), "{problem}");
     }
 }

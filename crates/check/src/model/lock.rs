@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::shortcuts::holding;
-use super::{Entry, Model, Shortcut, boolean, integer, unknown};
+use super::{Entry, InvalidOperation, Model, Shortcut, boolean, integer, unknown};
 use crate::history::{Call, History, Operation, Outcome, Reply};
 
 /// A lock with `acquire`, `release` and `use` of the protected resource.
@@ -70,7 +70,11 @@ impl Model for Lock {
     type Answer = LockAnswer;
     type State = LockState;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(LockOp, Option<LockAnswer>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(LockOp, Option<LockAnswer>), InvalidOperation> {
         let key = call.key.as_deref().unwrap_or_default().to_owned();
         let op = match &*call.op {
             "acquire" | "lock" => LockOp::Acquire(key, String::new()),
@@ -79,7 +83,7 @@ impl Model for Lock {
                 Some(token) => LockOp::Use(key, integer("a `token`", token)?),
                 None => return Err("`use` needs a `token`".into()),
             },
-            _ => return Err(unknown(call, "lock", "acquire, release and use")),
+            _ => return Err(unknown(call, "lock", "acquire, release and use").into()),
         };
         let Some(reply) = reply else { return Ok((op, None)) };
         let answer = match &reply.value {
@@ -92,7 +96,10 @@ impl Model for Lock {
         Ok((op, Some(answer)))
     }
 
-    fn decode_operation(&self, operation: &Operation) -> Result<(LockOp, Option<LockAnswer>), String> {
+    fn decode_operation(
+        &self,
+        operation: &Operation,
+    ) -> Result<(LockOp, Option<LockAnswer>), InvalidOperation> {
         let reply = match &operation.outcome {
             Outcome::Ok(reply) => Some(reply),
             Outcome::Fail { .. } | Outcome::Unknown { .. } => None,

@@ -82,12 +82,24 @@ pub trait Model: Sync {
     /// State of the object, or of one part if [`Model::part`] divides it.
     type State: Clone + Eq + Hash + fmt::Debug + Send;
 
-    /// Decodes a call and, if the operation succeeded, its answer. The error says what was found and what was
-    /// expected.
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(Self::Op, Option<Self::Answer>), String>;
+    /// Decodes a call and, if the operation succeeded, its answer.
+    ///
+    /// # Errors
+    /// Fails if the model has no such operation, or if an argument or the response has the wrong form.
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(Self::Op, Option<Self::Answer>), InvalidOperation>;
 
     /// Decodes an operation. Override this if the client matters, as for the owner of a lock.
-    fn decode_operation(&self, operation: &Operation) -> Result<(Self::Op, Option<Self::Answer>), String> {
+    ///
+    /// # Errors
+    /// Fails if the model has no such operation, or if an argument or the response has the wrong form.
+    fn decode_operation(
+        &self,
+        operation: &Operation,
+    ) -> Result<(Self::Op, Option<Self::Answer>), InvalidOperation> {
         let reply = match &operation.outcome {
             Outcome::Ok(reply) => Some(reply),
             Outcome::Fail { .. } | Outcome::Unknown { .. } => None,
@@ -173,6 +185,24 @@ pub trait Model: Sync {
         format!("{state:?}")
     }
 }
+
+/// A call or a response that a model does not have. The text says what was found and what was expected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InvalidOperation(pub String);
+
+impl<T: Into<String>> From<T> for InvalidOperation {
+    fn from(problem: T) -> Self {
+        InvalidOperation(problem.into())
+    }
+}
+
+impl fmt::Display for InvalidOperation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for InvalidOperation {}
 
 /// Returns the argument of a call, which must not be null.
 fn argument(call: &Call) -> Result<Value, String> {

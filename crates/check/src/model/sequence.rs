@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use serde_json::Value;
 
-use super::{Entry, Model, Shortcut, argument, unknown};
+use super::{Entry, InvalidOperation, Model, Shortcut, argument, unknown};
 use crate::history::{Call, Reply};
 use crate::model::shortcuts::fifo;
 use crate::model::shortcuts::lifo;
@@ -33,13 +33,17 @@ impl Model for Sequence {
     type Answer = Value;
     type State = VecDeque<Value>;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(SequenceOp, Option<Value>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(SequenceOp, Option<Value>), InvalidOperation> {
         let key = call.key.as_deref().unwrap_or_default().to_owned();
         let op = match (&*call.op, self) {
             ("enqueue", Sequence::Queue) | ("push", Sequence::Stack) => SequenceOp::Put(key, argument(call)?),
             ("dequeue", Sequence::Queue) | ("pop", Sequence::Stack) => SequenceOp::Take(key),
-            (_, Sequence::Queue) => return Err(unknown(call, "queue", "enqueue and dequeue")),
-            (_, Sequence::Stack) => return Err(unknown(call, "stack", "push and pop")),
+            (_, Sequence::Queue) => return Err(unknown(call, "queue", "enqueue and dequeue").into()),
+            (_, Sequence::Stack) => return Err(unknown(call, "stack", "push and pop").into()),
         };
         let answer = match (&op, reply) {
             (_, None) => None,
@@ -49,7 +53,8 @@ impl Model for Sequence {
                 return Err(format!(
                     "a `{}` that succeeded needs a `value` in its answer, null if it was empty",
                     call.op
-                ));
+                )
+                .into());
             }
         };
         Ok((op, answer))

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Entry, Model, Shortcut, argument, boolean, unknown};
+use super::{Entry, InvalidOperation, Model, Shortcut, argument, boolean, unknown};
 use crate::history::{Call, History, Operation, Reply};
 use crate::model::shortcuts::growing;
 use rustc_hash::FxHashSet;
@@ -79,7 +79,11 @@ impl Model for Set {
     /// All values, sorted.
     type State = Vec<String>;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(SetOp, Option<SetAnswer>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(SetOp, Option<SetAnswer>), InvalidOperation> {
         let key = call.key.as_deref().unwrap_or_default();
         if !key.is_empty() && !self.initial.is_empty() {
             return Err("sets with keys are initially empty; remove `initial` from the header".into());
@@ -90,7 +94,7 @@ impl Model for Set {
             "remove" => SetOp::Remove(value()?),
             "contains" => SetOp::Contains(value()?),
             "read" => SetOp::Read(key.to_owned()),
-            _ => return Err(unknown(call, "set", "add, remove, contains and read")),
+            _ => return Err(unknown(call, "set", "add, remove, contains and read").into()),
         };
         let Some(reply) = reply else { return Ok((op, None)) };
         let answer = match (&op, &reply.value) {
@@ -106,7 +110,7 @@ impl Model for Set {
             (SetOp::Read(_), Some(Value::Null)) => SetAnswer::All(Vec::new()),
             (SetOp::Read(_), other) => {
                 let found = other.as_ref().map_or("none".to_owned(), Value::to_string);
-                return Err(format!("the answer to `read` is an array of values, found {found}"));
+                return Err(format!("the answer to `read` is an array of values, found {found}").into());
             }
             (SetOp::Contains(_), Some(Value::Bool(found))) => SetAnswer::Was(Some(*found)),
             (SetOp::Contains(_), _) => return Err("the answer to `contains` is true or false".into()),

@@ -377,7 +377,7 @@ fn linearization_points(part: &Part<'_>, order: &[u32]) -> impl Iterator<Item = 
 /// Verifies a witness by replaying it, without any search.
 ///
 /// The order must contain every successful operation once and no failed one, respect real time, and explain
-/// each answer. The error describes the first violation.
+/// each answer.
 ///
 /// ```
 /// # use synod_check::{history::*, linearizable::*, model::KeyValue};
@@ -388,6 +388,9 @@ fn linearization_points(part: &Part<'_>, order: &[u32]) -> impl Iterator<Item = 
 /// let wrong = Witness { order: vec![OperationIndex(0)] };
 /// assert!(verify(&KeyValue::new(), &history, &wrong).is_err()); // nobody wrote the 1 that it read
 /// ```
+///
+/// # Errors
+/// Describes the first violation, or an operation that the model cannot decode.
 pub fn verify<M: Model>(model: &M, history: &History, witness: &Witness) -> Result<(), WrongWitness> {
     let parts = divide(&mut Decoded::new(model), history).map_err(|error| WrongWitness(error.to_string()))?;
     verify_parts(&parts, history, witness).map_err(WrongWitness)

@@ -81,7 +81,7 @@ impl<'a, M: Model> Decoded<'a, M> {
 
 impl<'a, M: Model + 'a> Decoder<'a> for Decoded<'a, M> {
     fn decode(&mut self, operation: &Operation, invoke: u64, ret: u64) -> Result<(), String> {
-        let (op, answer) = self.model.decode_operation(operation)?;
+        let (op, answer) = self.model.decode_operation(operation).map_err(|error| error.0)?;
         self.entries.push(Entry { op, answer, invoke, ret });
         Ok(())
     }

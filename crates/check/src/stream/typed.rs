@@ -59,11 +59,11 @@ impl<M: Model + 'static> Typed<M> {
 
 impl<M: Model> Objects for Typed<M> {
     fn validate_call(&self, call: &Call) -> Result<(), String> {
-        self.model.decode(call, None).map(drop)
+        self.model.decode(call, None).map(drop).map_err(|error| error.0)
     }
 
     fn validate(&self, operation: &Operation) -> Result<(), String> {
-        self.model.decode_operation(operation).map(drop)
+        self.model.decode_operation(operation).map(drop).map_err(|error| error.0)
     }
 
     fn open(&mut self, operation: &Operation, required: bool) -> Option<(u32, Option<String>)> {

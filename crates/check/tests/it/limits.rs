@@ -15,7 +15,11 @@ impl Model for Mute {
     type Answer = ();
     type State = Vec<u64>;
 
-    fn decode(&self, call: &Call, reply: Option<&Reply>) -> Result<(u64, Option<()>), String> {
+    fn decode(
+        &self,
+        call: &Call,
+        reply: Option<&Reply>,
+    ) -> Result<(u64, Option<()>), synod_check::model::InvalidOperation> {
         Ok((call.value.as_ref().and_then(|value| value.as_u64()).expect("a number"), reply.map(|_| ())))
     }
 

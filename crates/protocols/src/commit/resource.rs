@@ -22,6 +22,9 @@ pub trait Resource: Clone + Debug + Hash {
     /// Does `work` for `txn` under locks, invisible to other transactions. If it refuses, nothing is changed.
     ///
     /// The answer is the data that the work read, in the resource's encoding.
+    ///
+    /// # Errors
+    /// Returns the reason for the refusal, such as a conflicting lock or a failed condition.
     fn work(&mut self, txn: TxnId, work: &Self::Work) -> Result<Bytes, Refusal>;
 
     /// True if `txn` has not changed anything.

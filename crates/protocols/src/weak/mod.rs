@@ -53,7 +53,7 @@ pub use causal::Causal;
 pub use clock::{Stamp, WallTime};
 pub use dots::{CausalContext, Dot, Origin};
 pub use eventual::Eventual;
-pub use object::{Content, Kind, Name, Write};
+pub use object::{Content, Kind, Name, UnknownKind, Write};
 pub use replica::{Replica, ReplicaStatus};
 pub use roster::Roster;
 pub use token::{Secret, TokenError};

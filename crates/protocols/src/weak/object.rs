@@ -65,14 +65,25 @@ impl fmt::Display for Kind {
 }
 
 impl FromStr for Kind {
-    type Err = String;
+    type Err = UnknownKind;
 
-    fn from_str(name: &str) -> Result<Kind, String> {
-        let found = Kind::ALL.into_iter().find(|kind| kind.to_string() == name);
-        let names = Kind::ALL.map(|kind| kind.to_string()).join(", ");
-        found.ok_or_else(|| format!("`{name}` is not a kind: use one of {names}"))
+    fn from_str(name: &str) -> Result<Kind, UnknownKind> {
+        Kind::ALL.into_iter().find(|kind| kind.to_string() == name).ok_or_else(|| UnknownKind(name.into()))
     }
 }
+
+/// A name that is not that of a [`Kind`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnknownKind(String);
+
+impl fmt::Display for UnknownKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = Kind::ALL.map(|kind| kind.to_string()).join(", ");
+        write!(f, "`{}` is not a kind: use one of {names}", self.0)
+    }
+}
+
+impl core::error::Error for UnknownKind {}
 
 /// Name of an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -21,6 +21,9 @@ pub trait OrderedMap {
     type Error: fmt::Debug + fmt::Display;
 
     /// Returns the value of a key.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Self::Error>;
 
     /// Calls `visit` for the pairs from `from` (inclusive) to `to` (exclusive; `None` means the end), in
@@ -29,6 +32,9 @@ pub trait OrderedMap {
     /// Pairs are passed as `Bytes`, so that the caller can keep them without copying; an engine should pass
     /// its own buffers if possible. If `to` is not greater than `from`, there are no pairs. `visit` may read
     /// the map.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     fn scan(
         &self,
         from: &[u8],
@@ -39,6 +45,9 @@ pub trait OrderedMap {
     /// Same as [`OrderedMap::scan`], but also visits each removed key that the map has to pass, with `None`.
     ///
     /// A storage engine may keep millions of them for a while. A caller that counts them can limit its time.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     fn scan_with_removed(
         &self,
         from: &[u8],
@@ -52,6 +61,9 @@ pub trait OrderedMap {
     ///
     /// The writes need not be durable when this returns. Lost commits are replayed from the replicated log.
     /// But commits must survive in order: a later one never without the earlier ones.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot apply the changes.
     fn commit(&mut self, writes: WriteBatch) -> Result<(), Self::Error>;
 }
 

@@ -58,6 +58,9 @@ impl<M: OrderedMap> Overlay<M> {
     }
 
     /// Returns the value of a key, including the pending writes.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, M::Error> {
         match self.pending.lookup(key) {
             Some(pending) => Ok(pending.clone()),
@@ -123,6 +126,9 @@ impl<M: OrderedMap> Overlay<M> {
     }
 
     /// Writes all pending writes to the map atomically.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot apply the changes.
     pub fn commit(&mut self) -> Result<(), M::Error> {
         assert!(self.undo.is_none(), "a transaction is committed whole or not at all");
         self.pending_bytes = 0;
@@ -138,6 +144,9 @@ impl<M: OrderedMap> Overlay<M> {
     }
 
     /// Same as [`OrderedMap::scan`], including the pending writes.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     pub fn scan(
         &self,
         from: &[u8],
@@ -148,6 +157,9 @@ impl<M: OrderedMap> Overlay<M> {
     }
 
     /// Same as [`OrderedMap::scan_with_removed`], including the pending writes.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     pub fn scan_with_removed(
         &self,
         from: &[u8],

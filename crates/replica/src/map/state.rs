@@ -17,12 +17,21 @@ pub trait StateMap: OrderedMap + 'static {
     type View: 'static;
 
     /// Returns the pairs as of the last commit. Later commits do not change the view.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     fn view(&mut self) -> Result<Self::View, Self::Error>;
 
     /// Scans a view from `from` to the end, like [`OrderedMap::scan_with_removed`].
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     fn scan_view(&self, view: &Self::View, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Self::Error>;
 
     /// Returns the value of a key in a view.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot be read, or detects damage.
     fn get_in_view(&self, view: &Self::View, key: &[u8]) -> Result<Option<Bytes>, Self::Error>;
 
     /// Describes the first damage that a read or a background task has found since the last
@@ -36,6 +45,9 @@ pub trait StateMap: OrderedMap + 'static {
 
     /// Discards the commits that are only in memory, as a crash would. Keeps all commits before the last call
     /// of [`StateMap::persist`]. Views do not change.
+    ///
+    /// # Errors
+    /// Fails if the stored state cannot be restored.
     fn revert(&mut self) -> Result<(), Self::Error> {
         Ok(())
     }
@@ -46,6 +58,9 @@ pub trait StateMap: OrderedMap + 'static {
     }
 
     /// See [`StateMachine::persist`](crate::StateMachine::persist).
+    ///
+    /// # Errors
+    /// Fails if the storage cannot begin to write, for example after an earlier write has failed.
     fn persist(&mut self, ticket: Ticket) -> Result<(), Self::Error>;
 
     /// See [`StateMachine::persisted`](crate::StateMachine::persisted).
@@ -53,10 +68,16 @@ pub trait StateMap: OrderedMap + 'static {
 
     /// Stages pairs for [`StateMap::install`]. Keys ascend from call to call. `first` discards what was
     /// staged before.
+    ///
+    /// # Errors
+    /// Fails if the staged data cannot be stored.
     fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Self::Error>;
 
     /// See [`StateMachine::poll_staging`](crate::StateMachine::poll_staging). Without these calls, all staged
     /// pairs may stay in memory.
+    ///
+    /// # Errors
+    /// Fails if the staged data cannot be stored.
     fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Self::Error> {
         Ok(true)
     }
@@ -66,6 +87,9 @@ pub trait StateMap: OrderedMap + 'static {
 
     /// Replaces all pairs by the staged ones, then applies `writes`. The result is durable. A crash leaves
     /// either the old pairs or the new ones.
+    ///
+    /// # Errors
+    /// Fails if the new state cannot be made durable.
     fn install(&mut self, writes: WriteBatch) -> Result<(), Self::Error>;
 }
 

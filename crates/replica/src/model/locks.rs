@@ -90,17 +90,26 @@ impl Lock {
 }
 
 /// Returns a lock, or `None` if it is free.
+///
+/// # Errors
+/// Fails if the map cannot be read, or a stored record is corrupt.
 pub fn get(table: &Table, name: &[u8]) -> Result<Option<Lock>, ModelError> {
     table.get(&[LOCKS, name].concat())?.map(|record| decode(table, record)).transpose()
 }
 
 /// Returns up to `max` locks that are not free, in the order of their names, from the name `from` on.
+///
+/// # Errors
+/// Fails if the map cannot be read, or a stored record is corrupt.
 pub fn list(table: &Table, from: &[u8], max: usize) -> Result<Vec<(Bytes, Lock)>, ModelError> {
     let records = page(table, LOCKS, from, max)?;
     records.into_iter().map(|(name, record)| Ok((name, decode(table, record)?))).collect()
 }
 
 /// Returns the names of up to `max` locks of an owner.
+///
+/// # Errors
+/// Fails if the map cannot be read, or a stored record is corrupt.
 pub fn owned(table: &Table, owner: Owner, max: usize) -> Result<Vec<Bytes>, ModelError> {
     Ok(page(table, &owned_key(owner, b""), b"", max)?.into_iter().map(|(name, _)| name).collect())
 }
@@ -109,6 +118,9 @@ pub fn owned(table: &Table, owner: Owner, max: usize) -> Result<Vec<Bytes>, Mode
 ///
 /// # Panics
 /// If the owner's number is not positive.
+///
+/// # Errors
+/// The outer error means that the table is unreadable or corrupt. The inner one is the conflict.
 pub fn acquire(
     table: &mut Table,
     name: &[u8],
@@ -136,6 +148,9 @@ pub fn acquire(
 }
 
 /// Releases a lock without a lock-delay. Returns false if `owner` is not a holder.
+///
+/// # Errors
+/// Fails if the map cannot be read, or a stored record is corrupt.
 pub fn release(table: &mut Table, name: &[u8], owner: Owner) -> Result<bool, ModelError> {
     let is_holder = get(table, name)?.is_some_and(|lock| lock.holders.contains(&owner));
     if is_holder {
@@ -147,6 +162,9 @@ pub fn release(table: &mut Table, name: &[u8], owner: Owner) -> Result<bool, Mod
 /// Takes all locks from a failed owner. Nobody can acquire them for `delay`.
 ///
 /// Without a delay, it frees them in one step. So the model limits the locks of an owner.
+///
+/// # Errors
+/// Fails if the map cannot be read, or a stored record is corrupt.
 pub fn fail(table: &mut Table, owner: Owner, delay: Duration) -> Result<(), ModelError> {
     if is_failed(table, owner) {
         return Ok(());
@@ -167,6 +185,9 @@ pub fn is_delay(lease: i64) -> bool {
 }
 
 /// Ends the lock-delay whose lease has expired. Returns the names of the locks that it has left.
+///
+/// # Errors
+/// Fails if the map cannot be read, or a stored record is corrupt.
 pub fn end_delay(table: &mut Table, lease: i64) -> Result<Vec<Bytes>, ModelError> {
     let owner = Owner(lease.saturating_neg());
     let names = owned(table, owner, FREED_MAX)?;
@@ -183,12 +204,18 @@ pub fn end_delay(table: &mut Table, lease: i64) -> Result<Vec<Bytes>, ModelError
 }
 
 /// Returns the highest generation that any lock of the table has had.
+///
+/// # Errors
+/// Fails if the map cannot be read, or a stored record is corrupt.
 pub fn last_generation(table: &Table) -> Result<Generation, ModelError> {
     let stored = table.get(GENERATION)?.map(u64::from_bytes).transpose();
     Ok(Generation(stored.map_err(|_| corrupt())?.unwrap_or(0)))
 }
 
 /// Makes all later generations higher than `last`, such as those of a history that a restore has lost.
+///
+/// # Errors
+/// Fails if the map cannot be read, or a stored record is corrupt.
 pub fn skip_to(table: &mut Table, last: Generation) -> Result<(), ModelError> {
     if last > last_generation(table)? {
         table.put(GENERATION, last.0.to_bytes());

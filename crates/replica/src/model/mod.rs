@@ -52,25 +52,43 @@ pub trait DataModel: Sized {
     type Response: Clone + Debug + PartialEq;
 
     /// Opens the state in `map`. An empty map is an empty state.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     fn open(map: SharedMap) -> Result<Self, ModelError>;
 
     /// Discards uncommitted changes and reads the state again, because a snapshot has replaced the map.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     fn reload(&mut self) -> Result<(), ModelError>;
 
     /// Applies a committed command, which includes its tag. An invalid command is answered in the response,
     /// never by an error.
+    ///
+    /// # Errors
+    /// Fails only if the stored state is inaccessible or damaged.
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Self::Response, ModelError>;
 
     /// Checks a command of this model that only puts a condition on a command of any model. Continues with
     /// the command to apply, or breaks with the refusal. All other commands continue unchanged.
+    ///
+    /// # Errors
+    /// Fails only if the stored state is inaccessible or damaged.
     fn guard(&self, command: Bytes) -> Result<ControlFlow<Self::Response, Bytes>, ModelError> {
         Ok(ControlFlow::Continue(command))
     }
 
     /// Answers a query from the applied state, committed or not.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     fn query(&self, query: Self::Query) -> Result<Self::Answer, ModelError>;
 
     /// Passes all changes since the last call to the map. The map may show them only after the call.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot apply the changes.
     fn commit(&mut self) -> Result<(), ModelError>;
 
     /// Returns the approximate memory of the changes since the last commit, in bytes.
@@ -96,6 +114,9 @@ pub trait DataModel: Sized {
 
     /// Removes a few such pairs from the map, unless there are uncommitted changes. A host calls this at
     /// regular intervals, so that the space is also freed without new commands.
+    ///
+    /// # Errors
+    /// Fails if the storage cannot apply the changes.
     fn sweep_if_idle(&mut self) -> Result<(), ModelError> {
         Ok(())
     }

@@ -45,6 +45,9 @@ pub struct Table {
 
 impl Table {
     /// Opens the table whose map keys begin with `prefix`.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     pub fn open(map: SharedMap, prefix: u8) -> Result<Table, ModelError> {
         let leases = Leases::load(&map, vec![prefix, LEASES].into())?;
         let mut table = Table { prefix, map: Overlay::new(map), leases, discarded: BTreeMap::new() };
@@ -53,6 +56,9 @@ impl Table {
     }
 
     /// See [`DataModel::reload`](super::DataModel::reload).
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read, or a stored record is corrupt.
     pub fn reload(&mut self) -> Result<(), ModelError> {
         self.map.forget_pending();
         self.leases.reload(self.map.base())?;
@@ -65,11 +71,17 @@ impl Table {
     }
 
     /// Returns the value of a key.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ModelError> {
         self.map.get(&self.map_key(PAIRS, key)).map_err(ModelError::Map)
     }
 
     /// Visits the pairs whose keys begin with `prefix`, in order, until `visit` breaks.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read.
     pub fn scan(
         &self,
         prefix: &[u8],
@@ -79,6 +91,9 @@ impl Table {
     }
 
     /// Same as [`Table::scan`], starting at the key `from`.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read.
     pub fn scan_from(
         &self,
         prefix: &[u8],
@@ -104,6 +119,9 @@ impl Table {
     /// Removes the pairs whose keys begin with `prefix`. Do not read or write them afterwards.
     ///
     /// A few are removed at once. Commits and [`Table::sweep_if_idle`] remove the others.
+    ///
+    /// # Errors
+    /// Fails if the map cannot be read.
     pub fn discard(&mut self, prefix: &[u8]) -> Result<(), ModelError> {
         self.discard_from(Bytes::copy_from_slice(prefix), &self.map_key(PAIRS, prefix), STEP_ENTRIES_MIN)
     }
@@ -119,6 +137,9 @@ impl Table {
     }
 
     /// See [`DataModel::commit`](super::DataModel::commit).
+    ///
+    /// # Errors
+    /// Fails if the storage cannot apply the changes.
     pub fn commit(&mut self) -> Result<(), ModelError> {
         self.leases.take_writes().into_writes().for_each(|(key, value)| self.map.write(key, value));
         self.discard_step()?;
@@ -142,6 +163,9 @@ impl Table {
     }
 
     /// See [`DataModel::sweep_if_idle`](super::DataModel::sweep_if_idle).
+    ///
+    /// # Errors
+    /// Fails if the storage cannot apply the changes.
     pub fn sweep_if_idle(&mut self) -> Result<(), ModelError> {
         // Uncommitted changes must reach the map together with the applied index.
         if self.map.pending_len() > 0 {

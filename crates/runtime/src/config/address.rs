@@ -54,6 +54,9 @@ pub(super) fn invalid(what: &str, address: &str, why: &InvalidValue) -> String {
 }
 
 /// Checks that an address has the form `host:port`, and that others can connect to it.
+///
+/// # Errors
+/// Fails if the address is malformed or a wildcard.
 pub fn check_advertised(address: &str) -> Result<(), InvalidValue> {
     check_form(address)?;
     if is_wildcard(address) {
@@ -74,6 +77,9 @@ pub fn is_wildcard(address: &str) -> bool {
 
 /// Checks that an address has the form `host:port`. Host names are resolved later, so that a temporary DNS
 /// failure does not prevent a start.
+///
+/// # Errors
+/// Fails if the address has a scheme, or lacks a valid host or port.
 pub fn check_form(address: &str) -> Result<(), InvalidValue> {
     let form = || InvalidValue("write host:port, such as 127.0.0.1:2380".to_owned());
     if address.contains("://") {

@@ -10,6 +10,9 @@ const PROBES: u32 = 3;
 
 /// Makes the kernel close the connection if the other side is silent: it sends keep-alives after `idle`
 /// without traffic, one per `interval`. Data that is not acknowledged for the same total time also closes it.
+///
+/// # Errors
+/// Fails if the kernel rejects a socket option.
 pub fn close_when_silent(stream: &TcpStream, idle: Duration, interval: Duration) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, idle)?;

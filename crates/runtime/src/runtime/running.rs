@@ -91,6 +91,10 @@ impl Stop {
 impl Running {
     /// Starts a member with the service and the listener that `service` creates from `service_config`.
     /// Returns when the member has started, or with the error that prevented it.
+    ///
+    /// # Errors
+    /// Fails if the configuration is invalid, a port or the data directory cannot be used, or the cluster
+    /// rejects the member.
     pub fn begin<S: Service, D: Listener<S>>(
         config: Config,
         service_config: S::Config,
@@ -138,6 +142,9 @@ impl Running {
     }
 
     /// Waits until the member has stopped.
+    ///
+    /// # Errors
+    /// Returns the error that stopped the member. A panic becomes [`Error::Fatal`].
     pub fn join(&mut self) -> Result<(), Error> {
         match self.thread.take().map(JoinHandle::join) {
             Some(Ok(result)) => result,
@@ -286,6 +293,9 @@ async fn stop_as_planned<S: Service>(member: Rc<Runtime<S>>, stop: Arc<Requests>
 }
 
 /// Listens on an address. Also returns the actual address, which differs if the port is 0.
+///
+/// # Errors
+/// [`Error::Listen`] if the address is in use, not local, or not permitted.
 pub async fn listen(address: &str, what: &'static str) -> Result<(TcpListener, SocketAddr), Error> {
     let listener = TcpListener::bind(address).await.map_err(|error| {
         let why = match error.kind() {

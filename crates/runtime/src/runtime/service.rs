@@ -23,6 +23,9 @@ pub trait Listener<S: Service>: 'static {
 
     /// Opens the entry point without accepting clients yet. Returns its address if it has one. Called before
     /// the disk is touched, so that a start fails early if the port is taken.
+    ///
+    /// # Errors
+    /// Fails if the entry point cannot be opened, which ends the start.
     async fn open(self, config: &S::Config) -> Result<(Self::Open, Option<SocketAddr>), Error>;
 
     /// Tells clients why the member cannot start yet. Never returns.
@@ -42,6 +45,9 @@ pub trait Service: Sized + 'static {
     type Machine: StateMachine + 'static;
 
     /// Opens the state on this member's disk. `persisted` receives the answers to [`StateMachine::persist`].
+    ///
+    /// # Errors
+    /// Fails if the state cannot be opened, which ends the start.
     fn machine(
         &mut self,
         config: &Settings<Self::Config>,

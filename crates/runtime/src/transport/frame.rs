@@ -161,6 +161,9 @@ impl FrameBuffer {
     }
 
     /// Returns the next complete frame, if any. Its body shares the buffer's memory.
+    ///
+    /// # Errors
+    /// Fails if the frame is too long, of an unknown kind, or has a wrong checksum.
     pub fn next_frame(&mut self) -> Result<Option<(Kind, Bytes)>, FrameError> {
         let Some(Header { len, checksum, kind }) = self.header() else { return Ok(None) };
         if len > self.body_max {

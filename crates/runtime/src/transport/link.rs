@@ -271,6 +271,9 @@ impl Link {
     /// Writes as much as the kernel accepts. If data remains, calls `wait`, which must arrange a call of
     /// `Link::unstick` when the socket is writable again.
     /// After an error, the connection is unusable.
+    ///
+    /// # Errors
+    /// Fails if the socket reports an error, or if the queue exceeds its limit.
     pub fn flush(&mut self, now: Time, wait: impl FnOnce(NodeId, &mut Connection)) -> io::Result<()> {
         while self.due().is_some_and(|due| due <= now) {
             let Some((_, frame)) = self.delayed.pop_front() else { break };

@@ -113,6 +113,9 @@ pub struct Weak {
 impl Weak {
     /// Creates the host without any keyspaces. The receiver returns replies of the disk thread. `last` is the
     /// last entry of the replicated log.
+    ///
+    /// # Errors
+    /// Fails if the file KEYSPACES cannot be read or written.
     pub fn open(config: &Settings, last: Index) -> Result<(Weak, mpsc::UnboundedReceiver<Replied>), Error> {
         let (disk, replies) = WeakDisk::new();
         let begun = BegunKeyspaces::open(&config.data_dir, last).map_err(|error| Error::Directory {
@@ -441,6 +444,9 @@ impl Weak {
     }
 
     /// Handles timeouts and executes the replicas' effects. Called at the end of each turn.
+    ///
+    /// # Errors
+    /// Fails if the member must stop, for example because the file KEYSPACES cannot be written.
     pub fn flush(&mut self, now: Time, events: &mut Events) -> Result<(), Error> {
         if self.hosted.is_empty() {
             return Ok(());

@@ -60,6 +60,10 @@ pub enum WeakError {
 
 /// Writes to a weak keyspace at this member, as one update. `token` is the session's latest token. Returns
 /// its next one, or `None` at the eventual level.
+///
+/// # Errors
+/// Fails if the keyspace does not run on this member, or if its replica refuses the request or does not
+/// respond in time.
 pub async fn write<S: Service>(
     member: &Rc<Runtime<S>>,
     space: &Keyspace,
@@ -79,6 +83,10 @@ pub async fn write<S: Service>(
 
 /// Reads objects of a weak keyspace at this member, in one consistent view. Also returns the session's next
 /// token.
+///
+/// # Errors
+/// Fails if the keyspace does not run on this member, or if its replica refuses the request or does not
+/// respond in time.
 pub async fn read<S: Service>(
     member: &Rc<Runtime<S>>,
     space: &Keyspace,
@@ -94,6 +102,9 @@ pub async fn read<S: Service>(
 
 /// Lists objects at this member, without a session. Returns at most `max` objects after `after` whose keys
 /// begin with `prefix`. Fails if the replica is not complete.
+///
+/// # Errors
+/// [`WeakError::NotHere`] if the keyspace does not run on this member, or the replica's refusal.
 pub fn list<S: Service>(
     member: &Runtime<S>,
     space: &Keyspace,

@@ -15,6 +15,9 @@ use synod_replica::ClusterId;
 use synod_storage::{FileDisk, sync_directory};
 
 /// Writes the log of a complete replica into a data directory, durably. All `members` get the same contents.
+///
+/// # Errors
+/// Fails if the log cannot be written or synced.
 pub fn create_log(
     data_dir: &Path,
     (cluster, member): (ClusterId, NodeId),
@@ -43,6 +46,9 @@ pub fn create_log(
 /// Replaces the logs in a copied data directory by those of a cluster with this member alone.
 ///
 /// Returns a sentence for each incomplete replica.
+///
+/// # Errors
+/// Fails if the old logs cannot be moved or read, or the new ones cannot be written.
 pub fn recover_logs(
     data_dir: &Path,
     (cluster, member): (ClusterId, NodeId),

@@ -35,6 +35,9 @@ pub enum Unkept {
 type Wanted = Vec<(KeyspaceId, CausalContext)>;
 
 /// Returns the members that keep the data of all keyspaces if `leaving` is removed.
+///
+/// # Errors
+/// Fails if a keyspace has not started here, or if the removal could lose updates.
 pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result<Vec<NodeId>, Unkept> {
     let since = await_digests(member).await;
     // Fixed now, because a member under load always has some updates in transit.

@@ -155,7 +155,7 @@ fn kind(call: &Call, space: &Keyspace) -> Result<Kind, ApiError> {
 }
 
 fn parse_kind(name: &str, space: &Keyspace) -> Result<Kind, ApiError> {
-    let kind = name.parse::<Kind>().map_err(|why| bad_request("kind-unknown", why))?;
+    let kind = name.parse::<Kind>().map_err(|why| bad_request("kind-unknown", why.to_string()))?;
     if space.model.is_on_log() && kind != Kind::Register {
         return Err(only_registers(space));
     }
