@@ -66,7 +66,7 @@ pub(crate) trait Protocol: std::fmt::Debug {
     fn out(&self) -> &[u8];
 
     /// Takes the reason for which the connection ends, if it is known.
-    fn take_goodbye(&mut self) -> Option<String>;
+    fn take_close_reason(&mut self) -> Option<String>;
 
     /// Number of calls in progress.
     fn open(&self) -> usize;
@@ -135,7 +135,7 @@ pub(crate) struct Connection {
     /// True if no new calls may start: after a GOAWAY, or if the stream ids are used up.
     draining: bool,
     /// Text of a GOAWAY with an error code.
-    goodbye: Option<String>,
+    close_reason: Option<String>,
     /// The open streams, ordered by id. The ids are consecutive odd numbers.
     streams: VecDeque<Stream>,
     /// Id of the first entry of `streams`, or of the next stream if there are none.
@@ -176,7 +176,7 @@ impl Connection {
             pong_bytes: 0,
             ready: false,
             draining: false,
-            goodbye: None,
+            close_reason: None,
             streams: VecDeque::new(),
             first_id,
             open: 0,
@@ -199,8 +199,8 @@ impl Protocol for Connection {
         &self.out
     }
 
-    fn take_goodbye(&mut self) -> Option<String> {
-        self.goodbye.take()
+    fn take_close_reason(&mut self) -> Option<String> {
+        self.close_reason.take()
     }
 
     fn open(&self) -> usize {
@@ -534,7 +534,7 @@ impl Connection {
         let last = be32(fixed) & STREAM_ID_MAX;
         let code = be32(&fixed[4..]);
         if code != code::NO_ERROR {
-            self.goodbye = Some(format!("GOAWAY with code {code}: {}", String::from_utf8_lossy(words)));
+            self.close_reason = Some(format!("GOAWAY with code {code}: {}", String::from_utf8_lossy(words)));
         }
         for index in 0..self.streams.len() {
             let id = self.first_id + 2 * index as u32;

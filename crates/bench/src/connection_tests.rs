@@ -284,7 +284,7 @@ fn after_goaway_known_calls_complete_and_later_ones_count_as_refused() {
     pair.receive(&success(3));
     assert_eq!(pair.failures(), [None, None]);
     assert!(pair.connection.is_spent());
-    assert_eq!(pair.connection.goodbye.as_deref(), Some("GOAWAY with code 11: too_many_pings"));
+    assert_eq!(pair.connection.close_reason.as_deref(), Some("GOAWAY with code 11: too_many_pings"));
 }
 
 #[test]

@@ -27,7 +27,7 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(10);
 const START_MAX: Duration = Duration::from_secs(5);
 /// Maximum time until the peer's settings arrive on a new connection.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(500);
-/// Maximum time until a connection with TLS is ready: a member needs up to a millisecond of processor time
+/// Maximum time until a connection with TLS is ready: a member needs up to a millisecond of CPU time
 /// for each handshake. It also applies to the other APIs, whose handshake may need the log.
 const SLOW_HANDSHAKE_MAX: Duration = Duration::from_secs(3);
 /// Minimum and maximum pause before reconnecting. The pause doubles with each consecutive failure.
@@ -452,7 +452,7 @@ impl Link {
         }
         if connection.is_spent() {
             return Err(connection
-                .take_goodbye()
+                .take_close_reason()
                 .unwrap_or_else(|| "the connection has no stream ids left".into()));
         }
         if tick || wire.connection.is_flush_due() || wire.socket.holds_data() {
@@ -467,8 +467,8 @@ impl Wire {
         loop {
             match self.socket.read(&mut shared.buffer) {
                 Ok(0) => {
-                    let goodbye = self.connection.take_goodbye();
-                    return Err(goodbye.unwrap_or_else(|| "the connection was closed".into()));
+                    let close_reason = self.connection.take_close_reason();
+                    return Err(close_reason.unwrap_or_else(|| "the connection was closed".into()));
                 }
                 Ok(bytes) => {
                     self.heard = Instant::now();

@@ -1,6 +1,6 @@
 //! Load generator for etcd v3 endpoints, and for the other APIs of [`Api`].
 //!
-//! If a load generator runs on the same machine as the servers, it takes processor time from them. So this
+//! If a load generator runs on the same machine as the servers, it takes CPU time from them. So this
 //! one is optimized for low overhead: one thread, non-blocking sockets, its own HTTP/2 implementation, and
 //! requests that are encoded once and then patched. A call costs a few microseconds, and the report shows how
 //! many.

@@ -248,8 +248,8 @@ mod tests {
             (problem(|options| options.limit = Limit::Operations(0)), "limit: nothing to measure"),
             (problem(|options| options.timeout = Duration::ZERO), "timeout: the timeout is too short"),
         ];
-        for (said, expected) in cases {
-            assert!(said.contains(expected), "{said:?} does not say {expected:?}");
+        for (message, expected) in cases {
+            assert!(message.contains(expected), "{message:?} does not say {expected:?}");
         }
     }
 

@@ -35,7 +35,7 @@ pub struct Report {
     pub puts_unknown: u64,
     /// Number of connections that were lost or abandoned.
     pub connections_lost: u64,
-    /// Processor time of the load generator, in microseconds per finished call.
+    /// CPU time of the load generator, in microseconds per finished call.
     pub generator_us_per_operation: f64,
     /// Resource usage of the servers. `None` unless their process ids were given.
     pub servers: Option<Servers>,
@@ -94,7 +94,7 @@ pub struct ErrorCount {
 /// Resource usage of the servers during the measurement.
 #[derive(Clone, Debug, Serialize)]
 pub struct Servers {
-    /// Processor time of all members, in microseconds per successful call. `None` if a member ended during
+    /// CPU time of all members, in microseconds per successful call. `None` if a member ended during
     /// the run, because its usage is lost.
     pub processor_us_per_operation: Option<f64>,
     /// Bytes written to storage by all members, per successful call. `None` if the kernel does not report it.
@@ -108,7 +108,7 @@ pub struct Servers {
 pub struct Member {
     /// Process id.
     pub pid: u32,
-    /// Processor time in seconds, with a resolution of 10 ms. `None` if the member ended during the run.
+    /// CPU time in seconds, with a resolution of 10 ms. `None` if the member ended during the run.
     pub processor_seconds: Option<f64>,
     /// Resident memory at the end, in bytes. `None` if the member ended during the run.
     pub resident_bytes: Option<u64>,

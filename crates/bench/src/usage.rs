@@ -4,7 +4,7 @@ use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
-/// Returns the processor time of the current thread.
+/// Returns the CPU time of the current thread.
 pub(crate) fn thread_processor_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)

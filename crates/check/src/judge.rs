@@ -38,7 +38,7 @@ pub const NOTHING_SUCCEEDED: &str = "no operation succeeded, so nothing was test
 
 /// The models to decide for a history.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Question {
+pub struct Criteria {
     /// Object of the history. `None`: [`Object::of`] infers it.
     pub object: Option<Object>,
     /// The only model to decide beside the required one. `None`: all models of the object.
@@ -90,7 +90,7 @@ pub struct Judgement {
     pub events: usize,
     /// One entry per checked model, strongest first.
     pub findings: Vec<Finding>,
-    /// The model that the history has to satisfy; see [`Question::required`].
+    /// The model that the history has to satisfy; see [`Criteria::required`].
     pub required: Consistency,
     /// Numbers of anomalies, after [`Judgement::count_anomalies`].
     pub anomalies: Option<Anomalies>,
@@ -162,7 +162,7 @@ pub fn judge(
     limits: &Limits,
     stop: &mut dyn FnMut() -> bool,
 ) -> Result<Judgement, Error> {
-    decide(history, Question { object, model, required: None }, limits, stop, None)
+    decide(history, Criteria { object, model, required: None }, limits, stop, None)
 }
 
 /// Checks a history like [`judge`], and begins with the required model.
@@ -175,7 +175,7 @@ pub fn judge(
 /// As [`judge`].
 pub fn decide(
     history: &History,
-    Question { object, model, required }: Question,
+    Criteria { object, model, required }: Criteria,
     limits: &Limits,
     stop: &mut dyn FnMut() -> bool,
     mut progress: Option<&mut dyn FnMut(Judgement)>,
@@ -198,7 +198,7 @@ pub fn decide(
         dependencies: None,
         checked: Vec::new(),
     };
-    let mut wanted = model.map_or_else(|| judge.ladder(), |model| vec![model]);
+    let mut wanted = model.map_or_else(|| judge.hierarchy(), |model| vec![model]);
     let required = required.or(model).unwrap_or_else(|| {
         if !(real_time && convergence::is_intended(history, object)) {
             return wanted[0];
@@ -242,8 +242,13 @@ struct Judge<'a, 'b> {
 
 impl Judge<'_, '_> {
     /// Returns the models of the object that the history can show, strongest first.
-    fn ladder(&self) -> Vec<Consistency> {
-        self.object.ladder().iter().filter(|model| self.real_time || !model.needs_time()).copied().collect()
+    fn hierarchy(&self) -> Vec<Consistency> {
+        self.object
+            .hierarchy()
+            .iter()
+            .filter(|model| self.real_time || !model.needs_time())
+            .copied()
+            .collect()
     }
 
     fn judgement(&self, wanted: &[Consistency], required: Consistency) -> Judgement {
@@ -283,7 +288,7 @@ impl Judge<'_, '_> {
 
     /// Checks a model. While it is undecided, checks the models that may decide it, from the weakest.
     fn settle(&mut self, model: Consistency) -> Result<(), Error> {
-        let mut others = if self.needs_final_reads(model) { Vec::new() } else { self.ladder() };
+        let mut others = if self.needs_final_reads(model) { Vec::new() } else { self.hierarchy() };
         others.retain(|other| other.is_at_least(model) || model.is_indirect() && model.is_at_least(*other));
         others.push(model);
         for other in others.into_iter().rev() {

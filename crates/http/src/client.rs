@@ -285,7 +285,10 @@ mod tests {
             ("SSH-2.0-x\r\n\r\n", "the answer is invalid"),
         ] {
             let error = get(server(answer), 5).await.expect_err("no answer");
-            assert!(matches!(&error, NoAnswer::Lost(said) if said.starts_with(why)), "{answer:?}: {error:?}");
+            assert!(
+                matches!(&error, NoAnswer::Lost(message) if message.starts_with(why)),
+                "{answer:?}: {error:?}"
+            );
         }
         let answer = get(server("HTTP/1.1 404 Not Found\r\ncontent-length: 5\r\n\r\n\"abc\""), 5).await;
         let answer = answer.expect("an answer of the largest size");

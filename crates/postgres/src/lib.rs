@@ -8,5 +8,5 @@ mod adapter;
 mod database;
 
 #[cfg(feature = "adapter")]
-pub use adapter::{Cannot, CannotUrl, LoadTls, Postgres, Reply};
+pub use adapter::{InvalidUrl, LoadTls, Postgres, RegistrationError, Reply};
 pub use database::{Damage, InDoubt, QueryError, Timing};

@@ -62,7 +62,7 @@ pub struct Introduction {
 /// Proof that a member lost data. Nothing from it may be counted, and it must not continue with its data
 /// directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Distrust {
+pub enum DataLoss {
     /// The data directory is older than the one that the peer met.
     Older {
         /// Number of the current start.
@@ -84,20 +84,20 @@ pub enum Distrust {
     },
 }
 
-impl std::fmt::Display for Distrust {
+impl std::fmt::Display for DataLoss {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Distrust::Older { started, met } => write!(
+            DataLoss::Older { started, met } => write!(
                 f,
                 "its data directory is an older copy: this is start {}, but start {} was already seen",
                 started.0, met.0
             ),
-            Distrust::Copy { start } => write!(
+            DataLoss::Copy { start } => write!(
                 f,
                 "start {} was made twice: by another process, or with another copy of the data directory",
                 start.0
             ),
-            Distrust::Shortened { recovered, synced } => write!(
+            DataLoss::Shortened { recovered, synced } => write!(
                 f,
                 "its log ends with frame {recovered}, but frame {synced} had been synced: data was lost"
             ),
@@ -148,23 +148,23 @@ impl Incarnations {
     }
 
     /// Checks whether messages of a peer may be counted. `Ok(true)` if its start is not recorded yet.
-    pub(crate) fn judge(&self, peer: NodeId, theirs: &Introduction) -> Result<bool, Distrust> {
+    pub(crate) fn judge(&self, peer: NodeId, theirs: &Introduction) -> Result<bool, DataLoss> {
         let Some(met) = self.met.iter().find(|met| met.peer == peer) else { return Ok(true) };
         let started = theirs.start.incarnation;
         let last = met.start.incarnation;
         if started < last {
-            return Err(Distrust::Older { started, met: last });
+            return Err(DataLoss::Older { started, met: last });
         }
         let latest = (theirs.start, theirs.recovered);
         let starts = || theirs.earlier.iter().copied().chain([latest]);
         if starts().any(|(start, _)| start.incarnation == last && start.nonce != met.start.nonce) {
-            return Err(Distrust::Copy { start: last });
+            return Err(DataLoss::Copy { start: last });
         }
         // Starts that this member did not meet added frames too, which would hide a loss.
         let since = starts().filter(|(start, _)| start.incarnation > last);
         let recovered = since.map(|(_, recovered)| recovered).min().unwrap_or(met.synced);
         if recovered < met.synced {
-            return Err(Distrust::Shortened { recovered, synced: met.synced });
+            return Err(DataLoss::Shortened { recovered, synced: met.synced });
         }
         Ok(started > last)
     }
@@ -358,14 +358,14 @@ mod tests {
     fn an_older_copy_is_refused_however_often_it_is_started() {
         let (peer, _, mut older) = met();
         older.1 = 50;
-        let copy = Err(Distrust::Copy { start: Incarnation(3) });
+        let copy = Err(DataLoss::Copy { start: Incarnation(3) });
         assert_eq!(peer.judge(PEER, &older.start(99)), copy, "it makes start 3 a second time");
         for nonce in 100..110 {
             assert_eq!(peer.judge(PEER, &older.start(nonce)), copy);
         }
         let (peer, ..) = met();
         let mut blank = Directory(Incarnations::default(), 0);
-        let older = Distrust::Older { started: Incarnation(1), met: Incarnation(3) };
+        let older = DataLoss::Older { started: Incarnation(1), met: Incarnation(3) };
         assert_eq!(peer.judge(PEER, &blank.start(1)), Err(older));
     }
 
@@ -373,7 +373,7 @@ mod tests {
     fn a_log_that_lost_synced_frames_is_refused() {
         let (peer, mut directory, _) = met();
         directory.1 = 49;
-        let shortened = Distrust::Shortened { recovered: 49, synced: 50 };
+        let shortened = DataLoss::Shortened { recovered: 49, synced: 50 };
         assert_eq!(peer.judge(PEER, &directory.start(14)), Err(shortened));
         // Each start adds a frame.
         for nonce in 15..20 {

@@ -4,7 +4,7 @@ pub use crate::types::{ClientError, ClusterId, LeaseTime, ModelId, WallTime};
 
 use crate::changes::Change;
 use crate::disk::{DiskCommand, DiskFault, DiskReply};
-use crate::incarnations::{Distrust, Introduction};
+use crate::incarnations::{DataLoss, Introduction};
 use crate::integrity::IntegrityEvent;
 use crate::machine::{PersistError, StateMachine};
 use crate::peer::PeerMessage;
@@ -331,7 +331,7 @@ pub enum Notice {
         /// The peer.
         peer: NodeId,
         /// The proof.
-        why: Distrust,
+        why: DataLoss,
     },
     /// Records that may have been acknowledged are unreadable. The text gives the location and the proof. The
     /// protocol repairs what it can, and abstains until then.

@@ -72,14 +72,14 @@ pub mod writer;
 pub use any_log::{AnyLog, AnyMessage, AnyRecord, LogEffects, LogInput, LogProtocol};
 pub use changes::Change;
 pub use disk::{Closing, Disk, DiskCommand, DiskFault, DiskReply, SegmentId, sync_append};
-pub use incarnations::{Distrust, Introduction, Start};
+pub use incarnations::{DataLoss, Introduction, Start};
 pub use integrity::{IntegrityEvent, RepairSource, RepairStatus};
 pub use machine::{DigestTask, PersistError, StateMachine, Stored};
 pub use peer::{PeerMessage, RangeAnswer, RangeReply, SnapshotId, SnapshotPart, SnapshotRequest};
 pub use replica::{
     Bootstrap, ClientError, ClusterId, Input, Notice, Outbox, Outcome, PeerSend, Readiness, Replica,
-    ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvaged, StartError, found_alone,
-    found_together, salvage, skip_member_ids,
+    ReplicaConfig, ReplicaLimits, ReplicaStatus, Reply, Request, Salvaged, StartError, bootstrap_alone,
+    bootstrap_together, salvage, skip_member_ids,
 };
 pub use scrub::LogScrub;
 pub use transfer::{InvalidPart, Part, StagingStep};

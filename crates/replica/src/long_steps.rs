@@ -4,7 +4,7 @@
 //! [`PeerMessage::Busy`] from another thread, and passes [`Input::Resumed`](crate::Input::Resumed) to the
 //! replica afterwards.
 //!
-//! A member that hangs must still be replaced. So a step counts only while the process uses processor time,
+//! A member that hangs must still be replaced. So a step counts only while the process uses CPU time,
 //! and only up to a limit. A wrong decision delays or causes an election, and never affects safety.
 
 use crate::peer::PeerMessage;
@@ -30,7 +30,7 @@ pub struct LongSteps {
 struct Turn {
     begun: Time,
     leader: Option<NodeId>,
-    /// Time of the first check since it began, with the processor time until then.
+    /// Time of the first check since it began, with the CPU time until then.
     first_check: Option<(Time, Duration)>,
     /// Time of the last [`PeerMessage::Busy`].
     announced: Option<Time>,
@@ -56,7 +56,7 @@ impl LongSteps {
         Some(last.announced?.since(last.begun).saturating_sub(self.interval()))
     }
 
-    /// Returns the message for all peers if the member is in a long step. `used` is the total processor time
+    /// Returns the message for all peers if the member is in a long step. `used` is the total CPU time
     /// of the process.
     pub fn check(&mut self, now: Time, used: Duration) -> Option<PeerMessage> {
         let leader = self.turn.leader?;

@@ -19,7 +19,7 @@ use synod_protocols::{DecodeError, LinkSession, NodeId, Reader as Cursor, Recove
 /// First bytes of every recording.
 const MAGIC: &[u8; 8] = b"SYNODTAP";
 /// Version of the layout that this code reads and writes.
-pub const TAPE_VERSION: u8 = 3;
+pub const RECORDING_VERSION: u8 = 3;
 
 const RECORD: u8 = 0;
 const RECOVERED: u8 = 1;
@@ -65,11 +65,11 @@ pub struct Recorder {
 impl Recorder {
     /// Creates a recording for the incarnation that begins now.
     pub fn new(header: &Header) -> Recorder {
-        let mut tape = Recorder { out: MAGIC.to_vec(), item: Vec::new(), last: header.now };
-        tape.out.push(TAPE_VERSION);
-        encode_header(header, &mut tape.item);
-        tape.end_item();
-        tape
+        let mut recording = Recorder { out: MAGIC.to_vec(), item: Vec::new(), last: header.now };
+        recording.out.push(RECORDING_VERSION);
+        encode_header(header, &mut recording.item);
+        recording.end_item();
+        recording
     }
 
     /// Adds a record that is replayed to recover the process.
@@ -146,7 +146,7 @@ impl fmt::Display for RecordingError {
             }
             RecordingError::Version(version) => write!(
                 f,
-                "the recording's format is version {version}, but this program reads version {TAPE_VERSION}: \
+                "the recording's format is version {version}, but this program reads version {RECORDING_VERSION}: \
                  use the version of Synod that recorded it"
             ),
             RecordingError::Protocol { expected, found } => {
@@ -174,14 +174,14 @@ impl Reader {
     ///
     /// # Errors
     /// Bytes that are not a recording of this version.
-    pub fn open(tape: Bytes) -> Result<Reader, RecordingError> {
-        if !tape.starts_with(MAGIC) || tape.len() == MAGIC.len() {
+    pub fn open(recording: Bytes) -> Result<Reader, RecordingError> {
+        if !recording.starts_with(MAGIC) || recording.len() == MAGIC.len() {
             return Err(RecordingError::NotATape);
         }
-        if tape[MAGIC.len()] != TAPE_VERSION {
-            return Err(RecordingError::Version(tape[MAGIC.len()]));
+        if recording[MAGIC.len()] != RECORDING_VERSION {
+            return Err(RecordingError::Version(recording[MAGIC.len()]));
         }
-        let mut rest = Cursor::new(tape.slice(MAGIC.len() + 1..));
+        let mut rest = Cursor::new(recording.slice(MAGIC.len() + 1..));
         let corrupt = |why| RecordingError::Corrupt { item: 0, why };
         let mut item = Cursor::new(rest.bytes("the incarnation").map_err(corrupt)?);
         let header = decode_header(&mut item).map_err(corrupt)?;
@@ -250,8 +250,8 @@ pub type Visit<'a> = &'a mut dyn FnMut(Time, Option<&LogInput>, &LogEffects, &dy
 ///
 /// # Errors
 /// A recording that cannot be read, or that is of another protocol.
-pub fn replay(protocol: LogProtocol, tape: Bytes, visit: Visit<'_>) -> Result<u64, RecordingError> {
-    let mut reader = Reader::open(tape)?;
+pub fn replay(protocol: LogProtocol, recording: Bytes, visit: Visit<'_>) -> Result<u64, RecordingError> {
+    let mut reader = Reader::open(recording)?;
     let header = reader.header().clone();
     if header.protocol != protocol.name() {
         return Err(RecordingError::Protocol { expected: protocol.name(), found: header.protocol });

@@ -40,7 +40,7 @@ use leases::{LeaseState, OWN_COMMANDS};
 pub use readiness::Readiness;
 use repair::Repairs;
 use requests::{ClientState, Proposals};
-pub use salvage::{Salvaged, found_alone, found_together, salvage, skip_member_ids};
+pub use salvage::{Salvaged, bootstrap_alone, bootstrap_together, salvage, skip_member_ids};
 use snapshots::SnapshotState;
 use std::collections::{BTreeSet, VecDeque};
 use storage::LogState;

@@ -309,7 +309,7 @@ impl Writer {
 
     /// True if the next write will begin a new segment, which then needs a `Restated` frame. The caller
     /// appends that frame after all waiting ones, whose state it reflects.
-    pub(crate) fn wants_restated(&self) -> bool {
+    pub(crate) fn needs_restating(&self) -> bool {
         let Some(OpenSegment { offset, len, .. }) = self.open else { return false };
         let next = self.batches.front().filter(|_| self.in_flight.is_none());
         next.is_some_and(|batch| len.saturating_sub(offset) < needed_bytes(batch.bytes.len()))

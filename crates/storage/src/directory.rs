@@ -119,12 +119,12 @@ impl Directory {
         &self.path
     }
 
-    /// Returns the folder of the log's segments.
+    /// Returns the directory of the log's segments.
     pub fn log(&self) -> PathBuf {
         self.path.join("log")
     }
 
-    /// Returns the folder of the state.
+    /// Returns the directory of the state.
     pub fn state(&self) -> PathBuf {
         self.path.join("state")
     }

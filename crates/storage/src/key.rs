@@ -102,8 +102,8 @@ mod tests {
 
     #[test]
     fn a_stored_key_creates_valid_signatures() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("KEY");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("KEY");
         assert!(DirectoryKey::read(&path).expect("no file is no error").is_none());
         let key = DirectoryKey::create(&path).expect("written");
         let again = DirectoryKey::read(&path).expect("readable").expect("there is one");
@@ -111,7 +111,7 @@ mod tests {
         let signature = again.sign(&[b"ab", b"c"]);
         assert!(verify(&key.public(), &[b"ab", b"c"], &signature));
         assert!(!verify(&key.public(), &[b"a", b"bc"], &signature));
-        let other = DirectoryKey::create(&folder.path().join("OTHER")).expect("written");
+        let other = DirectoryKey::create(&dir.path().join("OTHER")).expect("written");
         assert!(!verify(&other.public(), &[b"ab", b"c"], &signature));
         assert!(!verify(&key.public(), &[b"ab", b"c"], &signature[1..]));
         fs::write(&path, "garbage").expect("written");
@@ -122,8 +122,8 @@ mod tests {
     #[test]
     fn only_the_owner_may_read_a_key() {
         use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("KEY");
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("KEY");
         DirectoryKey::create(&path).expect("written");
         let mode = fs::metadata(&path).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o077, 0);

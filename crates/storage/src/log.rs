@@ -246,11 +246,11 @@ impl Drop for FileDisk {
     }
 }
 
-/// Returns a conversion of I/O errors for the replica. `doing` describes the operation, as in `writing`.
-pub fn fault(doing: &str) -> impl Fn(io::Error) -> DiskFault {
+/// Returns a conversion of I/O errors for the replica. `operation` describes the operation, as in `writing`.
+pub fn fault(operation: &str) -> impl Fn(io::Error) -> DiskFault {
     move |error| match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DiskFault::Full,
-        _ => DiskFault::Failed(format!("{doing} the log: {error}")),
+        _ => DiskFault::Failed(format!("{operation} the log: {error}")),
     }
 }
 
@@ -458,7 +458,7 @@ mod tests {
     #[test]
     fn a_failed_removal_is_returned_by_a_later_call() {
         let (directory, mut disk) = disk();
-        // A folder cannot be replaced by a file.
+        // A directory cannot be replaced by a file.
         fs::create_dir_all(directory.path().join("retired/full")).expect("created");
         fs::write(segments::path(directory.path(), SegmentId(1)), "").expect("written");
         disk.remove(SegmentId(1)).expect("begins");

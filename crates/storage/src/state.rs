@@ -39,7 +39,7 @@ mod version;
 use crate::space::allocated;
 use crate::{MERGE_THREAD, STATE_THREAD};
 use bytes::Bytes;
-use file::Folder;
+use file::StateDir;
 use flush::{Flush, Flusher, Hints, Work};
 use memtable::Memtable;
 pub use merge::MergeStats;
@@ -164,8 +164,8 @@ impl FileMap {
         );
         let row_cache_bytes = ROW_CACHE_BYTES_MAX.min(options.cache_bytes / ROW_CACHE_DIVISOR);
         let (trash, obsolete) = mpsc::channel();
-        let folder = Folder::new(path, options.cache_bytes - row_cache_bytes, trash);
-        let tree = Arc::new(Tree::open(folder, prefixes.large)?);
+        let dir = StateDir::new(path, options.cache_bytes - row_cache_bytes, trash);
+        let tree = Arc::new(Tree::open(dir, prefixes.large)?);
         let (work, incoming) = mpsc::channel();
         let mut map = FileMap {
             prefixes,
@@ -200,7 +200,7 @@ impl FileMap {
     /// Returns the bytes allocated on disk, and how many of them hold pairs. Reads the metadata of every
     /// file.
     pub fn disk_bytes(&self) -> (u64, u64) {
-        (allocated(&self.tree.folder.path), self.tree.current().used_bytes())
+        (allocated(&self.tree.dir.path), self.tree.current().used_bytes())
     }
 
     /// Size of the newest pairs, whose flush has not begun, in bytes.
@@ -466,7 +466,7 @@ impl Drop for FileMap {
         self.hurry();
         self.give(Work::End);
         self.workers.iter().for_each(|worker| self.wait_for_end(worker));
-        self.tree.folder.close();
+        self.tree.dir.close();
         self.wait_for_end(&self.trash);
     }
 }

@@ -12,7 +12,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 use synod_check::answer::Answer;
 use synod_check::history::History;
-use synod_check::judge::{self, Consistency, Judgement, NOTHING_SUCCEEDED, Object, Question};
+use synod_check::judge::{self, Consistency, Criteria, Judgement, NOTHING_SUCCEEDED, Object};
 use synod_check::linearizable::{Limits, OUT_OF_MEMORY, STOPPED};
 use synod_check::report::{self, counted};
 use synod_check::stream::{FollowLimits, Follower, Standing};
@@ -292,7 +292,7 @@ fn judged(
     began: Instant,
     progress: &mut dyn FnMut(Judgement),
 ) -> Result<Judgement, String> {
-    let question = Question { object: asked.object, model: asked.model, required: required(judging)? };
+    let question = Criteria { object: asked.object, model: asked.model, required: required(judging)? };
     if history.operations.is_empty() {
         return Err(nothing(&asked.shown, history.events() as u64));
     }

@@ -16,7 +16,7 @@ pub(super) struct Consul {
 }
 
 impl Codec for Consul {
-    fn write_greeting(&mut self, out: &mut Vec<u8>) {
+    fn write_handshake(&mut self, out: &mut Vec<u8>) {
         write!(out, "GET /v1/status/leader HTTP/1.1\r\nHost: {}\r\n\r\n", self.host).expect("memory");
     }
 

@@ -14,7 +14,7 @@ const RESPONSE_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// Encoding of the requests and responses of one connection.
 pub(super) trait Codec: std::fmt::Debug {
     /// Appends the first message. Calls begin when the server has answered it.
-    fn write_greeting(&mut self, out: &mut Vec<u8>);
+    fn write_handshake(&mut self, out: &mut Vec<u8>);
 
     /// Appends a request. Only a put uses `value`.
     fn write(&mut self, operation: Operation, key: &[u8], value: &[u8], out: &mut Vec<u8>);
@@ -46,7 +46,7 @@ pub(super) struct Pipeline {
 impl Pipeline {
     pub(super) fn new(mut codec: Box<dyn Codec>) -> Self {
         let mut out = Vec::new();
-        codec.write_greeting(&mut out);
+        codec.write_handshake(&mut out);
         Self { codec, out, received: Vec::new(), calls: VecDeque::new(), is_ready: false, is_spent: false }
     }
 
@@ -81,7 +81,7 @@ impl Protocol for Pipeline {
         &self.out
     }
 
-    fn take_goodbye(&mut self) -> Option<String> {
+    fn take_close_reason(&mut self) -> Option<String> {
         self.is_spent.then(|| "a call has timed out".into())
     }
 

@@ -22,7 +22,7 @@ pub(super) struct ZooKeeper {
 }
 
 impl Codec for ZooKeeper {
-    fn write_greeting(&mut self, out: &mut Vec<u8>) {
+    fn write_handshake(&mut self, out: &mut Vec<u8>) {
         // Length, version, last zxid, timeout, session id and password of a new session.
         write_words(&[44, 0, 0, 0, SESSION_TIMEOUT_MS, 0, 0, 16, 0, 0, 0, 0], out);
     }

@@ -59,24 +59,24 @@ pub(crate) struct Anomaly {
 }
 
 /// Finds one kind of anomaly.
-type Rule<'a> = fn(&Few<'a>) -> Option<Anomaly>;
+type Rule<'a> = fn(&Counterexample<'a>) -> Option<Anomaly>;
 
 /// Finds an anomaly among a few operations. `None` if no rule applies.
 pub(crate) fn find<'a>(history: &'a History, operations: &[OperationIndex], rules: Rules) -> Option<Anomaly> {
-    let few = Few::of(history, operations, rules)?;
+    let example = Counterexample::of(history, operations, rules)?;
     if matches!(rules.family, Family::OwnWrites | Family::OwnReads) {
-        return few.late_read();
+        return example.late_read();
     }
     // Each rule applies to this family of models and to the stronger ones.
     let in_order: [(Family, Rule<'a>); 6] = [
-        (Family::Committed, Few::unwritten),
-        (Family::Committed, Few::early_read),
-        (Family::Snapshot, Few::lost_update),
-        (Family::Causal, Few::late_read),
-        (Family::Serial, Few::write_skew),
-        (Family::Snapshot, Few::long_fork),
+        (Family::Committed, Counterexample::unwritten),
+        (Family::Committed, Counterexample::early_read),
+        (Family::Snapshot, Counterexample::lost_update),
+        (Family::Causal, Counterexample::late_read),
+        (Family::Serial, Counterexample::write_skew),
+        (Family::Snapshot, Counterexample::long_fork),
     ];
-    in_order.iter().filter(|(weakest, _)| *weakest <= rules.family).find_map(|(_, rule)| rule(&few))
+    in_order.iter().filter(|(weakest, _)| *weakest <= rules.family).find_map(|(_, rule)| rule(&example))
 }
 
 /// Returns the class of a dependency cycle (Adya 1999, with the suffixes of Elle). `None` if one of its
@@ -157,7 +157,7 @@ enum Step<'a> {
     RealTime,
 }
 
-struct Few<'a> {
+struct Counterexample<'a> {
     history: &'a History,
     members: Vec<Member<'a>>,
     family: Family,
@@ -230,8 +230,8 @@ struct Writers {
     failed: Option<usize>,
 }
 
-impl<'a> Few<'a> {
-    fn of(history: &'a History, operations: &[OperationIndex], rules: Rules) -> Option<Few<'a>> {
+impl<'a> Counterexample<'a> {
+    fn of(history: &'a History, operations: &[OperationIndex], rules: Rules) -> Option<Counterexample<'a>> {
         if operations.is_empty() || operations.len() > OPERATIONS_MAX {
             return None;
         }
@@ -244,14 +244,15 @@ impl<'a> Few<'a> {
             members.push(Member { operation, reads: reads.collect(), writes });
             appends |= has_appends;
         }
-        let mut few = Few { history, members, family: rules.family, appends, steps: Vec::new() };
+        let mut example =
+            Counterexample { history, members, family: rules.family, appends, steps: Vec::new() };
         if !appends {
-            few.find_sources(operations)?;
+            example.find_sources(operations)?;
         }
-        let all = 0..few.members.len();
-        few.steps =
-            all.clone().map(|from| all.clone().map(|to| few.step(from, to, rules)).collect()).collect();
-        Some(few)
+        let all = 0..example.members.len();
+        example.steps =
+            all.clone().map(|from| all.clone().map(|to| example.step(from, to, rules)).collect()).collect();
+        Some(example)
     }
 
     /// Finds the writer of each value that was read. `None` if the history has operations of other kinds,

@@ -21,16 +21,19 @@ pub(crate) fn find(history: &History, operations: &[OperationIndex]) -> Option<A
     if operations.len() > OPERATIONS_MAX {
         return None;
     }
-    let few = Few { history, all: operations.iter().map(|index| &history.operations[index.0]).collect() };
-    let is = |names: &[&str]| few.all.iter().any(|operation| names.contains(&&*operation.call.op));
+    let example = Counterexample {
+        history,
+        all: operations.iter().map(|index| &history.operations[index.0]).collect(),
+    };
+    let is = |names: &[&str]| example.all.iter().any(|operation| names.contains(&&*operation.call.op));
     if is(&["dequeue", "pop"]) {
-        return few.takes().find_map(|take| few.taken(take));
+        return example.takes().find_map(|take| example.taken(take));
     }
-    let reads = is(&["read"]) && few.all.iter().all(|found| ["add", "read"].contains(&&*found.call.op));
-    if reads { few.reads().find_map(|(read, seen)| few.read(read, seen)) } else { None }
+    let reads = is(&["read"]) && example.all.iter().all(|found| ["add", "read"].contains(&&*found.call.op));
+    if reads { example.reads().find_map(|(read, seen)| example.read(read, seen)) } else { None }
 }
 
-struct Few<'a> {
+struct Counterexample<'a> {
     history: &'a History,
     all: Vec<&'a Operation>,
 }
@@ -45,7 +48,7 @@ fn precedes(first: &Operation, second: &Operation) -> bool {
         && first.returned.is_some_and(|returned| returned.order < second.invoked.order)
 }
 
-impl<'a> Few<'a> {
+impl<'a> Counterexample<'a> {
     /// Returns all operations of the history that may have put a value in.
     fn puts_of(&self, like: &Operation, value: &Value) -> Vec<&'a Operation> {
         let is_put = |operation: &&'a Operation| {

@@ -82,9 +82,9 @@ pub(super) fn received<'a>(log: &Log<'a>) -> Result<Seen<'a>, Reason> {
             behind.insert(client);
             continue;
         };
-        let begins_anew = behind.remove(client);
+        let restarts = behind.remove(client);
         let at = match seen.last.get(client).copied() {
-            Some(at) if !begins_anew => at,
+            Some(at) if !restarts => at,
             _ => {
                 let from = watch.from;
                 let received = Vec::new();

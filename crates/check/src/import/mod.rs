@@ -23,7 +23,7 @@ use crate::history::History;
 use crate::history::format::{BYTE_ORDER_MARK, ReadLimits};
 
 /// Number of bytes read to detect the format.
-const LOOK_BYTES: u64 = 256 << 10;
+const SNIFF_BYTES: u64 = 256 << 10;
 
 /// A supported file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ pub fn any(mut input: impl BufRead, limits: ReadLimits) -> Result<(History, Form
 /// Not generic, so that the parsers are compiled and optimised with this crate.
 fn detect_and_read(input: &mut dyn BufRead, limits: ReadLimits) -> Result<(History, Format), Error> {
     let mut start = Vec::new();
-    (&mut *input).take(LOOK_BYTES).read_to_end(&mut start)?;
+    (&mut *input).take(SNIFF_BYTES).read_to_end(&mut start)?;
     if let Some(problem) = not_text(&start) {
         return Err(Error::Malformed { line: 1, problem: problem.into() });
     }

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::answer::explain::{client, counted, cut, key_name};
 use crate::answer::{Answer, Reason};
 use crate::history::{Call, History, Operation, Outcome};
-use crate::transactions::observed::says_what_was_asked;
+use crate::transactions::observed::check_matches_request;
 use rustc_hash::FxHashMap;
 
 const IMPOSSIBLE: &str = "impossible answer";
@@ -59,7 +59,7 @@ pub(crate) fn impossible(object: Object, operation: &Operation) -> Option<(&'sta
 }
 
 fn of_transaction(object: Object, asked: &Value, answered: &[Value]) -> Option<(&'static str, String)> {
-    if let Err(problem) = says_what_was_asked(asked, answered) {
+    if let Err(problem) = check_matches_request(asked, answered) {
         return Some((MISMATCHED, format!("received the answer to another request: {problem}.")));
     }
     let is_no_list = |op: &&Value| op[0] == "r" && !op[2].is_array() && !op[2].is_null();

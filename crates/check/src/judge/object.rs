@@ -175,7 +175,7 @@ impl Object {
     }
 
     /// Models to check by default, strongest first.
-    pub(super) fn ladder(self) -> &'static [Consistency] {
+    pub(super) fn hierarchy(self) -> &'static [Consistency] {
         use Consistency::*;
         match self {
             Object::Register | Object::Kv => &[

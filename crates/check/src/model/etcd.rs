@@ -94,7 +94,7 @@ pub(crate) struct Effect<'a> {
 
 /// Partial knowledge of the contents of a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Has<'a> {
+pub(crate) enum Knowledge<'a> {
     /// The key may exist or not.
     Anything,
     /// The key does not exist.
@@ -105,24 +105,24 @@ pub(crate) enum Has<'a> {
     Value(&'a Value),
 }
 
-impl<'a> Has<'a> {
+impl<'a> Knowledge<'a> {
     /// Converts a value of the history, in which null stands for a key that does not exist.
-    pub(crate) fn of(value: &'a Value) -> Has<'a> {
-        if value.is_null() { Has::Nothing } else { Has::Value(value) }
+    pub(crate) fn of(value: &'a Value) -> Knowledge<'a> {
+        if value.is_null() { Knowledge::Nothing } else { Knowledge::Value(value) }
     }
 
     /// True if no key fits both descriptions.
-    pub(crate) fn excludes(self, other: Has<'_>) -> bool {
+    pub(crate) fn excludes(self, other: Knowledge<'_>) -> bool {
         match (self, other) {
-            (Has::Anything, _) | (_, Has::Anything) => false,
-            (Has::Value(one), Has::Value(other)) => one != other,
-            _ => (self == Has::Nothing) != (other == Has::Nothing),
+            (Knowledge::Anything, _) | (_, Knowledge::Anything) => false,
+            (Knowledge::Value(one), Knowledge::Value(other)) => one != other,
+            _ => (self == Knowledge::Nothing) != (other == Knowledge::Nothing),
         }
     }
 
     /// True if this describes the contents.
     pub(crate) fn is(self, held: Option<&Held>) -> bool {
-        !self.excludes(held.map_or(Has::Nothing, |held| Has::Value(&held.value)))
+        !self.excludes(held.map_or(Knowledge::Nothing, |held| Knowledge::Value(&held.value)))
     }
 }
 
@@ -138,9 +138,9 @@ impl EtcdOp {
     }
 
     /// Contents that keys must have for the operation to change anything. The list may be incomplete.
-    pub(crate) fn needs(&self) -> Vec<(&str, Has<'_>)> {
+    pub(crate) fn needs(&self) -> Vec<(&str, Knowledge<'_>)> {
         match self {
-            EtcdOp::Cas(key, expect, _) => vec![(key, Has::of(expect))],
+            EtcdOp::Cas(key, expect, _) => vec![(key, Knowledge::of(expect))],
             EtcdOp::Txn(txn) if self.writes(Some(false)).is_empty() => txn.implies(true).collect(),
             _ => Vec::new(),
         }
@@ -190,8 +190,8 @@ pub(super) fn key_items(items: Option<&Value>) -> Result<Vec<Seen>, String> {
 impl Seen {
     fn shows(&self, key: &str, held: Option<&Held>) -> bool {
         let Some(held) = held else { return self.value.is_null() };
-        let agrees = |said: Option<i64>, is: i64| said.is_none_or(|said| said == is);
-        self.key.as_deref().is_none_or(|said| said == key)
+        let agrees = |reported: Option<i64>, is: i64| reported.is_none_or(|reported| reported == is);
+        self.key.as_deref().is_none_or(|reported| reported == key)
             && self.value == held.value
             && agrees(self.create, held.create)
             && agrees(self.modified, held.modified)

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
-use super::etcd::{EtcdAnswer, EtcdOp, EtcdState, Has, Held, key_items, optional, range, seen};
+use super::etcd::{EtcdAnswer, EtcdOp, EtcdState, Held, Knowledge, key_items, optional, range, seen};
 use super::integer;
 use crate::history::{Call, Reply};
 
@@ -78,13 +78,15 @@ impl Comparison {
     }
 
     /// Contents that the key must have if the comparison holds, or does not.
-    fn implies(&self, held: bool) -> Has<'_> {
+    fn implies(&self, held: bool) -> Knowledge<'_> {
         let differs_if_absent = self.holds(None) != held;
         match (&self.target, self.relation) {
-            (Target::Value(operand), Relation::Equal) if held => Has::Value(operand),
-            _ if differs_if_absent => Has::Something,
-            (Target::Create(0) | Target::Modified(0) | Target::Version(0), Relation::Equal) => Has::Nothing,
-            _ => Has::Anything,
+            (Target::Value(operand), Relation::Equal) if held => Knowledge::Value(operand),
+            _ if differs_if_absent => Knowledge::Something,
+            (Target::Create(0) | Target::Modified(0) | Target::Version(0), Relation::Equal) => {
+                Knowledge::Nothing
+            }
+            _ => Knowledge::Anything,
         }
     }
 
@@ -160,7 +162,7 @@ impl EtcdTxn {
     }
 
     /// Contents that keys must have if the comparisons hold, or do not. The list may be incomplete.
-    pub(crate) fn implies(&self, held: bool) -> impl Iterator<Item = (&str, Has<'_>)> {
+    pub(crate) fn implies(&self, held: bool) -> impl Iterator<Item = (&str, Knowledge<'_>)> {
         // If several comparisons do not all hold, each one still may.
         let decided = if held || self.compare.len() == 1 { self.compare.as_slice() } else { &[] };
         decided.iter().map(move |comparison| (comparison.key.as_str(), comparison.implies(held)))

@@ -160,10 +160,12 @@ impl Model for KeyValue {
     }
 
     fn allows(&self, state: &Value, op: &KeyValueOp, answer: Option<&Option<Value>>) -> bool {
-        let said = answer.and_then(Option::as_ref);
+        let reported = answer.and_then(Option::as_ref);
         match op {
-            KeyValueOp::Get(_) => said.is_none_or(|seen| seen == state),
-            KeyValueOp::Cas(_, expect, _) => said.is_none_or(|said| *said == Value::Bool(state == expect)),
+            KeyValueOp::Get(_) => reported.is_none_or(|seen| seen == state),
+            KeyValueOp::Cas(_, expect, _) => {
+                reported.is_none_or(|reported| *reported == Value::Bool(state == expect))
+            }
             _ => self.step(state, op, answer).is_some(),
         }
     }

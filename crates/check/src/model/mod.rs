@@ -21,7 +21,7 @@ mod shortcuts;
 pub use bank::{Bank, BankAnswer, BankOp};
 pub use counter::{Counter, CounterOp};
 pub use election::{Election, ElectionAnswer, ElectionOp, Leadership};
-pub(crate) use etcd::{Effect, Has};
+pub(crate) use etcd::{Effect, Knowledge};
 pub use etcd::{Etcd, EtcdAnswer, EtcdOp, EtcdState, Held, Seen};
 pub use etcd_txn::EtcdTxn;
 pub use key_value::{KeyValue, KeyValueOp};

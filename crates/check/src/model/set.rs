@@ -134,7 +134,7 @@ impl Model for Set {
 
     fn step(&self, state: &Vec<String>, op: &SetOp, answer: Option<&SetAnswer>) -> Option<Vec<String>> {
         let fits = |was: bool| match answer {
-            Some(SetAnswer::Was(Some(said))) => *said == was,
+            Some(SetAnswer::Was(Some(reported))) => *reported == was,
             _ => true,
         };
         match op {

@@ -77,7 +77,7 @@ fn decide_decoded(
     Ok(match search.run(limits, stop) {
         Ok(true) => {
             let order =
-                search.order.iter().map(|(chain, place, _)| search.chains[*chain].steps[*place].operation);
+                search.order.iter().map(|Taken { chain, place, .. }| search.chains[*chain].steps[*place].operation);
             Answer::ordered(
                 order.collect(),
                 "one order that respects the order of each session explains every answer",
@@ -161,8 +161,14 @@ fn chains(
     Ok(chains)
 }
 
-/// Chain, index in the chain, and the state that the step replaced, if it changed.
-type Taken = (usize, usize, Option<u32>);
+/// A step that the search has taken.
+struct Taken {
+    chain: usize,
+    /// Index in the chain.
+    place: usize,
+    /// The state before the step, if the step changed it.
+    replaced: Option<u32>,
+}
 
 struct Search<'a> {
     table: &'a mut dyn States,
@@ -259,7 +265,7 @@ impl Search<'_> {
             Some(before)
         };
         self.at[chain] += 1;
-        self.order.push((chain, place, replaced));
+        self.order.push(Taken { chain, place, replaced });
         true
     }
 
@@ -276,7 +282,7 @@ impl Search<'_> {
 
     fn retreat(&mut self, length: usize) {
         while self.order.len() > length {
-            let Some((chain, place, replaced)) = self.order.pop() else { return };
+            let Some(Taken { chain, place, replaced }) = self.order.pop() else { return };
             self.at[chain] -= 1;
             if let Some(state) = replaced {
                 let part = self.chains[chain].steps[place].part;

@@ -26,7 +26,7 @@ use rustc_hash::FxHashMap;
 
 /// Reason for an inferred constraint between two transactions.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Because {
+pub(crate) enum Cause {
     /// `reader` read `key` from the later transaction, with the earlier one in its past.
     Arbitration { reader: u32, key: u32 },
     /// The earlier transaction read a value of `key` that the later one replaced. `from` is the writer of
@@ -53,7 +53,7 @@ pub(crate) enum Readers {
     Of(u32),
 }
 
-pub(crate) type Inferred = FxHashMap<(u32, u32), Because>;
+pub(crate) type Inferred = FxHashMap<(u32, u32), Cause>;
 
 /// Result of one pass.
 pub(crate) enum Pass {
@@ -282,7 +282,7 @@ fn arbitrate(
             let Some(other) = chain.latest(seen).filter(|other| other.place >= implied) else { continue };
             let Some(from) = from else { return Some((other.node, *key)) };
             if other.node != *from && other.node != node {
-                let because = Because::Arbitration { reader: node, key: *key };
+                let because = Cause::Arbitration { reader: node, key: *key };
                 inferred.entry((other.node, *from)).or_insert(because);
             }
         }
@@ -319,7 +319,7 @@ fn replace(
                 let transaction = &observed.transactions[*reader as usize];
                 let implied = row[transaction.chain as usize] > transaction.place;
                 if *reader != node && !implied {
-                    inferred.entry((*reader, node)).or_insert(Because::Replaced { from, key: *key });
+                    inferred.entry((*reader, node)).or_insert(Cause::Replaced { from, key: *key });
                 }
             }
         }
@@ -345,8 +345,8 @@ pub(crate) fn reason(history: &History, observed: &Observed, cycle: &[u32], infe
     // An inferred constraint depends on a third transaction.
     for (from, to) in own.iter().zip(own.iter().cycle().skip(1)) {
         operations.extend(inferred.get(&(*from, *to)).and_then(|because| match because {
-            Because::Arbitration { reader, .. } => Some(operation(*reader)),
-            Because::Replaced { from, .. } => from.map(operation),
+            Cause::Arbitration { reader, .. } => Some(operation(*reader)),
+            Cause::Replaced { from, .. } => from.map(operation),
         }));
     }
     operations.sort_unstable();
@@ -363,7 +363,7 @@ pub(crate) fn links(history: &History, observed: &Observed, sessions: bool) -> V
         for Read { key, .. } in transaction.reads.iter().filter(|read| read.from.is_none()) {
             let writers = all().filter(|(writer, other)| *writer != reader && other.writes.contains(key));
             inferred.extend(
-                writers.map(|(writer, _)| ((reader, writer), Because::Replaced { from: None, key: *key })),
+                writers.map(|(writer, _)| ((reader, writer), Cause::Replaced { from: None, key: *key })),
             );
         }
     }
@@ -398,7 +398,7 @@ fn why(
     }
     let name = |node: u32| numbered(&history.operations[observed.transactions[node as usize].operation.0]);
     match inferred.get(&(from, to)) {
-        Some(Because::Arbitration { reader, key: read }) => (
+        Some(Cause::Arbitration { reader, key: read }) => (
             Dependency::Inferred,
             format!(
                 "{} read {} from the second although it already followed the first, which wrote it too",
@@ -406,11 +406,11 @@ fn why(
                 key(*read)
             ),
         ),
-        Some(Because::Replaced { from: None, key: read }) => (
+        Some(Cause::Replaced { from: None, key: read }) => (
             Dependency::ReadWrite,
             format!("the first read {} before anybody wrote it, and the second wrote it", key(*read)),
         ),
-        Some(Because::Replaced { from: Some(writer), key: read }) => (
+        Some(Cause::Replaced { from: Some(writer), key: read }) => (
             Dependency::ReadWrite,
             format!(
                 "the first read {} from {}, and the second replaced that value",

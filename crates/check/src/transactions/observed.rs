@@ -123,7 +123,7 @@ pub(crate) fn micros(operation: &Operation) -> Result<Vec<Micro<'_>>, String> {
             let answered = reply.and_then(|reply| reply.value.as_ref());
             let ops = answered.unwrap_or(asked).as_array().ok_or("the `ops` of a `txn` are an array")?;
             if answered.is_some() {
-                says_what_was_asked(asked, ops)?;
+                check_matches_request(asked, ops)?;
             } else if reply.is_some() && ops.iter().any(|op| op[0] == "r" && op[2].is_null()) {
                 return Err(
                     "a `txn` that succeeded needs its operations with reads filled in as its `value`".into(),
@@ -137,7 +137,7 @@ pub(crate) fn micros(operation: &Operation) -> Result<Vec<Micro<'_>>, String> {
 
 /// Returns an error unless a transaction's answer has all requested operations in their order, and no other
 /// writes. Only the answer is checked against a model, so a read that it lacks would never be.
-pub(crate) fn says_what_was_asked(asked: &Value, answered: &[Value]) -> Result<(), String> {
+pub(crate) fn check_matches_request(asked: &Value, answered: &[Value]) -> Result<(), String> {
     let asked = asked.as_array().ok_or("the `ops` of a `txn` are an array")?;
     let is_write = |op: &&Value| op[0] == "append" || op[0] == "w";
     let lacks = |op| format!("a `txn` requested {op}, but its answer does not contain it at that place");

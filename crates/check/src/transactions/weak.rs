@@ -11,7 +11,7 @@
 
 use super::causal::initial_reason;
 use super::graph::Graph;
-use super::infer::{Because, Inferred, reason};
+use super::infer::{Cause, Inferred, reason};
 use super::observed::{Observed, Transaction};
 use super::serial::real_time;
 use super::{Isolation, Level};
@@ -76,7 +76,7 @@ fn fractured_read(history: &History, observed: &Observed, level: Level) -> Optio
                 let Some(from) = read.from else {
                     return Some(named(initial_reason(history, observed, writer, reader, read.key)));
                 };
-                inferred.entry((writer, from)).or_insert(Because::Arbitration { reader, key: read.key });
+                inferred.entry((writer, from)).or_insert(Cause::Arbitration { reader, key: read.key });
             }
         }
     }

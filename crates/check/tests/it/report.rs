@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use synod_check::history::{Call, Header, History, Nanos, Outcome, Recorder, Reply};
-use synod_check::judge::{Consistency, Judgement, Question, decide, judge};
+use synod_check::judge::{Consistency, Criteria, Judgement, decide, judge};
 use synod_check::linearizable::Limits;
 use synod_check::{picture, report};
 
@@ -152,7 +152,7 @@ fn the_required_model_is_decided_first_and_explained() {
         (Consistency::SnapshotIsolation, "Why it is not strict-serializable"),
         (Consistency::Serializable, "Why it is not serializable:\nWrite skew"),
     ] {
-        let question = Question { required: Some(required), ..Question::default() };
+        let question = Criteria { required: Some(required), ..Criteria::default() };
         let mut steps = Vec::new();
         let progress = &mut |judgement: Judgement| steps.push(judgement);
         let last =

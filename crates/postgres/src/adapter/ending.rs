@@ -2,7 +2,7 @@
 
 use super::marks::{self, Mark, Name};
 use super::session::Failure;
-use super::{Admission, Answer, Order, Postgres, Promise, Turn};
+use super::{Admission, Answer, CoordinatorRequest, Postgres, Promise, Turn};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId};
 use tokio_postgres::error::SqlState;
@@ -10,8 +10,8 @@ use tokio_postgres::error::SqlState;
 /// The coordinator's decision.
 impl Postgres {
     /// Handles phase 2: commits or rolls back.
-    pub(super) async fn on_decide(&self, order: Order, decision: Decision) -> Answer {
-        let Order { txn, name, .. } = order;
+    pub(super) async fn on_decide(&self, order: CoordinatorRequest, decision: Decision) -> Answer {
+        let CoordinatorRequest { txn, name, .. } = order;
         // Roll back unprepared work without checking the fence: only the coordinator that started it can end
         // it.
         if decision == Decision::Abort {

@@ -51,7 +51,7 @@ mod turn;
 mod voting;
 mod work;
 
-pub use register::{Cannot, CannotUrl};
+pub use register::{InvalidUrl, RegistrationError};
 pub use session::LoadTls;
 
 use crate::database::{Damage, InDoubt, Timing};
@@ -143,7 +143,7 @@ struct Promise {
 
 /// A message from the coordinator that must pass the fence.
 #[derive(Clone, Copy)]
-struct Order {
+struct CoordinatorRequest {
     stamp: Stamp,
     txn: TxnId,
     name: Name,
@@ -179,24 +179,25 @@ impl Postgres {
             let Some(name) = Name::of(txn, self.participant) else { return Vec::new() };
             let Some(turn) = Turn::take(self, txn) else {
                 if let Message::Decide { stamp, decision: Decision::Abort, .. } = message {
-                    self.interrupt(Order { stamp, txn, name });
+                    self.interrupt(CoordinatorRequest { stamp, txn, name });
                 }
                 return Vec::new();
             };
             let answer = match message {
                 Message::Work { stamp, sequence, work, .. } => {
-                    let work = self.on_work(Order { stamp, txn, name }, sequence, &work);
+                    let work = self.on_work(CoordinatorRequest { stamp, txn, name }, sequence, &work);
                     self.unless_aborted(&turn, work).await
                 }
                 Message::Prepare { stamp, peers, incarnation, work, .. } => {
-                    let work = self.on_prepare(Order { stamp, txn, name }, peers, incarnation, work);
+                    let work =
+                        self.on_prepare(CoordinatorRequest { stamp, txn, name }, peers, incarnation, work);
                     self.unless_aborted(&turn, work).await
                 }
                 Message::OnePhase { stamp, incarnation, work, .. } => {
-                    self.on_one_phase(Order { stamp, txn, name }, incarnation, work).await
+                    self.on_one_phase(CoordinatorRequest { stamp, txn, name }, incarnation, work).await
                 }
                 Message::Decide { stamp, decision, .. } => {
-                    self.on_decide(Order { stamp, txn, name }, decision).await
+                    self.on_decide(CoordinatorRequest { stamp, txn, name }, decision).await
                 }
                 Message::Ask { incarnation, .. } => {
                     self.unless_aborted(&turn, self.on_ask(txn, name, incarnation)).await
@@ -268,7 +269,7 @@ impl Postgres {
 impl Postgres {
     /// Checks a message against the fence, which is raised if necessary. Also returns the transaction's
     /// state.
-    async fn admit(&self, order: Order) -> Result<Admission, Failure> {
+    async fn admit(&self, order: CoordinatorRequest) -> Result<Admission, Failure> {
         let admission = self.check_fence(order).await?;
         let due = |floor: TxnId| TxnId { number: floor.number.saturating_add(FORGET_EVERY), ..floor };
         if let Admission::Yes(TxnState { fence: Some(fence), .. }) = admission
@@ -286,7 +287,7 @@ impl Postgres {
     ///
     /// That waits for all one-phase commits, and they may wait for a prepared transaction. So decisions never
     /// do it, and it takes only one of their sessions.
-    async fn forget_marks(&self, order: Order) -> Result<(), Failure> {
+    async fn forget_marks(&self, order: CoordinatorRequest) -> Result<(), Failure> {
         let end = Instant::now() + self.timing.answer;
         loop {
             match self.raise(order).await {
@@ -296,7 +297,10 @@ impl Postgres {
         }
     }
 
-    async fn raise(&self, Order { stamp, txn, name }: Order) -> Result<Stamp, Failure> {
+    async fn raise(
+        &self,
+        CoordinatorRequest { stamp, txn, name }: CoordinatorRequest,
+    ) -> Result<Stamp, Failure> {
         let mut session = self.sessions.to_decide_unless(self.interruption(txn)).await?;
         let fence = marks::raise(&mut session, stamp, name).await?;
         self.sessions.give_back(session);
@@ -305,8 +309,8 @@ impl Postgres {
     }
 
     /// Same as [`Postgres::admit`], but raises the fence only for a new incarnation.
-    async fn check_fence(&self, order: Order) -> Result<Admission, Failure> {
-        let Order { stamp, txn, name } = order;
+    async fn check_fence(&self, order: CoordinatorRequest) -> Result<Admission, Failure> {
+        let CoordinatorRequest { stamp, txn, name } = order;
         if stamp.floor.coordinator != txn.coordinator {
             return Err(Failure::Declined("the message contains the floor of another coordinator".into()));
         }
@@ -326,7 +330,7 @@ impl Postgres {
 
     /// Creates the answer to a message that was not admitted. Votes no only if nothing can have been
     /// promised.
-    fn not_admitted(&self, txn: TxnId, admission: Result<Admission, Failure>, may_say_no: bool) -> Answer {
+    fn not_admitted(&self, txn: TxnId, admission: Result<Admission, Failure>, may_vote_no: bool) -> Answer {
         match admission {
             Ok(Admission::Fenced(epoch)) => {
                 self.memory().open.remove(&txn);
@@ -334,7 +338,7 @@ impl Postgres {
             }
             Ok(_) => Ok(None),
             Err(failure @ (Failure::Unreachable(_) | Failure::Busy | Failure::Refused { .. }))
-                if may_say_no =>
+                if may_vote_no =>
             {
                 Ok(Some(no(txn, failure.refusal())))
             }

@@ -18,19 +18,19 @@ const VERSION_MIN_NAME: &str = "13";
 
 /// An invalid database URL. Does not contain the URL, which may include a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CannotUrl(&'static str);
+pub struct InvalidUrl(&'static str);
 
-impl fmt::Display for CannotUrl {
+impl fmt::Display for InvalidUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: write postgres://USER:PASSWORD@HOST:PORT/DATABASE", self.0)
     }
 }
 
-impl std::error::Error for CannotUrl {}
+impl std::error::Error for InvalidUrl {}
 
 /// Reason why a database cannot take part, with a recommendation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cannot {
+pub enum RegistrationError {
     /// The server cannot be reached, or refuses the login.
     Reach(String),
     /// The PostgreSQL version is too old.
@@ -46,23 +46,25 @@ pub enum Cannot {
     Permission(String),
 }
 
-impl fmt::Display for Cannot {
+impl fmt::Display for RegistrationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Cannot::Reach(why) => f.write_str(why),
-            Cannot::Version { found } => {
+            RegistrationError::Reach(why) => f.write_str(why),
+            RegistrationError::Version { found } => {
                 write!(f, "the server runs PostgreSQL {found}: use version {VERSION_MIN_NAME} or newer")
             }
-            Cannot::Standby => f.write_str("the server is a standby and refuses writes: use its primary"),
-            Cannot::Prepare(what) => {
+            RegistrationError::Standby => {
+                f.write_str("the server is a standby and refuses writes: use its primary")
+            }
+            RegistrationError::Prepare(what) => {
                 write!(f, "the database does not support durable prepared transactions: {what}")
             }
-            Cannot::Permission(what) => f.write_str(what),
+            RegistrationError::Permission(what) => f.write_str(what),
         }
     }
 }
 
-impl std::error::Error for Cannot {}
+impl std::error::Error for RegistrationError {}
 
 impl Postgres {
     /// Creates an adapter for the database at `url`, for the participant with this id. Does not connect yet.
@@ -72,13 +74,13 @@ impl Postgres {
     ///
     /// # Errors
     /// Fails if the URL is invalid.
-    pub fn new(url: &str, participant: NodeId, timing: Timing) -> Result<Postgres, CannotUrl> {
+    pub fn new(url: &str, participant: NodeId, timing: Timing) -> Result<Postgres, InvalidUrl> {
         if !url.starts_with("postgres://") && !url.starts_with("postgresql://") {
-            return Err(CannotUrl("this is not the URL of a PostgreSQL database"));
+            return Err(InvalidUrl("this is not the URL of a PostgreSQL database"));
         }
-        let config: Config = with_known_mode(url).parse().map_err(|_| CannotUrl("the URL is invalid"))?;
+        let config: Config = with_known_mode(url).parse().map_err(|_| InvalidUrl("the URL is invalid"))?;
         if config.get_hosts().len() != 1 || config.get_user().is_none() || config.get_dbname().is_none() {
-            return Err(CannotUrl("the URL must contain one host, a user and a database"));
+            return Err(InvalidUrl("the URL must contain one host, a user and a database"));
         }
         Ok(Postgres {
             participant,
@@ -107,10 +109,10 @@ impl Postgres {
     /// Returns a text that identifies the database at any address, also on a standby that has taken over.
     ///
     /// # Errors
-    /// [`Cannot::Reach`].
-    pub fn identity(&self) -> Reply<'_, Result<String, Cannot>> {
+    /// [`RegistrationError::Reach`].
+    pub fn identity(&self) -> Reply<'_, Result<String, RegistrationError>> {
         Box::pin(async move {
-            let cannot = |failure| Cannot::Reach(words(failure));
+            let cannot = |failure| RegistrationError::Reach(words(failure));
             let session = self.sessions.to_decide().await.map_err(cannot)?;
             let sql = "SELECT system_identifier || '/' || oid FROM pg_control_system(), pg_database \
                        WHERE datname = current_database()";
@@ -124,11 +126,14 @@ impl Postgres {
     /// repeated.
     ///
     /// # Errors
-    /// Returns [`Cannot`] with the reason and a recommendation.
-    pub fn register(&self) -> Reply<'_, Result<(), Cannot>> {
+    /// Returns [`RegistrationError`] with the reason and a recommendation.
+    pub fn register(&self) -> Reply<'_, Result<(), RegistrationError>> {
         Box::pin(async move {
-            let mut session =
-                self.sessions.to_decide().await.map_err(|failure| Cannot::Reach(words(failure)))?;
+            let mut session = self
+                .sessions
+                .to_decide()
+                .await
+                .map_err(|failure| RegistrationError::Reach(words(failure)))?;
             check_server(&session).await?;
             make_tables(&session).await?;
             self.try_a_promise(&mut session).await?;
@@ -137,11 +142,11 @@ impl Postgres {
         })
     }
 
-    async fn try_a_promise(&self, session: &mut Session) -> Result<(), Cannot> {
+    async fn try_a_promise(&self, session: &mut Session) -> Result<(), RegistrationError> {
         // This id is never used by a coordinator, because epochs start at 1. An earlier test may have left it
         // prepared after a crash.
         let probe = TxnId { coordinator: NodeId(0), epoch: 0, number: 0 };
-        let too_large = || Cannot::Reach("the participant's id is too large".into());
+        let too_large = || RegistrationError::Reach("the participant's id is too large".into());
         let name = Name::of(probe, self.participant).ok_or_else(too_large)?;
         let roll_back = format!("ROLLBACK PREPARED '{}'", name.gid());
         let tried = async {
@@ -156,39 +161,41 @@ impl Postgres {
             marks::look_up(session, probe, name).await
         };
         tried.await.map(drop).map_err(|failure| match failure {
-            failure if failure.is(&SqlState::INSUFFICIENT_PRIVILEGE) => Cannot::Permission(format!(
-                "{}. Grant this user SELECT, INSERT, UPDATE and DELETE on synod_transactions, \
+            failure if failure.is(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                RegistrationError::Permission(format!(
+                    "{}. Grant this user SELECT, INSERT, UPDATE and DELETE on synod_transactions, \
                  synod_coordinators and synod_by_hand",
-                words(failure)
-            )),
-            failure => Cannot::Prepare(words(failure)),
+                    words(failure)
+                ))
+            }
+            failure => RegistrationError::Prepare(words(failure)),
         })
     }
 }
 
-async fn check_server(session: &Session) -> Result<(), Cannot> {
+async fn check_server(session: &Session) -> Result<(), RegistrationError> {
     let sql = "SELECT current_setting('server_version_num')::int, current_setting('server_version'), pg_is_in_recovery(), \
                current_setting('max_prepared_transactions')::int, current_setting('fsync')::bool";
     let row = session.within(session.client().query_one(sql, &[])).await;
-    let row = row.map_err(|failure| Cannot::Reach(words(failure)))?;
-    let read = |error: tokio_postgres::Error| Cannot::Reach(words(Failure::of(&error)));
+    let row = row.map_err(|failure| RegistrationError::Reach(words(failure)))?;
+    let read = |error: tokio_postgres::Error| RegistrationError::Reach(words(Failure::of(&error)));
     let number: i32 = row.try_get(0).map_err(read)?;
     let found: String = row.try_get(1).map_err(read)?;
     if number < VERSION_MIN {
-        return Err(Cannot::Version { found });
+        return Err(RegistrationError::Version { found });
     }
     if row.try_get(2).map_err(read)? {
-        return Err(Cannot::Standby);
+        return Err(RegistrationError::Standby);
     }
     if row.try_get::<_, i32>(3).map_err(read)? == 0 {
-        return Err(Cannot::Prepare(
+        return Err(RegistrationError::Prepare(
             "max_prepared_transactions is 0. Run ALTER SYSTEM SET max_prepared_transactions = 64 as a \
              superuser, then restart the server"
                 .into(),
         ));
     }
     if !row.try_get::<_, bool>(4).map_err(read)? {
-        return Err(Cannot::Prepare(
+        return Err(RegistrationError::Prepare(
             "fsync is off, so a crash can lose prepared transactions. Run ALTER SYSTEM SET fsync = on as a \
              superuser, then SELECT pg_reload_conf()"
                 .into(),
@@ -197,12 +204,12 @@ async fn check_server(session: &Session) -> Result<(), Cannot> {
     Ok(())
 }
 
-async fn make_tables(session: &Session) -> Result<(), Cannot> {
+async fn make_tables(session: &Session) -> Result<(), RegistrationError> {
     let sql = "SELECT to_regclass('synod_transactions') IS NOT NULL AND to_regclass('synod_coordinators') IS NOT NULL \
                AND to_regclass('synod_by_hand') IS NOT NULL";
     let row = session.within(session.client().query_one(sql, &[])).await;
     let are_there = row.and_then(|row| row.try_get::<_, bool>(0).map_err(|error| Failure::of(&error)));
-    if are_there.map_err(|failure| Cannot::Reach(words(failure)))? {
+    if are_there.map_err(|failure| RegistrationError::Reach(words(failure)))? {
         return Ok(());
     }
     match session.execute(TABLES).await {
@@ -211,7 +218,7 @@ async fn make_tables(session: &Session) -> Result<(), Cannot> {
         Err(failure) if failure.is(&SqlState::UNIQUE_VIOLATION) || failure.is(&SqlState::DUPLICATE_TABLE) => {
             Ok(())
         }
-        Err(failure) => Err(Cannot::Permission(format!(
+        Err(failure) => Err(RegistrationError::Permission(format!(
             "{}. Allow this user to create tables, or create them as another user: {TABLES}",
             words(failure)
         ))),

@@ -55,11 +55,11 @@ pub(super) enum Failure {
 impl Failure {
     /// Classifies an error of the client library.
     pub(super) fn of(error: &Error) -> Failure {
-        let Some(said) = error.as_db_error() else { return Failure::Lost(one_line(&error.to_string())) };
+        let Some(db_error) = error.as_db_error() else { return Failure::Lost(one_line(&error.to_string())) };
         // The server has closed the session. The operation may already have been executed.
-        let is_over = said.parsed_severity() != Some(Severity::Error);
-        let code = said.code().clone();
-        let why = one_line(&format!("PostgreSQL says: {}{}", said.message(), advice(&code)));
+        let is_over = db_error.parsed_severity() != Some(Severity::Error);
+        let code = db_error.code().clone();
+        let why = one_line(&format!("PostgreSQL says: {}{}", db_error.message(), advice(&code)));
         if is_over { Failure::Lost(why) } else { Failure::Refused { code, why } }
     }
 
@@ -324,7 +324,7 @@ impl Sessions {
         let unreachable = |error: Error| match Failure::of(&error) {
             Failure::Refused { why, .. } => Failure::Unreachable(why),
             _ => {
-                Failure::Unreachable(one_line(&format!("cannot connect to PostgreSQL: {}", because(&error))))
+                Failure::Unreachable(one_line(&format!("cannot connect to PostgreSQL: {}", cause_of(&error))))
             }
         };
         let connected = tokio::time::timeout(self.timing.answer, self.config.connect(tls)).await;
@@ -339,7 +339,7 @@ impl Sessions {
 }
 
 /// Returns the innermost cause of an error, which is the most specific.
-fn because(error: &Error) -> String {
+fn cause_of(error: &Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(below) = cause.source() {
         cause = below;

@@ -7,7 +7,7 @@
 //! The work ends while it waits for a session, or before its next statement. A statement runs to its end, so
 //! that the connection stays usable.
 
-use super::{Order, Postgres};
+use super::{CoordinatorRequest, Postgres};
 use std::collections::hash_map::Entry;
 use synod_protocols::commit::TxnId;
 use tokio::sync::watch;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 /// A message in progress.
 pub(super) enum Progress {
     /// Work or a question, with the abort that has arrived meanwhile.
-    Working(watch::Sender<Option<Order>>),
+    Working(watch::Sender<Option<CoordinatorRequest>>),
     Other,
 }
 
@@ -35,7 +35,10 @@ impl<'a> Turn<'a> {
     }
 
     /// Runs work that an abort may interrupt. Also returns that abort, which the caller must carry out.
-    pub(super) async fn interruptible<T>(&self, work: impl Future<Output = T>) -> (T, Option<Order>) {
+    pub(super) async fn interruptible<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> (T, Option<CoordinatorRequest>) {
         let (sender, abort) = watch::channel(None);
         self.adapter.memory().busy.insert(self.txn, Progress::Working(sender));
         let result = work.await;
@@ -52,7 +55,7 @@ impl Drop for Turn<'_> {
 
 impl Postgres {
     /// Passes an abort to the transaction's work in progress, if there is any.
-    pub(super) fn interrupt(&self, abort: Order) {
+    pub(super) fn interrupt(&self, abort: CoordinatorRequest) {
         if let Some(Progress::Working(sender)) = self.memory().busy.get(&abort.txn) {
             sender.send_replace(Some(abort));
         }
@@ -72,7 +75,7 @@ impl Postgres {
         std::future::pending().await
     }
 
-    fn abort_of(&self, txn: TxnId) -> Option<watch::Receiver<Option<Order>>> {
+    fn abort_of(&self, txn: TxnId) -> Option<watch::Receiver<Option<CoordinatorRequest>>> {
         match self.memory().busy.get(&txn)? {
             Progress::Working(sender) => Some(sender.subscribe()),
             Progress::Other => None,

@@ -3,7 +3,9 @@
 use super::marks::{self, Mark, Name};
 use super::session::{CONFLICTS, Failure, Session};
 use super::work::{self, Sql};
-use super::{Admission, Answer, BEGIN, OPEN_MAX, Open, Order, Postgres, Promise, REMEMBERED_MAX, no};
+use super::{
+    Admission, Answer, BEGIN, CoordinatorRequest, OPEN_MAX, Open, Postgres, Promise, REMEMBERED_MAX, no,
+};
 use bytes::Bytes;
 use std::time::Instant;
 use synod_protocols::commit::{Decision, Message, Outcome, Peer, Refusal, Stamp, TxnId, Vote};
@@ -12,8 +14,8 @@ use tokio_postgres::error::SqlState;
 /// Messages from the coordinator before its decision.
 impl Postgres {
     /// Executes a piece of work before phase 1, in a session that stays open.
-    pub(super) async fn on_work(&self, order: Order, sequence: u64, work: &Bytes) -> Answer {
-        let Order { txn, .. } = order;
+    pub(super) async fn on_work(&self, order: CoordinatorRequest, sequence: u64, work: &Bytes) -> Answer {
+        let CoordinatorRequest { txn, .. } = order;
         let state = match self.admit(order).await {
             Ok(Admission::Yes(state)) => state,
             other => return self.not_admitted(txn, other, true),
@@ -73,12 +75,12 @@ impl Postgres {
     /// Handles phase 1: executes the work and prepares the transaction.
     pub(super) async fn on_prepare(
         &self,
-        order: Order,
+        order: CoordinatorRequest,
         peers: Vec<Peer>,
         incarnation: u64,
         work: Option<Bytes>,
     ) -> Answer {
-        let Order { txn, name, .. } = order;
+        let CoordinatorRequest { txn, name, .. } = order;
         let may_be_prepared = self.memory().promises.contains_key(&txn);
         let state = match self.admit(order).await {
             Ok(Admission::Yes(state)) => state,
@@ -227,8 +229,13 @@ impl Postgres {
     }
 
     /// Handles one-phase commit: the only participant decides. The outcome is durable before it is reported.
-    pub(super) async fn on_one_phase(&self, order: Order, incarnation: u64, work: Option<Bytes>) -> Answer {
-        let Order { stamp, txn, name } = order;
+    pub(super) async fn on_one_phase(
+        &self,
+        order: CoordinatorRequest,
+        incarnation: u64,
+        work: Option<Bytes>,
+    ) -> Answer {
+        let CoordinatorRequest { stamp, txn, name } = order;
         let state = match self.admit(order).await {
             Ok(Admission::Yes(state)) => state,
             other => return self.not_admitted(txn, other, false),

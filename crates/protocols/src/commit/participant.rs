@@ -305,18 +305,18 @@ impl<R: Resource> Participant<R> {
     fn on_message(&mut self, now: Time, from: NodeId, message: Message, out: &mut Effects<Self>) {
         match message {
             Message::Work { stamp, txn, sequence, addresses, work } => {
-                if self.obeys(from, stamp, txn, out) {
+                if self.accepts_request(from, stamp, txn, out) {
                     self.on_work(now, from, txn, sequence, (addresses, work), out);
                 }
             }
             Message::Prepare { stamp, txn, addresses, peers, incarnation, work } => {
-                if self.obeys(from, stamp, txn, out) {
+                if self.accepts_request(from, stamp, txn, out) {
                     let vote = self.on_prepare(now, txn, (addresses, peers), (incarnation, work), out);
                     self.vote(from, txn, vote, out);
                 }
             }
             Message::OnePhase { stamp, txn, incarnation, work } => {
-                if self.obeys(from, stamp, txn, out) {
+                if self.accepts_request(from, stamp, txn, out) {
                     self.on_one_phase(now, from, txn, (incarnation, work), out);
                 }
             }
@@ -333,7 +333,7 @@ impl<R: Resource> Participant<R> {
 
     /// True if an order to work or to prepare must be followed: its coordinator was not replaced, and the
     /// transaction is not finished.
-    fn obeys(&mut self, from: NodeId, stamp: Stamp, txn: TxnId, out: &mut Effects<Self>) -> bool {
+    fn accepts_request(&mut self, from: NodeId, stamp: Stamp, txn: TxnId, out: &mut Effects<Self>) -> bool {
         if !self.is_current(from, stamp, txn, out) {
             return false;
         }

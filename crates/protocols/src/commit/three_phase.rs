@@ -298,8 +298,9 @@ impl<R: Resource> Site<R> {
             begun.is_pre_committing = true;
             begun.missing = begun.sites.clone();
             begun.deadline = now + self.config.timeout;
-            let say = |site: &NodeId| out.send(*site, Message::PreCommit { txn, ballot: Ballot::ZERO });
-            begun.sites.iter().for_each(say);
+            let send_pre_commit =
+                |site: &NodeId| out.send(*site, Message::PreCommit { txn, ballot: Ballot::ZERO });
+            begun.sites.iter().for_each(send_pre_commit);
         }
     }
 

@@ -17,12 +17,12 @@ impl MultiPaxos {
             self.ignored += 1;
             return;
         }
-        if ballot > self.pledge.ballot && self.is_loyal() || self.storage_full {
+        if ballot > self.hard.ballot && self.is_sticky() || self.storage_full {
             return;
         }
         // Decide as for a real promise, without changing the promised ballot, the leader or the timer.
-        if ballot <= self.pledge.ballot {
-            out.send(from, Message::Preempted { promised: self.pledge.ballot });
+        if ballot <= self.hard.ballot {
+            out.send(from, Message::Preempted { promised: self.hard.ballot });
         } else if self.may_promise() {
             out.send(from, Message::Willing { ballot });
         }
@@ -40,19 +40,19 @@ impl MultiPaxos {
             self.ignored += 1;
             return;
         }
-        if ballot < self.pledge.ballot {
-            return out.send(from, Message::Preempted { promised: self.pledge.ballot });
+        if ballot < self.hard.ballot {
+            return out.send(from, Message::Preempted { promised: self.hard.ballot });
         }
-        // A leadership transfer overrides loyalty to the leader that requested it.
-        let disloyal = ballot > self.pledge.ballot && self.is_loyal() && !transfer;
-        if disloyal || self.storage_full || !self.may_promise() {
+        // A leadership transfer overrides stickiness to the leader that requested it.
+        let is_disruptive = ballot > self.hard.ballot && self.is_sticky() && !transfer;
+        if is_disruptive || self.storage_full || !self.may_promise() {
             return;
         }
-        if ballot > self.pledge.ballot {
+        if ballot > self.hard.ballot {
             self.become_follower(ballot, None, out);
         }
         // A proposer that prepares is about to lead, so it is treated like a leader.
-        self.loyalty.contact = Some(self.now);
+        self.stickiness.contact = Some(self.now);
         self.election_timer.restart(self.now);
         if self.log.base() < first && first < self.log.first_in_memory() {
             self.promise_wanted = Some((from, first));
@@ -74,7 +74,7 @@ impl MultiPaxos {
         pvalues: Vec<Pvalue>,
         out: &mut Effects<Self>,
     ) {
-        let ballot = self.pledge.ballot;
+        let ballot = self.hard.ballot;
         let last = self.log.last();
         let chosen = self.log.chosen();
         let base = self.log.base();
@@ -87,18 +87,18 @@ impl MultiPaxos {
 /// Phase 2.
 impl MultiPaxos {
     pub(super) fn on_accept(&mut self, from: NodeId, accept: Accept, out: &mut Effects<Self>) {
-        if accept.ballot < self.pledge.ballot {
-            return out.send(from, Message::Preempted { promised: self.pledge.ballot });
+        if accept.ballot < self.hard.ballot {
+            return out.send(from, Message::Preempted { promised: self.hard.ballot });
         }
         if accept.ballot.id != from {
             self.ignored += 1;
             return;
         }
-        if self.storage_full && (accept.ballot > self.pledge.ballot || !accept.values.is_empty()) {
+        if self.storage_full && (accept.ballot > self.hard.ballot || !accept.values.is_empty()) {
             return;
         }
         self.become_follower(accept.ballot, Some(from), out);
-        self.loyalty.contact = Some(self.now);
+        self.stickiness.contact = Some(self.now);
         self.chosen_heard = self.chosen_heard.max(accept.chosen);
         self.election_timer.restart(self.now);
         self.maybe_answer_while_busy(from, &accept, out);
@@ -132,7 +132,7 @@ impl MultiPaxos {
         if !is_heartbeat || !is_busy || !self.may_promise() {
             return;
         }
-        let ballot = self.pledge.ballot;
+        let ballot = self.hard.ballot;
         let upto = self.upto.min(self.log.stored());
         // Urgent: it confirms no round of reads, and acknowledges only slots on this disk. Their values were
         // accepted under this ballot, or are known to be chosen.
@@ -143,7 +143,7 @@ impl MultiPaxos {
     /// Creates the acknowledgement of accepted slots for the leader.
     pub(super) fn accepted(&self, read_round: u64, gap: bool) -> Accepted {
         let clear = self.may_promise() && self.log.last() == self.upto;
-        let accepted = Accepted { ballot: self.pledge.ballot, upto: self.upto, read_round, gap, clear };
+        let accepted = Accepted { ballot: self.hard.ballot, upto: self.upto, read_round, gap, clear };
         if !self.has_forgotten() {
             return accepted;
         }
@@ -160,7 +160,7 @@ impl MultiPaxos {
     /// that: an acceptor of the seal knows durably that the change is in effect.
     pub(super) fn accept(&mut self, values: Values, chosen: Index, out: &mut Effects<Self>) {
         assert!(!values.is_empty(), "something is accepted");
-        let ballot = self.pledge.ballot;
+        let ballot = self.hard.ballot;
         let first = self.upto.next();
         assert!(first > self.log.chosen(), "a chosen value is never replaced");
         self.upto = Index(self.upto.0 + values.len() as u64);
@@ -224,15 +224,15 @@ impl MultiPaxos {
         base: Index,
         out: &mut Effects<Self>,
     ) {
-        if ballot < self.pledge.ballot {
-            return out.send(from, Message::Preempted { promised: self.pledge.ballot });
+        if ballot < self.hard.ballot {
+            return out.send(from, Message::Preempted { promised: self.hard.ballot });
         }
         if ballot.id != from || self.storage_full {
             self.ignored += 1;
             return;
         }
         self.become_follower(ballot, Some(from), out);
-        self.loyalty.contact = Some(self.now);
+        self.stickiness.contact = Some(self.now);
         self.election_timer.restart(self.now);
         if base > self.upto {
             out.ask(LogAsk::Snapshot { from, index: base });

@@ -61,7 +61,7 @@ impl Change {
 /// Leader side.
 impl MultiPaxos {
     pub(super) fn on_change(&mut self, ticket: Ticket, change: MembershipChange, out: &mut Effects<Self>) {
-        if let Some(why) = Refusal::of_disk(self.pledge.uncertain, self.storage_full) {
+        if let Some(why) = Refusal::of_disk(self.hard.uncertain, self.storage_full) {
             return self.refuse(ticket, why, out);
         }
         let State::Leader(leader) = &self.state else {
@@ -102,7 +102,7 @@ impl MultiPaxos {
         let State::Leader(leader) = &mut self.state else { return };
         let slot = leader.last_wanted(self.upto).next();
         let entry = self.membership.change(slot, next.settled());
-        leader.wait_to_propose(self.pledge.ballot, [Payload::Membership(entry)]);
+        leader.wait_to_propose(self.hard.ballot, [Payload::Membership(entry)]);
         leader.change.asked = asked.map(|ticket| (ticket, slot));
     }
 
@@ -117,7 +117,7 @@ impl MultiPaxos {
         }
         if let Some(first) = self.membership.pending() {
             while leader.last_wanted(self.upto) < first.previous() {
-                leader.wait_to_propose(self.pledge.ballot, [Payload::Noop]);
+                leader.wait_to_propose(self.hard.ballot, [Payload::Noop]);
             }
             return;
         }
@@ -151,7 +151,7 @@ impl MultiPaxos {
         if advance == Advance::Voters {
             // After all values that are waiting to be proposed.
             leader.change.seal = leader.last_wanted(self.upto).next();
-            leader.wait_to_propose(self.pledge.ballot, [Payload::Noop]);
+            leader.wait_to_propose(self.hard.ballot, [Payload::Noop]);
         }
         // The current round of reads began with other acceptors. Another leader may have acknowledged what
         // these have accepted since, but this leader knows it by now.
@@ -162,9 +162,9 @@ impl MultiPaxos {
     fn leave(&mut self, out: &mut Effects<Self>) {
         if let Some(transferee) = self.best_transferee() {
             // Early: the request promises nothing.
-            out.send_early(transferee, Message::TakeOver { ballot: self.pledge.ballot });
+            out.send_early(transferee, Message::TakeOver { ballot: self.hard.ballot });
         }
-        self.become_follower(self.pledge.ballot, None, out);
+        self.become_follower(self.hard.ballot, None, out);
     }
 }
 
@@ -204,7 +204,7 @@ impl MultiPaxos {
         let mut end = self.upto;
         while end < window_end {
             let (configuration, stage_end) = self.membership.governing(end.next());
-            if !configuration.has_quorum(|id| self.has_told(id)) {
+            if !configuration.has_quorum(|id| self.has_reported(id)) {
                 break;
             }
             end = stage_end.unwrap_or(window_end).min(window_end);
@@ -221,7 +221,7 @@ impl MultiPaxos {
     }
 
     /// True if the member has promised this leader's ballot and reported everything that it has accepted.
-    fn has_told(&self, id: NodeId) -> bool {
+    fn has_reported(&self, id: NodeId) -> bool {
         id == self.config.id || self.peer(id).is_some_and(|peer| peer.told)
     }
 

@@ -17,7 +17,7 @@ impl MultiPaxos {
         let bytes_max = self.config.limits.message_bytes_max;
         let ready = self.log.ready();
         let first_in_memory = self.log.first_in_memory();
-        if !self.pledge.uncertain
+        if !self.hard.uncertain
             && let Some((from, to)) = self.delivery.next(ready, first_in_memory, bytes_max, out)
         {
             tell_committed(from, self.log.tail().entries(from, to), out);
@@ -138,14 +138,14 @@ impl MultiPaxos {
     /// the point stay, because they may be chosen.
     fn on_snapshot(&mut self, point: SnapshotPoint, out: &mut Effects<Self>) {
         let news = point.index > self.log.base() && point.index >= self.delivery.delivered();
-        if !news || self.pledge.uncertain {
+        if !news || self.hard.uncertain {
             self.ignored += 1;
             return;
         }
         if point.index > self.log.chosen() && self.is_leader() {
             // Another leader has had values chosen in the meantime: a peer's state can be newer than this
             // ballot.
-            self.become_follower(self.pledge.ballot, None, out);
+            self.become_follower(self.hard.ballot, None, out);
         }
         let is_ahead = point.index > self.log.chosen();
         if !self.begin_after(&point) {
@@ -166,7 +166,7 @@ impl MultiPaxos {
     fn begin_after(&mut self, point: &SnapshotPoint) -> bool {
         if point.index > self.log.chosen() {
             let founders = &self.config.members;
-            let joined = self.pledge.joined;
+            let joined = self.hard.joined;
             let Some(membership) = Membership::after(point, founders, joined, self.alpha()) else {
                 self.ignored += 1;
                 return false;

@@ -28,7 +28,7 @@ impl MultiPaxos {
                 // member's durable state.
                 peer.probe(base.next(), true);
                 let to = peer.id;
-                let ballot = self.pledge.ballot;
+                let ballot = self.hard.ballot;
                 return out.send_early(to, Message::Compacted { ballot, base });
             }
             let next = peer.next;
@@ -75,7 +75,7 @@ impl MultiPaxos {
         let peer = &mut leader.progress[i];
         peer.chosen_sent = self.log.chosen();
         let accept = Accept {
-            ballot: self.pledge.ballot,
+            ballot: self.hard.ballot,
             first: peer.next,
             chosen: self.log.chosen(),
             read_round: leader.reads.latest(),
@@ -119,7 +119,7 @@ impl MultiPaxos {
 impl MultiPaxos {
     pub(super) fn on_accepted(&mut self, from: NodeId, accepted: Accepted, out: &mut Effects<Self>) {
         let State::Leader(leader) = &mut self.state else { return };
-        if accepted.ballot != self.pledge.ballot {
+        if accepted.ballot != self.hard.ballot {
             return;
         }
         let Some(i) = leader.progress.iter().position(|peer| peer.id == from) else {
@@ -199,7 +199,7 @@ impl MultiPaxos {
                     progress.answered = false;
                 }
             }
-            State::Follower if self.pledge.ballot.id == peer => self.hasten_election(),
+            State::Follower if self.hard.ballot.id == peer => self.hasten_election(),
             _ => {}
         }
     }

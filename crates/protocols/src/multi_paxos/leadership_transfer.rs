@@ -65,7 +65,7 @@ impl MultiPaxos {
         if transferee.is_some_and(|peer| peer.accepted >= last) {
             transfer.asked = true;
             // Early: the request promises nothing.
-            out.send_early(transfer.transferee, Message::TakeOver { ballot: self.pledge.ballot });
+            out.send_early(transfer.transferee, Message::TakeOver { ballot: self.hard.ballot });
         }
     }
 
@@ -113,7 +113,7 @@ impl MultiPaxos {
 /// Transferee side.
 impl MultiPaxos {
     pub(super) fn on_take_over(&mut self, from: NodeId, ballot: Ballot, out: &mut Effects<Self>) {
-        if ballot != self.pledge.ballot || self.leader != Some(from) || !self.may_campaign() {
+        if ballot != self.hard.ballot || self.leader != Some(from) || !self.may_campaign() {
             self.ignored += 1;
             return;
         }

@@ -49,7 +49,7 @@
 //! - **The leader also sends chosen values to lagging members by Accept.** It is always safe to propose a
 //!   chosen value again. A candidate that lags fetches the chosen values by Prepare before it leads.
 //! - **Elections.** All waits are random. A *probe* asks whether a quorum would promise, before a ballot is
-//!   used. Acceptors are loyal to a leader from which they hear. So a member that returns after a partition
+//!   used. Acceptors stick to a leader from which they hear. So a member that returns after a partition
 //!   does not depose anybody, and duels end. Safety does not depend on any of this.
 //! - **Membership changes** use the window of α slots of section 3, with one change at a time; see
 //!   `membership.rs` and `change.rs`. Values that phase 1 finds beyond the window wait like commands.
@@ -93,7 +93,7 @@ mod state;
 mod view;
 
 pub use message::{Accept, Accepted, Message, Promise};
-pub use record::{Pledge, Pvalue, Record, Value, Values};
+pub use record::{HardState, Pvalue, Record, Value, Values};
 
 use crate::ballot::{Ballot, ID_BOUND};
 use crate::contract::{Effects, Input, Process, Recovery, StorageFault};
@@ -114,7 +114,7 @@ use bytes::Bytes;
 use leadership_transfer::LeadershipTransfer;
 use log::Log;
 use membership::Membership;
-use proposer::Loyalty;
+use proposer::Stickiness;
 use recovery::Repair;
 use state::{Participation, State};
 
@@ -140,9 +140,9 @@ pub struct MultiPaxos {
     now: Time,
 
     /// Promised ballot and related flags. Changes of a step are recorded at its end.
-    pledge: Pledge,
-    /// Last recorded value of `pledge`.
-    pledge_recorded: Pledge,
+    hard: HardState,
+    /// Last recorded value of `hard`.
+    hard_recorded: HardState,
     /// Highest round seen in any ballot. New ballots use a higher one.
     round_seen: u64,
     log: Log,
@@ -163,7 +163,7 @@ pub struct MultiPaxos {
 
     state: State,
     leader: Option<NodeId>,
-    loyalty: Loyalty,
+    stickiness: Stickiness,
     election_timer: ElectionTimer,
 
     transfer: Option<LeadershipTransfer>,
@@ -200,15 +200,15 @@ impl Process for MultiPaxos {
         match from {
             Recovery::First | Recovery::Join => {}
             Recovery::Resume { records } => {
-                member.loyalty.silent_until = now + member.config.timing.election;
+                member.stickiness.silent_until = now + member.config.timing.election;
                 member.replay(&base, false, &mut records.map(Some), out);
             }
             Recovery::Damaged { records } => {
-                member.loyalty.silent_until = now + member.config.timing.election;
+                member.stickiness.silent_until = now + member.config.timing.election;
                 member.replay(&base, true, records, out);
             }
         }
-        if member.pledge.repairing {
+        if member.hard.repairing {
             member.repair.nonce = member.rng.next();
         }
         member.resume_at(base.applied);
@@ -268,8 +268,8 @@ impl MultiPaxos {
             members_changed: true,
             rng: Rng::new(config.seed),
             now,
-            pledge: Pledge { joined, uncertain, ..Pledge::default() },
-            pledge_recorded: Pledge::default(),
+            hard: HardState { joined, uncertain, ..HardState::default() },
+            hard_recorded: HardState::default(),
             round_seen: 0,
             log: Log::after(point),
             upto: start,
@@ -283,7 +283,7 @@ impl MultiPaxos {
             promise_wanted: None,
             state: State::Follower,
             leader: None,
-            loyalty: Loyalty { contact: None, silent_until: now },
+            stickiness: Stickiness { contact: None, silent_until: now },
             election_timer: ElectionTimer { wait: config.timing.election, deadline: now },
             transfer: None,
             forwarding: Forwarding::default(),
@@ -303,9 +303,9 @@ impl MultiPaxos {
     }
 
     fn participation(&self) -> Participation {
-        match self.pledge {
-            Pledge { uncertain: true, .. } => Participation::Abstaining,
-            Pledge { repairing: true, .. } => Participation::Repairing,
+        match self.hard {
+            HardState { uncertain: true, .. } => Participation::Abstaining,
+            HardState { repairing: true, .. } => Participation::Repairing,
             _ if self.membership.is_voter(self.config.id) && !self.has_forgotten() => Participation::Acceptor,
             _ => Participation::Learner,
         }
@@ -318,13 +318,13 @@ impl MultiPaxos {
     /// True if this member may have made promises under its id that its disk does not contain: its disk was
     /// created for a joining member, but the id belongs to a founder.
     fn has_forgotten(&self) -> bool {
-        self.pledge.joined && self.config.members.contains(&self.config.id)
+        self.hard.joined && self.config.members.contains(&self.config.id)
     }
 
     /// True if this member's promises would be complete. Its own configuration does not matter, because the
     /// proposer may know a newer one.
     fn may_promise(&self) -> bool {
-        !self.pledge.uncertain && !self.pledge.repairing && !self.has_forgotten()
+        !self.hard.uncertain && !self.hard.repairing && !self.has_forgotten()
     }
 }
 
@@ -337,14 +337,13 @@ impl MultiPaxos {
         }
         // A leader that is being removed leads until the others have sealed the change. A removed member
         // still reports its progress.
-        let expected =
-            from == self.pledge.ballot.id || self.peers.contains(&from) || self.peer(from).is_some();
+        let expected = from == self.hard.ballot.id || self.peers.contains(&from) || self.peer(from).is_some();
         let excluded = self.membership.excludes(from) && !expected;
         if !to_itself && excluded || !message.is_plausible() {
             self.ignored += 1;
             return;
         }
-        if self.pledge.uncertain {
+        if self.hard.uncertain {
             return self.on_message_abstaining(from, &message);
         }
         match message {
@@ -375,10 +374,10 @@ impl MultiPaxos {
     /// clients can find it.
     fn on_message_abstaining(&mut self, from: NodeId, message: &Message) {
         if let Message::Accept(accept) = message
-            && accept.ballot >= self.pledge.ballot
+            && accept.ballot >= self.hard.ballot
             && accept.ballot.id == from
         {
-            self.pledge.ballot = accept.ballot;
+            self.hard.ballot = accept.ballot;
             self.leader = Some(from);
         }
     }
@@ -398,7 +397,7 @@ impl MultiPaxos {
     }
 
     fn on_propose(&mut self, ticket: Ticket, commands: Vec<Bytes>, out: &mut Effects<Self>) {
-        if let Some(why) = Refusal::of_disk(self.pledge.uncertain, self.storage_full) {
+        if let Some(why) = Refusal::of_disk(self.hard.uncertain, self.storage_full) {
             return self.refuse(ticket, why, out);
         }
         let State::Leader(leader) = &mut self.state else {
@@ -416,14 +415,14 @@ impl MultiPaxos {
         if full || self.transfer.is_some() {
             return self.refuse(ticket, Refusal::Busy, out);
         }
-        leader.wait_to_propose(self.pledge.ballot, commands.into_iter().map(Payload::Command));
+        leader.wait_to_propose(self.hard.ballot, commands.into_iter().map(Payload::Command));
     }
 
     fn on_storage_fault(&mut self, fault: StorageFault, out: &mut Effects<Self>) {
         self.storage_full = fault == StorageFault::Full;
         if self.storage_full && !matches!(self.state, State::Follower) {
             // A leader that cannot accept values steps down, so that another can lead.
-            self.become_follower(self.pledge.ballot, None, out);
+            self.become_follower(self.hard.ballot, None, out);
         }
         if !self.storage_full {
             self.election_timer.restart(self.now);
@@ -449,7 +448,7 @@ impl MultiPaxos {
                 self.become_probing(out);
             } else if matches!(self.state, State::Preparing(_)) {
                 // Phase 1 has shown that this member was removed.
-                self.become_follower(self.pledge.ballot, None, out);
+                self.become_follower(self.hard.ballot, None, out);
             }
         }
         if matches!(&self.state, State::Preparing(phase1) if self.now >= phase1.repeat_at) {
@@ -476,15 +475,15 @@ impl MultiPaxos {
         self.deliver(out);
         self.log.evict(self.delivery.applied(), self.config.limits.tail_bytes_max);
         self.ask_for_catch_up(out);
-        assert!(self.pledge.ballot >= self.pledge_recorded.ballot, "the promised ballot never decreases");
+        assert!(self.hard.ballot >= self.hard_recorded.ballot, "the promised ballot never decreases");
         assert!(self.log.base() <= self.log.chosen(), "a snapshot covers only chosen values");
-        if self.pledge != self.pledge_recorded {
+        if self.hard != self.hard_recorded {
             // In the same step as the values that were accepted under it, so that they become durable
             // together.
-            out.record(Record::Promised(self.pledge));
-            self.pledge_recorded = self.pledge;
+            out.record(Record::Promised(self.hard));
+            self.hard_recorded = self.hard;
         }
-        let role = (self.role(), self.pledge.ballot, self.leader);
+        let role = (self.role(), self.hard.ballot, self.leader);
         if self.reported != Some(role) {
             self.reported = Some(role);
             let (role, ballot, leader) = role;
@@ -494,7 +493,7 @@ impl MultiPaxos {
             out.event_early(LogEvent::Role { role, epoch: ballot.epoch(), leader });
         }
         assert!(
-            (self.delivery.delivered() <= self.log.ready() || self.pledge.repairing)
+            (self.delivery.delivered() <= self.log.ready() || self.hard.repairing)
                 && self.log.chosen() <= self.upto
                 && self.upto <= self.log.last()
                 && self.log.stored() <= self.log.last(),

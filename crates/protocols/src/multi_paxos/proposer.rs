@@ -52,7 +52,7 @@ struct Promiser {
 }
 
 impl Promiser {
-    fn has_told_all(&self) -> bool {
+    fn has_reported_all(&self) -> bool {
         self.next > self.last
     }
 }
@@ -108,7 +108,7 @@ fn count(from: NodeId, counted: &mut Vec<NodeId>) {
 
 /// Times until which a member does not promise another ballot.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Loyalty {
+pub(super) struct Stickiness {
     /// Time of the last message from the holder of the promised ballot; `None` if the connection to it is
     /// lost.
     pub(super) contact: Option<Time>,
@@ -130,7 +130,7 @@ impl MultiPaxos {
         let Some(ballot) = self.next_ballot() else { return };
         self.state = State::Probing(Probe { ballot, willing: Vec::new() });
         self.leave_leader(out);
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         // Its own answer counts like the others', once all earlier records are durable.
         self.send_to_self(Message::Willing { ballot }, out);
         for id in &self.peers {
@@ -141,7 +141,7 @@ impl MultiPaxos {
 
     /// Starts phase 1 for all slots that are not known to be chosen.
     pub(super) fn become_preparing(&mut self, ballot: Ballot, transfer: bool, out: &mut Effects<Self>) {
-        assert!(ballot > self.pledge.ballot, "a proposer prepares a ballot that it has never used");
+        assert!(ballot > self.hard.ballot, "a proposer prepares a ballot that it has never used");
         self.become_follower(ballot, None, out);
         let first = self.log.chosen().next();
         self.state = State::Preparing(Phase1 {
@@ -171,7 +171,7 @@ impl MultiPaxos {
     fn become_leader(&mut self, out: &mut Effects<Self>) {
         assert!(self.upto == self.log.chosen(), "a leader begins after what is chosen");
         let State::Preparing(phase1) = &self.state else { return };
-        let ballot = self.pledge.ballot;
+        let ballot = self.hard.ballot;
         let chosen = self.log.chosen();
         let found = phase1.highest_accepted(&self.log, ballot);
         let progress = |id: &NodeId| {
@@ -179,7 +179,7 @@ impl MultiPaxos {
             // The peer needs values after the last slot that it knows to be chosen.
             let known = promiser.map(|promiser| promiser.chosen);
             let next = known.unwrap_or(chosen).max(self.log.base()).next();
-            let told = promiser.is_some_and(Promiser::has_told_all);
+            let told = promiser.is_some_and(Promiser::has_reported_all);
             Progress { told, ..Progress::new(*id, known, next, self.now) }
         };
         let mut leader = Leader {
@@ -201,7 +201,7 @@ impl MultiPaxos {
         leader.wait_to_propose(ballot, [Payload::Noop]);
         self.state = State::Leader(leader);
         self.leader = Some(self.config.id);
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.propose_waiting(out);
     }
 
@@ -212,11 +212,11 @@ impl MultiPaxos {
         leader: Option<NodeId>,
         out: &mut Effects<Self>,
     ) {
-        assert!(ballot >= self.pledge.ballot, "a promise is never taken back");
-        if ballot > self.pledge.ballot {
-            self.pledge.ballot = ballot;
+        assert!(ballot >= self.hard.ballot, "a promise is never taken back");
+        if ballot > self.hard.ballot {
+            self.hard.ballot = ballot;
             self.round_seen = self.round_seen.max(ballot.round);
-            self.loyalty.contact = None;
+            self.stickiness.contact = None;
             // Nothing is accepted under the new ballot yet.
             self.upto = self.log.chosen();
             self.promise_wanted = None;
@@ -233,7 +233,7 @@ impl MultiPaxos {
             self.end_transfer(out);
         }
         if !followed {
-            self.loyalty.contact = None;
+            self.stickiness.contact = None;
             self.draw_election_wait();
             self.election_timer.restart(self.now);
         }
@@ -247,7 +247,7 @@ impl MultiPaxos {
 
     /// Check-quorum: a leader that has not heard from a quorum for an election timeout steps down.
     ///
-    /// Its clients can then turn to another member. Its messages no longer keep acceptors loyal to a leader
+    /// Its clients can then turn to another member. Its messages no longer make acceptors stick to a leader
     /// that cannot have values chosen.
     pub(super) fn check_quorum(&mut self, out: &mut Effects<Self>) {
         if !matches!(&self.state, State::Leader(leader) if self.now >= leader.quorum_deadline) {
@@ -260,7 +260,7 @@ impl MultiPaxos {
         let heard = self.membership.reached(heard).unwrap_or(Time::ZERO);
         let deadline = heard + self.config.timing.election;
         if self.now >= deadline {
-            self.become_follower(self.pledge.ballot, None, out);
+            self.become_follower(self.hard.ballot, None, out);
         } else if let State::Leader(leader) = &mut self.state {
             leader.quorum_deadline = deadline;
         }
@@ -273,7 +273,7 @@ impl MultiPaxos {
                 peer.heard = self.now;
             }
         } else if self.leader == Some(id) {
-            self.loyalty.contact = Some(self.now);
+            self.stickiness.contact = Some(self.now);
             self.election_timer.restart(self.now);
         }
     }
@@ -290,7 +290,7 @@ impl MultiPaxos {
     /// with a working disk.
     pub(super) fn check_disk(&mut self, out: &mut Effects<Self>) {
         if self.is_leader() && self.is_disk_stalled() {
-            self.become_follower(self.pledge.ballot, None, out);
+            self.become_follower(self.hard.ballot, None, out);
         }
     }
 
@@ -299,8 +299,8 @@ impl MultiPaxos {
     pub(super) fn on_preempted(&mut self, promised: Ballot, out: &mut Effects<Self>) {
         self.round_seen = self.round_seen.max(promised.round);
         let counts = matches!(self.state, State::Leader(_) | State::Preparing(_));
-        if promised > self.pledge.ballot && counts {
-            self.become_follower(self.pledge.ballot, None, out);
+        if promised > self.hard.ballot && counts {
+            self.become_follower(self.hard.ballot, None, out);
         }
     }
 }
@@ -320,7 +320,7 @@ impl MultiPaxos {
 
     pub(super) fn on_promise(&mut self, from: NodeId, promise: Promise, out: &mut Effects<Self>) {
         let State::Preparing(phase1) = &mut self.state else { return };
-        if promise.ballot != self.pledge.ballot {
+        if promise.ballot != self.hard.ballot {
             return;
         }
         let promisers = &mut phase1.promisers;
@@ -393,7 +393,7 @@ impl MultiPaxos {
     pub(super) fn proceed(&mut self, out: &mut Effects<Self>) {
         let alpha = self.alpha();
         let State::Preparing(phase1) = &mut self.state else { return };
-        let ballot = self.pledge.ballot;
+        let ballot = self.hard.ballot;
         let transfer = phase1.transfer;
         let need = self.log.chosen().next();
         let promisers = &mut phase1.promisers;
@@ -423,12 +423,12 @@ impl MultiPaxos {
             }
         }
         let promisers = &phase1.promisers;
-        let told = |promiser: &Promiser| promiser.has_told_all();
+        let told = |promiser: &Promiser| promiser.has_reported_all();
         let complete = |id| promisers.iter().any(|promiser| promiser.id == id && told(promiser));
         let own = |id| id == self.config.id && phase1.granted.contains(&id);
-        let told_all = |id| own(id) || complete(id);
-        if self.membership.has_quorum(told_all)
-            && phase1.membership_found(&self.membership, &self.log).has_quorum(told_all)
+        let reported_all = |id| own(id) || complete(id);
+        if self.membership.has_quorum(reported_all)
+            && phase1.membership_found(&self.membership, &self.log).has_quorum(reported_all)
         {
             self.become_leader(out);
         }
@@ -449,7 +449,7 @@ impl MultiPaxos {
         let State::Preparing(phase1) = &self.state else { return };
         let promiser = phase1.promisers.iter().find(|promiser| promiser.id == peer);
         let from = promiser.map_or(phase1.first, |promiser| promiser.next);
-        let ballot = self.pledge.ballot;
+        let ballot = self.hard.ballot;
         let transfer = phase1.transfer;
         let alpha = self.alpha();
         out.send(peer, Message::Prepare { ballot, from, transfer, alpha });
@@ -457,17 +457,17 @@ impl MultiPaxos {
 
     /// Returns a ballot above all that were seen; `None` if the rounds are exhausted.
     pub(super) fn next_ballot(&self) -> Option<Ballot> {
-        let round = self.round_seen.max(self.pledge.ballot.round) + 1;
+        let round = self.round_seen.max(self.hard.ballot.round) + 1;
         (round <= ROUND_MAX).then_some(Ballot { round, id: self.config.id })
     }
 
     /// True if there is probably a working leader: this member leads, it heard from a leader within an
     /// election timeout, or it has just restarted and cannot know.
-    pub(super) fn is_loyal(&self) -> bool {
+    pub(super) fn is_sticky(&self) -> bool {
         let election = self.config.timing.election;
         self.is_leader()
-            || self.now < self.loyalty.silent_until
-            || self.loyalty.contact.is_some_and(|heard| self.now < heard + election)
+            || self.now < self.stickiness.silent_until
+            || self.stickiness.contact.is_some_and(|heard| self.now < heard + election)
     }
 }
 
@@ -496,7 +496,7 @@ impl MultiPaxos {
     pub(super) fn hasten_election(&mut self) {
         let heartbeat = nanos(self.config.timing.heartbeat);
         let delay = Duration::from_nanos(self.rng.between(heartbeat / 4, 2 * heartbeat));
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.election_timer.hasten(self.now + delay);
     }
 }

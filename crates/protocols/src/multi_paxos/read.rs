@@ -19,7 +19,7 @@ use crate::types::NodeId;
 /// Leader side.
 impl MultiPaxos {
     pub(super) fn on_read(&mut self, ticket: Ticket, out: &mut Effects<Self>) {
-        if self.pledge.uncertain {
+        if self.hard.uncertain {
             return self.refuse(ticket, Refusal::Damaged, out);
         }
         let State::Leader(leader) = &mut self.state else { return self.forward_read(ticket, out) };

@@ -29,7 +29,7 @@ pub struct Pvalue {
 
 /// Promise of an acceptor, and flags about its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
-pub struct Pledge {
+pub struct HardState {
     /// Promised ballot. Lower ones are refused.
     pub ballot: Ballot,
     /// True if the disk was created for a joining member. It then knows only the configurations in its log.
@@ -46,7 +46,7 @@ pub struct Pledge {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Record {
     /// Replaces the promise.
-    Promised(Pledge),
+    Promised(HardState),
     /// Replaces the log from `first` on.
     Accepted {
         /// Slot of the first value; at least 1.
@@ -78,7 +78,7 @@ pub enum Record {
 impl Wire for Record {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Record::Promised(Pledge { ballot, joined, repairing, uncertain }) => {
+            Record::Promised(HardState { ballot, joined, repairing, uncertain }) => {
                 let marks = u8::from(*joined) | u8::from(*repairing) << 1 | u8::from(*uncertain) << 2;
                 out.push(if marks == 0 { 1 } else { 3 });
                 ballot.encode(out);
@@ -107,7 +107,7 @@ impl Wire for Record {
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         match input.byte("record kind")? {
-            1 => Ok(Record::Promised(Pledge { ballot: Ballot::decode(input)?, ..Pledge::default() })),
+            1 => Ok(Record::Promised(HardState { ballot: Ballot::decode(input)?, ..HardState::default() })),
             3 => {
                 let ballot = Ballot::decode(input)?;
                 let marks = input.byte("marks")?;
@@ -115,7 +115,7 @@ impl Wire for Record {
                     return Err(DecodeError::Invalid { what: "marks", value: u64::from(marks) });
                 }
                 let [joined, repairing, uncertain] = [1, 2, 4].map(|mark| marks & mark > 0);
-                Ok(Record::Promised(Pledge { ballot, joined, repairing, uncertain }))
+                Ok(Record::Promised(HardState { ballot, joined, repairing, uncertain }))
             }
             4 => Ok(Record::Restarted { after: Index(input.varint("last slot")?) }),
             5 => Ok(Record::Snapshot { upto: Index(input.varint("last slot")?) }),
@@ -182,11 +182,11 @@ impl Describe for Record {
 
     fn detail(&self) -> String {
         match self {
-            Record::Promised(pledge) => {
-                let joined = if pledge.joined { ", joined" } else { "" };
-                let repairing = if pledge.repairing { ", values are lost" } else { "" };
-                let uncertain = if pledge.uncertain { ", perhaps more" } else { "" };
-                format!("ballot {}{joined}{repairing}{uncertain}", pledge.ballot)
+            Record::Promised(hard) => {
+                let joined = if hard.joined { ", joined" } else { "" };
+                let repairing = if hard.repairing { ", values are lost" } else { "" };
+                let uncertain = if hard.uncertain { ", perhaps more" } else { "" };
+                format!("ballot {}{joined}{repairing}{uncertain}", hard.ballot)
             }
             Record::Restarted { after } => format!("nothing after {after}"),
             Record::Snapshot { upto } => format!("covers up to {upto}"),

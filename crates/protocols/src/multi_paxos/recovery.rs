@@ -30,7 +30,7 @@ use super::MultiPaxos;
 use super::log::Log;
 use super::membership::Membership;
 use super::message::Message;
-use super::record::{Pledge, Pvalue, Record, Values};
+use super::record::{HardState, Pvalue, Record, Values};
 use super::state::State;
 use crate::ballot::Ballot;
 use crate::contract::Effects;
@@ -78,9 +78,9 @@ impl MultiPaxos {
         for record in records {
             match record {
                 None => (promise_is_certain, log_is_certain) = (false, false),
-                Some(Record::Promised(pledge)) => {
-                    self.take_pledge(pledge, &point);
-                    promise_is_certain = !pledge.uncertain;
+                Some(Record::Promised(hard)) => {
+                    self.restore_hard_state(hard, &point);
+                    promise_is_certain = !hard.uncertain;
                 }
                 Some(Record::Restarted { after }) => {
                     self.begin_log(&point);
@@ -106,15 +106,15 @@ impl MultiPaxos {
         }
         // A ballot is promised before, or in the same step as, a value is accepted under it.
         let accepted = self.log.highest_ballot();
-        promise_is_certain &= accepted.is_none_or(|ballot| ballot <= self.pledge.ballot);
+        promise_is_certain &= accepted.is_none_or(|ballot| ballot <= self.hard.ballot);
         // Applied values were durable here, so the log has lost them.
-        log_is_certain &= self.pledge.repairing || base.applied <= self.log.last();
+        log_is_certain &= self.hard.repairing || base.applied <= self.log.last();
         if !promise_is_certain || !log_is_certain && !damaged {
             // The host claims that no record is missing, but the log is incomplete. Nothing can be relied on.
-            self.pledge.uncertain = true;
+            self.hard.uncertain = true;
         } else if !log_is_certain {
             self.begin_log(&point);
-            self.pledge.repairing = true;
+            self.hard.repairing = true;
             // Earlier records must not be taken for this log again.
             out.record(Record::Restarted { after: point.index });
         } else if settled < base.installed {
@@ -123,14 +123,14 @@ impl MultiPaxos {
         }
     }
 
-    fn take_pledge(&mut self, pledge: Pledge, point: &SnapshotPoint) {
-        if pledge.joined && !self.pledge.joined && self.log.last() == self.log.base() {
-            self.pledge.joined = true;
+    fn restore_hard_state(&mut self, hard: HardState, point: &SnapshotPoint) {
+        if hard.joined && !self.hard.joined && self.log.last() == self.log.base() {
+            self.hard.joined = true;
             self.begin_log(point);
         }
-        let joined = self.pledge.joined || pledge.joined;
-        self.pledge = Pledge { ballot: pledge.ballot.max(self.pledge.ballot), joined, ..pledge };
-        self.pledge_recorded = self.pledge;
+        let joined = self.hard.joined || hard.joined;
+        self.hard = HardState { ballot: hard.ballot.max(self.hard.ballot), joined, ..hard };
+        self.hard_recorded = self.hard;
     }
 
     /// Adds accepted values to the log. Returns false if there is a gap before them, because a record is
@@ -174,26 +174,26 @@ impl MultiPaxos {
     /// Starts an empty log after the point that the host's state covers.
     fn begin_log(&mut self, point: &SnapshotPoint) {
         self.log = Log::after(point.clone());
-        match Membership::after(point, &self.config.members, self.pledge.joined, self.alpha()) {
+        match Membership::after(point, &self.config.members, self.hard.joined, self.alpha()) {
             Some(membership) => self.membership = membership,
-            None => self.pledge.uncertain = true,
+            None => self.hard.uncertain = true,
         }
     }
 
     /// Continues after the last slot that the host's state machine has applied. That slot was chosen.
     pub(super) fn resume_at(&mut self, applied: Index) {
-        self.round_seen = self.pledge.ballot.round;
+        self.round_seen = self.hard.ballot.round;
         let base = self.log.base();
         let last = self.log.last();
         let chosen = applied.clamp(base, last);
         self.note_chosen(chosen);
         // During a repair the log is behind the state.
-        let done = if self.pledge.repairing { applied.max(base) } else { chosen };
+        let done = if self.hard.repairing { applied.max(base) } else { chosen };
         self.delivery = Delivery::after(done);
         self.log.store_to(last);
-        self.writing = self.pledge.ballot;
+        self.writing = self.hard.ballot;
         self.upto = self.log.chosen();
-        while self.log.ballot_at(self.upto.next()) == Some(self.pledge.ballot) {
+        while self.log.ballot_at(self.upto.next()) == Some(self.hard.ballot) {
             self.upto = self.upto.next();
         }
     }
@@ -204,8 +204,8 @@ impl MultiPaxos {
     /// Asks the leader of the promised ballot for its last slot with a value, if a repair needs that.
     pub(super) fn maybe_ask_for_the_end(&mut self, leader: NodeId, out: &mut Effects<Self>) {
         let recently = self.repair.asked.is_some_and(|asked| self.now < asked + self.config.timing.heartbeat);
-        let known = self.repair.target.is_some_and(|(ballot, _)| ballot == self.pledge.ballot);
-        if self.pledge.repairing && !known && !recently {
+        let known = self.repair.target.is_some_and(|(ballot, _)| ballot == self.hard.ballot);
+        if self.hard.repairing && !known && !recently {
             self.repair.asked = Some(self.now);
             // Early: the request promises nothing.
             out.send_early(leader, Message::RequestLogEnd { nonce: self.repair.nonce });
@@ -218,7 +218,7 @@ impl MultiPaxos {
                 // The peer lost values that it had acknowledged.
                 peer.accepted = Index::ZERO;
             }
-            let ballot = self.pledge.ballot;
+            let ballot = self.hard.ballot;
             let last = leader.last_wanted(self.upto);
             // Early: if the leader crashes and loses some of these values, the peer waits for more than
             // necessary.
@@ -227,10 +227,10 @@ impl MultiPaxos {
     }
 
     pub(super) fn on_log_end(&mut self, from: NodeId, nonce: u64, ballot: Ballot, last: Index) {
-        let expected = self.pledge.repairing && nonce == self.repair.nonce && ballot.id == from;
+        let expected = self.hard.repairing && nonce == self.repair.nonce && ballot.id == from;
         if !expected {
             self.ignored += 1;
-        } else if ballot == self.pledge.ballot && self.repair.target.is_none_or(|(of, _)| of != ballot) {
+        } else if ballot == self.hard.ballot && self.repair.target.is_none_or(|(of, _)| of != ballot) {
             self.repair.target = Some((ballot, last));
         }
     }
@@ -238,15 +238,15 @@ impl MultiPaxos {
     /// Ends the repair when the disk holds the log up to the required slot.
     pub(super) fn maybe_end_repair(&mut self) {
         let held = self.upto.min(self.log.stored());
-        let complete = |(ballot, last)| ballot == self.pledge.ballot && last <= held;
+        let complete = |(ballot, last)| ballot == self.hard.ballot && last <= held;
         // The host's state contains only chosen values, and the leader had all of them.
-        if self.pledge.repairing
+        if self.hard.repairing
             && self.repair.target.is_some_and(complete)
             && self.delivery.delivered() <= held
         {
             self.learn(self.delivery.delivered());
             // Recorded with this step. After a crash before that, only the end of the repair is repeated.
-            self.pledge.repairing = false;
+            self.hard.repairing = false;
             self.draw_election_wait();
             self.election_timer.restart(self.now);
         }

@@ -44,8 +44,8 @@ impl ReplicatedLog for MultiPaxos {
     fn status(&self) -> LogStatus {
         LogStatus {
             role: self.role(),
-            epoch: self.pledge.ballot.epoch(),
-            voted_for: (self.pledge.ballot.id.0 > 0).then_some(self.pledge.ballot.id),
+            epoch: self.hard.ballot.epoch(),
+            voted_for: (self.hard.ballot.id.0 > 0).then_some(self.hard.ballot.id),
             leader: self.leader,
             base: self.log.base(),
             last: self.log.last(),
@@ -54,14 +54,14 @@ impl ReplicatedLog for MultiPaxos {
             committed: self.log.chosen(),
             committed_heard: self.log.chosen().max(self.chosen_heard),
             first_in_memory: self.log.first_in_memory(),
-            promise_lost: self.pledge.uncertain,
+            promise_lost: self.hard.uncertain,
             is_needed: false,
             ignored: self.ignored,
         }
     }
 
     fn restated(&self) -> Record {
-        Record::Promised(self.pledge_recorded)
+        Record::Promised(self.hard_recorded)
     }
 
     fn members(&self) -> Vec<Member> {
@@ -91,7 +91,7 @@ impl ReplicatedLog for MultiPaxos {
         let leader = self.leader.map_or("nobody".to_string(), |id| id.to_string());
         let mut lines = vec![
             ("part", part.to_string()),
-            ("promised ballot", self.pledge.ballot.to_string()),
+            ("promised ballot", self.hard.ballot.to_string()),
             ("leader", leader),
             ("accepted", format!("up to {} under it, {} in all", self.upto, self.log.last())),
             ("on disk", self.log.stored().to_string()),
@@ -120,7 +120,7 @@ impl ReplicatedLog for MultiPaxos {
         }
         let attempt = match &self.state {
             State::Probing(probe) => Some((probe.ballot, "willing", &probe.willing)),
-            State::Preparing(phase1) => Some((self.pledge.ballot, "promised by", &phase1.granted)),
+            State::Preparing(phase1) => Some((self.hard.ballot, "promised by", &phase1.granted)),
             State::Follower | State::Leader(_) => None,
         };
         if let Some((ballot, how, granted)) = attempt {
@@ -152,7 +152,7 @@ impl MultiPaxos {
         let until = |time: Time| time.since(now).as_nanos() as u64;
         let ago = |time: Time| now.since(time).as_nanos() as u64;
         let election = self.config.timing.election.as_nanos() as u64;
-        (self.pledge, &self.membership, self.round_seen, self.storage_full).hash(digest);
+        (self.hard, &self.membership, self.round_seen, self.storage_full).hash(digest);
         self.repair.digest(now, digest);
         self.log.hash(digest);
         (self.upto, self.writing, self.log.stored()).hash(digest);
@@ -160,9 +160,9 @@ impl MultiPaxos {
         self.delivery.read.digest(now, digest);
         self.catch_up.digest(now, digest);
         self.promise_wanted.hash(digest);
-        (core::mem::discriminant(&self.state), self.leader, until(self.loyalty.silent_until)).hash(digest);
+        (core::mem::discriminant(&self.state), self.leader, until(self.stickiness.silent_until)).hash(digest);
         // A contact older than the election timeout has no effect.
-        let contact = self.loyalty.contact.map(ago).filter(|ago| *ago < election);
+        let contact = self.stickiness.contact.map(ago).filter(|ago| *ago < election);
         (contact, until(self.election_timer.deadline), self.election_timer.wait).hash(digest);
         self.loopback.digest(now, &self.config.timing, digest);
         match &self.state {

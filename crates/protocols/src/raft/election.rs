@@ -14,7 +14,7 @@ use core::time::Duration;
 
 /// Times until which a server does not vote for another one than the current leader.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Loyalty {
+pub(super) struct Stickiness {
     /// Time of the last message from the current leader; `None` if the connection to it is lost.
     pub(super) contact: Option<Time>,
     /// Time until which a restarted voter grants no votes.
@@ -36,7 +36,7 @@ impl Raft {
         }
         self.state = State::PreCandidate(Candidate::default());
         self.leave_leader(out);
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.fetch = None;
         let term = self.hard.term.next();
         let request = self.vote_request(term, false);
@@ -55,7 +55,7 @@ impl Raft {
         assert!(self.may_campaign(), "only a voter campaigns");
         if transfer {
             self.leave_leader(out);
-            self.loyalty.contact = None;
+            self.stickiness.contact = None;
         }
         self.state = State::Candidate(Candidate::default());
         self.fetch = None;
@@ -86,7 +86,7 @@ impl Raft {
             lease: LeaseState::default(),
         });
         self.leader = Some(self.config.id);
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.end_transfer(out);
         self.sync_progress();
         // An entry of its own term, which will commit all earlier ones (section 3.6.2).
@@ -99,7 +99,7 @@ impl Raft {
         if term > self.hard.term {
             self.hard.term = term;
             self.hard.voted_for = None;
-            self.loyalty.contact = None;
+            self.stickiness.contact = None;
         }
         let followed = matches!(self.state, State::Follower);
         if !followed && let State::Leader(mut leading) = core::mem::replace(&mut self.state, State::Follower)
@@ -115,7 +115,7 @@ impl Raft {
             }
         }
         if !followed {
-            self.loyalty.contact = None;
+            self.stickiness.contact = None;
             self.draw_election_wait();
             self.election_timer.restart(self.now);
         }
@@ -130,7 +130,7 @@ impl Raft {
     /// Check-quorum: a leader that has not heard from a quorum for an election timeout steps down (section
     /// 6.2).
     ///
-    /// Its clients can then turn to another server. Its messages no longer keep voters loyal to a leader that
+    /// Its clients can then turn to another server. Its messages no longer make voters stick to a leader that
     /// cannot commit.
     pub(super) fn check_quorum(&mut self, out: &mut Effects<Self>) {
         let State::Leader(leader) = &self.state else { return };
@@ -153,7 +153,7 @@ impl Raft {
                 peer.heard = self.now;
             }
         } else if self.leader == Some(id) {
-            self.loyalty.contact = Some(self.now);
+            self.stickiness.contact = Some(self.now);
             self.election_timer.restart(self.now);
         }
     }
@@ -184,12 +184,12 @@ impl Raft {
         out: &mut Effects<Self>,
     ) {
         let term = self.hard.term;
-        if request.term > term && self.is_loyal() || self.storage_full {
+        if request.term > term && self.is_sticky() || self.storage_full {
             return;
         }
         // Decide as for a real vote, without changing the vote, the leader or the timer.
         let free = request.term > term
-            || request.term == term && self.hard.voted_for.is_none_or(|id| id == from) && !self.is_loyal();
+            || request.term == term && self.hard.voted_for.is_none_or(|id| id == from) && !self.is_sticky();
         if free && self.may_vote() && !self.is_up_to_date(&request) {
             // Only its log is behind: it may fetch the missing entries (see `fetch`).
             let (last_term, last_index) = self.log_end();
@@ -215,8 +215,8 @@ impl Raft {
 
     pub(super) fn on_request_vote(&mut self, from: NodeId, request: RequestVote, out: &mut Effects<Self>) {
         if request.term > self.hard.term {
-            // A leadership transfer overrides loyalty to the leader that requested it.
-            if self.is_loyal() && !request.transfer {
+            // A leadership transfer overrides stickiness to the leader that requested it.
+            if self.is_sticky() && !request.transfer {
                 return;
             }
             self.observe_term(request.term, out);
@@ -285,17 +285,17 @@ impl Raft {
 
     /// True if there is probably a working leader: this server leads, it heard from a leader within an
     /// election timeout, or it has just restarted and cannot know.
-    pub(super) fn is_loyal(&self) -> bool {
+    pub(super) fn is_sticky(&self) -> bool {
         let election = self.config.timing.election;
         self.is_leader()
             || self.is_promised()
-            || self.loyalty.contact.is_some_and(|heard| self.now < heard + election)
+            || self.stickiness.contact.is_some_and(|heard| self.now < heard + election)
     }
 
     /// True if a leader's lease may rely on this server not voting. A higher term does not change that.
     fn is_promised(&self) -> bool {
-        self.now < self.loyalty.silent_until
-            || self.config.lease.is_some() && self.now < self.loyalty.promised_until
+        self.now < self.stickiness.silent_until
+            || self.config.lease.is_some() && self.now < self.stickiness.promised_until
     }
 }
 
@@ -341,7 +341,7 @@ impl Raft {
             _ => (heartbeat / 8, heartbeat / 8),
         };
         let delay = Duration::from_nanos(self.rng.between(from, from + span));
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.election_timer.hasten(self.now + delay);
     }
 }

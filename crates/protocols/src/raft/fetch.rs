@@ -61,7 +61,7 @@ pub(super) struct Fetch {
 impl Raft {
     /// Answers with entries from memory, or else from the host.
     pub(super) fn on_fetch_log(&mut self, from: NodeId, fetch: FetchLog, out: &mut Effects<Self>) {
-        if self.is_loyal() || !self.may_vote() {
+        if self.is_sticky() || !self.may_vote() {
             return;
         }
         let FetchLog { index, term } = fetch;

@@ -2,7 +2,7 @@
 //! transferee has the complete log, and asks it to campaign at once.
 //!
 //! This is safe, because the transferee must win an ordinary election. The only difference is that voters
-//! ignore their loyalty to the leader: the vote request says that the leader asked for it. Such a request may
+//! ignore leader stickiness: the vote request says that the leader asked for it. Such a request may
 //! arrive late, after the leader has given up waiting, and can still lead to an election. So a leader that
 //! ever started a transfer serves no reads under a lease in that term.
 
@@ -120,7 +120,7 @@ impl Raft {
 
 /// Transferee side.
 impl Raft {
-    /// Campaigns without a pre-vote: voters that are loyal to the leader would refuse that.
+    /// Campaigns without a pre-vote: voters that stick to the leader would refuse that.
     pub(super) fn on_timeout_now(&mut self, from: NodeId, term: Term, out: &mut Effects<Self>) {
         let following = matches!(self.state, State::Follower) && self.leader == Some(from);
         if following && term == self.hard.term && self.may_campaign() && !self.is_disk_stalled() {

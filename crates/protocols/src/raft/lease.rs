@@ -69,7 +69,7 @@ impl Raft {
         let length = Duration::from_nanos(u64::try_from(length).unwrap_or(u64::MAX));
         leader.lease.until = leader.lease.until.max(sent + length);
         // The leader itself is part of the quorum, and gives the same promise.
-        self.loyalty.promised_until = self.loyalty.promised_until.max(sent + election);
+        self.stickiness.promised_until = self.stickiness.promised_until.max(sent + election);
     }
 
     /// Disables leases for the rest of this term.

@@ -132,7 +132,7 @@ pub struct RequestVote {
     pub last_index: Index,
     /// Term of the entry at `last_index`.
     pub last_term: Term,
-    /// True if the current leader asked the candidate to campaign. Voters then ignore their loyalty to that
+    /// True if the current leader asked the candidate to campaign. Voters then do not stick to that
     /// leader (section 4.2.3).
     pub transfer: bool,
 }

@@ -145,7 +145,7 @@ use crate::rng::Rng;
 use crate::types::{NodeId, Time};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use election::Loyalty;
+use election::Stickiness;
 use fetch::Fetch;
 use leadership_transfer::LeadershipTransfer;
 use recovery::Replay;
@@ -194,7 +194,7 @@ pub struct Raft {
 
     state: State,
     leader: Option<NodeId>,
-    loyalty: Loyalty,
+    stickiness: Stickiness,
     election_timer: ElectionTimer,
     /// Log fetch of a pre-candidate.
     fetch: Option<Fetch>,
@@ -234,11 +234,11 @@ impl Process for Raft {
             Recovery::First => {}
             Recovery::Join => raft.hard.joined = true,
             Recovery::Resume { records } => {
-                raft.loyalty.silent_until = now + raft.config.timing.election;
+                raft.stickiness.silent_until = now + raft.config.timing.election;
                 records.for_each(|record| replay.take(Some(record)));
             }
             Recovery::Damaged { records } => {
-                raft.loyalty.silent_until = now + raft.config.timing.election;
+                raft.stickiness.silent_until = now + raft.config.timing.election;
                 damaged = true;
                 records.for_each(|record| replay.take(record));
             }
@@ -314,7 +314,7 @@ impl Raft {
             catch_up: HostRead::Idle,
             state: State::Follower,
             leader: None,
-            loyalty: Loyalty { contact: None, silent_until: now, promised_until: now },
+            stickiness: Stickiness { contact: None, silent_until: now, promised_until: now },
             election_timer: ElectionTimer { wait: config.timing.election, deadline: now },
             fetch: None,
             fetched_for: None,

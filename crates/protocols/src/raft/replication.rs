@@ -416,9 +416,9 @@ impl Raft {
         self.become_follower(term, Some(leader), out);
         // The leader may change the log with which the fetched entries were compared.
         self.fetch = None;
-        self.loyalty.contact = Some(self.now);
+        self.stickiness.contact = Some(self.now);
         let promised_until = self.now + self.config.timing.election;
-        self.loyalty.promised_until = self.loyalty.promised_until.max(promised_until);
+        self.stickiness.promised_until = self.stickiness.promised_until.max(promised_until);
         self.election_timer.restart(self.now);
     }
 

@@ -160,7 +160,7 @@ impl Raft {
             self.repair.hash(digest);
         }
         if self.config.lease.is_some() {
-            until(self.loyalty.promised_until).hash(digest);
+            until(self.stickiness.promised_until).hash(digest);
         }
         if let Some(transfer) = &self.transfer {
             transfer.digest(until(transfer.deadline), digest);
@@ -171,9 +171,9 @@ impl Raft {
         (&self.fetch, self.fetched_for).hash(digest);
         self.delivery.read.digest(now, digest);
         self.catch_up.digest(now, digest);
-        (core::mem::discriminant(&self.state), self.leader, until(self.loyalty.silent_until)).hash(digest);
+        (core::mem::discriminant(&self.state), self.leader, until(self.stickiness.silent_until)).hash(digest);
         // A contact older than the election timeout has no effect.
-        let contact = self.loyalty.contact.map(ago).filter(|ago| *ago < election);
+        let contact = self.stickiness.contact.map(ago).filter(|ago| *ago < election);
         (contact, until(self.election_timer.deadline), self.election_timer.wait).hash(digest);
         self.loopback.digest(now, &self.config.timing, digest);
         match &self.state {

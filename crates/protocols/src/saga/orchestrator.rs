@@ -319,7 +319,7 @@ impl Change<'_> {
             }
             Some(why) => {
                 self.go_backward();
-                steps.all(|step| !self.saga.is_in_question(step)).then_some(Outcome::Compensated { why })
+                steps.all(|step| !self.saga.is_in_doubt(step)).then_some(Outcome::Compensated { why })
             }
         };
         if let Some(outcome) = outcome {
@@ -348,10 +348,10 @@ impl Change<'_> {
     /// Starts compensations in reverse order. A step is compensated when no step after it may still have
     /// acted.
     fn go_backward(&mut self) {
-        let in_question: Vec<usize> =
-            (0..self.saga.steps.len()).filter(|step| self.saga.is_in_question(*step)).collect();
-        let must_wait = self.saga.predecessors(in_question.clone());
-        for step in in_question.into_iter().rev() {
+        let in_doubt: Vec<usize> =
+            (0..self.saga.steps.len()).filter(|step| self.saga.is_in_doubt(*step)).collect();
+        let must_wait = self.saga.predecessors(in_doubt.clone());
+        for step in in_doubt.into_iter().rev() {
             let is_last = !must_wait[step];
             let is_undoing = matches!(self.saga.steps[step].state, StepState::Undoing { .. });
             if !is_undoing && is_last {

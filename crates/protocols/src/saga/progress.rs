@@ -288,7 +288,7 @@ impl Saga {
     }
 
     /// True if the step may have acted and is not compensated.
-    pub(super) fn is_in_question(&self, step: usize) -> bool {
+    pub(super) fn is_in_doubt(&self, step: usize) -> bool {
         match self.steps[step].state {
             StepState::Started | StepState::Done { .. } | StepState::Undoing { .. } => true,
             StepState::Pending => self.origin.is_some() && self.is_before_pivot(step),

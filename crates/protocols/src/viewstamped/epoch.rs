@@ -73,7 +73,7 @@ impl Viewstamped {
 
     /// True if `id` may be the primary of `view`. This replica does not know the members of later epochs, so
     /// it accepts any sender there.
-    pub(super) fn speaks_as_primary(&self, id: NodeId, view: ViewNumber) -> bool {
+    pub(super) fn acts_as_primary(&self, id: NodeId, view: ViewNumber) -> bool {
         let current = &self.epochs.current;
         view.number() > 0
             && match view.epoch_number().cmp(&current.epoch) {
@@ -264,7 +264,7 @@ impl Viewstamped {
             return self.send_start_epoch(from, out);
         }
         if view == own {
-            return self.maybe_say_started(&[from], out);
+            return self.maybe_announce_started(&[from], out);
         }
         if self.log.epoch_at(op) == Some(op_view) {
             self.learn_of_epoch(view, out);
@@ -409,11 +409,11 @@ impl Viewstamped {
         if self.is_normal() && self.knows_epoch() && self.told_replaced < self.epochs.current.epoch {
             self.told_replaced = self.epochs.current.epoch;
             let replaced = self.epochs.current.replaced().to_vec();
-            self.maybe_say_started(&replaced, out);
+            self.maybe_announce_started(&replaced, out);
         }
     }
 
-    fn maybe_say_started(&self, replaced: &[NodeId], out: &mut Effects<Self>) {
+    fn maybe_announce_started(&self, replaced: &[NodeId], out: &mut Effects<Self>) {
         let normal = self.is_normal() && self.participation == Participation::Replica;
         for id in replaced.iter().filter(|id| normal && self.epochs.current.replaced().contains(id)) {
             // Held: it states that the epoch's initial log is durable here.

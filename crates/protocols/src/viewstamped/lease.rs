@@ -89,6 +89,6 @@ impl Viewstamped {
 
     /// True if this replica has an active promise not to follow another primary.
     pub(super) fn is_promised(&self) -> bool {
-        self.config.lease.is_some() && self.now < self.loyalty.promised_until
+        self.config.lease.is_some() && self.now < self.stickiness.promised_until
     }
 }

@@ -34,7 +34,7 @@ pub enum Message {
     StartViewChange {
         /// The view to start.
         view: ViewNumber,
-        /// View whose primary requested the view change. Replicas in that view ignore their loyalty to it.
+        /// View whose primary requested the view change. Replicas in that view do not stick to it.
         /// View 0 of the epoch if the primary of the previous epoch requested it.
         transfer: Option<ViewNumber>,
     },

@@ -68,7 +68,7 @@
 //!   replica in the middle of a network can reach the others, it becomes the primary. These answers replace
 //!   the paper's round of StartViewChanges, and the new primary itself sends StartViewChange. The replicas
 //!   still take turns: their waits depend on whose turn is next, and double with every failed attempt.
-//! - **Loyalty.** A replica that heard from its primary within the timeout does not answer a PreViewChange,
+//! - **Stickiness.** A replica that heard from its primary within the timeout does not answer a PreViewChange,
 //!   except the primary's own, and ignores StartViewChanges. So a replica that returns after a partition
 //!   disrupts nobody. If it has promised a later view in the meantime, it cannot follow the primary any more.
 //!   It then answers with NewerView, and the primary moves to a later view of its own.
@@ -141,7 +141,7 @@ use lease::LeaseState;
 use progress::Progress;
 use recovery::Rejoining;
 use state_transfer::StateRequest;
-use view_change::{Campaign, Loyalty};
+use view_change::{Campaign, Stickiness};
 
 /// Position in the log; the paper's term.
 pub type OpNumber = Index;
@@ -190,7 +190,7 @@ pub struct Viewstamped {
     status: Status,
     /// Primary of the current view, once it has sent a message and unless this replica has given it up.
     leader: Option<NodeId>,
-    loyalty: Loyalty,
+    stickiness: Stickiness,
     election_timer: ElectionTimer,
     /// Number of failed view changes since the last message from a primary.
     attempts: u32,
@@ -403,7 +403,7 @@ impl Viewstamped {
             Message::StartView(state) => state.view,
             _ => return,
         };
-        if view >= self.views.view && self.speaks_as_primary(from, view) {
+        if view >= self.views.view && self.acts_as_primary(from, view) {
             // Not recorded: the record would claim that the log below it is complete.
             self.views.view = view;
             self.views_recorded = self.views;

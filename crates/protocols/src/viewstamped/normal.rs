@@ -21,7 +21,7 @@ impl Viewstamped {
         assert!(!self.is_normal(), "a view is started once");
         self.views.last_normal = self.views.view;
         self.leader = Some(self.config.id);
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.attempts = 0;
         self.log.commit_to(commit.min(self.log.last()));
         if self.ending().is_some() {
@@ -273,7 +273,7 @@ impl Viewstamped {
 
     /// Check-quorum: a primary that has not heard from a quorum for an election timeout gives up its view.
     ///
-    /// Its clients can then turn to another replica. Its messages no longer keep backups loyal to a primary
+    /// Its clients can then turn to another replica. Its messages no longer make backups stick to a primary
     /// that cannot commit.
     pub(super) fn check_quorum(&mut self, out: &mut Effects<Self>) {
         let heard = self.reached(&self.epochs.current, self.now, |peer| peer.heard).unwrap_or(Time::ZERO);
@@ -292,7 +292,7 @@ impl Viewstamped {
                 self.progress[i].heard = self.now;
             }
         } else if self.leader == Some(id) {
-            self.loyalty.contact = Some(self.now);
+            self.stickiness.contact = Some(self.now);
             self.election_timer.restart(self.now);
         }
     }

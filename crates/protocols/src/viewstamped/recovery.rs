@@ -32,7 +32,7 @@ use super::OpNumber;
 use super::configuration::{Configuration, Epochs, point};
 use super::message::Message;
 use super::record::{EpochNumber, Log, Record, ViewNumber, Views, view_of};
-use super::view_change::{Campaign, Loyalty};
+use super::view_change::{Campaign, Stickiness};
 use super::{Participation, Status, Viewstamped};
 use crate::contract::{Effects, Recovery};
 use crate::delivery::Delivery;
@@ -94,7 +94,7 @@ impl Viewstamped {
             catch_up: HostRead::Idle,
             status: Status::ViewChange,
             leader: None,
-            loyalty: Loyalty { contact: None, silent_until: now, promised_until: now },
+            stickiness: Stickiness { contact: None, silent_until: now, promised_until: now },
             election_timer: ElectionTimer { wait: config.timing.election, deadline: now },
             attempts: 0,
             campaign: Campaign::None,
@@ -125,7 +125,7 @@ impl Viewstamped {
         out: &mut Effects<Self>,
     ) {
         // The replica forgot when it last heard from the primary.
-        self.loyalty.silent_until = self.now + self.config.timing.election;
+        self.stickiness.silent_until = self.now + self.config.timing.election;
         let (base_op, base_view) = point(base.snapshot.as_ref());
         let held = Held::of(records, base_op, base_view, self.config.limits.tail_bytes_max);
         self.views = held.views;

@@ -191,13 +191,13 @@ impl Viewstamped {
         marks.hash(digest);
         self.delivery.read.digest(now, digest);
         self.catch_up.digest(now, digest);
-        (self.leader, until(self.loyalty.silent_until)).hash(digest);
+        (self.leader, until(self.stickiness.silent_until)).hash(digest);
         // A contact older than the election timeout has no effect.
-        let contact = self.loyalty.contact.map(ago).filter(|ago| *ago < election);
+        let contact = self.stickiness.contact.map(ago).filter(|ago| *ago < election);
         (contact, until(self.election_timer.deadline), self.election_timer.wait).hash(digest);
         (self.attempts, self.view_seen).hash(digest);
         if self.config.lease.is_some() {
-            until(self.loyalty.promised_until).hash(digest);
+            until(self.stickiness.promised_until).hash(digest);
         }
         self.loopback.digest(now, &self.config.timing, digest);
         let heartbeat = self.config.timing.heartbeat.as_nanos() as u64;

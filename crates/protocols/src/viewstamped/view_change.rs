@@ -37,7 +37,7 @@ pub(super) enum Campaign {
 
 /// Times until which a replica follows no other than its primary.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Loyalty {
+pub(super) struct Stickiness {
     /// Time of the last message from the primary; `None` if the connection to it is lost.
     pub(super) contact: Option<Time>,
     /// Time until which a restarted replica follows nobody into another view.
@@ -62,7 +62,7 @@ impl Viewstamped {
             return;
         }
         self.leave_leader(out);
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.campaign = Campaign::Asking { view, willing: Vec::new() };
         // Its own answer counts like the others', once all earlier records are durable.
         self.send_to_self(Message::PreViewChangeOk { view }, out);
@@ -134,11 +134,11 @@ impl Viewstamped {
     /// view.
     fn would_follow(&self, id: NodeId) -> bool {
         let election = self.config.timing.election;
-        let loyal = self.is_primary()
-            || self.now < self.loyalty.silent_until
+        let is_sticky = self.is_primary()
+            || self.now < self.stickiness.silent_until
             || self.is_promised()
-            || self.loyalty.contact.is_some_and(|heard| self.now < heard + election);
-        !loyal || self.epochs.current.primary(self.views.view) == Some(id)
+            || self.stickiness.contact.is_some_and(|heard| self.now < heard + election);
+        !is_sticky || self.epochs.current.primary(self.views.view) == Some(id)
     }
 }
 
@@ -272,7 +272,7 @@ impl Viewstamped {
         self.views.view = view;
         self.status = Status::ViewChange;
         self.campaign = Campaign::None;
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.state_asked = None;
         for peer in &mut self.progress {
             peer.rewind(Index(1), Sending::Waiting);
@@ -298,7 +298,7 @@ impl Viewstamped {
             out.send_early(from, Message::NewerView { view: self.views.view });
             return false;
         }
-        if !self.speaks_as_primary(from, view) {
+        if !self.acts_as_primary(from, view) {
             self.ignored += 1;
             return false;
         }
@@ -315,8 +315,8 @@ impl Viewstamped {
         }
         self.maybe_ask_for_the_end(from, out);
         self.campaign = Campaign::None;
-        self.loyalty.contact = Some(self.now);
-        self.loyalty.promised_until = self.now + self.config.timing.election;
+        self.stickiness.contact = Some(self.now);
+        self.stickiness.promised_until = self.now + self.config.timing.election;
         if self.attempts > 0 {
             self.attempts = 0;
             self.draw_election_wait();
@@ -367,7 +367,7 @@ impl Viewstamped {
         let turns = self.epochs.current.turns_until(self.config.id, self.views.view).max(1);
         let share = 2 * heartbeat / (self.epochs.current.replicas().len() as u64).max(1);
         let delay = heartbeat / 4 + (turns - 1) * share + self.rng.below(share.max(1));
-        self.loyalty.contact = None;
+        self.stickiness.contact = None;
         self.election_timer.hasten(self.now + Duration::from_nanos(delay));
     }
 }

@@ -87,12 +87,12 @@ pub struct Causal {
     early_bytes: usize,
     waiting: Vec<Waiting>,
     /// Updates that were sent on request and may still be in transit, by receiver.
-    under_way: LiteMap<NodeId, UnderWay>,
+    under_way: LiteMap<NodeId, InFlight>,
 }
 
 /// Updates in transit to one member.
 #[derive(Clone, Debug)]
-struct UnderWay {
+struct InFlight {
     /// Time at which the latest updates were sent.
     since: Time,
     updates: CausalContext,
@@ -308,7 +308,7 @@ impl Causal {
     fn send_missing(&mut self, now: Time, to: NodeId, seen: &CausalContext, out: &mut Effects<Causal>) {
         let bytes_max = self.replica.config.limits.batch_bytes_max;
         let is_lost =
-            |under_way: &UnderWay| now.since(under_way.since) >= self.replica.config.timing.pull_max;
+            |under_way: &InFlight| now.since(under_way.since) >= self.replica.config.timing.pull_max;
         let mut under_way = self.under_way.remove(&to).filter(|under_way| !is_lost(under_way));
         let mut known = seen.clone();
         under_way.iter().for_each(|under_way| known.join(&under_way.updates));
@@ -324,7 +324,7 @@ impl Causal {
             if updates.is_empty() {
                 break;
             }
-            let latest = under_way.get_or_insert(UnderWay { since: now, updates: CausalContext::new() });
+            let latest = under_way.get_or_insert(InFlight { since: now, updates: CausalContext::new() });
             latest.since = now;
             updates.iter().for_each(|update| latest.updates.insert(update.dot));
             out.send(to, Message::Updates { updates });

@@ -535,7 +535,7 @@ impl Replica {
             return Some(CausalContext::new());
         }
         let stable = self.reports.stable(self.config.id, &self.roster, &self.seen);
-        self.store.bury(&stable);
+        self.store.purge_tombstones(&stable);
         Some(stable)
     }
 

@@ -233,7 +233,7 @@ impl Store {
     }
 
     /// Removes the stable tombstones, and returns their number.
-    pub(super) fn bury(&mut self, stable: &CausalContext) -> usize {
+    pub(super) fn purge_tombstones(&mut self, stable: &CausalContext) -> usize {
         let dots: Vec<(Dot, Name)> =
             self.tombstones.iter().filter(|(dot, _)| stable.contains(*dot)).cloned().collect();
         dots.iter().for_each(|(dot, name)| self.remove(name, *dot));

@@ -71,7 +71,7 @@ impl Zab {
         if current.part(self.config.id).is_none() {
             // It has committed its own removal.
             let transferee = self.best_transferee();
-            return self.abdicate_to(transferee, self.election.round + 1, out);
+            return self.step_down_for(transferee, self.election.round + 1, out);
         }
         let ready: Vec<NodeId> = current.to_promote().filter(|id| self.is_caught_up(*id)).collect();
         if ready.is_empty() || self.transfer.is_some() || self.storage_full {

@@ -174,7 +174,7 @@ impl Zab {
                 }
             }
             (ServerState::Leading(_), State::Looking) if self.is_transferee(from, &other) => {
-                self.abdicate_to(other.vote.map(|vote| vote.id), other.round, out);
+                self.step_down_for(other.vote.map(|vote| vote.id), other.round, out);
             }
             // Answer a member that is looking with the current state. If the member's own leader is looking
             // in a later round, it no longer leads.

@@ -40,7 +40,7 @@ impl Zab {
             self.acknowledge(out);
         } else {
             // Begin at the end of this history, because `after` may be outdated.
-            self.complain(Zxid::last_of(&self.history), out);
+            self.request_resync(Zxid::last_of(&self.history), out);
         }
     }
 
@@ -59,10 +59,10 @@ impl Zab {
             return self.acknowledge(out);
         }
         if last != Zxid::last_of(&self.history) {
-            return self.complain(Zxid::last_of(&self.history), out);
+            return self.request_resync(Zxid::last_of(&self.history), out);
         }
         if !to.is_in(&self.history) {
-            return self.complain(to, out);
+            return self.request_resync(to, out);
         }
         if to.counter < self.history.committed() {
             // No leader's history differs from committed entries.
@@ -90,7 +90,7 @@ impl Zab {
         if point.counter > self.history.committed() {
             out.ask(LogAsk::Snapshot { from, index: point.counter });
         } else {
-            self.complain_to_leader(out);
+            self.request_resync_from_leader(out);
         }
     }
 
@@ -168,7 +168,7 @@ impl Zab {
             self.ignored += 1;
         } else if !fits {
             assert!(epoch == self.epochs.accepted, "only the leader followed is answered");
-            self.complain(Zxid::last_of(&self.history), out);
+            self.request_resync(Zxid::last_of(&self.history), out);
         }
         fits
     }
@@ -203,7 +203,7 @@ impl Zab {
         // epoch.
         out.send(from, Message::Pong { epoch, round, index });
         if sent > self.history.last() || sent > Index::ZERO && !self.agrees() {
-            self.complain(Zxid::last_of(&self.history), out);
+            self.request_resync(Zxid::last_of(&self.history), out);
         }
         self.maybe_ask_for_the_end(from, out);
     }
@@ -242,7 +242,7 @@ impl Zab {
     }
 
     /// Asks the leader to continue from another position, because `wanted` is not in this history.
-    fn complain(&self, wanted: Zxid, out: &mut Effects<Self>) {
+    fn request_resync(&self, wanted: Zxid, out: &mut Effects<Self>) {
         if let Some(leader) = self.leader {
             let epoch = self.epochs.accepted;
             let last = Zxid::last_of(&self.history);
@@ -252,9 +252,9 @@ impl Zab {
     }
 
     /// Requests further entries after a snapshot was installed, or was not needed.
-    pub(super) fn complain_to_leader(&self, out: &mut Effects<Self>) {
+    pub(super) fn request_resync_from_leader(&self, out: &mut Effects<Self>) {
         if let Some(Phase::Synchronization | Phase::Broadcast) = self.following() {
-            self.complain(Zxid::last_of(&self.history), out);
+            self.request_resync(Zxid::last_of(&self.history), out);
         }
     }
 }

@@ -160,7 +160,7 @@ impl Zab {
         }
         self.delivery.skip_to(base.counter);
         self.raise_epochs(base);
-        self.complain_to_leader(out);
+        self.request_resync_from_leader(out);
         self.resume_fetch(out);
     }
 

@@ -87,7 +87,7 @@ impl Zab {
     }
 
     /// Steps down, and votes for `successor` in `round`.
-    pub(super) fn abdicate_to(&mut self, successor: Option<NodeId>, round: u64, out: &mut Effects<Self>) {
+    pub(super) fn step_down_for(&mut self, successor: Option<NodeId>, round: u64, out: &mut Effects<Self>) {
         let own = self.own_vote();
         self.stop(out);
         self.election.round = round.min(super::NUMBER_MAX);

@@ -11,7 +11,7 @@ use synod_protocols::log::{
     SnapshotPoint, Ticket,
 };
 use synod_protocols::multi_paxos::{
-    Accept, Accepted, Message, MultiPaxos, Pledge, Promise, Pvalue, Record, Value,
+    Accept, Accepted, HardState, Message, MultiPaxos, Promise, Pvalue, Record, Value,
 };
 use synod_protocols::types::{LinkSession, NodeId, Time};
 use synod_protocols::{Describe, Effects, Input, Process, Recovery, Rng, StorageFault, Wire};
@@ -86,11 +86,16 @@ fn records() -> Vec<(Record, Vec<u8>)> {
         Record::Accepted { first, ballot: ballot(300, 1), values: values.into(), kept, chosen }
     };
     vec![
-        (Record::Promised(Pledge::default()), vec![1, 0, 0]),
-        (Record::Promised(Pledge { ballot: ballot(3, 2), ..Pledge::default() }), vec![1, 3, 2]),
-        (Record::Promised(Pledge { joined: true, ..Pledge::default() }), vec![3, 0, 0, 1]),
+        (Record::Promised(HardState::default()), vec![1, 0, 0]),
+        (Record::Promised(HardState { ballot: ballot(3, 2), ..HardState::default() }), vec![1, 3, 2]),
+        (Record::Promised(HardState { joined: true, ..HardState::default() }), vec![3, 0, 0, 1]),
         (
-            Record::Promised(Pledge { ballot: ballot(3, 2), joined: true, repairing: true, uncertain: true }),
+            Record::Promised(HardState {
+                ballot: ballot(3, 2),
+                joined: true,
+                repairing: true,
+                uncertain: true,
+            }),
             vec![3, 3, 2, 7],
         ),
         (Record::Restarted { after: Index(300) }, vec![4, 0xAC, 2]),
@@ -169,7 +174,7 @@ fn a_member_abstains_if_a_record_drops_chosen_values() {
         Record::Accepted { first: Index(first), ballot, values, kept: Vec::new(), chosen: Index(chosen) }
     };
     for (count, abstains) in [(2, true), (4, false)] {
-        let promised = Record::Promised(Pledge { ballot, ..Pledge::default() });
+        let promised = Record::Promised(HardState { ballot, ..HardState::default() });
         let records = [promised, accepted(1, 3, 0), accepted(4, 1, 3), accepted(1, count, 0)];
         let config = MultiPaxos::config(LogConfig::new(SELF, (1..=3).map(NodeId).collect(), 1));
         let from = Recovery::Resume { records: &mut records.into_iter() };

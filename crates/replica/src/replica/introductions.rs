@@ -1,7 +1,7 @@
 //! Introductions of peers. Messages of a peer's start are processed only after that start is synced here.
 
 use super::Replica;
-use crate::incarnations::{Distrust, Introduction};
+use crate::incarnations::{DataLoss, Introduction};
 use crate::interface::*;
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
@@ -64,7 +64,7 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// # Errors
     /// Proof that the peer's data directory lost data. The host must tell the peer, which must stop.
-    pub fn judge(&self, peer: NodeId, theirs: &Introduction) -> Result<(), Distrust> {
+    pub fn judge(&self, peer: NodeId, theirs: &Introduction) -> Result<(), DataLoss> {
         self.starts.judge(peer, theirs).map(drop)
     }
 

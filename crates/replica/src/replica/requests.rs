@@ -628,8 +628,8 @@ fn genuine(from: NodeId, incarnation: Incarnation, first: u64, commands: &[Bytes
     for (i, envelope) in commands.iter().enumerate() {
         let (sender, _) = dedup::open(envelope.clone()).ok()?;
         let expected = (from, incarnation, first.checked_add(i as u64)?);
-        let said = (sender.member, sender.start.incarnation, sender.sequence);
-        if said != expected || *start.get_or_insert(sender.start) != sender.start {
+        let claimed = (sender.member, sender.start.incarnation, sender.sequence);
+        if claimed != expected || *start.get_or_insert(sender.start) != sender.start {
             return None;
         }
     }

@@ -95,13 +95,13 @@ pub fn salvage<S: StateMachine>(
     }
     let last = (metadata.applied, metadata.epoch);
     adapt(&mut machine, &mut metadata).map_err(|why| StartError::Machine(why.to_string()))?;
-    found_alone(protocol, &mut machine, metadata, &founders, (id, context)).map_err(|error| {
+    bootstrap_alone(protocol, &mut machine, metadata, &founders, (id, context)).map_err(|error| {
         StartError::Machine(format!("the state machine cannot store the applied entries: {error}"))
     })?;
     Ok(Salvaged { machine, last, committed, losses })
 }
 
-/// Marks all member ids up to `highest` as used, in metadata that are passed to [`found_alone`] next.
+/// Marks all member ids up to `highest` as used, in metadata that are passed to [`bootstrap_alone`] next.
 pub fn skip_member_ids(protocol: LogProtocol, metadata: &mut Metadata, founders: &[NodeId], highest: NodeId) {
     // A membership remembers the highest id that it ever had.
     metadata.membership = protocol.alone(&metadata.point(), founders, highest, Bytes::new());
@@ -115,7 +115,7 @@ pub fn skip_member_ids(protocol: LogProtocol, metadata: &mut Metadata, founders:
 ///
 /// # Errors
 /// Errors of the state machine.
-pub fn found_alone<S: StateMachine>(
+pub fn bootstrap_alone<S: StateMachine>(
     protocol: LogProtocol,
     machine: &mut S,
     mut metadata: Metadata,
@@ -127,14 +127,14 @@ pub fn found_alone<S: StateMachine>(
     found(machine, metadata)
 }
 
-/// Like [`found_alone`], for a cluster whose members are the founders in its charter.
+/// Like [`bootstrap_alone`], for a cluster whose members are the founders in its charter.
 ///
 /// Each of them must start with a copy of this state. They are then like members that have installed the same
 /// snapshot, and have promised nothing.
 ///
 /// # Errors
 /// Errors of the state machine.
-pub fn found_together<S: StateMachine>(machine: &mut S, metadata: Metadata) -> Result<(), S::Error> {
+pub fn bootstrap_together<S: StateMachine>(machine: &mut S, metadata: Metadata) -> Result<(), S::Error> {
     // Epochs begin again, because those of Viewstamped Replication also number the memberships.
     found(machine, Metadata { epoch: Epoch(1), membership: Bytes::new(), ..metadata })
 }

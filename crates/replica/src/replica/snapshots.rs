@@ -272,7 +272,7 @@ impl<S: StateMachine> Replica<S> {
             };
             return match self.repairs.quarantine() {
                 Some(repair) if is_silent(repair.rounds) || !self.links.contains(&fetch.from) => {
-                    self.fetch_anew(now)
+                    self.restart_fetch(now)
                 }
                 _ => self.ask_for_part(now, out),
             };
@@ -313,12 +313,12 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn on_snapshot_gone(&mut self, now: Time, from: NodeId, id: Option<SnapshotId>) {
         let asked = |fetch: &&mut Fetch| fetch.awaits(from) && fetch.begun.as_ref().map(|(id, _)| *id) == id;
         if self.snapshots.fetch.as_mut().filter(asked).is_some() {
-            self.fetch_anew(now);
+            self.restart_fetch(now);
         }
     }
 
     /// Requests the snapshot again from its beginning, after a short delay. A repair asks the next peer.
-    fn fetch_anew(&mut self, now: Time) {
+    fn restart_fetch(&mut self, now: Time) {
         let retry_at = now + self.config.timing.heartbeat;
         let failed = self.snapshots.fetch.take().filter(|_| !self.is_quarantined());
         self.snapshots.fetch = failed.map(|fetch| Fetch::new(fetch.from, fetch.index, retry_at));
@@ -344,10 +344,10 @@ impl<S: StateMachine> Replica<S> {
         if checksum != part.checksum {
             fetch.damaged += 1;
             let why = "a part was damaged on its way".to_owned();
-            let anew = fetch.damaged >= DAMAGED_MAX;
+            let must_restart = fetch.damaged >= DAMAGED_MAX;
             out.notices.push(Notice::SnapshotRefused { from, why });
-            if anew {
-                self.fetch_anew(now);
+            if must_restart {
+                self.restart_fetch(now);
             } else {
                 self.ask_for_part(now, out);
             }
@@ -361,7 +361,7 @@ impl<S: StateMachine> Replica<S> {
                 }
                 Err(why) => {
                     out.notices.push(Notice::SnapshotRefused { from, why });
-                    return self.fetch_anew(now);
+                    return self.restart_fetch(now);
                 }
             }
         }
@@ -369,7 +369,7 @@ impl<S: StateMachine> Replica<S> {
             Ok(Ok(())) => {}
             Ok(Err(InvalidPart(why))) => {
                 out.notices.push(Notice::SnapshotRefused { from, why });
-                return self.fetch_anew(now);
+                return self.restart_fetch(now);
             }
             Err(error) => return self.on_staging_error(&error, out),
         }
@@ -396,7 +396,7 @@ impl<S: StateMachine> Replica<S> {
         }
         let why = "it does not match its running checksum. Check the memory of both members".to_owned();
         out.notices.push(Notice::SnapshotRefused { from, why });
-        self.fetch_anew(now);
+        self.restart_fetch(now);
     }
 
     /// Decodes and checks the manifest of a snapshot.
@@ -429,7 +429,7 @@ impl<S: StateMachine> Replica<S> {
     fn install(&mut self, now: Time, out: &mut Outbox<S>) {
         if self.log.writer.durable() < self.started {
             // The log must first record that this member has started.
-            return self.fetch_anew(now);
+            return self.restart_fetch(now);
         }
         let fetch = self.snapshots.fetch.take().expect("a fetch ends with its last part");
         let (_, metadata) = fetch.begun.expect("it has begun");

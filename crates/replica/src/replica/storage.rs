@@ -133,7 +133,7 @@ impl<S: StateMachine> Replica<S> {
         if let Some(summary) = summary.as_ref().filter(|_| self.log.writer.has_waiting()) {
             self.log.writer.push_summary(summary, &self.starts);
         }
-        if self.log.writer.wants_restated() {
+        if self.log.writer.needs_restating() {
             self.restate();
         }
         let ticket = Ticket(self.next_ticket);

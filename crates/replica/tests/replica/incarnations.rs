@@ -11,7 +11,7 @@ fn introduce(host: &mut Host, introduction: Introduction) {
     host.step(Input::Introduced { peer: A, introduction });
 }
 
-fn distrust(host: &mut Host) -> Option<Distrust> {
+fn distrust(host: &mut Host) -> Option<DataLoss> {
     host.flush();
     host.notices.drain(..).find_map(|notice| match notice {
         Notice::Distrusted { peer: A, why } => Some(why),
@@ -65,12 +65,12 @@ fn the_latest_start_of_a_peer_is_known_after_a_crash() {
     let mut blank = introduction(1, 0);
     blank.start.nonce = 77;
     introduce(&mut again, blank);
-    assert_eq!(distrust(&mut again), Some(Distrust::Older { started: Incarnation(1), met: Incarnation(5) }));
+    assert_eq!(distrust(&mut again), Some(DataLoss::Older { started: Incarnation(1), met: Incarnation(5) }));
     again.say([Op::Note(10)]);
     again.settle();
     assert_eq!(again.script().notes, 8, "nothing of a refused peer is counted");
     introduce(&mut again, introduction(6, 29));
-    assert_eq!(distrust(&mut again), Some(Distrust::Shortened { recovered: 29, synced: 30 }));
+    assert_eq!(distrust(&mut again), Some(DataLoss::Shortened { recovered: 29, synced: 30 }));
     introduce(&mut again, introduction(6, 30));
     assert_eq!(distrust(&mut again), None);
 }
@@ -87,7 +87,7 @@ fn an_idle_member_stores_the_synced_positions_of_its_peers() {
     // Like every host in these tests, this one knows the first start of A.
     assert!(distrust(&mut again).is_some());
     introduce(&mut again, introduction(6, 29));
-    assert_eq!(distrust(&mut again), Some(Distrust::Shortened { recovered: 29, synced: 30 }));
+    assert_eq!(distrust(&mut again), Some(DataLoss::Shortened { recovered: 29, synced: 30 }));
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn synced_positions_of_peers_are_written_with_the_next_records() {
     let mut again = Host::start(host.disk, List::default()).expect("it is whole");
     assert!(distrust(&mut again).is_some());
     introduce(&mut again, introduction(6, 29));
-    assert_eq!(distrust(&mut again), Some(Distrust::Shortened { recovered: 29, synced: 30 }));
+    assert_eq!(distrust(&mut again), Some(DataLoss::Shortened { recovered: 29, synced: 30 }));
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(crate) fn both() -> (Time, Duration) {
     }
 }
 
-/// Returns the processor time that all threads of this process have used.
+/// Returns the CPU time that all threads of this process have used.
 pub fn processor_time() -> Duration {
     Duration::from_nanos(nanos(ClockId::ProcessCPUTime))
 }

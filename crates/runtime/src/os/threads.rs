@@ -1,4 +1,4 @@
-//! Processor time of the threads for which a write can wait.
+//! CPU time of the threads for which a write can wait.
 
 use std::fs;
 use std::time::Duration;
@@ -21,13 +21,15 @@ pub struct ThreadTimes {
 /// The list is empty on macOS, and on Linux without scheduler statistics. If a process has several members,
 /// the helper threads are those of the oldest one.
 pub fn thread_times() -> Vec<(&'static str, ThreadTimes)> {
-    let folders = fs::read_dir("/proc/self/task").into_iter().flatten().flatten().map(|entry| entry.path());
-    let named: Vec<_> =
-        folders.filter_map(|folder| Some((fs::read_to_string(folder.join("comm")).ok()?, folder))).collect();
+    let directories =
+        fs::read_dir("/proc/self/task").into_iter().flatten().flatten().map(|entry| entry.path());
+    let named: Vec<_> = directories
+        .filter_map(|directory| Some((fs::read_to_string(directory.join("comm")).ok()?, directory)))
+        .collect();
     // Older threads come first. That matters, because a new thread begins with its parent's name.
     let helpers = THREADS.into_iter().filter_map(|(label, name)| {
-        let (_, folder) = named.iter().find(|(found, _)| found.trim_end() == name)?;
-        Some((label, folder.join("schedstat")))
+        let (_, directory) = named.iter().find(|(found, _)| found.trim_end() == name)?;
+        Some((label, directory.join("schedstat")))
     });
     let files = std::iter::once(("event-loop", "/proc/thread-self/schedstat".into())).chain(helpers);
     files.filter_map(|(label, file)| Some((label, parse(&fs::read_to_string(file).ok()?)?))).collect()

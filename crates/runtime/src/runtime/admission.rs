@@ -3,7 +3,7 @@
 
 use crate::config::Config;
 use crate::tls::PeerTls;
-use crate::transport::{HELLO_TIMEOUT, Hello, Strangers, answer_as, apply};
+use crate::transport::{HELLO_TIMEOUT, Hello, PendingHandshakes, answer_as, apply};
 use crate::{Error, keys};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -64,13 +64,13 @@ pub(crate) async fn seek(
         claim.borrow_mut().clone_from(&hello.claims(&me.record.peers));
     };
     let answering = async {
-        let mut strangers = Strangers::default();
+        let mut handshakes = PendingHandshakes::default();
         let mut answers = FuturesUnordered::new();
         loop {
             tokio::select! {
                 accepted = peers.accept() => match accepted {
                     Ok((stream, _)) => {
-                        let stranger = strangers.add();
+                        let pending = handshakes.add();
                         let answered =
                             answer_as((tls, stream), |other| answer_blank(&me, &other), called);
                         answers.push(async move {
@@ -78,7 +78,7 @@ pub(crate) async fn seek(
                                 // Ignore the result: a peer that disconnected or sent something else will
                                 // retry.
                                 _ = timeout(HELLO_TIMEOUT, answered) => {}
-                                () = stranger.notified() => {}
+                                () = pending.notified() => {}
                             }
                         });
                     }

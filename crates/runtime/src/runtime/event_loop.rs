@@ -340,7 +340,7 @@ impl<S: Service> Runtime<S> {
         for sent in core.outbox.sends.drain(..) {
             let Some(link) = core.links.get_mut(&sent.to) else { continue };
             core.elections.on_send(now, sent.to, &sent.message);
-            let kind = if core.events.shows(now, link, &sent) { Kind::Shown } else { Kind::Message };
+            let kind = if core.events.shows(now, link, &sent) { Kind::MessageSummary } else { Kind::Message };
             link.send_as(now, kind, sent.message.is_bulk(), |out| sent.message.encode(out));
         }
         // Other members wait for what this one writes too, so it is sent at once.
@@ -364,13 +364,13 @@ impl<S: Service> Runtime<S> {
         for line in core.weak.take_lines() {
             self.log_once(self.id, line);
         }
-        let tape = &mut core.outbox.recording;
+        let recording = &mut core.outbox.recording;
         if let Some(recorder) = &mut core.recorder
-            && let Some(line) = recorder.record(tape)
+            && let Some(line) = recorder.record(recording)
         {
             tracing::info!("{line}");
         }
-        tape.clear();
+        recording.clear();
         core.events.state::<S>(now, &core.replica);
         Ok(sends)
     }

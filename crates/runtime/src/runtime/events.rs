@@ -50,7 +50,7 @@ struct Watcher {
 
 /// Name and details of a weak keyspace's message, for its `send` event.
 #[derive(Debug)]
-pub(crate) struct Shown {
+pub(crate) struct MessageSummary {
     name: &'static str,
     detail: String,
 }
@@ -174,7 +174,7 @@ impl Events {
         if !self.is_due(now, sent.to, name, SHOWN_EVERY) {
             return false;
         }
-        self.sent(now, link, Shown { name, detail: message.detail() }, sent.early);
+        self.sent(now, link, MessageSummary { name, detail: message.detail() }, sent.early);
         true
     }
 
@@ -186,24 +186,24 @@ impl Events {
         to: NodeId,
         space: &str,
         message: &weak::Message,
-    ) -> Option<Shown> {
+    ) -> Option<MessageSummary> {
         let every = match message {
             weak::Message::Digest { .. } => DIGEST_SHOWN_EVERY,
             _ => SHOWN_EVERY,
         };
         let name = message.name();
         let is_shown = self.watched() && self.is_due(now, to, name, every);
-        is_shown.then(|| Shown { name, detail: format!("{space}: {}", message.detail()) })
+        is_shown.then(|| MessageSummary { name, detail: format!("{space}: {}", message.detail()) })
     }
 
     /// Emits the `send` event of a weak keyspace's message.
-    pub(crate) fn weak_sent(&mut self, now: Time, link: &mut Link, shown: Shown) {
+    pub(crate) fn weak_sent(&mut self, now: Time, link: &mut Link, shown: MessageSummary) {
         self.sent(now, link, shown, false);
     }
 
     /// Emits the `send` event of a weak keyspace's message that was lost, because there is no connection to
     /// its receiver.
-    pub(crate) fn weak_unsent(&mut self, now: Time, to: NodeId, shown: Shown) {
+    pub(crate) fn weak_unsent(&mut self, now: Time, to: NodeId, shown: MessageSummary) {
         self.send(now, (to, None), shown, Some("no connection"), false);
     }
 
@@ -217,7 +217,7 @@ impl Events {
         is_due
     }
 
-    fn sent(&mut self, now: Time, link: &mut Link, shown: Shown, early: bool) {
+    fn sent(&mut self, now: Time, link: &mut Link, shown: MessageSummary, early: bool) {
         let key = link.connection.as_ref().map(|connection| connection.key);
         // A member cannot distinguish a crashed peer from an unreachable one.
         let lost = match key {
@@ -234,7 +234,7 @@ impl Events {
         &mut self,
         now: Time,
         (to, m): (NodeId, Option<String>),
-        Shown { name, detail }: Shown,
+        MessageSummary { name, detail }: MessageSummary,
         lost: Option<&str>,
         early: bool,
     ) {

@@ -1,14 +1,14 @@
 //! Handshake of a member with its peers: authentication, and detection of lost data.
 //!
 //! Each side proves with a signature that it holds the key recorded in the membership. Then it checks the
-//! other side's earlier starts for signs of data loss ([`synod_replica::Distrust`]). A member whose data
+//! other side's earlier starts for signs of data loss ([`synod_replica::DataLoss`]). A member whose data
 //! directory lost data is told so, and stops. The verdict is signed, so nobody else can stop a member.
 
 use super::{Runtime, Service};
 use crate::keys;
 use crate::tls::Stream;
 use crate::transport::{
-    CHALLENGE_BYTES, FrameBuffer, Hello, Kind, MAGIC, Met, Purpose, Refused, Transcript, Verdict,
+    CHALLENGE_BYTES, FrameBuffer, Handshake, Hello, Kind, MAGIC, Purpose, Refused, Transcript, Verdict,
     connection_key, expect, first_frame, printable, put_frame, refuse, send,
 };
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub(crate) async fn dial<S: Service>(
     member: &Runtime<S>,
     mut stream: Stream,
     peer: NodeId,
-) -> Result<Met, Refused> {
+) -> Result<Handshake, Refused> {
     let number = member.next_connection();
     let mine = hello(member, peer, number)?;
     let mut bytes = MAGIC.to_vec();
@@ -32,10 +32,10 @@ pub(crate) async fn dial<S: Service>(
     stream.send_all(&bytes).await?;
     let mut buffer = FrameBuffer::default();
     let body = expect(&mut stream, &mut buffer, Kind::Hello).await?;
-    let theirs = Hello::from_bytes(body).map_err(|error| Refused::Because(error.to_string()))?;
-    mine.check(&theirs, member.knows(theirs.from)).map_err(Refused::Because)?;
+    let theirs = Hello::from_bytes(body).map_err(|error| Refused::Reason(error.to_string()))?;
+    mine.check(&theirs, member.knows(theirs.from)).map_err(Refused::Reason)?;
     if theirs.from != peer {
-        return Err(Refused::Because(format!("the member at this address is {}", theirs.name)));
+        return Err(Refused::Reason(format!("the member at this address is {}", theirs.name)));
     }
     let transcript = Transcript::new(&mine, &theirs);
     let proof = expect(&mut stream, &mut buffer, Kind::Verdict).await?;
@@ -43,30 +43,30 @@ pub(crate) async fn dial<S: Service>(
     let judged = judge(member, &theirs);
     let verdict = verdict(member, &transcript, Purpose::Dialler, judged.clone().err().unwrap_or_default());
     send(&mut stream, Kind::Verdict, &verdict).await?;
-    judged.map_err(Refused::Because)?;
+    judged.map_err(Refused::Reason)?;
     let body = expect(&mut stream, &mut buffer, Kind::Verdict).await?;
     take(member, &transcript, &theirs, Purpose::Welcomer, body)?;
     member.meet(&theirs);
-    Ok(Met { number, key: connection_key(&mine, &theirs), stream, buffer, theirs })
+    Ok(Handshake { number, key: connection_key(&mine, &theirs), stream, buffer, theirs })
 }
 
 /// Performs the handshake on an incoming connection. Returns `None` if it came from a blank data directory,
 /// whose application was answered.
-pub(crate) async fn welcome<S: Service>(
+pub(crate) async fn accept_peers<S: Service>(
     member: &Rc<Runtime<S>>,
     mut stream: Stream,
-) -> Result<Option<Met>, Refused> {
+) -> Result<Option<Handshake>, Refused> {
     let mut buffer = FrameBuffer::default();
     let (kind, body) = first_frame(&mut stream, &mut buffer).await?;
     if kind == Kind::Application {
-        let applicant = Applicant::from_bytes(body).map_err(|error| Refused::Because(error.to_string()))?;
+        let applicant = Applicant::from_bytes(body).map_err(|error| Refused::Reason(error.to_string()))?;
         let answer = member.answer_applicant(applicant).await;
         send(&mut stream, Kind::Answer, &answer).await?;
         return Ok(None);
     }
     let theirs = match Hello::from_bytes(body) {
         Ok(hello) if kind == Kind::Hello => hello,
-        _ => return Err(Refused::Because("it does not identify itself as a member".to_owned())),
+        _ => return Err(Refused::Reason("it does not identify itself as a member".to_owned())),
     };
     let number = member.next_connection();
     let mine = hello(member, theirs.from, number)?;
@@ -74,7 +74,7 @@ pub(crate) async fn welcome<S: Service>(
     if let Err(why) = mine.check(&theirs, was_removed || member.knows(theirs.from)) {
         let why = printable(why.as_bytes());
         refuse(&mut stream, &why).await?;
-        return Err(Refused::Because(why));
+        return Err(Refused::Reason(why));
     }
     if member.is_blocked(theirs.from) {
         return Err(Refused::Unreachable);
@@ -95,9 +95,9 @@ pub(crate) async fn welcome<S: Service>(
     };
     let verdict = verdict(member, &transcript, Purpose::Welcomer, judged.clone().err().unwrap_or_default());
     send(&mut stream, Kind::Verdict, &verdict).await?;
-    judged.map_err(Refused::Because)?;
+    judged.map_err(Refused::Reason)?;
     member.meet(&theirs);
-    Ok(Some(Met { number, key: connection_key(&theirs, &mine), stream, buffer, theirs }))
+    Ok(Some(Handshake { number, key: connection_key(&theirs, &mine), stream, buffer, theirs }))
 }
 
 fn hello<S: Service>(member: &Runtime<S>, to: NodeId, connection: u64) -> Result<Hello, Refused> {
@@ -146,6 +146,6 @@ fn take<S: Service>(
     if distrust.is_empty() {
         return Ok(());
     }
-    member.expel(&theirs.name, &distrust);
-    Err(Refused::Because(distrust))
+    member.stop_as_rejected(&theirs.name, &distrust);
+    Err(Refused::Reason(distrust))
 }

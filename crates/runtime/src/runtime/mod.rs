@@ -373,7 +373,7 @@ impl<S: Service> Runtime<S> {
     }
 
     /// Stops this member, because a peer proved that it was removed or that its data directory lost data.
-    pub(crate) fn expel(&self, peer: &str, why: &str) {
+    pub(crate) fn stop_as_rejected(&self, peer: &str, why: &str) {
         if why == WAS_REMOVED {
             return self.fail(self.removed());
         }

@@ -11,8 +11,8 @@ use super::{Event, Runtime, Service, introduction};
 use crate::os::clock;
 use crate::task::{spawn_connection, spawn_local};
 use crate::transport::{
-    Arriving, Connection, FrameBuffer, FrameError, HELLO_TIMEOUT, Kind, ReadHalf, Refused, Strangers, accept,
-    connect, tune,
+    Connection, FrameBuffer, FrameError, HELLO_TIMEOUT, Kind, PartialFrame, PendingHandshakes, ReadHalf,
+    Refused, accept, connect, tune,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -64,7 +64,7 @@ impl<S: Service> Runtime<S> {
         &self,
         peer: NodeId,
         connection: u64,
-        arriving: &Cell<Option<Arriving>>,
+        arriving: &Cell<Option<PartialFrame>>,
         mut read: ReadHalf,
         mut buffer: FrameBuffer,
     ) -> Option<String> {
@@ -78,7 +78,7 @@ impl<S: Service> Runtime<S> {
                 arriving.set(None);
                 let shown = match kind {
                     Kind::Message => false,
-                    Kind::Shown => true,
+                    Kind::MessageSummary => true,
                     Kind::Weak | Kind::WeakShown => {
                         let shown = kind == Kind::WeakShown;
                         let bytes = body.len();
@@ -107,7 +107,7 @@ impl<S: Service> Runtime<S> {
                 };
                 self.tell(Event::Peer { peer, connection, shown, message: body });
             }
-            arriving.set(buffer.has_part().then(|| Arriving::part(arriving.get(), clock::now())));
+            arriving.set(buffer.has_part().then(|| PartialFrame::part(arriving.get(), clock::now())));
             match read.read_buf(buffer.space()).await {
                 Ok(0) | Err(_) => return None,
                 Ok(_) => {}
@@ -162,7 +162,7 @@ impl<S: Service> Runtime<S> {
                         pause = DIAL_PAUSE_MIN;
                         tries -= 1;
                     }
-                    Err(Refused::Because(why)) => {
+                    Err(Refused::Reason(why)) => {
                         let name = self.core.borrow().members.name(peer);
                         self.log_once(peer, format!("cannot connect to {name} at {address}: {why}"));
                         pause = REFUSED_PAUSE;
@@ -216,18 +216,18 @@ impl<S: Service> Runtime<S> {
 
     /// Accepts connections from peers, forever.
     pub(crate) async fn accept_peers(self: Rc<Self>, listener: TcpListener) {
-        let mut strangers = Strangers::default();
+        let mut handshakes = PendingHandshakes::default();
         loop {
             match listener.accept().await {
                 Ok((stream, address)) => {
                     let member = Rc::clone(&self);
-                    let stranger = strangers.add();
+                    let pending = handshakes.add();
                     spawn_connection(async move {
                         let result = tokio::select! {
                             result = timeout(HELLO_TIMEOUT, member.accept_peer(stream)) => result,
-                            () = stranger.notified() => return,
+                            () = pending.notified() => return,
                         };
-                        drop(stranger);
+                        drop(pending);
                         match result {
                             // A peer with a smaller id only makes contact. Its connection must not replace
                             // the lasting one.
@@ -261,11 +261,11 @@ impl<S: Service> Runtime<S> {
         tune(&stream).map_err(|_| None)?;
         let welcomed = async {
             let stream = accept(self.settings.peer_tls(), stream).await?;
-            introduction::welcome(self, stream).await
+            introduction::accept_peers(self, stream).await
         };
         match welcomed.await {
             Ok(met) => Ok(met.map(|met| (met.theirs.from, Connection::new(met)))),
-            Err(Refused::Because(why)) => Err(Some(why)),
+            Err(Refused::Reason(why)) => Err(Some(why)),
             Err(Refused::Unreachable) => Err(None),
         }
     }

@@ -105,8 +105,8 @@ mod tests {
 
     #[test]
     fn an_unusable_file_is_named_and_its_content_is_not_shown() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("some.pem");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("some.pem");
         assert!(certificates(&path).expect_err("there is no file").0.contains("some.pem"));
         for content in ["", "hunter2", "-----BEGIN hunter2", "-----BEGIN CERTIFICATE-----\nhunter2!\n"] {
             std::fs::write(&path, content).expect("written");

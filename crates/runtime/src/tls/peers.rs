@@ -142,10 +142,10 @@ mod tests {
 
     #[test]
     fn a_dialled_peer_needs_an_allowed_name() {
-        let folder = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().expect("a directory");
         let write = |name: &str, text: String| {
-            std::fs::write(folder.path().join(name), text).expect("written");
-            Some(folder.path().join(name))
+            std::fs::write(directory.path().join(name), text).expect("written");
+            Some(directory.path().join(name))
         };
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(vec!["n1.example".to_owned()]).expect("names");

@@ -98,8 +98,8 @@ mod tests {
 
     #[test]
     fn a_changed_file_is_loaded_and_a_broken_one_is_reported() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("number");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("number");
         fs::write(&path, "1").expect("written");
         let file = path.clone();
         let load = move || {
@@ -107,24 +107,24 @@ mod tests {
             text.parse::<u32>().map_err(|_| TlsError("it is not a number".to_owned()))
         };
         let reloading = Reloading::new(vec![path.clone()], load).expect("a number");
-        let look = || {
+        let poll = || {
             // The next call has to look at the file.
             let long_ago = Instant::now().checked_sub(CHECK_INTERVAL).expect("the machine runs for a second");
             reloading.state.lock().expect("no panic").checked = long_ago;
-            let log = folder.path().join("log");
+            let log = directory.path().join("log");
             let subscriber = tracing_subscriber::fmt().with_writer(fs::File::create(&log).expect("created"));
             let current = tracing::subscriber::with_default(subscriber.finish(), || *reloading.current());
             (current, fs::read_to_string(log).expect("readable"))
         };
-        assert_eq!(look(), (1, String::new()));
+        assert_eq!(poll(), (1, String::new()));
         fs::write(&path, "22").expect("written");
-        let (current, said) = look();
-        assert!(current == 22 && said.contains("uses the changed"), "{current} {said}");
+        let (current, logged) = poll();
+        assert!(current == 22 && logged.contains("uses the changed"), "{current} {logged}");
         fs::write(&path, "broken").expect("written");
-        let (current, said) = look();
-        assert!(current == 22 && said.contains("it is not a number"), "{current} {said}");
-        assert_eq!(look(), (22, String::new()), "one message for each change");
+        let (current, logged) = poll();
+        assert!(current == 22 && logged.contains("it is not a number"), "{current} {logged}");
+        assert_eq!(poll(), (22, String::new()), "one message for each change");
         fs::write(&path, "333").expect("written");
-        assert_eq!(look().0, 333);
+        assert_eq!(poll().0, 333);
     }
 }

@@ -297,8 +297,8 @@ mod tests {
 
     #[test]
     fn a_short_secret_is_refused_and_not_shown() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("secret");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("secret");
         std::fs::write(&path, "  hunter2  \n").expect("written");
         let TlsError(error) = SharedKey::read(&path).map(drop).expect_err("too short");
         assert!(error.contains("at least 32") && !error.contains("hunter2"), "{error}");

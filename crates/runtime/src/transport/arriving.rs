@@ -11,18 +11,18 @@ const TIMEOUTS_MAX: u32 = 5;
 
 /// A frame of which only a part has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Arriving {
+pub(crate) struct PartialFrame {
     /// Time at which the first part arrived.
     begun: Time,
     /// Time at which the latest part arrived.
     latest: Time,
 }
 
-impl Arriving {
+impl PartialFrame {
     /// Records that a part of a frame has arrived. `before` is the state before this part, or `None` if it is
     /// the first part.
-    pub(crate) fn part(before: Option<Arriving>, now: Time) -> Arriving {
-        Arriving { begun: before.map_or(now, |before| before.begun), latest: now }
+    pub(crate) fn part(before: Option<PartialFrame>, now: Time) -> PartialFrame {
+        PartialFrame { begun: before.map_or(now, |before| before.begun), latest: now }
     }
 
     /// True if the sender counts as heard: a part has arrived within `timeout`, and the frame does not take
@@ -44,9 +44,9 @@ mod tests {
 
     #[test]
     fn each_part_of_a_long_frame_counts_as_a_message() {
-        let first = Arriving::part(None, at(1_000));
+        let first = PartialFrame::part(None, at(1_000));
         assert!(first.counts(at(1_099), TIMEOUT) && !first.counts(at(1_100), TIMEOUT));
-        let second = Arriving::part(Some(first), at(1_090));
+        let second = PartialFrame::part(Some(first), at(1_090));
         assert!(second.counts(at(1_189), TIMEOUT) && !second.counts(at(1_190), TIMEOUT));
     }
 
@@ -55,11 +55,11 @@ mod tests {
         let mut arriving = None;
         let mut now = at(1_000);
         while now < at(1_500) {
-            let part = Arriving::part(arriving, now);
+            let part = PartialFrame::part(arriving, now);
             assert!(part.counts(now, TIMEOUT), "{now:?}");
             arriving = Some(part);
             now = now + TIMEOUT / 10;
         }
-        assert!(!Arriving::part(arriving, now).counts(now, TIMEOUT));
+        assert!(!PartialFrame::part(arriving, now).counts(now, TIMEOUT));
     }
 }

@@ -54,7 +54,7 @@ pub enum Kind {
     /// A message of the replicated log.
     Message,
     /// A [`Kind::Message`] that the sender has shown to its watchers.
-    Shown,
+    MessageSummary,
     /// A message of a weak keyspace.
     Weak,
     /// A [`Kind::Weak`] message that the sender has shown to its watchers.
@@ -79,7 +79,7 @@ const ALL_KINDS: [Kind; 13] = [
     Kind::Hello,
     Kind::Refusal,
     Kind::Message,
-    Kind::Shown,
+    Kind::MessageSummary,
     Kind::Weak,
     Kind::WeakShown,
     Kind::Verdict,
@@ -531,8 +531,8 @@ mod tests {
             (mine((4, 5), 5), hello_of("n2", (3, 4), 4), "upgrade n2 first"),
         ];
         for (mine, theirs, expected) in refused {
-            let said = mine.check(&theirs, true).expect_err("they have nothing in common");
-            assert!(said.contains(expected), "{said:?} does not say {expected:?}");
+            let message = mine.check(&theirs, true).expect_err("they have nothing in common");
+            assert!(message.contains(expected), "{message:?} does not say {expected:?}");
         }
     }
 
@@ -556,8 +556,8 @@ mod tests {
             ),
         ];
         for (theirs, expected) in cases {
-            let said = mine.check(&theirs, theirs.from.0 < 4).expect_err("a stranger");
-            assert!(said.contains(expected), "{said:?} does not say {expected:?}");
+            let message = mine.check(&theirs, theirs.from.0 < 4).expect_err("a stranger");
+            assert!(message.contains(expected), "{message:?} does not say {expected:?}");
         }
     }
 }

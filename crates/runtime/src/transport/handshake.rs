@@ -23,7 +23,7 @@ use tokio_rustls::TlsConnector;
 /// Timeout of the handshake.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of incoming connections in the handshake.
-const STRANGERS_MAX: usize = 64;
+const HANDSHAKES_MAX: usize = 64;
 /// First byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 22;
 /// Reason and remedy if only one side uses TLS.
@@ -33,21 +33,21 @@ const ONE_SIDED: &str = "only one of both members uses TLS: set certificates for
 /// Incoming connections in the handshake. Connections that say nothing must not keep members out, so the
 /// oldest one is closed if there are too many.
 #[derive(Default)]
-pub(crate) struct Strangers(VecDeque<Weak<Notify>>);
+pub(crate) struct PendingHandshakes(VecDeque<Weak<Notify>>);
 
-impl Strangers {
+impl PendingHandshakes {
     /// Adds a connection. It counts until the result is dropped, which is notified if the connection must be
     /// closed.
     pub(crate) fn add(&mut self) -> Rc<Notify> {
-        self.0.retain(|stranger| stranger.strong_count() > 0);
-        if self.0.len() >= STRANGERS_MAX
+        self.0.retain(|pending| pending.strong_count() > 0);
+        if self.0.len() >= HANDSHAKES_MAX
             && let Some(oldest) = self.0.pop_front().and_then(|oldest| oldest.upgrade())
         {
             oldest.notify_one();
         }
-        let stranger = Rc::new(Notify::new());
-        self.0.push_back(Rc::downgrade(&stranger));
-        stranger
+        let pending = Rc::new(Notify::new());
+        self.0.push_back(Rc::downgrade(&pending));
+        pending
     }
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum Refused {
     /// The peer is unreachable or closed the connection. Dialling continues without a log message.
     Unreachable,
     /// The peer refused the connection, or must not be trusted. Contains the reason.
-    Because(String),
+    Reason(String),
 }
 
 impl From<io::Error> for Refused {
@@ -66,7 +66,7 @@ impl From<io::Error> for Refused {
 }
 
 /// Result of a successful handshake.
-pub(crate) struct Met {
+pub(crate) struct Handshake {
     /// Sequence number among this member's connections since it started.
     pub(crate) number: u64,
     /// Connection key: the same on both sides, and different for each connection.
@@ -127,10 +127,10 @@ impl Transcript {
         key: Option<Digits>,
         body: Bytes,
     ) -> Result<Verdict, Refused> {
-        let verdict = Verdict::from_bytes(body).map_err(|error| Refused::Because(error.to_string()))?;
+        let verdict = Verdict::from_bytes(body).map_err(|error| Refused::Reason(error.to_string()))?;
         let parts = self.parts(purpose, &verdict.distrust);
         if !key.is_some_and(|key| verify(&key, &parts, &verdict.signature)) {
-            return Err(Refused::Because(format!(
+            return Err(Refused::Reason(format!(
                 "{} does not have the key of this member: it uses another data directory, or is a different \
                  member",
                 theirs.name
@@ -152,7 +152,7 @@ pub(crate) async fn accept(tls: &PeerTls, socket: TcpStream) -> Result<Stream, R
         let mut stream = Stream::Plain(socket);
         first_frame(&mut stream, &mut FrameBuffer::default()).await?;
         refuse(&mut stream, ONE_SIDED).await?;
-        return Err(Refused::Because(ONE_SIDED.to_owned()));
+        return Err(Refused::Reason(ONE_SIDED.to_owned()));
     }
     let accepted = tls::accept(config, socket).await.map_err(failed)?;
     Ok(Stream::Tls(Box::new(accepted.into())))
@@ -162,7 +162,7 @@ pub(crate) async fn accept(tls: &PeerTls, socket: TcpStream) -> Result<Stream, R
 pub(crate) async fn connect(tls: &PeerTls, socket: TcpStream, address: &str) -> Result<Stream, Refused> {
     let Some(config) = tls.dialling() else { return Ok(Stream::Plain(socket)) };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let name = server_name(host).map_err(|error| Refused::Because(error.to_string()))?;
+    let name = server_name(host).map_err(|error| Refused::Reason(error.to_string()))?;
     let connected = TlsConnector::from(config).connect(name, socket).await.map_err(failed)?;
     Ok(Stream::Tls(Box::new(connected.into())))
 }
@@ -171,15 +171,15 @@ pub(crate) async fn connect(tls: &PeerTls, socket: TcpStream, address: &str) -> 
 fn failed(error: io::Error) -> Refused {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-            Refused::Because(ONE_SIDED.to_owned())
+            Refused::Reason(ONE_SIDED.to_owned())
         }
-        Some(Error::AlertReceived(alert)) => Refused::Because(format!(
-            "the other side refuses this member's certificate or secret ({alert:?})"
-        )),
+        Some(Error::AlertReceived(alert)) => {
+            Refused::Reason(format!("the other side refuses this member's certificate or secret ({alert:?})"))
+        }
         Some(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)) => {
-            Refused::Because("it has another secret, or no allowed name in its certificate".to_owned())
+            Refused::Reason("it has another secret, or no allowed name in its certificate".to_owned())
         }
-        Some(error) => Refused::Because(format!("the TLS handshake failed: {}", crate::tls::explain(error))),
+        Some(error) => Refused::Reason(format!("the TLS handshake failed: {}", crate::tls::explain(error))),
         None => Refused::Unreachable,
     }
 }
@@ -196,7 +196,7 @@ pub(crate) async fn apply(tls: &PeerTls, address: &str, applicant: &Applicant) -
     };
     match asked.await {
         Ok(body) => Answer::from_bytes(body).ok(),
-        Err(Refused::Because(why)) => Some(Answer::Later(format!("{address}: {why}"))),
+        Err(Refused::Reason(why)) => Some(Answer::Later(format!("{address}: {why}"))),
         Err(Refused::Unreachable) => None,
     }
 }
@@ -214,7 +214,7 @@ pub(crate) async fn answer_as(
     match first_frame(&mut stream, &mut buffer).await? {
         (Kind::Application, body) => {
             let applicant =
-                Applicant::from_bytes(body).map_err(|error| Refused::Because(error.to_string()))?;
+                Applicant::from_bytes(body).map_err(|error| Refused::Reason(error.to_string()))?;
             send(&mut stream, Kind::Answer, &answer(applicant)).await
         }
         (Kind::Hello, body) => {
@@ -262,7 +262,7 @@ pub(crate) async fn first_frame(
         match buffer.magic() {
             Some(true) => return read_frame(stream, buffer).await,
             Some(false) => {
-                return Err(Refused::Because(
+                return Err(Refused::Reason(
                     "it does not use this version of the peer protocol, or uses TLS, which this member does \
                      not. Clients must connect to the other port"
                         .to_owned(),
@@ -282,9 +282,9 @@ pub(crate) async fn expect(
     expected: Kind,
 ) -> Result<Bytes, Refused> {
     match read_frame(stream, buffer).await? {
-        (Kind::Refusal, why) => Err(Refused::Because(printable(&why))),
+        (Kind::Refusal, why) => Err(Refused::Reason(printable(&why))),
         (kind, body) if kind == expected => Ok(body),
-        _ => Err(Refused::Because(
+        _ => Err(Refused::Reason(
             "it did not complete the handshake: it may run another version of Synod".to_owned(),
         )),
     }
@@ -295,7 +295,7 @@ async fn read_frame(stream: &mut Stream, buffer: &mut FrameBuffer) -> Result<(Ki
         match buffer.next_frame() {
             Ok(Some(frame)) => return Ok(frame),
             Ok(None) => {}
-            Err(error) => return Err(Refused::Because(error.to_string())),
+            Err(error) => return Err(Refused::Reason(error.to_string())),
         }
         if stream.read_buf(buffer.space()).await? == 0 {
             return Err(Refused::Unreachable);

@@ -4,9 +4,9 @@
 //! parts of snapshots. Data that the kernel does not accept waits in a queue of [`QUEUE_BYTES_MAX`] bytes.
 //! When the queue is full, the connection is closed, and the protocol starts afresh on the next one.
 
-use super::arriving::Arriving;
+use super::arriving::PartialFrame;
 use super::frame::{FrameBuffer, Kind, put_frame};
-use super::handshake::Met;
+use super::handshake::Handshake;
 use super::queue::SendQueue;
 use super::secure::{ReadHalf, WriteHalf, split};
 use crate::metrics::Histogram;
@@ -45,7 +45,7 @@ pub struct Connection {
     write: Arc<WriteHalf>,
     read: Option<(ReadHalf, FrameBuffer)>,
     /// The frame of which only a part has arrived, if any. The task that reads updates it.
-    arriving: Rc<Cell<Option<Arriving>>>,
+    arriving: Rc<Cell<Option<PartialFrame>>>,
     /// Tasks that hold a part of the socket.
     tasks: Vec<AbortHandle>,
     /// Dropped with the connection, which notifies the dialling task.
@@ -54,8 +54,8 @@ pub struct Connection {
 
 impl Connection {
     /// Creates a connection after a successful handshake.
-    pub(crate) fn new(met: Met) -> Connection {
-        let Met { number, key, stream, mut buffer, theirs } = met;
+    pub(crate) fn new(met: Handshake) -> Connection {
+        let Handshake { number, key, stream, mut buffer, theirs } = met;
         buffer.trust();
         let (read, write) = split(stream);
         Connection {
@@ -76,7 +76,7 @@ impl Connection {
     }
 
     /// Returns the frame of which only a part has arrived, for the task that reads.
-    pub(crate) fn arriving(&self) -> Rc<Cell<Option<Arriving>>> {
+    pub(crate) fn arriving(&self) -> Rc<Cell<Option<PartialFrame>>> {
         Rc::clone(&self.arriving)
     }
 
@@ -299,7 +299,7 @@ impl Link {
     }
 
     /// True if the peer was heard within `timeout`, because a part of a long frame has arrived from it. See
-    /// [`Arriving`].
+    /// [`PartialFrame`].
     pub(crate) fn is_frame_arriving(&self, now: Time, timeout: Duration) -> bool {
         let arriving = self.connection.as_ref().and_then(|connection| connection.arriving.get());
         !self.fault.block_in && arriving.is_some_and(|arriving| arriving.counts(now, timeout))

@@ -9,12 +9,12 @@ mod link;
 mod queue;
 mod secure;
 
-pub(crate) use arriving::Arriving;
+pub(crate) use arriving::PartialFrame;
 pub use frame::{CHALLENGE_BYTES, FrameBuffer, Hello, Kind, Verdict, put_frame};
 pub(crate) use frame::{FRAME_BYTES_MAX, FrameError, MAGIC};
 pub(crate) use handshake::{
-    HELLO_TIMEOUT, Met, Purpose, Refused, Strangers, Transcript, accept, answer_as, apply, connect,
-    connection_key, expect, first_frame, printable, refuse, send,
+    HELLO_TIMEOUT, Handshake, PendingHandshakes, Purpose, Refused, Transcript, accept, answer_as, apply,
+    connect, connection_key, expect, first_frame, printable, refuse, send,
 };
 pub use link::{Connection, FaultChange, Link, LinkFault};
 pub(crate) use link::{LinkSender, tune};

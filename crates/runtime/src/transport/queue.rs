@@ -37,13 +37,13 @@ impl SendQueue {
     /// it.
     pub(super) fn push_bulk(&mut self, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
         self.drop_accepted();
-        if kind == Kind::Shown {
+        if kind == Kind::MessageSummary {
             // Both sides number the frames that watchers see, so none of these overtakes another.
             self.end_waiting();
         }
         let start = self.out.len();
         put_frame(&mut self.out, kind, body);
-        let waits = kind != Kind::Shown
+        let waits = kind != Kind::MessageSummary
             && (!self.bulk.is_empty() || self.out.len() - start >= BULK_BYTES_MIN && start > 0);
         if waits {
             let frame = self.out.split_off(start);
@@ -190,10 +190,10 @@ mod tests {
     #[test]
     fn frames_that_watchers_see_are_not_reordered() {
         let mut queue = SendQueue::default();
-        queue.push(Kind::Shown, body("1"));
+        queue.push(Kind::MessageSummary, body("1"));
         queue.push_bulk(Kind::Message, large(b'a'));
-        queue.push_bulk(Kind::Shown, large(b'b'));
-        queue.push(Kind::Shown, body("2"));
+        queue.push_bulk(Kind::MessageSummary, large(b'b'));
+        queue.push(Kind::MessageSummary, body("2"));
         assert_eq!(sent(&mut queue, usize::MAX), "1ab2");
     }
 

@@ -13,7 +13,7 @@ use synod_etcd::{Code, Refusal};
 use synod_keyspaces::weak::Loss;
 use synod_protocols::NodeId;
 use synod_replica::{Change, Request};
-use synod_runtime::runtime::weak::{self, Unkept};
+use synod_runtime::runtime::weak::{self, DataAtRisk};
 use synod_runtime::task::spawn_local;
 
 /// True if the member to remove may hold data of weak keyspaces, and the request is not forced.
@@ -45,17 +45,17 @@ pub(super) fn serve(member: &Rc<Member>, leaving: NodeId, recipient: Recipient) 
     });
 }
 
-fn refusal(name: &str, why: Unkept) -> Refusal {
+fn refusal(name: &str, why: DataAtRisk) -> Refusal {
     let text = match why {
-        Unkept::NotStarted { keyspace } => {
+        DataAtRisk::NotStarted { keyspace } => {
             let text = format!("the keyspace `{keyspace}` does not run on this member: use another member");
             return Refusal::new(Code::Unavailable, text);
         }
-        Unkept::Loss { keyspace, loss: Loss::LastReplica } => format!(
+        DataAtRisk::Loss { keyspace, loss: Loss::LastReplica } => format!(
             "{name} may have the last complete replica of the keyspace `{keyspace}`: no other member reports \
              one. Keep the data of {name}, and try again when `synod status` shows another member as ready"
         ),
-        Unkept::Loss { keyspace, loss: Loss::Updates(count) } => format!(
+        DataAtRisk::Loss { keyspace, loss: Loss::Updates(count) } => format!(
             "{name} has {count} updates of the keyspace `{keyspace}` that no other reachable member has. Let \
              it run until it has sent them, and try again"
         ),

@@ -36,9 +36,9 @@ pub use remote_cluster::{
     BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH,
     PeerError, RemoteKeyspace, To,
 };
-#[cfg(feature = "postgres")]
-pub use synod_postgres::{Cannot, CannotUrl, Postgres};
 pub use synod_postgres::{Damage, InDoubt, Timing};
+#[cfg(feature = "postgres")]
+pub use synod_postgres::{InvalidUrl, Postgres, RegistrationError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -50,7 +50,7 @@ pub(crate) fn database(
     url: &str,
     participant: synod_protocols::NodeId,
     shows_certificate: bool,
-) -> Result<Postgres, CannotUrl> {
+) -> Result<Postgres, InvalidUrl> {
     use synod_runtime::tls::outgoing::client;
     let adapter = Postgres::new(url, participant, Timing::default())?;
     Ok(match shows_certificate {

@@ -14,7 +14,7 @@ use synod_protocols::commit::{
     Stamp, TxnId, Vote,
 };
 use synod_protocols::{Describe, NodeId, Rng};
-use synod_server::participants::{Cannot, Damage, Postgres, Timing};
+use synod_server::participants::{Damage, Postgres, RegistrationError, Timing};
 use tokio_postgres::Client;
 
 const COORDINATOR: NodeId = NodeId(0x51);
@@ -792,12 +792,14 @@ fn registration_refuses_databases_without_prepared_transactions() {
     run(async {
         let Some(server) = Server::start(&["max_prepared_transactions=0"]) else { return };
         let refusal = adapter(&server.url("postgres"), ONE).register().await.expect_err("it cannot prepare");
-        assert!(matches!(&refusal, Cannot::Prepare(_)), "{refusal}");
+        assert!(matches!(&refusal, RegistrationError::Prepare(_)), "{refusal}");
         assert!(refusal.to_string().contains("ALTER SYSTEM SET max_prepared_transactions = 64"), "{refusal}");
 
         let wrong = server.url("postgres").replace(PASSWORD, "hunter2");
         let refusal = adapter(&wrong, ONE).register().await.expect_err("the password is wrong");
-        assert!(matches!(&refusal, Cannot::Reach(why) if why.contains("password authentication failed")));
+        assert!(
+            matches!(&refusal, RegistrationError::Reach(why) if why.contains("password authentication failed"))
+        );
         assert!(!refusal.to_string().contains("hunter2"));
 
         let shown = adapter(&server.url("postgres"), ONE);
@@ -839,11 +841,17 @@ fn missing_privileges_are_named_at_registration() {
         // in older versions.
         client.batch_execute("REVOKE CREATE ON SCHEMA public FROM PUBLIC").await.expect("revoked");
         let refusal = adapter(&guest, ONE).register().await.expect_err("it may not make tables");
-        assert!(matches!(&refusal, Cannot::Permission(why) if why.contains("CREATE TABLE")), "{refusal}");
+        assert!(
+            matches!(&refusal, RegistrationError::Permission(why) if why.contains("CREATE TABLE")),
+            "{refusal}"
+        );
 
         adapter(&server.url("bank1"), ONE).register().await.expect("the owner may");
         let refusal = adapter(&guest, ONE).register().await.expect_err("it may not write");
-        assert!(matches!(&refusal, Cannot::Permission(why) if why.contains("SELECT, INSERT")), "{refusal}");
+        assert!(
+            matches!(&refusal, RegistrationError::Permission(why) if why.contains("SELECT, INSERT")),
+            "{refusal}"
+        );
         let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON synod_transactions, synod_coordinators, synod_by_hand TO guest";
         client.batch_execute(grant).await.expect("granted");
         adapter(&guest, ONE).register().await.expect("now it may");

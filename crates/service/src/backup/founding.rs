@@ -16,7 +16,7 @@ use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::model::ModelError;
 use synod_replica::{
     Bootstrap, ClusterId, Disk, LogProtocol, ReplicaConfig, ReplicaLimits, Salvaged, StartError,
-    StateMachine, Stored, found_alone, found_together, salvage, skip_member_ids,
+    StateMachine, Stored, bootstrap_alone, bootstrap_together, salvage, skip_member_ids,
 };
 
 /// Id of the first member of a restored cluster.
@@ -94,12 +94,12 @@ pub fn restore(
     skip.numbers(machine, FIRST_MEMBER, &mut metadata)?;
     skip.revisions(machine)?;
     let [only] = &new.members[..] else {
-        found_together(machine, metadata)?;
+        bootstrap_together(machine, metadata)?;
         // Such a membership cannot reserve ids, so the founders begin after those that are used.
         return Ok((first_member(protocol, NodeId(highest.0.saturating_add(1)), new), unfinished));
     };
     skip_member_ids(protocol, &mut metadata, &old.founders(), highest.max(FIRST_MEMBER));
-    found_alone(protocol, machine, metadata, &old.founders(), (FIRST_MEMBER, only.to_context()))?;
+    bootstrap_alone(protocol, machine, metadata, &old.founders(), (FIRST_MEMBER, only.to_context()))?;
     Ok((first_member(protocol, FIRST_MEMBER, new), unfinished))
 }
 
@@ -116,7 +116,7 @@ pub fn restore_etcd(
     machine.reset_checksum()?;
     skip.revisions(machine)?;
     // The state counts as the first entry of the new cluster's log.
-    found_together(machine, Metadata { applied: Index(1), ..Metadata::default() })?;
+    bootstrap_together(machine, Metadata { applied: Index(1), ..Metadata::default() })?;
     Ok(first_member(protocol, FIRST_MEMBER, new))
 }
 

@@ -52,7 +52,7 @@ impl StateError {
         }
     }
 
-    /// Classifies a failed write. It is damage only if the file or its folder has disappeared.
+    /// Classifies a failed write. It is damage only if the file or its directory has disappeared.
     pub(super) fn of_write(path: &Path, error: io::Error) -> StateError {
         match error.kind() {
             ErrorKind::NotFound => StateError::damaged(path, "it is missing"),

@@ -79,9 +79,9 @@ impl FileName {
     }
 }
 
-/// Returns the names in a folder, except the file system's own.
-pub(super) fn list(folder: &Path) -> io::Result<Vec<String>> {
-    let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+/// Returns the names in a directory, except the file system's own.
+pub(super) fn list(dir: &Path) -> io::Result<Vec<String>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     names.filter(|name| !matches!(name, Ok(name) if name == "lost+found")).collect()
 }
 
@@ -93,8 +93,8 @@ pub(super) fn check_length(path: &Path, bytes: u64) -> Result<(), StateError> {
     }
 }
 
-/// The state's folder, with the resources that its files share.
-pub(super) struct Folder {
+/// The state's directory, with the resources that its files share.
+pub(super) struct StateDir {
     pub(super) path: PathBuf,
     cache: BlockCache,
     trash: mpsc::Sender<Option<PathBuf>>,
@@ -103,9 +103,9 @@ pub(super) struct Folder {
     in_use: Mutex<BTreeSet<FileName>>,
 }
 
-impl Folder {
-    pub(super) fn new(path: &Path, cache_bytes: u64, trash: mpsc::Sender<Option<PathBuf>>) -> Folder {
-        Folder {
+impl StateDir {
+    pub(super) fn new(path: &Path, cache_bytes: u64, trash: mpsc::Sender<Option<PathBuf>>) -> StateDir {
+        StateDir {
             path: path.to_owned(),
             cache: BlockCache::new(cache_bytes),
             trash,
@@ -138,7 +138,7 @@ impl Folder {
         sync_directory(&self.path)
     }
 
-    /// Undoes [`Folder::begin_repair`]. The next write of a root makes that durable.
+    /// Undoes [`StateDir::begin_repair`]. The next write of a root makes that durable.
     pub(super) fn end_repair(&self) -> io::Result<()> {
         let marker = self.repair_marker().map(|last| self.path.join(format!("{REPAIR_MARKER}{last}")));
         marker.map_or(Ok(()), fs::remove_file)
@@ -163,7 +163,7 @@ impl Folder {
     }
 
     fn remove(&self, path: PathBuf) {
-        // Ignore send errors: the folder is closed.
+        // Ignore send errors: the directory is closed.
         let _ = self.trash.send(Some(path));
     }
 
@@ -185,7 +185,7 @@ pub(super) struct DataFile {
     pub(super) path: PathBuf,
     pub(super) damage: Damage,
     name: FileName,
-    folder: Arc<Folder>,
+    dir: Arc<StateDir>,
     open: OnceLock<File>,
     /// True if a root on the disk may name the file.
     is_needed: AtomicBool,
@@ -193,14 +193,14 @@ pub(super) struct DataFile {
 
 impl DataFile {
     /// Refers to a needed file, without opening it.
-    pub(super) fn new(folder: &Arc<Folder>, damage: &Damage, name: FileName) -> DataFile {
-        folder.reserve(name);
-        lock(&folder.in_use).insert(name);
+    pub(super) fn new(dir: &Arc<StateDir>, damage: &Damage, name: FileName) -> DataFile {
+        dir.reserve(name);
+        lock(&dir.in_use).insert(name);
         DataFile {
-            path: folder.path.join(name.text()),
+            path: dir.path.join(name.text()),
             damage: damage.clone(),
             name,
-            folder: Arc::clone(folder),
+            dir: Arc::clone(dir),
             open: OnceLock::new(),
             is_needed: AtomicBool::new(true),
         }
@@ -231,7 +231,7 @@ impl DataFile {
     }
 
     pub(super) fn read_block(&self, extent: Extent, caching: Caching) -> Result<Block, StateError> {
-        let cache = (caching == Caching::Use).then_some(&self.folder.cache);
+        let cache = (caching == Caching::Use).then_some(&self.dir.cache);
         if let Some(block) = cache.and_then(|cache| cache.get(self.name.number, extent.offset)) {
             return Ok(block);
         }
@@ -270,9 +270,9 @@ impl Drop for DataFile {
         if self.open.take().is_some() {
             OPEN_FILES.fetch_sub(1, Relaxed);
         }
-        lock(&self.folder.in_use).remove(&self.name);
+        lock(&self.dir.in_use).remove(&self.name);
         if !self.is_needed() {
-            self.folder.remove(self.path.clone());
+            self.dir.remove(self.path.clone());
         }
     }
 }
@@ -287,14 +287,14 @@ pub(super) struct FileWriter {
 }
 
 impl FileWriter {
-    pub(super) fn create(folder: &Arc<Folder>, damage: &Damage, kind: Kind) -> Result<Self, StateError> {
+    pub(super) fn create(dir: &Arc<StateDir>, damage: &Damage, kind: Kind) -> Result<Self, StateError> {
         loop {
-            let number = folder.last_number.fetch_add(1, Relaxed) + 1;
-            let file = DataFile::new(folder, damage, FileName { number, kind });
+            let number = dir.last_number.fetch_add(1, Relaxed) + 1;
+            let file = DataFile::new(dir, damage, FileName { number, kind });
             let out = match File::create_new(&file.path) {
                 // A damaged state keeps the files that its root does not name.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
-                result => result.map_err(|error| StateError::of_write(&folder.path, error))?,
+                result => result.map_err(|error| StateError::of_write(&dir.path, error))?,
             };
             file.set_needed(false);
             return Ok(FileWriter { out, file, piece: Vec::new(), bytes: 0, checksum: Default::default() });

@@ -10,7 +10,7 @@ use super::merge_policy::{self, LEVELS, RUNS_MAX};
 use super::progress::{PAIRS_PER_REPORT, Stored};
 use super::scan::{self, ALL_KEYS, Scan};
 use super::table::{self, Run, RunWriter};
-use super::tree::{Tree, create_folder};
+use super::tree::{Tree, create_state_dir};
 use super::values::{ValueFile, ValueFiles};
 use super::version::Version;
 use super::{Memtable, StateError};
@@ -181,9 +181,9 @@ impl Flusher {
 
     /// Adds a run to the staged state. An error discards that state.
     fn stage(&mut self, memtable: Memtable) -> Stored {
-        create_folder(&self.tree.folder.path)?;
+        create_state_dir(&self.tree.dir.path)?;
         if self.staged.is_none() && self.tree.damage().is_some() {
-            self.tree.folder.begin_repair()?;
+            self.tree.dir.begin_repair()?;
         }
         let mut staged = self.staged.take().unwrap_or_else(|| Version::empty(self.tree.current().large));
         self.write(&staged, &[Arc::new(memtable)])?.add_to(&mut staged);
@@ -208,8 +208,8 @@ impl Flusher {
 
     /// Writes memtables, of which the oldest comes first, into new files.
     fn write(&self, base: &Version, memtables: &[Arc<Memtable>]) -> Result<Written, StateError> {
-        let mut tables = RunWriter::new(&self.tree.folder, &base.damage, Kind::Table);
-        let mut large = RunWriter::new(&self.tree.folder, &base.damage, Kind::Values);
+        let mut tables = RunWriter::new(&self.tree.dir, &base.damage, Kind::Table);
+        let mut large = RunWriter::new(&self.tree.dir, &base.damage, Kind::Values);
         let mut values = base.values.clone();
         values.begin_flush();
         let sources = memtables.iter().rev().map(|memtable| scan::of_memtable(memtable, ALL_KEYS));
@@ -235,7 +235,7 @@ impl Flusher {
         let base = self.tree.current();
         self.tree.check_writable(&base).ok()?;
         // A collection must not fill the disk: the log and merges need space too.
-        let room = free_and_total(&self.tree.folder.path).map_or(u64::MAX, |(free, _)| free / 4);
+        let room = free_and_total(&self.tree.dir.path).map_or(u64::MAX, |(free, _)| free / 4);
         let files = base.values.select_garbage(room, is_idle)?;
         self.rewrite(&base, files).inspect_err(|error| self.tree.report(&base, error)).ok()?;
         self.tree.progress.advance();
@@ -244,7 +244,7 @@ impl Flusher {
 
     /// Replaces value files by a copy of their remaining values. Verifies each value that it copies.
     fn rewrite(&self, base: &Version, files: &[ValueFile]) -> Stored {
-        let mut copy = RunWriter::new(&self.tree.folder, &base.damage, Kind::Values);
+        let mut copy = RunWriter::new(&self.tree.dir, &base.damage, Kind::Values);
         for pair in Scan::new(files.iter().map(|file| file.source(ALL_KEYS))) {
             let (key, value) = pair?;
             copy.add(key, value)?;

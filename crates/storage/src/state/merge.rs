@@ -88,7 +88,7 @@ impl Merger {
 
     /// Returns the space that an optional merge may use.
     fn room_bytes(&self) -> u64 {
-        free_and_total(&self.tree.folder.path).map_or(u64::MAX, |(free, _)| free / 2)
+        free_and_total(&self.tree.dir.path).map_or(u64::MAX, |(free, _)| free / 2)
     }
 
     /// Executes and counts a merge. An optional one does not stop the member if the disk is full.
@@ -136,7 +136,7 @@ impl Merger {
 
     /// Writes the newest pairs of `inputs`. Keeps a removal only if an `older` run may have its key.
     fn write(&self, base: &Version, inputs: &[Run], older: &[Run]) -> Result<Run, StateError> {
-        let mut output = RunWriter::new(&self.tree.folder, &base.damage, Kind::Table);
+        let mut output = RunWriter::new(&self.tree.dir, &base.damage, Kind::Table);
         let sources = inputs.iter().filter_map(|run| table::source(run, ALL_KEYS, Caching::Bypass));
         for (count, pair) in Scan::new(sources).enumerate() {
             let (key, value) = pair?;

@@ -35,7 +35,7 @@ const HEADER_BYTES: usize = 20;
 /// Identity of one root.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {
-    /// A random number that all roots of a folder share.
+    /// A random number that all roots of a directory share.
     pub(super) id: u64,
     /// A number that grows with each root.
     pub(super) generation: u64,
@@ -48,7 +48,7 @@ pub(super) struct Root {
     pub(super) values: Vec<(Descriptor, Removed)>,
 }
 
-/// The copies of the root in a folder. A new folder has neither valid nor damaged ones.
+/// The copies of the root in a directory. A new directory has neither valid nor damaged ones.
 #[derive(Default)]
 pub(super) struct Copies {
     /// The newest comes last.
@@ -64,9 +64,9 @@ pub(super) fn owns(name: &str) -> bool {
 
 impl Copies {
     /// Reads both copies, and changes nothing. Damage is no error.
-    pub(super) fn read(folder: &Path) -> Result<Copies, StateError> {
+    pub(super) fn read(dir: &Path) -> Result<Copies, StateError> {
         let mut copies = Copies::default();
-        let names = list(folder).map_err(|error| StateError::of_read(folder, error));
+        let names = list(dir).map_err(|error| StateError::of_read(dir, error));
         let Some(names) = copies.unless_damaged(names)? else { return Ok(copies) };
         if names.iter().all(|name| DRAFTS.contains(&name.as_str())) {
             return Ok(copies);
@@ -78,12 +78,12 @@ impl Copies {
         }
         copies.stamps = names.iter().filter_map(|name| Stamp::parse(name)).collect();
         for name in COPIES {
-            let root = copies.unless_damaged(Root::read(&folder.join(name), &copies.stamps))?;
+            let root = copies.unless_damaged(Root::read(&dir.join(name), &copies.stamps))?;
             copies.valid.extend(root);
         }
         if matches!(&copies.valid[..], [one, other] if one.stamp.id != other.stamp.id) {
             let what = format!("{} belong to different states", COPIES.join(" and "));
-            copies.problems.push(StateError::damaged(folder, what).to_string());
+            copies.problems.push(StateError::damaged(dir, what).to_string());
             copies.valid.clear();
         }
         copies.valid.sort_by_key(|root| root.stamp.generation);
@@ -120,21 +120,21 @@ impl Stamp {
         Some(Stamp { id: u64::from_str_radix(id, 16).ok()?, generation: generation.parse().ok()? })
     }
 
-    /// Makes this the only stamp in a folder.
-    fn write(self, folder: &Path) -> io::Result<()> {
-        File::create(folder.join(self.name()))?;
-        for name in list(folder)? {
+    /// Makes this the only stamp in a directory.
+    fn write(self, dir: &Path) -> io::Result<()> {
+        File::create(dir.join(self.name()))?;
+        for name in list(dir)? {
             let Some(other) = Stamp::parse(&name).filter(|other| *other != self) else { continue };
-            fs::remove_file(folder.join(name))?;
+            fs::remove_file(dir.join(name))?;
             // Only a stamp that accepts the new root may return after a power loss.
             if other.objection(self).is_some() {
-                sync_directory(folder)?;
+                sync_directory(dir)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the reason why a root cannot be the current one in a folder with this stamp.
+    /// Returns the reason why a root cannot be the current one in a directory with this stamp.
     fn objection(self, root: Stamp) -> Option<String> {
         if root.id != self.id {
             return Some(format!("it belongs to another state than {}", self.name()));
@@ -145,25 +145,25 @@ impl Stamp {
 
 impl Root {
     /// Writes drafts of both copies durably. The contents of the files that it names must be synced.
-    pub(super) fn write_drafts(&self, folder: &Path) -> io::Result<()> {
+    pub(super) fn write_drafts(&self, dir: &Path) -> io::Result<()> {
         let body = self.encode();
         let bytes = [header(&body), body].concat();
         for draft in DRAFTS {
-            let mut file = File::create(folder.join(draft))?;
+            let mut file = File::create(dir.join(draft))?;
             file.write_all(&bytes)?;
             file.sync_data()?;
         }
         // The names of new files must be durable before a root has them.
-        sync_directory(folder)
+        sync_directory(dir)
     }
 
     /// Replaces both copies by their drafts, durably.
-    pub(super) fn replace_copies(&self, folder: &Path) -> io::Result<()> {
+    pub(super) fn replace_copies(&self, dir: &Path) -> io::Result<()> {
         for (draft, copy) in DRAFTS.into_iter().zip(COPIES) {
-            fs::rename(folder.join(draft), folder.join(copy))?;
+            fs::rename(dir.join(draft), dir.join(copy))?;
         }
-        sync_directory(folder)?;
-        self.stamp.write(folder)
+        sync_directory(dir)?;
+        self.stamp.write(dir)
     }
 
     pub(super) fn descriptors(&self) -> impl Iterator<Item = &Descriptor> {

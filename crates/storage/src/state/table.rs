@@ -10,7 +10,7 @@
 
 use super::block::{Block, BlockBuilder, Pair, encode_filter, hash};
 use super::error::{Damage, StateError};
-use super::file::{Caching, DataFile, Extent, FileName, FileWriter, Folder, Kind, check_length};
+use super::file::{Caching, DataFile, Extent, FileName, FileWriter, Kind, StateDir, check_length};
 use super::scan::{Entry, KeyRange, Source};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -56,11 +56,11 @@ pub(super) struct Table {
 impl Table {
     /// Checks the length of a table, and reads its top index. Damage is recorded, and is no error.
     pub(super) fn open(
-        folder: &Arc<Folder>,
+        dir: &Arc<StateDir>,
         damage: &Damage,
         descriptor: Descriptor,
     ) -> Result<Arc<Table>, StateError> {
-        let file = DataFile::new(folder, damage, descriptor.name);
+        let file = DataFile::new(dir, damage, descriptor.name);
         if let Err(error) = check_length(&file.path, descriptor.whole.len) {
             damage.note(&error);
         }
@@ -206,7 +206,7 @@ impl<'a> Iterator for Entries<'a> {
 
 /// Writes ascending pairs into new files. They are removed again unless a root names them.
 pub(super) struct RunWriter<'a> {
-    folder: &'a Arc<Folder>,
+    dir: &'a Arc<StateDir>,
     damage: &'a Damage,
     kind: Kind,
     current: Option<TableWriter>,
@@ -214,15 +214,15 @@ pub(super) struct RunWriter<'a> {
 }
 
 impl<'a> RunWriter<'a> {
-    pub(super) fn new(folder: &'a Arc<Folder>, damage: &'a Damage, kind: Kind) -> RunWriter<'a> {
-        RunWriter { folder, damage, kind, current: None, complete: Vec::new() }
+    pub(super) fn new(dir: &'a Arc<StateDir>, damage: &'a Damage, kind: Kind) -> RunWriter<'a> {
+        RunWriter { dir, damage, kind, current: None, complete: Vec::new() }
     }
 
     pub(super) fn add(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), StateError> {
         let table = match &mut self.current {
             Some(table) => table,
             none => {
-                none.insert(TableWriter::new(FileWriter::create(self.folder, self.damage, self.kind)?, &key))
+                none.insert(TableWriter::new(FileWriter::create(self.dir, self.damage, self.kind)?, &key))
             }
         };
         let (value, bytes_max) = match self.kind {

@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 /// Returns the files whose names contain `part`, in order.
-pub(super) fn files(folder: &Path, part: &str) -> Vec<PathBuf> {
-    let mut names = file::list(folder).unwrap_or_default();
+pub(super) fn files(dir: &Path, part: &str) -> Vec<PathBuf> {
+    let mut names = file::list(dir).unwrap_or_default();
     names.sort();
-    names.iter().filter(|name| name.contains(part)).map(|name| folder.join(name)).collect()
+    names.iter().filter(|name| name.contains(part)).map(|name| dir.join(name)).collect()
 }
 
 /// Blocks the flush thread until the result is dropped.

@@ -34,7 +34,7 @@ pub(super) fn run(incoming: &mpsc::Receiver<Option<PathBuf>>) {
     }
 }
 
-/// Removes a file or folder. Returns the open file if it is large and has no other name, as in a backup.
+/// Removes a file or directory. Returns the open file if it is large and has no other name, as in a backup.
 fn remove(path: &Path) -> Option<File> {
     let is_large = fs::metadata(path).is_ok_and(|found| found.len() > PIECE_BYTES);
     let file = is_large.then(|| File::options().write(true).open(path));

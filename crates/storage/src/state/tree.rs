@@ -3,7 +3,7 @@
 //! A change writes new files, then the root, and then publishes the version. Files that the new root omits
 //! are removed after their last reader. So a crash can only leave files that no root names.
 
-use super::file::{FileName, Folder};
+use super::file::{FileName, StateDir};
 use super::progress::Progress;
 use super::root::{self, Copies, Stamp};
 use super::version::Version;
@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 pub(super) struct Tree {
-    pub(super) folder: Arc<Folder>,
+    pub(super) dir: Arc<StateDir>,
     pub(super) progress: Progress,
     /// Number of damaged copies of the root that were replaced.
     pub(super) healed_roots: AtomicU64,
@@ -35,17 +35,17 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Opens or creates a state. If it finds damage that it cannot heal, it records that and keeps its files.
-    pub(super) fn open(folder: Folder, large: u8) -> Result<Tree, StateError> {
-        let folder = Arc::new(folder);
-        create_folder(&folder.path)?;
-        let mut copies = Copies::read(&folder.path)?;
+    pub(super) fn open(dir: StateDir, large: u8) -> Result<Tree, StateError> {
+        let dir = Arc::new(dir);
+        create_state_dir(&dir.path)?;
+        let mut copies = Copies::read(&dir.path)?;
         let (stamp, version) = match copies.valid.pop() {
-            Some(root) => (root.stamp, Version::open(&folder, root, large)?),
+            Some(root) => (root.stamp, Version::open(&dir, root, large)?),
             None if copies.problems.is_empty() => (Stamp::random()?, Version::empty(large)),
             None => (Stamp::random()?, Version::lost(large, copies.problems.join("; "))),
         };
         let tree = Tree {
-            folder,
+            dir,
             progress: Progress::new(),
             healed_roots: AtomicU64::new(0),
             commit_times: Mutex::default(),
@@ -56,12 +56,12 @@ impl Tree {
         };
         if tree.damage().is_none() {
             // The last process may have been killed before its root was durable.
-            sync_directory(&tree.folder.path)?;
-            tree.folder.end_repair()?;
+            sync_directory(&tree.dir.path)?;
+            tree.dir.end_repair()?;
             tree.heal_root()?;
-            tree.folder.remove_unused(|name| FileName::parse(name).is_some());
+            tree.dir.remove_unused(|name| FileName::parse(name).is_some());
         } else {
-            tree.folder.remove_interrupted_repair();
+            tree.dir.remove_interrupted_repair();
         }
         Ok(tree)
     }
@@ -113,16 +113,16 @@ impl Tree {
     pub(super) fn install(&self, version: Version) -> Result<(), StateError> {
         let mut stamp = lock(&self.stamp);
         self.check()?;
-        self.folder.end_repair().map_err(|error| StateError::of_write(&self.folder.path, error))?;
+        self.dir.end_repair().map_err(|error| StateError::of_write(&self.dir.path, error))?;
         self.publish(&mut stamp, version)?;
-        self.folder.remove_unused(|name| !root::owns(name));
+        self.dir.remove_unused(|name| !root::owns(name));
         Ok(())
     }
 
     /// Writes the root again unless the disk has two current copies. Does not change a damaged state.
     pub(super) fn heal_root(&self) -> Result<(), StateError> {
         let mut stamp = lock(&self.stamp);
-        let copies = Copies::read(&self.folder.path)?;
+        let copies = Copies::read(&self.dir.path)?;
         let version = self.current();
         if copies.common_stamp() != Some(*stamp) && self.check_writable(&version).is_ok() {
             self.publish(&mut stamp, Version::clone(&version))?;
@@ -138,7 +138,7 @@ impl Tree {
 
     fn publish(&self, stamp: &mut Stamp, version: Version) -> Result<(), StateError> {
         let old = self.current();
-        let path = &self.folder.path;
+        let path = &self.dir.path;
         let root = version.root(Stamp { generation: stamp.generation + 1, ..*stamp });
         // No root names the new files yet, so the caller may continue without them.
         let drafted = root.write_drafts(path).map_err(|error| StateError::of_write(path, error));
@@ -155,8 +155,8 @@ impl Tree {
     }
 }
 
-/// Creates the state's folder durably, unless it exists.
-pub(super) fn create_folder(path: &Path) -> io::Result<()> {
+/// Creates the state's directory durably, unless it exists.
+pub(super) fn create_state_dir(path: &Path) -> io::Result<()> {
     if path.try_exists()? {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 
 use super::Memtable;
 use super::error::{Damage, StateError};
-use super::file::{Caching, Folder};
+use super::file::{Caching, StateDir};
 use super::merge_policy::LEVELS;
 use super::root::{Root, Stamp};
 use super::scan::{self, KeyRange, Scan};
@@ -40,9 +40,9 @@ impl Version {
     }
 
     /// Opens the files of a root. Damage is recorded, and is no error.
-    pub(super) fn open(folder: &Arc<Folder>, root: Root, large: u8) -> Result<Version, StateError> {
+    pub(super) fn open(dir: &Arc<StateDir>, root: Root, large: u8) -> Result<Version, StateError> {
         let damage = Damage::default();
-        let open = |descriptor| Table::open(folder, &damage, descriptor);
+        let open = |descriptor| Table::open(dir, &damage, descriptor);
         let runs = root.runs.into_iter().map(|run| run.into_iter().map(open).collect());
         let runs = runs.collect::<Result<_, _>>()?;
         let values = root.values.into_iter().map(|(file, removed)| Ok(ValueFile::new(open(file)?, removed)));

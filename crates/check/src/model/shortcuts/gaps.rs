@@ -18,7 +18,7 @@ use std::ops::Range;
 use serde_json::Value;
 
 use super::spans::{Span, Timeline, Timelines};
-use crate::model::{EtcdAnswer, EtcdOp, EtcdState, Has};
+use crate::model::{EtcdAnswer, EtcdOp, EtcdState, Knowledge};
 use rustc_hash::FxHashMap;
 
 /// Number of gaps that the lookahead schedules.
@@ -47,7 +47,7 @@ pub(super) struct Gaps<'a> {
 struct Unanswered<'a> {
     first: usize,
     /// Contents that keys must have, or the write has no effect.
-    needs: Vec<(&'a str, Has<'a>)>,
+    needs: Vec<(&'a str, Knowledge<'a>)>,
     /// Maximum number of keys that it changes.
     keys: usize,
 }
@@ -197,8 +197,14 @@ impl<'a> Gaps<'a> {
     }
 
     /// False if a key neither has the given value nor can get it later.
-    fn may_have(&self, name: &str, has: Has<'_>, state: &EtcdState, usable: impl Fn(usize) -> bool) -> bool {
-        let Has::Value(value) = has else { return true };
+    fn may_have(
+        &self,
+        name: &str,
+        has: Knowledge<'_>,
+        state: &EtcdState,
+        usable: impl Fn(usize) -> bool,
+    ) -> bool {
+        let Knowledge::Value(value) = has else { return true };
         has.is(state.keys.get(name))
             || self.sources.get(&(name, value)).is_some_and(|source| {
                 source.answered > Some(state.revision) || source.optional.iter().copied().rev().any(usable)
@@ -224,20 +230,22 @@ impl<'a> Gaps<'a> {
                 *(if *is_put { &mut puts } else { &mut deletes }) += 1;
             }
             let begins = match span.gaps.start < horizon.start {
-                true => state.keys.get(key.name).map_or(Has::Nothing, |held| Has::Value(&held.value)),
+                true => {
+                    state.keys.get(key.name).map_or(Knowledge::Nothing, |held| Knowledge::Value(&held.value))
+                }
                 false => span.begins,
             };
             let needs = match (span.puts, span.ends) {
                 (Some(puts), _) => (puts, 0),
                 (None, ends) if !begins.excludes(ends) => (0, 0),
-                (None, Has::Nothing) => (0, 1),
+                (None, Knowledge::Nothing) => (0, 1),
                 (None, _) => (1, 0),
             };
             if !(0..=puts).contains(&needs.0) || needs.1 > deletes {
                 return false;
             }
             (puts, deletes) = (puts - needs.0, deletes - needs.1);
-            if let (1.., Has::Value(value)) = (needs.0, span.ends) {
+            if let (1.., Knowledge::Value(value)) = (needs.0, span.ends) {
                 let source = self.sources.get(&(key.name, value));
                 if !source.is_some_and(|source| source.optional.iter().any(|write| usable[*write])) {
                     return false;
@@ -263,9 +271,9 @@ impl<'a> Key<'a> {
 }
 
 /// Maximum number of changes of a key between two contents. A delete changes only a key that exists.
-fn most_writes(begins: Has<'_>, ends: Has<'_>, puts: i64, deletes: i64) -> i64 {
-    let lives = puts + i64::from(begins != Has::Nothing) - i64::from(ends.excludes(Has::Nothing));
-    if ends == Has::Nothing && deletes == 0 { 0 } else { puts + deletes.min(lives.max(0)) }
+fn most_writes(begins: Knowledge<'_>, ends: Knowledge<'_>, puts: i64, deletes: i64) -> i64 {
+    let lives = puts + i64::from(begins != Knowledge::Nothing) - i64::from(ends.excludes(Knowledge::Nothing));
+    if ends == Knowledge::Nothing && deletes == 0 { 0 } else { puts + deletes.min(lives.max(0)) }
 }
 
 /// A gap in a schedule.

@@ -57,10 +57,10 @@ type Place = (u64, u8, Reverse<usize>);
 fn nested(entries: &[Entry<Sequence>], elements: &Elements) -> Result<Vec<u32>, Vec<u32>> {
     let moments = elements.quiet_moments(entries)?;
     let mut placed: Vec<(Place, u32)> = Vec::with_capacity(entries.len());
-    let (sure, fleeting): (Vec<&Element>, Vec<&Element>) =
+    let (sure, transient): (Vec<&Element>, Vec<&Element>) =
         elements.by_put_return().partition(|element| element.is_certain());
     // Finite times are distinct, except that nested stretches may share a start or an end.
-    for element in fleeting {
+    for element in transient {
         let at = element.put_invoke.max(element.take_invoke);
         placed.extend(element.put.map(|put| ((at, PUT, Reverse(0)), put)));
         placed.extend(element.take.map(|take| ((at, TAKE, Reverse(0)), take)));

@@ -100,7 +100,7 @@ enum Last {
 }
 
 /// A value can be made in several ways.
-struct Unclear;
+struct Ambiguous;
 
 struct Versions<'a> {
     all: Vec<Version<'a>>,
@@ -166,7 +166,7 @@ impl<'a> Versions<'a> {
     }
 
     /// Returns the version with this text, and adds it if it is new. `None` if no writes can have made it.
-    fn find(&mut self, text: &'a str, writes: &Writes<'a>) -> Result<Option<u32>, Unclear> {
+    fn find(&mut self, text: &'a str, writes: &Writes<'a>) -> Result<Option<u32>, Ambiguous> {
         // The possible last steps for each beginning of the text that may be a value.
         let mut steps: FxHashMap<usize, Vec<Last>> = FxHashMap::default();
         let mut open = vec![text.len()];
@@ -204,7 +204,7 @@ impl<'a> Versions<'a> {
                     new.push((*write, end));
                     end -= length;
                 }
-                Some(_) => return Err(Unclear),
+                Some(_) => return Err(Ambiguous),
             }
         };
         for (write, end) in new.into_iter().rev() {

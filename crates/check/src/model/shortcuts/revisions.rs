@@ -40,13 +40,13 @@ type Stop<'a> = &'a mut dyn FnMut() -> bool;
 /// Decides if a store is linearizable, by its revisions. Does not apply if an answer has no revision, or if a
 /// delete's answer does not tell whether the key existed.
 pub(crate) fn decide(first: &EtcdState, entries: &[Entry<Etcd>], stop: Stop<'_>) -> Shortcut {
-    let says_enough = |entry: &Entry<Etcd>| {
+    let is_detailed = |entry: &Entry<Etcd>| {
         entry
             .answer
             .as_ref()
             .is_none_or(|answer| answer.revision.is_some() && changes(&entry.op, answer).is_some())
     };
-    if !entries.iter().all(says_enough) || entries.iter().all(|entry| entry.ret == NEVER) {
+    if !entries.iter().all(is_detailed) || entries.iter().all(|entry| entry.ret == NEVER) {
         return Shortcut::None;
     }
     let found = order(first, entries, NEVER, stop);
@@ -391,8 +391,10 @@ impl<'a> Walk<'a> {
         let gap = self.gaps.up_to(self.state.revision);
         let may = |write: &u32| {
             let (index, first) = self.optional[*write as usize];
-            let said = self.entries[index as usize].answer.as_ref().and_then(|answer| answer.revision);
-            !self.used[*write as usize] && first <= gap && said.is_none_or(|said| said == revision)
+            let reported = self.entries[index as usize].answer.as_ref().and_then(|answer| answer.revision);
+            !self.used[*write as usize]
+                && first <= gap
+                && reported.is_none_or(|reported| reported == revision)
         };
         let mut candidates: Vec<u32> = (0..self.optional.len() as u32).filter(may).collect();
         if self.effort.round > 0 {

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-use crate::model::{EtcdAnswer, EtcdOp, Has, Seen};
+use crate::model::{EtcdAnswer, EtcdOp, Knowledge, Seen};
 
 /// Consecutive gaps with one rule for a key.
 pub(super) struct Span<'a> {
@@ -22,16 +22,16 @@ pub(super) struct Span<'a> {
     /// no answered operation changes the key between the first gap and the last.
     pub(super) puts: Option<i64>,
     /// Contents of the key before the first gap.
-    pub(super) begins: Has<'a>,
+    pub(super) begins: Knowledge<'a>,
     /// Contents of the key after the last gap.
-    pub(super) ends: Has<'a>,
+    pub(super) ends: Knowledge<'a>,
 }
 
 /// Contents of a key at a revision, as far as an answer shows them.
 #[derive(Clone, Copy)]
 struct Fact<'a> {
     revision: i64,
-    has: Has<'a>,
+    has: Knowledge<'a>,
     /// Revision of the last put.
     modified: Option<i64>,
     /// Revision that created the key, and its version. Only known together with `modified`.
@@ -39,22 +39,22 @@ struct Fact<'a> {
 }
 
 impl<'a> Fact<'a> {
-    fn new(revision: i64, has: Has<'a>) -> Fact<'a> {
+    fn new(revision: i64, has: Knowledge<'a>) -> Fact<'a> {
         Fact { revision, has, modified: None, created: None }
     }
 
     fn seen(revision: i64, seen: &'a Seen) -> Fact<'a> {
         let modified = seen.modified.filter(|_| !seen.value.is_null());
         let created = modified.and(seen.create.zip(seen.version));
-        Fact { revision, has: Has::of(&seen.value), modified, created }
+        Fact { revision, has: Knowledge::of(&seen.value), modified, created }
     }
 
     /// Higher for a fact that says more.
     fn strength(&self) -> (bool, bool, u8) {
         let has = match self.has {
-            Has::Anything => 0,
-            Has::Something => 1,
-            Has::Nothing | Has::Value(_) => 2,
+            Knowledge::Anything => 0,
+            Knowledge::Something => 1,
+            Knowledge::Nothing | Knowledge::Value(_) => 2,
         };
         (self.created.is_some(), self.modified.is_some(), has)
     }
@@ -79,14 +79,14 @@ impl<'a> Timelines<'a> {
         match (op, answer.done) {
             (EtcdOp::Get(_) | EtcdOp::Range(..), _) => self.read(op, answer, revision),
             (EtcdOp::Cas(key, expect, _), Some(false)) if expect.is_null() => {
-                self.note(key, Fact::new(revision, Has::Something));
+                self.note(key, Fact::new(revision, Knowledge::Something));
             }
             (EtcdOp::Cas(key, expect, _), Some(true)) => {
-                self.note(key, Fact::new(before, Has::of(expect)));
+                self.note(key, Fact::new(before, Knowledge::of(expect)));
                 self.write(op, before, revision);
             }
             (EtcdOp::Delete(key), Some(true)) => {
-                self.note(key, Fact::new(before, Has::Something));
+                self.note(key, Fact::new(before, Knowledge::Something));
                 self.write(op, before, revision);
             }
             (EtcdOp::Put(..) | EtcdOp::Delete(_), _) => self.write(op, before, revision),
@@ -114,8 +114,8 @@ impl<'a> Timelines<'a> {
                     match listed.next_if(|seen| seen.key.as_deref() == Some(*key)) {
                         Some(seen) => timeline.note(Fact::seen(revision, seen)),
                         // Facts about keys that stay absent could be far more than the history's lines.
-                        None if timeline.facts.last().is_some_and(|last| last.has == Has::Nothing) => {}
-                        None => timeline.note(Fact::new(revision, Has::Nothing)),
+                        None if timeline.facts.last().is_some_and(|last| last.has == Knowledge::Nothing) => {}
+                        None => timeline.note(Fact::new(revision, Knowledge::Nothing)),
                     }
                 }
             }
@@ -130,8 +130,8 @@ impl<'a> Timelines<'a> {
             _ => return,
         };
         let Some(timeline) = self.0.get_mut(key.as_str()) else { return };
-        timeline.note(Fact::new(before, Has::Anything));
-        let has = value.map_or(Has::Nothing, Has::Value);
+        timeline.note(Fact::new(before, Knowledge::Anything));
+        let has = value.map_or(Knowledge::Nothing, Knowledge::Value);
         timeline.note(Fact { modified: value.and(Some(revision)), ..Fact::new(revision, has) });
         timeline.puts.extend(value.map(|value| (revision, value)));
     }
@@ -154,7 +154,8 @@ impl<'a> Timeline<'a> {
 
     /// Revisions at which an answer shows the key completely, in order.
     pub(super) fn shown(&self) -> Vec<i64> {
-        let complete = self.facts.iter().filter(|fact| fact.created.is_some() || fact.has == Has::Nothing);
+        let complete =
+            self.facts.iter().filter(|fact| fact.created.is_some() || fact.has == Knowledge::Nothing);
         complete.map(|fact| fact.revision).collect()
     }
 
@@ -167,7 +168,8 @@ impl<'a> Timeline<'a> {
             fact.created.is_some() || fact.revision < since
         };
         let facts: Vec<&Fact<'a>> = self.facts.iter().rev().filter(needed).collect();
-        let mut cut = Cutter { timeline: self, gaps, spans: Vec::new(), revision: first, has: Has::Nothing };
+        let mut cut =
+            Cutter { timeline: self, gaps, spans: Vec::new(), revision: first, has: Knowledge::Nothing };
         let mut version = 0;
         for fact in facts.into_iter().rev() {
             let Some(modified) = fact.modified else {
@@ -177,19 +179,23 @@ impl<'a> Timeline<'a> {
             let mut earlier_puts = None;
             if let Some((create, latest)) = fact.created {
                 if create > cut.revision {
-                    cut.up_to(create - 1, None, Has::Nothing);
-                    cut.up_to(create, Some(1), if create == modified { fact.has } else { Has::Something });
+                    cut.up_to(create - 1, None, Knowledge::Nothing);
+                    cut.up_to(
+                        create,
+                        Some(1),
+                        if create == modified { fact.has } else { Knowledge::Something },
+                    );
                     version = 1;
                 }
                 earlier_puts = Some(latest.saturating_sub(version).saturating_sub(1));
                 version = latest;
             }
-            let had = if earlier_puts.is_some() { Has::Something } else { Has::Anything };
+            let had = if earlier_puts.is_some() { Knowledge::Something } else { Knowledge::Anything };
             cut.up_to(modified.saturating_sub(1), earlier_puts, had);
             cut.up_to(modified, Some(1), fact.has);
             cut.up_to(fact.revision, Some(0), fact.has);
         }
-        cut.up_to(i64::MAX, None, Has::Anything);
+        cut.up_to(i64::MAX, None, Knowledge::Anything);
         cut.spans
     }
 }
@@ -201,12 +207,12 @@ struct Cutter<'t, 'a> {
     spans: Vec<Span<'a>>,
     /// Revision at which the next span begins, and the key's contents at it.
     revision: i64,
-    has: Has<'a>,
+    has: Knowledge<'a>,
 }
 
 impl<'a> Cutter<'_, 'a> {
     /// Adds a span that ends with the revision `last`, if it has gaps. `puts` includes answered ones.
-    fn up_to(&mut self, last: i64, puts: Option<i64>, ends: Has<'a>) {
+    fn up_to(&mut self, last: i64, puts: Option<i64>, ends: Knowledge<'a>) {
         if last <= self.revision {
             return;
         }

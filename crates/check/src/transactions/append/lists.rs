@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::history::{History, Operation, Outcome};
-use crate::transactions::observed::says_what_was_asked;
+use crate::transactions::observed::check_matches_request;
 use rustc_hash::FxHashMap;
 
 /// One operation of a transaction on a list: the key with the appended element's index, or with the list that
@@ -101,7 +101,7 @@ pub(super) fn micros<'a>(
         return Err("a `txn` that succeeded needs its operations with reads filled in as its `value`".into());
     }
     let ops = reply.unwrap_or(asked).as_array().ok_or("the `ops` of a `txn` are an array")?;
-    says_what_was_asked(asked, ops)?;
+    check_matches_request(asked, ops)?;
     let first = found.len();
     for op in ops {
         let wrong = || format!("expected [\"append\", key, element] or [\"r\", key, list], found {op}");

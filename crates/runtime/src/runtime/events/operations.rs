@@ -46,9 +46,9 @@ impl Events {
     }
 
     /// Emits the result of an operation. `phase` is `ok`, `fail` (it had no effect) or `unknown`.
-    pub fn operation_ends(&mut self, now: Time, number: u64, phase: &str, said: Value) {
+    pub fn operation_ends(&mut self, now: Time, number: u64, phase: &str, result: Value) {
         if self.watched() {
-            self.operation(now, number, phase, said);
+            self.operation(now, number, phase, result);
         }
     }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
     use synod_protocols::NodeId;
 
-    fn told(watcher: &mut tokio::sync::mpsc::Receiver<bytes::Bytes>) -> Vec<Value> {
+    fn received(watcher: &mut tokio::sync::mpsc::Receiver<bytes::Bytes>) -> Vec<Value> {
         let mut events = Vec::new();
         while let Ok(line) = watcher.try_recv() {
             let text = std::str::from_utf8(&line).expect("text").trim();
@@ -107,7 +107,7 @@ mod tests {
         let mut watcher = events.watch(second, "raft", (1, 4_096), || {}).expect("room");
         let number = events.operation_begins(second, || json!({"f": "get", "key": "x"})).expect("shown");
         events.operation_ends(second, number, "ok", json!({"value": null}));
-        let seen = told(&mut watcher);
+        let seen = received(&mut watcher);
         assert_eq!(seen[1]["k"], "op");
         assert_eq!(
             (&seen[1]["phase"], &seen[1]["node"], &seen[1]["key"]),
@@ -117,7 +117,7 @@ mod tests {
         for _ in 0..3 * SHOWN_MAX {
             events.operation_begins(second, || json!({}));
         }
-        let seen = told(&mut watcher);
+        let seen = received(&mut watcher);
         assert_eq!(seen.iter().filter(|event| event["k"] == "op").count() as u32, SHOWN_MAX - 1);
         assert_eq!(seen.iter().filter(|event| event["k"] == "hole").count(), 1);
         let later = second + SPAN;

@@ -4,7 +4,7 @@ use super::begun::BegunKeyspaces;
 use super::disk::{Replied, WeakDisk};
 use super::queues::Queues;
 use super::repair::{Scrubs, aside, move_aside, remove_aside};
-use super::replica::{Happening, Replica, told_ticket};
+use super::replica::{Replica, WeakInput, ticket_of};
 use super::{TIMING, WeakError};
 use crate::Error;
 use crate::config::{REQUEST_BYTES_MAX_MAX, Settings};
@@ -27,7 +27,7 @@ use synod_storage::{FileDisk, sync_directory};
 use tokio::sync::{mpsc, oneshot};
 
 /// Ticket of the member's own requests, whose answers nobody waits for.
-const NOBODY: Ticket = Ticket(0);
+const NO_TICKET: Ticket = Ticket(0);
 /// Maximum segment size of a keyspace's log, in bytes. It is small because there may be many keyspaces.
 const SEGMENT_BYTES_MAX: u64 = 4 << 20;
 /// Maximum size of one disk write, in bytes. A single larger step is still written at once.
@@ -57,9 +57,9 @@ pub(super) struct Hosted {
 }
 
 impl Hosted {
-    pub(super) fn step(&mut self, now: Time, happening: Happening) {
+    pub(super) fn step(&mut self, now: Time, input: WeakInput) {
         self.is_touched = true;
-        self.replica.step(now, happening, &mut self.out);
+        self.replica.step(now, input, &mut self.out);
     }
 
     /// Removes the damaged log once the replica has caught up. Must precede the answer to its first write.
@@ -195,8 +195,8 @@ impl Weak {
             hosted.digests.retain(&committed);
             let replica = hosted.replica.state();
             if replica.is_complete() {
-                for request in roster_changes(replica.roster(), &committed, is_connected, NOBODY) {
-                    hosted.step(now, Happening::Request(request));
+                for request in roster_changes(replica.roster(), &committed, is_connected, NO_TICKET) {
+                    hosted.step(now, WeakInput::Request(request));
                 }
             }
         }
@@ -326,8 +326,8 @@ impl Weak {
             hosted.step(
                 now,
                 match self.links.get(&peer) {
-                    Some(session) => Happening::LinkUp { peer, session: *session },
-                    None => Happening::LinkDown { peer },
+                    Some(session) => WeakInput::LinkUp { peer, session: *session },
+                    None => WeakInput::LinkDown { peer },
                 },
             );
         }
@@ -382,13 +382,13 @@ impl Weak {
 impl Weak {
     pub(crate) fn link_up(&mut self, now: Time, peer: NodeId, session: LinkSession) {
         self.links.insert(peer, session);
-        self.hosted.iter_mut().for_each(|(_, hosted)| hosted.step(now, Happening::LinkUp { peer, session }));
+        self.hosted.iter_mut().for_each(|(_, hosted)| hosted.step(now, WeakInput::LinkUp { peer, session }));
     }
 
     pub(crate) fn link_down(&mut self, now: Time, peer: NodeId) {
         self.links.remove(&peer);
         self.queues.forget(peer);
-        self.hosted.iter_mut().for_each(|(_, hosted)| hosted.step(now, Happening::LinkDown { peer }));
+        self.hosted.iter_mut().for_each(|(_, hosted)| hosted.step(now, WeakInput::LinkDown { peer }));
     }
 
     /// Handles a peer's message. Drops it if the keyspace does not run here. Either the keyspace was dropped,
@@ -400,12 +400,12 @@ impl Weak {
         };
         hosted.received += 1;
         hosted.digests.on_message(now, from, &message);
-        hosted.step(now, Happening::Message { from, message });
+        hosted.step(now, WeakInput::Message { from, message });
     }
 
     pub(crate) fn request(&mut self, now: Time, space: KeyspaceId, request: Request) {
         if let Some(hosted) = self.hosted.get_mut(&space) {
-            hosted.step(now, Happening::Request(request));
+            hosted.step(now, WeakInput::Request(request));
         }
     }
 
@@ -433,7 +433,7 @@ impl Weak {
         if wall_at_zero.0.abs_diff(self.wall_at_zero.0) >= STEP_NANOS_MIN {
             self.wall_at_zero = wall_at_zero;
             for (_, hosted) in &mut self.hosted {
-                hosted.step(now, Happening::Request(Request::SetClock { wall_at_zero }));
+                hosted.step(now, WeakInput::Request(Request::SetClock { wall_at_zero }));
             }
         }
     }
@@ -483,14 +483,14 @@ impl Weak {
             }
             for event in std::mem::take(&mut hosted.out.events) {
                 let refused = matches!(event, Event::Refused { .. });
-                match told_ticket(&event).and_then(|ticket| waiting.remove(&ticket)) {
+                match ticket_of(&event).and_then(|ticket| waiting.remove(&ticket)) {
                     Some(waiting) => {
                         let count = if refused { &mut hosted.refused } else { &mut hosted.answered };
                         *count += 1;
                         // Ignore send errors: the caller has stopped waiting.
                         let _ = waiting.tell.send(Ok(event));
                     }
-                    None => lines.extend(said(&hosted.space.name, &event)),
+                    None => lines.extend(log_line(&hosted.space.name, &event)),
                 }
             }
             for notice in hosted.out.notices.drain(..) {
@@ -584,7 +584,7 @@ fn describe(space: &str, notice: WeakNotice) -> Result<String, Error> {
 }
 
 /// Returns a log message for an event that answers no caller, if it matters to the operator.
-fn said(space: &str, event: &Event) -> Option<String> {
+fn log_line(space: &str, event: &Event) -> Option<String> {
     match event {
         Event::Members { roster } => Some(format!("the members of the keyspace `{space}` are now {roster}")),
         Event::ClockAhead { origin, ahead } => Some(format!(
@@ -593,7 +593,7 @@ fn said(space: &str, event: &Event) -> Option<String> {
             origin.node,
             ahead.as_millis()
         )),
-        Event::Refused { ticket: NOBODY, why } => {
+        Event::Refused { ticket: NO_TICKET, why } => {
             Some(format!("a membership change of the keyspace `{space}` is delayed: {why}"))
         }
         _ => None,

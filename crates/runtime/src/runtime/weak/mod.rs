@@ -23,7 +23,7 @@ pub(crate) use begun::BegunKeyspaces;
 pub(crate) use disk::Replied;
 pub(crate) use host::Weak;
 pub use offline::{create_log, recover_logs};
-pub use reports::{Unkept, catch_up, keepers};
+pub use reports::{DataAtRisk, catch_up, keepers};
 
 use super::{Event, Runtime, Service};
 use bytes::Bytes;

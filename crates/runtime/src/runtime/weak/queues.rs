@@ -7,7 +7,7 @@
 //! The answer to a pull is useless without all its parts, so no limit drops them. A queue has at most one
 //! answer for each keyspace, which shares its values with the replica.
 
-use crate::runtime::events::{Events, Shown};
+use crate::runtime::events::{Events, MessageSummary};
 use crate::transport::{FRAME_BYTES_MAX, Kind, Link};
 use litemap::LiteMap;
 use std::collections::VecDeque;
@@ -26,7 +26,7 @@ const UPDATES_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Default)]
 struct Queue {
     /// Messages, with the content of their `send` events if they are shown.
-    frames: VecDeque<(Body, Option<Shown>)>,
+    frames: VecDeque<(Body, Option<MessageSummary>)>,
     /// Size of the encoded ones.
     bytes: usize,
 }
@@ -39,7 +39,7 @@ enum Body {
 }
 
 impl Queue {
-    fn pop(&mut self) -> Option<(Vec<u8>, Option<Shown>)> {
+    fn pop(&mut self) -> Option<(Vec<u8>, Option<MessageSummary>)> {
         match self.frames.pop_front()? {
             (Body::Encoded(body), shown) => {
                 self.bytes -= body.len();
@@ -60,7 +60,13 @@ pub(super) struct Queues {
 
 impl Queues {
     /// Adds a message to a peer's queue.
-    pub(super) fn push(&mut self, to: NodeId, space: KeyspaceId, message: Message, shown: Option<Shown>) {
+    pub(super) fn push(
+        &mut self,
+        to: NodeId,
+        space: KeyspaceId,
+        message: Message,
+        shown: Option<MessageSummary>,
+    ) {
         let queue = self.of.entry(to).or_default();
         let bytes_max = match &message {
             Message::Part { answer } => {

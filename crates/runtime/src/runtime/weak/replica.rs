@@ -15,20 +15,20 @@ pub(super) enum Replica {
 }
 
 /// An input for a replica of either level.
-pub(super) enum Happening {
+pub(super) enum WeakInput {
     Message { from: NodeId, message: Message },
     LinkUp { peer: NodeId, session: LinkSession },
     LinkDown { peer: NodeId },
     Request(Request),
 }
 
-impl Happening {
+impl WeakInput {
     fn input<P: WeakReplica>(self) -> Input<P> {
         match self {
-            Happening::Message { from, message } => Input::Message { from, message },
-            Happening::LinkUp { peer, session } => Input::LinkUp { peer, session },
-            Happening::LinkDown { peer } => Input::LinkDown { peer },
-            Happening::Request(request) => Input::Request(request),
+            WeakInput::Message { from, message } => Input::Message { from, message },
+            WeakInput::LinkUp { peer, session } => Input::LinkUp { peer, session },
+            WeakInput::LinkDown { peer } => Input::LinkDown { peer },
+            WeakInput::Request(request) => Input::Request(request),
         }
     }
 }
@@ -83,8 +83,8 @@ impl Replica {
         either!(self, node => node.log_scrub())
     }
 
-    pub(super) fn step(&mut self, now: Time, happening: Happening, out: &mut WeakOutbox) {
-        either!(self, node => node.step(now, happening.input(), out));
+    pub(super) fn step(&mut self, now: Time, input: WeakInput, out: &mut WeakOutbox) {
+        either!(self, node => node.step(now, input.input(), out));
     }
 
     pub(super) fn on_disk(&mut self, now: Time, reply: DiskReply, out: &mut WeakOutbox) {
@@ -130,7 +130,7 @@ impl Replica {
 }
 
 /// Returns the ticket of the request that an event answers, if any.
-pub(super) fn told_ticket(event: &weak::Event) -> Option<synod_protocols::log::Ticket> {
+pub(super) fn ticket_of(event: &weak::Event) -> Option<synod_protocols::log::Ticket> {
     match event {
         weak::Event::Written { ticket, .. }
         | weak::Event::Read { ticket, .. }

@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// Reason why other members may not keep the data of one that leaves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unkept {
+pub enum DataAtRisk {
     /// The keyspace does not run here, so this member knows nothing about its replicas.
     NotStarted {
         /// Name of the keyspace.
@@ -38,7 +38,7 @@ type Wanted = Vec<(KeyspaceId, CausalContext)>;
 ///
 /// # Errors
 /// Fails if a keyspace has not started here, or if the removal could lose updates.
-pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result<Vec<NodeId>, Unkept> {
+pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result<Vec<NodeId>, DataAtRisk> {
     let since = await_digests(member).await;
     // Fixed now, because a member under load always has some updates in transit.
     let known = wanted(&member.core.borrow().weak, |hosted| {
@@ -46,7 +46,7 @@ pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result
     });
     retry(member, UPDATES_WAIT_MAX, |core| {
         if let Some(keyspace) = core.weak.unstarted.first().cloned() {
-            return Err(Unkept::NotStarted { keyspace });
+            return Err(DataAtRisk::NotStarted { keyspace });
         }
         let members = core.replica.process().members();
         let mut all = Vec::new();
@@ -54,7 +54,9 @@ pub async fn keepers<S: Service>(member: &Runtime<S>, leaving: NodeId) -> Result
             let mut reports = hosted.digests.reports(member.id, hosted.replica.state(), since);
             reports.retain(|(id, _)| members.iter().any(|member| member.id == *id));
             let keepers = synod_keyspaces::weak::keepers(leaving, known, &reports);
-            all.extend(keepers.map_err(|loss| Unkept::Loss { keyspace: hosted.space.name.clone(), loss })?);
+            all.extend(
+                keepers.map_err(|loss| DataAtRisk::Loss { keyspace: hosted.space.name.clone(), loss })?,
+            );
         }
         all.sort_unstable();
         all.dedup();

@@ -44,7 +44,7 @@ use services::Services;
 use synod_check::history::Recorder;
 use synod_protocols::log::{LogStatus, Role, Ticket};
 use synod_protocols::{LinkSession, NodeId};
-use synod_replica::{Distrust, Input, LogProtocol, Notice, Outbox, PeerMessage, StartError};
+use synod_replica::{DataLoss, Input, LogProtocol, Notice, Outbox, PeerMessage, StartError};
 
 /// The complete state of a simulated cluster.
 pub(crate) struct World<'a> {
@@ -57,7 +57,7 @@ pub(crate) struct World<'a> {
     /// The second of two processes with the same identity, while it has no connections.
     twin: Option<(u8, Member)>,
     /// Members that a peer has proved to have lost data, with the proof.
-    distrusted: Vec<(u8, Distrust)>,
+    distrusted: Vec<(u8, DataLoss)>,
     /// True after a fault has made a state diverge.
     has_divergence: bool,
     pub(crate) clients: Clients,

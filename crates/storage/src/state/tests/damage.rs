@@ -16,7 +16,7 @@ type Contents = BTreeMap<PathBuf, Vec<u8>>;
 enum Fault {
     FlippedBit,
     Missing,
-    /// Reads fail, because a folder takes the file's place.
+    /// Reads fail, because a directory takes the file's place.
     Unreadable,
     Truncated,
     Extended,
@@ -283,7 +283,7 @@ fn run(fixtures: &[Fixture; 2], fault: Fault, target: Target, is_running: bool, 
 
 /// Damages a file in place, so that open descriptors see the damage too.
 fn inject(fault: Fault, path: &Path, [own, other]: &[Fixture; 2], rng: &mut Rng) {
-    let folder = path.parent().expect("a folder");
+    let dir = path.parent().expect("a folder");
     let name = Path::new(path.file_name().expect("a name"));
     let mut bytes = fs::read(path).expect("read");
     let at = rng.below(bytes.len() as u64) as usize;
@@ -306,9 +306,9 @@ fn inject(fault: Fault, path: &Path, [own, other]: &[Fixture; 2], rng: &mut Rng)
         Fault::Swapped => {
             let kind = name.extension().map_or("table".into(), |kind| kind.to_string_lossy());
             let is_intact = |file: &PathBuf| {
-                own.files.get(file.strip_prefix(folder).expect("inside")) == fs::read(file).ok().as_ref()
+                own.files.get(file.strip_prefix(dir).expect("inside")) == fs::read(file).ok().as_ref()
             };
-            let partner = files(folder, &kind)
+            let partner = files(dir, &kind)
                 .into_iter()
                 .filter(is_intact)
                 .find(|file| file != path)
@@ -414,8 +414,8 @@ fn install(map: &mut FileMap, model: &Model) {
     map.install(WriteBatch::default()).expect("installs");
 }
 
-fn problems(folder: &Path) -> Vec<String> {
-    verify(folder, &mut |done, total| assert!(done <= total)).expect("verifies").problems
+fn problems(dir: &Path) -> Vec<String> {
+    verify(dir, &mut |done, total| assert!(done <= total)).expect("verifies").problems
 }
 
 fn flip(path: &Path, at: usize) {
@@ -427,11 +427,11 @@ fn flip(path: &Path, at: usize) {
         .expect("written");
 }
 
-fn contents(folder: &Path) -> Contents {
-    let names = file::list(folder).expect("a list").into_iter();
-    names.map(|name| (PathBuf::from(&name), fs::read(folder.join(name)).unwrap_or_default())).collect()
+fn contents(dir: &Path) -> Contents {
+    let names = file::list(dir).expect("a list").into_iter();
+    names.map(|name| (PathBuf::from(&name), fs::read(dir.join(name)).unwrap_or_default())).collect()
 }
 
-fn restore(folder: &Path, contents: &Contents) {
-    contents.iter().for_each(|(name, bytes)| fs::write(folder.join(name), bytes).expect("written"));
+fn restore(dir: &Path, contents: &Contents) {
+    contents.iter().for_each(|(name, bytes)| fs::write(dir.join(name), bytes).expect("written"));
 }

@@ -32,9 +32,9 @@ fn store(map: &mut FileMap, put: Range<u64>, removed: Range<u64>) {
 }
 
 /// Waits until the value files have this total size, and at most 4 % more for their indexes.
-fn wait_for_bytes(folder: &Path, expected: u64) {
+fn wait_for_bytes(dir: &Path, expected: u64) {
     until("the value files have the expected size", || {
-        let bytes: u64 = files(folder, ".values").iter().flat_map(fs::metadata).map(|file| file.len()).sum();
+        let bytes: u64 = files(dir, ".values").iter().flat_map(fs::metadata).map(|file| file.len()).sum();
         (expected..=expected + expected / 25).contains(&bytes)
     });
 }
@@ -155,12 +155,12 @@ fn a_file_that_a_crash_left_without_its_run_is_removed() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut map = open(directory.path()).expect("opens");
     store(&mut map, 0..10, 0..0);
-    let folder = directory.path();
+    let dir = directory.path();
     drop(map);
-    fs::write(folder.join("00000003.values"), [0; 5000]).expect("written");
+    fs::write(dir.join("00000003.values"), [0; 5000]).expect("written");
     let mut map = open(directory.path()).expect("opens");
     store(&mut map, 10..20, 0..0);
-    wait_for_bytes(folder, 20 * VALUE_BYTES);
+    wait_for_bytes(dir, 20 * VALUE_BYTES);
 }
 
 #[test]
