@@ -3,6 +3,8 @@
 //! An API whose responses keep the order of its requests needs only a [`pipeline::Codec`].
 
 mod consul;
+mod http1;
+mod keyspace;
 mod pipeline;
 mod zookeeper;
 
@@ -15,6 +17,7 @@ pub(crate) fn connect(api: Api, authority: &str, is_secure: bool) -> Box<dyn Pro
     match api {
         Api::Etcd => Box::new(Connection::new(authority, 1, is_secure)),
         Api::Consul => Box::new(Pipeline::new(Box::new(consul::Consul { host: authority.to_owned() }))),
+        Api::Keyspace => Box::new(Pipeline::new(Box::new(keyspace::Keyspace::new(authority)))),
         Api::ZooKeeper => Box::new(Pipeline::new(Box::new(zookeeper::ZooKeeper::default()))),
     }
 }

@@ -69,7 +69,6 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod bench leases", With("--leases 20 --ttl 5s --for 200ms --warmup 100ms", &[0])),
     ("bash benches/etcd.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
     ("bash benches/state.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
-    ("synod bench levels", Not("takes minutes; levels.rs runs it with --quick")),
     ("synod bench transfers", Not("takes a minute; bench_transfers.rs runs it")),
     // On a busy machine, such a short run is inconclusive.
     ("synod test", With("--for 2s", &[0, 2])),

@@ -1,8 +1,8 @@
 //! `synod bench`: the load generator on the command line.
 
+mod keyspace;
 mod kubernetes;
 mod leases;
-mod levels;
 mod processes;
 mod transfers;
 mod watchers;
@@ -36,9 +36,9 @@ Examples:
   synod bench --server-pid $(pgrep -d, -x synod) --json
   synod bench --api zookeeper --endpoints 127.0.0.1:2181 --reads 90 --local
   synod bench --api consul --endpoints localhost:8500
+  synod bench --level causal --reads 60
   synod bench watchers
   synod bench leases
-  synod bench levels --quick
 
 With https:// endpoints and the options for TLS, all requests use TLS.
 All keys begin with `sb-`, a random number and `/`. They are deleted at the end,
@@ -77,6 +77,10 @@ pub struct Bench {
     /// API of the endpoints: etcd, zookeeper or consul
     #[arg(long, value_name = "NAME", default_value = "etcd", value_parser = api)]
     pub api: Api,
+    /// Measure a temporary keyspace with this consistency level, over Synod's HTTP API
+    #[arg(long, value_name = "LEVEL", conflicts_with = "api",
+          value_parser = ["linearizable", "sequential", "causal", "eventual"])]
+    pub level: Option<String>,
     /// Number of connections [default: four rows with 1, 64, 256, and 64 with 16 concurrent requests each]
     #[arg(long, value_name = "NUMBER")]
     pub clients: Option<usize>,
@@ -103,7 +107,8 @@ pub struct Bench {
     /// Keep the keys at the end, to fill a cluster with data
     #[arg(long)]
     pub keep: bool,
-    /// Percentage of linearizable reads, of 1,000 keys that exist; the other requests are puts
+    /// Percentage of reads, of 1,000 keys that exist; the other requests are puts. Reads are linearizable, or
+    /// have the consistency of --level
     #[arg(long, value_name = "PERCENT", default_value_t = 0,
           value_parser = clap::value_parser!(u8).range(..=100))]
     pub reads: u8,
@@ -133,9 +138,6 @@ pub enum BenchCommand {
     /// Measure transfers between keyspaces, clusters and databases, with and without a commit protocol
     #[command(after_help = transfers::EXAMPLE)]
     Transfers(transfers::BenchTransfers),
-    /// Measure the four consistency levels, with and without a partition
-    #[command(after_help = levels::EXAMPLE)]
-    Levels(levels::Levels),
 }
 
 pub fn run(options: &Bench) -> Done {
@@ -144,7 +146,6 @@ pub fn run(options: &Bench) -> Done {
         Some(BenchCommand::Watchers(options)) => watchers::run(options),
         Some(BenchCommand::Leases(options)) => leases::run(options),
         Some(BenchCommand::Transfers(options)) => transfers::run(options),
-        Some(BenchCommand::Levels(options)) => levels::run(options),
         None => measure(options),
     }
 }
@@ -161,10 +162,11 @@ fn api(name: &str) -> Result<Api, &'static str> {
 fn measure(options: &Bench) -> Done {
     let reads = u32::from(options.reads);
     let (get, serializable_get) = if options.local { (0, reads) } else { (reads, 0) };
-    let base = Options {
-        api: options.api,
+    let api = if options.level.is_some() { Api::Keyspace } else { options.api };
+    let mut base = Options {
+        api,
         endpoints: options.at.endpoints.clone(),
-        tls: tls_of(options.api, &options.at.endpoints)?,
+        tls: tls_of(api, &options.at.endpoints)?,
         key_bytes: options.key_bytes.into(),
         key_prefix: random_prefix(KEY_BEGINNING),
         value_bytes: options.value_bytes,
@@ -183,11 +185,20 @@ fn measure(options: &Bench) -> Done {
         None => standard_rows().to_vec(),
     };
     name_keys_if_interrupted(remaining_keys(&base));
-    if options.api == Api::ZooKeeper {
+    base.with_row(rows[0]).check().map_err(not_run)?;
+    if let Some(level) = &options.level {
+        base.endpoints = keyspace::create(&base, level)?;
+    }
+    if api == Api::ZooKeeper {
         zookeeper::create_nodes(&base)?;
     } else if options.reads > 0 {
         write_keys(&base)?;
     }
+    if base.mix.put == 0 {
+        // Every member serves reads, even of a keyspace whose writes need the leader.
+        base.endpoints.clone_from(&options.at.endpoints);
+    }
+
     let mut reports = Vec::new();
     for row in rows {
         match measure_row(&base.with_row(row)) {
@@ -243,6 +254,7 @@ fn delete_keys(options: &Options) {
     let deleted = match options.api {
         Api::Etcd => delete_prefix(options),
         Api::Consul => delete_consul_prefix(options),
+        Api::Keyspace => keyspace::delete(options),
         Api::ZooKeeper => zookeeper::delete_nodes(options),
     };
     if let Err(failure) = deleted {
@@ -286,6 +298,7 @@ fn remaining_keys(options: &Options) -> String {
     let command = match options.api {
         Api::Etcd => format!("synod del --prefix {} --batch 20000", options.key_prefix),
         Api::Consul => format!("consul kv delete -recurse {}", options.key_prefix),
+        Api::Keyspace => format!("synod keyspace drop {} --force", keyspace::name(options)),
         Api::ZooKeeper => format!("zkCli.sh deleteall {}", zookeeper::parent(options)),
     };
     format!("The benchmark's keys may remain. Delete them with `{command}`.")

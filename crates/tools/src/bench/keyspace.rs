@@ -1,0 +1,43 @@
+//! The temporary keyspace of `synod bench --level`.
+
+use http::Method;
+use serde_json::json;
+use std::time::{Duration, Instant};
+use synod_bench::Options;
+use synod_client::api::{Session, insist};
+use synod_client::failure::{Done, Failure};
+use synod_client::runtime::block_on;
+
+/// Timeout of each request, including its retries.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub fn name(options: &Options) -> &str {
+    options.key_prefix.trim_end_matches('/')
+}
+
+/// Creates the keyspace, and returns the endpoints that accept its writes. For a level on the log, that is
+/// only the leader, because the other members redirect.
+pub fn create(options: &Options, level: &str) -> Result<Vec<String>, Failure> {
+    let path = format!("/v1/keyspaces/{}", name(options));
+    block_on(async {
+        let mut session = Session::new(&options.endpoints, 0, TIMEOUT);
+        session.call(Method::PUT, &path, Some(&json!({"model": level}))).await?;
+
+        let probe = format!("{path}/keys/probe");
+        let mut writers = Vec::new();
+        for endpoint in &options.endpoints {
+            let mut session = session.at(endpoint);
+            // The member may not have started its replica of the keyspace yet.
+            let write = async || session.call(Method::PUT, &probe, Some(&json!({"value": ""}))).await;
+            insist(Instant::now() + TIMEOUT, write).await?;
+            writers.push(session.target().to_owned());
+        }
+        Ok(writers)
+    })
+}
+
+pub fn delete(options: &Options) -> Done {
+    let path = format!("/v1/keyspaces/{}?force=true", name(options));
+    block_on(Session::new(&options.endpoints, 0, TIMEOUT).call(Method::DELETE, &path, None))?;
+    Ok(())
+}
