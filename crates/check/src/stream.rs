@@ -452,11 +452,11 @@ impl Watcher {
         }
         self.open.remove(&id);
         self.objects.close(number);
-        let mut states: Vec<u32> = next.iter().map(|(state, ..)| *state).collect();
+        let mut states: Vec<u32> = next.iter().map(|Configuration { state, .. }| *state).collect();
         states.sort_unstable();
         states.dedup();
         self.objects.keep(part.object, &states);
-        for (state, ..) in &mut next {
+        for Configuration { state, .. } in &mut next {
             let before = *state;
             *state = states.partition_point(|kept| *kept < before) as u32;
         }

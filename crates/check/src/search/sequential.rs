@@ -76,8 +76,10 @@ fn decide_decoded(
     };
     Ok(match search.run(limits, stop) {
         Ok(true) => {
-            let order =
-                search.order.iter().map(|Taken { chain, place, .. }| search.chains[*chain].steps[*place].operation);
+            let order = search
+                .order
+                .iter()
+                .map(|Taken { chain, place, .. }| search.chains[*chain].steps[*place].operation);
             Answer::ordered(
                 order.collect(),
                 "one order that respects the order of each session explains every answer",

@@ -68,7 +68,7 @@
 //!   replica in the middle of a network can reach the others, it becomes the primary. These answers replace
 //!   the paper's round of StartViewChanges, and the new primary itself sends StartViewChange. The replicas
 //!   still take turns: their waits depend on whose turn is next, and double with every failed attempt.
-//! - **Stickiness.** A replica that heard from its primary within the timeout does not answer a PreViewChange,
+//! - **Stickiness.** A replica that heard from its primary within the timeout ignores a PreViewChange,
 //!   except the primary's own, and ignores StartViewChanges. So a replica that returns after a partition
 //!   disrupts nobody. If it has promised a later view in the meantime, it cannot follow the primary any more.
 //!   It then answers with NewerView, and the primary moves to a later view of its own.

@@ -27,7 +27,6 @@ use super::clock::Stamp;
 use super::dots::{CausalContext, Dot, Origin};
 use crate::wire::{DecodeError, Output, Reader, Wire, put_varint};
 use alloc::collections::BTreeSet;
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -146,7 +146,7 @@ fn change(form: &WriteForm) -> Result<Change, ApiError> {
         list.iter().flatten().map(|element| bytes(element, "an element")).collect()
     };
     let kind = form.kind.as_deref().map_or(Ok(Kind::Register), str::parse::<Kind>);
-    let kind = kind.map_err(|why| bad_request("kind-unknown", why))?;
+    let kind = kind.map_err(|why| bad_request("kind-unknown", why.to_string()))?;
     let fields = [
         ("value", form.value.is_some(), matches!(kind, Kind::Register | Kind::Siblings)),
         ("context", form.context.is_some(), kind == Kind::Siblings),
