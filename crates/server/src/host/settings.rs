@@ -11,7 +11,7 @@ pub(super) fn of_member(config: &Settings<Config>) -> member::Config {
         request_timeout: config.request_timeout,
         election_timeout: config.election_timeout,
         requests_max: config.requests_max,
-        logins_max: config.logins_max,
+        logins_max: crate::config::LOGINS_MAX,
         groups: member::groups::Config { is_further_group: config.cluster.ends_with(".further-group") },
     }
 }
