@@ -11,7 +11,7 @@
 //! Results that depend on marks have at least the highest forgotten index. So an index never decreases, and
 //! forgetting causes at most one needless response in each period.
 //!
-//! # Duties of a host
+//! # Duties of a member
 //!
 //! 1. It reads. If the result [is news](crate::Consul::is_news), it responds.
 //! 2. Otherwise it calls [`Waiters::insert`], before any other command is applied.
@@ -140,6 +140,11 @@ impl<T> Waiters<T> {
         let id = WaiterId { is_prefix, topic, number: self.last };
         self.waiting.insert(id.clone(), handle);
         id
+    }
+
+    /// True until a query is woken or removed.
+    pub fn contains(&self, id: &WaiterId) -> bool {
+        self.waiting.contains_key(id)
     }
 
     /// Removes a query, if it still waits.

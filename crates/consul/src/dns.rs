@@ -3,6 +3,10 @@
 use crate::command::{Item, Query};
 use crate::records::{Row, Status};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use synod_auth::{Access, Route, Scope};
+
+/// The permission for names in the catalog.
+pub const ROUTE: Route = Route { name: "Consul DNS", access: Access::Read(Scope::ConsulCatalog) };
 
 /// The top-level domain.
 pub const DOMAIN: &str = "consul";

@@ -115,7 +115,6 @@ impl Listener<Host> for ClientPorts {
         zookeeper::start(member);
         let transactions = Transactions::start(member);
         http::start(&transactions);
-        consul::start(member);
         for port in ports {
             spawn_local(accept_clients(Rc::clone(member), transactions.clone(), port));
         }
@@ -159,7 +158,7 @@ async fn reject_clients(OpenPort { listener, tls, api, .. }: &OpenPort, waits: &
 async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: OpenPort) {
     let OpenPort { listener, tls, api, datagrams } = open;
     if let Some(socket) = datagrams {
-        spawn_local(consul::dns::serve_udp(Rc::clone(&member), socket));
+        spawn_local(consul::dns::serve_udp(crate::host::handle(&member), socket));
     }
     let clients = Arc::clone(&member.service().clients);
     loop {
@@ -241,7 +240,7 @@ async fn serve_api(
             Box::pin(api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller)).await;
         }
         _ if is_http2 => {}
-        Api::Dns => Box::pin(consul::dns::serve_tcp(member, stream)).await,
+        Api::Dns => Box::pin(consul::dns::serve_tcp(&crate::host::handle(member), stream)).await,
         Api::ZooKeeper => Box::pin(zookeeper::serve(member, stream, caller, subject)).await,
         Api::Etcd(audience) => Box::pin(http::serve(transactions, stream, caller, audience)).await,
     }

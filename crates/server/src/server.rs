@@ -36,7 +36,7 @@ impl Server {
         let own_stop = Arc::clone(&stop);
         let running = Running::begin(config.to_runtime(), config, move |config| {
             let mut service = Host::new(config);
-            service.consul = ConsulState { stop: own_stop, ..ConsulState::default() }.into();
+            service.consul = ConsulState::new(own_stop).into();
             service.groups.secret = group_secret;
             (service, port)
         })

@@ -6,86 +6,146 @@ use super::view::{Form, View};
 use super::{Action, Description, Parsed, Read, Reply, Request, bad, unsupported};
 use crate::command::{CatalogVerb, Command, Op, Query, Verb};
 use crate::records::{Content, Index, MEMBER_SERVICE, Node, SessionId, Status};
+use synod_auth::Access::{Admin, Open, User};
+use synod_auth::{Access, Route, Scope};
 
 type Parser = fn(&Request<'_>) -> Parsed<Action>;
 
-/// A method and a path, with the parser of its requests.
+/// A method and a path, with the permission and the parser of its requests.
 #[derive(Debug)]
-pub struct Endpoint(&'static str, Parser);
+pub struct Endpoint {
+    route: Route,
+    parser: Parser,
+}
+
+const fn endpoint(name: &'static str, access: Access, parser: Parser) -> Endpoint {
+    Endpoint { route: Route { name, access }, parser }
+}
+
+const READ_KEYS: Access = Access::Read(Scope::ConsulKeys);
+const WRITE_KEYS: Access = Access::Write(Scope::ConsulKeys);
+const READ_SESSIONS: Access = Access::Read(Scope::ConsulSessions);
+const WRITE_SESSIONS: Access = Access::Write(Scope::ConsulSessions);
+const READ_CATALOG: Access = Access::Read(Scope::ConsulCatalog);
+const WRITE_CATALOG: Access = Access::Write(Scope::ConsulCatalog);
 
 /// All endpoints. A path that ends with a slash is followed by a key, a name or an id.
 pub const ENDPOINTS: &[Endpoint] = &[
-    Endpoint("PUT /v1/kv/", put_key),
-    Endpoint("GET /v1/kv/", get_key),
-    Endpoint("DELETE /v1/kv/", delete_key),
-    Endpoint("PUT /v1/txn", txn),
-    Endpoint("GET /v1/synod/locks", |r| read(r, Query::Locks, Form::List)),
-    Endpoint("PUT /v1/session/create", |r| {
+    endpoint("Consul PUT /v1/kv/", WRITE_KEYS, put_key),
+    endpoint("Consul GET /v1/kv/", READ_KEYS, get_key),
+    endpoint("Consul DELETE /v1/kv/", WRITE_KEYS, delete_key),
+    endpoint("Consul PUT /v1/txn", User, txn),
+    endpoint("Consul GET /v1/synod/locks", READ_KEYS, |r| read(r, Query::Locks, Form::List)),
+    endpoint("Consul PUT /v1/session/create", WRITE_SESSIONS, |r| {
         let session = definitions::session(r, Fields::of(&r.json()?)?)?;
         write(r, Command::CreateSession { session }, Form::SessionId)
     }),
-    Endpoint("PUT /v1/session/destroy/", |r| {
+    endpoint("Consul PUT /v1/session/destroy/", WRITE_SESSIONS, |r| {
         write(r, Command::DestroySession { id: session(r)? }, Form::True)
     }),
-    Endpoint("PUT /v1/session/renew/", |r| Ok(Action::Renew(session(r)?, View::new(r, Form::Renewed)?))),
-    Endpoint("GET /v1/session/info/", |r| read(r, Query::Session(session(r)?), Form::List)),
-    Endpoint("GET /v1/session/list", |r| read(r, Query::Sessions, Form::List)),
-    Endpoint("GET /v1/session/node/", |r| read(r, Query::NodeSessions(node(r)?), Form::List)),
-    Endpoint("PUT /v1/catalog/register", |r| define(r, definitions::catalog_registration, Form::True)),
-    Endpoint("PUT /v1/catalog/deregister", |r| define(r, definitions::catalog_deregistration, Form::True)),
-    Endpoint("GET /v1/catalog/datacenters", |r| describe(r, Description::Datacenters)),
-    Endpoint("GET /v1/catalog/nodes", |r| read(r, Query::Nodes, Form::Nodes)),
-    Endpoint("GET /v1/catalog/node/", |r| read(r, Query::NodeServices(node(r)?), Form::Node)),
-    Endpoint("GET /v1/catalog/node-services/", |r| read(r, Query::NodeServices(node(r)?), Form::NodeList)),
-    Endpoint("GET /v1/catalog/services", |r| read(r, Query::Services, Form::Tags)),
-    Endpoint("GET /v1/catalog/service/", |r| read(r, Query::Service(service(r)?), Form::Flat)),
+    endpoint("Consul PUT /v1/session/renew/", WRITE_SESSIONS, |r| {
+        Ok(Action::Renew(session(r)?, View::new(r, Form::Renewed)?))
+    }),
+    endpoint("Consul GET /v1/session/info/", READ_SESSIONS, |r| {
+        read(r, Query::Session(session(r)?), Form::List)
+    }),
+    endpoint("Consul GET /v1/session/list", READ_SESSIONS, |r| read(r, Query::Sessions, Form::List)),
+    endpoint("Consul GET /v1/session/node/", READ_SESSIONS, |r| {
+        read(r, Query::NodeSessions(node(r)?), Form::List)
+    }),
+    endpoint("Consul PUT /v1/catalog/register", WRITE_CATALOG, |r| {
+        define(r, definitions::catalog_registration, Form::True)
+    }),
+    endpoint("Consul PUT /v1/catalog/deregister", WRITE_CATALOG, |r| {
+        define(r, definitions::catalog_deregistration, Form::True)
+    }),
+    endpoint("Consul GET /v1/catalog/datacenters", User, |r| describe(r, Description::Datacenters)),
+    endpoint("Consul GET /v1/catalog/nodes", READ_CATALOG, |r| read(r, Query::Nodes, Form::Nodes)),
+    endpoint("Consul GET /v1/catalog/node/", READ_CATALOG, |r| {
+        read(r, Query::NodeServices(node(r)?), Form::Node)
+    }),
+    endpoint("Consul GET /v1/catalog/node-services/", READ_CATALOG, |r| {
+        read(r, Query::NodeServices(node(r)?), Form::NodeList)
+    }),
+    endpoint("Consul GET /v1/catalog/services", READ_CATALOG, |r| read(r, Query::Services, Form::Tags)),
+    endpoint("Consul GET /v1/catalog/service/", READ_CATALOG, |r| {
+        read(r, Query::Service(service(r)?), Form::Flat)
+    }),
     // No service is in a mesh, and none has the empty name.
-    Endpoint("GET /v1/catalog/connect/", |r| read(r, Query::Service(String::new()), Form::Flat)),
-    Endpoint("GET /v1/health/connect/", |r| read(r, Query::Health(String::new()), Form::Nested)),
-    Endpoint("GET /v1/health/service/", |r| read(r, Query::Health(service(r)?), Form::Nested)),
-    Endpoint("GET /v1/health/checks/", |r| read(r, Query::Health(service(r)?), Form::ServiceChecks)),
-    Endpoint("GET /v1/health/node/", |r| read(r, Query::NodeChecks(node(r)?), Form::Checks(None))),
-    Endpoint("GET /v1/health/state/", |r| {
+    endpoint("Consul GET /v1/catalog/connect/", READ_CATALOG, |r| {
+        read(r, Query::Service(String::new()), Form::Flat)
+    }),
+    endpoint("Consul GET /v1/health/connect/", READ_CATALOG, |r| {
+        read(r, Query::Health(String::new()), Form::Nested)
+    }),
+    endpoint("Consul GET /v1/health/service/", READ_CATALOG, |r| {
+        read(r, Query::Health(service(r)?), Form::Nested)
+    }),
+    endpoint("Consul GET /v1/health/checks/", READ_CATALOG, |r| {
+        read(r, Query::Health(service(r)?), Form::ServiceChecks)
+    }),
+    endpoint("Consul GET /v1/health/node/", READ_CATALOG, |r| {
+        read(r, Query::NodeChecks(node(r)?), Form::Checks(None))
+    }),
+    endpoint("Consul GET /v1/health/state/", READ_CATALOG, |r| {
         read(r, Query::Checks, Form::Checks(Some(r.named("check state")?).filter(|name| name != "any")))
     }),
-    Endpoint("GET /v1/status/leader", |r| describe(r, Description::Leader)),
-    Endpoint("GET /v1/status/peers", |r| describe(r, Description::Peers)),
-    Endpoint("GET /v1/agent/self", |r| describe(r, Description::Agent)),
-    Endpoint("GET /v1/agent/members", |r| {
+    endpoint("Consul GET /v1/status/leader", Open, |r| describe(r, Description::Leader)),
+    endpoint("Consul GET /v1/status/peers", User, |r| describe(r, Description::Peers)),
+    endpoint("Consul GET /v1/agent/self", User, |r| describe(r, Description::Agent)),
+    endpoint("Consul GET /v1/agent/members", READ_CATALOG, |r| {
         local(r, Query::Health(MEMBER_SERVICE.to_owned()), Form::Members { is_wan: r.flag("wan")? })
     }),
-    Endpoint("GET /v1/agent/services", |r| local(r, Query::NodeServices(r.node()), Form::AgentServices)),
-    Endpoint("GET /v1/agent/service/", |r| {
+    endpoint("Consul GET /v1/agent/services", READ_CATALOG, |r| {
+        local(r, Query::NodeServices(r.node()), Form::AgentServices)
+    }),
+    endpoint("Consul GET /v1/agent/service/", READ_CATALOG, |r| {
         let op = service_op(CatalogVerb::Get, r.node(), r.named("service ID")?);
         local(r, Query::Txn(vec![op]), Form::AgentService)
     }),
-    Endpoint("GET /v1/agent/checks", |r| local(r, Query::NodeChecks(r.node()), Form::AgentChecks)),
-    Endpoint("PUT /v1/agent/service/register", |r| define(r, definitions::service_registration, Form::Empty)),
-    Endpoint("PUT /v1/agent/service/deregister/", |r| deregister(r, service_op, r.named("service ID")?)),
-    Endpoint("PUT /v1/agent/service/maintenance/", |r| {
+    endpoint("Consul GET /v1/agent/checks", READ_CATALOG, |r| {
+        local(r, Query::NodeChecks(r.node()), Form::AgentChecks)
+    }),
+    endpoint("Consul PUT /v1/agent/service/register", WRITE_CATALOG, |r| {
+        define(r, definitions::service_registration, Form::Empty)
+    }),
+    endpoint("Consul PUT /v1/agent/service/deregister/", WRITE_CATALOG, |r| {
+        deregister(r, service_op, r.named("service ID")?)
+    }),
+    endpoint("Consul PUT /v1/agent/service/maintenance/", WRITE_CATALOG, |r| {
         change(r, definitions::maintenance(r, r.named("service ID")?)?, Form::Empty)
     }),
-    Endpoint("PUT /v1/agent/maintenance", |r| {
+    endpoint("Consul PUT /v1/agent/maintenance", WRITE_CATALOG, |r| {
         change(r, definitions::maintenance(r, String::new())?, Form::Empty)
     }),
-    Endpoint("PUT /v1/agent/check/register", |r| define(r, definitions::check_registration, Form::Empty)),
-    Endpoint("PUT /v1/agent/check/deregister/", |r| deregister(r, check_op, r.named("check ID")?)),
-    Endpoint("PUT /v1/agent/check/pass/", |r| report(r, Status::Passing, r.text("note"))),
-    Endpoint("PUT /v1/agent/check/warn/", |r| report(r, Status::Warning, r.text("note"))),
-    Endpoint("PUT /v1/agent/check/fail/", |r| report(r, Status::Critical, r.text("note"))),
-    Endpoint("PUT /v1/agent/check/update/", |r| {
+    endpoint("Consul PUT /v1/agent/check/register", WRITE_CATALOG, |r| {
+        define(r, definitions::check_registration, Form::Empty)
+    }),
+    endpoint("Consul PUT /v1/agent/check/deregister/", WRITE_CATALOG, |r| {
+        deregister(r, check_op, r.named("check ID")?)
+    }),
+    endpoint("Consul PUT /v1/agent/check/pass/", WRITE_CATALOG, |r| {
+        report(r, Status::Passing, r.text("note"))
+    }),
+    endpoint("Consul PUT /v1/agent/check/warn/", WRITE_CATALOG, |r| {
+        report(r, Status::Warning, r.text("note"))
+    }),
+    endpoint("Consul PUT /v1/agent/check/fail/", WRITE_CATALOG, |r| {
+        report(r, Status::Critical, r.text("note"))
+    }),
+    endpoint("Consul PUT /v1/agent/check/update/", WRITE_CATALOG, |r| {
         let json = r.json()?;
         let body = Fields::of(&json)?;
         report(r, definitions::status(&body.text("Status")?)?, &body.text("Output")?)
     }),
-    Endpoint("PUT /v1/agent/force-leave/", |r| {
+    endpoint("Consul PUT /v1/agent/force-leave/", Admin, |r| {
         let node = Node { name: node(r)?, ..Node::default() };
         let ops = [CatalogVerb::Get, CatalogVerb::Delete].map(|verb| Op::Node { verb, node: node.clone() });
         change(r, ops.into(), Form::True)
     }),
     // A member notices new certificates by itself, and no other setting can be reloaded.
-    Endpoint("PUT /v1/agent/reload", |r| describe(r, Description::Nothing)),
-    Endpoint("PUT /v1/agent/leave", |_| Ok(Action::Leave)),
+    endpoint("Consul PUT /v1/agent/reload", Admin, |r| describe(r, Description::Nothing)),
+    endpoint("Consul PUT /v1/agent/leave", Admin, |_| Ok(Action::Leave)),
 ];
 
 /// Beginnings of paths that Synod leaves out.
@@ -107,7 +167,7 @@ impl Endpoint {
     /// The response if there is none.
     pub fn find<'a>(method: &str, path: &'a str) -> Result<(usize, &'a str), Reply> {
         let mut is_known = false;
-        for (position, Endpoint(name, _)) in ENDPOINTS.iter().enumerate() {
+        for (position, name) in ENDPOINTS.iter().map(Endpoint::name).enumerate() {
             let (own_method, own_path) = name.split_once(' ').unwrap_or_default();
             match path.strip_prefix(own_path).filter(|rest| rest.is_empty() || own_path.ends_with('/')) {
                 Some(rest) if own_method == method => return Ok((position, rest)),
@@ -125,14 +185,18 @@ impl Endpoint {
 
     /// True if the path is that of an endpoint without its final slash.
     pub fn lacks_slash(path: &str) -> bool {
-        let mut own =
-            ENDPOINTS.iter().filter_map(|Endpoint(name, _)| name.strip_suffix('/')?.strip_suffix(path));
+        let mut own = ENDPOINTS.iter().filter_map(|it| it.name().strip_suffix('/')?.strip_suffix(path));
         own.any(|method| method.ends_with(' '))
     }
 
     /// Returns the method and the path.
     pub fn name(&self) -> &'static str {
-        self.0
+        &self.route.name["Consul ".len()..]
+    }
+
+    /// Returns the permission, and the name in the audit log.
+    pub fn route(&self) -> Route {
+        self.route
     }
 
     /// Translates a request.
@@ -140,7 +204,7 @@ impl Endpoint {
     /// # Errors
     /// The response to an invalid request.
     pub fn parse(&self, request: &Request<'_>) -> Result<Action, Reply> {
-        (self.1)(request)
+        (self.parser)(request)
     }
 }
 

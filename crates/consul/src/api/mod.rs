@@ -1,6 +1,6 @@
 //! Consul's HTTP API: from a request to an [`Action`], and from its result to a [`Reply`].
 //!
-//! The host finds the [`Endpoint`], checks permissions, carries out the action, and adds the headers.
+//! A front end finds the [`Endpoint`], lets the member execute the action's [`Operation`], and adds the headers.
 
 mod definitions;
 mod documents;
@@ -8,6 +8,7 @@ mod endpoints;
 mod fields;
 mod filter;
 mod limits;
+mod permissions;
 mod request;
 mod view;
 
@@ -17,13 +18,13 @@ pub use limits::RequestLimits;
 pub use request::{Request, Site};
 pub use view::View;
 
-use crate::command::{Command, Limit, Op, Query};
+use crate::command::{Command, Item, Limit, Query};
 use crate::records::{Index, SessionId};
 use bytes::Bytes;
 use serde_json::Value;
 use std::time::Duration;
 
-/// Work for the host.
+/// A parsed request.
 #[derive(Debug)]
 pub enum Action {
     /// Answers a query.
@@ -58,40 +59,62 @@ pub struct Blocking {
     pub wait: Duration,
 }
 
-/// Data that a request names, and for which it needs a permission besides that of its endpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject<'a> {
-    /// One key.
-    Key(&'a [u8]),
-    /// All keys with a prefix.
-    Prefix(&'a [u8]),
-    /// Nodes, services and checks.
-    Catalog,
+/// A command with its options.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    /// The command.
+    pub command: Command,
+    /// True if the client sees the records that the command reads, and so needs the permission for that. A
+    /// deregistration first reads its record, but does not return it.
+    pub returns_reads: bool,
+}
+
+/// The member's part of an [`Action`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Answers a query.
+    Read(Read),
+    /// Proposes a command.
+    Write(Write),
+    /// Renews a session.
+    Renew(SessionId),
+    /// Returns the [`Cluster`].
+    Describe,
+    /// Stops the member.
+    Leave,
+}
+
+/// The front end's part of an [`Action`].
+#[derive(Debug)]
+pub enum Rendering {
+    /// The response shows the result of the operation.
+    View(View),
+    /// The response describes the cluster.
+    Description(Description),
+    /// The response has no body.
+    Empty,
 }
 
 impl Action {
-    /// Returns the subjects of the action, each with true if it is written.
-    pub fn subjects(&self) -> Vec<(Subject<'_>, bool)> {
-        let ops = match self {
-            Action::Write(Command::Txn { ops }, _) => ops,
-            Action::Read(read, _) => match &read.query {
-                Query::Txn(ops) => ops,
-                Query::Key(key) => return vec![(Subject::Key(key), false)],
-                Query::Tree(prefix) | Query::Keys(prefix) => return vec![(Subject::Prefix(prefix), false)],
-                Query::Locks => return vec![(Subject::Prefix(b""), false)],
-                _ => return Vec::new(),
-            },
-            _ => return Vec::new(),
-        };
-        let subjects = ops.iter().map(|op| match op {
-            Op::Key { key, verb } if verb.is_tree() => Subject::Prefix(key),
-            Op::Key { key, .. } => Subject::Key(key),
-            _ => Subject::Catalog,
-        });
-        // A deregistration first reads its record, but does not return it.
-        let only_writes = matches!(self, Action::Write(_, view) if view.form != view::Form::Txn);
-        subjects.zip(ops.iter().map(|op| only_writes || op.writes())).collect()
+    /// Divides the action between the member and the front end.
+    pub fn split(self) -> (Operation, Rendering) {
+        match self {
+            Action::Read(read, view) => (Operation::Read(read), Rendering::View(view)),
+            Action::Write(command, view) => {
+                let write = Write { command, returns_reads: view.form == view::Form::Txn };
+                (Operation::Write(write), Rendering::View(view))
+            }
+            Action::Renew(session, view) => (Operation::Renew(session), Rendering::View(view)),
+            Action::Describe(description) => (Operation::Describe, Rendering::Description(description)),
+            Action::Leave => (Operation::Leave, Rendering::Empty),
+        }
     }
+}
+
+/// True if encoding a result takes so long that it would hold up other connections.
+pub fn is_large(items: &[Item]) -> bool {
+    const SMALL_BYTES_MAX: usize = 64 << 10;
+    items.iter().map(Item::bytes).sum::<usize>() > SMALL_BYTES_MAX
 }
 
 /// A response.

@@ -5,12 +5,10 @@
 //! those of its newest patch releases. `docs/security.md` explains them to users.
 
 use Access::{Admin, AdminOrOwn, Any, Keys, Open, Read, User, Write};
-use Scope::{ConsulCatalog, ConsulKeys, ConsulSessions};
 use Scope::{Coordinator, Events, Keyspace, Participant, Sagas, Transactions};
 use synod_auth::{Access, Route, Scope};
 
 /// All gRPC calls by their path, and all HTTP routes by their method and their path in the OpenAPI document.
-/// The endpoints of Consul's API begin with `Consul`.
 pub const PERMISSIONS: &[(&str, Access)] = &[
     ("/etcdserverpb.KV/Put", Keys),
     ("/etcdserverpb.KV/Range", Keys),
@@ -127,53 +125,6 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("POST /v1/sagas/{id}/steps/{step}/resume", Write(Sagas)),
     ("POST /v1/sagas/{id}/steps/{step}/resolve", Admin),
     ("POST /v1/saga-results", Any(Participant)),
-    // The keys of a request, and the operations of a transaction, are checked too.
-    ("Consul PUT /v1/kv/", Write(ConsulKeys)),
-    ("Consul GET /v1/kv/", Read(ConsulKeys)),
-    ("Consul DELETE /v1/kv/", Write(ConsulKeys)),
-    ("Consul PUT /v1/txn", User),
-    ("Consul GET /v1/synod/locks", Read(ConsulKeys)),
-    ("Consul PUT /v1/session/create", Write(ConsulSessions)),
-    ("Consul PUT /v1/session/destroy/", Write(ConsulSessions)),
-    ("Consul PUT /v1/session/renew/", Write(ConsulSessions)),
-    ("Consul GET /v1/session/info/", Read(ConsulSessions)),
-    ("Consul GET /v1/session/list", Read(ConsulSessions)),
-    ("Consul GET /v1/session/node/", Read(ConsulSessions)),
-    ("Consul PUT /v1/catalog/register", Write(ConsulCatalog)),
-    ("Consul PUT /v1/catalog/deregister", Write(ConsulCatalog)),
-    ("Consul GET /v1/catalog/datacenters", User),
-    ("Consul GET /v1/catalog/nodes", Read(ConsulCatalog)),
-    ("Consul GET /v1/catalog/node/", Read(ConsulCatalog)),
-    ("Consul GET /v1/catalog/node-services/", Read(ConsulCatalog)),
-    ("Consul GET /v1/catalog/services", Read(ConsulCatalog)),
-    ("Consul GET /v1/catalog/service/", Read(ConsulCatalog)),
-    ("Consul GET /v1/catalog/connect/", Read(ConsulCatalog)),
-    ("Consul GET /v1/health/connect/", Read(ConsulCatalog)),
-    ("Consul GET /v1/health/service/", Read(ConsulCatalog)),
-    ("Consul GET /v1/health/checks/", Read(ConsulCatalog)),
-    ("Consul GET /v1/health/node/", Read(ConsulCatalog)),
-    ("Consul GET /v1/health/state/", Read(ConsulCatalog)),
-    ("Consul GET /v1/status/leader", Open),
-    ("Consul GET /v1/status/peers", User),
-    ("Consul GET /v1/agent/self", User),
-    ("Consul GET /v1/agent/members", Read(ConsulCatalog)),
-    ("Consul GET /v1/agent/services", Read(ConsulCatalog)),
-    ("Consul GET /v1/agent/service/", Read(ConsulCatalog)),
-    ("Consul GET /v1/agent/checks", Read(ConsulCatalog)),
-    ("Consul PUT /v1/agent/service/register", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/service/deregister/", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/service/maintenance/", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/maintenance", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/check/register", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/check/deregister/", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/check/pass/", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/check/warn/", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/check/fail/", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/check/update/", Write(ConsulCatalog)),
-    ("Consul PUT /v1/agent/force-leave/", Admin),
-    ("Consul PUT /v1/agent/reload", Admin),
-    ("Consul PUT /v1/agent/leave", Admin),
-    ("Consul DNS", Read(ConsulCatalog)),
 ];
 
 /// Returns the entry of [`PERMISSIONS`] with this name.

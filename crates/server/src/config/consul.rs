@@ -3,11 +3,31 @@
 use super::{Config, Url};
 use ipnet::IpNet;
 use std::net::IpAddr;
-use synod_consul::api::RequestLimits;
+use std::time::Duration;
+use synod_consul::Agent;
+use synod_consul::api::{RequestLimits, Site};
 use synod_consul::dns::is_host_name;
+use synod_runtime::config::Settings;
 use synod_runtime::config::check_listen;
 
+/// Time without a heartbeat after which a member is critical. It outlasts a quick restart.
+const AGENT_TTL: Duration = Duration::from_secs(10);
+
 impl Config {
+    /// Describes a member to Consul's clients.
+    pub(crate) fn consul_site(config: &Settings<Config>) -> Site {
+        let peers = config.me().map_or(config.peer_address(), |me| &me.peers);
+        let (host, port) = peers.rsplit_once(':').unwrap_or_default();
+        let agent = Agent {
+            member: config.id(),
+            node: config.consul_node.clone().unwrap_or_else(|| config.name.clone()),
+            address: host.trim_matches(['[', ']']).to_owned(),
+            port: port.parse().unwrap_or_default(),
+            ttl: AGENT_TTL,
+        };
+        Site { agent, datacenter: config.consul_datacenter.clone(), limits: config.consul_limits() }
+    }
+
     /// Returns the listen addresses for Consul's HTTP API and for DNS.
     pub(crate) fn consul_urls(&self) -> [Vec<Url>; 2] {
         let has_tls = self.client_transport_security.cert_file.is_some();

@@ -342,7 +342,6 @@ impl Host {
     /// Tells all waiting clients that the member stops.
     pub(crate) fn stop(&mut self) {
         self.deadlines.clear();
-        self.consul.wake(synod_consul::Changes::everything());
         (self.tell_host)(ProcessEvent::Stop);
         self.subscriptions.stop();
         for (_, waiter) in self.waiting.drain() {

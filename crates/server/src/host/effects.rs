@@ -1,12 +1,14 @@
 //! Executes the member's effects.
 
-use super::{Completer, Member, passwords};
+use super::{Completer, Member, consul, passwords};
 use std::rc::Rc;
 use synod_service::member::Effect;
 
 /// Begins an effect. Nothing of the member is borrowed meanwhile.
 pub(super) fn start(member: &Rc<Member>, effect: Effect, done: Completer) {
     match effect {
+        Effect::Probe(request) => done.spawn(consul::probe(Rc::clone(member), request)),
+        Effect::Leave => member.service().consul.stop.wait().stop_after_transfer(),
         Effect::HashPassword(password) => done.spawn_to_end(passwords::hash(password)),
         Effect::VerifyPassword { password, hash } => done.spawn_to_end(passwords::verify(password, hash)),
     }

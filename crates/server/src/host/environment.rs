@@ -3,8 +3,9 @@
 use super::Member;
 use super::runner::Runner;
 use crate::net::Clients;
-use synod_protocols::NodeId;
+use std::time::Duration;
 use synod_protocols::log::Member as LogMember;
+use synod_protocols::{NodeId, Time};
 use synod_replica::clock::Clock;
 use synod_replica::identity::MemberRecord;
 use synod_runtime::keys::random_number;
@@ -27,6 +28,10 @@ impl Environment for HostEnvironment<'_> {
 
     fn wall_clock(&self) -> Clock {
         self.member.wall_clock()
+    }
+
+    fn unchecked_clocks(&self) -> (Time, Duration) {
+        self.member.read_unchecked_clocks()
     }
 
     fn record(&self, member: &LogMember) -> Option<MemberRecord> {

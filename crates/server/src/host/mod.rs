@@ -22,7 +22,7 @@ mod calls;
 mod changes;
 mod client;
 mod completer;
-mod consul;
+pub(crate) mod consul;
 mod defragment;
 mod driver;
 mod effects;

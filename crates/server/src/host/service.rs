@@ -64,7 +64,6 @@ impl Service for Host {
 
     fn turned(member: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
         integrity::follow(member, core);
-        member.service().consul.wake(core.state_mut().models_mut().consul.take_changes());
         // An empty or old registry would delete weak keyspaces.
         if core.is_state_trusted() {
             core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
@@ -90,8 +89,7 @@ impl Service for Host {
         Host::expire(self, now);
     }
 
-    fn on_role(&mut self, role: Role, _epoch: Epoch, leader: Option<NodeId>) {
-        self.consul.on_leader(leader.is_some());
+    fn on_role(&mut self, role: Role, _epoch: Epoch, _leader: Option<NodeId>) {
         self.leads(role == Role::Leader);
     }
 

@@ -12,6 +12,7 @@ pub(super) fn of_member(config: &Settings<Config>) -> member::Config {
         election_timeout: config.election_timeout,
         requests_max: config.requests_max,
         logins_max: crate::config::LOGINS_MAX,
+        consul: super::consul::settings(config),
         groups: member::groups::Config { is_further_group: config.cluster.ends_with(".further-group") },
     }
 }

@@ -66,6 +66,16 @@ pub(crate) struct Clients {
     pub refused: Counter,
     /// gRPC calls since the start.
     pub calls: CallCounts,
+    pub consul: ConsulCounts,
+}
+
+/// Numbers of the requests to Consul's ports since the start.
+#[derive(Default)]
+pub(crate) struct ConsulCounts {
+    pub requests: Counter,
+    /// Responses with the status 429 or 500.
+    pub failures: Counter,
+    pub dns_queries: Counter,
 }
 
 #[derive(Default)]
@@ -107,11 +117,9 @@ impl Load {
 
 impl Clients {
     pub(crate) fn new(config: &Config) -> Arc<Clients> {
-        // The rest is for the log, the state, and connections with members and participants.
-        let files = usize::try_from(file_limit()).unwrap_or(usize::MAX);
         let bytes = |size: u64| usize::try_from(size).unwrap_or(usize::MAX);
         Arc::new(Clients {
-            connections_max: config.client_connections_max.min(files - files / 4).max(1),
+            connections_max: Clients::connections_max(config),
             requests_max: config.requests_max,
             streams_max: config.open_streams_max,
             incoming_bytes_max: bytes(config.request_buffer).saturating_mul(2).max(INCOMING_BYTES_MIN),
@@ -123,7 +131,15 @@ impl Clients {
             closed: Counter::default(),
             refused: Counter::default(),
             calls: CallCounts::default(),
+            consul: ConsulCounts::default(),
         })
+    }
+
+    /// Returns the limit on connections that the open files allow.
+    pub(crate) fn connections_max(config: &Config) -> usize {
+        // The rest is for the log, the state, and connections with members and participants.
+        let files = usize::try_from(file_limit()).unwrap_or(usize::MAX);
+        config.client_connections_max.min(files - files / 4).max(1)
     }
 
     /// Returns a connection, if it is still open.

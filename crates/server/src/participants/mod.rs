@@ -22,7 +22,7 @@ mod remote_cluster;
 mod without_postgres;
 
 pub(crate) use self::http::{StepKey, acted, parse_key};
-pub(crate) use client::{Base, Client};
+pub(crate) use client::Base;
 pub(crate) use description::{Description, Found};
 pub(crate) use json::{DEPTH_MAX, is_too_deep};
 pub(crate) use remote_cluster::find_keyspace;

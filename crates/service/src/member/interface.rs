@@ -1,6 +1,6 @@
 //! The data that a member and its host exchange.
 
-use super::{Policy, Rejection, SpaceLimit};
+use super::{Policy, Rejection, SpaceLimit, consul};
 use crate::{Machine, Query};
 use bytes::Bytes;
 use core::net::SocketAddr;
@@ -29,6 +29,8 @@ pub struct Config {
     pub requests_max: usize,
     /// Maximum number of passwords that wait for their hash. Additional ones are refused.
     pub logins_max: usize,
+    /// Settings of Consul's service.
+    pub consul: consul::Config,
     /// Settings for a cluster with several groups.
     pub groups: super::groups::Config,
 }
@@ -43,6 +45,7 @@ impl Config {
             election_timeout: Duration::from_secs(1),
             requests_max: 10_000,
             logins_max: 1_000,
+            consul: Default::default(),
             groups: Default::default(),
         }
     }
@@ -102,6 +105,8 @@ pub enum Input {
 /// A client's request.
 #[derive(Debug)]
 pub enum Request {
+    /// A request to Consul's API or DNS.
+    Consul(consul::Request),
     /// Passes admission and does nothing else. A front end sends it before it decodes a large request.
     Admit(Policy),
 }
@@ -118,6 +123,8 @@ pub enum Message {
 /// A response to a [`Request`] of the same name.
 #[derive(Debug)]
 pub enum Response {
+    /// A response of Consul's service.
+    Consul(consul::Response),
     /// The client's verified identity.
     Admitted(Login),
 }
@@ -134,6 +141,10 @@ pub enum Output {
 /// Work that needs the host's threads, files, sockets or counters.
 #[derive(Debug)]
 pub enum Effect {
+    /// Runs a health check once. Yields [`Completion::Probed`].
+    Probe(consul::ProbeRequest),
+    /// Stops the member, after it has transferred any leadership.
+    Leave,
     /// Hashes a new password. Yields [`Completion::Hashed`], even if it is abandoned.
     HashPassword(Password),
     /// Compares a password with a hash. Yields [`Completion::Verified`], even if it is abandoned.
@@ -148,6 +159,8 @@ pub enum Effect {
 /// Result of an [`Effect`].
 #[derive(Debug)]
 pub enum Completion {
+    /// The result of a health check.
+    Probed(consul::ProbeResult),
     /// The effect has no result.
     Done,
     /// The response for the client of the call.
@@ -239,6 +252,9 @@ pub trait Environment {
 
     /// Returns the wall clock, as checked within this group.
     fn wall_clock(&self) -> Clock;
+
+    /// Reads the monotonic clock and the uncorrected time since 1970, at the same moment.
+    fn unchecked_clocks(&self) -> (Time, Duration);
 
     /// Returns the name and the addresses that the membership or the charter has for a member.
     fn record(&self, member: &LogMember) -> Option<MemberRecord>;

@@ -11,6 +11,7 @@
 //! To add a service, write a module with its calls, and add a variant to [`Request`] and [`Response`].
 
 mod admission;
+pub mod consul;
 mod context;
 pub mod groups;
 mod interface;
@@ -50,6 +51,8 @@ pub struct Member {
 /// State that the tasks of a member share. A host reads it for status and metrics.
 pub struct Services {
     logins: Logins,
+    /// Consul's blocking queries and checks.
+    pub consul: consul::Consul,
     /// Knowledge about the other groups.
     pub groups: groups::Groups,
 }
@@ -92,6 +95,7 @@ impl Member {
         let services = Services {
             logins: Logins::default(),
             // Each service spawns its jobs here.
+            consul: consul::Consul::start(&config, &mut tasks),
             groups: groups::Groups::start(&config, &mut tasks),
         };
         Member { config, services, tasks, conditions: Conditions::default() }
@@ -168,6 +172,7 @@ impl Member {
 
     fn call_for(&mut self, request: Request) -> Box<dyn Call> {
         match request {
+            Request::Consul(request) => consul::call_for(request),
             Request::Admit(policy) => Box::new(Admit(policy)),
         }
     }

@@ -1,8 +1,6 @@
 //! DNS over UDP and TCP. Answers come from this member's state, so they need no quorum. It never recurses.
 
-use super::Host;
-use crate::host::groups::{is_outside_first, referral};
-use crate::host::{Member, Route, joining};
+use crate::handle::Handle;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::EdnsOption;
 use hickory_proto::rr::rdata::{CNAME, SOA, SRV};
@@ -13,13 +11,17 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_consul::Refusal;
-use synod_consul::dns::{DOMAIN, Lookup, Srv, Target, lookup, targets};
-use synod_runtime::runtime::add;
+use synod_consul::dns::{DOMAIN, Lookup, Srv, Target, lookup};
+use synod_runtime::task::spawn_connection;
 use synod_runtime::tls::Stream;
+use synod_service::member::groups::GroupRejection;
+use synod_service::member::{Caller, Rejection, Request, Response, consul};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// Maximum size of a query, and of an answer over UDP, in bytes. Such packets are not fragmented.
@@ -28,39 +30,47 @@ const PACKET_BYTES_MAX: u16 = 1_232;
 const TARGETS_MAX: usize = 4_096;
 /// Time for one query and its answer over TCP. The connection is closed then.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of queries over UDP that wait for the member. Additional ones stay in the socket.
+const WAITING_MAX: usize = 64;
 
 /// Answers packets, for ever.
-pub(crate) async fn serve_udp(member: Rc<Member>, socket: UdpSocket) {
-    let host = Host::of(&member);
+pub(crate) async fn serve_udp(handle: Handle, socket: UdpSocket) {
+    let socket = Rc::new(socket);
+    let permits = Arc::new(Semaphore::new(WAITING_MAX));
     let mut packet = [0; PACKET_BYTES_MAX as usize];
     loop {
+        let permit = Arc::clone(&permits).acquire_owned().await;
         let Ok((length, client)) = socket.recv_from(&mut packet).await else { continue };
-        if let Some(response) = respond(&host, &packet[..length], true).await {
-            // The client repeats its query.
-            let _ = socket.send_to(&response, client).await;
-        }
+        let handle = handle.clone();
+        let socket = Rc::clone(&socket);
+        spawn_connection(async move {
+            if let Some(response) = respond(&handle, &packet[..length], true).await {
+                // Ignore send errors: the client retries.
+                let _ = socket.send_to(&response, client).await;
+            }
+            drop(permit);
+        });
     }
 }
 
 /// Serves a connection until it closes.
-pub(crate) async fn serve_tcp(member: &Rc<Member>, mut stream: Stream) {
-    let host = Host::of(member);
-    while let Ok(Ok(())) = timeout(TCP_TIMEOUT, exchange(&host, &mut stream)).await {}
+pub(crate) async fn serve_tcp(handle: &Handle, mut stream: Stream) {
+    while let Ok(Ok(())) = timeout(TCP_TIMEOUT, exchange(handle, &mut stream)).await {}
 }
 
-async fn exchange(host: &Host, stream: &mut Stream) -> io::Result<()> {
+async fn exchange(handle: &Handle, stream: &mut Stream) -> io::Result<()> {
     let length = Some(stream.read_u16().await?).filter(|length| *length <= PACKET_BYTES_MAX);
     let mut packet = vec![0; length.ok_or(io::ErrorKind::InvalidData)?.into()];
     stream.read_exact(&mut packet).await?;
-    let response = respond(host, &packet, false).await.ok_or(io::ErrorKind::InvalidData)?;
+    let response = respond(handle, &packet, false).await.ok_or(io::ErrorKind::InvalidData)?;
     stream.write_all(&[&(response.len() as u16).to_be_bytes()[..], &response].concat()).await
 }
 
 /// Returns the response to a query. Other packets get none.
-pub(super) async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<Vec<u8>> {
+async fn respond(handle: &Handle, packet: &[u8], is_udp: bool) -> Option<Vec<u8>> {
     let request =
         Message::from_vec(packet).ok().filter(|one| one.metadata.message_type == MessageType::Query)?;
-    add(&host.shared.dns_queries, 1);
+    handle.clients().consul.dns_queries.add(1);
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.queries.extend(request.queries.first().cloned());
@@ -70,7 +80,7 @@ pub(super) async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<
     response.metadata.response_code = match &request.queries[..] {
         _ if request.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
         _ if request.version() > 0 => ResponseCode::BADVERS,
-        [query] => resolve(host, query, &mut response).await,
+        [query] => resolve(handle, query, &mut response).await,
         _ => ResponseCode::FormErr,
     };
     // The encoder omits the records that do not fit, and sets the flag for truncation.
@@ -82,9 +92,9 @@ pub(super) async fn respond(host: &Host, packet: &[u8], is_udp: bool) -> Option<
     Some(bytes)
 }
 
-async fn resolve(host: &Host, query: &Query, response: &mut Message) -> ResponseCode {
+async fn resolve(handle: &Handle, query: &Query, response: &mut Message) -> ResponseCode {
     let name = query.name.to_lowercase();
-    let datacenter = &host.site().datacenter;
+    let datacenter = &handle.config().consul_datacenter;
     let labels: Vec<&str> = name.iter().map(|label| str::from_utf8(label).unwrap_or("\0")).collect();
     let meaning = lookup(&labels, datacenter);
     let is_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
@@ -93,22 +103,13 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
         Lookup::Foreign => return ResponseCode::Refused,
         Lookup::Unknown | Lookup::Parent => Vec::new(),
         Lookup::Address(at) => vec![Target { name: String::new(), address: Some(*at), service: None }],
-        Lookup::Catalog(..) if !host.member.has_applied_admission() => return ResponseCode::ServFail,
-        Lookup::Catalog(..) if joining::is_waiting(&host.member) => return ResponseCode::ServFail,
-        Lookup::Catalog(..) if is_outside_first(&host.member) => {
-            explain(response, &referral(&host.member).message);
-            return ResponseCode::Refused;
-        }
-        Lookup::Catalog(read, tag) => match host.read_locally(read).await {
-            Ok(_) if !is_permitted(&host.member) => return ResponseCode::Refused,
-            Ok(Ok(answer)) => targets(&answer.items, tag.as_deref(), datacenter),
-            Ok(Err(Refusal::TooMuch(limit))) => {
-                let why = "Consul's DNS: a service has too many or too large records";
-                host.member.service().clients.calls.limits.count(limit.name(), why);
-                return ResponseCode::ServFail;
+        Lookup::Catalog(query, tag) => {
+            let request = consul::Request::Dns { query: query.clone(), tag: tag.clone() };
+            match find_targets(handle, request, response).await {
+                Ok(found) => found,
+                Err(code) => return code,
             }
-            _ => return ResponseCode::ServFail,
-        },
+        }
     };
     // Many clients use the first record.
     let order = RandomState::new();
@@ -124,6 +125,27 @@ async fn resolve(host: &Host, query: &Query, response: &mut Message) -> Response
     if found.is_empty() && meaning != Lookup::Parent { ResponseCode::NXDomain } else { ResponseCode::NoError }
 }
 
+async fn find_targets(
+    handle: &Handle,
+    request: consul::Request,
+    response: &mut Message,
+) -> Result<Vec<Target>, ResponseCode> {
+    match handle.call(Caller::default(), Request::Consul(request)).await {
+        Ok(Response::Consul(consul::Response::Targets(Ok(found)))) => Ok(found),
+        Ok(Response::Consul(consul::Response::Targets(Err(Refusal::TooMuch(limit))))) => {
+            let why = "Consul's DNS: a service has too many or too large records";
+            handle.clients().calls.limits.count(limit.name(), why);
+            Err(ResponseCode::ServFail)
+        }
+        Ok(Response::Consul(consul::Response::DnsDenied)) => Err(ResponseCode::Refused),
+        Err(Rejection::Group(why @ GroupRejection::OtherGroup { .. })) => {
+            explain(response, &why.to_string());
+            Err(ResponseCode::Refused)
+        }
+        _ => Err(ResponseCode::ServFail),
+    }
+}
+
 /// Adds the extended error "Not Authoritative" with a text (RFC 8914), if the client supports EDNS.
 fn explain(response: &mut Message, text: &str) {
     const EXTENDED_ERROR: u16 = 15;
@@ -132,12 +154,6 @@ fn explain(response: &mut Message, text: &str) {
         let data = [&NOT_AUTHORITATIVE.to_be_bytes(), text.as_bytes()].concat();
         edns.options_mut().insert(EdnsOption::Unknown(EXTENDED_ERROR, data));
     }
-}
-
-fn is_permitted(member: &Member) -> bool {
-    let user = member.config.consul_dns_user.as_deref();
-    synod_etcd::service::find_route("Consul DNS")
-        .is_some_and(|route| route.access.check(member.state().users(), user).is_ok())
 }
 
 fn add_records(query: &Query, found: &[Target], response: &mut Message) {

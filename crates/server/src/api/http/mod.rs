@@ -125,7 +125,13 @@ pub(crate) async fn serve(transactions: &Transactions, stream: Stream, caller: C
         let is_mounted = request.method() == Method::GET && request.uri().path().starts_with("/consul/v1/");
         let mut response = if is_mounted || audience == Audience::Consul {
             let mount = if is_mounted { "/consul" } else { "" };
-            crate::api::consul::answer(&transactions.member, &connection.1, mount, request).await
+            crate::api::consul::answer(
+                &crate::host::handle(&transactions.member),
+                &connection.1,
+                mount,
+                request,
+            )
+            .await
         } else {
             routes::dispatch(request).await
         };

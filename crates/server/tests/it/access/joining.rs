@@ -55,12 +55,10 @@ fn a_waiting_group_serves_only_monitoring_also_after_a_restart_without_its_secre
     cluster.leader();
     let answer = |name: &str| match name.split(' ').collect::<Vec<_>>()[..] {
         [path] => format!("{:?}", raw_call(&new, path, framed(&()), CALL)),
-        ["Consul", method, path] => ask(address(&cluster.configs[0]), method, path, &[], "").text,
         [method, path] => ask(&new, method, &path.replace(['{', '}'], ""), &[], "").text,
         _ => unreachable!("{name}"),
     };
-    let guarded =
-        PERMISSIONS.iter().filter(|(name, access)| *access != Access::Open && *name != "Consul DNS");
+    let guarded = PERMISSIONS.iter().filter(|(name, access)| *access != Access::Open);
     let served: Vec<_> =
         guarded.map(|(name, _)| *name).filter(|name| !answer(name).contains(WAITING)).collect();
     assert_eq!(
@@ -72,6 +70,10 @@ fn a_waiting_group_serves_only_monitoring_also_after_a_restart_without_its_secre
             "GET /cluster"
         ]
     );
+    for endpoint in synod_consul::api::ENDPOINTS {
+        let (method, path) = endpoint.name().split_once(' ').expect("a method");
+        assert!(ask(address(&cluster.configs[0]), method, path, &[], "").text.contains(WAITING), "{path}");
+    }
     assert_eq!(half_closed(&cluster.configs[0], 1), 0);
     assert_eq!(dig(&cluster.configs[0], "db.service.consul.", RecordType::A).0, ResponseCode::ServFail);
 }

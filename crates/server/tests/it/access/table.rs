@@ -349,9 +349,6 @@ fn the_table_and_its_test_cover_the_schema_and_the_openapi_document() {
         offered.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
     }
     assert_eq!(cases().into_iter().map(|Case(name, ..)| name).collect::<BTreeSet<_>>(), offered);
-    // The module `consul` tests these.
-    let endpoints = synod_consul::api::ENDPOINTS.iter().map(|endpoint| endpoint.name());
-    offered.extend(endpoints.chain(["DNS"]).map(|name| format!("Consul {name}")));
     assert_eq!(PERMISSIONS.iter().map(|(name, _)| (*name).to_owned()).collect::<BTreeSet<_>>(), offered);
     assert_eq!(PERMISSIONS.len(), offered.len(), "an entry is there twice");
 }

@@ -23,7 +23,7 @@ pub(super) fn text(member: &Member, work: &Stats, reports: &groups::Reports) -> 
     let mut out = Metrics::default();
     write_consensus(member, &mut out);
     write_clients(member, &mut out);
-    crate::api::consul::write_metrics(member, &mut out);
+    crate::host::consul::write_metrics(member, &mut out);
     write_disk_space(member, &mut out);
     write_state(member, size, &mut out);
     write_memory(member, &mut out);

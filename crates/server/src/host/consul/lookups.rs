@@ -20,11 +20,13 @@ pub(super) struct Lookups {
     resolver: fn(&str) -> io::Result<Vec<SocketAddr>>,
 }
 
-impl Lookups {
-    pub(super) fn new() -> Lookups {
+impl Default for Lookups {
+    fn default() -> Lookups {
         Lookups { running: RefCell::default(), resolver: |name| Ok((name, 0).to_socket_addrs()?.collect()) }
     }
+}
 
+impl Lookups {
     /// Returns the addresses of `host:port`.
     pub(super) async fn addresses(&self, target: &str) -> Found {
         if let Ok(address) = target.parse() {
@@ -72,7 +74,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_name_takes_one_thread_and_all_names_have_a_limit() {
         static ANSWER: OnceLock<SocketAddr> = OnceLock::new();
-        let lookups = Lookups { resolver: |_| Ok(vec![*ANSWER.wait()]), ..Lookups::new() };
+        let lookups = Lookups { resolver: |_| Ok(vec![*ANSWER.wait()]), ..Lookups::default() };
         let abandon = |target: &str| lookups.addresses(target).now_or_never();
         (0..1_000).for_each(|port| assert_eq!(abandon(&format!("slow:{port}")), None));
         (1..LOOKUPS_MAX).for_each(|name| assert_eq!(abandon(&format!("n{name}:1")), None));

@@ -1,0 +1,59 @@
+//! The member's rejections, with the statuses and texts that Consul's clients expect.
+
+use synod_auth::AuthError;
+use synod_consul::Refusal;
+use synod_consul::api::Reply;
+use synod_etcd::Limit;
+use synod_replica::ClientError;
+use synod_service::member::groups::GroupRejection;
+use synod_service::member::{Rejection, SpaceLimit};
+
+pub(super) fn translate(rejection: Rejection, is_write: bool) -> Reply {
+    match rejection {
+        _ if is_write && rejection.is_outcome_unknown() => {
+            let why =
+                "No response from the leader: the change may or may not take effect. Read before you retry";
+            Reply::text(500, why)
+        }
+        Rejection::Access(AuthError::UserEmpty) => {
+            Reply::text(403, "Permission denied: send the token NAME:PASSWORD of a user")
+        }
+        Rejection::Access(AuthError::AuthFailed | AuthError::InvalidToken) => {
+            Reply::text(403, "ACL not found")
+        }
+        Rejection::Access(_) => Reply::text(403, "Permission denied: see `synod role grant --help`"),
+        Rejection::TooManyLogins => {
+            Reply::text(429, "Too many logins: try again later").at(Limit::Logins.name())
+        }
+        // After a status 5xx, clients would retry here forever.
+        Rejection::Group(why @ GroupRejection::OtherGroup { .. }) => Reply::text(421, why.to_string()),
+        Rejection::NoSpace(limit) => no_space(limit),
+        Rejection::Behind(error) | Rejection::Replica(error) => of_replica(error),
+        Rejection::Damaged | Rejection::Corrupt => of_replica(ClientError::Damaged),
+        Rejection::Stopped => Reply::text(500, "This member is stopping: use another one"),
+        other => Reply::text(500, other.to_string()),
+    }
+}
+
+pub(super) fn too_many_queries() -> Reply {
+    let why = "Too many blocking queries: use another member, or raise client-connections-max";
+    Reply::text(429, why).at(Limit::Connections.name())
+}
+
+fn of_replica(error: ClientError) -> Reply {
+    match error {
+        ClientError::Damaged => Reply::text(500, "This member's data is damaged: use another member"),
+        ClientError::Busy => {
+            Reply::text(429, "Too many requests are waiting: try again later").at(Limit::Requests.name())
+        }
+        ClientError::TooLarge => {
+            Reply::text(413, "The request is too large: split it").at(Limit::RequestSize.name())
+        }
+        ClientError::DiskFull => no_space(SpaceLimit::DiskReserve),
+        _ => Reply::text(500, "No cluster leader"),
+    }
+}
+
+fn no_space(limit: SpaceLimit) -> Reply {
+    Reply::text(500, Refusal::NoSpace.to_string()).at(limit.name())
+}

@@ -1,0 +1,69 @@
+//! The host's part of Consul's service: its settings, its metrics, and the sockets of health checks.
+
+mod lookups;
+mod probes;
+
+pub(super) use probes::probe;
+
+use super::{Member, services};
+use crate::config::Config;
+use lookups::Lookups;
+use std::sync::{Arc, OnceLock};
+use synod_consul::Limits;
+use synod_runtime::config::Settings;
+use synod_runtime::metrics::Metrics;
+use synod_runtime::runtime::Stop;
+use synod_service::member::consul;
+
+/// Fraction of the client connections that blocking queries leave to other requests.
+const RESERVED_FRACTION: usize = 10;
+
+/// State for the effects of Consul's service.
+#[derive(Default)]
+pub(crate) struct ConsulState {
+    pub(super) stop: Arc<OnceLock<Stop>>,
+    lookups: Lookups,
+}
+
+impl ConsulState {
+    pub(crate) fn new(stop: Arc<OnceLock<Stop>>) -> ConsulState {
+        ConsulState { stop, lookups: Lookups::default() }
+    }
+}
+
+/// Returns the service's settings. Only a member with Consul's HTTP port becomes a node of the catalog.
+pub(super) fn settings(config: &Settings<Config>) -> consul::Config {
+    let connections = crate::net::Clients::connections_max(config);
+    consul::Config {
+        agent: config.consul_listen.is_some().then(|| Config::consul_site(config).agent),
+        datacenter: config.consul_datacenter.clone(),
+        dns_user: config.consul_dns_user.clone(),
+        limits: Limits {
+            records_max: config.txn_keys_max,
+            bytes_max: config.result_size_max,
+            count_max: config.consul_records_max,
+            ..Limits::default()
+        },
+        blocking_max: connections - connections.div_ceil(RESERVED_FRACTION),
+        ..consul::Config::default()
+    }
+}
+
+/// Adds the metrics of this API.
+pub(crate) fn write_metrics(member: &Member, out: &mut Metrics) {
+    let ports = &member.service().clients.consul;
+    let service = &services(member).consul;
+    let counts = member.state().consul().counts();
+    out.counter("synod_consul_requests_total", "Answered requests to Consul's API.", ports.requests.get());
+    out.counter("synod_consul_failures_total", "Responses with status 429 or 500.", ports.failures.get());
+    out.counter("synod_consul_dns_queries_total", "DNS queries.", ports.dns_queries.get());
+    out.counter("synod_consul_probes_total", "Runs of HTTP and TCP checks.", service.probes_finished());
+    out.gauge(
+        "synod_consul_blocking_queries",
+        "Waiting queries, including one of the member for its checks.",
+        service.blocking_queries(),
+    );
+    out.gauge("synod_consul_sessions", "Consul's sessions in the cluster.", counts.sessions);
+    out.gauge("synod_consul_locks", "Consul's keys with a holder.", counts.locks);
+    out.gauge("synod_consul_catalog_records", "Nodes, services and checks.", counts.catalog);
+}

@@ -1,0 +1,209 @@
+//! Consul's service: reads and blocking queries, writes, DNS lookups, and the member's agent with its checks.
+//!
+//! [`synod_consul`] has the data model, the permissions, and the translation of HTTP requests.
+
+mod agent;
+mod checks;
+mod reads;
+mod retry;
+mod semaphore;
+mod writes;
+
+pub use checks::{ProbeRequest, ProbeResult};
+
+use super::tasks::Tasks;
+use super::{Call, Context, Job, Rejection, TaskId};
+use semaphore::Semaphore;
+use std::collections::BTreeMap;
+use std::task::Poll;
+use std::time::Duration;
+use synod_auth::Route;
+use synod_consul::api::{Cluster, Operation};
+use synod_consul::dns::Target;
+use synod_consul::{Agent, Changes, Index, Limits, Query, Refusal, Waiters};
+use synod_protocols::Time;
+use synod_replica::model::ModelError;
+
+/// Maximum number of checks that run at once. The others wait.
+const PROBES_MAX: usize = 256;
+
+/// Settings of Consul's service.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This member as a node of the catalog. With `None`, it does not register, and runs no checks.
+    pub agent: Option<Agent>,
+    /// Pause between two heartbeats of the agent.
+    pub heartbeat_interval: Duration,
+    /// Name of the only datacenter.
+    pub datacenter: String,
+    /// The user whose permissions apply to DNS, which has no logins.
+    pub dns_user: Option<String>,
+    /// Limits of commands and queries.
+    pub limits: Limits,
+    /// Maximum number of blocking queries that wait. Additional ones get [`Response::TooManyQueries`].
+    pub blocking_max: usize,
+    /// Time for which a request waits for a leader. Clients know only one member, which must hide elections.
+    pub election_wait: Duration,
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config {
+            agent: None,
+            heartbeat_interval: Duration::from_secs(1),
+            datacenter: "dc1".to_owned(),
+            dns_user: None,
+            limits: Limits::default(),
+            blocking_max: 10_000,
+            election_wait: Duration::from_secs(7),
+        }
+    }
+}
+
+/// A request of a client of Consul.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// A request to the HTTP API. A large result of a read is an [`Output::Part`](super::Output::Part), and
+    /// other long reads wait until the front end has encoded it.
+    Http {
+        /// The [route](synod_consul::api::Endpoint::route) of its endpoint.
+        route: Route,
+        /// The end of its path, for the audit log.
+        target: String,
+        /// The work.
+        operation: Operation,
+    },
+    /// A [name in the catalog](synod_consul::dns::Lookup::Catalog). It needs no quorum.
+    Dns {
+        /// The node, or the instances of the service.
+        query: Query,
+        /// A tag that the instances must have.
+        tag: Option<String>,
+    },
+}
+
+/// The response to a [`Request`].
+#[derive(Clone, Debug)]
+pub enum Response {
+    /// The result of a read.
+    Read(synod_consul::Response, Freshness),
+    /// The result of a command or of a renewal.
+    Written(synod_consul::Response),
+    /// The member's view of its cluster.
+    Cluster(Cluster),
+    /// The healthy instances that a name has.
+    Targets(Result<Vec<Target>, Refusal>),
+    /// There is nothing more to return.
+    Done,
+    /// The user for DNS may not read the catalog.
+    DnsDenied,
+    /// The query would have to wait, and [`Config::blocking_max`] others already do.
+    TooManyQueries,
+    /// The command needs the member's node, which cannot be registered. Nothing was done.
+    Unregistered(Refusal),
+}
+
+/// The position of a read's result in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Freshness {
+    /// Index of the result, for the next blocking query.
+    pub index: Index,
+    /// Time since the last contact with a leader, or `None` if the member knows one.
+    pub leaderless: Option<Duration>,
+}
+
+/// State that the tasks of this service share.
+pub struct Consul {
+    waiters: Waiters<TaskId>,
+    /// Held during a long read and while its result is encoded, which bounds the memory of such results.
+    long_reads: Semaphore,
+    leader_lost_at: Option<Time>,
+    /// The checks of this member's node, by their ids.
+    checks: BTreeMap<String, checks::Scheduled>,
+    probes: Semaphore,
+    probes_finished: u64,
+}
+
+impl Consul {
+    pub(super) fn start(config: &super::Config, tasks: &mut Tasks) -> Consul {
+        tasks.spawn(Notifier);
+        if let Some(agent) = config.consul.agent.as_ref().filter(|_| !config.groups.is_further_group) {
+            tasks.spawn(agent::Heartbeats::default());
+            tasks.spawn(checks::Scheduler::new(agent));
+        }
+        Consul {
+            waiters: Waiters::default(),
+            long_reads: Semaphore::new(1),
+            leader_lost_at: None,
+            checks: BTreeMap::new(),
+            probes: Semaphore::new(PROBES_MAX),
+            probes_finished: 0,
+        }
+    }
+
+    /// Returns the number of waiting queries, including one of the agent for its checks.
+    pub fn blocking_queries(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// Returns the number of runs of HTTP and TCP checks.
+    pub fn probes_finished(&self) -> u64 {
+        self.probes_finished
+    }
+}
+
+pub(super) fn call_for(request: Request) -> Box<dyn Call> {
+    match request {
+        Request::Dns { query, tag } => Box::new(reads::Lookup { query, tag }),
+        Request::Http { route, target, operation } => match operation {
+            Operation::Read(read) => Box::new(reads::ReadCall::new(route, target, read)),
+            Operation::Write(write) => Box::new(writes::WriteCall::new(route, target, write)),
+            Operation::Renew(session) => Box::new(writes::RenewCall::new(route, target, session)),
+            Operation::Describe => Box::new(agent::Describe(route)),
+            Operation::Leave => Box::new(agent::Leave(route)),
+        },
+    }
+}
+
+/// The job that wakes blocking queries. It runs before all calls, so none of them misses a change.
+struct Notifier;
+
+impl Job for Notifier {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let consul = &mut cx.services.consul;
+        let mut changes = cx.replica.machine_mut().models_mut().consul.take_changes();
+        if cx.conditions.leader.is_some() {
+            consul.leader_lost_at = None;
+        } else if consul.leader_lost_at.is_none() {
+            // Unless they allow stale results, all queries now need a new leader.
+            consul.leader_lost_at = Some(cx.now);
+            changes = Changes::everything();
+        }
+
+        if !consul.waiters.is_empty() {
+            consul.waiters.wake(changes).into_iter().for_each(|id| cx.tasks.defer(id));
+        }
+        cx.wake_on_next_run();
+        Poll::Pending
+    }
+
+    fn runs_in_quarantine(&self) -> bool {
+        true
+    }
+}
+
+/// Reads the state, and reports any damage.
+fn read_state<T>(
+    cx: &mut Context<'_>,
+    read: impl FnOnce(&synod_consul::Consul) -> Result<T, ModelError>,
+) -> Result<T, Rejection> {
+    // An abstaining member receives no more entries.
+    if cx.conditions.is_abstaining {
+        return Err(Rejection::Damaged);
+    }
+    read(cx.state().consul()).map_err(|error| cx.on_state_error("a read of Consul's data", error))
+}
+
+fn respond(response: Response) -> Poll<Result<super::Response, Rejection>> {
+    Poll::Ready(Ok(super::Response::Consul(response)))
+}

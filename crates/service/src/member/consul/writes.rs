@@ -1,0 +1,166 @@
+//! Commands and renewals.
+//!
+//! A command carries the revision of the users that have permitted it, and the log checks that. A renewal has
+//! no log entry, so the member catches up before it. In both cases, changed users cause another admission.
+
+use super::agent::Registration;
+use super::retry::Retry;
+use super::{Response, read_state, respond};
+use crate::member::{self, AuditResult, Call, CatchUp, Context, Policy, Rejection, SpaceLimit};
+use std::task::{Poll, ready};
+use synod_auth::{Auth, AuthError, Route};
+use synod_consul::api::Write;
+use synod_consul::{Command, Item, Query, Refusal, SessionId};
+
+/// Maximum number of attempts at a command while users or roles change. The client gets that refusal then.
+const ATTEMPTS_MAX: usize = 3;
+
+pub(super) struct WriteCall {
+    route: Route,
+    target: String,
+    write: Write,
+    /// Revision of the users at the last admission.
+    users: Option<u64>,
+    attempts: usize,
+    retry: Retry,
+    stage: Stage,
+}
+
+enum Stage {
+    Admitted,
+    /// The command seems to report the unchanged status of a TTL check, which only needs a renewal.
+    CatchingUp,
+    Renewing(i64),
+    Registering(Registration),
+    Proposing,
+}
+
+impl WriteCall {
+    pub(super) fn new(route: Route, target: String, write: Write) -> WriteCall {
+        WriteCall {
+            route,
+            target,
+            write,
+            users: None,
+            attempts: 0,
+            retry: Retry::default(),
+            stage: Stage::Admitted,
+        }
+    }
+
+    fn renewal(&self, cx: &mut Context<'_>) -> Result<Option<i64>, Rejection> {
+        read_state(cx, |consul| consul.renewal_for(&self.write.command))
+    }
+
+    /// Returns the first stage of a log entry. Some need the member's node, and may precede its first heartbeat.
+    fn begin_command(&self) -> Stage {
+        let needs_node = matches!(self.write.command, Command::CreateSession { .. })
+            || self.route.name.contains("/agent/");
+        if needs_node { Stage::Registering(Registration::default()) } else { Stage::Proposing }
+    }
+
+    fn finish(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: synod_consul::Response,
+    ) -> Poll<Result<member::Response, Rejection>> {
+        match &result {
+            Err(Refusal::UsersChanged) if self.attempts < ATTEMPTS_MAX => {
+                self.stage = Stage::Admitted;
+                return cx.readmit();
+            }
+            Err(Refusal::NoSpace) => {
+                return Poll::Ready(Err(Rejection::NoSpace(cx.space_limit().unwrap_or(SpaceLimit::Quota))));
+            }
+            Err(refusal) => cx.audit(AuditResult::Failed(refusal.to_string())),
+            Ok(_) => {}
+        }
+        respond(Response::Written(result))
+    }
+}
+
+impl Call for WriteCall {
+    fn policy(&self, _: &Context<'_>) -> Policy {
+        Policy {
+            catch_up: CatchUp::TryBeforeDenial,
+            adds_data: self.write.command.adds_data(),
+            target: self.target.clone(),
+            ..Policy::write(self.route)
+        }
+    }
+
+    fn permit(&self, users: &Auth, user: Option<&str>) -> Result<(), AuthError> {
+        self.write.permit(users, user)
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
+        loop {
+            self.stage = match &mut self.stage {
+                Stage::Admitted => {
+                    self.users = cx.state().users().checked();
+                    self.attempts += 1;
+                    if self.renewal(cx)?.is_some() { Stage::CatchingUp } else { self.begin_command() }
+                }
+                Stage::CatchingUp => {
+                    ready!(self.retry.barrier(cx))?;
+                    if !cx.state().users().still_permits(self.users) {
+                        return self.finish(cx, Err(Refusal::UsersChanged));
+                    }
+                    self.renewal(cx)?.map_or_else(|| self.begin_command(), Stage::Renewing)
+                }
+                Stage::Renewing(lease) => match ready!(self.retry.renew(cx, *lease))? {
+                    true => return self.finish(cx, Ok(Vec::new())),
+                    false => self.begin_command(),
+                },
+                Stage::Registering(registration) => match ready!(registration.poll(cx))? {
+                    Ok(_) => Stage::Proposing,
+                    Err(refusal) => {
+                        cx.audit(AuditResult::Failed(refusal.to_string()));
+                        return respond(Response::Unregistered(refusal));
+                    }
+                },
+                Stage::Proposing => {
+                    let result = ready!(self.retry.propose(cx, &self.write.command, self.users))?;
+                    return self.finish(cx, result);
+                }
+            };
+        }
+    }
+}
+
+/// The renewal of a session. Its result is the session, or empty if that has ended.
+pub(super) struct RenewCall {
+    route: Route,
+    target: String,
+    session: SessionId,
+    retry: Retry,
+    found: Option<synod_consul::Response>,
+}
+
+impl RenewCall {
+    pub(super) fn new(route: Route, target: String, session: SessionId) -> RenewCall {
+        RenewCall { route, target, session, retry: Retry::default(), found: None }
+    }
+}
+
+impl Call for RenewCall {
+    /// As for a read, admission checks the permission again after the barrier.
+    fn policy(&self, _: &Context<'_>) -> Policy {
+        Policy { target: self.target.clone(), ..Policy::read(self.route) }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
+        let found = match &mut self.found {
+            Some(found) => found,
+            unread => {
+                ready!(self.retry.barrier(cx))?;
+                let limits = cx.config.consul.limits;
+                let answer = read_state(cx, |consul| consul.read(&Query::Session(self.session), limits))?;
+                unread.insert(answer.map(|answer| answer.items))
+            }
+        };
+        let has_lease = matches!(found.as_deref(), Ok([Item::Session(session)]) if session.ttl_ms > 0);
+        let has_ended = has_lease && !ready!(self.retry.renew(cx, self.session.lease()))?;
+        respond(Response::Written(if has_ended { Ok(Vec::new()) } else { found.clone() }))
+    }
+}
