@@ -28,6 +28,7 @@
 //!
 //! The replica knows no data model. [`model`] is the interface of those that keep their state in a [`map`].
 
+pub mod address;
 mod any_log;
 pub mod application;
 mod asks;

@@ -10,29 +10,13 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_protocols::log::{Index, Member as LogMember, MemberPart};
 use synod_protocols::{NodeId, Time};
+use synod_replica::address::MemberInfo;
 use synod_replica::identity::{Admission, Digits, MemberRecord};
 
 /// Time for which a removed member stays connected, so that it learns of its removal.
 const FAREWELL: Duration = Duration::from_secs(3);
 /// Maximum number of member records in a hello, which has a size limit.
 const RECORDS_MAX: usize = 32;
-
-/// A member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberInfo {
-    /// Member id: a small number assigned by the cluster. Member ids are never reused.
-    pub id: NodeId,
-    /// Name. Empty if the member was added without a name and has not started yet.
-    pub name: String,
-    /// True once a data directory was admitted as this member.
-    pub started: bool,
-    /// Role in quorums.
-    pub part: MemberPart,
-    /// Address for peers, `host:port`.
-    pub peers: Option<String>,
-    /// Address for clients, `host:port`: as reported by the member when it connected, or else as configured.
-    pub clients: Option<String>,
-}
 
 /// The runtime's knowledge of the other members, see [`Runtime::with_replica`].
 pub struct Peers<'a> {
@@ -212,19 +196,11 @@ impl Members {
     }
 
     fn info(&self, member: &LogMember, link: Option<&Link>, own_clients: Option<String>) -> MemberInfo {
-        let record = self.record(member);
         let announced = match link {
             Some(link) => link.clients.clone(),
             None => own_clients.filter(|_| member.id == self.me),
         };
-        MemberInfo {
-            id: member.id,
-            name: record.as_ref().map(|record| record.name.clone()).unwrap_or_default(),
-            started: record.as_ref().is_some_and(|record| matches!(record.admission, Admission::Key(_))),
-            part: member.part,
-            peers: record.as_ref().map(|record| record.peers.clone()),
-            clients: announced.or_else(|| record.and_then(|record| record.clients)),
-        }
+        MemberInfo::new(member, self.record(member), announced)
     }
 }
 

@@ -48,10 +48,11 @@ pub use applied::NotReached;
 pub use elections::{Election, ElectionEvent, ElectionResult};
 pub use events::role_name;
 pub use handle::RequestError;
-pub use members::{MemberInfo, Peers};
+pub use members::Peers;
 pub use peer_calls::{PEER_CALL_BYTES_MAX, PeerCall, PeerCallError};
 pub use running::{Running, Stop, is_public, listen};
 pub use service::{Listener, Service};
+pub use synod_replica::address::MemberInfo;
 
 use crate::config::Settings;
 use crate::metrics::Histogram;
