@@ -6,6 +6,7 @@ use super::{Failure, Notice, Outbox, Outcome, ProcessHost};
 use crate::Limit;
 use crate::state::{Keyspaces, ProcessId, Step};
 use litemap::LiteMap;
+use std::time::Duration;
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::{Config, Event, Orchestrator, Request, SagaId};
 use synod_protocols::{Input, Time};
@@ -13,6 +14,8 @@ use synod_replica::model::ModelError;
 
 /// Number of records after which a part of the unfinished sagas ends, see [`Request::Load`].
 const LOADED_RECORDS: usize = 2_048;
+/// See [`Config::tick`].
+const TICK: Duration = Duration::from_secs(1);
 
 /// Clients that wait for the orchestrator.
 #[derive(Debug, Default)]
@@ -139,7 +142,7 @@ impl ProcessHost {
                 self.take_orchestrator_output(output, out);
             }
             Completion::Begins(incarnation, records) => {
-                let config = Config { is_kept: true, limits: self.config.orchestrator };
+                let config = Config { is_kept: true, tick: Some(TICK), limits: self.config.orchestrator };
                 let (output, held) = self.orchestrator.begin(now, incarnation, config, records);
                 self.take_orchestrator_output(output, out);
                 self.saga_clients.held.clear();

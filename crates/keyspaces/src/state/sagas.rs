@@ -1,8 +1,8 @@
 //! Sagas in the replicated state: their records, and the marks of their steps at keyspaces.
 //!
 //! The orchestrator's records are stored under their saga, with the time of their log entry. They are the
-//! saga's history, and a new leader recovers from them. The orchestrator's journal has only the latest id.
-//! Keys contain the inverted id, so that scans find the newest saga first.
+//! saga's history, and a new leader recovers from them. The orchestrator's journal has only the latest id
+//! and the clock. Keys contain the inverted id, so that scans find the newest saga first.
 
 use super::outcomes::{Expiring, IdempotencyKey, Receipt};
 use super::{Keyspaces, Version, decode};
@@ -146,7 +146,9 @@ impl Keyspaces {
         for encoded in records {
             // The orchestrator's host reports unreadable records.
             let record = SagaRecord::from_bytes(encoded.clone()).ok();
-            let Some(record) = record.filter(|record| !matches!(record, SagaRecord::Counted { .. })) else {
+            let is_of_saga =
+                |record: &_| !matches!(record, SagaRecord::Counted { .. } | SagaRecord::Tick { .. });
+            let Some(record) = record.filter(is_of_saga) else {
                 journal.push(encoded);
                 continue;
             };

@@ -177,7 +177,8 @@ impl SagaStatus {
 
     fn of(id: SagaId, history: History, state: &Keyspaces) -> Option<SagaStatus> {
         let saga = Saga::replay(history.iter().map(|(_, record)| record.clone()))?;
-        let history: Vec<_> = history.into_iter().map(|(time, record)| event(time, record, &saga)).collect();
+        let history: Vec<_> =
+            history.into_iter().filter_map(|(time, record)| event(time, record, &saga)).collect();
         let steps = || saga.plan.steps.iter().zip(&saga.steps);
         let pause = saga.steps.iter().find_map(|progress| progress.paused.as_ref().map(explain_pause));
         let overdue = steps().find(|(_, progress)| progress.is_overdue).map(explain_overdue);
@@ -219,12 +220,13 @@ impl SagaStatus {
     }
 }
 
-fn event(time: WallTime, record: SagaRecord, saga: &Saga) -> SagaEvent {
+fn event(time: WallTime, record: SagaRecord, saga: &Saga) -> Option<SagaEvent> {
     let step = record.subject().1.and_then(|step| saga.plan.steps.get(step)).map(|step| step.name.clone());
     let mut attempt = None;
     let mut user = None;
     let (event, why) = match record {
-        SagaRecord::Began { .. } | SagaRecord::Counted { .. } => ("began", None),
+        SagaRecord::Counted { .. } | SagaRecord::Tick { .. } | SagaRecord::Waiting { .. } => return None,
+        SagaRecord::Began { .. } => ("began", None),
         SagaRecord::Started { .. } => ("started", None),
         SagaRecord::Done { .. } => ("done", None),
         SagaRecord::Refused { .. } => ("refused", None),
@@ -251,7 +253,7 @@ fn event(time: WallTime, record: SagaRecord, saga: &Saga) -> SagaEvent {
         }
         SagaRecord::Ended { .. } => ("ended", None),
     };
-    SagaEvent { time, event, step, attempt, user, why }
+    Some(SagaEvent { time, event, step, attempt, user, why })
 }
 
 fn step_state(state: &StepState) -> &'static str {

@@ -9,6 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::fmt;
+use core::time::Duration;
 
 /// Configuration of an orchestrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -16,6 +17,9 @@ pub struct Config {
     /// True if the host stores the records of each saga separately. It then passes the unfinished sagas with
     /// [`Request::Load`] after each start, and checkpoints contain only the latest id. Default false.
     pub is_kept: bool,
+    /// Interval at which the elapsed time is recorded while a step waits. A restart then extends deadlines by
+    /// at most this interval and the downtime. By default, deadlines begin again with each start.
+    pub tick: Option<Duration>,
     /// Limits.
     pub limits: Limits,
 }

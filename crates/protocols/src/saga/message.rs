@@ -41,9 +41,23 @@ pub enum Failure {
     /// The service has accepted the request, and reports the result later. The request is also repeated
     /// after each timeout, because a report can be lost.
     Pending,
+    /// A temporary error, with a request for a pause. The request may have been carried out.
+    Throttled {
+        /// Status code of the response.
+        status: u64,
+        /// Reason, for people.
+        why: String,
+        /// Minimum pause before the next attempt, in milliseconds.
+        retry_after_ms: u64,
+    },
 }
 
-crate::wire_format!(enum Failure { 1 => Refused { status, why }, 2 => Error { status, why }, 3 => Pending });
+crate::wire_format!(enum Failure {
+    1 => Refused { status, why },
+    2 => Error { status, why },
+    3 => Pending,
+    4 => Throttled { status, why, retry_after_ms },
+});
 
 impl Failure {
     /// Creates a refusal without a status code.
@@ -59,7 +73,9 @@ impl Failure {
     /// Returns the status code, or 0 if there is none.
     pub fn status(&self) -> u64 {
         match self {
-            Failure::Refused { status, .. } | Failure::Error { status, .. } => *status,
+            Failure::Refused { status, .. }
+            | Failure::Error { status, .. }
+            | Failure::Throttled { status, .. } => *status,
             Failure::Pending => 202,
         }
     }
@@ -67,7 +83,7 @@ impl Failure {
     /// Returns the reason, for people.
     pub fn why(&self) -> &str {
         match self {
-            Failure::Refused { why, .. } | Failure::Error { why, .. } => why,
+            Failure::Refused { why, .. } | Failure::Error { why, .. } | Failure::Throttled { why, .. } => why,
             Failure::Pending => "the service has accepted the request, and has not reported its result",
         }
     }
@@ -305,6 +321,20 @@ pub enum SagaRecord {
         /// The latest id.
         saga: SagaId,
     },
+    /// A reading of the orchestrator's clock. It belongs to no saga.
+    Tick {
+        /// Time that all incarnations have measured, in milliseconds.
+        clock_ms: u64,
+    },
+    /// An action or a compensation was unfinished at a tick.
+    Waiting {
+        /// The saga.
+        saga: SagaId,
+        /// Index of the step in the plan.
+        step: u64,
+        /// Reading of the orchestrator's clock at which the deadline began to count.
+        since_ms: u64,
+    },
 }
 
 crate::wire_format!(enum SagaRecord {
@@ -323,10 +353,12 @@ crate::wire_format!(enum SagaRecord {
     13 => Overdue { saga, step },
     14 => Paused { saga, step, why },
     15 => Restored { saga, origin },
+    16 => Tick { clock_ms },
+    17 => Waiting { saga, step, since_ms },
 });
 
 impl SagaRecord {
-    /// Returns the saga, and the index of the step if the record has one.
+    /// Returns the saga, and the index of the step if the record has one. The saga of a tick is zero.
     pub fn subject(&self) -> (SagaId, Option<usize>) {
         match self {
             SagaRecord::Began { saga, .. }
@@ -335,6 +367,7 @@ impl SagaRecord {
             | SagaRecord::Restored { saga, .. }
             | SagaRecord::Ended { saga }
             | SagaRecord::Counted { saga } => (*saga, None),
+            SagaRecord::Tick { .. } => (SagaId(0), None),
             SagaRecord::Started { saga, step }
             | SagaRecord::Done { saga, step, .. }
             | SagaRecord::Refused { saga, step }
@@ -342,6 +375,7 @@ impl SagaRecord {
             | SagaRecord::Undone { saga, step }
             | SagaRecord::Attempted { saga, step, .. }
             | SagaRecord::OutputDropped { saga, step, .. }
+            | SagaRecord::Waiting { saga, step, .. }
             | SagaRecord::Overdue { saga, step }
             | SagaRecord::Paused { saga, step, .. } => (*saga, usize::try_from(*step).ok()),
         }
@@ -366,6 +400,8 @@ impl Describe for SagaRecord {
             SagaRecord::Restored { .. } => "Restored",
             SagaRecord::Ended { .. } => "Ended",
             SagaRecord::Counted { .. } => "Counted",
+            SagaRecord::Tick { .. } => "Tick",
+            SagaRecord::Waiting { .. } => "Waiting",
         }
     }
 
@@ -374,6 +410,7 @@ impl Describe for SagaRecord {
             (SagaRecord::Began { plan, .. }, (saga, _)) => format!("{saga}, {} steps", plan.steps.len()),
             (SagaRecord::Backward { why, .. }, (saga, _)) => format!("{saga}: {why}"),
             (SagaRecord::Intervened { what, .. }, (saga, _)) => format!("{saga}: {what}"),
+            (SagaRecord::Tick { clock_ms }, _) => format!("{clock_ms} ms"),
             (_, (saga, Some(step))) => format!("{saga} step {step}"),
             (_, (saga, None)) => format!("{saga}"),
         }

@@ -55,6 +55,7 @@
 //!
 //! There are no nested sagas and no savepoints. A process with a damaged disk abstains.
 
+mod clock;
 mod interface;
 mod message;
 mod orchestrator;

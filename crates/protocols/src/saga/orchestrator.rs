@@ -3,6 +3,7 @@
 //! [`Orchestrator`] keeps the sagas and chooses the next request. [`Change`] has the rules for one saga.
 
 use super::SagaId;
+use super::clock::Clock;
 use super::interface::{Config, Event, Intervention, Limits, Outcome, PauseReason, Refusal, Request};
 use super::message::{Failure, Message, SagaRecord as Record};
 use super::plan::Plan;
@@ -21,6 +22,8 @@ use core::time::Duration;
 
 /// Maximum time for which a failed request still counts as a call to its service.
 const COOLING: Duration = Duration::from_millis(500);
+/// Longest pause that a service can ask for. A longer one is shortened to this.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// Number of timers that one timeout handles. The deadline then stays due.
 const TIMERS_MAX: usize = 1_024;
 /// Number of failed attempts up to which all are recorded. Later ones are recorded at powers of two.
@@ -37,6 +40,7 @@ pub struct Orchestrator {
     /// Unfinished sagas.
     sagas: BTreeMap<SagaId, Saga>,
     schedule: Schedule,
+    clock: Clock,
     /// True until the host has passed all unfinished sagas, see [`Config::is_kept`].
     is_loading: bool,
     is_full: bool,
@@ -66,6 +70,7 @@ impl Process for Orchestrator {
             last: SagaId(0),
             sagas: BTreeMap::new(),
             schedule: Schedule::default(),
+            clock: Clock::new(Duration::ZERO, now),
             is_loading: config.is_kept,
             is_full: false,
             abstains: matches!(from, Recovery::Damaged { .. }),
@@ -74,6 +79,7 @@ impl Process for Orchestrator {
         if let Recovery::Resume { records } = from {
             orchestrator.restore(now, records, out);
             orchestrator.send_due(now, out);
+            orchestrator.maybe_tick(now, out);
         }
         orchestrator
     }
@@ -88,10 +94,11 @@ impl Process for Orchestrator {
             Input::LinkUp { .. } | Input::LinkDown { .. } | Input::Answer(()) => {}
         }
         self.send_due(now, out);
+        self.maybe_tick(now, out);
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.schedule.first_timer().map(|(time, _)| time)
+        self.schedule.first_timer().map(|(time, _)| time).into_iter().chain(self.clock.tick_at).min()
     }
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
@@ -116,11 +123,13 @@ impl Process for Orchestrator {
 }
 
 impl Checkpoint for Orchestrator {
-    /// The checkpoint contains the latest saga id, and the unfinished sagas unless the host keeps them.
+    /// The checkpoint contains the latest saga id, the clock, and the unfinished sagas unless the host keeps
+    /// them.
     fn checkpoint(&self) -> Vec<Record> {
         let sagas = self.sagas.iter().take_while(|_| !self.config.is_kept);
         sagas
             .flat_map(|(id, saga)| saga.checkpoint(*id))
+            .chain(self.clock.record())
             .chain([Record::Counted { saga: self.last }])
             .collect()
     }
@@ -171,13 +180,15 @@ impl Orchestrator {
             self.last = self.last.max(id);
             match record {
                 Record::Began { plan, .. } => restored.extend(Saga::new(&plan).map(|saga| (id, saga))),
+                Record::Tick { clock_ms } => self.clock = Clock::new(Duration::from_millis(clock_ms), now),
                 Record::Ended { .. } => drop(restored.remove(&id)),
                 record => {
                     restored.get_mut(&id).into_iter().for_each(|saga| saga.restore(record.clone(), now))
                 }
             }
         }
-        for (id, saga) in restored {
+        for (id, mut saga) in restored {
+            saga.continue_deadlines(self.clock.read(now));
             for (planned, progress) in saga.plan.steps.iter().zip(&saga.steps) {
                 let paused = |why| Event::Paused { saga: id, step: planned.name.clone(), why };
                 progress.paused.clone().map(paused).into_iter().for_each(|event| out.event(event));
@@ -261,6 +272,28 @@ impl Orchestrator {
             let Some((_, id)) = self.schedule.first_timer().filter(|(time, _)| *time <= now) else { return };
             self.change(now, id, out, |change| change.on_timeout());
         }
+    }
+
+    /// Records the clock and the beginnings of new deadlines if a tick is due, and schedules the next one.
+    fn maybe_tick(&mut self, now: Time, out: &mut Effects<Self>) {
+        let Some(interval) = self.config.tick.filter(|_| self.schedule.has_deadlines() && !self.is_full)
+        else {
+            self.clock.tick_at = None;
+            return;
+        };
+        if *self.clock.tick_at.get_or_insert(now + interval) > now {
+            return;
+        }
+
+        let reading = self.clock.read(now);
+        self.clock = Clock::new(reading, now);
+        self.clock.record().into_iter().for_each(|record| out.record(record));
+        for _ in 0..TIMERS_MAX {
+            let Some(id) = self.schedule.first_volatile() else { break };
+            self.change(now, id, out, |change| change.record_deadlines(reading));
+        }
+        let is_complete = self.schedule.first_volatile().is_none();
+        self.clock.tick_at = Some(if is_complete { now + interval } else { now });
     }
 
     /// Sends the requests that are due, as far as their services have room for them.
@@ -426,7 +459,9 @@ impl Change<'_> {
             Message::Failed { is_compensation, failure, .. } if is_asked && is_compensation == is_undoing => {
                 match failure {
                     Failure::Refused { .. } => self.on_refused(step, failure),
-                    Failure::Error { .. } | Failure::Pending => self.on_unfinished(step, failure),
+                    Failure::Error { .. } | Failure::Throttled { .. } | Failure::Pending => {
+                        self.on_unfinished(step, failure)
+                    }
                 }
             }
             _ => return false,
@@ -455,8 +490,12 @@ impl Change<'_> {
         }
         let retry = self.saga.plan.steps[step].retry;
         let is_pending = failure == Failure::Pending;
+        let requested = match failure {
+            Failure::Throttled { retry_after_ms, .. } => Duration::from_millis(retry_after_ms),
+            _ => Duration::ZERO,
+        };
         self.note_attempt(step, failure);
-        let pause = retry.pause(self.saga.steps[step].attempts);
+        let pause = retry.pause(self.saga.steps[step].attempts).max(requested.min(RETRY_AFTER_MAX));
         self.saga.steps[step].call = match is_pending {
             true => Call::Backoff { until: self.now + pause.max(retry.timeout) },
             false => Call::Cooling { until: self.now + pause.min(COOLING), next: self.now + pause },
@@ -497,6 +536,18 @@ impl Change<'_> {
             };
             if self.saga.deadline(step).is_some_and(|deadline| deadline <= now) {
                 self.on_deadline(step);
+            }
+        }
+    }
+
+    /// Records when the deadlines began. `clock` is the present reading of the orchestrator's clock.
+    fn record_deadlines(&mut self, clock: Duration) {
+        for step in 0..self.saga.steps.len() {
+            if self.saga.is_deadline_volatile(step) {
+                let since = clock.saturating_sub(self.now.since(self.saga.steps[step].since));
+                // Rounded up, so that the deadline cannot pass early.
+                let since_ms = since.as_nanos().div_ceil(1_000_000) as u64;
+                self.commit(Record::Waiting { saga: self.id, step: step as u64, since_ms });
             }
         }
     }

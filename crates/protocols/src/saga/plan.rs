@@ -60,8 +60,8 @@ pub struct Retry {
     /// Longest pause. Default 10 s.
     pub backoff_max: Duration,
     /// Time after which an unfinished action is given up and compensated. The pivot, later steps and
-    /// compensations are never given up: they count as overdue, and continue. The time begins again when the
-    /// orchestrator restarts. Default 10 min, at most 365 days.
+    /// compensations are never given up: they count as overdue, and continue. The time survives restarts with
+    /// [`Config::tick`](super::Config::tick). Default 10 min, at most 365 days.
     pub deadline: Duration,
 }
 

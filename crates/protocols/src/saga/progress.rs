@@ -9,6 +9,7 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::time::Duration;
 
 /// State of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -67,8 +68,12 @@ pub struct Progress {
     pub failure: Option<Failure>,
     /// True if a person has approved the step.
     pub(super) is_agreed: bool,
-    /// Time at which the step's deadline began to count.
+    /// Time at which the step's deadline began to count in this incarnation.
     pub(super) since: Time,
+    /// Part of the deadline that had passed before that time.
+    spent: Duration,
+    /// Reading of the orchestrator's clock at which the deadline began, once that is recorded.
+    since_ms: Option<u64>,
     pub(super) call: Call,
 }
 
@@ -119,6 +124,8 @@ impl Progress {
     pub(super) fn restart(&mut self, now: Time) {
         (self.paused, self.is_overdue, self.attempts, self.failure) = (None, false, 0, None);
         self.since = now;
+        self.spent = Duration::ZERO;
+        self.since_ms = None;
         self.call = if self.is_unfinished() { Call::Queued { since: now } } else { Call::Idle };
     }
 
@@ -148,6 +155,8 @@ impl Saga {
             failure: None,
             is_agreed: false,
             since: Time::ZERO,
+            spent: Duration::ZERO,
+            since_ms: None,
             call: Call::Idle,
         };
         Ok(Saga {
@@ -195,6 +204,7 @@ impl Saga {
             (Record::Attempted { attempt, failure, .. }, Some(progress)) => {
                 (progress.attempts, progress.failure) = (attempt as u32, Some(failure));
             }
+            (Record::Waiting { since_ms, .. }, Some(progress)) => progress.since_ms = Some(since_ms),
             (Record::Overdue { .. }, Some(progress)) => progress.is_overdue = true,
             (Record::Paused { why, .. }, Some(progress)) => progress.pause(why),
             _ => {}
@@ -228,6 +238,7 @@ impl Saga {
                 StepState::Undoing { .. } => Some(Record::Undoing { saga, step }),
                 StepState::Undone => Some(Record::Undone { saga, step }),
             });
+            records.extend(progress.since_ms.map(|since_ms| Record::Waiting { saga, step, since_ms }));
             records.extend(progress.is_overdue.then_some(Record::Overdue { saga, step }));
             records.extend(progress.paused.clone().map(|why| Record::Paused { saga, step, why }));
         }
@@ -253,7 +264,20 @@ impl Saga {
     pub(super) fn deadline(&self, step: usize) -> Option<Time> {
         let progress = &self.steps[step];
         let counts = progress.call != Call::Idle && !progress.is_overdue;
-        counts.then(|| progress.since + self.plan.steps[step].retry.deadline)
+        counts.then(|| progress.since + self.plan.steps[step].retry.deadline.saturating_sub(progress.spent))
+    }
+
+    /// True if the deadline of a step counts, and its beginning is not recorded yet.
+    pub(super) fn is_deadline_volatile(&self, step: usize) -> bool {
+        self.deadline(step).is_some() && self.steps[step].since_ms.is_none()
+    }
+
+    /// Deducts the recorded time from the deadlines of a saga that was restored at this reading of the clock.
+    pub(super) fn continue_deadlines(&mut self, clock: Duration) {
+        for progress in &mut self.steps {
+            let since = progress.since_ms.map_or(clock, Duration::from_millis);
+            progress.spent = clock.saturating_sub(since);
+        }
     }
 
     /// Size of the actions, compensations and outputs, in bytes.

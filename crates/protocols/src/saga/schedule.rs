@@ -26,6 +26,10 @@ pub struct Load {
 pub(super) struct Schedule {
     /// The next timer of each saga that has one.
     timers: BTreeSet<(Time, SagaId)>,
+    /// Number of sagas with a deadline that counts.
+    counting: usize,
+    /// Those among them whose deadline a restart would begin again.
+    volatile: BTreeSet<SagaId>,
     services: LiteMap<NodeId, Service>,
 }
 
@@ -39,6 +43,11 @@ struct Service {
 impl Schedule {
     pub(super) fn insert(&mut self, id: SagaId, saga: &Saga) {
         self.timers.extend(timer(saga).map(|time| (time, id)));
+        if is_counting(saga) {
+            self.counting += 1;
+            self.volatile
+                .extend((0..saga.steps.len()).any(|step| saga.is_deadline_volatile(step)).then_some(id));
+        }
         for (step, planned) in saga.plan.steps.iter().enumerate() {
             let service = self.services.entry(planned.service).or_default();
             service.load = service.load.combine(load_of(saga, step), |sum, part| sum + part);
@@ -52,6 +61,8 @@ impl Schedule {
 
     /// Removes a saga that has not changed since it was inserted.
     pub(super) fn remove(&mut self, id: SagaId, saga: &Saga) {
+        self.counting -= usize::from(is_counting(saga));
+        self.volatile.remove(&id);
         if let Some(time) = timer(saga) {
             self.timers.remove(&(time, id));
         }
@@ -62,6 +73,14 @@ impl Schedule {
                 service.queue.remove(&(since, id, step));
             }
         }
+    }
+
+    pub(super) fn has_deadlines(&self) -> bool {
+        self.counting > 0
+    }
+
+    pub(super) fn first_volatile(&self) -> Option<SagaId> {
+        self.volatile.first().copied()
     }
 
     /// Returns the earliest timer with its saga.
@@ -102,6 +121,10 @@ fn load_of(saga: &Saga, step: usize) -> Load {
         calls: usize::from(matches!(progress.call, Call::Sent { .. } | Call::Cooling { .. })),
         stuck: usize::from(progress.is_stuck() || is_first && saga.is_suspended),
     }
+}
+
+fn is_counting(saga: &Saga) -> bool {
+    !saga.is_suspended && (0..saga.steps.len()).any(|step| saga.deadline(step).is_some())
 }
 
 fn timer(saga: &Saga) -> Option<Time> {

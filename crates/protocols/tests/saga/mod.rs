@@ -12,4 +12,5 @@ mod restored;
 mod runs;
 mod script;
 mod scripts;
+mod timing;
 mod world;

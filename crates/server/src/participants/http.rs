@@ -17,7 +17,7 @@
 //! | 202 | accepted: the service reports the result later, and is asked again after each timeout |
 //! | other 2xx | done; the body is the step's output |
 //! | 400, 409, 410, 413, 415, 422 and similar | refused: it has not acted, and will not |
-//! | 401, 403, 404, 405, 407, 408, 421, 425, 429, 3xx, 5xx | try again later |
+//! | 401, 403, 404, 405, 407, 408, 421, 425, 429, 3xx, 5xx | try again later, but not before `Retry-After` |
 //! | none | **a timeout is not a failure**: the outcome is unknown, and the request is repeated |
 //!
 //! A gateway in front of the service may respond with 401 or 404 even if the service has acted, and so may a
@@ -35,8 +35,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_decod
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-use std::time::Duration;
-use synod_http::client::Request;
+use std::time::{Duration, SystemTime};
+use synod_http::client::{Answer, Request};
 use synod_keyspaces::transactions::outputs::readable;
 use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Given, Message, SagaId};
@@ -198,7 +198,10 @@ impl HttpService {
             _ if code.is_client_error() && !NOT_ITS_OWN.contains(&code.as_u16()) => {
                 Err(Failure::Refused { status, why: why() })
             }
-            _ => Err(Failure::Error { status, why: why() }),
+            _ => Err(match retry_after_ms(&answer) {
+                Some(retry_after_ms) => Failure::Throttled { status, why: why(), retry_after_ms },
+                None => Failure::Error { status, why: why() },
+            }),
         }
     }
 
@@ -252,6 +255,18 @@ pub(crate) fn parse_key(key: &str) -> Option<StepKey> {
         step: unescape(step)?,
         is_compensation: kind == "compensate",
     })
+}
+
+/// Returns the pause that a valid `Retry-After` asks for. A date refers to the service's own clock.
+fn retry_after_ms(answer: &Answer) -> Option<u64> {
+    let date = |name| httpdate::parse_http_date(answer.header(name)?).ok();
+    let seconds = match answer.header("retry-after")?.parse::<u64>() {
+        Ok(seconds) => seconds,
+        Err(_) => {
+            date("retry-after")?.duration_since(date("date").unwrap_or_else(SystemTime::now)).ok()?.as_secs()
+        }
+    };
+    Some(seconds.saturating_mul(1_000))
 }
 
 /// Extracts the reason for a refusal from the common error formats.
