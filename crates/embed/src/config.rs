@@ -72,6 +72,9 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// Pause before each scrubbing pass; `None` for no regular passes. Default 10 min.
     pub scrub_interval: Option<Duration>,
+    /// Pause between two comparisons of the replicas' states. Every start of a member causes one too. Default
+    /// 10 min.
+    pub compare_interval: Duration,
     /// Number of commands that are kept for a slow [`Subscription`](crate::Subscription), from 1 to 2^20. It
     /// is rounded up to a power of two. Default 1,024.
     pub subscription_capacity: usize,
@@ -102,6 +105,7 @@ impl Config {
             segment_size: default.segment_size,
             scrub_bytes_per_second: default.scrub_bytes_per_second,
             scrub_interval: default.scrub_interval,
+            compare_interval: Duration::from_secs(600),
             subscription_capacity: 1024,
         }
     }
@@ -129,6 +133,7 @@ impl Config {
             segment_size: self.segment_size,
             scrub_bytes_per_second: self.scrub_bytes_per_second,
             scrub_interval: self.scrub_interval,
+            compare_interval: Some(self.compare_interval),
             ..RuntimeConfig::default()
         };
         // Before the prefix is added, which would hide an empty name.

@@ -1,8 +1,8 @@
 //! Errors of requests.
 
-use crate::InvalidAddress;
+use crate::{EncodingError, InvalidAddress, Version};
+use synod_protocols::NodeId;
 use synod_protocols::log::ChangeRefusal;
-use synod_protocols::{DecodeError, NodeId};
 use synod_replica::ClientError;
 
 /// Reason why a request failed. The message says what to do.
@@ -21,7 +21,8 @@ pub enum RequestError {
     /// Not executed: the disk of this member or of the leader is full.
     #[error("not executed: the disk of this member or of the leader is full. Free some space, and try again")]
     DiskFull,
-    /// Not executed: this member repairs its state, or its log has lost a vote.
+    /// Not executed: this member repairs its state, its log has lost a vote, or no majority of the states
+    /// agree.
     #[error(
         "not executed: this member's data is damaged. Use another member. This one logs if it repairs \
          itself, or must be replaced"
@@ -36,9 +37,24 @@ pub enum RequestError {
         /// Maximum size of an encoded command, in bytes.
         bytes_max: u64,
     },
-    /// Not executed: the command's own encoding cannot be decoded.
-    #[error("not executed: the command cannot be decoded: {0}. Correct its implementation of `Wire`")]
-    CommandEncoding(DecodeError),
+    /// Not executed: the command cannot be serialized and deserialized again.
+    #[error("not executed: the command cannot be encoded and decoded: {0}. Check its `serde` attributes")]
+    CommandEncoding(EncodingError),
+    /// Not executed: some members do not run this version of the program yet.
+    #[error(
+        "not executed: the command needs version {0} of the program on all members. Upgrade or remove the \
+         others, and try again"
+    )]
+    UpgradeIncomplete(Version),
+    /// Not executed: a majority of the members had another state than this one, since its start.
+    #[error(
+        "not executed: this member's state has differed from that of the majority. Use another member. Check \
+         that all run the same deterministic program, and restart this one"
+    )]
+    Diverged,
+    /// The file of a backup cannot be written.
+    #[error("no backup was written: {0}. Check the path, its permissions and the free space")]
+    Backup(String),
     /// Not executed: the consensus protocol does not support it.
     #[error("not executed: the consensus protocol of this cluster does not support this request")]
     Unsupported,
@@ -73,7 +89,7 @@ pub enum RequestError {
     Expired,
     /// **An earlier attempt was executed**, but this version of the program cannot decode its response.
     #[error("the command was applied earlier, but its response cannot be decoded: {0}. Do not repeat it")]
-    ResponseEncoding(DecodeError),
+    ResponseEncoding(EncodingError),
 }
 
 impl RequestError {

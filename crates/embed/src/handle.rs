@@ -4,13 +4,14 @@ use crate::observe::{Metrics, Published, Status, Subscription, Watch};
 use crate::service::{Call, Inlet, Operation, Waiter};
 use crate::{Address, Config, InvalidAddress, MemberInfo, RequestError, RequestId, StateMachine};
 use std::fmt;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
+use synod_application::entry;
 use synod_protocols::NodeId;
 use synod_protocols::log::{Epoch, Index, MembershipChange, Role};
-use synod_replica::application::{entry, open_entry};
 use synod_replica::identity::{Admission, MemberRecord};
 use synod_replica::{Change, Request};
 use synod_runtime::config::check_advertised;
@@ -92,15 +93,23 @@ impl<M: StateMachine> Handle<M> {
         self.call(|tell| Operation::Request(Request::LocalRead(Some(query)), Waiter::Answer(tell)))
     }
 
+    /// Writes a backup for [`restore`](crate::restore), and returns its last log index. It has every command
+    /// that was acknowledged before this call.
+    ///
+    /// The file is written in the background, however long that takes, and replaces an existing one
+    /// atomically. A second backup of this replica meanwhile fails with [`RequestError::Busy`].
+    pub fn backup(&self, file: impl Into<PathBuf>) -> Pending<Index> {
+        self.call(|tell| Operation::Backup(file.into(), tell))
+    }
+
     fn propose_entry(&self, id: Option<RequestId>, command: &M::Command) -> Pending<M::Response> {
-        let entry = entry(id, command);
+        let entry = match entry::<M>(M::VERSION, id, command) {
+            Ok(entry) => entry,
+            Err(error) => return Pending::refused(RequestError::CommandEncoding(error)),
+        };
         let bytes_max = self.0.request_size_max;
         if entry.len() as u64 > bytes_max {
             return Pending::refused(RequestError::TooLarge { bytes_max });
-        }
-        // In the log, such a command would stop every replica, also after a restart.
-        if let Err(error) = open_entry::<M::Command>(entry.clone()) {
-            return Pending::refused(RequestError::CommandEncoding(error));
         }
         self.call(|tell| Operation::Request(Request::Command(entry), Waiter::Response(tell)))
     }

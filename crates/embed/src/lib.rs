@@ -5,17 +5,20 @@ mod error;
 mod handle;
 mod machine;
 mod observe;
+mod recovery;
 mod service;
 
 pub use config::{Address, Config, InvalidAddress, Member, Protocol};
 pub use error::RequestError;
 pub use handle::{Handle, Pending};
 pub use observe::{Event, Metrics, Status, Subscription, Watch};
-pub use synod_protocols::log::{ChangeRefusal, Epoch, Index, MemberPart, Role};
-pub use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
-pub use synod_replica::application::{
-    InvalidRequestId, REQUESTS_REMEMBERED_MAX, RESPONSE_BYTES_REMEMBERED_MAX, RequestId, StateMachine,
+pub use recovery::{Recovered, recover, restore};
+pub use synod_application::{
+    Digest, EncodingError, InvalidRequestId, REQUESTS_REMEMBERED_MAX, RESPONSE_BYTES_REMEMBERED_MAX,
+    RequestId, StateMachine, Version,
 };
+pub use synod_protocols::NodeId;
+pub use synod_protocols::log::{ChangeRefusal, Epoch, Index, MemberPart, Role};
 pub use synod_runtime::Error;
 pub use synod_runtime::config::Start;
 pub use synod_runtime::os::local_addresses;

@@ -5,37 +5,37 @@
 //!
 //! | file | written by | then |
 //! |---|---|---|
-//! | `snapshot.new` | the program, before the log is truncated | synced, and renamed to `snapshot` |
-//! | `snapshot.repair` | the program, if `snapshot` is damaged | synced, and renamed to `snapshot` |
-//! | `snapshot.view` | the program, for a peer | unlinked at once, and read in parts |
-//! | `snapshot.staged` | the parts from a peer | restored, synced, and renamed to `snapshot` |
+//! | `snapshot.new` | the worker, to truncate the log or after damage | read back, synced, renamed to `snapshot` |
+//! | `snapshot.view` | the worker, for a peer | unlinked at once, and read in parts |
+//! | `snapshot.staged` | the parts from a peer | restored, synced, renamed to `snapshot` |
 //!
-//! The program writes on the member's thread, into the page cache. One other thread syncs and renames, in
-//! order. So an older snapshot never replaces a newer one.
+//! One worker thread writes, syncs and renames in order, so an older snapshot never replaces a newer one. It
+//! shares the state with the member's thread, which clones it only if a command arrives meanwhile.
 
 mod file;
+mod worker;
 
 use crate::StateMachine;
 use crate::observe::Published;
 use bytes::Bytes;
 use file::{BLOCK_BYTES, Snapshot, Sums, Writer};
+use std::cell::LazyCell;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{self, TryRecvError};
-use std::thread::{self, JoinHandle};
-use synod_protocols::DecodeError;
+use synod_application::{Application, ApplicationError, Execution};
 use synod_protocols::log::{Index, Ticket};
-use synod_replica::application::{Application, Execution};
-use synod_replica::{InvalidPart, Part, StagingStep, Stored, WallTime};
-use synod_storage::{STATE_THREAD, sync_directory};
+use synod_replica::metadata::Metadata;
+use synod_replica::{DigestTask, InvalidPart, Part, StagingStep, Stored, WallTime, bootstrap_together};
+use synod_runtime::draft::parent;
+use synod_storage::sync_directory;
+use tempfile::NamedTempFile;
 use tokio::sync::broadcast;
+use worker::{Task, Worker, without_panic};
 
 const CURRENT: &str = "snapshot";
 const NEW: &str = "snapshot.new";
-const REPAIR: &str = "snapshot.repair";
 const VIEW: &str = "snapshot.view";
 const STAGED: &str = "snapshot.staged";
 
@@ -48,18 +48,16 @@ const ENTRY_BYTES: u64 = 32;
 /// Failure of the state machine. It stops the replica.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MachineError {
-    #[error(
-        "the command cannot be decoded: {0}. If a newer version of the program proposed it, run that one"
-    )]
-    Command(DecodeError),
-    #[error("the state machine cannot restore its state from a snapshot: {0}")]
-    Restore(io::Error),
+    #[error(transparent)]
+    Application(#[from] ApplicationError),
     #[error("a snapshot cannot be written or read: {0}")]
     File(#[from] io::Error),
 }
 
 pub(crate) struct Machine<M> {
-    application: Application<M>,
+    /// First, so that its jobs are complete before their tasks are dropped.
+    worker: Worker,
+    application: Arc<Application<M>>,
     stored: Option<Stored>,
     /// True if the state is that of the last commit or snapshot.
     is_committed: bool,
@@ -68,42 +66,43 @@ pub(crate) struct Machine<M> {
     directory: PathBuf,
     /// The replica's request for a snapshot, until enough commands are applied.
     persisting: Option<Ticket>,
-    /// Size of the last snapshot that is or becomes durable, in bytes.
-    snapshot_bytes: u64,
-    /// Size of the commands since that snapshot, in bytes.
+    persisted: Arc<dyn Fn(Ticket, Result<(), String>) + Send + Sync>,
+    /// Size of the snapshot before the one that is being written, in bytes.
+    previous_bytes: u64,
+    /// Size of the commands since the last snapshot, in bytes.
     log_bytes: u64,
     staging: Option<Staging>,
-    syncer: Syncer,
 }
 
-/// Knowledge about the file [`CURRENT`], once the [`Syncer`] is idle.
+/// Knowledge about the file [`CURRENT`].
 enum Current {
     Absent,
+    /// The file is as described once the task is complete.
     Written {
-        sums: Sums,
+        task: Task<Written>,
         blocks_checked: usize,
     },
     /// The file stays until another snapshot replaces it.
     Damaged,
 }
 
+/// A durable snapshot.
+struct Written {
+    sums: Sums,
+    state_bytes: u64,
+}
+
 impl Current {
-    fn written(sums: Sums) -> Current {
-        Current::Written { sums, blocks_checked: 0 }
+    fn written(task: Task<Written>) -> Current {
+        Current::Written { task, blocks_checked: 0 }
     }
 }
 
 /// The received parts of another member's snapshot.
 struct Staging {
     writer: Writer,
-    sync: StagingSync,
-}
-
-/// State of the sync of a complete snapshot. It precedes the installation, which would otherwise wait for it.
-enum StagingSync {
-    NotBegun,
-    Running(mpsc::Receiver<io::Result<()>>),
-    Done,
+    /// Sync of the complete snapshot. It precedes the installation, which would otherwise wait for it.
+    sync: Option<Task<()>>,
 }
 
 impl<M: StateMachine> Machine<M> {
@@ -114,24 +113,26 @@ impl<M: StateMachine> Machine<M> {
         directory: &Path,
         machine: M,
         published: broadcast::Sender<Published>,
-        persisted: impl Fn(Ticket, Result<(), String>) + Send + 'static,
+        persisted: impl Fn(Ticket, Result<(), String>) + Send + Sync + 'static,
     ) -> Result<Self, MachineError> {
         fs::create_dir_all(directory)?;
-        sync_directory(directory.parent().expect("it is in a data directory"))?;
-        for name in [NEW, REPAIR, VIEW, STAGED] {
+        sync_directory(parent(directory))?;
+        for name in [NEW, VIEW, STAGED] {
             match fs::remove_file(directory.join(name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
                 _ => {}
             }
         }
-        let mut application = Application::new(machine);
+        let mut application = Application::new(M::VERSION, machine);
         let mut stored = None;
-        let mut snapshot_bytes = 0;
         let current = match Snapshot::open(&directory.join(CURRENT)) {
             Ok(Some((snapshot, metadata))) => {
-                application.restore(&mut snapshot.state()).map_err(MachineError::Restore)?;
-                (stored, snapshot_bytes) = (Some(metadata), snapshot.state_bytes());
-                Current::written(snapshot.into_sums())
+                application = Application::restore(M::VERSION, &mut snapshot.state())?;
+                stored = Some(metadata);
+                Current::written(Task::done(Written {
+                    state_bytes: snapshot.state_bytes(),
+                    sums: snapshot.into_sums(),
+                }))
             }
             Ok(None) => Current::Absent,
             Err(error) if error.kind() == ErrorKind::InvalidData => {
@@ -141,37 +142,42 @@ impl<M: StateMachine> Machine<M> {
             Err(error) => return Err(error.into()),
         };
         Ok(Machine {
-            application,
+            worker: Worker::start()?,
+            application: Arc::new(application),
             is_committed: stored.is_some(),
             stored,
             current,
             published,
             directory: directory.to_owned(),
             persisting: None,
-            snapshot_bytes,
+            persisted: Arc::new(persisted),
+            previous_bytes: 0,
             log_bytes: 0,
             staging: None,
-            syncer: Syncer::start(directory.to_owned(), persisted)?,
         })
     }
 
-    pub(crate) fn snapshot_bytes(&self) -> u64 {
-        self.snapshot_bytes
+    pub(crate) fn application(&self) -> &Application<M> {
+        &self.application
     }
 
-    pub(crate) fn requests_remembered(&self) -> usize {
-        self.application.requests_remembered()
+    /// Returns the size of the last durable snapshot, in bytes.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        let Current::Written { task, .. } = &self.current else { return 0 };
+        task.poll().ok().flatten().map_or(self.previous_bytes, |written| written.state_bytes)
     }
 
     /// Checks the next block of the snapshot's file. Returns its maximum size in bytes, or `None` at the end
     /// of a pass. [`Machine::maybe_repair`] replaces a damaged file.
     pub(crate) fn scrub(&mut self) -> Option<u64> {
-        let Current::Written { sums, blocks_checked } = &mut self.current else { return None };
-        if *blocks_checked == sums.blocks() || !self.syncer.is_idle() {
+        let Current::Written { task, blocks_checked } = &mut self.current else { return None };
+        let written = task.poll().transpose()?;
+        if written.as_ref().is_ok_and(|written| *blocks_checked == written.sums.blocks()) {
             *blocks_checked = 0;
             return None;
         }
-        if let Err(error) = sums.verify(&self.directory.join(CURRENT), *blocks_checked) {
+        let path = self.directory.join(CURRENT);
+        if let Err(error) = written.and_then(|written| written.sums.verify(&path, *blocks_checked)) {
             tracing::warn!("the file {CURRENT} is unusable ({error}), and is written again. Check the disk");
             self.current = Current::Damaged;
             return None;
@@ -181,34 +187,69 @@ impl<M: StateMachine> Machine<M> {
     }
 
     /// Writes a snapshot from memory if the last one is damaged, or if a damaged log waits for one.
-    pub(crate) fn maybe_repair(&mut self, is_log_damaged: bool) -> Result<(), MachineError> {
-        if !self.is_committed {
-            return Ok(());
+    pub(crate) fn maybe_repair(&mut self, is_log_damaged: bool) {
+        let is_awaited = is_log_damaged && self.persisting.is_some();
+        if self.is_committed && (is_awaited || matches!(self.current, Current::Damaged)) {
+            self.begin_snapshot();
         }
-        let job = match self.persisting.take_if(|_| is_log_damaged) {
-            Some(ticket) => Job::Persist(self.write(NEW)?, ticket),
-            None if matches!(self.current, Current::Damaged) => Job::Repair(self.write(REPAIR)?),
-            None => return Ok(()),
-        };
-        Ok(self.syncer.submit(job)?)
     }
 
-    /// Writes the requested snapshot if it is due. The state must be that of the last commit.
-    fn maybe_persist(&mut self) -> Result<(), MachineError> {
-        let is_due = self.log_bytes.saturating_mul(SNAPSHOT_FACTOR_MAX) >= self.snapshot_bytes;
-        let Some(ticket) = self.persisting.take_if(|_| is_due) else { return Ok(()) };
-        let file = self.write(NEW)?;
-        Ok(self.syncer.submit(Job::Persist(file, ticket))?)
+    /// Begins to write a backup of the state, which covers the log up to `applied`.
+    pub(crate) fn back_up(&self, path: PathBuf, applied: Index) -> Task<()> {
+        let application = Arc::clone(&self.application);
+        let stored =
+            Stored { replicated: Metadata { applied, ..Metadata::default() }.encode(), own: Bytes::new() };
+        self.worker.queue.run(move || {
+            let temporary = NamedTempFile::new_in(parent(&path))?.into_temp_path();
+            write(application, &stored, &temporary, &path).map(drop)
+        })
     }
 
-    /// Writes the file that will be the current snapshot, without a sync.
-    fn write(&mut self, name: &str) -> Result<File, MachineError> {
-        let mut writer = Writer::create(&self.directory.join(name))?;
-        self.application.snapshot(&mut writer)?;
-        (self.snapshot_bytes, self.log_bytes) = (writer.state_bytes(), 0);
-        let (file, sums) = writer.finish(self.stored.as_ref().expect("a commit precedes its persist"))?;
-        self.current = Current::written(sums);
-        Ok(file)
+    /// Replaces the state in memory by that of a backup, and returns the backup's last log index.
+    pub(crate) fn load_backup(&mut self, path: &Path) -> Result<Index, MachineError> {
+        let (snapshot, stored) = Snapshot::open(path)?.ok_or(io::Error::from(ErrorKind::NotFound))?;
+        self.application = Arc::new(Application::restore(M::VERSION, &mut snapshot.state())?);
+        Ok(Metadata::decode(stored.replicated).map_err(io::Error::other)?.applied)
+    }
+
+    /// Stores the state durably as that of a new cluster, whose log continues after `applied`.
+    pub(crate) fn bootstrap(mut self, applied: Index) -> Result<(), MachineError> {
+        Arc::make_mut(&mut self.application).forget_members();
+        // Without a current snapshot, the next one is due at once.
+        self.current = Current::Absent;
+        self.persisting = None;
+        bootstrap_together(&mut self, Metadata { applied, ..Metadata::default() })?;
+        let Current::Written { task, .. } = &self.current else { unreachable!("the snapshot was due") };
+        Ok(task.wait().map(drop)?)
+    }
+
+    /// Begins the requested snapshot if it is due.
+    fn maybe_persist(&mut self) {
+        if self.persisting.is_some()
+            && self.log_bytes.saturating_mul(SNAPSHOT_FACTOR_MAX) >= self.snapshot_bytes()
+        {
+            self.begin_snapshot();
+        }
+    }
+
+    /// Begins to replace the current snapshot. The state must be that of the last commit.
+    fn begin_snapshot(&mut self) {
+        let application = Arc::clone(&self.application);
+        let stored = self.stored.clone().expect("a commit precedes its snapshot");
+        let directory = self.directory.clone();
+        let ticket = self.persisting.take();
+        let persisted = Arc::clone(&self.persisted);
+        self.previous_bytes = self.snapshot_bytes();
+        self.log_bytes = 0;
+        self.current = Current::written(self.worker.queue.run(move || {
+            let result =
+                without_panic(|| write(application, &stored, &directory.join(NEW), &directory.join(CURRENT)));
+            // Without a ticket, the next scrubbing pass reports a failure.
+            if let Some(ticket) = ticket {
+                persisted(ticket, result.as_ref().map(drop).map_err(ToString::to_string));
+            }
+            result
+        }));
     }
 
     fn publish(&self, event: Published) {
@@ -222,12 +263,12 @@ impl<M: StateMachine> synod_replica::StateMachine for Machine<M> {
     type Answer = Option<M::Answer>;
     type Response = Execution<M::Response>;
     type Error = MachineError;
-    type View = Snapshot;
+    type View = Task<Snapshot>;
 
     fn apply(&mut self, index: Index, _: WallTime, entry: Bytes) -> Result<Self::Response, MachineError> {
         self.is_committed = false;
         self.log_bytes += ENTRY_BYTES + entry.len() as u64;
-        let execution = self.application.apply(index, entry.clone()).map_err(MachineError::Command)?;
+        let execution = Arc::make_mut(&mut self.application).apply(index, entry.clone())?;
         if matches!(execution, Execution::Applied(_)) {
             self.publish(Published::Applied(index, entry));
         }
@@ -243,26 +284,37 @@ impl<M: StateMachine> synod_replica::StateMachine for Machine<M> {
     }
 
     fn commit(&mut self, stored: Stored) -> Result<(), MachineError> {
-        (self.stored, self.is_committed) = (Some(stored), true);
-        self.maybe_persist()
+        self.stored = Some(stored);
+        self.is_committed = true;
+        self.maybe_persist();
+        Ok(())
     }
 
     /// The snapshot may be that of a later commit. The replica keeps its log until then.
     fn persist(&mut self, ticket: Ticket) -> Result<(), MachineError> {
         self.persisting = Some(ticket);
-        self.maybe_persist()
+        self.maybe_persist();
+        Ok(())
     }
 
-    fn view(&mut self) -> Result<Snapshot, MachineError> {
+    fn view(&mut self) -> Result<Task<Snapshot>, MachineError> {
+        let application = Arc::clone(&self.application);
         let path = self.directory.join(VIEW);
-        let mut writer = Writer::create(&path)?;
-        fs::remove_file(path)?;
-        self.application.snapshot(&mut writer)?;
-        Ok(writer.snapshot()?)
+        Ok(self.worker.queue.run(move || {
+            let mut writer = Writer::create(&path)?;
+            fs::remove_file(path)?;
+            application.snapshot(&mut writer)?;
+            writer.snapshot()
+        }))
+    }
+
+    fn is_view_ready(view: &Task<Snapshot>) -> bool {
+        !matches!(view.poll(), Ok(None))
     }
 
     /// The start of a part is its offset in the state.
-    fn read(&self, view: &Snapshot, from: &Bytes, bytes_max: usize) -> Result<Part, MachineError> {
+    fn read(&self, view: &Task<Snapshot>, from: &Bytes, bytes_max: usize) -> Result<Part, MachineError> {
+        let view = view.wait()?;
         let offset = <[u8; 8]>::try_from(&from[..]).map_or(0, u64::from_le_bytes).min(view.state_bytes());
         let bytes = view.part(offset, bytes_max.max(1))?;
         let end = offset + bytes.len() as u64;
@@ -274,29 +326,19 @@ impl<M: StateMachine> synod_replica::StateMachine for Machine<M> {
         let Some(staging) = self.staging.as_mut().filter(|_| next == StagingStep::Install) else {
             return Ok(true);
         };
-        match &staging.sync {
-            StagingSync::NotBegun => {
-                let (tell, synced) = mpsc::channel();
-                self.syncer.submit(Job::Sync(staging.writer.snapshot()?.into_file(), tell))?;
-                staging.sync = StagingSync::Running(synced);
-            }
-            StagingSync::Running(synced) => match synced.try_recv() {
-                Err(TryRecvError::Empty) => {}
-                result => {
-                    result.unwrap_or_else(|_| Err(ended()))?;
-                    staging.sync = StagingSync::Done;
-                }
-            },
-            StagingSync::Done => {}
+        if let Some(sync) = &staging.sync {
+            return Ok(sync.poll()?.is_some());
         }
-        Ok(matches!(staging.sync, StagingSync::Done))
+        let file = staging.writer.snapshot()?.into_file();
+        staging.sync = Some(self.worker.queue.run(move || file.sync_data()));
+        Ok(false)
     }
 
     fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, MachineError> {
         if first {
             self.unstage();
             let writer = Writer::create(&self.directory.join(STAGED))?;
-            self.staging = Some(Staging { writer, sync: StagingSync::NotBegun });
+            self.staging = Some(Staging { writer, sync: None });
         }
         let Some(staging) = &mut self.staging else {
             return Ok(Err(InvalidPart("its first part is missing".to_owned())));
@@ -317,95 +359,63 @@ impl<M: StateMachine> synod_replica::StateMachine for Machine<M> {
         let staged = writer.snapshot()?;
         staged.verify()?;
         // First, so that a state that the program refuses does not replace the one on disk.
-        self.application.restore(&mut staged.state()).map_err(MachineError::Restore)?;
-        (self.persisting, self.snapshot_bytes, self.log_bytes) = (None, writer.state_bytes(), 0);
-        let (tell, installed) = mpsc::channel();
+        let application = Application::restore(M::VERSION, &mut staged.state())?;
+
         let (file, sums) = writer.finish(&stored)?;
-        self.current = Current::written(sums);
-        self.syncer.submit(Job::Install(file, tell))?;
-        installed.recv().unwrap_or_else(|_| Err(ended()))?;
-        (self.stored, self.is_committed) = (Some(stored), true);
+        let written = Written { sums, state_bytes: staged.state_bytes() };
+        let directory = self.directory.clone();
+        let task = self
+            .worker
+            .queue
+            .run(move || replace(&file, &directory.join(STAGED), &directory.join(CURRENT)).map(|()| written));
+        task.wait()?;
+
+        self.application = Arc::new(application);
+        self.current = Current::written(task);
+        self.persisting = None;
+        self.log_bytes = 0;
+        self.stored = Some(stored);
+        self.is_committed = true;
         self.publish(Published::Restored);
         Ok(())
     }
-}
 
-/// Work of the [`Syncer`].
-enum Job {
-    /// Makes [`NEW`] the current snapshot, and reports that to the replica.
-    Persist(File, Ticket),
-    /// Makes [`REPAIR`] the current snapshot.
-    Repair(File),
-    /// Makes [`STAGED`] the current snapshot.
-    Install(File, mpsc::Sender<io::Result<()>>),
-    Sync(File, mpsc::Sender<io::Result<()>>),
-}
-
-/// The thread that makes snapshots durable. The replica has at most one persist and one installation in
-/// flight.
-struct Syncer {
-    /// `None` only while this value is dropped.
-    running: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
-    /// Number of incomplete jobs.
-    pending: Arc<AtomicUsize>,
-}
-
-impl Syncer {
-    fn start(
-        directory: PathBuf,
-        persisted: impl Fn(Ticket, Result<(), String>) + Send + 'static,
-    ) -> io::Result<Syncer> {
-        let (jobs, incoming) = mpsc::channel();
-        let replace = move |file: File, name: &str| {
-            file.sync_all()?;
-            fs::rename(directory.join(name), directory.join(CURRENT))?;
-            sync_directory(&directory)
-        };
-        let pending = Arc::new(AtomicUsize::new(0));
-        let left = Arc::clone(&pending);
-        let work = move || {
-            for job in incoming {
-                // Ignore send errors: the snapshot was discarded.
-                match job {
-                    Job::Persist(file, ticket) => {
-                        persisted(ticket, replace(file, NEW).map_err(|why| why.to_string()))
-                    }
-                    // Ignore errors: the next scrubbing pass finds the damage again.
-                    Job::Repair(file) => drop(replace(file, REPAIR)),
-                    Job::Install(file, tell) => drop(tell.send(replace(file, STAGED))),
-                    Job::Sync(file, tell) => drop(tell.send(file.sync_data())),
-                }
-                left.fetch_sub(1, Ordering::Release);
-            }
-        };
-        Ok(Syncer {
-            pending,
-            running: Some((jobs, thread::Builder::new().name(STATE_THREAD.to_owned()).spawn(work)?)),
-        })
-    }
-
-    fn is_idle(&self) -> bool {
-        self.pending.load(Ordering::Acquire) == 0
-    }
-
-    fn submit(&self, job: Job) -> io::Result<()> {
-        self.pending.fetch_add(1, Ordering::Relaxed);
-        self.running.as_ref().and_then(|(jobs, _)| jobs.send(job).ok()).ok_or_else(ended)
-    }
-}
-
-impl Drop for Syncer {
-    /// Waits for all jobs, so that nothing writes to the directory after its lock is released.
-    fn drop(&mut self) {
-        if let Some((jobs, thread)) = self.running.take() {
-            drop(jobs);
-            let _ = thread.join();
+    /// The work begins with the first step, so the old comparisons in a replayed log cause none.
+    fn digest(&mut self) -> Result<Option<DigestTask<MachineError>>, MachineError> {
+        if !self.application.is_comparable() {
+            return Ok(None);
         }
+        let application = Arc::clone(&self.application);
+        let queue = self.worker.queue.clone();
+        let task = LazyCell::new(move || queue.run(move || application.digest().map_err(io::Error::other)));
+        Ok(Some(Box::new(move || Ok(task.poll()?.map(|digest| digest.0)))))
     }
 }
 
-fn ended() -> io::Error {
-    io::Error::other("the thread that syncs snapshots has ended: see the earlier log messages")
+/// Writes a snapshot to `temporary`, and makes it the file `to`, durably.
+fn write<M: StateMachine>(
+    application: Arc<Application<M>>,
+    stored: &Stored,
+    temporary: &Path,
+    to: &Path,
+) -> io::Result<Written> {
+    let mut writer = Writer::create(temporary)?;
+    application.snapshot(&mut writer)?;
+    drop(application);
+    // `serde` can write values that it cannot read. Such a snapshot must not replace the log.
+    Application::<M>::restore(M::VERSION, &mut writer.snapshot()?.state()).map_err(io::Error::other)?;
+
+    let state_bytes = writer.state_bytes();
+    let (file, sums) = writer.finish(stored)?;
+    replace(&file, temporary, to)?;
+    Ok(Written { sums, state_bytes })
+}
+
+/// Syncs the file at `from`, and renames it durably.
+fn replace(file: &File, from: &Path, to: &Path) -> io::Result<()> {
+    file.sync_all()?;
+    fs::rename(from, to)?;
+    sync_directory(parent(to))
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! Observation of a replica: its role, its applied commands and its metrics.
 
-use crate::{RequestId, StateMachine};
+use crate::{RequestId, StateMachine, Version};
 use bytes::Bytes;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
+use synod_application::open_entry;
 use synod_protocols::NodeId;
 use synod_protocols::log::{Epoch, Index, Role};
-use synod_replica::application::open_entry;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 
@@ -133,6 +133,11 @@ impl<M> fmt::Debug for Subscription<M> {
 pub struct Metrics {
     /// Role and leader.
     pub status: Status,
+    /// Version of the program that all members understand. `None` until this replica has applied an entry.
+    pub cluster_version: Option<Version>,
+    /// Last entry at which a majority of the replicas had the same state as this one. `None` while the latest
+    /// comparison has not shown that.
+    pub verified_index: Option<Index>,
     /// Last entry in this replica's log.
     pub last_index: Index,
     /// Last entry that this replica knows to be committed.

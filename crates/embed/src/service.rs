@@ -6,17 +6,18 @@ use crate::{Config, RequestError, RequestId, StateMachine};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use synod_application::Execution;
 use synod_protocols::log::{Epoch, Index, MembershipChange, Role, Ticket};
-use synod_protocols::{NodeId, Time, Wire};
-use synod_replica::application::Execution;
+use synod_protocols::{NodeId, Time};
 use synod_replica::identity::MemberRecord;
 use synod_replica::{Change, Outcome, PersistError, Reply, Request};
 use synod_runtime::config::Settings;
-use synod_runtime::runtime::{Core, Listener, MemberInfo, NotReached, Persisted, Runtime, Service};
+use synod_runtime::runtime::{self, Core, Listener, MemberInfo, NotReached, Persisted, Runtime, Service};
 use synod_runtime::task::spawn_local;
 use synod_runtime::{Error, keys};
 use synod_storage::Directory;
@@ -37,6 +38,7 @@ pub(crate) enum Operation<M: StateMachine> {
     Request(Request<Option<M::Query>>, Waiter<M>),
     WaitForIndex(Index, Tell<()>),
     Metrics(Tell<Metrics>),
+    Backup(PathBuf, Tell<Index>),
 }
 
 /// Receiver of a request's outcome.
@@ -61,6 +63,7 @@ pub(crate) struct EmbeddedService<M: StateMachine> {
     initial: Option<(M, broadcast::Sender<Published>)>,
     status: watch::Sender<Status>,
     applied: Arc<AtomicU64>,
+    is_backing_up: bool,
     waiting: HashMap<Ticket, (Waiter<M>, OwnedSemaphorePermit)>,
 }
 
@@ -70,7 +73,10 @@ pub(crate) struct Calls<M: StateMachine>(UnboundedReceiver<Call<M>>);
 impl<M: StateMachine> EmbeddedService<M> {
     pub(crate) fn new(machine: M, Inlet { calls, status, applied, published }: Inlet<M>) -> (Self, Calls<M>) {
         let initial = Some((machine, published));
-        (EmbeddedService { initial, status, applied, waiting: HashMap::new() }, Calls(calls))
+        (
+            EmbeddedService { initial, status, applied, is_backing_up: false, waiting: HashMap::new() },
+            Calls(calls),
+        )
     }
 }
 
@@ -83,12 +89,59 @@ impl<M: StateMachine> Listener<EmbeddedService<M>> for Calls<M> {
 
     fn serve(member: &Rc<Runtime<EmbeddedService<M>>>, Calls(mut calls): Self) {
         spawn_local(scrub_snapshot(Rc::clone(member)));
+        spawn_local(follow_versions(Rc::clone(member)));
         let member = Rc::clone(member);
         spawn_local(async move {
             while let Some(call) = calls.recv().await {
                 on_call(&member, call);
             }
         });
+    }
+}
+
+/// Proposes this member's entries for an upgrade, one at a time. Requests a comparison after the start and
+/// after each upgrade, because a changed program is the most likely cause of different states.
+async fn follow_versions<M: StateMachine>(member: Rc<Runtime<EmbeddedService<M>>>) {
+    let mut compared = None;
+    while !member.is_stopping() {
+        let status = member.log_status();
+        let led: Vec<NodeId> = match status.role {
+            Role::Leader => member.members().iter().map(|member| member.id).collect(),
+            _ => Vec::new(),
+        };
+        let entry = member.state().application().version_entry(member.config.id(), &led);
+        let version = member.state().application().cluster_version();
+        if let Some(entry) = entry {
+            // Ignore errors: the entry is still due in the next round.
+            let _ = member.request(Request::Command(entry)).await;
+        } else if compared != version && member.request(Request::Read(None)).await.is_ok() {
+            // After a read, so that no comparison from before the start counts as the requested one.
+            member.request_comparison();
+            compared = version;
+        }
+        tokio::time::sleep(member.config.heartbeat).await;
+    }
+}
+
+async fn back_up<M: StateMachine>(
+    member: &Runtime<EmbeddedService<M>>,
+    file: PathBuf,
+) -> Result<Index, RequestError> {
+    member.request(Request::Read(None)).await.map_err(|error| match error {
+        runtime::RequestError::Replica(error) => RequestError::of(error, member.config.request_size_max),
+        runtime::RequestError::Stopped => RequestError::Stopped,
+    })?;
+    if !member.is_state_trusted() {
+        return Err(RequestError::Damaged);
+    }
+
+    let index = member.applied_index();
+    let task = member.state().back_up(file, index);
+    loop {
+        match task.poll().map_err(|error| RequestError::Backup(error.to_string()))? {
+            Some(()) => return Ok(index),
+            None => tokio::time::sleep(member.config.heartbeat).await,
+        }
     }
 }
 
@@ -164,7 +217,8 @@ impl<M: StateMachine> Service for EmbeddedService<M> {
     fn turned(member: &Rc<Runtime<Self>>, core: &mut Core<Self>, _now: Time) -> Result<(), Error> {
         member.service().applied.fetch_max(core.status().applied.0, Ordering::Release);
         let is_log_damaged = core.is_repairing_log();
-        core.state_mut().maybe_repair(is_log_damaged).map_err(|error| Error::Fatal(error.to_string()))
+        core.state_mut().maybe_repair(is_log_damaged);
+        Ok(())
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -188,7 +242,26 @@ impl<M: StateMachine> Service for EmbeddedService<M> {
 }
 
 fn on_call<M: StateMachine>(member: &Rc<Runtime<EmbeddedService<M>>>, Call { operation, permit }: Call<M>) {
+    // The replica repairs an outvoted state. But the program that computed it would go wrong again.
+    let has_diverged = member.repair_status().has_diverged;
     match operation {
+        Operation::Request(_, waiter @ (Waiter::Response(_) | Waiter::Answer(_))) if has_diverged => {
+            waiter.refuse(RequestError::Diverged)
+        }
+        Operation::Backup(_, tell) if has_diverged => drop(tell.send(Err(RequestError::Diverged))),
+        Operation::Backup(_, tell) if member.service().is_backing_up => {
+            drop(tell.send(Err(RequestError::Busy)))
+        }
+        Operation::Backup(file, tell) => {
+            member.service_mut().is_backing_up = true;
+            let member = Rc::clone(member);
+            spawn_local(async move {
+                let result = back_up(&member, file).await;
+                member.service_mut().is_backing_up = false;
+                drop(permit);
+                drop(tell.send(result));
+            });
+        }
         Operation::Request(request, waiter) => match owner_of_address(member, &request) {
             Some(owner) => waiter.refuse(RequestError::AddressInUse(owner)),
             None => {
@@ -223,11 +296,13 @@ fn owner_of_address<M: StateMachine>(
     member.member_infos().iter().find(|info| info.peers == address).map(|info| info.id)
 }
 
-fn response_of<R: Wire>(execution: Execution<R>) -> Result<R, RequestError> {
+fn response_of<R>(execution: Execution<R>) -> Result<R, RequestError> {
     match execution {
         Execution::Applied(response) => Ok(response),
-        Execution::Repeated(response) => R::from_bytes(response).map_err(RequestError::ResponseEncoding),
+        Execution::Repeated(response) => response.map_err(RequestError::ResponseEncoding),
         Execution::Expired => Err(RequestError::Expired),
+        Execution::Requires(version) => Err(RequestError::UpgradeIncomplete(version)),
+        Execution::Versioned => unreachable!("a handle proposes only commands"),
     }
 }
 
@@ -235,14 +310,19 @@ fn metrics<M: StateMachine>(member: &Runtime<EmbeddedService<M>>) -> Metrics {
     let status = member.status();
     let state = member.state();
     let counters = &member.counters;
+    let comparison = member.comparison();
+    let is_verified =
+        comparison.majority().is_some() && comparison.majority() == comparison.digest_of(member.config.id());
     Metrics {
+        cluster_version: state.application().cluster_version(),
+        verified_index: is_verified.then_some(comparison.index),
         status: Status { role: status.log.role, term: status.log.epoch, leader: status.log.leader },
         last_index: status.log.last,
         committed_index: status.log.committed,
         applied_index: status.applied,
         compacted_index: status.log.base,
         requests_pending: status.requests,
-        requests_remembered: state.requests_remembered(),
+        requests_remembered: state.application().requests_remembered(),
         leader_changes: counters.leader_changes.get(),
         log_syncs: status.syncs,
         log_bytes_written: status.bytes_written,

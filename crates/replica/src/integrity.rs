@@ -58,6 +58,8 @@ pub struct RepairStatus {
     pub completed: u64,
     /// True during a repair.
     pub is_running: bool,
+    /// True if a state was wrong although its checksums were right, for example if it was outvoted.
+    pub has_diverged: bool,
     /// Cause of the running or last repair.
     pub cause: Option<String>,
 }

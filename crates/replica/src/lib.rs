@@ -30,7 +30,6 @@
 
 pub mod address;
 mod any_log;
-pub mod application;
 mod asks;
 mod changes;
 pub mod clock;

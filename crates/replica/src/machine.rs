@@ -115,6 +115,11 @@ pub trait StateMachine {
     /// Fails if the stored state is unreadable or damaged.
     fn view(&mut self) -> Result<Self::View, Self::Error>;
 
+    /// True unless the view is still being prepared in the background. Peers ask again meanwhile.
+    fn is_view_ready(_view: &Self::View) -> bool {
+        true
+    }
+
     /// Reads the part of a view that begins at `from`; empty means the beginning.
     ///
     /// The part has about `bytes_max` bytes, and at least one item. The same arguments always give the same

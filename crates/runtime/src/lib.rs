@@ -6,6 +6,7 @@
 //! span `member` with the field `name`.
 
 pub mod config;
+pub mod draft;
 mod error;
 pub mod keys;
 pub mod metrics;

@@ -3,13 +3,13 @@
 //! The code does not deal with replication, but it must be deterministic. The accounts are in a `BTreeMap`,
 //! there is no clock, and every replica refuses an invalid command in the same way.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Read, Write};
 use std::str::FromStr;
-use synod_embed::{Index, StateMachine, wire_format};
+use synod_embed::{Index, StateMachine};
 
 /// State of the bank.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Bank {
     accounts: BTreeMap<String, u64>,
     /// Number of deposits so far.
@@ -17,24 +17,20 @@ pub struct Bank {
 }
 
 /// Commands, which change the state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
     Deposit { to: String, amount: u64 },
     Transfer { from: String, to: String, amount: u64 },
 }
 
 /// Reason why a command has changed nothing.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Refusal {
     /// The account has only this balance.
     Overdraft { balance: u64 },
     /// The sum of all balances would overflow.
     TooMuchMoney,
 }
-
-// The encodings in the log and in snapshots. A number must never get another meaning.
-wire_format!(enum Command { 1 => Deposit { to, amount }, 2 => Transfer { from, to, amount } });
-wire_format!(enum Refusal { 1 => Overdraft { balance }, 2 => TooMuchMoney });
 
 /// Queries, which do not change the state.
 #[derive(Clone, Debug)]
@@ -83,24 +79,6 @@ impl StateMachine for Bank {
             Query::Total => Answer::Total { money: self.total(), deposits: self.deposits },
         }
     }
-
-    /// One line with the number of deposits, then one line per account. Names contain no white space.
-    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "{} deposits", self.deposits)?;
-        self.accounts.iter().try_for_each(|(name, money)| writeln!(out, "{money} {name}"))
-    }
-
-    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "these are not the lines of a bank");
-        let mut lines = BufReader::new(input).lines().map(|line| -> io::Result<(String, u64)> {
-            let line = line?;
-            let (number, name) = line.split_once(' ').ok_or_else(invalid)?;
-            Ok((name.to_owned(), number.parse().map_err(|_| invalid())?))
-        });
-        let (_, deposits) = lines.next().ok_or_else(invalid)??;
-        *self = Bank { accounts: lines.collect::<io::Result<_>>()?, deposits };
-        Ok(())
-    }
 }
 
 impl Bank {
@@ -147,17 +125,5 @@ mod tests {
         assert_eq!(apply(&mut bank, "deposit ann 18446744073709551615"), Err(Refusal::TooMuchMoney));
         assert_eq!(apply(&mut bank, "transfer ann ann 5"), Ok(70), "to oneself");
         assert_eq!(bank.query(&Query::Total), Answer::Total { money: 100, deposits: 1 });
-    }
-
-    #[test]
-    fn a_snapshot_restores_the_same_bank_and_nothing_else_does() {
-        let mut bank = Bank::default();
-        let mut other = Bank::default();
-        let mut snapshot = Vec::new();
-        apply(&mut bank, "deposit ann 100").expect("accepted");
-        bank.snapshot(&mut snapshot).expect("written");
-        other.restore(&mut &snapshot[..]).expect("restored");
-        assert_eq!(other, bank);
-        assert!(other.restore(&mut &b"1 deposits\nann"[..]).is_err());
     }
 }

@@ -1,13 +1,25 @@
 //! Tests of snapshots, without a cluster.
 
 use super::*;
-use std::io::{Read, Write};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use std::sync::mpsc;
+use std::thread;
+use synod_application::entry;
 use synod_replica::StateMachine as _;
-use synod_replica::application::entry;
+
+/// Stands for the ticket of a snapshot that has failed.
+const FAILED: Ticket = Ticket(0);
 
 /// Concatenation of all applied commands. It refuses snapshots with an exclamation mark.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize)]
 struct Text(String);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Text, D::Error> {
+        let text = String::deserialize(input)?;
+        if text.contains('!') { Err(de::Error::custom("an exclamation mark")) } else { Ok(Text(text)) }
+    }
+}
 
 impl StateMachine for Text {
     type Command = String;
@@ -22,15 +34,6 @@ impl StateMachine for Text {
     fn query(&self, (): &()) -> String {
         self.0.clone()
     }
-
-    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(self.0.as_bytes())
-    }
-
-    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        self.0 = io::read_to_string(input)?;
-        if self.0.contains('!') { Err(io::Error::other("an exclamation mark")) } else { Ok(()) }
-    }
 }
 
 fn stored(own: &'static str) -> Stored {
@@ -40,14 +43,15 @@ fn stored(own: &'static str) -> Stored {
 fn open(path: &Path) -> Result<(Machine<Text>, mpsc::Receiver<Ticket>), MachineError> {
     let (tell, told) = mpsc::channel();
     let persisted = move |ticket, result| {
-        assert_eq!(result, Ok(()));
-        let _ = tell.send(ticket);
+        let _ = tell.send(if result == Ok(()) { ticket } else { FAILED });
     };
     Ok((Machine::open(path, Text::default(), broadcast::Sender::new(1), persisted)?, told))
 }
 
 fn append(machine: &mut Machine<Text>, text: &str) {
-    machine.apply(Index(1), WallTime(0), entry(None, &text.to_owned())).expect("applied");
+    machine
+        .apply(Index(1), WallTime(0), entry::<Text>(Text::VERSION, None, &text.to_owned()).expect("encoded"))
+        .expect("applied");
 }
 
 /// Writes a snapshot with this text, and waits until it is durable.
@@ -57,6 +61,7 @@ fn persist(path: &Path, text: &str) -> (Machine<Text>, mpsc::Receiver<Ticket>) {
     machine.commit(stored("mine")).expect("committed");
     machine.persist(Ticket(7)).expect("begun");
     assert_eq!(told.recv(), Ok(Ticket(7)));
+    machine.worker.queue.run(|| Ok(())).wait().expect("the worker is idle");
     (machine, told)
 }
 
@@ -66,7 +71,7 @@ fn reopened(path: &Path) -> (Option<Stored>, String) {
 }
 
 /// Stages a view in parts of four bytes, and waits until it can be installed. Returns the number of parts.
-fn stage(from: &Machine<Text>, view: &Snapshot, to: &mut Machine<Text>) -> usize {
+fn stage(from: &Machine<Text>, view: &Task<Snapshot>, to: &mut Machine<Text>) -> usize {
     let mut next = Some(Bytes::new());
     let mut parts = 0;
     while let Some(start) = next {
@@ -115,11 +120,12 @@ fn a_snapshot_sent_in_parts_replaces_the_state() {
     let view = theirs.view().expect("a view");
     append(&mut theirs, "later");
     let other = theirs.view().expect("another view");
+    other.wait().expect("written");
     assert_eq!(fs::read_dir(directories[0].path()).expect("a list").count(), 0, "views have no names");
 
     let (mut ours, _told) = persist(directories[1].path(), "ours");
     stage(&theirs, &other, &mut ours);
-    assert_eq!(stage(&theirs, &view, &mut ours), 5, "it begins again, and 10 bytes precede the text");
+    assert_eq!(stage(&theirs, &view, &mut ours), 6, "it begins again, and 14 bytes precede the text");
     assert_eq!(ours.application.machine().0, "ours", "it goes on serving");
     ours.install(stored("installed")).expect("installed");
     assert_eq!(ours.application.machine().0, "0123456789");
@@ -135,8 +141,8 @@ fn a_snapshot_that_the_program_refuses_leaves_the_old_one_on_disk() {
     let view = theirs.view().expect("a view");
     let (mut ours, _told) = persist(directories[1].path(), "ours");
     stage(&theirs, &view, &mut ours);
-    let error = ours.install(stored("installed")).expect_err("it is refused").to_string();
-    assert!(error.contains("cannot restore its state from a snapshot: an exclamation mark"), "{error}");
+    let error = ours.install(stored("installed")).expect_err("it is refused");
+    assert!(matches!(error, MachineError::Application(ApplicationError::Snapshot(_))), "{error}");
     drop(ours);
     assert_eq!(reopened(directories[1].path()), (Some(stored("mine")), "ours".to_owned()));
     assert!(!directories[1].path().join(STAGED).exists());
@@ -165,7 +171,10 @@ fn the_snapshot_file_format_is_unchanged() {
     drop(persist(directory.path(), "state"));
     let bytes = fs::read(directory.path().join(CURRENT)).expect("read");
     let (contents, checksum) = bytes.split_last_chunk().expect("a checksum");
-    assert_eq!(contents, b"SYNODSN\x02\x02\0\0\0\0\0\0\0\0\0state\x04ours\x04mine\x0f\0\0\0\0\0\0\0");
+    assert_eq!(
+        contents,
+        b"SYNODSN\x02\x05\0\0\0\0\0\0\0\x01\x01\0\0\0\xa5state\x04ours\x04mine\x13\0\0\0\0\0\0\0"
+    );
     assert_eq!(*checksum, crc32fast::hash(contents).to_le_bytes());
 }
 
@@ -187,13 +196,10 @@ fn scrubbing_replaces_a_damaged_missing_or_foreign_snapshot() {
         let directory = tempfile::tempdir().expect("a directory");
         let text = "a".repeat(300_000);
         let (mut machine, _told) = persist(directory.path(), &text);
-        while !machine.syncer.is_idle() {
-            thread::yield_now();
-        }
         assert_eq!(std::iter::from_fn(|| machine.scrub()).count(), 3);
         damage(&directory.path().join(CURRENT));
         while machine.scrub().is_some() {}
-        machine.maybe_repair(false).expect("written");
+        machine.maybe_repair(false);
         drop(machine);
         assert!(reopened(directory.path()) == (Some(stored("mine")), text));
     }
@@ -204,7 +210,7 @@ fn a_damaged_log_does_not_wait_for_further_commands() {
     let directory = tempfile::tempdir().expect("a directory");
     let (mut machine, told) = persist(directory.path(), "state");
     machine.persist(Ticket(8)).expect("begun");
-    machine.maybe_repair(true).expect("written");
+    machine.maybe_repair(true);
     assert_eq!(told.recv(), Ok(Ticket(8)));
 }
 
@@ -224,4 +230,33 @@ fn damaged_views_and_staged_files_are_not_used() {
     flip(&directories[1].path().join(STAGED));
     assert!(ours.install(stored("installed")).is_err());
     assert_eq!(ours.application.machine().0, "1");
+}
+
+#[test]
+fn a_state_that_cannot_be_read_back_does_not_replace_the_snapshot() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (mut machine, told) = persist(directory.path(), "state");
+    append(&mut machine, "!");
+    machine.commit(stored("later")).expect("committed");
+    machine.persist(Ticket(8)).expect("begun");
+    assert_eq!(told.recv(), Ok(FAILED));
+    drop(machine);
+    assert_eq!(reopened(directory.path()), (Some(stored("mine")), "state".to_owned()));
+}
+
+#[test]
+fn commands_are_applied_during_a_snapshot_and_stay_out_of_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (mut machine, told) = open(directory.path()).expect("opened");
+    let (release, gate) = mpsc::channel::<()>();
+    let _blocker = machine.worker.queue.run(move || Ok(gate.recv()));
+    append(&mut machine, "one");
+    machine.commit(stored("mine")).expect("committed");
+    machine.persist(Ticket(7)).expect("begun");
+    assert!(!Machine::<Text>::is_view_ready(&machine.view().expect("a view")));
+    append(&mut machine, "two");
+    assert!(told.try_recv().is_err());
+    drop(release);
+    drop(machine);
+    assert_eq!(reopened(directory.path()), (Some(stored("mine")), "one".to_owned()));
 }

@@ -1,8 +1,8 @@
 //! A cluster of any state machine, and a state machine that counts words.
 
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use synod_embed::{
@@ -43,9 +43,9 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 const LONG_STEP: Duration = Duration::from_millis(1_200);
 
 /// State machine that counts words. It also stores the log index of the last command.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Words {
-    said: BTreeMap<String, u64>,
+    said: HashMap<String, u64>,
     last: u64,
 }
 
@@ -69,22 +69,6 @@ impl StateMachine for Words {
 
     fn query(&self, word: &String) -> u64 {
         self.said.get(word).copied().unwrap_or(0)
-    }
-
-    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "{} last", self.last)?;
-        self.said.iter().try_for_each(|(word, count)| writeln!(out, "{count} {word}"))
-    }
-
-    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        let text = io::read_to_string(input)?;
-        let mut lines = text.lines().map(|line| {
-            let (number, word) = line.split_once(' ').expect("a number and a word");
-            (word.to_owned(), number.parse().expect("a number"))
-        });
-        self.last = lines.next().expect("a first line").1;
-        self.said = lines.collect();
-        Ok(())
     }
 }
 
@@ -214,4 +198,10 @@ pub(crate) fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         assert!(begun.elapsed() < TIMEOUT, "waited {TIMEOUT:?}, but not so: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Waits until a comparison has confirmed the replica's state, at `index` or later. Unless members restart,
+/// the log then has no further entries of its own.
+pub(crate) fn verified<M: StateMachine>(handle: &Handle<M>, index: Index) {
+    until("the state is verified", || handle.metrics().wait().ok()?.verified_index.filter(|at| *at >= index));
 }

@@ -1,10 +1,11 @@
 //! Scrubbing and verification of real files.
 
-use crate::common::{Cluster, count, say, until};
+use crate::common::{Cluster, count, say, until, verified};
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use synod_embed::Index;
 use synod_runtime::verify_logs;
 
 fn flip(path: &Path) {
@@ -34,6 +35,7 @@ fn a_running_replica_replaces_each_damaged_file_from_memory() {
     let mut cluster: Cluster =
         Cluster::with(1, |config| config.scrub_interval = Some(Duration::from_millis(10)));
     let data = cluster.configs[0].data_dir.clone();
+    verified(&cluster.handle(0), Index(0));
     for (round, damage) in (1..).zip(DAMAGES) {
         say(&cluster.handle(0), "word");
         damage(&segment(&data, round));

@@ -6,5 +6,7 @@ mod common;
 mod cluster;
 mod damage;
 mod observation;
+mod recovery;
 mod retries;
 mod streams;
+mod upgrades;

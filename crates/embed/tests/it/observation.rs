@@ -1,6 +1,6 @@
 //! Subscriptions, the applied index and metrics.
 
-use crate::common::{Cluster, execute, say, until};
+use crate::common::{Cluster, execute, say, until, verified};
 use std::time::Duration;
 use synod_embed::{Event, Index, Protocol, RequestError, Role};
 
@@ -63,6 +63,7 @@ fn waiting_for_an_index_that_does_not_come_times_out() {
 fn metrics_follow_commands_and_snapshots() {
     let cluster = Cluster::start(Protocol::Raft, 1);
     let handle = cluster.handle(0);
+    verified(&handle, Index(0));
     let index = Index(execute(&handle, &"word".to_owned()).1);
     let metrics = handle.metrics().wait().expect("it runs");
     assert_eq!([metrics.last_index, metrics.committed_index, metrics.applied_index], [index; 3]);

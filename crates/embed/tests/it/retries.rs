@@ -1,10 +1,8 @@
 //! Request ids, and commands that must not reach the log.
 
 use crate::common::{Cluster, count, execute, say, until};
-use std::io::{self, Read, Write};
-use synod_embed::{
-    DecodeError, Index, Protocol, RESPONSE_BYTES_REMEMBERED_MAX, Reader, RequestError, StateMachine, Wire,
-};
+use serde::{Deserialize, Serialize};
+use synod_embed::{Index, Protocol, RESPONSE_BYTES_REMEMBERED_MAX, RequestError, StateMachine};
 
 on_every_protocol! {
     a_retry_gets_the_first_response_at_any_member_after_snapshots_and_restarts;
@@ -35,23 +33,18 @@ fn a_retry_gets_the_first_response_at_any_member_after_snapshots_and_restarts(pr
 }
 
 /// Counts its commands, and responds with a text of the requested length.
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Filler(u64);
 
 /// A length. Its encoding of 0 is faulty.
-#[derive(Debug)]
-struct Length(u64);
+#[derive(Debug, Serialize, Deserialize)]
+struct Length {
+    #[serde(skip_serializing_if = "is_zero")]
+    length: u64,
+}
 
-impl Wire for Length {
-    fn encode(&self, out: &mut Vec<u8>) {
-        if self.0 > 0 {
-            self.0.encode(out);
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Length, DecodeError> {
-        u64::decode(input).map(Length)
-    }
+fn is_zero(length: &u64) -> bool {
+    *length == 0
 }
 
 impl StateMachine for Filler {
@@ -60,22 +53,13 @@ impl StateMachine for Filler {
     type Query = ();
     type Answer = u64;
 
-    fn apply(&mut self, _index: Index, Length(length): Length) -> String {
+    fn apply(&mut self, _index: Index, Length { length }: Length) -> String {
         self.0 += 1;
         "x".repeat(length as usize)
     }
 
     fn query(&self, (): &()) -> u64 {
         self.0
-    }
-
-    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        write!(out, "{}", self.0)
-    }
-
-    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        self.0 = io::read_to_string(input)?.parse().map_err(io::Error::other)?;
-        Ok(())
     }
 }
 
@@ -84,11 +68,11 @@ fn an_expired_id_is_refused_and_a_new_one_is_accepted() {
     let cluster = Cluster::<Filler>::with(1, |_| {});
     let handle = cluster.handle(cluster.leader());
     let id = handle.request_id().wait().expect("an id");
-    assert_eq!(handle.propose_once(id, &Length(1)).wait().as_deref(), Ok("x"));
-    execute(&handle, &Length(RESPONSE_BYTES_REMEMBERED_MAX as u64));
-    let error = handle.propose_once(id, &Length(1)).wait().expect_err("it is forgotten");
+    assert_eq!(handle.propose_once(id, &Length { length: 1 }).wait().as_deref(), Ok("x"));
+    execute(&handle, &Length { length: RESPONSE_BYTES_REMEMBERED_MAX as u64 });
+    let error = handle.propose_once(id, &Length { length: 1 }).wait().expect_err("it is forgotten");
     assert!(error == RequestError::Expired && !error.is_surely_not_done(), "{error}");
-    assert_eq!(execute(&handle, &Length(2)), "xx");
+    assert_eq!(execute(&handle, &Length { length: 2 }), "xx");
     assert_eq!(handle.read(()).wait(), Ok(3));
 }
 
@@ -96,6 +80,6 @@ fn an_expired_id_is_refused_and_a_new_one_is_accepted() {
 fn a_command_that_cannot_be_decoded_does_not_reach_the_log() {
     let cluster = Cluster::<Filler>::with(1, |_| {});
     let handle = cluster.handle(cluster.leader());
-    assert!(matches!(handle.propose(&Length(0)).wait(), Err(RequestError::CommandEncoding(_))));
-    assert_eq!(execute(&handle, &Length(1)), "x");
+    assert!(matches!(handle.propose(&Length { length: 0 }).wait(), Err(RequestError::CommandEncoding(_))));
+    assert_eq!(execute(&handle, &Length { length: 1 }), "x");
 }

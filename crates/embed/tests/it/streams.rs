@@ -1,19 +1,21 @@
 //! Snapshots that are much larger than the memory of their replicas.
 
 use crate::common::{Cluster, execute, until};
-use std::io::{self, Read, Write};
-use synod_embed::{Index, StateMachine};
+use serde::de::{SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::fmt;
+use synod_embed::{Digest, EncodingError, Index, StateMachine};
 
 const BLOCK_BYTES: u64 = 64 << 10;
 
 /// A state machine whose snapshot is a generated stream. It verifies every byte that it restores.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Generated {
     blocks: u64,
 }
 
-fn block(number: u64) -> Vec<u8> {
-    number.to_le_bytes().repeat(BLOCK_BYTES as usize / 8)
+fn block(number: u64) -> String {
+    format!("{number:08}").repeat(BLOCK_BYTES as usize / 8)
 }
 
 impl StateMachine for Generated {
@@ -31,22 +33,36 @@ impl StateMachine for Generated {
         self.blocks
     }
 
-    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&self.blocks.to_le_bytes())?;
-        (0..self.blocks).try_for_each(|number| out.write_all(&block(number)))
+    fn digest(&self) -> Result<Digest, EncodingError> {
+        Digest::of(&self.blocks)
+    }
+}
+
+impl Serialize for Generated {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_seq((0..self.blocks).map(block))
+    }
+}
+
+impl<'de> Deserialize<'de> for Generated {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Generated, D::Error> {
+        input.deserialize_seq(Generated::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Generated {
+    type Value = Generated;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("blocks")
     }
 
-    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        let mut blocks = [0; 8];
-        let mut found = block(0);
-        input.read_exact(&mut blocks)?;
-        self.blocks = u64::from_le_bytes(blocks);
-        for number in 0..self.blocks {
-            input.read_exact(&mut found)?;
-            assert!(found == block(number), "block {number} differs");
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut input: A) -> Result<Generated, A::Error> {
+        while let Some(found) = input.next_element::<String>()? {
+            assert!(found == block(self.blocks), "block {} differs", self.blocks);
+            self.blocks += 1;
         }
-        assert_eq!(input.read(&mut found)?, 0, "the input ends with the state");
-        Ok(())
+        Ok(self)
     }
 }
 

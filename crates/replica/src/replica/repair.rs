@@ -57,6 +57,7 @@ pub(super) enum Cause {
 pub(super) struct Repairs<V> {
     pub(super) running: Option<Repair<V>>,
     completed: u64,
+    has_diverged: bool,
     last_cause: Option<String>,
     purpose: Purpose,
     /// Upper bound of the index of a state that was lost before the start. Otherwise zero.
@@ -108,6 +109,7 @@ impl<V> Repairs<V> {
         Repairs {
             running: None,
             completed: 0,
+            has_diverged: false,
             last_cause: None,
             purpose,
             lost_index_max: Index::ZERO,
@@ -156,8 +158,13 @@ impl<V> Repair<V> {
 impl<S: StateMachine> Replica<S> {
     /// Returns the repairs of the state in this incarnation.
     pub fn repair_status(&self) -> RepairStatus {
-        let Repairs { running, completed, last_cause, .. } = &self.repairs;
-        RepairStatus { completed: *completed, is_running: running.is_some(), cause: last_cause.clone() }
+        let Repairs { running, completed, has_diverged, last_cause, .. } = &self.repairs;
+        RepairStatus {
+            completed: *completed,
+            is_running: running.is_some(),
+            has_diverged: *has_diverged,
+            cause: last_cause.clone(),
+        }
     }
 
     /// Handles the failure of a read of the state: begins a repair, or stops the member. `what` says what has
@@ -220,6 +227,7 @@ impl<S: StateMachine> Replica<S> {
         if self.stopped || !self.may_repair() {
             return self.stop(what, out);
         }
+        self.repairs.has_diverged |= cause == Cause::Wrong;
         if let Some(repair) = self.repairs.quarantine() {
             if cause == Cause::Wrong {
                 (repair.cause, repair.remains, repair.stage) = (cause, None, Stage::Fetching(Vec::new()));

@@ -1,17 +1,18 @@
 //! Disaster recovery: founds a new cluster from one member after the majority was lost.
 
 use super::apply::AppliedState;
-use super::{Replica, StartError};
+use super::{Bootstrap, Replica, StartError};
 use crate::any_log::{AnyLog, LogEffects, LogProtocol};
 use crate::comparison::Comparison;
 use crate::dedup::DedupTable;
 use crate::disk::Disk;
-use crate::interface::{Notice, Outbox, ReplicaConfig};
+use crate::identity::Identity;
+use crate::interface::{Notice, Outbox, ReplicaConfig, ReplicaLimits};
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
 use crate::startup::{IntactRun, Purpose, intact_runs};
 use bytes::Bytes;
-use synod_protocols::log::{Committed, Entry, Epoch, Index, LogBase, LogConfig, Ticket};
+use synod_protocols::log::{Committed, Entry, Epoch, Index, LogBase, LogConfig, LogLimits, Ticket, Timing};
 use synod_protocols::{NodeId, Recovery, Time};
 
 /// State that can found another cluster.
@@ -31,6 +32,31 @@ pub struct Salvaged<S> {
 impl Salvaged<()> {
     /// Ticket of the persist that the state machine was told to make.
     pub const TICKET: Ticket = Ticket(1);
+}
+
+impl ReplicaConfig {
+    /// Returns the configuration with which [`salvage`] reads a member's log.
+    pub fn for_salvage(identity: &Identity) -> ReplicaConfig {
+        ReplicaConfig {
+            cluster: identity.charter.cluster,
+            id: identity.member,
+            members: identity.charter.founders(),
+            // A damaged directory is accepted here, because it may be all that is left.
+            bootstrap: match identity.bootstrap() {
+                Bootstrap::Refused => Bootstrap::Existing,
+                bootstrap => bootstrap,
+            },
+            timing: Timing::default(),
+            log: LogLimits::default(),
+            priority: 1,
+            lease: None,
+            limits: ReplicaLimits::default(),
+            seed: 0,
+            nonce: 0,
+            salt: 0,
+            record: false,
+        }
+    }
 }
 
 /// Turns the state of a stopped member into the start of a new cluster with this member alone.

@@ -46,6 +46,8 @@ struct Served<V> {
     used: Time,
     /// True until the step that has opened the view is known to have ended.
     is_new: bool,
+    /// True from a request that found the view unready until the first part is sent.
+    is_awaited: bool,
 }
 
 pub(super) struct Serving<V> {
@@ -171,6 +173,13 @@ impl<S: StateMachine> Replica<S> {
         let served = &mut self.snapshots.serving.views[at];
         served.used = now;
         served.is_new &= id.is_none();
+        served.is_awaited = !S::is_view_ready(&served.view);
+        if served.is_awaited {
+            // A peer that repairs its state comes back only after an election timeout.
+            served.used = now + self.config.timing.election;
+            out.send(to, PeerMessage::SnapshotGone { id });
+            return;
+        }
         let manifest = if id.is_none() { served.manifest.clone() } else { Bytes::new() };
         let from = if id.is_none() { Bytes::new() } else { from };
         let before = if id.is_none() { 0 } else { checksum };
@@ -189,7 +198,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns a view that covers `index`: an open one or a new one.
     fn view_of(&mut self, now: Time, index: Index, out: &mut Outbox<S>) -> Option<usize> {
-        let shared = |view: &Served<S::View>| view.index >= index && view.opened + VIEW_SHARED > now;
+        let shared = |view: &Served<S::View>| {
+            view.index >= index && (view.is_awaited || view.opened + VIEW_SHARED > now)
+        };
         if let Some(at) = self.snapshots.serving.views.iter().position(shared) {
             return Some(at);
         }
@@ -223,6 +234,7 @@ impl<S: StateMachine> Replica<S> {
             opened: now,
             used: now,
             is_new: true,
+            is_awaited: false,
         });
         Some(self.snapshots.serving.views.len() - 1)
     }

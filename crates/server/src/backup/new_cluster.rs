@@ -1,6 +1,6 @@
 //! Data directories of a new cluster's founding members, with the state from a backup.
 
-use super::draft::{Draft, Persisted, UNFINISHED, close_state, copy};
+use super::draft::{Persisted, close_state};
 use crate::config::Config;
 use std::path::{Path, PathBuf};
 use synod_keyspaces::Keyspace;
@@ -8,6 +8,7 @@ use synod_protocols::weak::Contents;
 use synod_replica::identity::{Admission, Identity, MemberRecord};
 use synod_replica::{ClusterId, LogProtocol};
 use synod_runtime::config::MemberAddress;
+use synod_runtime::draft::{Draft, UNFINISHED, copy};
 use synod_runtime::runtime::weak;
 use synod_runtime::{Error, keys};
 use synod_service::Machine;

@@ -1,14 +1,14 @@
 //! Disaster recovery: creates a cluster of one from a member's data directory, after the cluster has lost its
 //! majority.
 
-use super::draft::{Draft, close_state, copy, open_state, parent, skip};
-use std::fs;
+use super::draft::{close_state, open_state, skip};
 use std::path::Path;
 use synod_keyspaces::Secret;
 use synod_protocols::log::{Epoch, Index};
 use synod_replica::identity::{Digits, Identity};
 use synod_replica::{LogProtocol, Salvaged};
 use synod_runtime::Error;
+use synod_runtime::draft::Draft;
 use synod_runtime::keys::random_number;
 use synod_runtime::runtime::weak::recover_logs;
 use synod_service::backup::{self, FoundingError, RevisionBump};
@@ -61,17 +61,11 @@ pub fn recover(
     let refused = |path: &Path, why: String| Error::Directory { path: path.to_owned(), why };
     let (_lock, identity) = hold(from)?;
     if is_embedded(from) {
-        let why = "it belongs to an embedded replica (synod-embed), and only data of `synod serve` can \
-            be recovered. Nothing was changed. Keep the directory: the cluster continues if a majority of \
-            its replicas returns";
+        let why = "it belongs to an embedded replica (synod-embed), and only its program can read the \
+            state. Nothing was changed. Call `synod_embed::recover` in that program";
         return Err(refused(from, why.to_owned()));
     }
-    let draft = Draft::begin(to)?;
-    let parent = fs::canonicalize(parent(to));
-    if parent.is_ok_and(|parent| fs::canonicalize(from).is_ok_and(|from| parent.starts_with(from))) {
-        return Err(refused(to, format!("is inside {}: choose a directory outside of it", from.display())));
-    }
-    copy(from, draft.path()).map_err(draft.failed("the data cannot be copied"))?;
+    let draft = Draft::copy_of(from, to)?;
     let (identity, found) = apply_all(draft.path(), &identity, draft.create_key()?.public(), bump)?;
     if !confirm(&found) {
         return Ok(false);

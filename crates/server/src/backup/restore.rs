@@ -1,7 +1,7 @@
 //! Verifies snapshot files, and creates a new cluster from one.
 
 use super::bolt::Database;
-use super::draft::{parent, skip};
+use super::draft::skip;
 use super::etcd::{HASH_BYTES, import_into, verify};
 use super::format::{Header, OwnParts, damaged, read_keyspaces};
 use super::new_cluster::{Founders, NewDirectory};
@@ -14,6 +14,7 @@ use synod_replica::map::{OrderedMap, WriteBatch};
 use synod_replica::model::ModelError;
 use synod_runtime::Error;
 use synod_runtime::config::MemberAddress;
+use synod_runtime::draft::parent;
 use synod_service::Machine;
 use synod_service::backup::{self, FoundingError, RevisionBump};
 use tempfile::TempDir;

@@ -9,14 +9,14 @@ use crate::Machine;
 use synod_keyspaces::Secret;
 use synod_keyspaces::processes::{OfflineError, Unfinished};
 use synod_protocols::NodeId;
-use synod_protocols::log::{Index, LogLimits, Timing};
+use synod_protocols::log::Index;
 use synod_replica::identity::{Admission, Charter, Digits, Identity, LogState, MemberRecord};
 use synod_replica::map::MapError;
 use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::model::ModelError;
 use synod_replica::{
-    Bootstrap, ClusterId, Disk, LogProtocol, ReplicaConfig, ReplicaLimits, Salvaged, StartError,
-    StateMachine, Stored, bootstrap_alone, bootstrap_together, salvage, skip_member_ids,
+    ClusterId, Disk, LogProtocol, ReplicaConfig, Salvaged, StartError, StateMachine, Stored, bootstrap_alone,
+    bootstrap_together, salvage, skip_member_ids,
 };
 
 /// Id of the first member of a restored cluster.
@@ -140,44 +140,27 @@ pub fn recover(
     };
     let record = old.record().ok_or(FoundingError::NoAddress)?;
     let member = MemberRecord { admission: Admission::Key(key), ..record.clone() };
-    let salvaged =
-        salvage(protocol, config_of(old), log, machine, member.to_context(), |machine, metadata| {
+    let salvaged = salvage(
+        protocol,
+        ReplicaConfig::for_salvage(old),
+        log,
+        machine,
+        member.to_context(),
+        |machine, metadata| {
             check(machine)?;
             skip.suspend_sagas(machine, &old.charter, metadata)?;
             let skipped = skip.numbers(machine, old.member, metadata)?;
             skip_cluster_ids(protocol, metadata, &old.charter.founders(), skipped);
             machine.keyspaces_mut().replace_secret(secret);
             Ok(skip.revisions(machine)?)
-        });
+        },
+    );
     let salvaged = salvaged.map_err(|error| match error {
         StartError::Blank => FoundingError::Blank,
         other => FoundingError::Log(other),
     })?;
     let new = NewCluster { id: old.charter.cluster, name: old.charter.name.clone(), members: vec![member] };
     Ok((first_member(protocol, old.member, new), salvaged))
-}
-
-/// Returns the configuration with which a member's log is read.
-fn config_of(identity: &Identity) -> ReplicaConfig {
-    ReplicaConfig {
-        cluster: identity.charter.cluster,
-        id: identity.member,
-        members: identity.charter.founders(),
-        // A damaged directory is accepted here, because it may be all that is left.
-        bootstrap: match identity.bootstrap() {
-            Bootstrap::Refused => Bootstrap::Existing,
-            bootstrap => bootstrap,
-        },
-        timing: Timing::default(),
-        log: LogLimits::default(),
-        priority: 1,
-        lease: None,
-        limits: ReplicaLimits::default(),
-        seed: 0,
-        nonce: 0,
-        salt: 0,
-        record: false,
-    }
 }
 
 /// Returns the identity of the first founder. The ids of the others follow its own.

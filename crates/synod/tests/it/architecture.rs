@@ -14,6 +14,7 @@ use std::process::Command;
 const ARROWS: &[(&str, &[&str])] = &[
     ("protocols", &[]),
     ("replica", &["protocols"]),
+    ("application", &["protocols"]),
     ("auth", &["protocols", "replica"]),
     ("etcd", &["protocols", "replica", "auth"]),
     ("zookeeper", &["protocols", "replica"]),
@@ -23,7 +24,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("service", &["protocols", "replica", "auth", "consul", "etcd", "zookeeper", "keyspaces", "locks"]),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "http"]),
-    ("embed", &["protocols", "replica", "storage", "runtime"]),
+    ("embed", &["protocols", "replica", "application", "storage", "runtime"]),
     ("http", &[]),
     ("console", &[]),
     ("postgres", &["protocols"]),
@@ -51,6 +52,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "sim",
         &[
             "protocols",
+            "application",
             "replica",
             "auth",
             "consul",
@@ -89,8 +91,18 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates without I/O. The simulator links all of them.
-const PURE: &[&str] =
-    &["protocols", "replica", "auth", "consul", "etcd", "zookeeper", "keyspaces", "locks", "service"];
+const PURE: &[&str] = &[
+    "protocols",
+    "application",
+    "replica",
+    "auth",
+    "consul",
+    "etcd",
+    "zookeeper",
+    "keyspaces",
+    "locks",
+    "service",
+];
 
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];

@@ -4,30 +4,38 @@ use super::world::Bench;
 use super::{Simulated, Simulation};
 use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service, ServiceInput};
 use bytes::Bytes;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::fmt;
 use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_protocols::log::{Index, ReplicatedLog, Ticket, Timing};
+use synod_application::{
+    Application, Digest, Execution, RequestId, StateMachine, Version, entry, open_entry,
+};
+use synod_protocols::log::{Index, ReplicatedLog, Role, Ticket, Timing};
 use synod_protocols::{NodeId, Rng, Time};
-use synod_replica::application::{Application, Execution, RequestId, StateMachine, entry, open_entry};
-use synod_replica::{ClusterId, InvalidPart, LogProtocol, Part, Request, Stored, WallTime};
+use synod_replica::{ClusterId, DigestTask, InvalidPart, LogProtocol, Part, Request, Stored, WallTime};
 
 /// Number of commands after which a replica restores its own snapshot and continues from it. Each replica
 /// does so after different commands.
 const RESTORED_EVERY: u64 = 4;
+/// Number of log entries between the upgrades of two members.
+const UPGRADED_EVERY: u64 = 3;
+/// Number of election timeouts between two comparisons of the replicas.
+const COMPARED_EVERY: u32 = 5;
 
 /// A member's copy of the state machine `M`, which the replicated log `L` drives.
 ///
 /// The member runs the same code as an embedded one: it forwards commands, repeats them, applies each at most
 /// once, truncates its log and sends snapshots. Every command has a request id, and its client retries it
-/// with the next one.
+/// with the next one. If `M` declares a later version than the first, the members begin by announcing the
+/// previous one, and are upgraded one by one.
 pub struct Replica<L, M> {
     id: NodeId,
-    initial: Initial<M>,
+    /// Version that the member runs. It outlives an incarnation.
+    version: Rc<Cell<Version>>,
     application: Application<M>,
     /// Metadata of the last commit.
     stored: Option<Stored>,
@@ -36,7 +44,7 @@ pub struct Replica<L, M> {
     staged: Vec<u8>,
     /// Applied commands that the world has not seen yet.
     applied: Vec<Applied>,
-    /// Reason why a snapshot could not be restored.
+    /// Reason why a real member would have stopped.
     failure: Option<String>,
     log: PhantomData<fn() -> L>,
 }
@@ -52,8 +60,8 @@ pub struct Applied {
     pub command: String,
     /// Response of the state machine, as its `Debug` output.
     pub response: String,
-    /// Snapshot of the state after the command.
-    pub state: Vec<u8>,
+    /// Digest of the state after the command.
+    pub state: Digest,
 }
 
 /// Creates a state machine in its initial state.
@@ -70,15 +78,15 @@ impl<L, M: StateMachine> Replica<L, M> {
 
     fn snapshot(&self) -> Vec<u8> {
         let mut snapshot = Vec::new();
-        self.application.snapshot(&mut snapshot).expect("a snapshot fails only if its output does");
+        self.application.snapshot(&mut snapshot).expect("the state can be serialized");
         snapshot
     }
 
     /// Replaces the state machine by a new one that has restored this snapshot.
     fn restore(&mut self, mut snapshot: &[u8]) {
-        self.application = Application::new((self.initial)());
-        if let Err(why) = self.application.restore(&mut snapshot) {
-            self.failure = Some(why.to_string());
+        match Application::restore(self.version.get(), &mut snapshot) {
+            Ok(application) => self.application = application,
+            Err(why) => self.failure = Some(why.to_string()),
         }
     }
 }
@@ -98,18 +106,18 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
     /// Creates a simulation of a program's own state machine on the replicated log `L`. Every command must
     /// have the same response, and lead to the same state, on all replicas and after every restart.
     ///
-    /// `initial` creates the initial state. States are equal if their snapshots are. So a snapshot must not
-    /// depend on the iteration order of a `HashMap`. Replicas also restore their snapshots from time to time.
+    /// `initial` creates the initial state. States are equal if their [digests](StateMachine::digest) are.
+    /// Replicas also restore their snapshots from time to time.
     ///
     /// ```
-    /// use std::io::{self, Read, Write};
+    /// use serde::{Deserialize, Serialize};
     /// use synod_protocols::log::Index;
     /// use synod_protocols::raft::Raft;
-    /// use synod_replica::application::StateMachine;
+    /// use synod_application::StateMachine;
     /// use synod_sim::{Replica, Simulation};
     ///
     /// /// A number that can be added to.
-    /// #[derive(Default)]
+    /// #[derive(Clone, Default, Serialize, Deserialize)]
     /// struct Counter(u64);
     ///
     /// impl StateMachine for Counter {
@@ -125,15 +133,6 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
     ///
     ///     fn query(&self, (): &()) -> u64 {
     ///         self.0
-    ///     }
-    ///
-    ///     fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-    ///         write!(out, "{}", self.0)
-    ///     }
-    ///
-    ///     fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-    ///         self.0 = io::read_to_string(input)?.parse().map_err(io::Error::other)?;
-    ///         Ok(())
     ///     }
     /// }
     ///
@@ -165,10 +164,20 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
                 };
                 let initial = Arc::clone(&initial);
                 let file = SnapshotFile::default();
-                ReplicaHost::new(
-                    settings,
-                    Program::<L, M> { id, initial, file, requests: 0, last: None, log: PhantomData },
-                )
+                let version = Rc::new(Cell::new(Version(M::VERSION.0.saturating_sub(1)).max(Version::FIRST)));
+                let program = Program::<L, M> {
+                    id,
+                    initial,
+                    version,
+                    announcing: None,
+                    file,
+                    requests: 0,
+                    last: None,
+                    log: PhantomData,
+                };
+                let mut host = ReplicaHost::new(settings, program);
+                host.options.compare_interval = Some(election * COMPARED_EVERY);
+                host
             };
             let machines = members.iter().copied().map(machine).collect();
             Bench::play(simulation, machines, |host| Some(host.replica()?.machine()), script, sink)
@@ -191,10 +200,10 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
                 None => Ok(()),
             }
         })
-        .invariant("restored snapshots", |moment| {
+        .invariant("readable entries and snapshots", |moment| {
             let failed = |(id, replica): &(NodeId, &Replica<L, M>)| Some((*id, replica.failure.clone()?));
             match moment.members.iter().find_map(failed) {
-                Some((id, why)) => Err(format!("{id} cannot restore a snapshot: {why}")),
+                Some((id, why)) => Err(format!("{id} stops: {why}")),
                 None => Ok(()),
             }
         })
@@ -221,6 +230,9 @@ fn difference(first: &super::Told<Applied>, last: &super::Told<Applied>) -> Stri
 struct Program<L, M> {
     id: NodeId,
     initial: Initial<M>,
+    version: Rc<Cell<Version>>,
+    /// Ticket of the pending entry about versions.
+    announcing: Option<Ticket>,
     file: SnapshotFile,
     /// Number of requests in all incarnations.
     requests: u64,
@@ -235,10 +247,11 @@ impl<L, M: StateMachine> Service for Program<L, M> {
     type Event = Applied;
 
     fn start(&mut self) -> Result<Replica<L, M>, Infallible> {
+        self.announcing = None;
         let mut replica = Replica {
             id: self.id,
-            initial: Arc::clone(&self.initial),
-            application: Application::new((self.initial)()),
+            version: Rc::clone(&self.version),
+            application: Application::new(self.version.get(), (self.initial)()),
             stored: None,
             file: Rc::clone(&self.file),
             staged: Vec::new(),
@@ -265,15 +278,31 @@ impl<L, M: StateMachine> Service for Program<L, M> {
     }
 
     fn handle(&mut self, input: ServiceInput<Self>, context: &mut Context<'_, Self>) {
+        if let ServiceInput::Reply(reply) = &input {
+            self.announcing.take_if(|ticket| *ticket == reply.ticket);
+        }
         if let ServiceInput::Request(command) = input {
             self.requests += 1;
             let unique = u128::from(self.id.0) << 64 | u128::from(self.requests);
             let id = RequestId::new(context.replica.applied(), unique.to_be_bytes());
-            let request = entry(Some(id), &command);
+            let request =
+                entry::<M>(self.version.get(), Some(id), &command).expect("a command can be encoded");
             for request in self.last.replace(request.clone()).into_iter().chain([request]) {
                 context.submit(Request::Command(request));
             }
         }
+    }
+
+    fn prepare(&mut self, context: &mut Context<'_, Self>) {
+        let status = context.replica.log_status();
+        if self.announcing.is_some() || status.leader.is_none() {
+            return;
+        }
+        let members = context.replica.process().members();
+        let led: Vec<NodeId> =
+            members.iter().map(|member| member.id).filter(|_| status.role == Role::Leader).collect();
+        let entry = context.replica.machine().application.version_entry(self.id, &led);
+        self.announcing = entry.map(|entry| context.submit(Request::Command(entry)));
     }
 
     fn flush(&mut self, context: &mut Context<'_, Self>) {
@@ -291,16 +320,26 @@ impl<L, M: StateMachine> synod_replica::StateMachine for Replica<L, M> {
     type View = Bytes;
 
     fn apply(&mut self, index: Index, _: WallTime, request: Bytes) -> Result<(), Infallible> {
-        let (id, command) =
-            open_entry::<M::Command>(request.clone()).expect("a command decodes its own encoding");
-        let Ok(Execution::Applied(response)) = self.application.apply(index, request) else { return Ok(()) };
-        let command = format!("{command:?}");
-        let response = format!("{response:?}");
-        let state = self.snapshot();
-        if (index.0 + self.id.0).is_multiple_of(RESTORED_EVERY) {
-            self.restore(&state);
+        match self.application.apply(index, request.clone()) {
+            Ok(Execution::Applied(response)) => {
+                let (id, command) = open_entry::<M::Command>(request).expect("it was applied");
+                if M::required_version(&command) > self.version.get() {
+                    self.failure = Some(format!("{command:?} is too new for version {}", self.version.get()));
+                }
+                let command = format!("{command:?}");
+                let response = format!("{response:?}");
+                let state = self.machine().digest().expect("the state can be serialized");
+                self.applied.push(Applied { index, id, command, response, state });
+            }
+            Ok(_) => {}
+            Err(why) => self.failure = Some(why.to_string()),
         }
-        self.applied.push(Applied { index, id, command, response, state });
+
+        let is_upgraded =
+            index.0 >= self.id.0 * UPGRADED_EVERY && self.version.replace(M::VERSION) != M::VERSION;
+        if is_upgraded || (index.0 + self.id.0).is_multiple_of(RESTORED_EVERY) {
+            self.restore(&self.snapshot());
+        }
         Ok(())
     }
 
@@ -334,6 +373,14 @@ impl<L, M: StateMachine> synod_replica::StateMachine for Replica<L, M> {
     fn stage(&mut self, _: bool, part: Bytes) -> Result<Result<(), InvalidPart>, Infallible> {
         self.staged = part.to_vec();
         Ok(Ok(()))
+    }
+
+    fn digest(&mut self) -> Result<Option<DigestTask<Infallible>>, Infallible> {
+        if !self.application.is_comparable() {
+            return Ok(None);
+        }
+        let Digest(digest) = self.application.digest().expect("the state can be serialized");
+        Ok(Some(Box::new(move || Ok(Some(digest)))))
     }
 
     fn unstage(&mut self) {

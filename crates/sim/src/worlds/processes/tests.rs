@@ -1,13 +1,13 @@
 use super::*;
 use crate::NoTrace;
 use crate::report::trace::Trace;
-use std::io::{self, Read, Write};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use synod_application::{StateMachine, Version};
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::log::{Index, ReplicatedLog};
 use synod_protocols::with_replicated_log;
-use synod_replica::application::StateMachine;
 
 fn script(lines: &str) -> Script {
     let head = "synod-script 1\nprotocol single-paxos\nnodes 3\ndisk 2ms\nelection 150ms\nfor 5s\n";
@@ -77,15 +77,20 @@ fn a_replica_with_eventual_consistency_answers_from_its_own_copy() {
 }
 
 /// A list of words. With a clock it is not deterministic: each word gets the time at which it was applied.
-#[derive(Default)]
+/// The word `c` is new in version 2.
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct List {
     words: Vec<String>,
+    #[serde(skip)]
     clock: Option<Arc<AtomicU64>>,
-    /// True if snapshots lack the last word.
-    forgets: bool,
+    /// Prefix of all words. Snapshots lack it.
+    #[serde(skip)]
+    prefix: String,
 }
 
 impl StateMachine for List {
+    const VERSION: Version = Version(2);
+
     type Command = String;
     type Response = u64;
     type Query = ();
@@ -93,7 +98,7 @@ impl StateMachine for List {
 
     fn apply(&mut self, _: Index, command: String) -> u64 {
         let time = self.clock.as_ref().map(|clock| clock.fetch_add(1, Ordering::Relaxed));
-        self.words.push(format!("{command}{}", time.unwrap_or_default()));
+        self.words.push(format!("{}{command}{}", self.prefix, time.unwrap_or_default()));
         self.words.len() as u64
     }
 
@@ -101,15 +106,12 @@ impl StateMachine for List {
         self.words.len()
     }
 
-    fn snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        let words = self.words.len() - usize::from(self.forgets && !self.words.is_empty());
-        out.write_all(self.words[..words].join(" ").as_bytes())
+    fn required_version(word: &String) -> Version {
+        Version(if word == "c" { 2 } else { 1 })
     }
 
-    fn restore(&mut self, input: &mut dyn Read) -> io::Result<()> {
-        let text = io::read_to_string(input)?;
-        self.words = text.split_whitespace().map(String::from).collect();
-        Ok(())
+    fn upgrade(&mut self, _from: Version, to: Version) {
+        self.words.push(format!("version {to}"));
     }
 }
 
@@ -140,6 +142,16 @@ fn a_deterministic_state_machine_is_equal_on_all_replicas_of_every_log() {
 }
 
 #[test]
+fn a_rolling_upgrade_under_faults_enables_new_commands() {
+    let simulation = lists::<synod_protocols::raft::Raft>(List::default).invariant("old words", |moment| {
+        let has_new =
+            moment.members.iter().any(|(_, replica)| replica.machine().words.contains(&"c0".into()));
+        if has_new { Err("the new word is applied".to_owned()) } else { Ok(()) }
+    });
+    assert_eq!(simulation.search(0..30).expect("an upgrade completes").promise, "old words");
+}
+
+#[test]
 fn a_state_machine_that_reads_a_clock_is_found_on_every_log() {
     for name in REPLICATED_LOGS {
         let clock = Arc::new(AtomicU64::new(0));
@@ -152,7 +164,7 @@ fn a_state_machine_that_reads_a_clock_is_found_on_every_log() {
 
 #[test]
 fn a_snapshot_that_lacks_state_is_found() {
-    let initial = || List { forgets: true, ..List::default() };
+    let initial = || List { prefix: "x".into(), ..List::default() };
     let found = lists::<synod_protocols::raft::Raft>(initial).search(0..20);
     assert_eq!(found.expect("restored replicas differ").promise, "equal replicas");
 }

@@ -10,6 +10,7 @@
 //! Client sessions (Ongaro's thesis, section 6.3) have the same effect, but need a log entry for each client.
 
 use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
@@ -25,7 +26,7 @@ pub const RESPONSE_BYTES_REMEMBERED_MAX: usize = 32 << 20;
 
 /// Identity of a command. A cluster applies at most one command with each id.
 ///
-/// It is valid at every member of its cluster. [`Display`](fmt::Display) and [`FromStr`], or [`Wire`], let a
+/// It is valid at every member of its cluster. [`Display`](fmt::Display) and [`FromStr`], or `serde`, let a
 /// client keep it across its own restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
@@ -65,6 +66,18 @@ impl FromStr for RequestId {
     }
 }
 
+impl Serialize for RequestId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for RequestId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RequestId, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+    }
+}
+
 impl Wire for RequestId {
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.after.0);
@@ -86,15 +99,15 @@ impl std::error::Error for InvalidRequestId {}
 
 /// State of a request id.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Lookup {
+pub(crate) enum Lookup {
     New,
     Found(Bytes),
     Expired,
 }
 
 /// The encoded responses of the latest requests.
-#[derive(Debug, Default)]
-pub(super) struct Responses {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Responses {
     by_id: BTreeMap<RequestId, Bytes>,
     /// The same ids with the indexes of their commands, oldest first.
     order: VecDeque<(Index, RequestId)>,
@@ -104,12 +117,12 @@ pub(super) struct Responses {
 }
 
 impl Responses {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.order.len()
     }
 
     /// Decides about a request in the log's entry `index`.
-    pub(super) fn look_up(&self, index: Index, id: RequestId) -> Lookup {
+    pub(crate) fn look_up(&self, index: Index, id: RequestId) -> Lookup {
         match self.by_id.get(&id) {
             Some(response) => Lookup::Found(response.clone()),
             None if (self.forgotten..index).contains(&id.after) => Lookup::New,
@@ -118,7 +131,7 @@ impl Responses {
     }
 
     /// Stores the response of a new request, and removes those that exceed the limits.
-    pub(super) fn insert(&mut self, index: Index, id: RequestId, response: Bytes) {
+    pub(crate) fn insert(&mut self, index: Index, id: RequestId, response: Bytes) {
         assert_eq!(self.look_up(index, id), Lookup::New, "a request is applied once");
         self.bytes += response.len();
         self.by_id.insert(id, response);
