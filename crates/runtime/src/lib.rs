@@ -13,9 +13,9 @@ pub mod metrics;
 pub mod os;
 pub mod runtime;
 pub mod task;
-pub mod tls;
 pub mod transport;
 mod verify;
 
 pub use error::Error;
+pub use synod_tls as tls;
 pub use verify::{VerifiedLogs, verify_logs};

@@ -1,6 +1,6 @@
 //! TLS for clients, peers and outgoing connections, with certificates from files.
 //!
-//! `rustls` implements the protocol, with the cryptography of `ring`. This module decides whom to trust:
+//! `rustls` implements the protocol, with the cryptography of `ring`. This crate decides whom to trust:
 //!
 //! | file | content |
 //! |---|---|
@@ -13,13 +13,13 @@
 //! | `stream.rs` | a connection, with or without TLS |
 //! | `unsupported.rs` | messages about certificates that `rustls` cannot use |
 
-#[cfg(feature = "tls-client")]
+#[cfg(feature = "client")]
 mod client;
 mod files;
 #[cfg(test)]
 mod in_memory;
 mod options;
-#[cfg(feature = "tls-client")]
+#[cfg(feature = "client")]
 pub mod outgoing;
 mod peers;
 mod port;
@@ -28,15 +28,15 @@ mod secret;
 mod stream;
 mod unsupported;
 
-#[cfg(feature = "tls-client")]
+#[cfg(feature = "client")]
 pub use client::{Client, ClientFiles, Identity, Protocol, dial};
 pub use files::expiry;
 pub use options::{Security, TlsVersion};
-pub(crate) use peers::PeerTls;
+pub use peers::PeerTls;
 pub use port::{PortTls, accept, client_port};
 pub use secret::{KeyPair, SECRET_BYTES_MIN, read_secret};
 pub use stream::Stream;
-#[cfg(feature = "tls-client")]
+#[cfg(feature = "client")]
 pub use synod_http::client::refusal;
 pub use unsupported::explain;
 
@@ -52,7 +52,10 @@ use std::sync::Arc;
 pub struct TlsError(String);
 
 /// Parses the host of an address. IPv6 addresses may be in brackets.
-pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
+///
+/// # Errors
+/// It is neither a host name nor an IP address.
+pub fn server_name(host: &str) -> io::Result<ServerName<'static>> {
     let bare = host.trim_matches(['[', ']']).to_owned();
     ServerName::try_from(bare).map_err(|_| {
         let why = format!("{host:?} is neither a host name nor an IP address, so no certificate can name it");

@@ -78,7 +78,7 @@ impl Security {
     }
 
     /// Returns the cryptography with the accepted cipher suites. As in Go, those of TLS 1.3 are fixed.
-    pub(super) fn provider(&self) -> Arc<CryptoProvider> {
+    pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = provider();
         Arc::make_mut(&mut provider)
             .cipher_suites
@@ -87,7 +87,7 @@ impl Security {
     }
 
     /// Returns the accepted versions.
-    pub(super) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
+    pub(crate) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         use TlsVersion::{Tls12, Tls13};
         let accepted = self.tls_min_version.unwrap_or(Tls12)..=self.tls_max_version.unwrap_or(Tls13);
         let all = [(Tls13, &TLS13), (Tls12, &TLS12)].into_iter();

@@ -41,7 +41,7 @@ impl<T> Reloading<T> {
     ///
     /// # Errors
     /// The message of `load`.
-    pub(super) fn new(
+    pub(crate) fn new(
         files: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Reloading<T>, TlsError> {
@@ -55,7 +55,7 @@ impl<T> Reloading<T> {
     /// Returns the configuration for a new connection. If its files have changed, loads them first. If that
     /// fails, the previous configuration stays in use. Both results are logged.
     pub fn current(&self) -> Arc<T> {
-        let mut state = crate::task::lock(&self.state);
+        let mut state = self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if state.checked.elapsed() >= CHECK_INTERVAL {
             state.checked = Instant::now();
             let stamps: Vec<Option<Stamp>> = self.files.iter().map(|path| stamp(path)).collect();

@@ -10,10 +10,10 @@ use x509_cert::{Certificate, Version};
 
 const SECP521R1: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.35");
 
-pub(super) const VERSION_1: &str = "the certificate has X.509 version 1, which is not supported: \
+pub(crate) const VERSION_1: &str = "the certificate has X.509 version 1, which is not supported: \
     issue it again with an extension, such as extendedKeyUsage. \
     See \"Unsupported certificates\" in docs/security.md";
-pub(super) const P521: &str = "the curve P-521 is not supported: use a key with P-256, P-384, Ed25519 \
+pub(crate) const P521: &str = "the curve P-521 is not supported: use a key with P-256, P-384, Ed25519 \
     or RSA. See \"Unsupported certificates\" in docs/security.md";
 
 /// Describes the error of a handshake.
@@ -33,11 +33,11 @@ pub fn explain(error: &Error) -> String {
     }
 }
 
-pub(super) fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
+pub(crate) fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
     Certificate::from_der(certificate).is_ok_and(|parsed| parsed.tbs_certificate.version == Version::V1)
 }
 
-pub(super) fn has_p521_key(certificate: &CertificateDer<'_>) -> bool {
+pub(crate) fn has_p521_key(certificate: &CertificateDer<'_>) -> bool {
     let Ok(parsed) = Certificate::from_der(certificate) else { return false };
     let curve = parsed.tbs_certificate.subject_public_key_info.algorithm.parameters;
     curve.is_some_and(|curve| curve.decode_as() == Ok(SECP521R1))

@@ -44,7 +44,10 @@ impl Stream {
     }
 
     /// Sends all bytes. With TLS, writing alone can leave a part of them in this process.
-    pub(crate) async fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// The connection has failed.
+    pub async fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.write_all(bytes).await?;
         self.flush().await
     }

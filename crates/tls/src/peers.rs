@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Protection of the connections between members: by certificates, by a shared secret, or none.
 #[derive(Debug)]
-pub(crate) struct PeerTls(Option<Both>);
+pub struct PeerTls(Option<Both>);
 
 #[derive(Debug)]
 struct Both {
@@ -29,7 +29,7 @@ impl PeerTls {
     ///
     /// # Errors
     /// The reason why a file cannot be used.
-    pub(crate) fn load(security: &Security, secret: Option<&Path>) -> Result<PeerTls, TlsError> {
+    pub fn load(security: &Security, secret: Option<&Path>) -> Result<PeerTls, TlsError> {
         if security.cert_file.is_some() {
             let ours = security.clone();
             let theirs = security.clone();
@@ -49,17 +49,17 @@ impl PeerTls {
 
     /// True if members authenticate each other before anything else. Otherwise anybody who can connect could
     /// take part in the founding of a cluster.
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
     /// Returns the configuration for an incoming connection. Returns `None` without TLS.
-    pub(crate) fn accepting(&self) -> Option<Arc<ServerConfig>> {
+    pub fn accepting(&self) -> Option<Arc<ServerConfig>> {
         self.0.as_ref().map(|both| both.accepting.current())
     }
 
     /// Returns the configuration for an outgoing connection. Returns `None` without TLS.
-    pub(crate) fn dialling(&self) -> Option<Arc<ClientConfig>> {
+    pub fn dialling(&self) -> Option<Arc<ClientConfig>> {
         self.0.as_ref().map(|both| both.dialling.current())
     }
 }

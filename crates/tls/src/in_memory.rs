@@ -5,7 +5,7 @@ use rustls::{ClientConfig, ClientConnection, Connection, Error, ServerConfig, Se
 use std::sync::Arc;
 
 /// Connects to a server with the name `n1.example`.
-pub(super) fn handshake(dialling: ClientConfig, accepting: ServerConfig) -> Result<(), Error> {
+pub(crate) fn handshake(dialling: ClientConfig, accepting: ServerConfig) -> Result<(), Error> {
     let name = ServerName::try_from("n1.example").expect("a name");
     let client = ClientConnection::new(Arc::new(dialling), name)?;
     let server = ServerConnection::new(Arc::new(accepting))?;

@@ -77,13 +77,13 @@ pub async fn accept(config: Arc<ServerConfig>, socket: TcpStream) -> io::Result<
 }
 
 /// Returns the files that the options name.
-pub(super) fn files(security: &Security) -> Vec<PathBuf> {
+pub(crate) fn files(security: &Security) -> Vec<PathBuf> {
     let Security { cert_file, key_file, trusted_ca_file, crl_file, .. } = security;
     [cert_file, key_file, trusted_ca_file, crl_file].into_iter().flatten().cloned().collect()
 }
 
 /// Loads the configuration of the accepting side.
-pub(super) fn accepting(security: &Security) -> Result<ServerConfig, TlsError> {
+pub(crate) fn accepting(security: &Security) -> Result<ServerConfig, TlsError> {
     let (Some(cert_file), Some(key_file)) = (&security.cert_file, &security.key_file) else {
         return Err(TlsError("cert-file and key-file are not set".to_owned()));
     };
@@ -102,7 +102,7 @@ pub(super) fn accepting(security: &Security) -> Result<ServerConfig, TlsError> {
 }
 
 /// Describes a certificate and a key that cannot be used together.
-pub(super) fn unusable(cert_file: &Path, key_file: &Path, error: &Error) -> TlsError {
+pub(crate) fn unusable(cert_file: &Path, key_file: &Path, error: &Error) -> TlsError {
     match certificates(cert_file).unwrap_or_default().first() {
         Some(own) if has_p521_key(own) => return TlsError(format!("{}: {P521}", cert_file.display())),
         Some(own) if is_version_1(own) => return TlsError(format!("{}: {VERSION_1}", cert_file.display())),
@@ -117,7 +117,7 @@ pub(super) fn unusable(cert_file: &Path, key_file: &Path, error: &Error) -> TlsE
 
 /// Makes every connection verify the certificates: a resumed session would skip that, and revocation would
 /// have no effect on it.
-pub(super) fn forbid_resumption(config: &mut ServerConfig) {
+pub(crate) fn forbid_resumption(config: &mut ServerConfig) {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
 }
@@ -173,13 +173,13 @@ impl Verifier {
 
 /// The names of `allowed-cn` and `allowed-hostname`.
 #[derive(Debug)]
-pub(super) struct AllowedNames {
+pub(crate) struct AllowedNames {
     common_names: Vec<String>,
     hosts: Vec<ServerName<'static>>,
 }
 
 impl AllowedNames {
-    pub(super) fn of(security: &Security) -> Result<AllowedNames, TlsError> {
+    pub(crate) fn of(security: &Security) -> Result<AllowedNames, TlsError> {
         let host = |name: &String| {
             ServerName::try_from(name.clone())
                 .map_err(|_| TlsError(format!("allowed-hostname: {name:?} is not a host name")))
@@ -190,7 +190,7 @@ impl AllowedNames {
     }
 
     /// Checks that a certificate has one of the names, if there are any.
-    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+    pub(crate) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         match self.allow(certificate)? {
             true => Ok(()),
             false => Err(CertificateError::ApplicationVerificationFailure.into()),
@@ -210,7 +210,7 @@ impl AllowedNames {
 }
 
 /// Returns the common names in a certificate's subject, of which there should be one.
-pub(super) fn common_names(certificate: &CertificateDer<'_>) -> Vec<Vec<u8>> {
+pub(crate) fn common_names(certificate: &CertificateDer<'_>) -> Vec<Vec<u8>> {
     let Ok(parsed) = x509_cert::Certificate::from_der(certificate.as_ref()) else { return Vec::new() };
     let parts = parsed.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
     parts.filter(|part| part.oid == COMMON_NAME).map(|part| part.value.value().to_vec()).collect()

@@ -126,10 +126,10 @@ impl KeyPair {
 }
 
 /// Key pair that all members derive from the secret.
-pub(super) struct SharedKey(KeyPair);
+pub(crate) struct SharedKey(KeyPair);
 
 impl SharedKey {
-    pub(super) fn read(path: &Path) -> Result<SharedKey, TlsError> {
+    pub(crate) fn read(path: &Path) -> Result<SharedKey, TlsError> {
         SharedKey::derive(&read_secret(path)?)
             .map_err(|error| TlsError(format!("cannot use {}: {error}", path.display())))
     }
@@ -140,12 +140,12 @@ impl SharedKey {
     }
 
     /// Returns the configuration of the accepting side.
-    pub(super) fn accepting(self) -> Result<ServerConfig, TlsError> {
+    pub(crate) fn accepting(self) -> Result<ServerConfig, TlsError> {
         self.0.accepting(Some(self.0.public()))
     }
 
     /// Returns the configuration of the dialling side.
-    pub(super) fn dialling(self) -> Result<ClientConfig, TlsError> {
+    pub(crate) fn dialling(self) -> Result<ClientConfig, TlsError> {
         self.0.dialling(Some(self.0.public()))
     }
 }

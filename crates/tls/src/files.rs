@@ -14,7 +14,7 @@ use x509_cert::der::Decode;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads a whole file.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let cannot = |error: io::Error| TlsError(format!("cannot read {}: {error}", path.display()));
     let mut bytes = Vec::new();
     File::open(path).map_err(cannot)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(cannot)?;
@@ -28,7 +28,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 /// Reads a certificate with its intermediate certificates, or a list of authorities.
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(path)?;
     let found: Result<Vec<CertificateDer<'static>>, pem::Error> =
         CertificateDer::pem_slice_iter(&bytes).collect();
@@ -51,7 +51,7 @@ pub fn expiry(path: &Path) -> Option<std::time::Duration> {
 }
 
 /// Reads a private key.
-pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     // The parser's message is not shown, because it can contain a line of the file.
     PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| {
         TlsError(format!(
@@ -63,7 +63,7 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 /// Reads the authorities to trust.
-pub(super) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
+pub(crate) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
         roots
@@ -74,7 +74,7 @@ pub(super) fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
 }
 
 /// Reads revocation lists: any number in PEM format, or one in DER format.
-pub(super) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+pub(crate) fn revocation_lists(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let bytes = read(path)?;
     if !bytes.starts_with(b"-----BEGIN") {
         return Ok(vec![bytes.into()]);

@@ -93,7 +93,7 @@ impl Client {
     }
 
     /// Creates a client that trusts `roots`, whatever authorities `files` names.
-    pub(super) fn trusting(roots: RootCertStore, files: &ClientFiles) -> Result<Client, TlsError> {
+    pub(crate) fn trusting(roots: RootCertStore, files: &ClientFiles) -> Result<Client, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsError(error.to_string()))?;
@@ -150,7 +150,7 @@ impl Client {
 }
 
 /// Returns the authorities that the operating system trusts.
-pub(super) fn system_authorities() -> Result<RootCertStore, TlsError> {
+pub(crate) fn system_authorities() -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     match roots.is_empty() {
