@@ -24,9 +24,11 @@
 //! A log that has lost records at a start is never written to, and the process abstains. The host can then
 //! let it [join again](WeakNode::rejoin) with a new log.
 
+mod error;
 mod members;
 mod salvage;
 
+pub use error::WeakError;
 pub use members::{DIGESTS_WAIT_MAX, Digests, Loss, Report, UPDATES_WAIT_MAX, keepers, roster_changes};
 pub use salvage::{WeakLog, verify_log};
 

@@ -27,6 +27,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tls", &["http"]),
     ("embed", &["protocols", "replica", "application", "storage", "runtime"]),
     ("http", &[]),
+    ("api", &[]),
     ("console", &[]),
     ("postgres", &["protocols"]),
     (

@@ -31,6 +31,7 @@ use host::Waiting;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_keyspaces::Keyspace;
+use synod_keyspaces::weak::WeakError;
 use synod_protocols::log::Ticket;
 use synod_protocols::weak::{self, Content, Name, Refusal, Request, Timing, Write};
 use tokio::sync::oneshot;
@@ -43,20 +44,6 @@ const TIMING: Timing = Timing {
     skew_max: Duration::from_secs(10),
     pull_max: Duration::from_secs(5),
 };
-
-/// Reason why a request to a weak keyspace failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WeakError {
-    /// The request was refused and had no effect.
-    Refused(Refusal),
-    /// The member is stopping, and did not execute the request.
-    Stopped,
-    /// The keyspace has not started on this member yet, or was dropped.
-    NotHere,
-    /// There was no response in time, or the member has stopped. The request may or may not have been
-    /// executed.
-    TimedOut,
-}
 
 /// Writes to a weak keyspace at this member, as one update. `token` is the session's latest token. Returns
 /// its next one, or `None` at the eventual level.

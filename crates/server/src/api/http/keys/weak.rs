@@ -11,11 +11,12 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 use std::rc::Rc;
+use synod_keyspaces::weak::WeakError;
 use synod_keyspaces::{Keyspace, Limit, Model, text};
 use synod_protocols::Wire;
 use synod_protocols::weak::token::open;
 use synod_protocols::weak::{Content as Held, KeyspaceId, Kind, Name, Refusal, Write};
-use synod_runtime::runtime::weak::{self, WeakError};
+use synod_runtime::runtime::weak;
 
 /// A request's session, if its keyspace has sessions.
 ///

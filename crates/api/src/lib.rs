@@ -1,0 +1,63 @@
+//! Request and response bodies of Synod's HTTP API, shared by the server, the client and the command line.
+//!
+//! The doc comments here become the descriptions in the OpenAPI document at `/openapi.json`.
+//!
+//! Requests refuse unknown fields, because a misspelled condition must not be ignored. Responses accept them,
+//! so that a newer server can add some. Ids and versions that need all 64 bits are strings, because many JSON
+//! parsers store numbers as floating point.
+
+#[macro_use]
+mod names;
+
+pub mod error;
+pub mod groups;
+pub mod keyspaces;
+pub mod locks;
+pub mod monitoring;
+mod numbers;
+pub mod participants;
+pub mod sagas;
+pub mod store;
+mod text;
+pub mod transactions;
+pub mod zookeeper;
+
+pub use names::UnknownName;
+pub use numbers::{RoundedNumber, check_numbers};
+pub use text::Text;
+
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+/// Names of the API's headers.
+pub mod header {
+    /// Consistency level of a request, as an alternative to the query parameter.
+    pub const CONSISTENCY: &str = "synod-consistency";
+    /// Key that makes a change safe to retry.
+    pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+    /// Name or id of the member that executes a request, or `leader`.
+    pub const MEMBER: &str = "synod-member";
+    /// Sequencer of the lock on which a change depends.
+    pub const SEQUENCER: &str = "synod-sequencer";
+    /// Session token, in requests and responses.
+    pub const SESSION: &str = "synod-session";
+    /// W3C Trace Context, which is forwarded to services.
+    pub const TRACEPARENT: &str = "traceparent";
+}
+
+/// Converts a body to JSON.
+///
+/// # Panics
+/// If `body` has a map whose keys are not strings. No type of this crate has one.
+pub fn to_json(body: &impl Serialize) -> Value {
+    serde_json::to_value(body).expect("all keys are strings")
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Deserializes a field in which `null` means something else than its absence.
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
+}

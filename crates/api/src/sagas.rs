@@ -1,0 +1,263 @@
+//! Sagas, below `/v1/sagas` and `/v1/saga-results`.
+
+use crate::transactions::Operation;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+/// Plan of a saga.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct SagaRequest {
+    /// Name for lists. It need not be unique.
+    pub name: String,
+    /// The steps.
+    pub steps: Vec<Step>,
+}
+
+/// A step of a saga's plan.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Step {
+    /// Name of the step, unique in its saga.
+    pub name: String,
+    /// A linearizable or sequential keyspace, or a registered HTTP service.
+    pub service: String,
+    /// The step's `Work`.
+    pub action: Value,
+    /// `Work` that undoes the action. It can also use the output of its own step. Null for the pivot and
+    /// later steps.
+    pub compensation: Option<Value>,
+    /// Steps that must be done before this one.
+    #[serde(default)]
+    pub after: Vec<String>,
+    /// True if the saga can no longer be compensated once this step is done.
+    #[serde(default)]
+    pub pivot: bool,
+    /// True if the step starts only when somebody resumes it.
+    #[serde(default)]
+    pub waits_for_person: bool,
+    /// Time after which an attempt without a response has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout_ms: Option<u64>,
+    /// Pause after the first failed attempt. It doubles with each one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backoff_ms: Option<u64>,
+    /// Longest pause between two attempts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backoff_max_ms: Option<u64>,
+    /// Time after which the action is given up and compensated. The pivot, later steps and compensations
+    /// continue, and count as stuck.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deadline_ms: Option<u64>,
+}
+
+/// An action or a compensation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case", deny_unknown_fields)]
+pub enum Work {
+    /// For a keyspace. In strings, `${STEP/PART}` is replaced by a part of an earlier step's output.
+    Ops(Vec<Operation>),
+    /// For an HTTP service.
+    Post(Post),
+}
+
+impl From<Work> for Value {
+    fn from(work: Work) -> Value {
+        crate::to_json(&work)
+    }
+}
+
+/// A request to an HTTP service.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Post {
+    /// Path below the service's URL.
+    pub path: String,
+    /// Fields of the body. Synod adds `given`, with the outputs of earlier steps.
+    #[serde(default)]
+    pub body: Map<String, Value>,
+}
+
+/// Confirmation that a saga has started, or has accepted a change.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct SagaAccepted {
+    /// Id of the saga.
+    pub saga: String,
+}
+
+names!(
+    /// State of a saga.
+    pub enum SagaState {
+        /// It executes its actions.
+        Running = "running",
+        /// It undoes its completed steps.
+        Compensating = "compensating",
+        /// It waits for a person.
+        Paused = "paused",
+        /// All steps are done.
+        Done = "done",
+        /// All completed steps are undone.
+        Compensated = "compensated",
+    }
+);
+
+impl SagaState {
+    /// True if the state is final.
+    pub fn has_ended(self) -> bool {
+        matches!(self, SagaState::Done | SagaState::Compensated)
+    }
+}
+
+/// A saga with the state of its steps.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct Saga {
+    /// Id of the saga.
+    pub saga: String,
+    /// Name from its plan.
+    pub name: String,
+    /// State of the saga.
+    pub state: SagaState,
+    /// Reason for the compensation, the pause or the delay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
+    /// True if it needs an operator.
+    pub stuck: bool,
+    /// True while it is paused after a restore or a recovery. Steps may have run or been compensated after
+    /// the backup.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub restored: bool,
+    /// User who started it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Time of its start since 1970, by the leader's clock.
+    pub began_ms: u64,
+    /// Time of its end since 1970, by the leader's clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_ms: Option<u64>,
+    /// The steps, in the order of the plan.
+    pub steps: Vec<StepStatus>,
+    /// All events, in order. Lists omit them.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub history: Vec<SagaEvent>,
+}
+
+names!(
+    /// State of a saga's step.
+    pub enum StepState {
+        /// It waits for earlier steps.
+        Pending = "pending",
+        /// Its action is in progress.
+        Started = "started",
+        /// Its action has taken effect.
+        Done = "done",
+        /// Its service has refused the action.
+        Refused = "refused",
+        /// Its compensation is in progress.
+        Undoing = "undoing",
+        /// It is compensated.
+        Undone = "undone",
+        /// It waits for a person.
+        Paused = "paused",
+    }
+);
+
+/// A step of a saga that has started.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct StepStatus {
+    /// Name of the step.
+    pub name: String,
+    /// Its keyspace or HTTP service.
+    pub service: String,
+    /// State of the step.
+    pub state: StepState,
+    /// Steps that must be done before this one.
+    pub after: Vec<String>,
+    /// Number of the latest recorded attempt of the unfinished request.
+    pub attempts: u32,
+    /// Error of that attempt, or the reason why the step has no output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Output of the action.
+    #[serde(default, deserialize_with = "crate::present", skip_serializing_if = "Option::is_none")]
+    pub output: Option<Value>,
+}
+
+/// An event in a saga's history.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct SagaEvent {
+    /// Time since 1970, by the leader's clock.
+    pub time_ms: u64,
+    /// Kind of the event.
+    pub event: String,
+    /// Name of the step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<String>,
+    /// Number of the attempt. Only some of a long series are listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attempt: Option<u64>,
+    /// Status of the service's response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<u64>,
+    /// Operator who intervened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The error, the reason or the intervention.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
+}
+
+/// A page of sagas, without their histories.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct SagaPage {
+    /// The sagas, newest first.
+    pub sagas: Vec<Saga>,
+    /// True if more may follow, even after an empty page.
+    pub more: bool,
+    /// Value of `after` for the next page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+/// Request to end a step without its service.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(tag = "as", rename_all = "kebab-case", rename_all_fields = "kebab-case", deny_unknown_fields)]
+pub enum ResolveStep {
+    /// The action has taken effect, and the saga continues.
+    Done {
+        /// Output of the step.
+        #[serde(default)]
+        output: Value,
+    },
+    /// The step has no effect and never will, and the other steps are compensated.
+    Undone {},
+}
+
+/// Late result of a request that a service has accepted with the status 202.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct StepResult {
+    /// Idempotency-Key of the request to the service.
+    pub key: String,
+    /// Output of the step, which may be null.
+    #[serde(default, deserialize_with = "crate::present", skip_serializing_if = "Option::is_none")]
+    pub output: Option<Value>,
+    /// Reason, if the request has had no effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused: Option<String>,
+}

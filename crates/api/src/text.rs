@@ -1,0 +1,88 @@
+//! Bytes in JSON.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A key or a value. In JSON it is a string, or `{"base64": "..."}` if the bytes are not UTF-8.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(into = "Encoded", try_from = "Encoded")]
+pub struct Text(pub Bytes);
+
+impl Text {
+    /// Returns the text, unless the bytes are not UTF-8.
+    pub fn as_str(&self) -> Option<&str> {
+        std::str::from_utf8(&self.0).ok()
+    }
+}
+
+/// Replaces bytes that are not UTF-8.
+impl fmt::Display for Text {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&String::from_utf8_lossy(&self.0))
+    }
+}
+
+impl From<Bytes> for Text {
+    fn from(bytes: Bytes) -> Text {
+        Text(bytes)
+    }
+}
+
+impl From<&[u8]> for Text {
+    fn from(bytes: &[u8]) -> Text {
+        Text(Bytes::copy_from_slice(bytes))
+    }
+}
+
+impl From<Vec<u8>> for Text {
+    fn from(bytes: Vec<u8>) -> Text {
+        Text(bytes.into())
+    }
+}
+
+impl From<String> for Text {
+    fn from(text: String) -> Text {
+        Text(text.into())
+    }
+}
+
+impl From<&str> for Text {
+    fn from(text: &str) -> Text {
+        text.as_bytes().into()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(inline))]
+#[serde(untagged, deny_unknown_fields)]
+#[serde(expecting = r#"a value is neither a string nor bytes, such as "text" or {"base64":"dGV4dA=="}"#)]
+enum Encoded {
+    Plain(String),
+    Base64 { base64: String },
+}
+
+impl From<Text> for Encoded {
+    fn from(text: Text) -> Encoded {
+        match text.as_str() {
+            Some(plain) => Encoded::Plain(plain.to_owned()),
+            None => Encoded::Base64 { base64: STANDARD.encode(&text.0) },
+        }
+    }
+}
+
+impl TryFrom<Encoded> for Text {
+    type Error = &'static str;
+
+    fn try_from(encoded: Encoded) -> Result<Text, Self::Error> {
+        match encoded {
+            Encoded::Plain(plain) => Ok(plain.into()),
+            Encoded::Base64 { base64 } => {
+                STANDARD.decode(base64).map(Text::from).map_err(|_| "a value is not valid base64")
+            }
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! Errors of requests to a weak keyspace.
+
+use synod_protocols::weak::Refusal;
+
+/// Reason why a request to a weak keyspace failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WeakError {
+    /// The request was refused and had no effect.
+    Refused(Refusal),
+    /// The member is stopping, and did not execute the request.
+    Stopped,
+    /// The keyspace has not started on this member yet, or was dropped.
+    NotHere,
+    /// There was no response in time, or the member has stopped. The request may or may not have been
+    /// executed.
+    TimedOut,
+}
