@@ -39,6 +39,14 @@ pub(crate) fn report(member::Audit { address, user, route, target, result }: mem
     audit.report(kind);
 }
 
+/// Renews the budget of audit messages after each period, and reports how many were omitted.
+pub(crate) async fn renew_budget() {
+    loop {
+        tokio::time::sleep(AUDIT_PERIOD).await;
+        Audit::renew_budget();
+    }
+}
+
 /// A request that has ended, and that was administrative or lacked a permission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Audit {

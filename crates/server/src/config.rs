@@ -13,7 +13,7 @@ mod zookeeper;
 pub use declaration::{About, Declaration};
 pub use options::{Config, HttpApiConfig, ZooKeeperConfig};
 pub use retention::CompactionMode;
-pub(crate) use retention::Retention;
+pub(crate) use retention::parse_retention;
 pub use units::{parse_duration, parse_size};
 pub use url::Url;
 pub use value::Arity;
@@ -79,7 +79,7 @@ impl Config {
         }
         self.check_consul(&mut problems);
         self.check_urls(&mut problems);
-        let retention = Retention::parse(self.auto_compaction_mode, &self.auto_compaction_retention);
+        let retention = parse_retention(self.auto_compaction_mode, &self.auto_compaction_retention);
         problems.extend(retention.err().map(|why| format!("auto-compaction-retention: {why}")));
         self.client_transport_security.check("client-transport-security", &mut problems);
         self.zookeeper.check(self, &mut problems);

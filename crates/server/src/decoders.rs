@@ -3,13 +3,13 @@
 //! Decoders of HTTP are not in it: a test sends damaged requests to a running member.
 
 use crate::backup::{is_etcd_database, is_snapshot};
-use crate::host::session::{ETCD_STORE, Seal};
 use crate::participants::{Description, Envelope};
 use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, WatchRequest};
 use synod_etcd::{Command, Limits, validate, validate_range};
+use synod_keyspaces::session::Seal;
 use synod_keyspaces::transactions::ops;
 use synod_keyspaces::transactions::outputs::{Planned, check};
 use synod_protocols::catalogue::REPLICATED_LOGS;
@@ -23,6 +23,7 @@ use synod_replica::peer::Manifest;
 use synod_replica::recording::Reader;
 use synod_replica::{ClusterId, LogProtocol, PeerMessage, SegmentId, dedup};
 use synod_runtime::transport::{FrameBuffer, Hello, Verdict};
+use synod_service::member::etcd::ETCD_STORE;
 
 /// A decoder with its name. It returns true if the input is valid, and must not panic for any input.
 pub type Decoder = (&'static str, fn(&[u8]) -> bool);

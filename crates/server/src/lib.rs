@@ -16,7 +16,6 @@ pub mod participants;
 mod server;
 mod transactions;
 mod verify;
-mod zookeeper;
 
 pub use audit::AUDIT_TARGET;
 pub use backup::{
@@ -27,7 +26,6 @@ pub use config::{
     About, Arity, CompactionMode, Config, Declaration, HttpApiConfig, LogFormat, Url, ZooKeeperConfig,
     parse_duration, parse_size,
 };
-pub use host::api::VERSION as ETCD_VERSION;
 pub use host::joining::GroupSecret;
 pub use host::{Access, PERMISSIONS, basic_authorization};
 pub use server::Server;
@@ -44,6 +42,7 @@ pub use synod_runtime::os::{clock, local_addresses};
 pub use synod_runtime::runtime::{MemberInfo, Stop};
 pub use synod_runtime::tls;
 pub use synod_service::backup::{InvalidBump, RevisionBump};
+pub use synod_service::member::etcd::VERSION as ETCD_VERSION;
 pub use synod_storage::has_etcd_data;
 pub use synod_storage::state::Verified;
 pub use verify::verify_directory;

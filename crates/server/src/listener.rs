@@ -1,12 +1,11 @@
 //! The ports for clients. All share the certificates, the limits on connections, and the wait for admission.
 
 mod secure;
-mod zookeeper;
 
 use crate::api::consul;
 use crate::api::http::{self, Audience};
 use crate::config::{Config, Url};
-use crate::host::{Host, Member, api, joining};
+use crate::host::{Host, Member, joining};
 use crate::net::{Caller, ClientConnection, Metered};
 use crate::transactions::Transactions;
 use futures_util::future::join_all;
@@ -39,8 +38,6 @@ const READY_POLL: Duration = Duration::from_millis(20);
 
 /// The ports for clients and for monitoring, before they are opened.
 pub(crate) struct ClientPorts {
-    /// Runs when the member has started, before the first client is accepted.
-    pub(crate) on_start: fn(&Rc<Member>),
     /// Set when the member can serve clients for the first time.
     pub(crate) has_been_ready: Arc<AtomicBool>,
 }
@@ -109,10 +106,8 @@ impl Listener<Host> for ClientPorts {
         join_all(ports.iter().map(|port| reject_clients(port, waits))).await;
     }
 
-    fn serve(member: &Rc<Member>, (ClientPorts { on_start, has_been_ready }, ports): Self::Open) {
+    fn serve(member: &Rc<Member>, (ClientPorts { has_been_ready }, ports): Self::Open) {
         crate::host::start(member);
-        on_start(member);
-        zookeeper::start(member);
         let transactions = Transactions::start(member);
         http::start(&transactions);
         for port in ports {
@@ -219,8 +214,7 @@ async fn serve_client(
     };
     let (stream, is_http2) = begun?;
     let caller = Caller::new(&stream, client, &member.config);
-    let subject = (api == Api::ZooKeeper).then(|| stream.subject()).flatten();
-    serve_api(transactions, (api, is_http2), stream, caller, subject).await;
+    serve_api(transactions, (api, is_http2), stream, caller).await;
     Some(())
 }
 
@@ -230,18 +224,24 @@ async fn serve_api(
     (api, is_http2): (Api, bool),
     stream: Stream,
     caller: Caller,
-    subject: Option<String>,
 ) {
     let member = &transactions.member;
     match api {
         Api::Etcd(Audience::Clients) if is_http2 => {
             let clients = Arc::clone(&member.service().clients);
             // Without the boxes, each connection would need the memory of the largest protocol.
-            Box::pin(api::serve(member, Metered { stream, traffic: &clients.calls.traffic }, &caller)).await;
+            Box::pin(crate::api::etcd::serve(
+                &crate::host::handle(member),
+                Metered { stream, traffic: &clients.calls.traffic },
+                &caller,
+            ))
+            .await;
         }
         _ if is_http2 => {}
         Api::Dns => Box::pin(consul::dns::serve_tcp(&crate::host::handle(member), stream)).await,
-        Api::ZooKeeper => Box::pin(zookeeper::serve(member, stream, caller, subject)).await,
+        Api::ZooKeeper => {
+            Box::pin(crate::api::zookeeper::serve(&crate::host::handle(member), stream, caller)).await
+        }
         Api::Etcd(audience) => Box::pin(http::serve(transactions, stream, caller, audience)).await,
     }
 }

@@ -1,7 +1,7 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
 use crate::config::Config;
-use crate::host::{ConsulState, Host, joining, maintenance};
+use crate::host::{ConsulState, Host, joining};
 use crate::listener::ClientPorts;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +31,7 @@ impl Server {
         config.validate().map_err(Error::Config)?;
         raise_file_limit(config.client_connections_max);
         let has_been_ready = Arc::default();
-        let port = ClientPorts { on_start: maintenance::start, has_been_ready: Arc::clone(&has_been_ready) };
+        let port = ClientPorts { has_been_ready: Arc::clone(&has_been_ready) };
         let stop = Arc::new(OnceLock::new());
         let own_stop = Arc::clone(&stop);
         let running = Running::begin(config.to_runtime(), config, move |config| {

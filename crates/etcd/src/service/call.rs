@@ -144,6 +144,28 @@ impl Call {
         self.recipe.as_mut().is_some_and(|recipe| recipe.0.end())
     }
 
+    /// Replaces the login, if the host has verified it only after [`Call::new`].
+    pub fn log_in(&mut self, login: Login) {
+        self.login = login;
+    }
+
+    /// True if the call changes no data, so that it can be refused at any time.
+    pub fn is_read(&self) -> bool {
+        match self.body() {
+            Some(Body::Host(call)) => **call == HostCall::Snapshot || self.is_monitoring(),
+            Some(
+                Body::Query(..)
+                | Body::ReadTxn(..)
+                | Body::LongRead(_)
+                | Body::Users(_)
+                | Body::Renew(_)
+                | Body::TimeToLive(_),
+            ) => true,
+            Some(_) => false,
+            None => self.recipe.as_ref().is_some_and(|recipe| matches!(recipe.0, Recipe::Observer(_))),
+        }
+    }
+
     /// Returns the proof of the call's user.
     pub fn login(&self) -> &Login {
         &self.login

@@ -27,7 +27,7 @@ pub(super) fn grant(
         return Err(Refusal::exhausted(Limit::Leases, text));
     }
     while id == 0 {
-        id = ((cx.random)()? >> 1).cast_signed();
+        id = ((cx.random)() >> 1).cast_signed();
     }
     Ok(Command::LeaseGrant(LeaseGrantRequest { id, ttl: ttl.max(config.ttl_min) }))
 }

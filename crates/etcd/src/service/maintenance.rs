@@ -91,6 +91,10 @@ pub struct Sweeper {
     flushed: Option<Revision>,
     /// Users and roles that are on their way to the disk, see [`Auth::checked`](crate::auth::Auth::checked).
     permissions: Option<u64>,
+    /// Last compaction at the last step.
+    compacted: Revision,
+    /// Users and roles at the last step.
+    checked: Option<u64>,
 }
 
 /// Result of [`Sweeper::step`].
@@ -106,7 +110,14 @@ pub struct SweepStep {
 
 impl Default for Sweeper {
     fn default() -> Sweeper {
-        Sweeper { revision: 0, is_sweeping: false, flushed: Some(Revision(-1)), permissions: None }
+        Sweeper {
+            revision: 0,
+            is_sweeping: false,
+            flushed: Some(Revision(-1)),
+            permissions: None,
+            compacted: Revision(-1),
+            checked: None,
+        }
     }
 }
 
@@ -122,6 +133,8 @@ impl Sweeper {
         let has_new_permissions = store.auth().checked() != self.permissions;
         let written = store.revision().0 - mem::replace(&mut self.revision, store.revision().0);
         self.is_sweeping = is_sweeping;
+        self.compacted = store.compacted_revision();
+        self.checked = store.auth().checked();
         if !is_sweeping {
             let has_removals =
                 written <= IDLE_REVISIONS_MAX && Some(store.compacted_revision()) > self.flushed;
@@ -135,10 +148,10 @@ impl Sweeper {
     }
 
     /// Notes that the state of the last step is on its way to the disk.
-    pub fn on_flushed(&mut self, store: &Store<SharedMap>) {
-        self.permissions = store.auth().checked();
+    pub fn on_flushed(&mut self) {
+        self.permissions = self.checked;
         if !self.is_sweeping {
-            self.flushed = Some(store.compacted_revision());
+            self.flushed = Some(self.compacted);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The etcd v3 service without I/O: every decision between a client's request and the replica.
 //!
-//! The server and the simulator are its two hosts. A host owns one [`ServiceState`] for each running member,
-//! and drives two kinds of state machines:
+//! Its host is the member of `synod_service`, in the server and in the simulator. That owns one
+//! [`ServiceState`], and drives two kinds of state machines:
 //!
 //! - A [`Call`] has one request. [`Call::new`] decodes and classifies it. [`Call::step`] authorises and
 //!   executes it, and returns the next [`Step`] for the host.
@@ -103,6 +103,25 @@ pub struct ServiceConfig {
     pub part_entries: usize,
 }
 
+impl ServiceConfig {
+    /// Returns the default settings for a member.
+    pub fn new(cluster: ClusterId, member: NodeId) -> ServiceConfig {
+        ServiceConfig {
+            cluster,
+            member,
+            limits: Limits::default(),
+            command_limits: CommandLimits::default(),
+            watchers_max: 100_000,
+            progress_interval: Duration::from_secs(600),
+            leases_max: 100_000,
+            auth_limits: AuthLimits::default(),
+            ttl_min: ttl_min(Duration::ZERO),
+            fragment_bytes_max: Limits::default().request_bytes_max,
+            part_entries: PART_ENTRIES,
+        }
+    }
+}
+
 /// The state that all calls and streams of a member share. A crash loses it.
 #[derive(Debug)]
 pub struct ServiceState {
@@ -126,7 +145,7 @@ pub struct Context<'a> {
     /// The limit that refuses commands that need disk space, if any. Matters only if [`Call::may_write`].
     pub space_limit: Option<Limit>,
     /// Source of the ids of leases, which clients must not be able to predict.
-    pub random: &'a mut dyn FnMut() -> Result<u64, Refusal>,
+    pub random: &'a mut dyn FnMut() -> u64,
 }
 
 /// A request of the service to its replica.

@@ -1,17 +1,20 @@
 //! Responses of the service.
 
 use crate::proto::etcdserverpb::{
-    AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse, AuthUserListResponse,
-    HashKvResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, RangeResponse,
-    RangeStreamResponse, TxnResponse,
+    AlarmResponse, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserGetResponse,
+    AuthUserListResponse, AuthenticateResponse, DefragmentResponse, HashKvResponse, LeaseKeepAliveResponse,
+    LeaseLeasesResponse, LeaseTimeToLiveResponse, MemberAddResponse, MemberListResponse,
+    MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, MoveLeaderResponse, RangeResponse,
+    RangeStreamResponse, SnapshotResponse, StatusResponse, TxnResponse,
 };
+use crate::proto::health::HealthCheckResponse;
 use crate::proto::v3electionpb::{CampaignResponse, LeaderResponse, ProclaimResponse, ResignResponse};
 use crate::proto::v3lockpb::{LockResponse, UnlockResponse};
 use bytes::BytesMut;
 use prost::Message;
 
 macro_rules! responses {
-    ($($variant:ident($message:ident),)*) => {
+    ($($variant:ident($message:ty),)*) => {
         /// A message for the client, with a complete header.
         #[derive(Clone, Debug, PartialEq)]
         pub enum Response {
@@ -68,4 +71,23 @@ responses! {
     Users(AuthUserListResponse),
     Role(AuthRoleGetResponse),
     Roles(AuthRoleListResponse),
+    Authenticate(AuthenticateResponse),
+    MemberList(MemberListResponse),
+    MemberAdd(Box<MemberAddResponse>),
+    MemberRemove(MemberRemoveResponse),
+    MemberPromote(MemberPromoteResponse),
+    MemberUpdate(MemberUpdateResponse),
+    MoveLeader(MoveLeaderResponse),
+    Alarm(AlarmResponse),
+    Defragment(DefragmentResponse),
+    Snapshot(SnapshotResponse),
+    Status(Box<StatusResponse>),
+    Health(HealthCheckResponse),
+}
+
+impl Response {
+    /// True for the response to a write, which cannot be dropped and computed again.
+    pub fn is_change(&self) -> bool {
+        matches!(self, Response::Command(_))
+    }
 }

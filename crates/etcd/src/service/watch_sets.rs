@@ -75,11 +75,6 @@ impl ServiceState {
         }
     }
 
-    /// True if [`ServiceState::next_woken`] has a stream.
-    pub fn has_woken(&self) -> bool {
-        !self.watches.waiting.is_empty()
-    }
-
     /// Returns the next stream with new changes. A stream with constant changes does not delay the others.
     pub fn next_woken(&mut self) -> Option<StreamId> {
         self.watches.next_woken()

@@ -3,6 +3,7 @@
 use super::parse_duration;
 use std::time::Duration;
 use synod_runtime::config::InvalidValue;
+use synod_service::member::maintenance::Retention;
 
 /// Unit of the history that automatic compaction keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -14,44 +15,35 @@ pub enum CompactionMode {
     Revision,
 }
 
-/// History that automatic compaction keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Retention {
-    Period(Duration),
-    Revisions(i64),
-}
-
-impl Retention {
-    /// Parses the retention. `0` means that there is no automatic compaction. A period without a unit is in
-    /// hours.
-    pub(crate) fn parse(mode: CompactionMode, text: &str) -> Result<Option<Retention>, InvalidValue> {
-        let number = text.parse::<u32>();
-        if number == Ok(0) {
-            return Ok(None);
-        }
-        Ok(Some(match mode {
-            CompactionMode::Revision => {
-                let count = number.map_err(|_| {
-                    InvalidValue(format!(
-                        "{text:?} is not a number of revisions, such as 1000, which the mode requires"
-                    ))
-                })?;
-                Retention::Revisions(count.into())
-            }
-            CompactionMode::Periodic => {
-                let period = match number {
-                    Ok(hours) => Duration::from_secs(u64::from(hours) * 3600),
-                    Err(_) => parse_duration(text)?,
-                };
-                if period < Duration::from_secs(1) {
-                    return Err(InvalidValue(format!(
-                        "{text:?} is too short: use at least 1s, or 0 for no compaction"
-                    )));
-                }
-                Retention::Period(period)
-            }
-        }))
+/// Parses the retention. `0` means that there is no automatic compaction. A period without a unit is in
+/// hours.
+pub(crate) fn parse_retention(mode: CompactionMode, text: &str) -> Result<Option<Retention>, InvalidValue> {
+    let number = text.parse::<u32>();
+    if number == Ok(0) {
+        return Ok(None);
     }
+    Ok(Some(match mode {
+        CompactionMode::Revision => {
+            let count = number.map_err(|_| {
+                InvalidValue(format!(
+                    "{text:?} is not a number of revisions, such as 1000, which the mode requires"
+                ))
+            })?;
+            Retention::Revisions(count.into())
+        }
+        CompactionMode::Periodic => {
+            let period = match number {
+                Ok(hours) => Duration::from_secs(u64::from(hours) * 3600),
+                Err(_) => parse_duration(text)?,
+            };
+            if period < Duration::from_secs(1) {
+                return Err(InvalidValue(format!(
+                    "{text:?} is too short: use at least 1s, or 0 for no compaction"
+                )));
+            }
+            Retention::Period(period)
+        }
+    }))
 }
 
 #[cfg(test)]
@@ -69,10 +61,10 @@ mod tests {
             (Periodic, "30m", seconds(1800)),
             (Revision, "1000", Ok(Some(Retention::Revisions(1000)))),
         ] {
-            assert_eq!(Retention::parse(mode, text), expected, "{mode:?} {text}");
+            assert_eq!(parse_retention(mode, text), expected, "{mode:?} {text}");
         }
         for (mode, text) in [(Revision, "1h"), (Revision, "-1"), (Periodic, "soon"), (Periodic, "1ms")] {
-            assert!(Retention::parse(mode, text).is_err(), "{mode:?} {text}");
+            assert!(parse_retention(mode, text).is_err(), "{mode:?} {text}");
         }
     }
 }

@@ -42,14 +42,6 @@ impl Audited {
         self.is_due = false;
     }
 
-    /// Ends a gRPC call.
-    pub(super) fn end_call(self, refusal: Option<&Refusal>) {
-        match refusal {
-            Some(refusal) if refusal.is_about_access() => self.refuse(&refusal.message),
-            _ => self.end(refusal.map(|refusal| &*refusal.message)),
-        }
-    }
-
     fn report(&mut self, kind: AuditKind, error: Option<&str>) {
         self.is_due = false;
         let audit = Audit {
@@ -76,18 +68,5 @@ impl Drop for Audited {
                 Some("the request ended without a response: its outcome is unknown"),
             );
         }
-    }
-}
-
-/// Reports the refusal of a streamed or undecoded call, if it is about access.
-pub(crate) fn refused(client: &Client, route: &'static str, refusal: &Refusal) {
-    Audited::begin(client, route, false, String::new()).end_call(Some(refusal));
-}
-
-/// Renews the budget of audit messages after each period, and reports how many were omitted.
-pub(crate) async fn renew_budget(member: Rc<Member>) {
-    while !member.is_stopping() {
-        sleep(AUDIT_PERIOD).await;
-        Audit::renew_budget();
     }
 }

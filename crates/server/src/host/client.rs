@@ -1,7 +1,6 @@
 //! The client of a request, and checks of its permissions outside the etcd service.
 
 use super::auth::{self, Credentials};
-use super::driver::catch_up;
 use super::{Member, groups, integrity};
 use crate::net::grpc::{Payload, Requests};
 use bytes::Bytes;
@@ -61,48 +60,5 @@ impl Client {
             }
             checked => checked,
         }
-    }
-
-    /// Checks that the client may have a message decoded that exceeds [`SMALL_MESSAGE_BYTES_MAX`]. As in the
-    /// etcd service, a denial is final only after this member has caught up.
-    ///
-    /// # Errors
-    /// The refusal for the client.
-    pub(crate) async fn admit_large(&self, access: Access) -> Result<(), Refusal> {
-        if access != Access::Open && self.is_restricted() {
-            self.credentials.verify(&self.member).await?;
-        }
-        if self.check_large(access).is_err_and(|refusal| refusal.is_denial()) {
-            catch_up(&self.member).await?;
-            groups::refresh_users(&self.member).await;
-        }
-        self.check_large(access)
-    }
-
-    /// Same as [`Client::admit_large`], but decides at once by what this member knows.
-    pub(super) fn check_large(&self, access: Access) -> Result<(), Refusal> {
-        if access == Access::Open {
-            let text =
-                format!("a login or health check is too large: send at most {SMALL_MESSAGE_BYTES_MAX} bytes");
-            return Err(Refusal::new(Code::InvalidArgument, text));
-        }
-        if !self.is_restricted() && integrity::knows_users(&self.member) {
-            return Ok(());
-        }
-        self.check(&|auth, user| access.check(auth, user))
-    }
-
-    /// Returns the content of a stream's last message, if the client may have it decoded.
-    pub(super) async fn unpack(
-        &self,
-        access: Access,
-        requests: &mut Requests,
-        payload: Payload,
-    ) -> Result<Bytes, Refusal> {
-        if let Some(message) = payload.unpack_if_small()? {
-            return Ok(message);
-        }
-        Box::pin(self.admit_large(access)).await?;
-        requests.unpack(&payload)
     }
 }

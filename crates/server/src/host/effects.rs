@@ -7,6 +7,8 @@ use synod_service::member::Effect;
 /// Begins an effect. Nothing of the member is borrowed meanwhile.
 pub(super) fn start(member: &Rc<Member>, effect: Effect, done: Completer) {
     match effect {
+        Effect::Etcd(effect) => super::etcd::start(member, effect, done),
+        Effect::Maintenance(effect) => super::maintenance::start(member, effect, done),
         Effect::Probe(request) => done.spawn(consul::probe(Rc::clone(member), request)),
         Effect::Leave => member.service().consul.stop.wait().stop_after_transfer(),
         Effect::HashPassword(password) => done.spawn_to_end(passwords::hash(password)),

@@ -7,10 +7,13 @@ use std::time::Duration;
 use synod_protocols::log::Member as LogMember;
 use synod_protocols::{NodeId, Time};
 use synod_replica::clock::Clock;
+use synod_replica::disk_space::DiskSpace;
 use synod_replica::identity::MemberRecord;
 use synod_runtime::keys::random_number;
 use synod_runtime::runtime::Peers;
-use synod_service::member::{ConnectionId, Environment, Room, SpaceLimit, TaskId};
+use synod_service::Machine;
+use synod_service::member::maintenance::Measurement;
+use synod_service::member::{ConnectionId, Environment, Room, TaskId};
 
 pub(super) struct HostEnvironment<'a> {
     /// Only for its configuration and clocks, because its replica and its service are borrowed.
@@ -18,7 +21,6 @@ pub(super) struct HostEnvironment<'a> {
     pub peers: Peers<'a>,
     pub clients: &'a Clients,
     pub runner: &'a Runner,
-    pub space_limit: Option<SpaceLimit>,
 }
 
 impl Environment for HostEnvironment<'_> {
@@ -54,11 +56,11 @@ impl Environment for HostEnvironment<'_> {
     }
 
     fn reserve(&mut self, connection: ConnectionId, call: TaskId, bytes: usize) {
-        let charge = self.clients.find(connection).map(|connection| connection.charge_changes(bytes));
+        let charge = self.clients.find(connection).map(|connection| connection.charge(bytes));
         self.runner.charges.borrow_mut().entry(call).or_default().extend(charge);
     }
 
-    fn space_limit(&self) -> Option<SpaceLimit> {
-        self.space_limit
+    fn disk_space(&self, state: &Machine, measured: &Measurement) -> DiskSpace {
+        super::maintenance::disk_space(&self.member.config.data_dir, state, measured)
     }
 }

@@ -1,49 +1,62 @@
-//! gRPC's standard health checks.
-//!
-//! As in etcd, a member without a leader still serves, because it answers local reads. A member under repair
-//! does not, so clients that follow the status avoid it.
+//! The member's health and size, for status and metrics.
 
-use super::Member;
-use crate::net::grpc::{Disconnected, Messages};
-use bytes::Bytes;
-use std::time::Duration;
-use synod_etcd::proto::health::health_check_response::ServingStatus;
-use synod_etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
-use synod_etcd::service::decode;
-use synod_etcd::{Code, Refusal};
-use tokio::time::timeout;
+use super::{Member, services};
+use crate::engine::InFiles;
+use synod_replica::Readiness;
+use synod_service::member::members::is_learner;
 
-/// Pause between two checks for a client that follows the status.
-const CHECK_PAUSE: Duration = Duration::from_millis(500);
-
-/// Sends the status. If the client `follows` it, also sends each change.
-pub(super) async fn serve(
-    member: &Member,
-    request: Bytes,
-    follows: bool,
-    responses: &mut Messages,
-) -> Result<(), Option<Refusal>> {
-    let is_known = decode::<HealthCheckRequest>(request)?.service.is_empty();
-    let mut sent = None;
-    while !member.is_stopping() {
-        let status = match is_known {
-            true if member.is_state_trusted() => ServingStatus::Serving,
-            true => ServingStatus::NotServing,
-            false if follows => ServingStatus::ServiceUnknown,
-            false => return Err(Some(Refusal::new(Code::NotFound, "unknown service"))),
-        };
-        if sent.replace(status) != Some(status) {
-            responses
-                .send(&HealthCheckResponse { status: status.into() })
-                .await
-                .map_err(|Disconnected| None)?;
-        }
-        if !follows {
-            return Ok(());
-        }
-        if timeout(CHECK_PAUSE, responses.disconnected()).await.is_ok() {
-            return Err(None);
-        }
+/// Returns the ability of the member to serve clients, including the alarms about disk space.
+pub(crate) fn health(member: &Member) -> Readiness {
+    match member.readiness() {
+        Readiness::Ready if is_out_of_space(member) => Readiness::DiskFull,
+        readiness => readiness,
     }
-    Err(Some(Refusal::STOPPED))
+}
+
+/// Returns the reason why the member cannot serve all requests of clients, if there is one.
+pub(crate) fn problem(member: &Member) -> Option<String> {
+    let has_lasting_alarm = !member.state().lasting_alarms().is_empty();
+    match health(member) {
+        Readiness::Ready => stall(member).or_else(|| member.weak().missing_data()),
+        Readiness::DiskFull if has_lasting_alarm => {
+            let text = "the alarm NOSPACE is raised: delete keys in parts, and compact and defragment \
+                        after each. Then disarm it with `etcdctl alarm disarm`";
+            Some(text.to_owned())
+        }
+        why => Some(why.to_string()),
+    }
+}
+
+/// Returns the size of the state on disk in bytes, and how many of them hold data.
+pub(crate) fn disk_bytes(member: &Member) -> (u64, u64) {
+    let (size, in_use) = member.state().files().disk_bytes();
+    // Until the first table is stored, all data are in the journal.
+    (size, if in_use == 0 { size } else { in_use.min(size) })
+}
+
+/// Returns the size of the state above which writes are refused, given its `size` now. Without a quota, the
+/// disk decides. `None` until the disk has been measured.
+pub(crate) fn quota_bytes(member: &Member, size: u64) -> Option<u64> {
+    let space = services(member).maintenance.disk.measured.space;
+    match member.config.quota_backend_bytes {
+        0 => (space.total > 0)
+            .then(|| size + space.free.saturating_sub(space.limit(member.config.disk_reserve))),
+        quota => Some(quota),
+    }
+}
+
+/// True if this member does not vote.
+pub(crate) fn is_learning(member: &Member) -> bool {
+    let members = member.members();
+    members.iter().any(|found| found.id == member.id && is_learner(found.part))
+}
+
+/// Returns the reason why the state is not being stored, if there is one.
+pub(crate) fn stall(member: &Member) -> Option<String> {
+    services(member).maintenance.stall()
+}
+
+/// True if the cluster refuses additional data.
+pub(crate) fn is_out_of_space(member: &Member) -> bool {
+    services(member).maintenance.space_limit().is_some()
 }

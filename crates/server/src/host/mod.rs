@@ -13,38 +13,32 @@
 //!
 //! Processes on the log run in the layer above, which receives [`ProcessEvent`]s.
 
-mod alarms;
-pub(crate) mod api;
 mod api_errors;
 pub(crate) mod audit;
 mod auth;
+mod backups;
 mod calls;
-mod changes;
 mod client;
 mod completer;
 pub(crate) mod consul;
 mod defragment;
-mod driver;
 mod effects;
 mod environment;
+mod etcd;
 pub(crate) mod export;
 pub(crate) mod groups;
-mod health;
+pub(crate) mod health;
 pub(crate) mod integrity;
 pub(crate) mod joining;
 pub(crate) mod keyring;
 mod label;
-pub(crate) mod maintenance;
+mod maintenance;
 mod passwords;
-mod removal;
 mod runner;
 mod service;
 pub(crate) mod session;
 mod settings;
 mod snapshot;
-mod streams;
-mod unary;
-mod watch;
 
 pub(crate) use audit::Audited;
 pub use auth::basic_authorization;
@@ -53,7 +47,6 @@ pub(crate) use calls::{Host, Machine, ProcessEvent, refusal_of};
 pub(crate) use client::{Client, Permission};
 pub(crate) use completer::{Completer, Sink};
 pub(crate) use consul::ConsulState;
-pub(crate) use maintenance::{disk_alarm, stall};
 pub(crate) use runner::{connect, handle, services, start, tell};
 pub(crate) use synod_etcd::service::Route;
 pub use synod_etcd::service::{Access, PERMISSIONS};

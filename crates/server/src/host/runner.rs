@@ -56,6 +56,7 @@ struct FrontEnd {
 /// Starts the task that runs the member between turns.
 pub(crate) fn start(member: &Rc<Member>) {
     let runner = Runner::of(member);
+    spawn_local(audit::renew_budget());
     let batches = runner.receiver.take().expect("a member starts once");
     spawn_local(runner.serve(Rc::clone(member), batches));
 }
@@ -194,12 +195,10 @@ impl Runner {
     /// Runs the member once, and returns its deadline.
     fn run(self: &Rc<Self>, member: &Rc<Member>) -> Option<Time> {
         let mut out = self.outbox.take();
-        let space_limit = super::disk_alarm::space_limit(member);
         let deadline = member.with_replica(|replica, peers| {
             let host = &mut *member.service_mut();
             let pure = host.member.as_mut().expect("the member has started");
-            let mut env =
-                HostEnvironment { member, peers, clients: &host.clients, runner: self, space_limit };
+            let mut env = HostEnvironment { member, peers, clients: &host.clients, runner: self };
             self.step(pure, self.inputs.take());
             pure.run(clock::now(), replica, &mut env, &mut out);
             pure.deadline()

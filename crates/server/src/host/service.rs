@@ -1,7 +1,7 @@
 //! [`Service`] implementation of the store.
 
 use super::runner::Runner;
-use super::{Core, Host, Machine, Member, integrity, label, watch};
+use super::{Core, Host, Machine, Member, integrity, label};
 use crate::config::Config;
 use bytes::Bytes;
 use std::rc::Rc;
@@ -31,7 +31,6 @@ impl Service for Host {
         persisted: UnboundedSender<Persisted>,
     ) -> Result<Machine, Error> {
         self.member = Some(member::Member::new(super::settings::of_member(config)));
-        self.belong_to(config, config.cluster_id(), config.id());
         let refused = |why: String| Error::of_state(directory, why);
         let tell = move |ticket| {
             // Ignore send errors: the member has stopped.
@@ -49,16 +48,14 @@ impl Service for Host {
         config.advertised_client_address()
     }
 
-    fn answer(member: &Member, core: &Core, replies: Vec<Reply<Machine>>) {
-        let status = core.status();
+    fn answer(member: &Member, _: &Core, replies: Vec<Reply<Machine>>) {
         let mut calls = member.service_mut();
         for reply in replies {
             if reply.ticket >= FIRST_TICKET {
                 calls.member_mut().step(Input::Reply(reply));
                 continue;
             }
-            let Some(reply) = calls.zookeeper.maybe_take(reply) else { continue };
-            calls.answer(reply, (core.state(), &status), |members| member.describe_members(core, members));
+            calls.answer(reply);
         }
     }
 
@@ -69,24 +66,12 @@ impl Service for Host {
             core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
             member.service_mut().applied(core.state());
         }
-        member.service_mut().state.on_applied(core.state_mut().store_mut());
-        watch::maybe_wake(member);
         member.service().auth.follow(core.state().users().checked());
-        // Its task runs after this turn, and so after all replies.
-        member.service().zookeeper.wake.notify_one();
         Ok(())
     }
 
     fn after_turn(member: &Rc<Member>) {
         Runner::of(member).after_turn(member);
-    }
-
-    fn deadline(&self) -> Option<Time> {
-        Host::deadline(self)
-    }
-
-    fn expire(&mut self, now: Time) {
-        Host::expire(self, now);
     }
 
     fn on_role(&mut self, role: Role, _epoch: Epoch, _leader: Option<NodeId>) {

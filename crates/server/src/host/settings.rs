@@ -1,18 +1,70 @@
 //! Derives the pure member's settings from the server's options.
 
-use crate::config::Config;
+use crate::config::{Config, parse_retention};
+use synod_auth::AuthLimits;
+use synod_etcd::service::{self, ServiceConfig};
+use synod_etcd::{CommandLimits, Limits, MESSAGE_BYTES_MAX};
 use synod_runtime::config::Settings;
 use synod_service::member;
+use synod_service::member::maintenance::{self, DiskLimits};
 
 pub(super) fn of_member(config: &Settings<Config>) -> member::Config {
+    let encrypts_peers =
+        config.peer_transport_security.cert_file.is_some() || config.peer_secret_file.is_some();
     member::Config {
         cluster: config.cluster_id(),
         id: config.id(),
         request_timeout: config.request_timeout,
         election_timeout: config.election_timeout,
         requests_max: config.requests_max,
+        learners_max: config.learners_max,
+        client_scheme: config.client_scheme(),
+        peer_scheme: if encrypts_peers { "https" } else { "http" },
+        etcd: of_etcd(config),
+        zookeeper: config.zookeeper.to_service(config),
+        maintenance: of_maintenance(config),
         logins_max: crate::config::LOGINS_MAX,
         consul: super::consul::settings(config),
         groups: member::groups::Config { is_further_group: config.cluster.ends_with(".further-group") },
+    }
+}
+
+fn of_etcd(config: &Settings<Config>) -> ServiceConfig {
+    let bytes = usize::try_from(config.request_size_max).unwrap_or(usize::MAX);
+    ServiceConfig {
+        cluster: config.cluster_id(),
+        member: config.id(),
+        limits: Limits {
+            request_bytes_max: bytes,
+            answer_bytes_max: MESSAGE_BYTES_MAX.min(config.answer_size_max as usize),
+            txn_ops_max: config.txn_ops_max,
+            ..Limits::default()
+        },
+        command_limits: CommandLimits {
+            deletion_bytes_max: config.delete_buffer,
+            result_bytes_max: config.result_size_max,
+            txn_cost_max: config.txn_keys_max,
+        },
+        watchers_max: config.watchers_max,
+        progress_interval: config.watch_progress_notify_interval,
+        leases_max: config.leases_max,
+        auth_limits: AuthLimits { total_bytes_max: config.auth_quota, ..AuthLimits::default() },
+        ttl_min: service::ttl_min(config.election_timeout),
+        fragment_bytes_max: bytes,
+        part_entries: service::PART_ENTRIES,
+    }
+}
+
+fn of_maintenance(config: &Config) -> maintenance::Config {
+    let retention = parse_retention(config.auto_compaction_mode, &config.auto_compaction_retention);
+    maintenance::Config {
+        retention: retention.expect("the configuration has been validated"),
+        disk: Some(DiskLimits {
+            reserve: config.disk_reserve,
+            quota: config.quota_backend_bytes,
+            index_quota: config.state_index_quota,
+        }),
+        sweeps: true,
+        backup_interval: config.backup_dir.is_some().then_some(config.backup_interval),
     }
 }

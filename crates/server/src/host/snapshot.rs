@@ -5,11 +5,9 @@
 
 use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
 use crate::engine::InFiles;
-use crate::host::api::MINOR_VERSION;
-use crate::host::calls::Machine;
 use crate::host::export::Exporter;
-use crate::host::{Member, integrity, revoked};
-use crate::net::grpc::{Disconnected, Messages, Responder};
+use crate::host::{Member, integrity};
+use crate::net::grpc::Disconnected;
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
 use std::cell::{Cell, RefCell};
@@ -17,16 +15,16 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::mpsc as replies;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_etcd::proto::etcdserverpb::SnapshotResponse;
-use synod_etcd::service::Login;
+use synod_etcd::service::Response as Message;
 use synod_etcd::{Code, Limit, Refusal};
 use synod_replica::disk_space::Reserve;
 use synod_replica::{Part, StateMachine};
 use synod_runtime::runtime::weak;
-use synod_runtime::task::spawn_local;
+use synod_service::Machine;
+use synod_service::member::etcd::{MINOR_VERSION, Response};
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::{Instant, interval_at, timeout};
@@ -80,23 +78,23 @@ type Ask = (Bytes, replies::Sender<io::Result<Part>>);
 pub(super) type Blob = (Bytes, u64);
 
 /// Receiver of a snapshot.
-enum Sink<'a> {
-    Client(&'a mut Messages),
+enum Sink {
+    Client(super::Sink),
     /// The thread of a scheduled backup.
     Thread(mpsc::Sender<Blob>),
 }
 
-impl Sink<'_> {
+impl Sink {
     async fn send(&mut self, blob: Bytes, remaining_bytes: u64) -> Result<(), Disconnected> {
         match self {
-            Sink::Client(messages) => {
+            Sink::Client(client) => {
                 let response = SnapshotResponse {
                     header: None,
                     remaining_bytes,
                     blob,
                     version: MINOR_VERSION.to_owned(),
                 };
-                messages.send(&response).await
+                client.send(Response::from(Message::Snapshot(response)).into()).await
             }
             Sink::Thread(thread) => thread.send((blob, remaining_bytes)).await.map_err(|_| Disconnected),
         }
@@ -104,51 +102,23 @@ impl Sink<'_> {
 
     async fn disconnected(&mut self) {
         match self {
-            Sink::Client(messages) => messages.disconnected().await,
+            Sink::Client(client) => client.abandoned().await,
             Sink::Thread(thread) => thread.closed().await,
         }
     }
 }
 
-/// Answers a request for a snapshot, in a task of its own.
-pub(super) fn send(member: &Rc<Member>, login: Login, responder: Responder) {
-    let member = Rc::clone(member);
-    spawn_local(async move {
-        Exporter::during(&member, async |exporter| respond(&member, exporter, &login, responder).await).await;
-    });
-}
-
-async fn respond(member: &Member, exporter: &Exporter<'_>, login: &Login, responder: Responder) {
-    let snapshot = match open(member, exporter).await {
-        Ok(opened) => opened,
-        Err(refusal) => {
-            tracing::warn!("a backup has failed: {}", refusal.message);
-            member.service_mut().stats.refused += 1;
-            return responder.refuse(&refusal);
+/// Sends a snapshot to a client, for as long as the member permits its call.
+pub(super) async fn send(member: &Member, client: super::Sink) -> Result<(), Refusal> {
+    send_to(member, Sink::Client(client)).await.map_err(|refusal| {
+        match &refusal {
+            Some(refusal) => tracing::warn!("a backup has failed: {}", refusal.message),
+            None => {
+                tracing::info!("a backup was cancelled: the client has disconnected, or its call has ended")
+            }
         }
-    };
-    let Ok(mut messages) = responder.stream() else { return };
-    let permit = async || {
-        let state = member.state();
-        let auth = state.users();
-        if auth.is_enabled() { auth.check_admin(login.user(auth)?) } else { Ok(()) }
-    };
-    let sent = tokio::select! {
-        biased;
-        refusal = revoked(member, permit) => Err(Some(Refusal::from(refusal))),
-        sent = send_while_trusted(member, exporter, snapshot, Sink::Client(&mut messages)) => sent,
-    };
-    match sent {
-        Ok(()) => {
-            member.service_mut().backups.last_sent = Some(SystemTime::now());
-            messages.end();
-        }
-        Err(Some(refusal)) => {
-            tracing::warn!("a backup has failed: {}", refusal.message);
-            messages.fail(&refusal);
-        }
-        Err(None) => tracing::info!("a backup was cancelled: the client has disconnected"),
-    }
+        refusal.unwrap_or(Refusal::CANCELLED)
+    })
 }
 
 /// Sends a snapshot to a thread. Returns `Err(None)` if that has ended.
@@ -156,8 +126,12 @@ pub(super) async fn send_to_thread(
     member: &Member,
     thread: mpsc::Sender<Blob>,
 ) -> Result<(), Option<Refusal>> {
+    send_to(member, Sink::Thread(thread)).await
+}
+
+async fn send_to(member: &Member, sink: Sink) -> Result<(), Option<Refusal>> {
     Exporter::during(member, async |exporter| {
-        send_while_trusted(member, exporter, open(member, exporter).await?, Sink::Thread(thread)).await
+        send_while_trusted(member, exporter, open(member, exporter).await?, sink).await
     })
     .await
 }
@@ -166,7 +140,7 @@ async fn send_while_trusted(
     member: &Member,
     exporter: &Exporter<'_>,
     snapshot: Snapshot,
-    mut sink: Sink<'_>,
+    mut sink: Sink,
 ) -> Result<(), Option<Refusal>> {
     if !member.is_state_trusted() {
         return Err(Some(integrity::refusal(member)));
@@ -250,7 +224,7 @@ fn unwritable(error: &io::Error) -> Refusal {
 }
 
 /// Sends the whole snapshot. Returns `Err(None)` if the client has disconnected.
-async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink<'_>) -> Result<(), Option<Refusal>> {
+async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink) -> Result<(), Option<Refusal>> {
     let Snapshot { view, context, files, estimate, _place } = snapshot;
     let wait = member.config.answer_timeout;
     let (ask, mut asked) = mpsc::unbounded_channel();
@@ -300,6 +274,7 @@ async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink<'_>) -> R
     }
     match work.await {
         Ok(result) => result.map_err(|error| Some(unwritable(&error))),
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         Err(_) => Err(Some(Refusal::STOPPED)),
     }
 }
@@ -349,7 +324,7 @@ fn write_and_send(
 /// Sends a part of a snapshot. Fails if the client does not read it within `wait`: a snapshot that nobody
 /// reads would keep others from being sent.
 async fn send_blob(
-    sink: &mut Sink<'_>,
+    sink: &mut Sink,
     wait: Duration,
     blob: Bytes,
     remaining_bytes: u64,

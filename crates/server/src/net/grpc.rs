@@ -22,14 +22,13 @@ use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
-use prost::Message;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use synod_etcd::{Code, Limit, Refusal};
-use synod_http::grpc::{PREFIX_BYTES, frame};
+use synod_http::grpc::PREFIX_BYTES;
 use synod_http::origin::{Policy, Refused};
 use synod_protocols::Time;
 use synod_runtime::os::clock;
@@ -336,8 +335,7 @@ impl<M> Incoming<M> {
         match frame.and_then(|frame| Ok((client.begin()?, Payload::new(&frame, encoding, body_max)))) {
             Ok((request, payload)) => {
                 let held = held_message(client, payload.bytes.len());
-                let responder =
-                    Responder { respond, session: None, told: None, again: None, request, counted, held };
+                let responder = Responder { respond, session: None, request, counted, held };
                 Some(Call { method, payload, responder, deadline, session, sequencer, token })
             }
             Err(refusal) => {
@@ -454,26 +452,16 @@ pub(crate) struct Responder {
     respond: SendResponse<Bytes>,
     /// Session token to return with the response.
     session: Option<HeaderValue>,
-    /// Receives the result when the response is sent.
-    told: Option<Told>,
-    /// A refusal that the client does not see, and the function that handles the call again instead.
-    again: Option<(Refusal, Again)>,
     request: InProgress,
     counted: CountedCall,
     /// The count of a large request, and its size in bytes.
     held: Option<(Held, usize)>,
 }
 
-/// Handles a call again.
-type Again = Box<dyn FnOnce(Responder)>;
-
-/// Receives the result of a call: the refusal, or `None` after a success.
-type Told = Box<dyn FnOnce(Option<&Refusal>)>;
-
 impl Responder {
     /// Adds a session token to the response.
-    pub(crate) fn in_session(mut self, token: &str) -> Responder {
-        self.session = HeaderValue::from_str(token).ok();
+    pub(crate) fn in_session(mut self, token: Option<String>) -> Responder {
+        self.session = token.and_then(|token| token.try_into().ok());
         self
     }
 
@@ -497,62 +485,21 @@ impl Responder {
         if has_room { Ok(()) } else { Err(too_many_incomplete()) }
     }
 
-    /// True if the client may have one more unread message of this size, in bytes.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        self.request.has_room(PREFIX_BYTES + bytes)
-    }
-
-    /// True if the client has cancelled the call or disconnected.
-    pub(crate) async fn is_abandoned(&mut self) -> bool {
-        poll_fn(|cx| Poll::Ready(self.respond.poll_reset(cx).is_ready())).await
-    }
-
     /// Waits until the client cancels the call or disconnects.
     pub(crate) async fn abandoned(&mut self) {
         // Both a reset and an error of the connection end the call.
         let _ = poll_fn(|cx| self.respond.poll_reset(cx)).await;
     }
 
-    /// Sets a function that receives the result when the response is sent: the refusal, or `None`.
-    pub(crate) fn on_end(mut self, told: impl FnOnce(Option<&Refusal>) + 'static) -> Responder {
-        self.told = Some(Box::new(told));
-        self
-    }
-
-    /// Calls `handle` instead of responding with `refusal`.
-    pub(crate) fn again_after(
-        mut self,
-        refusal: Refusal,
-        handle: impl FnOnce(Responder) + 'static,
-    ) -> Responder {
-        self.again = Some((refusal, Box::new(handle)));
-        self
-    }
-
-    /// Sends the result of a read as the response. Errors are ignored: the client has disconnected.
-    pub(crate) fn answer(self, message: &impl Message) {
-        self.send_read(frame(message));
-    }
-
-    /// Sends the result of a change as the response.
-    pub(crate) fn answer_change(self, message: &impl Message) {
-        self.send_result(frame(message));
-    }
-
     /// Sends a response of the etcd service.
     pub(crate) fn respond(self, response: &synod_etcd::service::Response) {
         let frame = messages::encode(response);
-        match response {
-            synod_etcd::service::Response::Command(_) => self.send_result(frame),
-            _ => self.send_read(frame),
+        if response.is_change() {
+            return self.send_result(frame);
         }
-    }
-
-    fn send_read(self, frame: Bytes) {
-        match self.request.count(frame) {
-            Ok(frame) => self.send(frame),
-            Err(refusal) => self.refuse(&refusal),
-        }
+        // The member has reserved the room for a read.
+        let frame = self.request.count_reserved(frame);
+        self.send(frame);
     }
 
     /// Sends the result of a request that was carried out. If there are too many unread answers, the client
@@ -567,9 +514,6 @@ impl Responder {
     /// Sends a frame that is counted as unread.
     fn send(mut self, frame: Bytes) {
         self.counted.set_status(None);
-        if let Some(told) = self.told.take() {
-            told(None);
-        }
         let Ok(mut stream) = self.respond.send_response(head(self.session), false) else { return };
         if frame.len() > ANSWER_AT_ONCE_BYTES {
             messages::send_large(stream, self.request, self.counted, frame);
@@ -579,13 +523,7 @@ impl Responder {
     }
 
     /// Responds with an error.
-    pub(crate) fn refuse(mut self, refusal: &Refusal) {
-        if let Some((_, handle)) = self.again.take_if(|(expected, _)| *expected == *refusal) {
-            return handle(self);
-        }
-        if let Some(told) = self.told.take() {
-            told(Some(refusal));
-        }
+    pub(crate) fn refuse(self, refusal: &Refusal) {
         refuse_counted(self.respond, self.counted, refusal);
     }
 }

@@ -372,3 +372,19 @@ impl Body for Content {
         }
     }
 }
+
+/// Factor of the maximum size of a JSON body, relative to the largest request. Base64 takes four bytes for
+/// three.
+const JSON_FACTOR: usize = 2;
+
+/// Additional size that a JSON body may have, in bytes.
+const JSON_OVERHEAD_BYTES: usize = 64 << 10;
+
+/// Returns the maximum size of a request's body, in bytes.
+pub(crate) fn body_bytes_max(config: &crate::config::Config) -> usize {
+    usize::try_from(config.request_size_max)
+        .unwrap_or(usize::MAX)
+        .max(synod_etcd::BOUNDS_BYTES)
+        .saturating_mul(JSON_FACTOR)
+        .saturating_add(JSON_OVERHEAD_BYTES)
+}

@@ -6,6 +6,7 @@
 
 use super::Counter;
 use super::call_counts::{CallCounts, CountedCall};
+use super::gateway_permits::GatewayPermits;
 use super::read_slots::{ReadSlot, ReadSlots};
 use crate::config::Config;
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use synod_runtime::os::clock;
 use synod_runtime::task::lock;
 use synod_service::member::ConnectionId;
 use synod_storage::files::file_limit;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 /// Number of connections from loopback beyond the limit. They keep health checks working while all other
@@ -43,9 +44,6 @@ const INCOMING_BYTES_MIN: usize = 128 << 20;
 const CONNECTION_SHARE: usize = 4;
 /// Fraction of each limit on unread answers that watchers leave to other calls.
 const RESERVED_FRACTION: usize = 4;
-/// Maximum number of unfinished reads of the history for one connection. Others wait. Their changes count as
-/// unread only at their end.
-const HISTORY_READS_MAX: usize = 2;
 
 /// All client connections of a member.
 pub(crate) struct Clients {
@@ -66,6 +64,7 @@ pub(crate) struct Clients {
     pub refused: Counter,
     /// gRPC calls since the start.
     pub calls: CallCounts,
+    pub gateway: GatewayPermits,
     pub consul: ConsulCounts,
 }
 
@@ -131,6 +130,7 @@ impl Clients {
             closed: Counter::default(),
             refused: Counter::default(),
             calls: CallCounts::default(),
+            gateway: GatewayPermits::new(config.client_streams_max as usize),
             consul: ConsulCounts::default(),
         })
     }
@@ -195,7 +195,6 @@ impl Clients {
             load: Arc::clone(&at_address.load),
             active_at: Mutex::new(now),
             close: Notify::new(),
-            history_reads: Semaphore::new(HISTORY_READS_MAX),
             read_slots: ReadSlots::new(self.unread_bytes_max / CONNECTION_SHARE),
             driver: Mutex::default(),
             unread: Arc::new(Unread {
@@ -301,8 +300,6 @@ pub(crate) struct ClientConnection {
     /// Time at which the last request ended, or at which the connection was accepted.
     active_at: Mutex<Time>,
     close: Notify,
-    /// Permits for the reads of the history by this connection's watchers.
-    pub(crate) history_reads: Semaphore,
     read_slots: ReadSlots,
     unread: Arc<Unread>,
     /// Task that drives the connection, if it needs to know of waiting answers.
@@ -476,6 +473,11 @@ impl ClientConnection {
         self.unread_limits().into_iter().all(|(total, limit)| total.get() < share_of_changes(limit))
     }
 
+    /// Counts this many bytes as unread, whatever the limits.
+    pub(crate) fn charge(&self, bytes: usize) -> Charge {
+        self.unread.charge(bytes, 0)
+    }
+
     /// Counts changes for a watcher as unread, whatever the limits. Their size is in bytes.
     pub(crate) fn charge_changes(&self, bytes: usize) -> Charge {
         self.unread.charge(bytes, bytes)
@@ -509,6 +511,11 @@ impl InProgress {
     /// See [`ClientConnection::count`]. Small answers count only in streams.
     pub(crate) fn count(&self, answer: Bytes) -> Result<Bytes, Refusal> {
         if answer.len() < COUNTED_BYTES && !self.is_stream { Ok(answer) } else { self.client.count(answer) }
+    }
+
+    /// Same as [`InProgress::count`], whatever the limits.
+    pub(crate) fn count_reserved(&self, answer: Bytes) -> Bytes {
+        if answer.len() < COUNTED_BYTES { answer } else { self.client.charge(answer.len()).attach(answer) }
     }
 
     /// Like [`InProgress::count`], but creates the answer only if there is room for its `bytes`.

@@ -6,6 +6,7 @@ mod authority;
 mod call_counts;
 mod caller;
 mod counter;
+mod gateway_permits;
 pub(crate) mod grpc;
 pub(crate) mod http1;
 mod limit_counts;

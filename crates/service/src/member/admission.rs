@@ -62,6 +62,9 @@ impl Guarded {
         if !self.has_ended {
             let result = if cx.task.is_cancelled { None } else { Some(ready!(self.respond(cx))) };
             self.has_ended = true;
+            if let Some(Err(rejection)) = &result {
+                self.call.on_rejected(cx, rejection);
+            }
             cx.services.logins.leave_queue(cx.task.id, cx.tasks);
             if let Some(admission) = &self.admission {
                 maybe_audit(cx, &admission.policy, result.as_ref());
@@ -199,8 +202,8 @@ fn identify(cx: &mut Context<'_>, identification: &mut Identification) -> Poll<R
 /// Reports a call that was administrative or lacked a permission. A cancelled one has no `result`.
 fn maybe_audit(cx: &mut Context<'_>, policy: &Policy, result: Option<&Result<Response, Rejection>>) {
     let result = match (cx.task.audit.take(), result) {
-        (_, Some(Err(Rejection::Access(error)))) => AuditResult::Refused(error.to_string()),
         (Some(refused @ AuditResult::Refused(_)), _) => refused,
+        (_, Some(Err(Rejection::Access(error)))) => AuditResult::Refused(error.to_string()),
         (Some(AuditResult::Redirected), _) => return,
         _ if !policy.is_audited => return,
         (_, Some(Err(rejection))) => AuditResult::Failed(rejection.to_string()),

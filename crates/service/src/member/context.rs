@@ -99,7 +99,7 @@ impl Context<'_> {
 
     /// Returns the limit that refuses additional data, if any.
     pub(super) fn space_limit(&self) -> Option<SpaceLimit> {
-        self.env.space_limit()
+        super::maintenance::space_limit(self)
     }
 
     /// Returns the best estimate of the time since 1970.

@@ -1,6 +1,6 @@
 //! The data that a member and its host exchange.
 
-use super::{Policy, Rejection, SpaceLimit, consul};
+use super::{Policy, Rejection, consul, etcd, maintenance, zookeeper};
 use crate::{Machine, Query};
 use bytes::Bytes;
 use core::net::SocketAddr;
@@ -10,6 +10,7 @@ use synod_auth::{Login, Password, Proof};
 use synod_protocols::log::{Member as LogMember, Ticket};
 use synod_protocols::{NodeId, Time};
 use synod_replica::clock::Clock;
+use synod_replica::disk_space::DiskSpace;
 use synod_replica::identity::MemberRecord;
 use synod_replica::model::ModelError;
 use synod_replica::{ClusterId, Reply};
@@ -29,6 +30,18 @@ pub struct Config {
     pub requests_max: usize,
     /// Maximum number of passwords that wait for their hash. Additional ones are refused.
     pub logins_max: usize,
+    /// Maximum number of learners. Additional ones are refused.
+    pub learners_max: usize,
+    /// Scheme of the members' URLs for clients: `http` or `https`.
+    pub client_scheme: &'static str,
+    /// Scheme of their URLs for peers.
+    pub peer_scheme: &'static str,
+    /// Settings of etcd's API.
+    pub etcd: synod_etcd::service::ServiceConfig,
+    /// Settings of ZooKeeper's API.
+    pub zookeeper: synod_zookeeper::service::Config,
+    /// Settings of the background work.
+    pub maintenance: maintenance::Config,
     /// Settings of Consul's service.
     pub consul: consul::Config,
     /// Settings for a cluster with several groups.
@@ -45,6 +58,12 @@ impl Config {
             election_timeout: Duration::from_secs(1),
             requests_max: 10_000,
             logins_max: 1_000,
+            learners_max: 1,
+            client_scheme: "http",
+            peer_scheme: "http",
+            etcd: synod_etcd::service::ServiceConfig::new(cluster, id),
+            zookeeper: Default::default(),
+            maintenance: Default::default(),
             consul: Default::default(),
             groups: Default::default(),
         }
@@ -105,6 +124,10 @@ pub enum Input {
 /// A client's request.
 #[derive(Debug)]
 pub enum Request {
+    /// A gRPC call of etcd's API.
+    Etcd(etcd::Request),
+    /// A connection or a command on ZooKeeper's port.
+    ZooKeeper(zookeeper::Request),
     /// A request to Consul's API or DNS.
     Consul(consul::Request),
     /// Passes admission and does nothing else. A front end sends it before it decodes a large request.
@@ -118,11 +141,17 @@ pub enum Message {
     Frames(Vec<Bytes>),
     /// The client sends no more, but still receives.
     End,
+    /// The front end gives up a ZooKeeper connection.
+    ZooKeeper(zookeeper::Violation),
 }
 
 /// A response to a [`Request`] of the same name.
 #[derive(Debug)]
 pub enum Response {
+    /// An output of a gRPC call.
+    Etcd(etcd::Response),
+    /// An output for a client of ZooKeeper.
+    ZooKeeper(zookeeper::Response),
     /// A response of Consul's service.
     Consul(consul::Response),
     /// The client's verified identity.
@@ -141,6 +170,10 @@ pub enum Output {
 /// Work that needs the host's threads, files, sockets or counters.
 #[derive(Debug)]
 pub enum Effect {
+    /// Work for a gRPC call.
+    Etcd(etcd::Effect),
+    /// Background work on files.
+    Maintenance(maintenance::Effect),
     /// Runs a health check once. Yields [`Completion::Probed`].
     Probe(consul::ProbeRequest),
     /// Stops the member, after it has transferred any leadership.
@@ -163,6 +196,10 @@ pub enum Completion {
     Probed(consul::ProbeResult),
     /// The effect has no result.
     Done,
+    /// Result of background work.
+    Maintenance(maintenance::Completion),
+    /// Result of [`etcd::Effect::FindKeepers`].
+    Keepers(Result<Vec<NodeId>, synod_etcd::Refusal>),
     /// The response for the client of the call.
     Response(Response),
     /// The hash of a password.
@@ -268,6 +305,9 @@ pub trait Environment {
     /// Counts `bytes` as unread until the front end has taken the call's first output of this run.
     fn reserve(&mut self, connection: ConnectionId, call: TaskId, bytes: usize);
 
-    /// Returns the limit that refuses additional data, if any.
-    fn space_limit(&self) -> Option<SpaceLimit>;
+    /// Returns the disk space now, given the last measurement. The member asks before each write while the
+    /// disk is nearly full.
+    fn disk_space(&self, _state: &Machine, measured: &maintenance::Measurement) -> DiskSpace {
+        measured.space
+    }
 }

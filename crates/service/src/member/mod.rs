@@ -13,12 +13,16 @@
 mod admission;
 pub mod consul;
 mod context;
+pub mod etcd;
 pub mod groups;
 mod interface;
 mod logins;
+pub mod maintenance;
+pub mod members;
 mod policy;
 pub mod session;
 mod tasks;
+pub mod zookeeper;
 
 pub use interface::{
     Audit, AuditResult, Caller, Completion, Config, ConnectionId, Effect, Environment, Input, Message,
@@ -51,6 +55,12 @@ pub struct Member {
 /// State that the tasks of a member share. A host reads it for status and metrics.
 pub struct Services {
     logins: Logins,
+    /// etcd's API.
+    pub etcd: etcd::Etcd,
+    /// ZooKeeper's API.
+    pub zookeeper: zookeeper::ZooKeeper,
+    /// Background work.
+    pub maintenance: maintenance::Maintenance,
     /// Consul's blocking queries and checks.
     pub consul: consul::Consul,
     /// Knowledge about the other groups.
@@ -69,6 +79,9 @@ trait Call {
 
     /// Continues the admitted request, and returns its last response. A poll may be spurious.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Rejection>>;
+
+    /// Learns that the call ends with a rejection, for counters and logs.
+    fn on_rejected(&mut self, _cx: &mut Context<'_>, _rejection: &Rejection) {}
 
     /// Cleans up after the response, a rejection or a cancellation, even if the request was never admitted.
     /// It is polled until it is ready, and the state may be in quarantine.
@@ -94,6 +107,9 @@ impl Member {
         let mut tasks = Tasks::default();
         let services = Services {
             logins: Logins::default(),
+            etcd: etcd::Etcd::new(&config),
+            zookeeper: zookeeper::ZooKeeper::start(&config, &mut tasks),
+            maintenance: maintenance::Maintenance::start(&config.maintenance, &mut tasks),
             // Each service spawns its jobs here.
             consul: consul::Consul::start(&config, &mut tasks),
             groups: groups::Groups::start(&config, &mut tasks),
@@ -137,6 +153,8 @@ impl Member {
     ) {
         let Member { config, services, tasks, conditions } = self;
         conditions.update(replica, tasks);
+        services.etcd.follow(replica.machine_mut(), tasks);
+        services.maintenance.follow(config.id, replica);
         tasks.begin_run(now, replica.applied());
 
         while let Some(mut polled) = tasks.take_ready() {
@@ -172,6 +190,8 @@ impl Member {
 
     fn call_for(&mut self, request: Request) -> Box<dyn Call> {
         match request {
+            Request::Etcd(request) => self.services.etcd.call_for(request),
+            Request::ZooKeeper(request) => zookeeper::call_for(&self.config, request),
             Request::Consul(request) => consul::call_for(request),
             Request::Admit(policy) => Box::new(Admit(policy)),
         }

@@ -34,15 +34,14 @@ pub(super) async fn show(call: &Call) -> Answer {
 /// Returns this member's status, with its resources.
 pub(super) fn report(member: &Member) -> Value {
     let mut status = observe::status(member);
-    let space = member.service().disk_alarm().space;
+    let space = crate::host::services(member).maintenance.disk.measured.space;
     let (state_bytes, certificates) = history::files();
     status["version"] = env!("CARGO_PKG_VERSION").into();
     status["leader-id"] = member.log_status().leader.map(|leader| leader.0).into();
     status["alarms"] = history::alarms(member).into();
     status["certificates"] = certificates;
-    let backups = member.service().backups;
-    let last =
-        backups.last_success.max(backups.last_sent).and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let backups = crate::host::services(member).maintenance.backups;
+    let last = backups.last_success.max(backups.last_sent);
     status["backup"] = json!({
         "last-ms": last.map(|time| time.as_millis() as u64),
         "failing": backups.last_failure > backups.last_success,

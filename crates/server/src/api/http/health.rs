@@ -3,8 +3,8 @@
 #[cfg(test)]
 use super::openapi::{answer, operation, page, path_parameter, query_parameter};
 use super::{Answer, Call};
-use crate::host::api::is_learning;
-use crate::host::{Member, disk_alarm, stall};
+use crate::host::health::is_learning;
+use crate::host::{Member, health};
 use crate::net::http1::{Content, json_response, text};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use serde_json::json;
@@ -47,7 +47,7 @@ pub(super) async fn readyz(call: &Call) -> Answer {
     let found = member.readiness();
     let mut checks =
         Vec::from(CHECKS.map(|(name, succeeds)| (name, (!succeeds(found)).then(|| found.to_string()))));
-    checks.push(("state_storage", stall::stall(member)));
+    checks.push(("state_storage", health::stall(member)));
     checks.push(("keyspaces", member.weak().missing_data()));
     // Only on request, because a learner serves clients.
     if !call.parameter("check").is_empty() {
@@ -86,7 +86,7 @@ fn excludes(call: &Call, name: &str) -> bool {
 /// count. The body is that of etcd 3.4, so the reason is in a header.
 pub(super) fn health(member: &Member, call: &Call) -> Response<Content> {
     let is_local = call.query("serializable") == Some("true");
-    let found = disk_alarm::health(member);
+    let found = health::health(member);
     let is_excluded = match found {
         Readiness::DiskFull => excludes(call, "NOSPACE"),
         Readiness::Corrupt => excludes(call, "CORRUPT"),
@@ -96,8 +96,8 @@ pub(super) fn health(member: &Member, call: &Call) -> Response<Content> {
         _ if is_local && (is_excluded || reads_locally(found)) => None,
         // An alarm hides these problems.
         true if member.log_status().leader.is_none() => Some(Readiness::NoLeader.to_string()),
-        true => stall::stall(member).or_else(|| member.weak().missing_data()),
-        false => disk_alarm::problem(member),
+        true => health::stall(member).or_else(|| member.weak().missing_data()),
+        false => health::problem(member),
     };
     let Some(problem) = problem else { return json_response(StatusCode::OK, &json!({"health": "true"})) };
     let mut response = json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false"}));

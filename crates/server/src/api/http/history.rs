@@ -4,7 +4,7 @@
 use super::openapi::{answer, list_of, object_with, operation, query_parameter};
 use super::{Answer, Call};
 use crate::host::Member;
-use crate::host::api::disk_bytes;
+use crate::host::health::disk_bytes;
 use crate::net::http1::{ApiError, json_response};
 use http::{Method, StatusCode};
 use serde::Serialize;
@@ -115,7 +115,7 @@ pub(super) fn files() -> (u64, Value) {
 /// Returns the alarms that concern this member.
 pub(super) fn alarms(member: &Member) -> Vec<&'static str> {
     let alarms = [
-        ("disk", member.service().disk_alarm().is_low),
+        ("disk", crate::host::services(member).maintenance.disk.is_low),
         ("quota", !member.state().lasting_alarms().is_empty()),
         ("corrupt", crate::host::integrity::has_alarm(member)),
     ];
@@ -129,7 +129,7 @@ pub(super) fn wall_micros() -> i64 {
 
 impl Totals {
     fn of(member: &Member) -> Totals {
-        let stats = member.service().stats;
+        let stats = crate::host::services(member).etcd.stats;
         let counters = &member.counters;
         let [reads, writes, failures] = HISTORY.with_borrow(|history| history.requests);
         Totals {

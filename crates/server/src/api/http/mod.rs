@@ -12,7 +12,6 @@ mod codes;
 mod elections;
 mod errors;
 mod fault;
-mod gateway;
 mod groups;
 mod health;
 mod history;
@@ -39,6 +38,7 @@ mod zookeeper;
 
 use crate::config::Config;
 use crate::host::{Access, Audited, Client, Credentials, Identity, Member, Route, session as session_text};
+use crate::net::http1::body_bytes_max;
 use crate::net::http1::{self, ApiError, Content, body};
 use crate::net::{Caller, policy};
 use crate::participants::check_numbers;
@@ -57,12 +57,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_runtime::task::spawn_local;
 use synod_runtime::tls::Stream;
-
-/// Factor of the maximum size of a JSON body, relative to the largest request. Base64 takes four bytes for
-/// three.
-const JSON_FACTOR: usize = 2;
-/// Additional size that a JSON body may have, in bytes.
-const JSON_OVERHEAD_BYTES: usize = 64 << 10;
 
 /// Time within which the headers of the next request must arrive.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -147,15 +141,6 @@ pub(crate) async fn serve(transactions: &Transactions, stream: Stream, caller: C
         response
     })
     .await;
-}
-
-/// Returns the maximum size of a request's body, in bytes.
-fn body_bytes_max(config: &Config) -> usize {
-    usize::try_from(config.request_size_max)
-        .unwrap_or(usize::MAX)
-        .max(synod_etcd::BOUNDS_BYTES)
-        .saturating_mul(JSON_FACTOR)
-        .saturating_add(JSON_OVERHEAD_BYTES)
 }
 
 /// Responds to a client before the member has started, with the reason `waits`. A gRPC client sees a closed

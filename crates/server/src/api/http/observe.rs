@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 pub(super) fn status(member: &Member) -> serde_json::Value {
     let state = member.state();
     let status = member.status();
-    let problem = crate::host::disk_alarm::problem(member);
+    let problem = crate::host::health::problem(member);
     let store = state.store();
     let peers: serde_json::Map<_, _> = member
         .links()

@@ -4,11 +4,10 @@
 //! of permissions. It is not served without all three.
 
 use super::{
-    Answer, Call, Connection, cluster, elections, fault, gateway, groups, handle, health, history, integrity,
-    keys, keyspaces, locks, messages, metrics, observe, openapi, participants, sagas, store, transactions,
+    Answer, Call, Connection, cluster, elections, fault, groups, handle, health, history, integrity, keys,
+    keyspaces, locks, messages, metrics, observe, openapi, participants, sagas, store, transactions,
     zookeeper,
 };
-use crate::host::api::{MINOR_VERSION, VERSION};
 use crate::net::http1::{Content, json_response, respond};
 use axum::body::Body;
 use axum::response::Redirect;
@@ -18,6 +17,7 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use send_wrapper::SendWrapper;
 use serde_json::json;
 use std::sync::LazyLock;
+use synod_service::member::etcd::{MINOR_VERSION, VERSION};
 use tower_service::Service;
 
 static ROUTER: LazyLock<Router> = LazyLock::new(router);
@@ -97,7 +97,8 @@ fn router() -> Router {
     let etcd = any(|Extension(connection): Extension<Connection>, request: Request<Body>| {
         SendWrapper::new(async move {
             let (transactions, caller) = &**connection;
-            gateway::answer(&transactions.member, caller, request).await
+            crate::api::etcd::gateway::answer(&crate::host::handle(&transactions.member), caller, request)
+                .await
         })
     });
     router

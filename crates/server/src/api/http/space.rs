@@ -1,14 +1,15 @@
 //! Refusal of requests that add data while a disk is full or a quota is exceeded.
 
 use super::{Call, idempotency};
-use crate::host::disk_alarm::reached_limit;
 use crate::net::http1::ApiError;
 use http::StatusCode;
 use synod_etcd::Limit;
 
 /// Refuses a request if the cluster is out of space.
 pub(super) fn require(call: &Call) -> Result<(), ApiError> {
-    let Some(limit) = reached_limit(call.member()) else { return Ok(()) };
+    let Some(limit) = crate::host::services(call.member()).maintenance.space_limit().map(Limit::from) else {
+        return Ok(());
+    };
     let why = match limit {
         Limit::DiskReserve => "the disk is full, so nothing was done: free some space on it",
         _ => "the alarm NOSPACE is raised, so nothing was done: delete data, and run `etcdctl alarm disarm`",

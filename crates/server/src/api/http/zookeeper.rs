@@ -91,7 +91,7 @@ pub(super) async fn end_session(call: &Call) -> Answer {
 pub(super) async fn connections(call: &Call) -> Answer {
     let after: u64 = call.query("after").unwrap_or("0").parse().map_err(|_| invalid_after())?;
     let services = call.member().service();
-    let service = services.zookeeper.service.borrow();
+    let service = services.member().services().zookeeper.service();
     let wanted = service.connections().filter(|info| info.id.0 > after);
     let (infos, next) = first_page(wanted, call.limit(PAGE.0, PAGE.1)?, |info| info.id.0.to_string());
     let connections = infos.iter().map(|info| {

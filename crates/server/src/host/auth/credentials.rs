@@ -194,8 +194,7 @@ async fn log_in(member: &Member, user: &str, password: &str) -> Result<Option<To
         .into();
     let is_known = || stored.is_some() && member.service().auth.verified.0.get(user) == Some(&digest);
     if !is_known() {
-        let waiting =
-            Waiting { responder: None, deadline: Some(clock::now() + member.config.request_timeout) };
+        let waiting = Waiting { deadline: Some(clock::now() + member.config.request_timeout) };
         let _permit = hashing_permit(member, waiting).await?;
         // Another request of this user may have been faster.
         if !is_known() && !is_password(password.to_owned(), stored.clone()).await? {

@@ -7,11 +7,8 @@ pub use credentials::basic_authorization;
 pub(crate) use credentials::{Credentials, Identity};
 
 use super::Member;
-use super::api::{header, refuse};
-use super::driver::catch_up;
 use super::groups::{own_coordinator, refresh_users};
 use super::keyring::Keyring;
-use super::unary::{Recipient, seal};
 use crate::net::grpc::Responder;
 use credentials::Verified;
 use std::rc::Rc;
@@ -27,8 +24,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// Cost of a password's hash, as in etcd: about 50 ms of processor time.
-const HASH_COST: u32 = 10;
 /// Maximum number of hashes that are computed at the same time. Others wait.
 const HASHES_AT_ONCE: usize = 2;
 /// Maximum time for which a member tries to learn newer permissions. Then the last known ones decide.
@@ -81,53 +76,16 @@ pub(crate) async fn revoked<E>(member: &Member, permit: impl AsyncFn() -> Result
     }
 }
 
-/// Responds with a token for a user's name and password.
-pub(super) fn serve_login(member: &Rc<Member>, request: AuthenticateRequest, mut recipient: Recipient) {
-    let member = Rc::clone(member);
-    spawn_local(async move {
-        match authenticate(&member, request, Waiting::of(&mut recipient)).await {
-            Ok(response) => recipient.responder.answer(&response),
-            Err(refusal) => refuse(&member, recipient.responder, &refusal),
-        }
-    });
-}
-
 /// Same as [`catch_up`], but gives up soon, so that a member without a quorum still responds.
 pub(super) async fn try_to_catch_up(member: &Member) {
     if member.status().log.leader.is_some() {
-        let _ = timeout(CATCH_UP_TIMEOUT, catch_up(member)).await;
+        let _ = timeout(
+            CATCH_UP_TIMEOUT,
+            member.request(synod_replica::Request::Read(synod_service::Query::Reached)),
+        )
+        .await;
         refresh_users(member).await;
     }
-}
-
-/// Refuses a read if users or roles have changed since it was permitted, because this member may have lagged
-/// behind then. `checked` is from that time, see [`Auth::checked`].
-pub(super) fn recheck(member: &Member, checked: Option<u64>) -> Result<(), Refusal> {
-    let state = member.state();
-    let is_permitted = state.store().auth().still_permits(checked);
-    if is_permitted { Ok(()) } else { Err(Refusal::AUTH_CHANGED) }
-}
-
-/// Creates a token for a user's name and password.
-async fn authenticate(
-    member: &Member,
-    AuthenticateRequest { name, password }: AuthenticateRequest,
-    waiting: Waiting<'_>,
-) -> Result<AuthenticateResponse, Refusal> {
-    // Otherwise a member that lags behind could accept an old password.
-    catch_up(member).await?;
-    refresh_users(member).await;
-    let revision = checked(member).ok_or(Refusal::AUTH_NOT_ENABLED)?;
-    let stored = stored_hash(member, &name);
-    let permit = hashing_permit(member, waiting).await?;
-    if !is_password(password, stored).await? {
-        return Err(Refusal::AUTH_FAILED);
-    }
-    drop(permit);
-    let keyring = Keyring::new(seal(member).await?);
-    let token = Token::new(name, revision).created_at(member.wall_time());
-    let token = token.signed(&keyring, own_coordinator(member), member.applied_index());
-    Ok(AuthenticateResponse { header: Some(header(member)), token })
 }
 
 /// Returns the hash of a user's password. A user who was added without a password has none, even if one was
@@ -148,29 +106,9 @@ async fn is_password(password: String, stored: Option<String>) -> Result<bool, R
     spawn_blocking(verify).await.map_err(|_| Refusal::STOPPED)
 }
 
-/// Hashes a new password, on another thread.
-pub(super) async fn hash(
-    member: &Member,
-    password: String,
-    recipient: &mut Recipient,
-) -> Result<String, Refusal> {
-    let _permit = hashing_permit(member, Waiting::of(recipient)).await?;
-    let hashed = spawn_blocking(|| bcrypt::hash(password, HASH_COST)).await;
-    hashed
-        .map_err(|_| Refusal::STOPPED)?
-        .map_err(|error| Refusal::new(Code::Unavailable, format!("the password cannot be hashed: {error}")))
-}
-
 /// A call that waits for a hash.
-struct Waiting<'a> {
-    responder: Option<&'a mut Responder>,
+struct Waiting {
     deadline: Option<Time>,
-}
-
-impl Waiting<'_> {
-    fn of(recipient: &mut Recipient) -> Waiting<'_> {
-        Waiting { responder: Some(&mut recipient.responder), deadline: recipient.deadline }
-    }
 }
 
 /// Waits until a hash may be computed. Only a few are computed at a time.
@@ -179,7 +117,7 @@ impl Waiting<'_> {
 /// again, every hash would be ready just after its client has left.
 async fn hashing_permit(
     member: &Member,
-    Waiting { responder, deadline }: Waiting<'_>,
+    Waiting { deadline }: Waiting,
 ) -> Result<OwnedSemaphorePermit, Refusal> {
     let hashes = Arc::clone(&member.service().auth.hashes);
     // Each call that waits or computes has a reference, and so has the member.
@@ -191,10 +129,5 @@ async fn hashing_permit(
         .await
         .map_err(|_| Refusal::BUSY.at(Limit::Logins))?
         .map_err(|_| Refusal::STOPPED)?;
-    if let Some(responder) = responder
-        && responder.is_abandoned().await
-    {
-        return Err(Refusal::new(Code::Unavailable, "the client has cancelled the call"));
-    }
     Ok(permit)
 }

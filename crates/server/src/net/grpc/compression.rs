@@ -22,6 +22,11 @@ impl Payload {
         Payload { bytes: frame.slice(PREFIX_BYTES..), encoding, plain_bytes_max }
     }
 
+    /// Returns the message, unless that needs a long decompression.
+    pub(crate) fn unpack_if_cheap(&self) -> Result<Option<Bytes>, Refusal> {
+        if self.encoding.is_none() { Ok(Some(self.bytes.clone())) } else { self.unpack_if_small() }
+    }
+
     /// Returns the message if it is so small that any client may have it decoded.
     pub(crate) fn unpack_if_small(&self) -> Result<Option<Bytes>, Refusal> {
         if self.bytes.len() > SMALL_MESSAGE_BYTES_MAX {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use synod_etcd::service::Response;
 use synod_etcd::{Code, Limit, Refusal};
 use synod_http::grpc::{PREFIX_BYTES, frame, frame_with, prefix};
-use synod_runtime::task::spawn_local;
+use synod_runtime::task::spawn_connection;
 use tokio::time::{sleep, timeout};
 
 /// Time between two attempts to add a message to the unread answers, while there are too many of them.
@@ -35,9 +35,6 @@ pub(crate) struct Disconnected;
 impl Responder {
     /// Begins a response of several messages.
     pub(crate) fn stream(self) -> Result<Messages, Disconnected> {
-        if let Some(told) = self.told {
-            told(None);
-        }
         Messages::begin(self.respond, self.session, self.request, self.counted)
     }
 }
@@ -45,7 +42,7 @@ impl Responder {
 /// Sends a large frame as a whole response, in a task of its own. The frame is already counted as unread.
 pub(super) fn send_large(stream: SendStream<Bytes>, request: InProgress, counted: CountedCall, frame: Bytes) {
     let mut messages = Messages { stream, request, counted };
-    spawn_local(async move {
+    spawn_connection(async move {
         if messages.send_frame(frame).await.is_ok() {
             messages.end();
         }

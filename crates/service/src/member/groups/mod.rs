@@ -48,7 +48,10 @@ impl RefreshUsers {
 
 /// Checks that this member's group serves a request.
 pub(super) fn admit(cx: &Context<'_>, policy: &Policy) -> Result<(), Rejection> {
-    if !cx.config.groups.is_further_group || policy.needs == Needs::Monitoring {
+    if !cx.config.groups.is_further_group
+        || policy.needs == Needs::Monitoring
+        || policy.route.name.ends_with("/Authenticate")
+    {
         return Ok(());
     }
     let membership = cx.state().keyspaces().membership().filter(|it| it.own != GroupId(0));
@@ -64,4 +67,13 @@ pub(super) fn admit(cx: &Context<'_>, policy: &Policy) -> Result<(), Rejection> 
 pub(super) fn key_of(cx: &Context<'_>, coordinator: NodeId) -> Option<GroupKey> {
     let mut groups = cx.state().keyspaces().membership()?.layout.live_groups();
     groups.find(|group| group.coordinator == coordinator).map(|group| group.key)
+}
+
+impl From<GroupRejection> for synod_etcd::Refusal {
+    fn from(rejection: GroupRejection) -> Self {
+        match rejection {
+            GroupRejection::OtherGroup(endpoints) => Self::other_group(&endpoints),
+            other => Self::new(synod_etcd::Code::Unavailable, other.to_string()),
+        }
+    }
 }

@@ -3,11 +3,12 @@
 
 use crate::engine::InFiles;
 use crate::host::Member;
-use crate::host::api::{MINOR_VERSION, VERSION, is_learning, quota_bytes};
+use crate::host::health::{is_learning, quota_bytes};
 use crate::net::Clients;
 use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::os::{clock, descriptors, resident_bytes};
 use synod_runtime::transport::Link;
+use synod_service::member::etcd::{MINOR_VERSION, VERSION};
 
 /// Adds the metrics. `disk_bytes` are the size of the state's files, and the part of it that holds data.
 pub(super) fn write(member: &Member, disk_bytes: (u64, u64), out: &mut Metrics) {
@@ -69,7 +70,7 @@ fn write_server(member: &Member, out: &mut Metrics) {
         status.applied.0,
     );
     out.gauge("etcd_server_proposals_pending", "Requests in progress.", member.service().waiting());
-    let stats = member.service().stats;
+    let stats = crate::host::services(member).etcd.stats;
     out.counter(
         "etcd_server_proposals_failed_total",
         "Requests that timed out or could not be served.",
@@ -79,7 +80,9 @@ fn write_server(member: &Member, out: &mut Metrics) {
 }
 
 fn write_store(member: &Member, (size, in_use): (u64, u64), out: &mut Metrics) {
-    let (watchers, behind) = member.service().watchers();
+    let services = crate::host::services(member);
+    let watchers = services.etcd.watchers().len();
+    let behind = services.etcd.watchers().behind();
     let state = member.state();
     let store = state.store();
     let (puts, deletions) = store.written();

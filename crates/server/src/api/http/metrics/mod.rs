@@ -9,7 +9,7 @@ mod zookeeper;
 
 use crate::engine::InFiles;
 use crate::host::Member;
-use crate::host::api::disk_bytes;
+use crate::host::health::disk_bytes;
 use synod_etcd::RECENT_BYTES_MAX;
 use synod_keyspaces::transactions::Stats;
 use synod_protocols::log::LogLimits;
@@ -42,7 +42,7 @@ pub(super) fn text(member: &Member, work: &Stats, reports: &groups::Reports) -> 
 fn write_consensus(member: &Member, out: &mut Metrics) {
     let status = member.status();
     let counters = &member.counters;
-    let is_ready = crate::host::disk_alarm::problem(member).is_none();
+    let is_ready = crate::host::health::problem(member).is_none();
     out.flag("synod_ready", "1 if this member can serve clients.", is_ready);
     out.flag("synod_has_leader", "1 if a leader is known.", status.log.leader.is_some());
     out.flag("synod_is_leader", "1 if this member is the leader.", status.log.leader == Some(member.id));
@@ -87,11 +87,31 @@ fn write_clients(member: &Member, out: &mut Metrics) {
     let calls = member.service();
     let clients = &calls.clients;
     let config = &member.config;
-    out.counter("synod_commands_total", "Answered write requests.", calls.stats.commands);
-    out.counter("synod_reads_total", "Answered read requests.", calls.stats.reads);
-    out.counter("synod_requests_refused_total", "Invalid requests that were refused.", calls.stats.refused);
-    out.counter("synod_requests_timed_out_total", "Requests that timed out.", calls.stats.timed_out);
-    out.counter("synod_requests_failed_total", "Requests that could not be served.", calls.stats.failed);
+    out.counter(
+        "synod_commands_total",
+        "Answered write requests.",
+        crate::host::services(member).etcd.stats.commands,
+    );
+    out.counter(
+        "synod_reads_total",
+        "Answered read requests.",
+        crate::host::services(member).etcd.stats.reads,
+    );
+    out.counter(
+        "synod_requests_refused_total",
+        "Invalid requests that were refused.",
+        crate::host::services(member).etcd.stats.refused,
+    );
+    out.counter(
+        "synod_requests_timed_out_total",
+        "Requests that timed out.",
+        crate::host::services(member).etcd.stats.timed_out,
+    );
+    out.counter(
+        "synod_requests_failed_total",
+        "Requests that could not be served.",
+        crate::host::services(member).etcd.stats.failed,
+    );
     let refusals = "synod_limit_refusals_total";
     out.describe(refusals, MetricType::Counter, "Requests that a limit has refused.");
     for (option, count) in clients.calls.limits.counts() {
@@ -134,16 +154,16 @@ fn write_clients(member: &Member, out: &mut Metrics) {
 }
 
 fn write_disk_space(member: &Member, out: &mut Metrics) {
-    let disk = member.service().disk_alarm();
+    let disk = crate::host::services(member).maintenance.disk;
     out.gauge(
         "synod_disk_free_bytes",
         "Free space on the file system of the data directory.",
-        disk.space.free,
+        disk.measured.space.free,
     );
     out.gauge(
         "synod_disk_reserve_bytes",
         "Free space below which this member raises the alarm NOSPACE.",
-        disk.space.limit(member.config.disk_reserve),
+        disk.measured.space.limit(member.config.disk_reserve),
     );
     out.flag("synod_disk_alarm", "1 if this member has too little free disk space.", disk.is_low);
 }
@@ -220,7 +240,7 @@ fn write_memory(member: &Member, out: &mut Metrics) {
         (
             "synod_recent_change_bytes",
             "Size of the latest changes, kept for watchers.",
-            (calls.recent_bytes(), RECENT_BYTES_MAX),
+            (crate::host::services(member).etcd.watchers().recent_bytes(), RECENT_BYTES_MAX),
         ),
     ] {
         out.gauge(name, help, used);
@@ -232,8 +252,8 @@ fn write_backups(member: &Member, out: &mut Metrics) {
     if member.config.backup_dir.is_none() {
         return;
     }
-    let backups = member.service().backups;
-    let last = backups.last_success.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    let backups = crate::host::services(member).maintenance.backups;
+    let last = backups.last_success;
     out.gauge(
         "synod_backup_last_success_timestamp_seconds",
         "Time of the newest scheduled backup since 1970; 0 if there is none.",

@@ -7,7 +7,7 @@ pub(super) fn write(member: &Member, out: &mut Metrics) {
     let state = member.state();
     let calls = member.service();
     let tree = &state.models().zookeeper;
-    let service = calls.zookeeper.service.borrow();
+    let service = calls.member().services().zookeeper.service();
     let (watches, queued) = service
         .connections()
         .fold((0, 0), |(watches, queued), one| (watches + one.watches, queued + one.queued));

@@ -374,7 +374,7 @@ impl World<'_> {
             store: node.machine_mut().store_mut(),
             now,
             space_limit: None,
-            random: &mut || Ok(rng.next()),
+            random: &mut || rng.next(),
         };
         let stepped = job.step(&mut cx, self.run.now);
         let index = *index;

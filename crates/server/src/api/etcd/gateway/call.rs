@@ -1,19 +1,18 @@
 //! gRPC client of this member, over a connection in memory.
 
-use crate::api::http::decoded;
-use crate::host::{Client, Credentials, Member, api, audit};
+use crate::api::etcd;
+use crate::handle::Handle;
 use crate::net::Caller;
 use crate::net::grpc::{HEADER_READ_FACTOR, SEQUENCER};
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::percent_decode_str;
 use prost_reflect::MethodDescriptor;
-use std::cell::OnceCell;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::thread::LocalKey;
 use synod_etcd::service::Rpc;
 use synod_etcd::{Code, Limit, Refusal};
 use synod_http::grpc::{Answers, Connection, Limits, NoAnswer, frame_encoded};
+use synod_runtime::task::spawn_connection;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Capacity of the connection in each direction, in bytes.
@@ -24,25 +23,9 @@ const WINDOW_BYTES: u32 = 256 << 10;
 const STREAM_WINDOW_BYTES: u32 = 32 << 10;
 /// Size above which a response is large, in bytes.
 const LARGE_BYTES: usize = 256 << 10;
-/// Maximum number of large responses that are received and converted at the same time. Others wait as unread
-/// answers of their client, which are limited.
-const LARGE_MAX: usize = 4;
-
-/// Part of the room for calls that long ones leave free. With a low limit there is no such part.
-const RESERVED_PART: usize = 256;
 
 /// Headers of a request that are passed on to the call.
 const PASSED_ON: [HeaderName; 3] = [AUTHORIZATION, SEQUENCER, HeaderName::from_static("grpc-timeout")];
-
-thread_local! {
-    /// Room for all calls. As in etcd, they wait if there are too many. A thread-local suffices, because
-    /// a member is one thread.
-    static ROOM: OnceCell<Arc<Semaphore>> = const { OnceCell::new() };
-    /// Room for calls that may take any time. Each also needs room for a call.
-    static LONG_ROOM: OnceCell<Arc<Semaphore>> = const { OnceCell::new() };
-    /// Permits for large responses.
-    static LARGE: Arc<Semaphore> = Arc::new(Semaphore::new(LARGE_MAX));
-}
 
 /// Responses to a call, as they arrive. Dropping it cancels the call.
 pub(super) struct Responses {
@@ -50,6 +33,7 @@ pub(super) struct Responses {
     _long_room: Option<OwnedSemaphorePermit>,
     /// Permit for a large response. Streamed responses have small messages, and need none.
     large: Option<OwnedSemaphorePermit>,
+    large_permits: Arc<Semaphore>,
     is_stream: bool,
     answers: Answers,
     _connection: Connection,
@@ -58,21 +42,20 @@ pub(super) struct Responses {
 impl Responses {
     /// Makes a call with these encoded requests, and waits until the response begins.
     pub(super) async fn to(
-        member: &Rc<Member>,
+        handle: &Handle,
         caller: &Caller,
         method: &MethodDescriptor,
         headers: &HeaderMap,
         requests: Vec<Bytes>,
     ) -> Result<Responses, Refusal> {
-        let calls_max = member.config.client_streams_max as usize;
-        let long_room = match is_long(method) {
-            true => Some(enter(&LONG_ROOM, calls_max - calls_max / RESERVED_PART).await?),
-            false => None,
-        };
-        let room = enter(&ROOM, calls_max).await?;
+        let permits = &handle.clients().gateway;
+        let long_room = if is_long(method) { Some(enter(&permits.long_calls).await) } else { None };
+        let room = enter(&permits.calls).await;
         let (near, far) = tokio::io::duplex(CONNECTION_BYTES);
         // As in etcd, calls of the JSON API need a token, also with a certificate.
-        api::serve_in_memory(Rc::clone(member), far, caller.without_certificate());
+        let caller = caller.without_certificate();
+        let own_handle = handle.clone();
+        spawn_connection(async move { etcd::serve(&own_handle, far, &caller).await });
         let stream_window = if is_stream(method) { STREAM_WINDOW_BYTES } else { WINDOW_BYTES };
         // The member limits its answers itself.
         let limits = Limits { stream_window, connection_window: WINDOW_BYTES, message_max: usize::MAX };
@@ -93,6 +76,7 @@ impl Responses {
             _room: room,
             _long_room: long_room,
             large: None,
+            large_permits: Arc::clone(&permits.large_responses),
             is_stream: method.is_server_streaming(),
             answers,
             _connection: connection,
@@ -105,8 +89,7 @@ impl Responses {
             && self.large.is_none()
             && self.answers.next_len().await.map_err(stopped)? > LARGE_BYTES
         {
-            let permits = LARGE.with(Arc::clone);
-            self.large = Some(permits.acquire_owned().await.map_err(|_| Refusal::STOPPED)?);
+            self.large = Some(enter(&self.large_permits).await);
         }
         match self.answers.next_encoded().await.map_err(stopped)? {
             Some(message) => Ok(Some(message)),
@@ -117,15 +100,14 @@ impl Responses {
 
 /// Checks that a client may have a large body parsed. The gRPC call checks its content.
 pub(super) async fn admit_large(
-    member: &Rc<Member>,
+    handle: &Handle,
     caller: &Caller,
     method: &MethodDescriptor,
     headers: &HeaderMap,
 ) -> Result<(), Refusal> {
     let route = Rpc::of(&path(method))?.route;
-    let credentials = Credentials::new(&caller.without_certificate(), metadata(headers, &AUTHORIZATION));
-    let client = Client { member: Rc::clone(member), credentials };
-    client.admit_large(route.access).await.inspect_err(|refusal| audit::refused(&client, route.name, refusal))
+    let caller = etcd::caller_of(&caller.without_certificate(), metadata(headers, &AUTHORIZATION), None);
+    etcd::admit_large(handle, &caller, route).await
 }
 
 fn path(method: &MethodDescriptor) -> String {
@@ -137,13 +119,8 @@ fn metadata<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderV
     headers.get(name).or_else(|| headers.get(format!("grpc-metadata-{name}")))
 }
 
-/// Waits for a place in a room with `places_max` places.
-async fn enter(
-    room: &'static LocalKey<OnceCell<Arc<Semaphore>>>,
-    places_max: usize,
-) -> Result<OwnedSemaphorePermit, Refusal> {
-    let room = room.with(|room| Arc::clone(room.get_or_init(|| Arc::new(Semaphore::new(places_max)))));
-    room.acquire_owned().await.map_err(|_| Refusal::STOPPED)
+async fn enter(permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    Arc::clone(permits).acquire_owned().await.expect("nobody closes it")
 }
 
 /// True for streams, and for calls that wait for a lock or an election. They must not keep others from being
@@ -176,7 +153,8 @@ fn outcome(headers: &HeaderMap) -> Result<(), Refusal> {
     if number == 0 {
         return Ok(());
     }
-    let lines = ["grpc-message", "synod-reason"].map(|name| decoded(text(name)?, false).ok());
+    let lines =
+        ["grpc-message", "synod-reason"].map(|name| Some(Vec::from_iter(percent_decode_str(text(name)?))));
     let message = lines.into_iter().flatten().collect::<Vec<_>>().join(&b'\n');
     let code = Code::from_number(number).unwrap_or(Code::Unknown);
     Err(Refusal::new(code, String::from_utf8_lossy(&message).into_owned()))

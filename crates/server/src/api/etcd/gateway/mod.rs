@@ -9,21 +9,19 @@ mod range;
 mod routes;
 mod schema;
 
-use super::body_bytes_max;
-use crate::host::Member;
+use crate::handle::Handle;
 use crate::net::Caller;
 use crate::net::grpc::add_reason;
-use crate::net::http1::{Content, body, respond, text};
+use crate::net::http1::{Content, body, body_bytes_max, respond, text};
 use axum::body::Body;
 use call::Responses;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use serde_json::json;
-use std::rc::Rc;
 use std::sync::Arc;
 use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
 use synod_etcd::{Code, Limit, Refusal};
-use synod_runtime::task::spawn_local;
+use synod_runtime::task::spawn_connection;
 use tokio::sync::mpsc;
 
 /// Maximum number of lines of a streamed response that wait for the client. The gRPC call waits when it is
@@ -31,11 +29,7 @@ use tokio::sync::mpsc;
 const LINES_MAX: usize = 16;
 
 /// Responds to a request below `/v3`.
-pub(super) async fn answer(
-    member: &Rc<Member>,
-    caller: &Caller,
-    request: Request<Body>,
-) -> Response<Content> {
+pub(crate) async fn answer(handle: &Handle, caller: &Caller, request: Request<Body>) -> Response<Content> {
     let Some(method) = routes::method(request.uri().path()) else {
         return text(StatusCode::NOT_FOUND, "Not Found");
     };
@@ -44,7 +38,7 @@ pub(super) async fn answer(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
         return response;
     }
-    forward(member, caller, method, request).await.unwrap_or_else(|refusal| {
+    forward(handle, caller, method, request).await.unwrap_or_else(|refusal| {
         // The gRPC call has counted its own refusals. They have no limit here.
         caller.connection.note(&refusal);
         refused(&refusal)
@@ -53,30 +47,30 @@ pub(super) async fn answer(
 
 /// Makes the gRPC call of a request.
 async fn forward(
-    member: &Rc<Member>,
+    handle: &Handle,
     caller: &Caller,
     method: &'static prost_reflect::MethodDescriptor,
     request: Request<Body>,
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
-    let body = body(incoming, body_bytes_max(&member.config), member.config.answer_timeout).await.map_err(
-        |error| match error.limit {
+    let body = body(incoming, body_bytes_max(handle.config()), handle.config().answer_timeout)
+        .await
+        .map_err(|error| match error.limit {
             Some(option) if option == Limit::RequestSize.name() => Refusal::REQUEST_TOO_LARGE,
             Some(_) => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time")
                 .at(Limit::AnswerTimeout),
             None => Refusal::new(Code::InvalidArgument, error.message().to_owned()),
-        },
-    )?;
+        })?;
     if body.len() > SMALL_MESSAGE_BYTES_MAX {
-        call::admit_large(member, caller, method, &head.headers).await?;
+        call::admit_large(handle, caller, method, &head.headers).await?;
     }
-    let values_max = member.config.json_values_max;
+    let values_max = handle.config().json_values_max;
     let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await?;
     if let Some(streamed) = range::streamed_method(method, &requests) {
-        let responses = Responses::to(member, caller, &streamed, &head.headers, requests).await?;
+        let responses = Responses::to(handle, caller, &streamed, &head.headers, requests).await?;
         return range::join(responses, method, Arc::clone(&caller.connection)).await;
     }
-    let mut responses = Responses::to(member, caller, method, &head.headers, requests).await?;
+    let mut responses = Responses::to(handle, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {
         return Ok(stream(responses, method).await);
     }
@@ -104,7 +98,7 @@ async fn stream(
     let first = next_line(&mut responses, method).await;
     let status = first.as_ref().err().map_or(StatusCode::OK, |refusal| http_status(refusal.code));
     let (sender, receiver) = mpsc::channel(LINES_MAX);
-    spawn_local(async move {
+    spawn_connection(async move {
         let forward = async {
             let mut next = first;
             loop {

@@ -1,55 +1,138 @@
 //! Membership changes of the etcd API: validation, conversion and errors.
 
-use crate::config::Config;
-use synod_etcd::proto::etcdserverpb::{Member as EtcdMember, MemberAddRequest, MemberUpdateRequest};
+use super::{Response, header};
+use crate::Query;
+use crate::member::members::{self, is_learner};
+use crate::member::{Completion, Config, Context, Effect};
+use std::task::{Poll, ready};
+use synod_etcd::proto::etcdserverpb::{
+    Member as EtcdMember, MemberAddRequest, MemberAddResponse, MemberListResponse, MemberPromoteResponse,
+    MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest,
+    MoveLeaderResponse, ResponseHeader,
+};
+use synod_etcd::service::{MembersCall, Response as Message};
 use synod_etcd::{Code, Limit, Refusal};
 use synod_protocols::NodeId;
-use synod_protocols::log::{ChangeRefusal, Member as LogMember, MemberPart, MembershipChange};
-use synod_replica::Change;
-use synod_replica::founding::record_of;
-use synod_replica::identity::{Admission, Charter, Digits, MemberRecord, is_name, replace_command};
-use synod_runtime::config::check_advertised;
-use synod_runtime::runtime::MemberInfo;
+use synod_protocols::log::{ChangeRefusal, Member as LogMember, MemberPart, MembershipChange, Ticket};
+use synod_replica::address::{MemberInfo, check_advertised};
+use synod_replica::identity::{Admission, Digits, MemberRecord, is_name, replace_command};
+use synod_replica::{Change, Outcome, Request};
 
-/// True until a member's promotion to voter is complete. Before that, losing another member may cost the
-/// quorum.
-pub(crate) fn is_learner(part: MemberPart) -> bool {
-    matches!(part, MemberPart::Learner { .. } | MemberPart::Entering)
-}
-
-/// Schemes of the URLs in the member list: `http`, or `https` with TLS. They are the same for all members.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Schemes {
-    clients: &'static str,
-    peers: &'static str,
-}
-
-impl Schemes {
-    pub(crate) fn of(config: &Config) -> Schemes {
-        let encrypts =
-            config.peer_transport_security.cert_file.is_some() || config.peer_secret_file.is_some();
-        Schemes { clients: config.client_scheme(), peers: if encrypts { "https" } else { "http" } }
-    }
-
-    /// Converts a member to the form of the member list.
-    pub(crate) fn listed(self, member: MemberInfo) -> EtcdMember {
-        let (clients, known_clients) = match member.started {
-            true => (member.clients, None),
-            false => (None, member.clients),
-        };
-        let url = |scheme: &str, address: Option<String>| {
-            address.into_iter().map(|address| format!("{scheme}://{address}")).collect()
-        };
-        EtcdMember {
-            id: member.id.0,
-            // As in etcd, an empty name means that the member has not started.
-            name: if member.started { member.name.clone() } else { String::new() },
-            known_as: member.name,
-            known_clients: known_clients.unwrap_or_default(),
-            peer_urls: url(self.peers, member.peers),
-            client_urls: url(self.clients, clients),
-            is_learner: is_learner(member.part),
+/// Executes a permitted call about the members. The tickets are those of its waits.
+pub(super) fn serve(
+    cx: &mut Context<'_>,
+    call: &MembersCall,
+    effect: &mut Option<Ticket>,
+    request: &mut Option<Ticket>,
+) -> Poll<Result<Response, Refusal>> {
+    let ticket = match *request {
+        Some(ticket) => ticket,
+        None => {
+            let change = ready!(request_for(cx, call, effect))?;
+            *request.insert(cx.submit(change))
         }
+    };
+    Poll::Ready(match ready!(cx.reply(ticket)) {
+        Outcome::Changed { added, members } => Ok(message_for(cx, call, added, &members).into()),
+        Outcome::Failed(error) => Err(error.into()),
+        other => unreachable!("a request about the members is answered in kind: {other:?}"),
+    })
+}
+
+fn request_for(
+    cx: &mut Context<'_>,
+    call: &MembersCall,
+    effect: &mut Option<Ticket>,
+) -> Poll<Result<Request<Query>, Refusal>> {
+    // Without a leader the membership may be stale: this member may have been removed.
+    if cx.conditions.leader.is_none() && *call != (MembersCall::List { linearizable: false }) {
+        return Poll::Ready(Err(Refusal::NO_LEADER));
+    }
+    Poll::Ready(Ok(match call {
+        MembersCall::List { .. } => Request::Members,
+        MembersCall::MoveLeader(request) => transfer(cx, request)?,
+        MembersCall::Add(add) => Request::Change(addition(add, &members::list(cx), cx.config.learners_max)?),
+        MembersCall::Remove(remove) => Request::Change(ready!(removal(cx, remove, effect))?),
+        MembersCall::Promote(promote) => {
+            Request::Change(Change::Members(MembershipChange::Promote(NodeId(promote.id))))
+        }
+        MembersCall::Update(update) => Request::Change(relocation(cx, update)?),
+    }))
+}
+
+fn message_for(cx: &Context<'_>, call: &MembersCall, added: NodeId, members: &[LogMember]) -> Message {
+    // As in etcd, it has no revision.
+    let header = Some(ResponseHeader { revision: 0, ..header(cx) });
+    let members: Vec<_> =
+        members.iter().map(|member| listed(cx.config, members::describe(cx, member))).collect();
+    match call {
+        MembersCall::List { .. } => Message::MemberList(MemberListResponse { header, members }),
+        MembersCall::Add(_) => {
+            let member = members.iter().find(|member| member.id == added.0).cloned();
+            Message::MemberAdd(Box::new(MemberAddResponse { header, member, members }))
+        }
+        MembersCall::Remove(_) => Message::MemberRemove(MemberRemoveResponse { header, members }),
+        MembersCall::Promote(_) => Message::MemberPromote(MemberPromoteResponse { header, members }),
+        MembersCall::Update(_) => Message::MemberUpdate(MemberUpdateResponse { header, members }),
+        // etcd sends no header.
+        MembersCall::MoveLeader(_) => Message::MoveLeader(MoveLeaderResponse { header: None }),
+    }
+}
+
+/// Refuses to remove a member if causal or eventual keyspaces would lose data, unless the request is forced.
+fn removal(
+    cx: &mut Context<'_>,
+    request: &MemberRemoveRequest,
+    effect: &mut Option<Ticket>,
+) -> Poll<Result<Change, Refusal>> {
+    let member = NodeId(request.id);
+    let present = members::list(cx);
+    // The log refuses to remove the only member in any case.
+    let may_have_data = present.len() > 1 && present.iter().any(|found| found.id == member && found.started);
+    if may_have_data && !request.force {
+        match ready!(cx.effect(effect, || Effect::Etcd(super::Effect::FindKeepers(member)))) {
+            Completion::Keepers(keepers) => {
+                return Poll::Ready(Ok(Change::RemoveIfKept { member, keepers: keepers? }));
+            }
+            Completion::Done => {}
+            other => unreachable!("an effect is completed in kind: {other:?}"),
+        }
+    }
+    Poll::Ready(Ok(Change::Members(MembershipChange::Remove(member))))
+}
+
+fn transfer(cx: &Context<'_>, request: &MoveLeaderRequest) -> Result<Request<Query>, Refusal> {
+    let MoveLeaderRequest { target_id, pass_on } = *request;
+    let leader = cx.conditions.leader;
+    if !pass_on && leader != Some(cx.config.id) {
+        return Err(Refusal::new(Code::FailedPrecondition, "etcdserver: not leader"));
+    }
+    let to = (target_id != 0 || !pass_on).then_some(NodeId(target_id));
+    if to.is_some_and(|to| !cx.replica.process().members().iter().any(|found| found.id == to)) {
+        return Err(Refusal::new(Code::FailedPrecondition, "etcdserver: bad leader transferee"));
+    }
+    // Any request gets the answer for a transfer. This one changes nothing.
+    Ok(if to == leader { Request::Members } else { Request::Change(Change::TransferLeadership(to)) })
+}
+
+/// Converts a member to the form of the member list.
+fn listed(config: &Config, member: MemberInfo) -> EtcdMember {
+    let (clients, known_clients) = match member.started {
+        true => (member.clients, None),
+        false => (None, member.clients),
+    };
+    let url = |scheme: &str, address: Option<String>| {
+        address.into_iter().map(|address| format!("{scheme}://{address}")).collect()
+    };
+    EtcdMember {
+        id: member.id.0,
+        // As in etcd, an empty name means that the member has not started.
+        name: if member.started { member.name.clone() } else { String::new() },
+        known_as: member.name,
+        known_clients: known_clients.unwrap_or_default(),
+        peer_urls: url(config.peer_scheme, member.peers),
+        client_urls: url(config.client_scheme, clients),
+        is_learner: is_learner(member.part),
     }
 }
 
@@ -74,16 +157,13 @@ fn bad_urls(why: &str) -> Refusal {
 }
 
 /// Converts a request to change a member's peer address into a log change.
-pub(crate) fn relocation(
-    request: &MemberUpdateRequest,
-    charter: &Charter,
-    members: &[LogMember],
-) -> Result<Change, Refusal> {
+fn relocation(cx: &Context<'_>, request: &MemberUpdateRequest) -> Result<Change, Refusal> {
+    let members = cx.replica.process().members();
     let id = NodeId(request.id);
     let unknown = || Refusal::from(ChangeRefusal::Unknown(id));
     let member = members.iter().find(|member| member.id == id).ok_or_else(unknown)?;
-    let record = record_of(charter, member).ok_or_else(unknown)?;
-    let others = members.iter().filter(|other| other.id != id).filter_map(|other| record_of(charter, other));
+    let record = cx.env.record(member).ok_or_else(unknown)?;
+    let others = members.iter().filter(|other| other.id != id).filter_map(|other| cx.env.record(other));
     let others: Vec<String> = others.map(|record| record.peers).collect();
     let peers = peer_address(&request.peer_urls, others.iter().map(String::as_str))?;
     let context = MemberRecord { peers, ..record }.to_context();
@@ -91,7 +171,7 @@ pub(crate) fn relocation(
 }
 
 /// Converts a request to add a member into a log change.
-pub(crate) fn addition(
+fn addition(
     request: &MemberAddRequest,
     present: &[MemberInfo],
     learners_max: usize,

@@ -1,23 +1,20 @@
 //! Scheduling of conversions between JSON and protobuf.
 
-use std::sync::Arc;
 use synod_etcd::Refusal;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-/// Maximum size of a message that is converted on the member's own thread, in bytes.
+/// Maximum size of a message that is converted on the connection's own thread, in bytes.
 const AT_ONCE_BYTES: usize = 256 << 10;
 /// Maximum number of larger messages that are converted at the same time. Others wait. Parsed JSON may need
 /// more than ten times the memory of its text.
 const LARGE_MAX: usize = 4;
 
-thread_local! {
-    /// Permits for the conversion of large messages. A member is one thread.
-    static LARGE: Arc<Semaphore> = Arc::new(Semaphore::new(LARGE_MAX));
-}
+/// Permits for the conversion of large messages, for all threads.
+static LARGE: Semaphore = Semaphore::const_new(LARGE_MAX);
 
-/// Runs the conversion of a message with `bytes` bytes. Large ones run on another thread, because a member is
-/// one thread.
+/// Runs the conversion of a message with `bytes` bytes. Large ones run on another thread, so that other
+/// connections continue.
 pub(super) async fn run<T: Send + 'static>(
     bytes: usize,
     convert: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
@@ -25,8 +22,7 @@ pub(super) async fn run<T: Send + 'static>(
     if bytes <= AT_ONCE_BYTES {
         return convert();
     }
-    let permits = LARGE.with(Arc::clone);
-    let permit = permits.acquire_owned().await.map_err(|_| Refusal::STOPPED)?;
+    let permit = LARGE.acquire().await.map_err(|_| Refusal::STOPPED)?;
     let converting = spawn_blocking(move || {
         // The conversion continues if the client disconnects.
         let _permit = permit;
@@ -40,6 +36,7 @@ pub(super) async fn run<T: Send + 'static>(
 mod tests {
     use super::*;
     use futures_util::future::join_all;
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use synod_etcd::Refusal;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use synod_etcd::service::decode;
-use synod_runtime::task::spawn_local;
+use synod_runtime::task::spawn_connection;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -57,7 +57,7 @@ pub(super) async fn join(
             (before, part) = (",", next_part(&mut responses).await.ok()?);
         }
     };
-    spawn_local(async move { _ = sending.await });
+    spawn_connection(async move { _ = sending.await });
     Ok(respond(StatusCode::OK, "application/json", String::new()).map(|_| Content::stream(receiver)))
 }
 

@@ -1,0 +1,129 @@
+//! gRPC calls with a task of their own: streams, and calls that may wait for any time.
+
+use super::{Ending, Received, Writer, admit_large, caller_of, within};
+use crate::handle::{Call, Handle};
+use crate::net::Caller;
+use crate::net::grpc::{Payload, Requests, StreamedCall};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use synod_auth::{Login, Proof};
+use synod_etcd::service::{Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX};
+use synod_etcd::{Code, Refusal};
+use synod_runtime::task::spawn_connection;
+use synod_service::member::etcd::{Request, Response};
+use synod_service::member::{self, Message};
+
+/// Maximum number of unanswered requests of one pipelined stream. Additional ones wait.
+const PIPELINED_MAX: usize = 1_024;
+/// Maximum number of a watch stream's requests that the member has not taken. Additional ones wait.
+const UNTAKEN_MAX: usize = 64;
+
+struct Stream<'a> {
+    rpc: Rpc,
+    caller: member::Caller,
+    needs_leader: bool,
+    requests: Requests,
+    writer: Writer<'a>,
+}
+
+/// Starts a call.
+pub(super) fn open(handle: &Handle, call: StreamedCall<Rpc>, caller: &Caller) {
+    let StreamedCall { method: rpc, requests, responses, deadline, needs_leader, token } = call;
+    let caller = caller_of(caller, token.as_ref(), deadline);
+    let handle = handle.clone();
+    spawn_connection(async move {
+        let writer = Writer { handle: &handle, messages: responses, slot: None };
+        let mut stream = Stream { rpc, caller, needs_leader, requests, writer };
+        let ending = within(deadline, Box::pin(stream.serve())).await;
+        stream.writer.end(ending.unwrap_or_else(|refusal| Err(Some(refusal))));
+    });
+}
+
+impl Stream<'_> {
+    async fn serve(&mut self) -> Ending {
+        if !matches!(self.rpc.kind, RpcKind::Watch | RpcKind::Pipelined) {
+            let missing = || Refusal::new(Code::Internal, "grpc: the call has no message: send exactly one");
+            let payload = self.requests.next().await?.ok_or_else(missing)?;
+            let message = self.unpack(payload).await?;
+            let call = self.call(Some(message), self.needs_leader);
+            return self.writer.write_all(&call, None).await;
+        }
+
+        let call = self.call(None, self.needs_leader);
+        match Received::from(self.writer.while_connected(call.next()).await?).response {
+            // A token does not expire while its stream is open.
+            Response::Opened(Login::Token(Some(user))) => self.caller.proof = Some(Proof::Verified(user)),
+            other => self.writer.write(other).await?,
+        }
+        if self.rpc.kind == RpcKind::Watch { self.watch(call).await } else { self.pipeline(call).await }
+    }
+
+    async fn watch(&mut self, call: Call) -> Ending {
+        let mut is_open = true;
+        let mut untaken = 0;
+        let mut untaken_bytes = 0;
+        loop {
+            // A large request counts for the member's buffer only until the next one is read.
+            let has_room = untaken < UNTAKEN_MAX && untaken_bytes < SMALL_MESSAGE_BYTES_MAX;
+            tokio::select! {
+                request = self.requests.next(), if is_open && has_room => match request? {
+                    Some(payload) => {
+                        let message = self.unpack(payload).await?;
+                        untaken += 1;
+                        untaken_bytes += message.len();
+                        call.send(Message::Frames(vec![message]));
+                    }
+                    None => is_open = false,
+                },
+                output = self.writer.while_connected(call.next()) => match Received::from(output?).response {
+                    Response::Taken(count) => {
+                        untaken -= count;
+                        if untaken == 0 {
+                            untaken_bytes = 0;
+                        }
+                    }
+                    response => self.writer.write(response).await?,
+                },
+            }
+        }
+    }
+
+    /// Makes a call for each message. They are answered in order, and do not wait for each other.
+    async fn pipeline(&mut self, stream: Call) -> Ending {
+        let mut calls = FuturesOrdered::new();
+        let mut is_open = true;
+        // A large request counts for the member's buffer only until the next one is read.
+        let mut calls_max = PIPELINED_MAX;
+        while is_open || !calls.is_empty() {
+            tokio::select! {
+                request = self.requests.next(), if is_open && calls.len() < calls_max => match request? {
+                    Some(payload) => {
+                        let message = self.unpack(payload).await?;
+                        calls_max = if message.len() > SMALL_MESSAGE_BYTES_MAX { 1 } else { PIPELINED_MAX };
+                        let call = self.call(Some(message), false);
+                        calls.push_back(async move { call.next().await });
+                    }
+                    None => is_open = false,
+                },
+                Some(output) = calls.next() => self.writer.write(Received::from(output).response).await?,
+                end = stream.next() => return self.writer.write(Received::from(end).response).await,
+            }
+        }
+        Ok(())
+    }
+
+    fn call(&self, message: Option<Bytes>, needs_leader: bool) -> Call {
+        let request = Request { needs_leader, ..Request::new(self.rpc, message) };
+        self.writer.handle.open(self.caller.clone(), member::Request::Etcd(request))
+    }
+
+    /// Returns the content of the last message, if the client may have it decoded.
+    async fn unpack(&mut self, payload: Payload) -> Result<Bytes, Refusal> {
+        if let Some(message) = payload.unpack_if_small()? {
+            return Ok(message);
+        }
+        Box::pin(admit_large(self.writer.handle, &self.caller, self.rpc.route)).await?;
+        self.requests.unpack(&payload)
+    }
+}

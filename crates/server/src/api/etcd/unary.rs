@@ -1,0 +1,113 @@
+//! Calls with one request and one response, which may be sent in parts.
+//!
+//! A put or a short read has no task: the handle keeps it until its response. Other calls may wait for long,
+//! so a task notices if their client leaves.
+
+use super::{Received, Writer, admit_large, caller_of, within};
+use crate::handle::{Call, Handle};
+use crate::net::Caller;
+use crate::net::grpc::{self, Payload, Responder};
+use bytes::Bytes;
+use synod_etcd::Refusal;
+use synod_etcd::service::Rpc;
+use synod_protocols::Time;
+use synod_runtime::task::spawn_connection;
+use synod_service::member;
+use synod_service::member::etcd::{Request, Response};
+
+/// The methods that begin without a task.
+const QUICK: [&str; 2] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"];
+
+pub(super) fn begin(handle: &Handle, call: grpc::Call<Rpc>, caller: &Caller) {
+    let grpc::Call { method: rpc, payload, mut responder, deadline, session, sequencer, token } = call;
+    let caller = caller_of(caller, token.as_ref(), deadline);
+    let message = match responder.hold_request().and_then(|()| payload.unpack_if_cheap()) {
+        Ok(message) => message,
+        Err(refusal) => return responder.refuse(&refusal),
+    };
+    let request = Request {
+        session: session.map(|token| String::from_utf8_lossy(token.as_bytes()).into_owned()),
+        sequencer: sequencer.map(|sequencer| Bytes::copy_from_slice(sequencer.as_bytes())),
+        ..Request::new(rpc, message)
+    };
+
+    if request.message.is_none() {
+        spawn_connection(decompress(handle.clone(), caller, request, payload, responder));
+    } else if QUICK.contains(&rpc.route.name) {
+        handle.submit(caller, member::Request::Etcd(request), move |output, call| {
+            match Received::from(output) {
+                Received { response, is_last: true } => respond(responder, response),
+                first => drop(spawn_connection(finish(call, Some(first), responder, deadline))),
+            }
+        });
+    } else {
+        spawn_connection(finish(
+            handle.open(caller, member::Request::Etcd(request)),
+            None,
+            responder,
+            deadline,
+        ));
+    }
+}
+
+/// Makes a call whose message is large after its decompression.
+async fn decompress(
+    handle: Handle,
+    caller: member::Caller,
+    mut request: Request,
+    payload: Payload,
+    mut responder: Responder,
+) {
+    let admitted = admit_large(&handle, &caller, request.rpc.route).await;
+    match admitted.and_then(|()| responder.unpack(&payload)) {
+        Ok(message) => request.message = Some(message),
+        Err(refusal) => return responder.refuse(&refusal),
+    }
+    let deadline = caller.deadline;
+    finish(handle.open(caller, member::Request::Etcd(request)), None, responder, deadline).await;
+}
+
+/// Waits for the response, and sends it. `first` is an output that was already taken.
+async fn finish(call: Call, first: Option<Received>, mut responder: Responder, deadline: Option<Time>) {
+    let connection = responder.connection();
+    let mut slot = None;
+    let beginning = async {
+        let mut received = match first {
+            Some(first) => first,
+            None => call.next().await.into(),
+        };
+        if let Response::NeedsSlot { is_large } = received.response {
+            slot = Some(within(deadline, connection.read_slot(is_large)).await?);
+            received = call.next().await.into();
+        }
+        Ok::<_, Refusal>(received)
+    };
+    let received = tokio::select! {
+        biased;
+        received = beginning => received,
+        () = responder.abandoned() => return,
+    };
+
+    match received {
+        Ok(Received { response: Response::Message(message, token), is_last })
+            if slot.is_some() || !is_last =>
+        {
+            let Ok(messages) = responder.in_session(token).stream() else { return };
+            let mut writer = Writer { handle: call.handle(), messages, slot };
+            let first = Received { response: message.into(), is_last };
+            // The box keeps the tasks of all other calls small.
+            let ending = Box::pin(within(deadline, writer.write_all(&call, Some(first)))).await;
+            writer.end(ending.unwrap_or_else(|refusal| Err(Some(refusal))));
+        }
+        Ok(Received { response, .. }) => respond(responder, response),
+        Err(refusal) => responder.refuse(&refusal),
+    }
+}
+
+fn respond(responder: Responder, response: Response) {
+    match response {
+        Response::Message(message, token) => responder.in_session(token).respond(&message),
+        Response::Refused(refusal) => responder.refuse(&refusal),
+        other => unreachable!("a unary call has a message: {other:?}"),
+    }
+}

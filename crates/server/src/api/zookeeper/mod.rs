@@ -1,0 +1,163 @@
+//! The front end of ZooKeeper's API: moves frames between a socket and the member.
+
+mod words;
+
+use crate::handle::{Call, Handle};
+use crate::net::{Caller, ClientConnection};
+use bytes::BytesMut;
+use std::cell::Cell;
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_etcd::Limit::AnswerTimeout;
+use synod_runtime::tls::Stream;
+use synod_service::member::zookeeper::{
+    LARGE_BYTES, Request, Response, Violation, WINDOW_BYTES, frame_weight,
+};
+use synod_service::member::{self, Message, Output};
+use synod_zookeeper::protocol::split_frame;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// Usual size of a connection's buffer for requests, in bytes.
+const BUFFER_BYTES: usize = 8 << 10;
+/// Time within which a client must send its first four bytes.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a client can read the last reply. A socket that is closed with unread data may lose it.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// Serves a connection until one side closes it.
+pub(crate) async fn serve(handle: &Handle, stream: Stream, caller: Caller) {
+    let subject = stream.subject();
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let mut first = [0; 4];
+    let Ok(Ok(_)) = timeout(GREETING_TIMEOUT, reader.read_exact(&mut first)).await else { return };
+
+    // Ignore errors of the socket: the client has left.
+    if first.iter().all(u8::is_ascii_lowercase) {
+        let text = words::answer(handle, &caller, &String::from_utf8_lossy(&first)).await;
+        let _ = send(handle, &mut writer, text.as_bytes()).await;
+    } else {
+        let connection = Connection {
+            call: handle.open(caller.with(None), member::Request::ZooKeeper(Request::Connect { subject })),
+            client: &caller.connection,
+            buffered: Cell::new(0),
+            in_transit: Cell::new(0),
+            held: Cell::new(0),
+            replied: Notify::new(),
+        };
+        tokio::select! {
+            biased;
+            _ = connection.write(&mut writer) => {}
+            _ = connection.read(&mut reader, BytesMut::from(&first[..])) => {}
+        }
+    }
+
+    let linger =
+        async { writer.shutdown().await.and(tokio::io::copy(&mut reader, &mut tokio::io::sink()).await) };
+    let _ = timeout(LINGER, linger).await;
+}
+
+struct Connection<'a> {
+    call: Call,
+    client: &'a Arc<ClientConnection>,
+    /// Size of the input that was not passed on yet, in bytes.
+    buffered: Cell<usize>,
+    /// Weight of the frames that no output of the member has confirmed yet.
+    in_transit: Cell<usize>,
+    /// Weight of the frames that the member had at its last output.
+    held: Cell<usize>,
+    /// Notified after replies, which make room for requests.
+    replied: Notify,
+}
+
+impl Connection<'_> {
+    /// Passes frames to the member. Returns only if the socket fails.
+    async fn read(&self, reader: &mut ReadHalf<Stream>, mut buffer: BytesMut) -> io::Result<()> {
+        let last = loop {
+            if let Err(violation) = self.pass_frames(&mut buffer) {
+                break Message::ZooKeeper(violation);
+            }
+            if self.unanswered() >= WINDOW_BYTES {
+                self.replied.notified().await;
+                continue;
+            }
+
+            buffer.reserve(BUFFER_BYTES / 2);
+            if buffer.is_empty() && buffer.capacity() > LARGE_BYTES {
+                buffer = BytesMut::with_capacity(BUFFER_BYTES);
+            }
+            if reader.read_buf(&mut buffer).await? == 0 {
+                break Message::End;
+            }
+        };
+        self.call.send(last);
+        pending().await
+    }
+
+    fn pass_frames(&self, buffer: &mut BytesMut) -> Result<(), Violation> {
+        let bytes_max = self.call.handle().config().zookeeper.request_size_max as usize;
+        let mut frames = Vec::new();
+        while self.unanswered() < WINDOW_BYTES
+            && let Some(frame) = split_frame(buffer, bytes_max).map_err(|_| Violation::LongFrame)?
+        {
+            self.in_transit.update(|weight| weight + frame_weight(&frame));
+            frames.push(frame);
+        }
+        if !frames.is_empty() {
+            self.call.send(Message::Frames(frames));
+        }
+
+        self.buffered.set(buffer.len());
+        if self.count_requests() { Ok(()) } else { Err(Violation::BufferFull) }
+    }
+
+    /// Sends the member's outputs until it closes the connection.
+    async fn write(&self, writer: &mut WriteHalf<Stream>) -> io::Result<()> {
+        // With an open stream, the connection is not closed to make room for a newer one.
+        let mut stream = None;
+        while let Output::Part(member::Response::ZooKeeper(response)) = self.call.next().await
+            && let Response::Frames { bytes, held, received, is_admitted } = response
+        {
+            let _unread = self.client.charge_changes(bytes.len());
+            if let Err(error) = send(self.call.handle(), writer, &bytes).await {
+                if error.kind() == io::ErrorKind::TimedOut {
+                    self.call.send(Message::ZooKeeper(Violation::Stalled));
+                }
+                return Err(error);
+            }
+            if stream.is_none() && is_admitted {
+                stream = self.client.begin_stream().ok();
+            }
+
+            self.in_transit.update(|weight| weight - received);
+            self.held.set(held);
+            self.count_requests();
+            self.replied.notify_one();
+        }
+        Ok(())
+    }
+
+    fn unanswered(&self) -> usize {
+        self.in_transit.get() + self.held.get()
+    }
+
+    /// Counts the requests in the member's buffer. Returns false if they are large and it is full.
+    fn count_requests(&self) -> bool {
+        let bytes = self.buffered.get() + self.unanswered();
+        self.client.hold(bytes) || bytes <= LARGE_BYTES
+    }
+}
+
+async fn send(handle: &Handle, writer: &mut WriteHalf<Stream>, bytes: &[u8]) -> io::Result<()> {
+    let sent = async {
+        writer.write_all(bytes).await?;
+        writer.flush().await
+    };
+    timeout(handle.config().answer_timeout, sent).await.inspect_err(|_| {
+        let limits = &handle.clients().calls.limits;
+        limits.count(AnswerTimeout.name(), "ZooKeeper's API: a client has stopped reading");
+    })?
+}

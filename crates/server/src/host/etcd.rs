@@ -1,0 +1,91 @@
+//! The effects of etcd's calls.
+
+use super::health::{disk_bytes, health, is_learning, problem, quota_bytes};
+use super::{Completer, Member, defragment, integrity, snapshot};
+use std::rc::Rc;
+use synod_etcd::proto::etcdserverpb::{DowngradeInfo, ResponseHeader, StatusResponse};
+use synod_etcd::service::Response as Message;
+use synod_etcd::{Code, Refusal};
+use synod_keyspaces::weak::Loss;
+use synod_replica::Readiness;
+use synod_runtime::runtime::weak::{self, DataAtRisk};
+use synod_service::member::Completion;
+use synod_service::member::etcd::{Effect, MINOR_VERSION, Response, VERSION};
+
+pub(super) fn start(member: &Rc<Member>, effect: Effect, done: Completer) {
+    let member = Rc::clone(member);
+    match effect {
+        Effect::Status(header) => {
+            done.complete(completion(Ok(Message::Status(Box::new(status(&member, header))).into())))
+        }
+        Effect::Defragment => done.spawn(async move {
+            // etcd sends no header.
+            completion(
+                defragment::run(&member).await.map(|()| Message::Defragment(Default::default()).into()),
+            )
+        }),
+        Effect::Snapshot => {
+            let sink = done.sink();
+            done.spawn_to_end(async move {
+                completion(snapshot::send(&member, sink).await.map(|()| Response::Ended))
+            });
+        }
+        Effect::FindKeepers(_) if member.weak().is_empty() => done.complete(Completion::Done),
+        Effect::FindKeepers(leaving) => done.spawn(async move {
+            let keepers = weak::keepers(&member, leaving).await;
+            Completion::Keepers(keepers.map_err(|why| refuse_removal(&member.name_of(leaving), why)))
+        }),
+    }
+}
+
+fn completion(result: Result<Response, Refusal>) -> Completion {
+    Completion::Response(result.unwrap_or_else(Response::Refused).into())
+}
+
+fn status(member: &Member, header: ResponseHeader) -> StatusResponse {
+    let status = member.status();
+    let (size, in_use) = disk_bytes(member);
+    let errors = match health(member) {
+        Readiness::NoLeader => vec!["etcdserver: no leader".to_owned()],
+        _ => problem(member).into_iter().collect(),
+    };
+    let (state_repairs, log_repairs) = integrity::repairs(member);
+    StatusResponse {
+        header: Some(header),
+        version: VERSION.to_owned(),
+        db_size: i64::try_from(size).unwrap_or(i64::MAX),
+        leader: status.log.leader.unwrap_or_default().0,
+        raft_index: status.log.committed.0,
+        raft_term: status.log.epoch.0,
+        raft_applied_index: status.applied.0,
+        errors,
+        db_size_in_use: i64::try_from(in_use).unwrap_or(i64::MAX),
+        is_learner: is_learning(member),
+        storage_version: MINOR_VERSION.to_owned(),
+        db_size_quota: i64::try_from(quota_bytes(member, size).unwrap_or(0)).unwrap_or(i64::MAX),
+        downgrade_info: Some(DowngradeInfo::default()),
+        cluster: member.config.cluster.clone(),
+        protocol: member.protocol.to_owned(),
+        repairs: state_repairs + log_repairs,
+        repair_cause: member.repair_status().cause.unwrap_or_default(),
+    }
+}
+
+fn refuse_removal(name: &str, why: DataAtRisk) -> Refusal {
+    let text = match why {
+        DataAtRisk::NotStarted { keyspace } => {
+            let text = format!("the keyspace `{keyspace}` does not run on this member: use another member");
+            return Refusal::new(Code::Unavailable, text);
+        }
+        DataAtRisk::Loss { keyspace, loss: Loss::LastReplica } => format!(
+            "{name} may have the last complete replica of the keyspace `{keyspace}`: no other member reports \
+             one. Keep the data of {name}, and try again when `synod status` shows another member as ready"
+        ),
+        DataAtRisk::Loss { keyspace, loss: Loss::Updates(count) } => format!(
+            "{name} has {count} updates of the keyspace `{keyspace}` that no other reachable member has. Let \
+             it run until it has sent them, and try again"
+        ),
+    };
+    let force = "To lose these data, add --force to `synod member remove` or `synod member replace`";
+    Refusal::new(Code::FailedPrecondition, format!("{text}. {force}"))
+}

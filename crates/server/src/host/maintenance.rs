@@ -1,0 +1,86 @@
+//! The effects of the member's background work: measurements of the disk, and requests to the state engine.
+
+use super::{Completer, Member, backups};
+use crate::engine::InFiles;
+use std::path::Path;
+use std::rc::Rc;
+use synod_replica::disk_space::DiskSpace;
+use synod_runtime::Error;
+use synod_runtime::task::run_blocking;
+use synod_service::Machine;
+use synod_service::member::Completion::Maintenance;
+use synod_service::member::maintenance::{Completion, Effect, Measurement, StorageStatus};
+use synod_service::member::members::is_learner;
+use synod_storage::state::FlushSlot;
+
+pub(super) fn start(member: &Rc<Member>, effect: Effect, done: Completer) {
+    let member = Rc::clone(member);
+    match effect {
+        Effect::MeasureDisk => {
+            done.spawn(async move { Maintenance(Completion::Measured(measure(&member).await)) })
+        }
+        Effect::Reclaim => member.state().files().store_soon(),
+        Effect::PollStorage { flushes } => match poll_storage(&member, flushes) {
+            Ok(status) => done.complete(Maintenance(Completion::Storage(status))),
+            Err(why) => member.fail(Error::Fatal(format!("the state cannot be stored: {why}"))),
+        },
+        Effect::FindBackup => {
+            done.spawn(async move { Maintenance(Completion::Backup(backups::newest(&member).await)) })
+        }
+        Effect::SaveBackup { time } => {
+            done.spawn(async move { Maintenance(Completion::Backup(backups::add(&member, time).await)) })
+        }
+    }
+}
+
+/// Updates a measurement with one system call.
+pub(super) fn disk_space(directory: &Path, state: &Machine, measured: &Measurement) -> DiskSpace {
+    let Ok((free, _)) = synod_storage::free_and_total(directory) else { return measured.space };
+    let growth = memory_bytes(state).saturating_sub(measured.memory_bytes);
+    let space = measured.space.with_free(free);
+    DiskSpace { needed: space.needed.saturating_add(2 * growth), ..space }
+}
+
+/// Also updates the member's turn for storing the state, because the voters may change.
+async fn measure(member: &Member) -> Option<Measurement> {
+    let voters =
+        member.members().into_iter().filter(|member| !is_learner(member.part)).map(|member| member.id);
+    member.state().files().set_flush_slot(FlushSlot::of(member.id, voters.collect()));
+
+    let memory_bytes = memory_bytes(&member.state());
+    let unstored = 2 * (memory_bytes + member.config.segment_size);
+    let directory = member.config.data_dir.clone();
+    let space = run_blocking(move || synod_storage::measure(&directory, unstored)).await.ok()?;
+
+    let state = member.state();
+    let files = state.files();
+    Some(Measurement {
+        space,
+        state_bytes: files.used_bytes(),
+        index_bytes: files.index_bytes(),
+        memory_bytes,
+        unstored_bytes: files.unstored_bytes(),
+    })
+}
+
+fn memory_bytes(state: &Machine) -> u64 {
+    state.files().memory_bytes().0 as u64
+}
+
+fn poll_storage(member: &Member, flushes: bool) -> Result<StorageStatus, Box<dyn std::error::Error>> {
+    let mut state = member.state_mut();
+    let is_sweeping = state.is_sweeping();
+    let mut files = state.files_mut();
+    files.poll()?;
+
+    let has_flushed = if flushes { files.flush() } else { Ok(false) };
+    let is_behind = if is_sweeping { files.is_behind() } else { Ok(false) };
+    // The next turn begins a repair.
+    let unless_damaged = |error| if files.is_damaged() { Ok(false) } else { Err(error) };
+    Ok(StorageStatus {
+        has_flushed: has_flushed.or_else(unless_damaged)?,
+        is_behind: is_behind.or_else(unless_damaged)?,
+        stalled: files.stalled(),
+        healed_roots: files.healed_roots(),
+    })
+}

@@ -1,0 +1,177 @@
+//! The calls that are not about the store: members, alarms, logins, and those that need the host's files.
+//!
+//! A member raises and clears the alarm about its free disk space by itself. The alarms that clients raise,
+//! and those about the quota, last until a client disarms them, as in etcd. Only comparisons of the members'
+//! states, and repairs that find no intact copy, raise and end the alarm `CORRUPT`.
+
+use super::{Effect, Response, header, membership};
+use crate::alarms::Command;
+use crate::member::logins::{PasswordCheck, Refresh, issuer};
+use crate::member::{self, Completion, Context, session};
+use std::task::{Poll, ready};
+use synod_auth::{Password, Verified};
+use synod_etcd::proto::etcdserverpb::alarm_request::AlarmAction;
+use synod_etcd::proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthenticateResponse, DefragmentResponse,
+};
+use synod_etcd::service::{HostCall, Response as Message};
+use synod_etcd::{Code, Refusal};
+use synod_keyspaces::processes::coordinator_of;
+use synod_protocols::NodeId;
+use synod_protocols::log::Ticket;
+use synod_replica::Request;
+
+/// A permitted [`HostCall`] in progress.
+pub(super) struct Administration {
+    call: HostCall,
+    /// The wait for the newest state, for calls that need it.
+    refresh: Option<Refresh>,
+    /// The [revision](synod_auth::Auth::checked) of the users that have permitted the call.
+    users: Option<u64>,
+    request: Option<Ticket>,
+    effect: Option<Ticket>,
+    password: PasswordCheck,
+    verified: Option<Verified>,
+}
+
+impl Administration {
+    pub(super) fn new(cx: &Context<'_>, call: HostCall) -> Administration {
+        let refresh = match &call {
+            // Otherwise a member that lags behind could accept an old password.
+            HostCall::Authenticate(_) => Some(Refresh::required()),
+            HostCall::Alarm(request) if request.action != AlarmAction::Get as i32 => {
+                Some(Refresh::within_group())
+            }
+            // The client may have compacted the history at another member.
+            HostCall::Defragment if is_over_quota(cx) => Some(Refresh::within_group()),
+            _ => None,
+        };
+        let users = cx.state().users().checked();
+        Administration {
+            call,
+            refresh,
+            users,
+            request: None,
+            effect: None,
+            password: PasswordCheck::default(),
+            verified: None,
+        }
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Refusal>> {
+        if let Some(refresh) = &mut self.refresh {
+            ready!(refresh.poll(cx))?;
+            self.refresh = None;
+            if !matches!(self.call, HostCall::Authenticate(_))
+                && !cx.state().users().still_permits(self.users)
+            {
+                return Poll::Ready(Err(Refusal::AUTH_CHANGED));
+            }
+        }
+
+        let message = match &self.call {
+            HostCall::Members(call) => {
+                return membership::serve(cx, call, &mut self.effect, &mut self.request);
+            }
+            HostCall::Status => return self.delegate(Effect::Status(header(cx)), cx),
+            HostCall::Snapshot => {
+                let response = ready!(self.delegate(Effect::Snapshot, cx))?;
+                if let Response::Ended = response {
+                    cx.services.maintenance.backups.last_sent = Some(cx.wall_time());
+                }
+                return Poll::Ready(Ok(response));
+            }
+            // Below the quota, the merges that new writes cause remove deleted pairs.
+            HostCall::Defragment if self.effect.is_none() && !is_over_quota(cx) => {
+                Message::Defragment(DefragmentResponse::default())
+            }
+            HostCall::Defragment => return self.delegate(Effect::Defragment, cx),
+            HostCall::Alarm(request) => {
+                let alarms = ready!(serve_alarm(cx, request, &mut self.request))?;
+                // etcd sends no header.
+                Message::Alarm(AlarmResponse { header: None, alarms })
+            }
+            HostCall::Authenticate(request) => {
+                if self.verified.is_none() {
+                    cx.state().users().checked().ok_or(Refusal::AUTH_NOT_ENABLED)?;
+                    let password = Password(request.password.clone());
+                    self.verified = ready!(self.password.poll(cx, &request.name, &password))?;
+                }
+                let user = self.verified.as_ref().ok_or(Refusal::AUTH_FAILED)?;
+                ready!(session::ensure_seal(cx, &mut self.request))?;
+                Message::Authenticate(AuthenticateResponse {
+                    header: Some(header(cx)),
+                    token: token(cx, user),
+                })
+            }
+        };
+        Poll::Ready(Ok(message.into()))
+    }
+
+    fn delegate(&mut self, effect: Effect, cx: &mut Context<'_>) -> Poll<Result<Response, Refusal>> {
+        cx.effect(&mut self.effect, || member::Effect::Etcd(effect)).map(|done| Ok(response_of(done)))
+    }
+}
+
+/// Returns the response with which the host has completed an [`Effect`].
+fn response_of(completion: Completion) -> Response {
+    match completion {
+        Completion::Response(member::Response::Etcd(response)) => response,
+        other => unreachable!("an effect is completed in kind: {other:?}"),
+    }
+}
+
+fn is_over_quota(cx: &Context<'_>) -> bool {
+    !cx.state().lasting_alarms().is_empty()
+}
+
+fn token(cx: &mut Context<'_>, user: &Verified) -> String {
+    let group = coordinator_of(cx.config.cluster);
+    let wall = cx.wall_time();
+    let applied = cx.replica.applied();
+    issuer(cx).expect("the state has a secret").issue(group, user, wall, applied)
+}
+
+/// Lists, raises or disarms alarms. Returns nothing if there is no such alarm to disarm.
+fn serve_alarm(
+    cx: &mut Context<'_>,
+    request: &AlarmRequest,
+    pending: &mut Option<Ticket>,
+) -> Poll<Result<Vec<AlarmMember>, Refusal>> {
+    let member = NodeId(request.member_id);
+    let is_about_space = request.alarm() == AlarmType::Nospace;
+    let has_alarm = pending.is_some() || cx.state().lasting_alarms().contains(&member);
+    let is_raised = match AlarmAction::try_from(request.action) {
+        Ok(AlarmAction::Get) => return Poll::Ready(Ok(raised_alarms(cx, request.alarm()))),
+        Ok(AlarmAction::Activate) if is_about_space => true,
+        Ok(AlarmAction::Deactivate) if is_about_space && has_alarm => false,
+        Ok(AlarmAction::Deactivate) => return Poll::Ready(Ok(Vec::new())),
+        _ => {
+            return Poll::Ready(Err(Refusal::new(
+                Code::Unimplemented,
+                "only the alarm NOSPACE can be activated",
+            )));
+        }
+    };
+    ready!(cx.request(pending, || Request::Command(Command::LastingAlarm { member, is_raised }.to_log())))?;
+    Poll::Ready(Ok(vec![alarm(member, AlarmType::Nospace)]))
+}
+
+/// Returns the raised alarms of a type, or all of them. As in etcd, a request cannot select a member.
+fn raised_alarms(cx: &Context<'_>, wanted: AlarmType) -> Vec<AlarmMember> {
+    let full = cx.state().alarms().union(cx.state().lasting_alarms());
+    let mut alarms: Vec<_> = full.map(|member| alarm(*member, AlarmType::Nospace)).collect();
+    if cx.replica.comparison().is_corrupt {
+        // As in etcd, the member is 0 if no majority shows which one is wrong.
+        alarms.push(alarm(NodeId(0), AlarmType::Corrupt));
+    }
+    if cx.replica.readiness().is_repair_blocked() {
+        alarms.push(alarm(cx.config.id, AlarmType::Corrupt));
+    }
+    alarms.retain(|alarm| [AlarmType::None, alarm.alarm()].contains(&wanted));
+    alarms
+}
+
+fn alarm(member: NodeId, kind: AlarmType) -> AlarmMember {
+    AlarmMember { member_id: member.0, alarm: kind.into() }
+}

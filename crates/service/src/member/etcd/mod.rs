@@ -1,0 +1,275 @@
+//! etcd's v3 API. [`synod_etcd::service`] has its semantics, and these tasks execute its steps.
+
+mod administration;
+mod call;
+mod driver;
+mod membership;
+mod streams;
+mod watch;
+
+pub use call::ETCD_STORE;
+
+use super::tasks::Tasks;
+use super::{AuditResult, Call, CatchUp, Context, Needs, Policy, Rejection, TaskId};
+use crate::Machine;
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::task::Poll;
+use synod_auth::{Access, Login, Route};
+use synod_etcd::proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use synod_etcd::service::{self, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceState, StreamId};
+use synod_etcd::{Code, Limit, Refusal, Watchers};
+use synod_protocols::NodeId;
+use synod_replica::ClientError;
+use watch::HistoryReads;
+
+/// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix.
+pub const VERSION: &str = "3.6.14";
+/// [`VERSION`] without its patch level, as etcd reports it for a cluster and for its files.
+pub const MINOR_VERSION: &str = "3.6.0";
+
+/// A gRPC call.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// Its method.
+    pub rpc: Rpc,
+    /// Its message, which is still encoded because a write enters the log as it is.
+    ///
+    /// `None` opens a stream. Watch requests then arrive as [frames](super::Message::Frames), while each
+    /// renewal of a lease is a call of its own.
+    pub message: Option<Bytes>,
+    /// The token of a session, or [`NEW`](super::session::NEW).
+    pub session: Option<String>,
+    /// The sequencer on which a write depends.
+    pub sequencer: Option<Bytes>,
+    /// True if the call ends when the member has no leader.
+    pub needs_leader: bool,
+}
+
+/// An output of a gRPC call.
+#[derive(Clone, Debug)]
+pub enum Response {
+    /// A message for the client, with the new token of its session if it has one.
+    Message(service::Response, Option<String>),
+    /// The call has failed.
+    Refused(Refusal),
+    /// The call has succeeded, and has no more messages.
+    Ended,
+    /// A long read needs memory for its parts. The credit for this output grants it.
+    NeedsSlot {
+        /// True if the result is built or sorted as a whole.
+        is_large: bool,
+    },
+    /// The call no longer needs that memory.
+    FreesSlot,
+    /// A stream is open for this client.
+    Opened(Login),
+    /// A watch stream has taken this number of requests.
+    Taken(usize),
+    /// A response of a watch stream without changes.
+    Notice(WatchResponse),
+    /// A response of a watch stream with changes, or its fragments.
+    Changes(Vec<WatchResponse>),
+}
+
+/// Work of the host for a gRPC call. Unless noted, it yields the call's last [`Response`].
+#[derive(Clone, Debug)]
+pub enum Effect {
+    /// Reports the member's status, with this header.
+    Status(ResponseHeader),
+    /// Merges the files of the state.
+    Defragment,
+    /// Streams a backup to the client.
+    Snapshot,
+    /// Finds the members that have this one's data of weak keyspaces. Yields
+    /// [`Keepers`](super::Completion::Keepers), or [`Done`](super::Completion::Done) without such keyspaces.
+    FindKeepers(NodeId),
+}
+
+/// State that all gRPC calls share.
+pub struct Etcd {
+    /// Results of the calls since the start.
+    pub stats: Stats,
+    state: ServiceState,
+    streams: BTreeMap<StreamId, TaskId>,
+    history_reads: HistoryReads,
+    /// Transactions that wait because the member has accepted much work, oldest first.
+    throttled: VecDeque<TaskId>,
+}
+
+/// Numbers of finished calls, by result.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stats {
+    /// Successful writes.
+    pub commands: u64,
+    /// Successful reads.
+    pub reads: u64,
+    /// Invalid or forbidden requests.
+    pub refused: u64,
+    /// Requests without a result in time.
+    pub timed_out: u64,
+    /// Requests that the member could not serve.
+    pub failed: u64,
+}
+
+impl Request {
+    /// Creates a call without metadata.
+    pub fn new(rpc: Rpc, message: Option<Bytes>) -> Request {
+        Request { rpc, message, session: None, sequencer: None, needs_leader: false }
+    }
+}
+
+/// Returns the policy that a client must pass before more than [`SMALL_MESSAGE_BYTES_MAX`] are decoded.
+///
+/// # Errors
+/// The method needs no login, so it takes only small messages.
+pub fn policy_for_large(route: Route) -> Result<Policy, Refusal> {
+    if route.access == Access::Open {
+        let text =
+            format!("a login or health check is too large: send at most {SMALL_MESSAGE_BYTES_MAX} bytes");
+        return Err(Refusal::new(Code::InvalidArgument, text));
+    }
+    Ok(policy_of(route))
+}
+
+impl Etcd {
+    /// Returns all watchers, for their counters.
+    pub fn watchers(&self) -> &Watchers {
+        self.state.watchers()
+    }
+
+    pub(super) fn new(config: &super::Config) -> Etcd {
+        Etcd {
+            stats: Stats::default(),
+            state: ServiceState::new(config.etcd.clone()),
+            streams: BTreeMap::new(),
+            history_reads: HistoryReads::default(),
+            throttled: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn call_for(&mut self, mut request: Request) -> Box<dyn Call> {
+        match (request.rpc.kind, request.message.take()) {
+            (RpcKind::Watch, _) => Box::new(watch::Watch::new(&request)),
+            (_, None) => Box::new(streams::Stream::new(&request)),
+            (RpcKind::Health { .. }, Some(message)) => Box::new(streams::Health::new(&request, message)),
+            (_, Some(message)) => Box::new(call::EtcdCall::new(&mut self.state, request, message)),
+        }
+    }
+
+    /// Passes the applied changes to the watchers. Their streams take turns, so writes do not wait for them.
+    pub(super) fn follow(&mut self, state: &mut Machine, tasks: &mut Tasks) {
+        self.state.on_applied(state.store_mut());
+        while let Some(stream) = self.state.next_woken() {
+            if let Some(task) = self.streams.get(&stream) {
+                tasks.defer(*task);
+            }
+        }
+    }
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Refusal {
+        match rejection {
+            Rejection::Access(error) => error.into(),
+            Rejection::TooManyLogins => Refusal::BUSY.at(Limit::Logins),
+            Rejection::Damaged => ClientError::Damaged.into(),
+            Rejection::Corrupt => Refusal::CORRUPT,
+            Rejection::Group(rejection) => rejection.into(),
+            Rejection::NoSpace(limit) => Refusal::NO_SPACE.at(limit.into()),
+            Rejection::Behind(error) | Rejection::Replica(error) => error.into(),
+            Rejection::NotStarted(_) => Refusal::new(Code::Unavailable, rejection.to_string()),
+            // Clients know only these errors as unknown outcomes.
+            Rejection::Interrupted => Refusal::TIMEOUT,
+            Rejection::Deadline => Refusal::DEADLINE_EXCEEDED,
+            Rejection::Stopped => Refusal::STOPPED,
+        }
+    }
+}
+
+impl From<Response> for super::Response {
+    fn from(response: Response) -> Self {
+        super::Response::Etcd(response)
+    }
+}
+
+impl From<service::Response> for Response {
+    fn from(message: service::Response) -> Self {
+        Response::Message(message, None)
+    }
+}
+
+/// Returns the policy of a method, as far as it does not depend on the message.
+fn policy_of(route: Route) -> Policy {
+    let needs = match route.name {
+        "/etcdserverpb.Maintenance/Status" | "/etcdserverpb.Cluster/MemberList" => Needs::Monitoring,
+        "/etcdserverpb.Maintenance/Snapshot" => Needs::FirstGroup,
+        "/etcdserverpb.Auth/Authenticate" => Needs::State,
+        name if name.starts_with("/grpc.health.") => Needs::Monitoring,
+        name if name.starts_with("/etcdserverpb.Cluster/") => Needs::State,
+        name if name.starts_with("/etcdserverpb.Maintenance/") => Needs::State,
+        _ => Needs::FirstGroup,
+    };
+    Policy { needs, catch_up: CatchUp::BeforeDenial, ..Policy::read(route) }
+}
+
+/// Converts the progress of a call for the member.
+fn conclude(
+    cx: &mut Context<'_>,
+    progress: Poll<Result<Response, Refusal>>,
+) -> Poll<Result<super::Response, Rejection>> {
+    progress.map(|result| {
+        let response = result.unwrap_or_else(Response::Refused);
+        if let Response::Refused(refusal) = &response {
+            on_refused(cx, refusal);
+        }
+        Ok(response.into())
+    })
+}
+
+/// Counts and audits the end of a failed call.
+fn on_refused(cx: &mut Context<'_>, refusal: &Refusal) {
+    let stats = &mut cx.services.etcd.stats;
+    if [Refusal::TIMEOUT, Refusal::DEADLINE_EXCEEDED].contains(refusal) {
+        stats.timed_out += 1;
+    } else if refusal.code == Code::Unavailable
+        || refusal.is_busy()
+        || refusal.message == Refusal::NO_SPACE.message
+    {
+        stats.failed += 1;
+    } else {
+        stats.refused += 1;
+    }
+
+    let error = refusal.message.to_string();
+    cx.audit(if refusal.is_about_access() {
+        AuditResult::Refused(error)
+    } else {
+        AuditResult::Failed(error)
+    });
+}
+
+/// Lends the member to a state machine of etcd's service.
+fn with_service<T>(cx: &mut Context<'_>, step: impl FnOnce(&mut service::Context<'_>) -> T) -> T {
+    step(&mut service::Context {
+        state: &mut cx.services.etcd.state,
+        store: cx.replica.machine_mut().store_mut(),
+        now: cx.now,
+        epoch: cx.conditions.epoch,
+        space_limit: None,
+        random: &mut || cx.env.random(),
+    })
+}
+
+/// Returns the header of a response at the current revision.
+fn header(cx: &Context<'_>) -> ResponseHeader {
+    cx.services.etcd.state.header(cx.conditions.epoch, cx.state().store().revision())
+}
+
+/// Removes the watchers of this task's stream.
+fn close_stream(cx: &mut Context<'_>, stream: StreamId) {
+    let etcd = &mut cx.services.etcd;
+    etcd.state.close(stream);
+    etcd.streams.remove(&stream);
+    etcd.history_reads.leave(cx.task.id, cx.tasks);
+}

@@ -1,0 +1,232 @@
+//! Watch streams, and the limits on their reads of the history.
+
+use super::streams::Stream;
+use super::{Request, Response, close_stream, conclude, with_service};
+use crate::member::admission::audit_entry;
+use crate::member::tasks::Tasks;
+use crate::member::{
+    self, AuditResult, Call, ConnectionId, Context, Message, Notice, Policy, Rejection, Room, TaskId,
+};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::task::{Poll, ready};
+use synod_etcd::service::{StreamId, WatchStep, WatchStream, decode};
+use synod_etcd::{Refusal, message_len};
+use synod_protocols::log::Ticket;
+
+/// Number of steps of a stream after which other tasks run.
+const STEPS_MAX: usize = 64;
+/// Maximum number of unfinished reads of the history. Each holds a batch of changes. Other watchers wait.
+const HISTORY_READS_MAX: usize = 16;
+/// The same for one connection. The changes count as unread only at the end of their read.
+const CONNECTION_READS_MAX: usize = 2;
+
+pub(super) struct Watch {
+    stream: Stream,
+    /// `None` until the stream is admitted.
+    watchers: Option<Watchers>,
+}
+
+struct Watchers {
+    stream: WatchStream,
+    requests: VecDeque<Bytes>,
+    barrier: Option<Ticket>,
+    history: History,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum History {
+    Idle,
+    Reading,
+    /// The changes are sent without waiting for credit, because only then do they count as unread.
+    Found,
+}
+
+/// The tasks that read the history, or wait for their turn.
+#[derive(Default)]
+pub(super) struct HistoryReads {
+    reading: BTreeMap<TaskId, ConnectionId>,
+    queue: VecDeque<(TaskId, ConnectionId)>,
+    queued: BTreeSet<TaskId>,
+}
+
+impl Watch {
+    pub(super) fn new(request: &Request) -> Watch {
+        Watch { stream: Stream::new(request), watchers: None }
+    }
+
+    fn respond(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Refusal>> {
+        self.stream.keep_open(cx)?;
+        let watchers = self.watchers.get_or_insert_with(|| {
+            let stream = WatchStream::open(&mut cx.services.etcd.state, cx.task.login.clone(), cx.now);
+            cx.services.etcd.streams.insert(stream.id(), cx.task.id);
+            Watchers { stream, requests: VecDeque::new(), barrier: None, history: History::Idle }
+        });
+        // A password that came before authentication was enabled is verified only later.
+        watchers.stream.log_in(cx.login().clone());
+
+        // A read continues without credit, so that a slow client cannot keep other watchers waiting.
+        watchers.continue_history(cx);
+        if watchers.history != History::Found {
+            ready!(cx.credit());
+            watchers.take_requests(cx)?;
+        }
+        watchers.send_responses(cx)?;
+        Poll::Pending
+    }
+}
+
+impl Call for Watch {
+    fn policy(&self, cx: &Context<'_>) -> Policy {
+        self.stream.policy(cx)
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
+        let progress = self.respond(cx);
+        conclude(cx, progress)
+    }
+
+    fn on_rejected(&mut self, cx: &mut Context<'_>, rejection: &Rejection) {
+        self.stream.on_rejected(cx, rejection);
+    }
+
+    fn close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(watchers) = &self.watchers {
+            close_stream(cx, watchers.stream.id());
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Watchers {
+    fn take_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Refusal> {
+        if self.barrier.is_some()
+            && let Poll::Ready(result) = cx.barrier(&mut self.barrier)
+        {
+            with_service(cx, |service| self.stream.on_caught_up(service, result.map_err(Refusal::from)))?;
+        }
+        while let Some(message) = cx.next_message() {
+            // As in etcd, a client that sends no more requests still receives changes.
+            if let Message::Frames(frames) = message {
+                self.requests.extend(frames);
+            }
+        }
+
+        let mut taken = 0;
+        while self.stream.takes_requests()
+            && let Some(request) = self.requests.pop_front()
+        {
+            with_service(cx, |service| self.stream.on_request(service, decode(request)?))?;
+            taken += 1;
+        }
+        if taken > 0 {
+            cx.send(Response::Taken(taken).into());
+        }
+        Ok(())
+    }
+
+    /// Makes steps until the stream waits, or has sent one batch of changes.
+    fn send_responses(&mut self, cx: &mut Context<'_>) -> Result<(), Refusal> {
+        let has_room = cx.has_room(Room::Stream);
+        for _ in 0..STEPS_MAX {
+            let step = with_service(cx, |service| self.stream.step(service, has_room))?;
+            if self.history != History::Idle && !cx.services.etcd.state.is_reading_history(self.stream.id()) {
+                // The changes were taken, or their watcher has ended. Requests may have arrived meanwhile.
+                self.history = History::Idle;
+                cx.services.etcd.history_reads.leave(cx.task.id, cx.tasks);
+                cx.tasks.defer(cx.task.id);
+            }
+
+            match step {
+                WatchStep::Notice(response) => cx.send(Response::Notice(response).into()),
+                WatchStep::Refused(refusal) => report(cx, &refusal),
+                WatchStep::CatchUp => _ = cx.barrier(&mut self.barrier),
+                WatchStep::Yield => break,
+                WatchStep::Changes(parts) => {
+                    cx.reserve(parts.iter().map(message_len).sum());
+                    cx.send(Response::Changes(parts).into());
+                    return Ok(());
+                }
+                WatchStep::ReadHistory => {
+                    self.history = History::Reading;
+                    self.continue_history(cx);
+                    if self.history == History::Reading {
+                        return Ok(());
+                    }
+                }
+                WatchStep::Wait(until) => {
+                    cx.wake_at(until);
+                    return Ok(());
+                }
+            }
+        }
+        cx.tasks.defer(cx.task.id);
+        Ok(())
+    }
+
+    fn continue_history(&mut self, cx: &mut Context<'_>) {
+        if self.history == History::Reading {
+            let has_room = cx.has_room(Room::Stream);
+            if read_history(cx, self.stream.id(), has_room).is_ready() {
+                self.history = History::Found;
+            }
+        }
+    }
+}
+
+/// Reads one batch of the history for a stream, in parts. A read begins only if the client `has_room`.
+pub(super) fn read_history(cx: &mut Context<'_>, stream: StreamId, has_room: bool) -> Poll<()> {
+    ready!(cx.services.etcd.history_reads.enter(cx.task.id, cx.task.caller.connection));
+    loop {
+        ready!(cx.long_step());
+        let etcd = &mut cx.services.etcd;
+        if etcd.state.read_history(stream, cx.replica.machine().store(), has_room).is_some() {
+            etcd.history_reads.leave(cx.task.id, cx.tasks);
+            return Poll::Ready(());
+        }
+    }
+}
+
+/// Counts and audits the refusal of one watcher.
+fn report(cx: &mut Context<'_>, refusal: &Refusal) {
+    let message = refusal.message.to_string();
+    if let Some(limit) = refusal.limit {
+        cx.notify(Notice::Limit { name: limit.name(), message });
+    } else if refusal.is_about_access() {
+        let entry =
+            audit_entry(cx, "Watch", cx.login(), cx.caller().proof.as_ref(), AuditResult::Refused(message));
+        cx.notify(Notice::Audit(entry));
+    }
+}
+
+impl HistoryReads {
+    fn enter(&mut self, task: TaskId, connection: ConnectionId) -> Poll<()> {
+        // A place is free only if no queued task can use it, so this overtakes nobody.
+        if self.reading.contains_key(&task) || self.has_place_for(connection) {
+            self.reading.insert(task, connection);
+            return Poll::Ready(());
+        }
+        if self.queued.insert(task) {
+            self.queue.push_back((task, connection));
+        }
+        Poll::Pending
+    }
+
+    pub(super) fn leave(&mut self, task: TaskId, tasks: &mut Tasks) {
+        if self.queued.remove(&task) {
+            self.queue.retain(|(queued, _)| *queued != task);
+        } else if self.reading.remove(&task).is_some()
+            && let Some(at) = self.queue.iter().position(|(_, connection)| self.has_place_for(*connection))
+            && let Some((next, connection)) = self.queue.remove(at)
+        {
+            self.queued.remove(&next);
+            self.reading.insert(next, connection);
+            tasks.wake(next);
+        }
+    }
+
+    fn has_place_for(&self, connection: ConnectionId) -> bool {
+        let own = self.reading.values().filter(|reader| **reader == connection).count();
+        self.reading.len() < HISTORY_READS_MAX && own < CONNECTION_READS_MAX
+    }
+}

@@ -1,0 +1,84 @@
+//! The schedule of backups. A restart continues it.
+
+use super::{Completion, Effect, execute};
+use crate::member::{Context, Job};
+use std::task::{Poll, ready};
+use std::time::Duration;
+use synod_protocols::Time;
+use synod_protocols::log::Ticket;
+use synod_replica::Readiness;
+
+/// Time after which a failed backup is retried, unless the interval is shorter.
+const RETRY: Duration = Duration::from_secs(300);
+/// Interval at which a due backup checks if the member has a leader and has caught up.
+const READY_POLL: Duration = Duration::from_millis(500);
+
+/// Results of the scheduled backups, and of those of clients. Times count from 1970.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupStats {
+    /// Time of the newest verified backup, also from before this start.
+    pub last_success: Option<Duration>,
+    /// Number of failures since the start.
+    pub failures: u64,
+    /// Time of the last failure.
+    pub last_failure: Option<Duration>,
+    /// Time at which a client last received a whole snapshot.
+    pub last_sent: Option<Duration>,
+}
+
+pub(super) struct Schedule {
+    interval: Duration,
+    /// `None` until the newest backup is known.
+    due: Option<Time>,
+    pending: Option<Ticket>,
+}
+
+impl Schedule {
+    pub(super) fn new(interval: Duration) -> Schedule {
+        Schedule { interval, due: None, pending: None }
+    }
+
+    fn execute(&mut self, cx: &mut Context<'_>, effect: Effect) -> Poll<Option<Duration>> {
+        let Completion::Backup(time) = ready!(execute(cx, &mut self.pending, effect)) else {
+            unreachable!("an effect is completed in kind")
+        };
+        let stats = &mut cx.services.maintenance.backups;
+        stats.last_success = time.or(stats.last_success);
+        Poll::Ready(time)
+    }
+}
+
+impl Job for Schedule {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            let Some(due) = self.due else {
+                let newest = ready!(self.execute(cx, Effect::FindBackup));
+                let age = newest.and_then(|time| cx.wall_time().checked_sub(time)).unwrap_or(self.interval);
+                self.due = Some(cx.now + self.interval.saturating_sub(age));
+                continue;
+            };
+
+            if self.pending.is_none() {
+                ready!(cx.until(due));
+                if matches!(cx.replica.readiness(), Readiness::NoLeader | Readiness::CatchingUp { .. }) {
+                    self.due = Some(cx.now + READY_POLL);
+                    continue;
+                }
+                self.due = Some(cx.now + self.interval);
+            }
+
+            let time = cx.wall_time();
+            if ready!(self.execute(cx, Effect::SaveBackup { time })).is_none() {
+                let stats = &mut cx.services.maintenance.backups;
+                stats.failures += 1;
+                stats.last_failure = Some(time);
+                self.due = Some(cx.now + RETRY.min(self.interval));
+            }
+        }
+    }
+
+    /// A backup fails then, and the operator must see that.
+    fn runs_in_quarantine(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,190 @@
+//! The call of one connection: flow control in both directions.
+
+use super::logins::{Logins, ROUTE};
+use super::{LARGE_BYTES, Mailbox, Response, Violation, frame_weight};
+use crate::member::{self, Call, Check, Context, Message, Notice, Policy, Rejection, Room};
+use bytes::Bytes;
+use core::net::{Ipv4Addr, SocketAddr};
+use std::collections::VecDeque;
+use std::mem;
+use std::task::{Poll, ready};
+use synod_zookeeper::Limit;
+use synod_zookeeper::service::{Client, ConnectionId, Output};
+
+#[derive(Default)]
+pub(super) struct Connection {
+    subject: Option<String>,
+    /// `None` until the connection is admitted.
+    id: Option<ConnectionId>,
+    logins: Logins,
+    /// Frames for which the service has no room yet.
+    backlog: VecDeque<Bytes>,
+    backlog_weight: usize,
+    /// Weight of the frames since the last output.
+    received: usize,
+    /// True if the end of the input waits behind the backlog.
+    has_input_ended: bool,
+    /// Sizes of the outputs that the client has not taken, oldest first, and their sum.
+    unread: VecDeque<usize>,
+    unread_bytes: usize,
+}
+
+impl Call for Connection {
+    /// A client logs in after its handshake, so the service checks the permissions.
+    fn policy(&self, _: &Context<'_>) -> Policy {
+        Policy { check: Check::PerMessage, ..Policy::read(ROUTE) }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
+        let id = *self.id.get_or_insert_with(|| open(cx, self.subject.take()));
+        self.take_messages(cx, id);
+        self.pass_inputs(cx, id);
+        self.send_outputs(cx, id).map(|why| Ok(member::Response::ZooKeeper(Response::Closed(why))))
+    }
+
+    /// The protocol has no message for a rejection. The client tries its next server.
+    fn on_rejected(&mut self, cx: &mut Context<'_>, rejection: &Rejection) {
+        if *rejection != Rejection::Stopped {
+            cx.notify(Notice::RepeatedWarning(format!("closed a ZooKeeper connection: {rejection}")));
+        }
+    }
+
+    fn close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(id) = self.id else { return Poll::Ready(()) };
+        // The front end may have reported why it has left.
+        self.take_messages(cx, id);
+
+        let zookeeper = &mut cx.services.zookeeper;
+        match zookeeper.mailboxes.get_mut(&id) {
+            Some(mailbox) if !mailbox.is_closed => mailbox.task = None,
+            _ => _ = zookeeper.mailboxes.remove(&id),
+        }
+        zookeeper.service.on_closed(id);
+        cx.tasks.wake(zookeeper.job);
+        Poll::Ready(())
+    }
+}
+
+impl Connection {
+    pub(super) fn new(subject: Option<String>) -> Connection {
+        Connection { subject, ..Connection::default() }
+    }
+
+    fn take_messages(&mut self, cx: &mut Context<'_>, id: ConnectionId) {
+        while let Some(message) = cx.next_message() {
+            match message {
+                Message::Frames(frames) => {
+                    let weight: usize = frames.iter().map(frame_weight).sum();
+                    self.received += weight;
+                    self.backlog_weight += weight;
+                    self.backlog.extend(frames);
+                }
+                Message::End => self.has_input_ended = true,
+                Message::ZooKeeper(violation) => on_violation(cx, id, violation),
+            }
+        }
+    }
+
+    /// Tells the service what the client has read and sent.
+    fn pass_inputs(&mut self, cx: &mut Context<'_>, id: ConnectionId) {
+        let service = &mut cx.services.zookeeper.service;
+        let read: usize = self.unread.drain(..self.unread.len() - cx.task.unread).sum();
+        self.unread_bytes -= read;
+        let mut needs_turn = read > 0 && service.on_sent(id, read);
+
+        while service.wants_frames(id)
+            && let Some(frame) = self.backlog.pop_front()
+        {
+            self.backlog_weight -= frame_weight(&frame);
+            service.on_frame(cx.now, id, frame);
+            needs_turn = true;
+        }
+        if self.backlog.is_empty() && mem::take(&mut self.has_input_ended) {
+            service.on_input_ended(id);
+            needs_turn = true;
+        }
+        if needs_turn {
+            cx.tasks.wake(cx.services.zookeeper.job);
+        }
+    }
+
+    /// Executes the service's outputs in order. Returns the reason when the connection ends.
+    fn send_outputs(&mut self, cx: &mut Context<'_>, id: ConnectionId) -> Poll<&'static str> {
+        loop {
+            if self.logins.is_verifying() {
+                let Ok(access) = ready!(self.logins.poll(cx)) else {
+                    let why = "too many logins are waiting";
+                    cx.notify(Notice::Limit {
+                        name: synod_etcd::Limit::Logins.name(),
+                        message: why.to_owned(),
+                    });
+                    cx.services.zookeeper.service.close(id, why);
+                    return Poll::Ready(why);
+                };
+                let users = cx.state().users().checked();
+                cx.services.zookeeper.service.on_verified(id, access, users);
+                cx.tasks.wake(cx.services.zookeeper.job);
+            }
+
+            let mailbox = cx.services.zookeeper.mailboxes.get_mut(&id).expect("it outlives its call");
+            match mailbox.outputs.pop_front() {
+                Some(Output::Send { bytes, .. }) => {
+                    if let Err(limit) = self.send(cx, id, bytes) {
+                        cx.services.zookeeper.service.close_at(id, limit);
+                        return Poll::Ready(limit.reason());
+                    }
+                }
+                Some(Output::Verify { login, .. }) => self.logins.verify(cx, login),
+                Some(Output::Close { why, .. }) => return Poll::Ready(why),
+                Some(other) => unreachable!("the job executes it: {other:?}"),
+                None => return Poll::Pending,
+            }
+        }
+    }
+
+    /// If the member's buffer is full, only clients that read in time get frames, and only small ones.
+    fn send(&mut self, cx: &mut Context<'_>, id: ConnectionId, bytes: Bytes) -> Result<(), Limit> {
+        if self.unread_bytes + bytes.len() >= LARGE_BYTES {
+            if !cx.has_room(Room::Stream) {
+                return Err(Limit::Events);
+            }
+            cx.reserve(bytes.len());
+        }
+        self.unread_bytes += bytes.len();
+        self.unread.push_back(bytes.len());
+
+        let service = &cx.services.zookeeper.service;
+        let frames = Response::Frames {
+            bytes,
+            held: self.backlog_weight + service.queued_bytes(id),
+            received: mem::take(&mut self.received),
+            is_admitted: service.is_admitted(id),
+        };
+        cx.send(member::Response::ZooKeeper(frames));
+        Ok(())
+    }
+}
+
+fn open(cx: &mut Context<'_>, certificate: Option<String>) -> ConnectionId {
+    let address = cx.caller().address.unwrap_or(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0));
+    let password = ((u128::from(cx.env.random()) << 64) | u128::from(cx.env.random())).to_le_bytes();
+
+    let zookeeper = &mut cx.services.zookeeper;
+    let id = zookeeper.service.open(cx.now, Client { address, certificate, password });
+    let mailbox =
+        Mailbox { task: Some(cx.task.id), address: address.ip(), outputs: VecDeque::new(), is_closed: false };
+    zookeeper.mailboxes.insert(id, mailbox);
+    cx.tasks.wake(zookeeper.job);
+    id
+}
+
+fn on_violation(cx: &mut Context<'_>, id: ConnectionId, violation: Violation) {
+    let service = &mut cx.services.zookeeper.service;
+    match violation {
+        Violation::LongFrame if service.is_admitted(id) => service.close_at(id, Limit::RequestSize),
+        Violation::LongFrame => service.close(id, "the client has sent a long frame, or another protocol"),
+        Violation::BufferFull => service.close_at(id, Limit::RequestBuffer),
+        Violation::Stalled => service.close(id, "the client has not read a reply within answer-timeout"),
+    }
+    cx.tasks.wake(cx.services.zookeeper.job);
+}

@@ -1,0 +1,196 @@
+//! ZooKeeper's API. [`synod_zookeeper::service`] orders the requests and events of all connections.
+//!
+//! One job runs the turns of that service. Each connection is a call, which passes frames to the service, and
+//! its outputs to the client.
+
+mod connection;
+mod logins;
+mod summary;
+
+pub use summary::Summary;
+
+use super::tasks::Tasks;
+use super::{Call, Context, Job, Notice, SpaceLimit, TaskId};
+use crate::{zookeeper_reply, zookeeper_request};
+use bytes::Bytes;
+use core::net::IpAddr;
+use std::collections::{BTreeMap, VecDeque};
+use std::task::Poll;
+use synod_protocols::log::Ticket;
+use synod_zookeeper::Limit;
+use synod_zookeeper::service::{Conditions, ConnectionId, Output, Service, Token, is_ordinary};
+
+/// Maximum [weight](frame_weight) of the frames without a reply. The front end then stops reading.
+pub const WINDOW_BYTES: usize = 1 << 20;
+/// Size of requests or of unread output from which a full buffer of the member closes a connection, in bytes.
+pub const LARGE_BYTES: usize = 16 << 10;
+
+/// A request on ZooKeeper's port.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Opens a connection, whose requests follow as [frames](super::Message::Frames).
+    Connect {
+        /// Subject of the client's verified certificate.
+        subject: Option<String>,
+    },
+    /// Asks for the data of a four-letter command.
+    Summary {
+        /// True if it shows clients or settings, which needs a user.
+        is_detailed: bool,
+    },
+}
+
+/// A problem that the front end has found. It closes the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Violation {
+    /// A frame exceeds the limit.
+    LongFrame,
+    /// The member's buffer for requests is full.
+    BufferFull,
+    /// The client has stopped reading.
+    Stalled,
+}
+
+/// An output for a client of ZooKeeper's port.
+#[derive(Clone, Debug)]
+pub enum Response {
+    /// Replies and events.
+    Frames {
+        /// Whole frames, with their lengths.
+        bytes: Bytes,
+        /// [Weight](frame_weight) of the client's frames that the member still holds.
+        held: usize,
+        /// Weight of the frames that it has received since its last output.
+        received: usize,
+        /// True if the connection has a session, and may use the tree.
+        is_admitted: bool,
+    },
+    /// The connection ends for this reason.
+    Closed(&'static str),
+    /// The data of a four-letter command. `None` if the member does not serve requests.
+    Summary(Option<Box<Summary>>),
+}
+
+/// State of all connections.
+pub struct ZooKeeper {
+    service: Service,
+    mailboxes: BTreeMap<ConnectionId, Mailbox>,
+    job: TaskId,
+}
+
+/// The outputs that a connection's call has not taken yet. The service limits their size.
+struct Mailbox {
+    /// `None` once the call has ended.
+    task: Option<TaskId>,
+    address: IpAddr,
+    outputs: VecDeque<Output>,
+    is_closed: bool,
+}
+
+/// The job that runs the service.
+#[derive(Default)]
+struct Turns {
+    tokens: BTreeMap<Ticket, Token>,
+}
+
+/// Returns the memory that a waiting frame needs, in bytes.
+pub fn frame_weight(frame: &Bytes) -> usize {
+    frame.len() + size_of::<Bytes>()
+}
+
+impl ZooKeeper {
+    /// Returns the service, for its connections and counters.
+    pub fn service(&self) -> &Service {
+        &self.service
+    }
+
+    pub(super) fn start(config: &super::Config, tasks: &mut Tasks) -> ZooKeeper {
+        ZooKeeper {
+            service: Service::new(config.zookeeper.clone()),
+            mailboxes: BTreeMap::new(),
+            job: tasks.spawn(Turns::default()),
+        }
+    }
+}
+
+pub(super) fn call_for(config: &super::Config, request: Request) -> Box<dyn Call> {
+    match request {
+        Request::Connect { subject } => Box::new(connection::Connection::new(subject)),
+        Request::Summary { is_detailed } => Box::new(summary::Summarize {
+            is_detailed,
+            needs_user: is_detailed && !config.zookeeper.allows_anonymous,
+        }),
+    }
+}
+
+impl Job for Turns {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while let Some(reply) = cx.next_reply() {
+            let token = self.tokens.remove(&reply.ticket).expect("a request has one reply");
+            cx.services.zookeeper.service.on_reply(token, zookeeper_reply(reply.outcome));
+        }
+        // The first turn without connections stops the recording of changes.
+        if cx.services.zookeeper.service.connections().len() > 0 {
+            cx.wake_on_next_run();
+        }
+        cx.wake_on_leader_change();
+
+        let conditions = Conditions {
+            is_trusted: cx.is_trusted(),
+            has_leader: cx.conditions.leader.is_some(),
+            users_revision: cx.state().users().checked(),
+        };
+        let tree = &mut cx.replica.machine_mut().models_mut().zookeeper;
+        let mut outputs = Vec::new();
+        if let Err(error) = cx.services.zookeeper.service.turn(cx.now, tree, conditions, &mut outputs) {
+            cx.on_state_error("ZooKeeper's nodes cannot be read", error);
+        }
+        outputs.into_iter().for_each(|output| self.execute(cx, output));
+
+        if let Some(deadline) = cx.services.zookeeper.service.deadline() {
+            cx.wake_at(deadline);
+        }
+        Poll::Pending
+    }
+
+    fn runs_in_quarantine(&self) -> bool {
+        true
+    }
+}
+
+impl Turns {
+    fn execute(&mut self, cx: &mut Context<'_>, output: Output) {
+        match output {
+            Output::Submit { token, request } => {
+                _ = self.tokens.insert(cx.submit(zookeeper_request(request)), token)
+            }
+            Output::Refused(limit) => {
+                let cause = (limit == Limit::Quota).then(|| cx.space_limit()).flatten();
+                let name = cause.map_or(limit.name(), SpaceLimit::name);
+                cx.notify(Notice::Limit { name, message: format!("ZooKeeper's API: {}", limit.reason()) });
+            }
+            Output::Send { connection, .. }
+            | Output::Close { connection, .. }
+            | Output::Verify { connection, .. } => deliver(cx, connection, output),
+        }
+    }
+}
+
+fn deliver(cx: &mut Context<'_>, connection: ConnectionId, output: Output) {
+    let mailboxes = &mut cx.services.zookeeper.mailboxes;
+    let Some(mailbox) = mailboxes.get_mut(&connection) else { return };
+    if let Output::Close { why, .. } = output {
+        mailbox.is_closed = true;
+        if !is_ordinary(why) {
+            let line = format!("closed a ZooKeeper connection from {}: {why}", mailbox.address);
+            cx.out.notices.push(Notice::RepeatedWarning(line));
+        }
+    }
+
+    if let Some(task) = mailbox.task {
+        mailbox.outputs.push_back(output);
+        cx.tasks.wake(task);
+    } else if mailbox.is_closed {
+        mailboxes.remove(&connection);
+    }
+}
