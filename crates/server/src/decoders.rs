@@ -3,7 +3,7 @@
 //! Decoders of HTTP are not in it: a test sends damaged requests to a running member.
 
 use crate::backup::{is_etcd_database, is_snapshot};
-use crate::participants::{Description, Envelope};
+use crate::participants::{Envelope, registration};
 use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
@@ -24,6 +24,7 @@ use synod_replica::recording::Reader;
 use synod_replica::{ClusterId, LogProtocol, PeerMessage, SegmentId, dedup};
 use synod_runtime::transport::{FrameBuffer, Hello, Verdict};
 use synod_service::member::etcd::ETCD_STORE;
+use synod_service::member::http;
 
 /// A decoder with its name. It returns true if the input is valid, and must not panic for any input.
 pub type Decoder = (&'static str, fn(&[u8]) -> bool);
@@ -160,12 +161,16 @@ fn session_token(input: &[u8]) -> bool {
 /// Decodes JSON of participants: their descriptions, messages of other clusters, and work.
 fn participant(input: &[u8]) -> bool {
     // These are binary. They must not panic, but do not count as valid input of this kind.
-    is_valid::<crate::transactions::groups::link::Question>(input);
+    is_valid::<synod_service::member::groups::LinkRequest>(input);
+    is_valid::<synod_service::member::groups::LinkResponse>(input);
     is_valid::<synod_keyspaces::transactions::groups::Envelope>(input);
-    let described = Description::parse(input).is_ok_and(|description| {
-        let _ = description.shown();
-        description.check().is_ok()
-    });
+    let described = serde_json::from_slice(input).is_ok_and(|it| registration::check(&it).is_ok());
+    for route in http::Route::all() {
+        let (method, path) = route.name.split_once(' ').unwrap_or_default();
+        let _ = http::Request::parse(method, path, Default::default(), Bytes::copy_from_slice(input))
+            .map(|it| it.decode(usize::MAX));
+    }
+    let _ = http::Request::parse("GET", &String::from_utf8_lossy(input), Default::default(), Bytes::new());
     let Ok(value) = serde_json::from_slice::<Value>(input) else { return false };
     let ops = value["ops"].as_array().is_some_and(|ops| ops::read(ops).is_ok());
     let step = Planned { name: "a", after: Vec::new(), action: &value, compensation: Some(&value) };

@@ -14,7 +14,6 @@ mod listener;
 mod net;
 pub mod participants;
 mod server;
-mod transactions;
 mod verify;
 
 pub use audit::AUDIT_TARGET;
@@ -26,9 +25,9 @@ pub use config::{
     About, Arity, CompactionMode, Config, Declaration, HttpApiConfig, LogFormat, Url, ZooKeeperConfig,
     parse_duration, parse_size,
 };
-pub use host::joining::GroupSecret;
-pub use host::{Access, PERMISSIONS, basic_authorization};
+pub use groups::bootstrap::{SecretFileError, read_group_secret};
 pub use server::Server;
+pub use synod_etcd::service::{Access, PERMISSIONS};
 pub use synod_protocols::NodeId;
 pub use synod_protocols::log::{Epoch, Index, MemberPart, Role};
 pub use synod_replica::disk_space::Reserve;
@@ -43,6 +42,8 @@ pub use synod_runtime::runtime::{MemberInfo, Stop};
 pub use synod_runtime::tls;
 pub use synod_service::backup::{InvalidBump, RevisionBump};
 pub use synod_service::member::etcd::VERSION as ETCD_VERSION;
+pub use synod_service::member::groups::GroupSecret;
+pub use synod_service::member::transactions::registration::basic_authorization;
 pub use synod_storage::has_etcd_data;
 pub use synod_storage::state::Verified;
 pub use verify::verify_directory;

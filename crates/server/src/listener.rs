@@ -1,13 +1,14 @@
 //! The ports for clients. All share the certificates, the limits on connections, and the wait for admission.
 
+mod cors;
+mod http;
 mod secure;
 
+use self::http::Audience;
 use crate::api::consul;
-use crate::api::http::{self, Audience};
 use crate::config::{Config, Url};
-use crate::host::{Host, Member, joining};
+use crate::host::{Host, Member};
 use crate::net::{Caller, ClientConnection, Metered};
-use crate::transactions::Transactions;
 use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -108,10 +109,8 @@ impl Listener<Host> for ClientPorts {
 
     fn serve(member: &Rc<Member>, (ClientPorts { has_been_ready }, ports): Self::Open) {
         crate::host::start(member);
-        let transactions = Transactions::start(member);
-        http::start(&transactions);
         for port in ports {
-            spawn_local(accept_clients(Rc::clone(member), transactions.clone(), port));
+            spawn_local(accept_clients(Rc::clone(member), port));
         }
         let member = Rc::clone(member);
         spawn_local(async move {
@@ -120,7 +119,9 @@ impl Listener<Host> for ClientPorts {
             {
                 sleep(READY_POLL).await;
             }
-            if joining::is_waiting(&member) {
+            if member.service().group_settings.is_further_group
+                && member.state().keyspaces().division().is_none()
+            {
                 tracing::info!("serves no clients until `synod group add` has added this group");
             }
             has_been_ready.store(true, Ordering::Relaxed);
@@ -150,7 +151,7 @@ async fn reject_clients(OpenPort { listener, tls, api, .. }: &OpenPort, waits: &
 }
 
 /// Accepts client connections, forever.
-async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: OpenPort) {
+async fn accept_clients(member: Rc<Member>, open: OpenPort) {
     let OpenPort { listener, tls, api, datagrams } = open;
     if let Some(socket) = datagrams {
         spawn_local(consul::dns::serve_udp(crate::host::handle(&member), socket));
@@ -164,14 +165,13 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
                 }
                 let Some(admitted) = clients.admit(address.ip()) else { continue };
                 let member = Rc::clone(&member);
-                let transactions = transactions.clone();
                 let tls = tls.clone();
                 synod_runtime::task::spawn_connection(async move {
                     let port = (tls.as_deref(), api);
                     // A connection without a request is idle, also before and during its handshake.
                     tokio::select! {
                      () = admitted.must_close() => {}
-                     _ = serve_client(&member, &transactions, port, stream, admitted.client()) => {}
+                     _ = serve_client(&member,  port, stream, admitted.client()) => {}
                     }
                 });
             }
@@ -184,7 +184,7 @@ async fn accept_clients(member: Rc<Member>, transactions: Transactions, open: Op
 /// Detects a client's protocol and serves the connection. With TLS, the handshake determines the protocol.
 async fn serve_client(
     member: &Rc<Member>,
-    transactions: &Transactions,
+
     (tls, api): (Option<&PortTls>, Api),
     stream: TcpStream,
     client: &Arc<ClientConnection>,
@@ -203,7 +203,7 @@ async fn serve_client(
         return None;
     }
     if api == Api::Etcd(Audience::Clients) && is_link(&stream).await? {
-        return Box::pin(transactions.serve_link(stream)).await;
+        return Box::pin(crate::groups::serve(&crate::host::handle(member), stream, client)).await;
     }
     let begun = match tls {
         Some(tls) => Box::pin(secure::begin(member, tls, stream, client)).await,
@@ -214,18 +214,12 @@ async fn serve_client(
     };
     let (stream, is_http2) = begun?;
     let caller = Caller::new(&stream, client, &member.config);
-    serve_api(transactions, (api, is_http2), stream, caller).await;
+    serve_api(member, (api, is_http2), stream, caller).await;
     Some(())
 }
 
 /// Serves a client that is identified. `subject` is that of its certificate.
-async fn serve_api(
-    transactions: &Transactions,
-    (api, is_http2): (Api, bool),
-    stream: Stream,
-    caller: Caller,
-) {
-    let member = &transactions.member;
+async fn serve_api(member: &Member, (api, is_http2): (Api, bool), stream: Stream, caller: Caller) {
     match api {
         Api::Etcd(Audience::Clients) if is_http2 => {
             let clients = Arc::clone(&member.service().clients);
@@ -242,7 +236,9 @@ async fn serve_api(
         Api::ZooKeeper => {
             Box::pin(crate::api::zookeeper::serve(&crate::host::handle(member), stream, caller)).await
         }
-        Api::Etcd(audience) => Box::pin(http::serve(transactions, stream, caller, audience)).await,
+        Api::Etcd(audience) => {
+            Box::pin(http::serve(&crate::host::handle(member), stream, caller, audience)).await
+        }
     }
 }
 
@@ -283,7 +279,7 @@ async fn reject_client((tls, api): (Option<&PortTls>, Api), stream: TcpStream, w
 async fn is_link(stream: &TcpStream) -> Option<bool> {
     let mut first = [0];
     let count = timeout(SNIFF_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
-    (count == 1).then_some(first[0] == crate::groups::link::MARK)
+    (count == 1).then_some(first[0] == crate::groups::MARK)
 }
 
 /// Returns true if a client begins HTTP/2, and `None` if it disconnects. HTTP/2 begins with `PRI`, which is

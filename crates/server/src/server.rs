@@ -1,7 +1,8 @@
 //! A member that serves the etcd v3 API and the HTTP API: start and stop.
 
 use crate::config::Config;
-use crate::host::{ConsulState, Host, joining};
+use crate::groups::bootstrap;
+use crate::host::{ConsulState, Host};
 use crate::listener::ClientPorts;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +28,7 @@ impl Server {
     /// # Errors
     /// The reason why the member did not start, with a recommendation.
     pub fn start(mut config: Config) -> Result<Server, Error> {
-        let group_secret = joining::prepare(&mut config).map_err(|why| Error::Config(vec![why]))?;
+        let group_settings = bootstrap::prepare(&mut config)?;
         config.validate().map_err(Error::Config)?;
         raise_file_limit(config.client_connections_max);
         let has_been_ready = Arc::default();
@@ -37,10 +38,10 @@ impl Server {
         let running = Running::begin(config.to_runtime(), config, move |config| {
             let mut service = Host::new(config);
             service.consul = ConsulState::new(own_stop).into();
-            service.groups.secret = group_secret;
+            service.group_settings = group_settings;
             (service, port)
         })
-        .map_err(joining::explain)?;
+        .map_err(bootstrap::explain)?;
         stop.get_or_init(|| running.stop_handle());
         let clients = running.addresses.clients.expect("the API has an address");
         Ok(Server { running, clients, has_been_ready })

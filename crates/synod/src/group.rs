@@ -156,7 +156,7 @@ fn size(bytes: &Value) -> String {
 }
 
 fn add(GroupAdd { members, secret_file, clock_error_max, cluster }: &GroupAdd) -> Done {
-    let secret = secret_file.as_deref().map(GroupSecret::read).transpose();
+    let secret = secret_file.as_deref().map(synod_server::read_group_secret).transpose();
     let secret = secret.map_err(|why| Failure::Usage(format!("--secret-file: {why}.")))?;
     let secret = secret.as_ref().map(GroupSecret::reveal);
     let url = |address: String| if is_secure(&address) { address } else { format!("http://{address}") };

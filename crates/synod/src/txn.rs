@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use synod_api::check_numbers;
 use synod_client::api::{self, segment};
 use synod_client::arguments::Cluster;
 use synod_client::failure::{Done, Failure};
-use synod_server::participants::check_numbers;
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -1,14 +1,13 @@
-//! The permission that each gRPC call and HTTP route needs.
+//! The permission that each gRPC call needs.
 //!
-//! Both APIs look a request up in [`PERMISSIONS`] before they dispatch it, and refuse it if it has no entry.
+//! A member looks a call up in [`PERMISSIONS`] before it dispatches it, and refuses it if it has no entry.
 //! etcd's JSON API makes gRPC calls, so it needs no entries of its own. For etcd's calls, the permissions are
 //! those of its newest patch releases. `docs/security.md` explains them to users.
 
-use Access::{Admin, AdminOrOwn, Any, Keys, Open, Read, User, Write};
-use Scope::{Coordinator, Events, Keyspace, Participant, Sagas, Transactions};
-use synod_auth::{Access, Route, Scope};
+use Access::{Admin, AdminOrOwn, Keys, Open, User};
+use synod_auth::{Access, Route};
 
-/// All gRPC calls by their path, and all HTTP routes by their method and their path in the OpenAPI document.
+/// All gRPC calls by their path.
 pub const PERMISSIONS: &[(&str, Access)] = &[
     ("/etcdserverpb.KV/Put", Keys),
     ("/etcdserverpb.KV/Range", Keys),
@@ -61,70 +60,6 @@ pub const PERMISSIONS: &[(&str, Access)] = &[
     ("/etcdserverpb.Auth/RoleDelete", Admin),
     ("/etcdserverpb.Auth/RoleGrantPermission", Admin),
     ("/etcdserverpb.Auth/RoleRevokePermission", Admin),
-    ("GET /health", Open),
-    ("GET /livez", Open),
-    ("GET /livez/{check}", Open),
-    ("GET /readyz", Open),
-    ("GET /readyz/{check}", Open),
-    ("GET /version", Open),
-    ("GET /metrics", Open),
-    ("GET /openapi.json", Open),
-    ("GET /status", User),
-    ("GET /events", Any(Events)),
-    ("POST /fault", Admin),
-    ("POST /verify", Admin),
-    ("GET /cluster", User),
-    ("GET /elections", User),
-    ("GET /history", User),
-    ("GET /v1/store/keys", Keys),
-    ("GET /v1/store/sizes", Keys),
-    ("GET /v1/store/leases", Keys),
-    ("GET /v1/store/locks", Keys),
-    ("GET /v1/keyspaces", User),
-    ("GET /v1/keyspaces/{keyspace}", User),
-    ("PUT /v1/keyspaces/{keyspace}", Admin),
-    ("DELETE /v1/keyspaces/{keyspace}", Admin),
-    ("GET /v1/keyspaces/{keyspace}/keys", Read(Keyspace)),
-    ("GET /v1/keyspaces/{keyspace}/keys/{key}", Read(Keyspace)),
-    ("PUT /v1/keyspaces/{keyspace}/keys/{key}", Write(Keyspace)),
-    ("DELETE /v1/keyspaces/{keyspace}/keys/{key}", Write(Keyspace)),
-    ("POST /v1/keyspaces/{keyspace}/batch", Write(Keyspace)),
-    ("GET /v1/groups", Admin),
-    ("POST /v1/groups", Admin),
-    ("DELETE /v1/groups/{group}", Admin),
-    ("POST /v1/groups/{group}/keep", Admin),
-    ("POST /v1/ranges", Admin),
-    ("PUT /v1/balancer", Admin),
-    ("GET /v1/zookeeper/nodes", Admin),
-    ("GET /v1/zookeeper/sessions", Admin),
-    ("DELETE /v1/zookeeper/sessions/{session}", Admin),
-    ("GET /v1/zookeeper/connections", Admin),
-    ("POST /v1/zookeeper/import", Admin),
-    ("POST /v1/zookeeper/export", Admin),
-    ("GET /v1/locks", Keys),
-    ("GET /v1/locks/{lock}", Keys),
-    ("POST /v1/locks/{lock}/claims", Keys),
-    ("GET /v1/locks/{lock}/claims/{claim}", Keys),
-    ("DELETE /v1/locks/{lock}/claims/{claim}", Keys),
-    ("POST /v1/locks/{lock}/claims/{claim}/renew", Keys),
-    ("GET /v1/sequencers/{sequencer}", Keys),
-    ("GET /v1/participants", Admin),
-    ("GET /v1/participants/{participant}", Admin),
-    ("PUT /v1/participants/{participant}", Admin),
-    ("DELETE /v1/participants/{participant}", Admin),
-    ("POST /v1/participant/messages", Any(Coordinator)),
-    ("POST /v1/transactions", Write(Transactions)),
-    ("GET /v1/transactions", Read(Transactions)),
-    ("GET /v1/transactions/{id}", Read(Transactions)),
-    ("POST /v1/transactions/{id}/resolve", Admin),
-    ("POST /v1/sagas", Write(Sagas)),
-    ("GET /v1/sagas", Any(Sagas)),
-    ("GET /v1/sagas/{id}", Any(Sagas)),
-    ("POST /v1/sagas/{id}/cancel", Write(Sagas)),
-    ("POST /v1/sagas/{id}/resume", Write(Sagas)),
-    ("POST /v1/sagas/{id}/steps/{step}/resume", Write(Sagas)),
-    ("POST /v1/sagas/{id}/steps/{step}/resolve", Admin),
-    ("POST /v1/saga-results", Any(Participant)),
 ];
 
 /// Returns the entry of [`PERMISSIONS`] with this name.

@@ -33,6 +33,11 @@ impl Peers<'_> {
         self.members.record(member)
     }
 
+    /// True if there is a connection to a peer.
+    pub fn is_connected(&self, peer: NodeId) -> bool {
+        self.links.get(&peer).is_some_and(|link| link.connection.is_some())
+    }
+
     /// Returns the address for clients that a peer has announced.
     pub fn client_address(&self, peer: NodeId) -> Option<String> {
         self.links.get(&peer)?.clients.clone()

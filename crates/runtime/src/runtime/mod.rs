@@ -174,9 +174,6 @@ pub struct Counters {
     pub elections: Cell<u64>,
     /// Number of times that this member has learnt of a leader.
     pub leader_changes: Cell<u64>,
-    /// Heuristic damage: transactions that a participant has ended differently than their coordinator
-    /// decided.
-    pub heuristic_damage: Cell<u64>,
 }
 
 /// Increases a counter.

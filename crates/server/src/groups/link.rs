@@ -64,7 +64,7 @@ impl Dialler {
         // The other side may have closed an idle link.
         if let Some(mut stream) = self.take(&route)
             && send(&mut stream, request).await.is_ok()
-            && let Ok(response) = receive(&mut stream, || bytes_max).await
+            && let Ok(response) = receive(&mut stream, async |bytes| bytes <= bytes_max).await
         {
             self.keep(route, stream);
             return Ok(response);
@@ -72,7 +72,7 @@ impl Dialler {
 
         let mut stream = Box::pin(connect(&route)).await?;
         send(&mut stream, request).await?;
-        let response = receive(&mut stream, || bytes_max).await?;
+        let response = receive(&mut stream, async |bytes| bytes <= bytes_max).await?;
         self.keep(route, stream);
         Ok(response)
     }
@@ -109,9 +109,9 @@ impl Incoming {
         Ok(Incoming { stream, sender: GroupKey(sender) })
     }
 
-    /// Returns the next request. Calls `bytes_max` when it begins to arrive.
-    pub(crate) async fn request(&mut self, bytes_max: impl FnOnce() -> usize) -> io::Result<Bytes> {
-        timeout(MESSAGE_TIMEOUT, receive(&mut self.stream, bytes_max)).await?
+    /// Returns the next request, if its size in bytes `fits`.
+    pub(crate) async fn request(&mut self, fits: impl AsyncFnOnce(usize) -> bool) -> io::Result<Bytes> {
+        timeout(MESSAGE_TIMEOUT, receive(&mut self.stream, fits)).await?
     }
 
     pub(crate) async fn respond(&mut self, response: &[u8]) -> io::Result<()> {
@@ -151,9 +151,9 @@ async fn send(stream: &mut Stream, message: &[u8]) -> io::Result<()> {
     stream.flush().await
 }
 
-async fn receive(stream: &mut Stream, bytes_max: impl FnOnce() -> usize) -> io::Result<Bytes> {
+async fn receive(stream: &mut Stream, fits: impl AsyncFnOnce(usize) -> bool) -> io::Result<Bytes> {
     let length = stream.read_u32().await? as usize;
-    if length > bytes_max() {
+    if !fits(length).await {
         return Err(io::Error::other(format!("a message of {length} bytes is too large")));
     }
     let mut message = vec![0; length];
@@ -166,32 +166,35 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    const CLIENT: Seed = [1; 32];
-    const SERVER: Seed = [2; 32];
+    use synod_auth::Issuer;
 
-    fn public(seed: Seed) -> GroupKey {
-        GroupKey(ed25519_dalek::SigningKey::from_bytes(&seed).verifying_key().to_bytes())
+    const CLIENT: u64 = 1;
+    const SERVER: u64 = 2;
+
+    fn keys(group: u64) -> Issuer {
+        Issuer::new([0, 0], group)
     }
 
     /// Calls a server that accepts four bytes, and responds with the key of its client.
-    async fn call(pinned: Seed, request: &[u8]) -> io::Result<Bytes> {
+    async fn call(pinned: u64, request: &[u8]) -> io::Result<Bytes> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let endpoint = format!("http://{}", listener.local_addr()?);
         let server = async {
-            let mut link = Incoming::accept(listener.accept().await?.0, &SERVER).await?;
+            let mut link = Incoming::accept(listener.accept().await?.0, &keys(SERVER).seed()).await?;
             let sender = link.sender;
-            link.request(|| 4).await?;
+            link.request(async |bytes| bytes <= 4).await?;
             link.respond(&sender.0).await
         };
         let dialler = Dialler::default();
-        let route = Route { own: CLIENT, endpoint, pinned: Some(public(pinned)) };
+        let route =
+            Route { own: keys(CLIENT).seed(), endpoint, pinned: Some(GroupKey(keys(pinned).public())) };
         tokio::join!(dialler.call(route, request), server).0
     }
 
     #[tokio::test]
     async fn a_link_authenticates_both_groups() {
-        assert_eq!(call(SERVER, b"ping").await.expect("a response")[..], public(CLIENT).0);
-        assert!(call([3; 32], b"ping").await.is_err());
+        assert_eq!(call(SERVER, b"ping").await.expect("a response")[..], keys(CLIENT).public());
+        assert!(call(3, b"ping").await.is_err());
     }
 
     #[tokio::test]

@@ -1,3 +1,79 @@
-//! The I/O of a cluster with several groups.
+//! The I/O of a cluster with several groups. [`synod_service::member::groups`] makes the decisions.
 
-pub(crate) mod link;
+pub(crate) mod bootstrap;
+mod link;
+
+pub(crate) use link::{Dialler, MARK};
+
+use crate::handle::Handle;
+use crate::net::ClientConnection;
+use link::{Incoming, RESPONSE_BYTES_MAX, Route, STRANGER_BYTES_MAX};
+use std::rc::Rc;
+use std::sync::Arc;
+use synod_keyspaces::transactions::PARTICIPANTS_MAX;
+use synod_keyspaces::{GroupKey, LIST_BYTES_MAX};
+use synod_protocols::Wire;
+use synod_protocols::commit::READ_BYTES_MAX;
+use synod_service::member::groups::{LinkCall, LinkRequest, LinkResponse, Request, Response};
+use synod_service::member::{self, Caller, Completion, Rejection};
+use tokio::net::TcpStream;
+
+/// Executes the member's call to another member.
+pub(crate) async fn call(dialler: Rc<Dialler>, call: LinkCall) -> Completion {
+    let LinkCall { endpoint, private, recipient, request, .. } = call;
+    let route = Route { own: private.0, endpoint, pinned: recipient };
+    Completion::Link(match dialler.call(route, &request.to_bytes()).await {
+        Ok(response) => {
+            LinkResponse::from_bytes(response).map_err(|why| format!("its response is invalid: {why}"))
+        }
+        Err(error) => Err(error.to_string()),
+    })
+}
+
+/// Serves an incoming link until it closes.
+pub(crate) async fn serve(
+    handle: &Handle,
+    socket: TcpStream,
+    connection: &Arc<ClientConnection>,
+) -> Option<()> {
+    let (recipient, private) = match request(handle, Request::Keys).await {
+        Ok(Response::Keys(Some((public, private)))) => (Some(public), private.0),
+        // The first contact with a new group pins no key.
+        _ => (None, synod_runtime::keys::random().ok()?),
+    };
+    let mut link = Incoming::accept(socket, &private).await.ok()?;
+    let sender = link.sender;
+    // With an open stream, the connection is not closed to make room for a client.
+    let _stream = request_bytes_max(handle, sender).await.map(|_| connection.begin_stream());
+
+    loop {
+        let fits = async |bytes| {
+            bytes <= STRANGER_BYTES_MAX
+                || request_bytes_max(handle, sender).await.is_some_and(|max| bytes <= max)
+        };
+        let received = LinkRequest::from_bytes(link.request(fits).await.ok()?).ok()?;
+        let response = match request(handle, Request::Message { sender, recipient, request: received }).await
+        {
+            Ok(Response::Message(response)) => response,
+            Ok(other) => unreachable!("a message gets a message in response: {other:?}"),
+            Err(why) => LinkResponse::Refused { why: why.to_string() },
+        };
+        link.respond(&response.to_bytes()).await.ok()?;
+    }
+}
+
+/// Makes a request to this member's service for groups.
+pub(crate) async fn request(handle: &Handle, request: Request) -> Result<Response, Rejection> {
+    match handle.call(Caller::default(), member::Request::Link(request)).await? {
+        member::Response::Link(response) => Ok(response),
+        other => unreachable!("a service responds in kind: {other:?}"),
+    }
+}
+
+/// Returns the maximum size of a group's request in bytes, or `None` for a stranger. It has room for a batch,
+/// for two values of any member, and for a page or the most that a transaction reads. Encoded small pairs are
+/// up to twice as large.
+async fn request_bytes_max(handle: &Handle, sender: GroupKey) -> Option<usize> {
+    let Ok(Response::Sender(keyspaces)) = request(handle, Request::Sender(sender)).await else { return None };
+    Some(2 * (RESPONSE_BYTES_MAX + LIST_BYTES_MAX.max(keyspaces?.min(PARTICIPANTS_MAX) * READ_BYTES_MAX)))
+}

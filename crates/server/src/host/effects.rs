@@ -9,6 +9,10 @@ pub(super) fn start(member: &Rc<Member>, effect: Effect, done: Completer) {
     match effect {
         Effect::Etcd(effect) => super::etcd::start(member, effect, done),
         Effect::Maintenance(effect) => super::maintenance::start(member, effect, done),
+        Effect::Link(call) => done.spawn(crate::groups::call(Rc::clone(&member.service().links), call)),
+        Effect::Http(call) => super::http::start(member, *call, done),
+        Effect::Participant(effect) => super::participants::start(member, *effect),
+        Effect::QueryParticipant(query) => done.spawn(super::participants::query(Rc::clone(member), *query)),
         Effect::Probe(request) => done.spawn(consul::probe(Rc::clone(member), request)),
         Effect::Leave => member.service().consul.stop.wait().stop_after_transfer(),
         Effect::HashPassword(password) => done.spawn_to_end(passwords::hash(password)),

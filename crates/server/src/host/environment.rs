@@ -47,6 +47,14 @@ impl Environment for HostEnvironment<'_> {
         }
     }
 
+    fn is_connected(&self, member: NodeId) -> bool {
+        self.peers.is_connected(member)
+    }
+
+    fn redact_database_url(&self, url: &str) -> String {
+        crate::participants::database(url, NodeId(0), false).map(|it| it.url().to_owned()).unwrap_or_default()
+    }
+
     fn has_room(&self, connection: ConnectionId, room: Room) -> bool {
         // The responses for a closed connection are dropped, so they need no room.
         self.clients.find(connection).is_none_or(|connection| match room {

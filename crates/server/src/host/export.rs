@@ -1,7 +1,6 @@
 //! Drives the [`Export`] of a backup, in a cluster with several groups.
 
-use super::{Member, refusal_of, session};
-use futures_util::future::LocalBoxFuture;
+use super::Member;
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -12,7 +11,9 @@ use synod_keyspaces::{
 };
 use synod_protocols::wire::put_bytes;
 use synod_replica::{Outcome, Request};
+use synod_runtime::runtime::RequestError;
 use synod_service::Query;
+use synod_service::member::groups;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -30,12 +31,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Number of renewals within [`HOLD_TIME`].
 const RENEWALS: u32 = 6;
-
-/// Asks one member of a group for a part, and another one after each failure.
-pub(crate) type ReadPart<'a> = Box<dyn Fn(GroupId, ExportRequest) -> LocalBoxFuture<'a, PartResult> + 'a>;
-
-/// The outer error is the reason why the member has not answered.
-pub(crate) type PartResult = Result<Result<ExportPart, ExportError>, String>;
 
 /// The export of one backup. It does nothing in a cluster of one group.
 pub(super) struct Exporter<'a> {
@@ -58,7 +53,7 @@ impl<'a> Exporter<'a> {
     /// Waits until this member's state has a version that covers all that any group has acknowledged.
     pub(super) async fn catch_up(&self) -> Result<(), Refusal> {
         self.member.request(Request::Read(Query::Reached)).await.map_err(refusal_of)?;
-        let id = session::draw_secret().map_err(|error| failed(&error.to_string()))?.0[0];
+        let id = synod_runtime::keys::random_number().map_err(|error| failed(&error.to_string()))?;
         self.export.replace(Export::new(id, self.member.state().keyspaces()));
         self.advance(BEGIN_WAIT, None).await
     }
@@ -108,15 +103,14 @@ impl<'a> Exporter<'a> {
         if !self.is_active() {
             return Ok(());
         }
-        let connect = self.member.service().groups.read_parts.ok_or(Refusal::NO_LEADER)?;
-        let read = connect(self.member);
+        let mut failures = 0;
         let mut deadline = Instant::now() + wait;
         loop {
             let step = self.export.borrow_mut().as_mut().map(|it| it.poll(self.member.state().keyspaces()));
             let result = match step {
                 None | Some(ExportStep::Cut | ExportStep::Done) => return Ok(()),
                 Some(ExportStep::Change(change)) => self.apply(change).await.map(|()| Vec::new()),
-                Some(ExportStep::Read(group, request)) => match read(group, request).await {
+                Some(ExportStep::Read(group, request)) => match self.read(group, failures, request).await {
                     Ok(Ok(part)) => Ok(self.encode(part)),
                     Ok(Err(why @ ExportError::Lapsed)) => return Err(failed(&format!("{group}: {why}"))),
                     Ok(Err(why)) => Err(format!("{group}: {why}")),
@@ -134,8 +128,26 @@ impl<'a> Exporter<'a> {
                     deadline = Instant::now() + wait;
                 }
                 Err(why) if Instant::now() >= deadline => return Err(failed(&why)),
-                Err(_) => sleep(RETRY_PAUSE).await,
+                Err(_) => {
+                    failures += 1;
+                    sleep(RETRY_PAUSE).await;
+                }
             }
+        }
+    }
+
+    /// Asks a member of a group for a part. The outer error is the reason why it has not responded.
+    async fn read(
+        &self,
+        group: GroupId,
+        failures: usize,
+        request: ExportRequest,
+    ) -> Result<Result<ExportPart, ExportError>, String> {
+        let request = groups::Request::Export { group, failures, request };
+        match crate::groups::request(&super::handle(self.member), request).await {
+            Ok(groups::Response::Export(result)) => result.map_err(|why| why.to_string()),
+            Ok(other) => unreachable!("an export gets a part in response: {other:?}"),
+            Err(why) => Err(why.to_string()),
         }
     }
 
@@ -181,4 +193,12 @@ fn failed(why: &str) -> Refusal {
     let text =
         format!("a backup needs every group that has a range ({why}): see `synod group list`, and try again");
     Refusal::new(Code::Unavailable, text)
+}
+
+/// Converts the error of a request to etcd's message and code.
+fn refusal_of(error: RequestError) -> Refusal {
+    match error {
+        RequestError::Replica(error) => error.into(),
+        RequestError::Stopped => Refusal::STOPPED,
+    }
 }

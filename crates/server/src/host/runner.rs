@@ -59,6 +59,7 @@ pub(crate) fn start(member: &Rc<Member>) {
     spawn_local(audit::renew_budget());
     let batches = runner.receiver.take().expect("a member starts once");
     spawn_local(runner.serve(Rc::clone(member), batches));
+    super::http::spawn_tasks(member);
 }
 
 /// Returns the channel for the front ends of one thread.

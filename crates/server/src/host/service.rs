@@ -1,24 +1,70 @@
 //! [`Service`] implementation of the store.
 
+use super::http::HttpState;
+use super::participants::Adapters;
 use super::runner::Runner;
-use super::{Core, Host, Machine, Member, integrity, label};
+use super::{ConsulState, Core, Machine, Member, label};
 use crate::config::Config;
+use crate::groups::Dialler;
+use crate::net::Clients;
 use bytes::Bytes;
+use std::cell::RefCell;
 use std::rc::Rc;
-use synod_protocols::log::{Epoch, Role};
-use synod_protocols::{NodeId, Time};
+use std::sync::Arc;
+use synod_protocols::Time;
 use synod_replica::Reply;
 use synod_replica::map::AnyMap;
 use synod_runtime::Error;
 use synod_runtime::config::Settings;
 use synod_runtime::runtime::{Persisted, Service};
-use synod_service::member::{self, FIRST_TICKET, Input};
+use synod_service::member::{self, Input};
 use synod_storage::Directory;
 use synod_storage::state::FileMap;
 use tokio::sync::mpsc::UnboundedSender;
 
 const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its \
     disk has space, and start the member again";
+
+/// The pure member, with the state of the code that executes its effects.
+pub(crate) struct Host {
+    /// `None` until the data directory has an identity.
+    pub(super) member: Option<member::Member>,
+    pub(super) runner: Rc<Runner>,
+    /// Client connections, and the limits on them.
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) consul: Rc<ConsulState>,
+    pub(crate) group_settings: member::groups::Config,
+    pub(super) links: Rc<Dialler>,
+    pub(super) http: HttpState,
+    pub(super) adapters: RefCell<Adapters>,
+}
+
+impl Host {
+    pub(crate) fn new(config: &Config) -> Host {
+        Host {
+            member: None,
+            runner: Runner::new(),
+            clients: Clients::new(config),
+            consul: Rc::default(),
+            group_settings: Default::default(),
+            links: Rc::default(),
+            http: HttpState::default(),
+            adapters: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn member(&self) -> &member::Member {
+        self.member.as_ref().expect("the member has started")
+    }
+
+    pub(super) fn member_mut(&mut self) -> &mut member::Member {
+        self.member.as_mut().expect("the member has started")
+    }
+
+    pub(crate) fn waiting(&self) -> usize {
+        self.member().requests_waiting()
+    }
+}
 
 impl Service for Host {
     type Config = Config;
@@ -30,7 +76,8 @@ impl Service for Host {
         directory: &Directory,
         persisted: UnboundedSender<Persisted>,
     ) -> Result<Machine, Error> {
-        self.member = Some(member::Member::new(super::settings::of_member(config)));
+        self.member =
+            Some(member::Member::new(super::settings::of_member(config, self.group_settings.clone())));
         let refused = |why: String| Error::of_state(directory, why);
         let tell = move |ticket| {
             // Ignore send errors: the member has stopped.
@@ -49,24 +96,15 @@ impl Service for Host {
     }
 
     fn answer(member: &Member, _: &Core, replies: Vec<Reply<Machine>>) {
-        let mut calls = member.service_mut();
-        for reply in replies {
-            if reply.ticket >= FIRST_TICKET {
-                calls.member_mut().step(Input::Reply(reply));
-                continue;
-            }
-            calls.answer(reply);
-        }
+        let mut host = member.service_mut();
+        replies.into_iter().for_each(|reply| host.member_mut().step(Input::Reply(reply)));
     }
 
-    fn turned(member: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
-        integrity::follow(member, core);
+    fn turned(_: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
         // An empty or old registry would delete weak keyspaces.
         if core.is_state_trusted() {
             core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
-            member.service_mut().applied(core.state());
         }
-        member.service().auth.follow(core.state().users().checked());
         Ok(())
     }
 
@@ -74,22 +112,16 @@ impl Service for Host {
         Runner::of(member).after_turn(member);
     }
 
-    fn on_role(&mut self, role: Role, _epoch: Epoch, _leader: Option<NodeId>) {
-        self.leads(role == Role::Leader);
-    }
-
     fn begin_to_drain(&mut self) {
         self.runner.tell(Input::Drain);
-        self.drain();
     }
 
     fn is_drained(&self) -> bool {
-        !self.has_changes()
+        !self.member().services().transactions.has_changes()
     }
 
     fn stop(&mut self) {
         self.runner.tell(Input::Stop);
-        Host::stop(self);
     }
 
     fn label(command: Bytes) -> Option<String> {

@@ -4,11 +4,12 @@ use crate::config::{Config, parse_retention};
 use synod_auth::AuthLimits;
 use synod_etcd::service::{self, ServiceConfig};
 use synod_etcd::{CommandLimits, Limits, MESSAGE_BYTES_MAX};
+use synod_keyspaces::Retention;
 use synod_runtime::config::Settings;
 use synod_service::member;
 use synod_service::member::maintenance::{self, DiskLimits};
 
-pub(super) fn of_member(config: &Settings<Config>) -> member::Config {
+pub(super) fn of_member(config: &Settings<Config>, groups: member::groups::Config) -> member::Config {
     let encrypts_peers =
         config.peer_transport_security.cert_file.is_some() || config.peer_secret_file.is_some();
     member::Config {
@@ -25,7 +26,19 @@ pub(super) fn of_member(config: &Settings<Config>) -> member::Config {
         maintenance: of_maintenance(config),
         logins_max: crate::config::LOGINS_MAX,
         consul: super::consul::settings(config),
-        groups: member::groups::Config { is_further_group: config.cluster.ends_with(".further-group") },
+        groups,
+        http: member::http::Config {
+            keyspaces_max: config.http_api.keyspaces_max,
+            participants_max: config.http_api.participants_max,
+            zookeeper_request_bytes_max: config.zookeeper.request_size_max,
+        },
+        transactions: member::transactions::Config {
+            cluster_name: config.cluster.clone(),
+            work_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
+            limits: config.http_api.limits(),
+            retention: Retention { versions: config.version_retention, outcomes: config.outcome_retention },
+            ..Default::default()
+        },
     }
 }
 

@@ -243,7 +243,7 @@ fn refuse_page(mut respond: SendResponse<Bytes>, refused: &Refused) {
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     // Ignore send errors: the client has disconnected.
     if let Ok(mut stream) = respond.send_response(response, false) {
-        let _ = stream.send_data(origin::refusal(refused).json().into(), true);
+        let _ = stream.send_data(origin::refusal(refused).encode().body, true);
     }
 }
 

@@ -9,7 +9,6 @@ use http::{Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde_json::json;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -19,6 +18,8 @@ use std::time::Duration;
 use synod_etcd::{Limit, Refusal};
 use synod_http::origin::Policy;
 use synod_runtime::tls::Stream;
+use synod_service::member::http::Encoded;
+pub(crate) use synod_service::member::http::{ApiError, check_json};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -79,7 +80,7 @@ pub(crate) async fn serve(
                 return Ok::<_, Infallible>(counted(response, in_progress, is_read));
             }
             (Ok(_), Err(refusal)) => busy(client, &refusal),
-            (Err(refused), _) => origin::refusal(&refused).response(),
+            (Err(refused), _) => error(&origin::refusal(&refused)),
         };
         client.hold(0);
         Ok(response.map(|content| Counted { content, request: None }))
@@ -102,7 +103,7 @@ pub(crate) async fn serve(
 
 fn busy(client: &ClientConnection, refusal: &Refusal) -> Response<Content> {
     client.note(refusal);
-    ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", refusal.to_string()).response()
+    error(&ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", refusal.to_string()))
 }
 
 /// Counts the body of a response as unread. If there are too many unread answers, replaces it by an error.
@@ -125,7 +126,7 @@ fn counted(response: Response<Content>, request: InProgress, is_read: bool) -> R
             };
             head.status = error.status;
             head.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-            error.json().into()
+            error.encode().body
         });
     }
     Response::from_parts(head, Counted { content, request: Some(request) })
@@ -133,7 +134,7 @@ fn counted(response: Response<Content>, request: InProgress, is_read: bool) -> R
 
 /// Answers a request with an error, and closes the connection.
 pub(crate) async fn refuse(stream: Stream, error: &ApiError) {
-    let service = service_fn(|_: Request<Incoming>| async move { Ok::<_, Infallible>(error.response()) });
+    let service = service_fn(|_: Request<Incoming>| async move { Ok::<_, Infallible>(self::error(error)) });
     let mut http = hyper::server::conn::http1::Builder::new();
     // Ignore the result: the client has disconnected.
     let _ = http.keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
@@ -168,37 +169,26 @@ pub(crate) async fn body(
     }
 }
 
-/// Refuses JSON with more than `values_max` values before it is parsed, because each value may take some
-/// hundred bytes of memory.
-pub(crate) fn check_json(body: &[u8], values_max: usize) -> Result<(), ApiError> {
-    if body.len() <= values_max || count_json_values(body) <= values_max {
-        return Ok(());
-    }
-    let why = format!("the body has more than {values_max} JSON values: split it, or raise json-values-max");
-    Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(Limit::JsonValues.name()))
-}
-
-fn count_json_values(json: &[u8]) -> usize {
-    let mut count = 0;
-    let mut is_in_string = false;
-    let mut bytes = json.iter();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => is_in_string = !is_in_string,
-            b'\\' => _ = bytes.next(),
-            b'{' | b'[' | b',' if !is_in_string => count += 1,
-            _ => {}
-        }
-    }
-    count
-}
-
 pub(crate) fn text(status: StatusCode, text: &str) -> Response<Content> {
     respond(status, "text/plain; charset=utf-8", format!("{text}\n"))
 }
 
-pub(crate) fn json_response(status: StatusCode, value: &serde_json::Value) -> Response<Content> {
-    respond(status, "application/json", value.to_string())
+/// Converts a response of the member. Omits headers that are not valid in HTTP.
+pub(crate) fn response(Encoded { status, headers, body }: Encoded) -> Response<Content> {
+    let mut response = Response::new(Content::Whole(Some(body)));
+    *response.status_mut() = status;
+    let header = |(name, value)| HeaderName::try_from(name).ok().zip(HeaderValue::try_from(value).ok());
+    response.headers_mut().extend(headers.into_iter().filter_map(header));
+    response
+}
+
+/// Creates an error response, with the limit that [`serve`] counts.
+pub(crate) fn error(error: &ApiError) -> Response<Content> {
+    let mut response = response(error.encode());
+    if let Some(option) = error.limit {
+        response.extensions_mut().insert(LimitReached { option, message: error.message.clone() });
+    }
+    response
 }
 
 pub(crate) fn respond(status: StatusCode, kind: &'static str, text: String) -> Response<Content> {
@@ -214,75 +204,6 @@ pub(crate) struct LimitReached {
     /// Name of the option that sets the limit.
     pub option: &'static str,
     pub message: String,
-}
-
-/// An error response of the HTTP API.
-#[derive(Debug)]
-pub(crate) struct ApiError {
-    status: StatusCode,
-    /// Error code for programs. Must not change after its release.
-    code: &'static str,
-    /// Message for people: the problem, and what to do.
-    message: String,
-    /// Header that the status requires.
-    header: Option<Box<(HeaderName, HeaderValue)>>,
-    /// Option of the limit that has refused the request.
-    pub limit: Option<&'static str>,
-}
-
-impl ApiError {
-    pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> ApiError {
-        ApiError { status, code, message: message.into(), header: None, limit: None }
-    }
-
-    /// Names the option whose limit has refused the request: in the message, the log and the metrics.
-    pub(crate) fn at(mut self, option: &'static str) -> ApiError {
-        if option != synod_keyspaces::Limit::Fixed.name() && !self.message.contains(option) {
-            self.message += &format!(" (the member's limit {option})");
-        }
-        ApiError { limit: Some(option), ..self }
-    }
-
-    /// Same as [`ApiError::at`], if a limit has refused the request.
-    pub(crate) fn maybe_at(self, option: Option<&'static str>) -> ApiError {
-        option.into_iter().fold(self, ApiError::at)
-    }
-
-    /// Adds a header to the response.
-    pub(crate) fn with_header(self, name: HeaderName, value: HeaderValue) -> ApiError {
-        ApiError { header: Some(Box::new((name, value))), ..self }
-    }
-
-    /// Creates an error for a malformed request.
-    pub(crate) fn malformed(why: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::BAD_REQUEST, "malformed", why)
-    }
-
-    /// Returns the status and the error code.
-    pub(crate) fn outcome(&self) -> (StatusCode, &'static str) {
-        (self.status, self.code)
-    }
-
-    /// Returns the message for people.
-    pub(crate) fn message(&self) -> &str {
-        &self.message
-    }
-
-    /// Returns the response body.
-    pub(crate) fn json(&self) -> String {
-        json!({"error": {"code": self.code, "message": self.message}}).to_string()
-    }
-
-    pub(crate) fn response(&self) -> Response<Content> {
-        let mut response = respond(self.status, "application/json", self.json());
-        if let Some((name, value)) = self.header.as_deref() {
-            response.headers_mut().insert(name, value.clone());
-        }
-        if let Some(option) = self.limit {
-            response.extensions_mut().insert(LimitReached { option, message: self.message.clone() });
-        }
-        response
-    }
 }
 
 /// Body of a response whose request is in progress until the body has been sent.

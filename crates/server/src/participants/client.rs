@@ -1,8 +1,8 @@
 //! HTTP client for other clusters and services, with limits on size and time. Reuses connections.
 
+use super::{Base, Credentials};
 use bytes::Bytes;
 use http::Method;
-use http::uri::{Scheme, Uri};
 use litemap::LiteMap;
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
@@ -13,113 +13,6 @@ use synod_runtime::tls::{Identity, Protocol, dial, outgoing};
 
 /// Maximum number of idle connections kept per address.
 const IDLE_MAX: usize = 64;
-/// Maximum length of a URL, in bytes.
-const URL_BYTES_MAX: usize = 512;
-
-/// An invalid URL of a service or cluster, with the reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BadUrl(String);
-
-impl BadUrl {
-    pub(crate) fn new(why: String) -> BadUrl {
-        BadUrl(why)
-    }
-}
-
-impl fmt::Display for BadUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for BadUrl {}
-
-/// Credentials that a member shows to one external participant. By default there are none.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Credentials {
-    /// Value of the header `Authorization`.
-    pub authorization: Option<String>,
-    /// True if a server that asks for a client certificate gets the member's.
-    pub shows_certificate: bool,
-}
-
-impl Credentials {
-    pub(crate) fn certificate(shows_certificate: bool) -> Credentials {
-        Credentials { authorization: None, shows_certificate }
-    }
-}
-
-/// Without the password.
-impl fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials")
-            .field("shows_certificate", &self.shows_certificate)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Base URL for requests: host, port and path prefix.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Base {
-    /// True if connections use TLS.
-    pub(super) is_secure: bool,
-    /// Host and port, as in the Host header.
-    authority: String,
-    /// Host and port, also if the port is the default.
-    address: String,
-    prefix: String,
-}
-
-impl Base {
-    /// Parses `http://HOST:PORT/PREFIX` or `https://HOST:PORT/PREFIX`.
-    pub(crate) fn parse(url: &str) -> Result<Base, BadUrl> {
-        let form = "write http://HOST:PORT or https://HOST:PORT";
-        let bad = |why: &str| BadUrl(format!("{why}: {form}"));
-        if url.len() > URL_BYTES_MAX {
-            return Err(bad("the URL is too long"));
-        }
-        let uri: Uri = url.parse().map_err(|_| bad("the URL is invalid"))?;
-        let is_secure = match uri.scheme() {
-            Some(scheme) if *scheme == Scheme::HTTP => false,
-            Some(scheme) if *scheme == Scheme::HTTPS => true,
-            _ => return Err(bad("the URL begins neither with http:// nor with https://")),
-        };
-        let authority = uri.authority().ok_or_else(|| bad("the URL has no host"))?;
-        if authority.as_str().contains('@') {
-            return Err(bad("the URL must not contain a user or password"));
-        }
-        if uri.query().is_some() {
-            return Err(bad("the URL must not contain a query"));
-        }
-        if authority.port_u16().is_none() && authority.as_str() != authority.host() {
-            return Err(bad("the port is not a number up to 65535"));
-        }
-        let port = authority.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-        Ok(Base {
-            is_secure,
-            authority: authority.as_str().to_owned(),
-            address: format!("{}:{port}", authority.host()),
-            prefix: uri.path().trim_end_matches('/').to_owned(),
-        })
-    }
-
-    /// True if both URLs have the same scheme, host and port.
-    pub(crate) fn is_same_origin(&self, other: &Base) -> bool {
-        self.is_secure == other.is_secure && self.address.eq_ignore_ascii_case(&other.address)
-    }
-
-    /// Returns the URL without its path.
-    pub(crate) fn origin(&self) -> Base {
-        Base { prefix: String::new(), ..self.clone() }
-    }
-}
-
-impl fmt::Display for Base {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.is_secure { "https" } else { "http" };
-        write!(f, "{scheme}://{}{}", self.authority, self.prefix)
-    }
-}
 
 /// An HTTP client with a pool of idle connections, for the addresses of one participant. It follows no
 /// redirects.

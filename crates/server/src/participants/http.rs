@@ -27,25 +27,22 @@ mod two_phase;
 
 pub use two_phase::ServiceError;
 
-use super::client::{BadUrl, Base, Client, Credentials};
-use super::json::{DEPTH_MAX, is_too_deep};
+use super::client::Client;
+use super::service_work::{acted, check};
+use super::{BadUrl, Base, Credentials, OUTPUT_BYTES_MAX};
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_decode_str, utf8_percent_encode};
-use serde::Deserialize;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
+use synod_api::sagas::Post;
 use synod_http::client::{Answer, Request};
 use synod_keyspaces::transactions::outputs::readable;
 use synod_protocols::commit::one_line;
-use synod_protocols::saga::{Failure, Given, Message, SagaId};
+use synod_protocols::saga::{Failure, Given, Message};
 use synod_runtime::tls::Identity;
 
-/// Maximum size of a step's output, in bytes. A larger one is replaced by `null`.
-pub const OUTPUT_BYTES_MAX: usize = 64 << 10;
-/// Maximum length of a path, in bytes.
-const PATH_BYTES_MAX: usize = 1_024;
 /// Length from which on a word in a participant's headers is removed from its error messages, in bytes.
 const SECRET_BYTES_MIN: usize = 7;
 
@@ -64,26 +61,6 @@ impl std::fmt::Debug for HttpService {
         f.debug_struct("HttpService").field("base", &self.base).finish_non_exhaustive()
     }
 }
-
-/// JSON form of a step's action or compensation.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Work {
-    post: Post,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Post {
-    path: String,
-    #[serde(default)]
-    body: Map<String, Value>,
-}
-
-/// Invalid work for a service, with the reason.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct BadWork(String);
 
 impl HttpService {
     /// Creates an adapter for the service at `url`. `cluster` is the first part of all idempotency keys.
@@ -107,31 +84,6 @@ impl HttpService {
         let mut client = Client::new(credentials);
         client.identity = identity;
         HttpService { client, headers, ..self }
-    }
-
-    /// Validates the work of a step.
-    ///
-    /// # Errors
-    /// The work is malformed, or its path leaves the registered URL.
-    pub fn check(work: &[u8]) -> Result<(), BadWork> {
-        parse(work).map(drop).map_err(BadWork)
-    }
-
-    /// Validates the work of a step for a service that takes part in two-phase commit too.
-    ///
-    /// # Errors
-    /// Those of [`HttpService::check`], or the step could end a transaction of somebody else.
-    pub fn check_beside_transactions(work: &[u8]) -> Result<(), BadWork> {
-        let path = decoded(&parse(work).map_err(BadWork)?.path).to_ascii_lowercase();
-        let first = path
-            .split(|byte| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte))
-            .find(|word| !word.is_empty());
-        match first {
-            Some(b"prepare" | b"commit" | b"abort") => Err(BadWork(
-                "/prepare, /commit and /abort are reserved for two-phase commit: use another path".into(),
-            )),
-            _ => Ok(()),
-        }
     }
 
     /// Sends an action or a compensation, and returns the answer. Returns `None` after the timeout.
@@ -174,7 +126,7 @@ impl HttpService {
         given: &[Given],
         headers: &[(&str, &str)],
     ) -> Result<Option<Bytes>, Failure> {
-        let Post { path, body } = parse(work).map_err(Failure::refused)?;
+        let Post { path, body } = check(work).map_err(|why| Failure::refused(why.to_string()))?;
         let body = &body_of(&body, given);
         self.send(Request { method: &Method::POST, path: &path, headers, body }, OUTPUT_BYTES_MAX).await
     }
@@ -212,18 +164,6 @@ impl HttpService {
     }
 }
 
-/// Returns the answer for an action that is done. `output` is `None` if it is too large.
-pub(crate) fn acted(saga: SagaId, step: String, output: Option<Bytes>) -> Message {
-    let Some(output) = output.filter(|output| !is_too_deep(output)) else {
-        let why = format!(
-            "the step is done, but its output was dropped: it has more than {OUTPUT_BYTES_MAX} bytes or \
-             {DEPTH_MAX} levels"
-        );
-        return Message::ActedWithoutOutput { saga, step, why, substitute: Bytes::from("null") };
-    };
-    Message::Acted { saga, step, output }
-}
-
 /// Returns the body of a step's request. Outputs that are JSON are copied, so their numbers stay exact.
 fn body_of(fields: &Map<String, Value>, given: &[Given]) -> Bytes {
     let field = |name: &str, json: &str| format!("{}:{json}", Value::from(name));
@@ -234,27 +174,6 @@ fn body_of(fields: &Map<String, Value>, given: &[Given]) -> Bytes {
     let given = format!("{{{}}}", given.iter().map(output).collect::<Vec<_>>().join(","));
     let fields = fields.iter().map(|(name, value)| field(name, &value.to_string()));
     format!("{{{}}}", fields.chain([field("given", &given)]).collect::<Vec<_>>().join(",")).into()
-}
-
-/// The parts of an idempotency key that a service has received.
-pub(crate) struct StepKey {
-    pub(crate) cluster: String,
-    pub(crate) saga: SagaId,
-    pub(crate) step: String,
-    pub(crate) is_compensation: bool,
-}
-
-pub(crate) fn parse_key(key: &str) -> Option<StepKey> {
-    let [from, saga, step, kind @ ("act" | "compensate")] = key.split('/').collect::<Vec<_>>()[..] else {
-        return None;
-    };
-    let unescape = |name| percent_decode_str(name).decode_utf8().ok().map(String::from);
-    Some(StepKey {
-        cluster: unescape(from)?,
-        saga: SagaId(saga.strip_prefix('s')?.parse().ok()?),
-        step: unescape(step)?,
-        is_compensation: kind == "compensate",
-    })
 }
 
 /// Returns the pause that a valid `Retry-After` asks for. A date refers to the service's own clock.
@@ -271,66 +190,15 @@ fn retry_after_ms(answer: &Answer) -> Option<u64> {
 
 /// Extracts the reason for a refusal from the common error formats.
 fn reason(status: StatusCode, body: &[u8]) -> String {
-    let said: Option<Value> = serde_json::from_slice(body).ok();
-    let said = said.as_ref().and_then(|said| {
+    let message: Option<Value> = serde_json::from_slice(body).ok();
+    let message = message.as_ref().and_then(|message| {
         let places = ["/error/message", "/error", "/reason", "/why", "/message", "/detail", "/title", ""];
-        places.into_iter().find_map(|place| said.pointer(place).and_then(Value::as_str))
+        places.into_iter().find_map(|place| message.pointer(place).and_then(Value::as_str))
     });
-    let said = said.map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned);
+    let message = message.map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned);
     // Terminals show the reason.
-    let said = said.replace(char::is_control, " ");
-    if matches!(said.trim(), "" | "{}") { format!("it responded with {status}") } else { said }
-}
-
-fn parse(work: &[u8]) -> Result<Post, String> {
-    let form = r#"{"post":{"path":"/debit","body":{"account":"a","amount":100}}}"#;
-    let work: Work = serde_json::from_slice(work)
-        .map_err(|error| format!("the work for a service is invalid ({error}): send {form}"))?;
-    let Post { path, body } = &work.post;
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
-    if !path.starts_with('/') || path.len() > PATH_BYTES_MAX || !path.bytes().all(is_plain) {
-        return Err(format!(
-            "the path is invalid: begin it with /, and use at most {PATH_BYTES_MAX} printable \
-            ASCII characters"
-        ));
-    }
-    if may_leave_prefix(path) {
-        return Err(
-            "the path could leave the registered URL: remove `..`, and a `//` at its beginning".into()
-        );
-    }
-    if body.contains_key("given") {
-        return Err(
-            "the field \"given\" of the body is reserved for the outputs of earlier steps: choose another \
-             name"
-                .into(),
-        );
-    }
-    Ok(work.post)
-}
-
-/// True if a server may resolve a path to something outside the URL to which it is appended. Servers differ:
-/// some decode a path more than once, take `\` for `/`, or ignore the rest of a segment after `;`.
-fn may_leave_prefix(target: &str) -> bool {
-    let path = decoded(target);
-    let segments: Vec<&[u8]> = path.split(|byte| b"/\\".contains(byte)).collect();
-    let names_host = matches!(segments[..], [_, [], _, ..]);
-    let is_parent = |segment: &&[u8]| {
-        segment.strip_prefix(b"..").is_some_and(|rest| !rest.first().is_some_and(u8::is_ascii_alphanumeric))
-    };
-    names_host || segments.iter().any(is_parent)
-}
-
-/// Returns the path of a target, percent-decoded until nothing changes.
-fn decoded(target: &str) -> Vec<u8> {
-    let mut path = target.split('?').next().unwrap_or_default().as_bytes().to_vec();
-    loop {
-        let decoded: Vec<u8> = percent_decode(&path).collect();
-        if decoded == path {
-            return path;
-        }
-        path = decoded;
-    }
+    let message = message.replace(char::is_control, " ");
+    if matches!(message.trim(), "" | "{}") { format!("it responded with {status}") } else { message }
 }
 
 /// Percent-encodes a name for use in an idempotency key.

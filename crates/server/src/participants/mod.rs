@@ -14,35 +14,26 @@
 //! coordinator or orchestrator asks again. An adapter never guesses, and never treats "not found" as "done".
 
 mod client;
-mod description;
 mod http;
-mod json;
+pub(crate) mod registration;
 mod remote_cluster;
 #[cfg(not(feature = "postgres"))]
 mod without_postgres;
 
-pub(crate) use self::http::{StepKey, acted, parse_key};
-pub(crate) use client::Base;
-pub(crate) use description::{Description, Found};
-pub(crate) use json::{DEPTH_MAX, is_too_deep};
 pub(crate) use remote_cluster::find_keyspace;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use without_postgres::{Postgres, database};
 
-pub use self::http::{BadWork, HttpService, OUTPUT_BYTES_MAX, ServiceError};
-pub use client::{BadUrl, Credentials};
-pub use json::{RoundedNumber, check_numbers};
-pub use remote_cluster::{
-    BadEnvelope, ClusterPeer, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH,
-    PeerError, RemoteKeyspace, To,
-};
+pub use self::http::{HttpService, ServiceError};
+pub use remote_cluster::ClusterPeer;
 pub use synod_postgres::{Damage, InDoubt, Timing};
 #[cfg(feature = "postgres")]
 pub use synod_postgres::{InvalidUrl, Postgres, RegistrationError};
-
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+pub use synod_service::member::transactions::service_work::{self, BadWork, OUTPUT_BYTES_MAX};
+pub use synod_service::member::transactions::{
+    BadEnvelope, BadUrl, Base, Credentials, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX,
+    MESSAGES_PATH, PeerError, RemoteKeyspace, To,
+};
 
 /// Creates the adapter for the database at `url`, with this member's settings for TLS.
 #[cfg(feature = "postgres")]
@@ -57,12 +48,4 @@ pub(crate) fn database(
         true => adapter.with_tls(|| Ok(client(true)?.without_protocol())),
         false => adapter.with_tls(|| Ok(client(false)?.without_protocol())),
     })
-}
-
-fn to_base64(bytes: &[u8]) -> String {
-    STANDARD.encode(bytes)
-}
-
-fn from_base64(text: &str) -> Option<Bytes> {
-    STANDARD.decode(text).ok().map(Bytes::from)
 }

@@ -13,7 +13,7 @@ use synod_protocols::NodeId;
 use synod_protocols::saga::{
     Failure, Given, Intervention, Message, Outcome, PauseReason, Plan, Retry, SagaId, Step,
 };
-use synod_server::participants::{HttpService, OUTPUT_BYTES_MAX};
+use synod_server::participants::{HttpService, OUTPUT_BYTES_MAX, service_work};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -257,15 +257,16 @@ fn invalid_work_and_urls_are_refused_with_advice() {
         (json!({"post": {"path": "/x", "body": {"given": 1}}}), "choose another name"),
         (json!({"post": {"path": "/x", "body": []}}), "is invalid"),
     ] {
-        let error = HttpService::check(work.to_string().as_bytes()).expect_err("it is wrong");
+        let error = service_work::check(work.to_string().as_bytes()).expect_err("it is wrong");
         assert!(error.to_string().contains(reason), "{error}");
     }
-    assert_eq!(HttpService::check(&post("/debit", json!({"account": "a"}))), Ok(()));
+    assert_eq!(service_work::check(&post("/debit", json!({"account": "a"}))).map(drop), Ok(()));
 }
 
 #[test]
 fn a_path_cannot_leave_the_registered_url() {
-    let check = |path: &str| HttpService::check(&post(path, json!({}))).map_err(|error| error.to_string());
+    let check =
+        |path: &str| service_work::check(&post(path, json!({}))).map(drop).map_err(|error| error.to_string());
     for path in [
         "/..",
         "/a/../../b",
@@ -286,7 +287,7 @@ fn a_path_cannot_leave_the_registered_url() {
 
 #[test]
 fn a_step_cannot_send_a_phase_of_two_phase_commit() {
-    let check = |path: &str| HttpService::check_beside_transactions(&post(path, json!({})));
+    let check = |path: &str| service_work::check_beside_transactions(&post(path, json!({})));
     for path in ["/abort", "/Commit/", "/./prepare?a=b", "/%61bort", "/abort;x", "/abort.json"] {
         assert!(check(path).is_err(), "{path}");
     }

@@ -1,6 +1,6 @@
 //! The data that a member and its host exchange.
 
-use super::{Policy, Rejection, consul, etcd, maintenance, zookeeper};
+use super::{Policy, Rejection, consul, etcd, groups, http, maintenance, transactions, zookeeper};
 use crate::{Machine, Query};
 use bytes::Bytes;
 use core::net::SocketAddr;
@@ -45,7 +45,11 @@ pub struct Config {
     /// Settings of Consul's service.
     pub consul: consul::Config,
     /// Settings for a cluster with several groups.
-    pub groups: super::groups::Config,
+    pub groups: groups::Config,
+    /// Settings of Synod's own HTTP API.
+    pub http: http::Config,
+    /// Settings of transactions and sagas.
+    pub transactions: transactions::Config,
 }
 
 impl Config {
@@ -66,6 +70,8 @@ impl Config {
             maintenance: Default::default(),
             consul: Default::default(),
             groups: Default::default(),
+            http: Default::default(),
+            transactions: Default::default(),
         }
     }
 }
@@ -115,6 +121,10 @@ pub enum Input {
     Reply(Reply<Machine>),
     /// The host has executed one of [`Outbox::effects`].
     Completed(Ticket, Completion),
+    /// An external participant or another cluster has responded.
+    Participant(Box<transactions::ParticipantEvent>),
+    /// Fault injection: if true, this member sends no envelopes, and refuses all requests on links.
+    CutGroups(bool),
     /// This leader is about to stop, so it should begin no work that a change of leader would interrupt.
     Drain,
     /// The member stops. All calls end with [`Rejection::Stopped`].
@@ -128,6 +138,10 @@ pub enum Request {
     Etcd(etcd::Request),
     /// A connection or a command on ZooKeeper's port.
     ZooKeeper(zookeeper::Request),
+    /// A request about the links between groups.
+    Link(groups::Request),
+    /// A request to Synod's own HTTP API.
+    Http(Box<http::Request>),
     /// A request to Consul's API or DNS.
     Consul(consul::Request),
     /// Passes admission and does nothing else. A front end sends it before it decodes a large request.
@@ -152,6 +166,10 @@ pub enum Response {
     Etcd(etcd::Response),
     /// An output for a client of ZooKeeper.
     ZooKeeper(zookeeper::Response),
+    /// A response about the links between groups.
+    Link(groups::Response),
+    /// A response of Synod's own HTTP API.
+    Http(http::Response),
     /// A response of Consul's service.
     Consul(consul::Response),
     /// The client's verified identity.
@@ -174,6 +192,14 @@ pub enum Effect {
     Etcd(etcd::Effect),
     /// Background work on files.
     Maintenance(maintenance::Effect),
+    /// Sends a request to a member of any group. Yields [`Completion::Link`].
+    Link(groups::LinkCall),
+    /// Work for a request to the HTTP API. Yields [`Completion::Http`], if it has a result.
+    Http(Box<http::HostCall>),
+    /// Work of a transaction or saga. Its results are [`Input::Participant`].
+    Participant(Box<transactions::ParticipantEffect>),
+    /// An operator's request to an external participant. Yields [`Completion::Participant`].
+    QueryParticipant(Box<transactions::ParticipantQuery>),
     /// Runs a health check once. Yields [`Completion::Probed`].
     Probe(consul::ProbeRequest),
     /// Stops the member, after it has transferred any leadership.
@@ -192,6 +218,8 @@ pub enum Effect {
 /// Result of an [`Effect`].
 #[derive(Debug)]
 pub enum Completion {
+    /// The other member's response, or the reason for the log why the link has failed.
+    Link(Result<groups::LinkResponse, String>),
     /// The result of a health check.
     Probed(consul::ProbeResult),
     /// The effect has no result.
@@ -204,6 +232,10 @@ pub enum Completion {
     Response(Response),
     /// The hash of a password.
     Hashed(String),
+    /// The result of work for the HTTP API.
+    Http(http::HostResult),
+    /// The response of an external participant.
+    Participant(Box<transactions::QueryResult>),
     /// True if the password is right.
     Verified(bool),
 }
@@ -298,6 +330,12 @@ pub trait Environment {
 
     /// Returns the address for clients that a member has announced since this one started.
     fn client_address(&self, member: NodeId) -> Option<String>;
+
+    /// True if there is a link to another member of this group.
+    fn is_connected(&self, member: NodeId) -> bool;
+
+    /// Returns the URL of a database without its password. Only the database's driver can find that.
+    fn redact_database_url(&self, url: &str) -> String;
 
     /// True if a connection may have more unread responses.
     fn has_room(&self, connection: ConnectionId, room: Room) -> bool;

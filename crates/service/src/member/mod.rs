@@ -15,6 +15,7 @@ pub mod consul;
 mod context;
 pub mod etcd;
 pub mod groups;
+pub mod http;
 mod interface;
 mod logins;
 pub mod maintenance;
@@ -22,6 +23,7 @@ pub mod members;
 mod policy;
 pub mod session;
 mod tasks;
+pub mod transactions;
 pub mod zookeeper;
 
 pub use interface::{
@@ -65,6 +67,10 @@ pub struct Services {
     pub consul: consul::Consul,
     /// Knowledge about the other groups.
     pub groups: groups::Groups,
+    /// Counters of the HTTP API.
+    pub http: http::Http,
+    /// Transactions and sagas in progress.
+    pub transactions: transactions::Transactions,
 }
 
 /// A client's request in progress.
@@ -112,7 +118,9 @@ impl Member {
             maintenance: maintenance::Maintenance::start(&config.maintenance, &mut tasks),
             // Each service spawns its jobs here.
             consul: consul::Consul::start(&config, &mut tasks),
-            groups: groups::Groups::start(&config, &mut tasks),
+            groups: groups::Groups::start(&mut tasks),
+            http: http::Http::default(),
+            transactions: transactions::Transactions::start(&mut tasks),
         };
         Member { config, services, tasks, conditions: Conditions::default() }
     }
@@ -132,6 +140,8 @@ impl Member {
                 self.services.logins.on_completed(ticket, &mut self.tasks);
                 self.tasks.on_completed(ticket, completion);
             }
+            Input::CutGroups(is_cut) => self.services.groups.is_cut_off = is_cut,
+            Input::Participant(event) => self.services.transactions.on_event(&mut self.tasks, *event),
             Input::Drain => {
                 self.conditions.is_draining = true;
                 self.tasks.on_leader_change();
@@ -192,6 +202,8 @@ impl Member {
         match request {
             Request::Etcd(request) => self.services.etcd.call_for(request),
             Request::ZooKeeper(request) => zookeeper::call_for(&self.config, request),
+            Request::Http(request) => Box::new(http::HttpCall::new(request)),
+            Request::Link(request) => groups::call_for(request),
             Request::Consul(request) => consul::call_for(request),
             Request::Admit(policy) => Box::new(Admit(policy)),
         }

@@ -19,7 +19,7 @@ use synod_client::runtime::block_on;
 use synod_protocols::NodeId;
 use synod_protocols::commit::{self, Decision, Refusal, Stamp, TxnId, Vote, one_line};
 use synod_protocols::saga::{self, Given, Message, SagaId};
-use synod_server::participants::{Credentials, HttpService};
+use synod_server::participants::{Credentials, HttpService, service_work};
 use synod_server::tls::Identity;
 use tokio::task::{JoinSet, LocalSet};
 
@@ -148,7 +148,7 @@ impl Tester {
             return Err(format!("{shown} has neither [saga] nor [two-phase]. {see}"));
         }
         for work in samples.saga.iter().flat_map(|saga| [&saga.action, &saga.compensation]) {
-            HttpService::check(work.to_string().as_bytes()).map_err(|why| format!("{shown}: {why}."))?;
+            service_work::check(work.to_string().as_bytes()).map_err(|why| format!("{shown}: {why}."))?;
         }
         let identity =
             options.credentials.identity()?.map(|(certificate, key)| Identity::from_pem(&certificate, &key));
@@ -480,7 +480,7 @@ impl Tester {
     async fn prepare(&self, txn: TxnId) -> Checked<Result<(), String>> {
         let sample = self.samples.two_phase.as_ref().expect("its rules are checked only with a sample");
         let stamp = Stamp { epoch: 1, floor: txn };
-        let work = Some(HttpService::branch(&sample.work, ""));
+        let work = Some(service_work::branch(&sample.work, ""));
         let message =
             commit::Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation: 0, work };
         insist(async || match self.take_part(message.clone()).await? {

@@ -159,7 +159,7 @@ fn response(reply: Reply) -> http::Response<Content> {
 }
 
 fn reply_of(error: ApiError) -> Reply {
-    Reply { limit: error.limit, ..Reply::text(error.outcome().0.as_u16(), error.message().to_owned()) }
+    Reply { limit: error.limit, ..Reply::text(error.status.as_u16(), error.message) }
 }
 
 /// Redirects a path with `//`, or without the slash before its name, as Consul does.

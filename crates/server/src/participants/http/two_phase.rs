@@ -37,11 +37,6 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 pub struct ServiceError(String);
 
 impl HttpService {
-    /// Encodes the work of a transaction for [`HttpService::take_part`]. `traceparent` may be empty.
-    pub fn branch(work: &[Value], traceparent: &str) -> Bytes {
-        json!({"work": work, "traceparent": traceparent}).to_string().into()
-    }
-
     /// Passes a message of the coordinator to the service, which has the id `participant`. Returns the
     /// answer, if the message has one.
     ///

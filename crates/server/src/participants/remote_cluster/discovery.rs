@@ -1,7 +1,7 @@
 //! Identification of another cluster and its keyspace, for registration.
 
-use super::{ENDPOINTS_MAX, RemoteKeyspace};
-use crate::participants::client::{Base, Client, Credentials};
+use crate::participants::client::Client;
+use crate::participants::{Base, Credentials, ENDPOINTS_MAX, RemoteKeyspace};
 use http::StatusCode;
 use serde_json::Value;
 use std::time::Duration;
@@ -89,12 +89,12 @@ fn complete(endpoints: &mut Vec<String>, advertised: &[Base]) {
 /// Returns the id of a keyspace, which must be on the log.
 async fn keyspace_at(client: &Client, base: &Base, name: &str, timeout: Duration) -> Result<NodeId, String> {
     let (status, answer) = get(client, base, &format!("/v1/keyspaces/{name}"), timeout).await?;
-    let said = || one_line(answer["error"]["message"].as_str().unwrap_or("no reason was given"));
+    let reason = || one_line(answer["error"]["message"].as_str().unwrap_or("no reason was given"));
     if status == StatusCode::NOT_FOUND {
         return Err(format!("{base} has no keyspace `{name}`: create it there first"));
     }
     if !status.is_success() {
-        return Err(format!("{base} did not describe its keyspace `{name}`: {}", said()));
+        return Err(format!("{base} did not describe its keyspace `{name}`: {}", reason()));
     }
     match (answer["model"].as_str(), answer["id"].as_u64()) {
         (Some("linearizable" | "sequential"), Some(id)) if id > 0 => Ok(NodeId(id)),

@@ -349,8 +349,11 @@ fn the_table_and_its_test_cover_the_schema_and_the_openapi_document() {
         offered.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
     }
     assert_eq!(cases().into_iter().map(|Case(name, ..)| name).collect::<BTreeSet<_>>(), offered);
-    assert_eq!(PERMISSIONS.iter().map(|(name, _)| (*name).to_owned()).collect::<BTreeSet<_>>(), offered);
-    assert_eq!(PERMISSIONS.len(), offered.len(), "an entry is there twice");
+    let routes = synod_service::member::http::Route::all().iter().map(|route| route.name);
+    let declared = Vec::from_iter(PERMISSIONS.iter().map(|(name, _)| *name).chain(routes).map(str::to_owned));
+    let advice = "run `cargo run -p synod-codegen --features openapi --bin openapi`";
+    assert_eq!(BTreeSet::from_iter(declared.clone()), offered, "{advice}");
+    assert_eq!(declared.len(), offered.len(), "an entry is there twice");
 }
 
 #[test]

@@ -96,6 +96,34 @@ fn a_paused_step_can_be_resumed_and_a_saga_cancelled() {
 }
 
 #[test]
+fn a_request_with_wait_returns_when_the_saga_has_ended_or_the_time_is_up() {
+    let (_cluster, endpoints) = cluster();
+    bank(&endpoints[0], "bank1", &["a"]);
+    let mut take = step("take", "bank1", "a", -1);
+    take["waits-for-person"] = true.into();
+    let [_older, id, _newer] = [(); 3].map(|()| begin(&endpoints[0], &[take.clone()]));
+    until_it_is(&endpoints[0], &id, "paused");
+    let wait = |endpoint: &str, id: &str, time: &str| {
+        surely(endpoint, "GET", &format!("/v1/sagas/{id}?wait={time}"), &Value::Null)
+    };
+
+    std::thread::scope(|scope| {
+        let waiters = Vec::from_iter(endpoints.iter().map(|at| scope.spawn(|| wait(at, &id, "1h"))));
+        assert_eq!(wait(&endpoints[0], &id, "300ms").json()["state"], "paused");
+        surely(&endpoints[0], "POST", &format!("/v1/sagas/{id}/steps/take/resume"), &Value::Null);
+        for waiter in waiters {
+            assert_eq!(waiter.join().expect("a response").json()["state"], "done");
+        }
+    });
+
+    assert_eq!(wait(&endpoints[1], &id, "1m").json(), saga(&endpoints[1], &id));
+    assert_eq!(wait(&endpoints[1], "s99", "1m").code(), "saga-unknown");
+    for invalid in ["", "30", "-1s", "soon"] {
+        assert_eq!(wait(&endpoints[1], &id, invalid).code(), "malformed", "{invalid}");
+    }
+}
+
+#[test]
 fn invalid_saga_plans_are_refused_with_a_reason() {
     let (_cluster, endpoints) = cluster();
     bank(&endpoints[0], "bank1", &["a"]);

@@ -59,7 +59,7 @@ async fn forward(
             Some(option) if option == Limit::RequestSize.name() => Refusal::REQUEST_TOO_LARGE,
             Some(_) => Refusal::new(Code::DeadlineExceeded, "the request did not arrive in time")
                 .at(Limit::AnswerTimeout),
-            None => Refusal::new(Code::InvalidArgument, error.message().to_owned()),
+            None => Refusal::new(Code::InvalidArgument, error.message),
         })?;
     if body.len() > SMALL_MESSAGE_BYTES_MAX {
         call::admit_large(handle, caller, method, &head.headers).await?;

@@ -1,0 +1,65 @@
+//! The front end of Synod's own HTTP API. [`synod_service::member::http`] has the routes.
+
+use crate::handle::{Call, Handle};
+use crate::net::Caller;
+use crate::net::http1::{self, Content};
+use axum::body::Body;
+use futures_util::stream;
+use http::header::AUTHORIZATION;
+use send_wrapper::SendWrapper;
+use std::convert::Infallible;
+use synod_auth::Proof;
+use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
+use synod_service::member::http::{ApiError, Headers, Request, Response};
+use synod_service::member::{self, Output};
+
+/// Responds to a request.
+pub(crate) async fn answer(
+    handle: &Handle,
+    caller: &Caller,
+    request: http::Request<Body>,
+) -> http::Response<Content> {
+    exchange(handle, caller, request).await.unwrap_or_else(|error| http1::error(&error))
+}
+
+async fn exchange(
+    handle: &Handle,
+    caller: &Caller,
+    request: http::Request<Body>,
+) -> Result<http::Response<Content>, ApiError> {
+    let config = handle.config();
+    let (head, body) = request.into_parts();
+    let body = http1::body(body, http1::body_bytes_max(config), config.answer_timeout).await?;
+    let is_small = body.len() <= SMALL_MESSAGE_BYTES_MAX;
+    let target = head.uri.path_and_query().map_or("", |target| target.as_str());
+    let mut request = Request::parse(head.method.as_str(), target, Headers::parse(&head.headers)?, body)?;
+    if is_small {
+        request = request.decode(config.json_values_max);
+    }
+
+    let proof = head.headers.get(AUTHORIZATION).map(|value| Proof::parse(value.to_str().unwrap_or_default()));
+    loop {
+        let call = handle.open(caller.with(proof.clone()), member::Request::Http(Box::new(request.clone())));
+        match call.next().await {
+            Output::Part(first) => {
+                return Ok(http1::response(Response::of(first).encode()).map(|_| rest(call)));
+            }
+            Output::End(Err(rejection)) => return Err(ApiError::rejected(rejection, &request)),
+            Output::End(Ok(response)) => match Response::of(response) {
+                Response::BodyNeeded => request = request.decode(config.json_values_max),
+                Response::Failure(error) => return Err(error),
+                response => return Ok(http1::response(response.encode())),
+            },
+        }
+    }
+}
+
+/// Returns the body of a stream, whose first part has only the headers.
+fn rest(call: Call) -> Content {
+    let parts = stream::unfold(call, |call| async {
+        let Output::Part(part) = call.next().await else { return None };
+        Some((Ok::<_, Infallible>(Response::of(part).encode().body), call))
+    });
+    // The body never leaves this thread, but `axum` requires `Send`.
+    Content::Stream(Body::from_stream(SendWrapper::new(parts)))
+}

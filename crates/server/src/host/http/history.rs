@@ -1,0 +1,145 @@
+//! `GET /history`: samples of this member's main figures for the last hour. They are kept in memory.
+
+use crate::host::health::disk_bytes;
+use crate::host::{Member, services};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::{Duration, Instant, SystemTime};
+use synod_api::monitoring::{Alarm, Certificate, History, Sample};
+use synod_runtime::metrics::Histogram;
+use synod_runtime::tls;
+use synod_service::member::http::Http;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+/// Interval between two samples.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of samples. Older ones are dropped.
+const SAMPLES_MAX: usize = 720;
+/// Number of samples after which the certificates are read again.
+const CERTIFICATE_SAMPLES: usize = 12;
+
+#[derive(Default)]
+pub(super) struct Recorder {
+    samples: VecDeque<Sample>,
+    /// Size of the state, as it was last read from its files.
+    pub state_bytes: u64,
+    pub certificates: Vec<Certificate>,
+}
+
+/// Counters since the start, in the order of the fields of [`Sample`].
+struct Totals {
+    at: Instant,
+    counts: [u64; 4],
+    times: [Histogram; 3],
+}
+
+pub(super) fn since(member: &Member, time_ms: i64) -> History {
+    let samples = &member.service().http.history.samples;
+    History { samples: samples.iter().filter(|sample| sample.time_ms > time_ms).cloned().collect() }
+}
+
+/// Takes samples for as long as the member runs.
+pub(super) async fn record(member: Rc<Member>) {
+    let mut before = Totals::of(&member);
+    member.service_mut().http.history.state_bytes = disk_bytes(&member).0;
+    loop {
+        let certificates = certificates(&member).await;
+        member.service_mut().http.history.certificates = certificates;
+        for _ in 0..CERTIFICATE_SAMPLES {
+            sleep(INTERVAL).await;
+            let now = Totals::of(&member);
+            let sample = now.sample(&before, &member);
+            before = now;
+
+            let history = &mut member.service_mut().http.history;
+            if history.samples.len() == SAMPLES_MAX {
+                history.samples.pop_front();
+            }
+            history.state_bytes = sample.state_bytes;
+            history.samples.push_back(sample);
+        }
+    }
+}
+
+/// Returns the alarms that concern this member.
+pub(super) fn alarms(member: &Member) -> Vec<Alarm> {
+    let alarms = [
+        (Alarm::Disk, services(member).maintenance.disk.is_low),
+        (Alarm::Quota, !member.state().lasting_alarms().is_empty()),
+        (Alarm::Corrupt, crate::host::integrity::has_alarm(member)),
+    ];
+    alarms.into_iter().filter_map(|(name, is_raised)| is_raised.then_some(name)).collect()
+}
+
+/// Returns the time in microseconds since 1970.
+pub(super) fn wall_micros() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as i64
+}
+
+impl Totals {
+    fn of(member: &Member) -> Totals {
+        let stats = services(member).etcd.stats;
+        let counters = &member.counters;
+        let Http { reads, writes, failures, .. } = services(member).http;
+        Totals {
+            at: Instant::now(),
+            counts: [
+                reads + stats.reads,
+                writes + stats.commands,
+                failures + stats.failed + stats.timed_out,
+                member.status().syncs,
+            ],
+            times: [&counters.read_times, &counters.command_times, &counters.disk_times]
+                .map(Histogram::clone),
+        }
+    }
+
+    fn sample(&self, before: &Totals, member: &Member) -> Sample {
+        let seconds = (self.at - before.at).as_secs_f64();
+        let rate = |i: usize| {
+            (self.counts[i].saturating_sub(before.counts[i]) as f64 * 10.0 / seconds).round() / 10.0
+        };
+        let micros =
+            |i: usize| Some(self.times[i].since(&before.times[i])?.map(|time| time.as_micros() as u64));
+        let [reads, writes, failures, syncs] = std::array::from_fn(rate);
+        let [read_us, write_us, sync_us] = std::array::from_fn(micros);
+        let time_ms = wall_micros() / 1_000;
+        let state_bytes = disk_bytes(member).0;
+        let alarms = alarms(member);
+        let keys = member.state().store().key_count();
+        Sample {
+            time_ms,
+            reads,
+            writes,
+            failures,
+            syncs,
+            read_us,
+            write_us,
+            sync_us,
+            state_bytes,
+            keys,
+            alarms,
+        }
+    }
+}
+
+async fn certificates(member: &Member) -> Vec<Certificate> {
+    let clients = &member.config.client_transport_security;
+    let peers = &member.config.peer_transport_security;
+    let mut found = Vec::new();
+    for (option, path) in [
+        ("cert-file", &clients.cert_file),
+        ("trusted-ca-file", &clients.trusted_ca_file),
+        ("peer-cert-file", &peers.cert_file),
+        ("peer-trusted-ca-file", &peers.trusted_ca_file),
+    ] {
+        let Some(path) = path.clone() else { continue };
+        let expiry = spawn_blocking(move || tls::expiry(&path)).await.ok().flatten();
+        found.push(Certificate {
+            option: option.to_owned(),
+            expires_ms: expiry.map(|time| time.as_millis() as u64),
+        });
+    }
+    found
+}

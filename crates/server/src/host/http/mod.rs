@@ -1,0 +1,136 @@
+//! Executes the admitted requests of the HTTP API that need files, links or counters.
+
+mod elections;
+mod events;
+mod fault;
+mod history;
+mod metrics;
+mod relay;
+mod status;
+
+use super::{Completer, Member, health};
+use http::StatusCode;
+use serde_json::Value;
+use std::rc::Rc;
+use std::sync::LazyLock;
+use synod_api::monitoring::Versions;
+use synod_keyspaces::Keyspace;
+use synod_keyspaces::weak::WeakError;
+use synod_runtime::os::clock;
+use synod_runtime::runtime::weak;
+use synod_runtime::task::spawn_local;
+use synod_service::member::Completion;
+use synod_service::member::etcd::{MINOR_VERSION, VERSION};
+use synod_service::member::http::{
+    Encoded, HealthFacts, HostCall, HostResult, Response, WeakRequest, WeakResponse,
+};
+
+/// The OpenAPI document that `synod-codegen` has written, with the version of this release.
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+    let mut document: Value = include_str!("../../../schema/openapi.json").parse().expect("it is generated");
+    document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
+    document.to_string()
+});
+
+#[derive(Default)]
+pub(super) struct HttpState {
+    history: history::Recorder,
+    subscriptions: events::Subscriptions,
+}
+
+/// Starts the background tasks.
+pub(super) fn spawn_tasks(member: &Rc<Member>) {
+    spawn_local(history::record(Rc::clone(member)));
+    spawn_local(relay::serve(Rc::clone(member)));
+}
+
+/// Begins a call. Those that change subscriptions or emit events are executed at once, to keep their order.
+pub(super) fn start(member: &Rc<Member>, call: HostCall, done: Completer) {
+    let member = Rc::clone(member);
+    let finished = |response| Completion::Http(HostResult::Response(response));
+    let response = match call {
+        HostCall::Version => Response::json(StatusCode::OK, versions()),
+        HostCall::Document => {
+            Response::Encoded(Encoded::new(StatusCode::OK, "application/json", DOCUMENT.as_str()))
+        }
+        HostCall::Status => Response::json(StatusCode::OK, status::status(&member)),
+        HostCall::History { since_ms } => Response::json(StatusCode::OK, history::since(&member, since_ms)),
+        HostCall::Verify => Response::json(StatusCode::ACCEPTED, status::verify(&member)),
+        HostCall::Metrics { work, reports } => {
+            let text = metrics::text(&member, &work, &reports);
+            Response::Encoded(Encoded::new(StatusCode::OK, "text/plain; version=0.0.4", text))
+        }
+        HostCall::Health => {
+            return done.complete(Completion::Http(HostResult::Health(health_facts(&member))));
+        }
+
+        HostCall::Cluster { login, keyspaces } => {
+            return done.spawn(async move { finished(status::cluster(&member, login, keyspaces).await) });
+        }
+        HostCall::Elections => return done.spawn(async move { finished(elections::list(&member).await) }),
+        HostCall::Inject(faults) => {
+            return done.spawn(async move { finished(fault::inject(&member, &faults).await) });
+        }
+        HostCall::Forward(peer, request) => {
+            return done.spawn(async move { finished(relay::forward(&member, peer, request).await) });
+        }
+        HostCall::Weak(space, request) => {
+            return done.spawn(async move {
+                Completion::Http(HostResult::Weak(ask_weak(&member, &space, request).await))
+            });
+        }
+
+        HostCall::Subscribe(call) => {
+            return done.complete(Completion::Http(events::subscribe(&member, call)));
+        }
+        HostCall::NextEvents(call) => {
+            return done.spawn(async move {
+                Completion::Http(HostResult::Events(events::next(&member, call).await))
+            });
+        }
+        HostCall::Unsubscribe(call) => return events::unsubscribe(&member, call),
+        HostCall::OperationBegins(call, request) => return events::begin(&member, call, &request),
+        HostCall::OperationEnds(call, response) => return events::end(&member, call, response),
+        HostCall::HistoryGap(space) => {
+            return member.events().hole(clock::now(), Some(space.0), "transactions");
+        }
+    };
+    done.complete(finished(response));
+}
+
+fn versions() -> Versions {
+    Versions {
+        etcdserver: VERSION.to_owned(),
+        etcdcluster: MINOR_VERSION.to_owned(),
+        storage: MINOR_VERSION.to_owned(),
+        synod: env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}
+
+fn health_facts(member: &Member) -> HealthFacts {
+    HealthFacts {
+        readiness: health::health(member),
+        problem: health::problem(member),
+        stall: health::stall(member),
+        missing_data: member.weak().missing_data(),
+    }
+}
+
+async fn ask_weak(
+    member: &Rc<Member>,
+    space: &Keyspace,
+    request: WeakRequest,
+) -> Result<WeakResponse, WeakError> {
+    Ok(match request {
+        WeakRequest::Read { token, name } => {
+            let (contents, token) = weak::read(member, space, token, vec![name.clone()]).await?;
+            WeakResponse { objects: [name].into_iter().zip(contents).collect(), token }
+        }
+        WeakRequest::Write { token, writes } => {
+            WeakResponse { objects: Vec::new(), token: weak::write(member, space, token, writes).await? }
+        }
+        WeakRequest::List { prefix, after, max } => {
+            WeakResponse { objects: weak::list(member, space, &prefix, after.as_ref(), max)?, token: None }
+        }
+    })
+}

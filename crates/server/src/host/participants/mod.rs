@@ -1,0 +1,148 @@
+//! Connects the member's transactions and sagas to the [adapters](crate::participants) of databases, HTTP
+//! services and other clusters.
+
+mod clusters;
+mod databases;
+mod services;
+
+use super::{Member, tell};
+use crate::participants::{database, find_keyspace, registration as adapters};
+use std::rc::Rc;
+use std::time::Duration;
+use synod_api::participants::{Registration, RemoteIds};
+use synod_keyspaces::processes::coordinator_of;
+use synod_protocols::NodeId;
+use synod_protocols::commit::{Decision, Message, Stamp, TxnId};
+use synod_runtime::task::spawn_local;
+use synod_service::member::transactions::{
+    ParticipantEffect, ParticipantEvent, ParticipantQuery, QueryResult, registration,
+};
+use synod_service::member::{Completion, Input};
+use tokio::time::timeout;
+
+/// Timeout of a request for another cluster's identity.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after which the outcome of a manual resolution counts as unknown.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The leader's adapters. The next leader creates new ones from the registry.
+#[derive(Default)]
+pub(super) struct Adapters {
+    databases: databases::Databases,
+    services: services::Services,
+    clusters: clusters::Clusters,
+}
+
+/// Passes the events of adapters to the member.
+#[derive(Clone)]
+struct Mailbox(Rc<Member>);
+
+impl Mailbox {
+    fn send(&self, event: ParticipantEvent) {
+        tell(&self.0, Input::Participant(Box::new(event)));
+    }
+}
+
+pub(super) fn start(member: &Rc<Member>, effect: ParticipantEffect) {
+    let mailbox = &Mailbox(Rc::clone(member));
+    let host = member.service();
+    let adapters = &mut *host.adapters.borrow_mut();
+    match effect {
+        ParticipantEffect::SendToDatabase(sent) => {
+            adapters.databases.send(member.state().registry(), mailbox, sent)
+        }
+        ParticipantEffect::SendToService(sent) => adapters.services.send(member, mailbox, sent),
+        ParticipantEffect::SendToCluster(remote, sent) => adapters.clusters.send(mailbox, remote, sent),
+        ParticipantEffect::Call(call) => adapters.services.call(member, mailbox, call),
+        ParticipantEffect::Sweep => {
+            adapters.databases.sweep(
+                member.state().registry(),
+                mailbox,
+                coordinator_of(member.config.cluster_id()),
+            );
+            adapters.services.sweep(member, mailbox);
+        }
+        ParticipantEffect::Disconnect => *adapters = Adapters::default(),
+    }
+}
+
+pub(super) async fn query(member: Rc<Member>, query: ParticipantQuery) -> Completion {
+    let result = match query {
+        ParticipantQuery::Identify(requested) => identify(requested).await,
+        ParticipantQuery::Install(id, registered) => install(id, &registered).await,
+        ParticipantQuery::ListPrepared(id, registered) => list_prepared(&member, id, &registered).await,
+        ParticipantQuery::InspectDatabases => {
+            let all = member.service().adapters.borrow_mut().databases.all(member.state().registry());
+            Ok(QueryResult::Databases(databases::inspect(all).await))
+        }
+        ParticipantQuery::Resolve { participant, txn, decision } => {
+            // In a task of its own, the resolution is completed and logged even if its client leaves.
+            let (sender, result) = tokio::sync::oneshot::channel();
+            spawn_local(async move { _ = sender.send(resolve(&member, participant, txn, decision).await) });
+            match timeout(RESOLVE_TIMEOUT, result).await {
+                Ok(Ok(result)) => result,
+                _ => Ok(QueryResult::TimedOut),
+            }
+        }
+    };
+    Completion::Participant(Box::new(result.unwrap_or_else(|error| QueryResult::Failed(error.to_string()))))
+}
+
+/// Result of a query, with the error of any adapter.
+type Queried = Result<QueryResult, Box<dyn std::error::Error>>;
+
+async fn identify(mut requested: Registration) -> Queried {
+    if let Err(why) = adapters::check(&requested) {
+        return Ok(QueryResult::Invalid(why));
+    }
+    let credentials = registration::credentials(&requested);
+    match &mut requested {
+        Registration::Postgres { url, member_certificate, identity } => {
+            *identity = database(url, NodeId(0), *member_certificate)?.identity().await?;
+        }
+        Registration::Cluster { endpoints, keyspace, found, .. } => {
+            let remote = find_keyspace(endpoints, keyspace, credentials, IDENTIFY_TIMEOUT).await?;
+            *found = Some(RemoteIds { cluster: remote.cluster.0.to_string(), id: remote.id.0.to_string() });
+        }
+        Registration::Http { .. } => {}
+    }
+    Ok(QueryResult::Identified(requested))
+}
+
+async fn install(id: NodeId, registered: &Registration) -> Queried {
+    if let Registration::Postgres { url, member_certificate, .. } = registered {
+        database(url, id, *member_certificate)?.register().await?;
+    }
+    Ok(QueryResult::Done)
+}
+
+async fn list_prepared(member: &Member, id: NodeId, registered: &Registration) -> Queried {
+    Ok(QueryResult::Prepared(match registered {
+        Registration::Postgres { url, member_certificate, .. } => {
+            database(url, id, *member_certificate)?.in_doubt().await?.into_iter().map(|it| it.txn).collect()
+        }
+        _ => {
+            adapters::service(registered, "")?
+                .prepared(coordinator_of(member.config.cluster_id()), id)
+                .await?
+        }
+    }))
+}
+
+async fn resolve(member: &Member, id: NodeId, txn: TxnId, decision: Decision) -> Queried {
+    let database = member.service().adapters.borrow_mut().databases.adapter(member.state().registry(), id);
+    if let Some(database) = database {
+        if let Err(why) = database.resolve(txn, decision).await? {
+            return Ok(QueryResult::Invalid(format!("{txn}: {why}")));
+        }
+        tracing::info!("{txn} was resolved manually in {}: {decision}", database.url());
+        return Ok(QueryResult::Done);
+    }
+
+    let registered = registration::find(member.state().registry(), id).and_then(registration::of);
+    let service = adapters::service(&registered.ok_or("the participant is no longer registered")?, "")?;
+    service
+        .take_part(id, Message::Decide { stamp: Stamp { epoch: txn.epoch, floor: txn }, txn, decision })
+        .await?;
+    Ok(QueryResult::Done)
+}

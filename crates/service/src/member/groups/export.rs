@@ -1,0 +1,59 @@
+//! Reads the parts of a backup from the members that have them.
+
+use super::layout;
+use super::link::{LinkError, LinkRequest, LinkResponse, Rpc};
+use crate::member::Context;
+use std::task::{Poll, ready};
+use std::time::Duration;
+use synod_keyspaces::{ExportError, ExportPart, ExportRequest, GroupId};
+
+/// Time in which a member must send a part with data. Then the backup asks the next one.
+const PART_TIMEOUT: Duration = Duration::from_secs(30);
+
+type PartResult = Result<Result<ExportPart, ExportError>, LinkError>;
+
+/// The first group's request for one part.
+#[derive(Default)]
+pub(super) struct FetchPart(Option<Rpc>);
+
+impl FetchPart {
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        group: GroupId,
+        failures: usize,
+        request: &ExportRequest,
+    ) -> Poll<PartResult> {
+        if group == GroupId::FIRST {
+            return cx.long_step().map(|()| read_part(cx, request));
+        }
+        let rpc = match &mut self.0 {
+            Some(rpc) => rpc,
+            unsent => unsent.insert(
+                send(cx, group, failures, request).ok_or(LinkError::Refused("its addresses are unknown"))?,
+            ),
+        };
+        Poll::Ready(match ready!(rpc.poll(cx))? {
+            LinkResponse::Export { part } => Ok(part),
+            _ => Err(LinkError::Unexpected),
+        })
+    }
+}
+
+pub(super) fn read_part(cx: &mut Context<'_>, request: &ExportRequest) -> PartResult {
+    let unusable = LinkError::Refused("the member's state is being checked or repaired");
+    if cx.replica.comparison().is_disputed() {
+        return Err(unusable);
+    }
+    cx.state().keyspaces().export(request).map_err(|error| {
+        cx.on_state_error("a part of a backup", error);
+        unusable
+    })
+}
+
+fn send(cx: &mut Context<'_>, group: GroupId, failures: usize, request: &ExportRequest) -> Option<Rpc> {
+    let group = layout(cx)?.group(group)?.clone();
+    let endpoint = &group.endpoints[failures.checked_rem(group.endpoints.len())?];
+    let timeout = if request.must_be_fresh() { cx.config.groups.call_timeout } else { PART_TIMEOUT };
+    Some(Rpc::send(cx, endpoint, Some(group.key), LinkRequest::Export { request: request.clone() }, timeout))
+}

@@ -1,0 +1,129 @@
+//! The accepting side of links. The sender's key takes the place of a login.
+
+use super::export::{self, FetchPart};
+use super::joining::{self, Acceptance};
+use super::link::{LinkError, LinkRequest, LinkResponse, Request, Response, key_pair};
+use super::{is_further, layout, own_key, read_clock, users};
+use crate::member::{self, Call, CatchUp, Context, Needs, Policy, Rejection, session};
+use bytes::Bytes;
+use std::task::{Poll, ready};
+use synod_auth::{Access, Route};
+use synod_keyspaces::processes::coordinator_of;
+use synod_keyspaces::transactions::Input;
+use synod_keyspaces::transactions::groups::Envelope;
+use synod_keyspaces::{Group, GroupId, GroupKey, GroupState};
+use synod_protocols::log::Ticket;
+use synod_protocols::{NodeId, Wire};
+
+const ROUTE: Route = Route { name: "link between groups", access: Access::Open };
+
+pub(in crate::member) fn call_for(request: Request) -> Box<dyn Call> {
+    Box::new(HostCall { request, incoming: Incoming::default(), fetch: FetchPart::default() })
+}
+
+struct HostCall {
+    request: Request,
+    incoming: Incoming,
+    fetch: FetchPart,
+}
+
+impl Call for HostCall {
+    fn policy(&self, _: &Context<'_>) -> Policy {
+        Policy { needs: Needs::State, catch_up: CatchUp::Never, ..Policy::read(ROUTE) }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
+        let response = match &self.request {
+            Request::Keys => Response::Keys(key_pair(cx)),
+            Request::Sender(key) => {
+                let layout = layout(cx).filter(|it| it.live_groups().any(|group| group.key == *key));
+                Response::Sender(layout.map(|it| it.keyspaces.len()))
+            }
+            Request::Message { sender, recipient, request } => {
+                let result = ready!(self.incoming.poll(cx, *sender, *recipient, request));
+                Response::Message(result.unwrap_or_else(|why| LinkResponse::Refused { why: why.to_string() }))
+            }
+            Request::Export { group, failures, request } => {
+                Response::Export(ready!(self.fetch.poll(cx, *group, *failures, request)))
+            }
+        };
+        Poll::Ready(Ok(member::Response::Link(response)))
+    }
+}
+
+/// Progress of a request from another member.
+#[derive(Default)]
+struct Incoming {
+    ticket: Option<Ticket>,
+    acceptance: Option<Acceptance>,
+}
+
+impl Incoming {
+    fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        sender: GroupKey,
+        recipient: Option<GroupKey>,
+        request: &LinkRequest,
+    ) -> Poll<Result<LinkResponse, LinkError>> {
+        // Joining changes both the key and the layout, so the checks below apply only before it.
+        if let Some(acceptance) = &mut self.acceptance {
+            return acceptance.poll(cx);
+        }
+
+        if cx.services.groups.is_cut_off {
+            return Poll::Ready(Err(LinkError::Refused("a fault has cut this member off")));
+        }
+        let group = layout(cx).and_then(|it| it.group_with(sender)).cloned();
+        if group.is_none() && !joining::expects_invitation(cx) {
+            return Poll::Ready(Err(LinkError::Stranger));
+        }
+        if !matches!(request, LinkRequest::Identify) && recipient != Some(own_key(cx)?) {
+            return Poll::Ready(Err(LinkError::NoKey));
+        }
+
+        Poll::Ready(match (request, group) {
+            (LinkRequest::Deliver { to, envelopes }, Some(group)) => Ok(deliver(cx, &group, *to, envelopes)),
+            (_, Some(group)) if group.state == GroupState::Removed => Err(LinkError::Removed(group.id)),
+            (LinkRequest::Identify, _) => {
+                ready!(session::ensure_seal(cx, &mut self.ticket))?;
+                Ok(LinkResponse::Identity { key: own_key(cx)? })
+            }
+            (LinkRequest::Join { invitation, proof }, _) => {
+                ready!(self.acceptance.insert(Acceptance::new(cx, sender, invitation, proof)?).poll(cx))
+            }
+            (LinkRequest::Clock, Some(_)) => Ok(LinkResponse::Clock {
+                reading: read_clock(cx),
+                users: cx.state().users().version(),
+                has_leader: cx.conditions.leader.is_some(),
+            }),
+            (LinkRequest::Users { known }, Some(_)) if !is_further(cx) => {
+                Ok(LinkResponse::Users { copy: ready!(users::read_newer(cx, &mut self.ticket, *known)) })
+            }
+            (LinkRequest::CopyUsers { copy }, Some(group))
+                if group.id == GroupId::FIRST && is_further(cx) =>
+            {
+                ready!(copy.store(cx, &mut self.ticket)).map(|()| LinkResponse::Copied)
+            }
+            (LinkRequest::Export { request }, Some(_)) => {
+                if request.must_be_fresh() {
+                    ready!(cx.barrier(&mut self.ticket))?;
+                }
+                export::read_part(cx, request).map(|part| LinkResponse::Export { part })
+            }
+            _ => Err(LinkError::Stranger),
+        })
+    }
+}
+
+fn deliver(cx: &mut Context<'_>, sender: &Group, to: NodeId, envelopes: &[Bytes]) -> LinkResponse {
+    if to != coordinator_of(cx.config.cluster) || !cx.conditions.is_leader {
+        return LinkResponse::NotLeader;
+    }
+    for envelope in envelopes.iter().cloned().flat_map(Envelope::from_bytes) {
+        if layout(cx).is_some_and(|layout| envelope.may_come_from(sender, layout)) {
+            cx.services.transactions.tell(cx.tasks, Input::Envelope(envelope));
+        }
+    }
+    LinkResponse::Delivered
+}

@@ -1,0 +1,230 @@
+//! The request and the member, as a handler sees them.
+
+use super::error::{bad_request, no_space, unavailable};
+use super::route::{Format, IDEMPOTENCY_KEY, Parameter, SEQUENCER};
+use super::wait::{Halt, Handled, Wait};
+use super::{ApiError, HostCall, HostResult, Request, Response};
+use crate::member::transactions::{ParticipantQuery, QueryResult};
+use crate::member::{self, Completion, Effect};
+use crate::{Machine, Query};
+use bytes::Bytes;
+use http::StatusCode;
+use std::borrow::Cow;
+use std::ops::{Deref, DerefMut};
+use std::task::{Poll, ready};
+use std::time::Duration;
+use synod_keyspaces::IdempotencyKey;
+use synod_keyspaces::transactions::{self, HostError};
+use synod_locks::Sequencer;
+use synod_protocols::Time;
+use synod_replica::{ClientError, Outcome};
+
+/// Timeout of requests to the coordinator and the orchestrator, except for transactions, which have their own.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A request with the member that executes it.
+pub(super) struct Context<'a, 'm> {
+    pub member: &'a mut member::Context<'m>,
+    pub request: &'a Request,
+    pub attempt: &'a mut Attempt,
+}
+
+/// State of a request that begins anew after an election.
+#[derive(Default)]
+pub(super) struct Attempt {
+    /// True if the member has applied everything that was acknowledged before the request.
+    pub is_fresh: bool,
+    /// True if subscribers of `/events` have seen the start of the request.
+    pub is_observed: bool,
+    /// Status of the success, if it is not that of the route.
+    pub status: Option<StatusCode>,
+    /// Session token for the response's header.
+    pub session: Option<String>,
+}
+
+impl<'m> Deref for Context<'_, 'm> {
+    type Target = member::Context<'m>;
+
+    fn deref(&self) -> &Self::Target {
+        self.member
+    }
+}
+
+impl DerefMut for Context<'_, '_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.member
+    }
+}
+
+/// Parts of the request.
+impl<'a> Context<'a, '_> {
+    pub(super) fn segment(&self, parameter: &Parameter) -> Cow<'a, str> {
+        self.request.segment(parameter)
+    }
+
+    pub(super) fn query(&self, parameter: &Parameter) -> Option<&'a str> {
+        self.request.query(parameter)
+    }
+
+    /// Returns the length of a page, for a parameter from [`Parameter::limit`].
+    pub(super) fn limit(&self, parameter: &Parameter) -> Result<usize, ApiError> {
+        let Format::PageLength { default, max } = parameter.format else {
+            unreachable!("a limit has a range")
+        };
+        let Some(text) = self.query(parameter) else { return Ok(default) };
+        text.parse().ok().filter(|limit| (1..=max).contains(limit)).ok_or_else(|| {
+            bad_request("limit", format!("the limit `{text}` is invalid: use a number from 1 to {max}"))
+        })
+    }
+
+    /// Returns the name of the user, which is empty without a login.
+    pub(super) fn user(&self) -> &str {
+        self.login().name().unwrap_or_default()
+    }
+
+    pub(super) fn idempotency_key(&self) -> Result<Option<IdempotencyKey>, ApiError> {
+        assert!(self.request.route.has(&IDEMPOTENCY_KEY), "the route declares the header");
+        self.request.idempotency_key(self.user())
+    }
+
+    /// Returns the [guard](Sequencer::guard) of the sequencer on which a change depends. Empty without one.
+    pub(super) fn guard(&self) -> Result<Bytes, ApiError> {
+        let sequencer = self.request.headers.sequencer.as_deref().map(parse_sequencer).transpose()?;
+        Ok(sequencer.map(|sequencer| sequencer.guard()).unwrap_or_default())
+    }
+
+    /// Returns the end of a long poll. A member that has forwarded the request does not wait for long.
+    pub(super) fn end_of_wait(&self, wait: Duration) -> Time {
+        self.now + if self.request.is_forwarded { wait.min(self.config.request_timeout) } else { wait }
+    }
+}
+
+/// Preconditions.
+impl Context<'_, '_> {
+    /// Requires a state with everything that was acknowledged before the request. Even the leader can be
+    /// behind, because it applies an entry only after its own disk has stored it.
+    pub(super) fn require_fresh_state(&self) -> Result<(), Halt> {
+        if self.attempt.is_fresh { Ok(()) } else { Err(Halt::Stale) }
+    }
+
+    /// Redirects the client unless this member is the leader.
+    pub(super) fn require_leader(&self) -> Result<(), ApiError> {
+        if self.conditions.is_leader {
+            return Ok(());
+        }
+        let leader =
+            self.conditions.leader.filter(|id| *id != self.config.id).ok_or(ClientError::NoLeader)?;
+        let info = member::members::list(self).into_iter().find(|info| info.id == leader);
+        let Some(address) = info.and_then(|info| info.clients) else {
+            let why = format!(
+                "{leader} is the leader, but this member does not know its address for clients: send the \
+                 request to {leader} directly"
+            );
+            return Err(unavailable("no-leader-address", why));
+        };
+
+        let why = format!("{leader} is the leader: send the same request there (curl --location does)");
+        let redirect = ApiError::new(StatusCode::TEMPORARY_REDIRECT, "not-leader", why);
+        Err(redirect.with_header(
+            "location",
+            format!("{}://{address}{}", self.config.client_scheme, self.request.target),
+        ))
+    }
+
+    /// Refuses a request while the cluster is out of space, unless it is a retry that has its outcome.
+    pub(super) fn require_space(&self) -> Result<(), ApiError> {
+        let Some(limit) = self.space_limit() else { return Ok(()) };
+        // Writes, transactions and sagas store their outcomes, and only they take a sequencer.
+        let key = if self.request.route.has(&SEQUENCER) { self.idempotency_key()? } else { None };
+        match key.map(|key| self.state().keyspaces().receipt(&key)) {
+            Some(Ok(Some(_))) => Ok(()),
+            _ => Err(no_space(limit)),
+        }
+    }
+}
+
+/// Work that begins at once, and has a result later.
+impl Context<'_, '_> {
+    pub(super) fn ask_replica(&mut self, request: synod_replica::Request<Query>) -> Wait<Outcome<Machine>> {
+        let ticket = self.submit(request);
+        Wait::new(move |cx| {
+            cx.reply(ticket).map(|outcome| match outcome {
+                Outcome::Failed(error) => Err(error.into()),
+                outcome => Ok(outcome),
+            })
+        })
+    }
+
+    /// Proposes a command, and waits until this member has applied it.
+    pub(super) fn propose(&mut self, command: Bytes) -> Handled<crate::Response> {
+        self.ask_replica(synod_replica::Request::Command(command)).map(|_, outcome| match outcome {
+            Outcome::Applied { response, .. } => Ok(response),
+            _ => unreachable!("a command is applied or fails"),
+        })
+    }
+
+    pub(super) fn ask_host(&mut self, call: HostCall) -> Wait<HostResult> {
+        let ticket = self.start(Effect::Http(Box::new(call)));
+        Wait::new(move |cx| match ready!(cx.completion(ticket)) {
+            Completion::Http(result) => Poll::Ready(Ok(result)),
+            other => unreachable!("a result has the kind of its effect: {other:?}"),
+        })
+    }
+
+    /// Lets the host create the response.
+    pub(super) fn delegate<T: From<Response> + 'static>(&mut self, call: HostCall) -> Handled<T> {
+        self.ask_host(call).map(|_, result| match result {
+            HostResult::Response(response) => Ok(response.into()),
+            other => unreachable!("a result has the kind of its effect: {other:?}"),
+        })
+    }
+
+    pub(super) fn ask_participant(&mut self, query: ParticipantQuery) -> Wait<QueryResult> {
+        let ticket = self.start(Effect::QueryParticipant(Box::new(query)));
+        Wait::new(move |cx| match ready!(cx.completion(ticket)) {
+            Completion::Participant(result) => Poll::Ready(Ok(*result)),
+            other => unreachable!("a result has the kind of its effect: {other:?}"),
+        })
+    }
+
+    /// Passes a request to the coordinator or the orchestrator, which run on the leader.
+    pub(super) fn coordinate(
+        &mut self,
+        request: transactions::Request,
+    ) -> Wait<Result<transactions::Response, HostError>> {
+        use transactions::Request::{ListTransactions, Page, Reports, Run, Stats};
+        let is_query = matches!(request, ListTransactions | Reports | Stats { .. });
+        let deadline = (!matches!(request, Run(_) | Page(_))).then(|| self.now + COORDINATOR_TIMEOUT);
+        member::transactions::submit(self.member, request);
+
+        Wait::new(move |cx| {
+            let result = match member::transactions::poll_response(cx.member) {
+                Poll::Ready(Err(HostError::UnknownOutcome)) if is_query => Err(HostError::NotLeader),
+                Poll::Ready(result) => result,
+                Poll::Pending => {
+                    ready!(deadline.map_or(Poll::Pending, |deadline| cx.until(deadline)));
+                    Err(if is_query { HostError::Unavailable } else { HostError::UnknownOutcome })
+                }
+            };
+            Poll::Ready(Ok(result))
+        })
+    }
+
+    pub(super) fn poll_again_after<T>(&mut self, pause: Duration) -> Poll<T> {
+        self.member.wake_at(self.member.now + pause);
+        Poll::Pending
+    }
+
+    /// Tells subscribers of `/events` that a transaction or saga changes a keyspace.
+    pub(super) fn note_history_gap(&mut self, keyspace: &str) {
+        if !self.services.http.observers.is_empty()
+            && let Some(id) = self.state().registry().keyspace(keyspace).map(|space| space.id)
+        {
+            self.emit(Effect::Http(Box::new(HostCall::HistoryGap(id))));
+        }
+    }
+}
+
+pub(super) fn parse_sequencer(text: &str) -> Result<Sequencer, ApiError> {
+    Sequencer::try_from(text.as_bytes()).map_err(|why| bad_request("sequencer", why.to_string()))
+}

@@ -1,0 +1,172 @@
+//! Work of admitted requests that needs the host's files, links or counters.
+
+use super::{Headers, KeyWrite, Response};
+use crate::member::TaskId;
+use bytes::Bytes;
+use core::net::SocketAddr;
+use std::time::Duration;
+use synod_api::monitoring::{self, Faults, KeyspaceName};
+use synod_auth::Login;
+use synod_keyspaces::transactions::Stats;
+use synod_keyspaces::transactions::groups::Report;
+use synod_keyspaces::weak::WeakError;
+use synod_keyspaces::{GroupId, Keyspace, KeyspaceId, Model};
+use synod_protocols::NodeId;
+use synod_protocols::weak::{Content, Kind, Name, Write};
+use synod_replica::Readiness;
+
+/// A request to the host. It yields [`HostResult::Response`] unless its variant says otherwise.
+#[derive(Debug)]
+pub enum HostCall {
+    /// Shows the versions.
+    Version,
+    /// Shows the OpenAPI document.
+    Document,
+    /// Shows this member's status.
+    Status,
+    /// Collects the status of all members.
+    Cluster {
+        /// The client's user and permissions.
+        login: monitoring::Login,
+        /// All keyspaces.
+        keyspaces: Vec<KeyspaceName>,
+    },
+    /// Collects the elections of all members.
+    Elections,
+    /// Shows the samples of this member's main figures.
+    History {
+        /// Time since 1970 up to which samples are omitted.
+        since_ms: i64,
+    },
+    /// Shows the metrics.
+    Metrics {
+        /// Unfinished transactions and sagas.
+        work: Stats,
+        /// Last report of each group, with its age.
+        reports: Vec<(GroupId, Duration, Report)>,
+    },
+    /// Yields [`HostResult::Health`].
+    Health,
+    /// Begins to check all files, and to compare the members' states.
+    Verify,
+    /// Injects faults, if that is enabled.
+    Inject(Faults),
+    /// Lets another member execute a request.
+    Forward(NodeId, Forwarded),
+    /// Uses the replica of a causal or eventual keyspace. Yields [`HostResult::Weak`].
+    Weak(Keyspace, WeakRequest),
+    /// Subscribes a call to the member's events. Yields empty [`HostResult::Events`], or a refusal.
+    Subscribe(TaskId),
+    /// Waits for the next [`HostResult::Events`] of a subscription.
+    NextEvents(TaskId),
+    /// Ends a subscription. Has no result.
+    Unsubscribe(TaskId),
+    /// Shows the start of a call to subscribers. Has no result.
+    OperationBegins(TaskId, KeyRequest),
+    /// Shows its end. Without a response, its outcome stays unknown. Has no result.
+    OperationEnds(TaskId, Option<Response>),
+    /// Tells subscribers that a transaction or saga changes a keyspace unobserved. Has no result.
+    HistoryGap(KeyspaceId),
+}
+
+/// Result of a [`HostCall`].
+#[derive(Debug)]
+pub enum HostResult {
+    /// The response for the client.
+    Response(Response),
+    /// The facts for health checks.
+    Health(HealthFacts),
+    /// The response of a weak keyspace.
+    Weak(Result<WeakResponse, WeakError>),
+    /// Server-Sent Events, or `None` at the end of the subscription.
+    Events(Option<Bytes>),
+}
+
+/// The host's knowledge about a member's health.
+#[derive(Debug)]
+pub struct HealthFacts {
+    /// Readiness of the replica, including the alarms about disk space.
+    pub readiness: Readiness,
+    /// The most important reason why the member cannot serve clients.
+    pub problem: Option<String>,
+    /// Explanation if storing the state makes no progress.
+    pub stall: Option<String>,
+    /// Explanation if a weak keyspace lacks data.
+    pub missing_data: Option<String>,
+}
+
+/// A request for another member, which checks its permissions. It has no password or token of the user.
+#[derive(Debug)]
+pub struct Forwarded {
+    /// HTTP method.
+    pub method: &'static str,
+    /// Path and query.
+    pub target: String,
+    /// The headers.
+    pub headers: Headers,
+    /// The body.
+    pub body: Bytes,
+    /// Address of the client.
+    pub address: Option<SocketAddr>,
+    /// Identity that this member has verified.
+    pub login: Login,
+}
+
+/// A request to this member's replica of a causal or eventual keyspace.
+#[derive(Debug)]
+pub enum WeakRequest {
+    /// Reads an object.
+    Read {
+        /// Session token whose updates must have arrived.
+        token: Option<Bytes>,
+        /// The object.
+        name: Name,
+    },
+    /// Makes one update.
+    Write {
+        /// Session token whose updates must have arrived.
+        token: Option<Bytes>,
+        /// The writes of the update.
+        writes: Vec<Write>,
+    },
+    /// Lists objects, without a session.
+    List {
+        /// Beginning of their keys.
+        prefix: Bytes,
+        /// Last object of the previous page.
+        after: Option<Name>,
+        /// Maximum number of objects.
+        max: usize,
+    },
+}
+
+/// Response to a [`WeakRequest`].
+#[derive(Debug)]
+pub struct WeakResponse {
+    /// The objects that were read.
+    pub objects: Vec<(Name, Content)>,
+    /// The session's next token, if the keyspace has sessions.
+    pub token: Option<Bytes>,
+}
+
+/// A request for keys, as subscribers see it.
+#[derive(Debug)]
+pub struct KeyRequest {
+    /// The keyspace.
+    pub keyspace: Keyspace,
+    /// Requested consistency level.
+    pub level: Model,
+    /// Session token, which must not be shown.
+    pub session: Option<String>,
+    /// The read or the writes.
+    pub operation: KeyOperation,
+}
+
+/// The operation of a [`KeyRequest`].
+#[derive(Debug)]
+pub enum KeyOperation {
+    /// Reads a key.
+    Read(Kind, Bytes),
+    /// Writes keys.
+    Write(Vec<KeyWrite>),
+}

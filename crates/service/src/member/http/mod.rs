@@ -1,0 +1,67 @@
+//! Synod's own HTTP API: keyspaces, transactions, sagas, locks, groups and monitoring.
+//!
+//! A front end turns bytes into a [`Request`], and a [`Response`] into bytes. Everything in between is decided
+//! here. Each route is one handler in `routes/`, whose declaration has its method, path, permission and
+//! documentation. `call.rs` makes the checks that all routes share, and then runs the handler.
+//!
+//! A handler first checks its request, and then returns a `Wait` for its result. If a check needs a newer
+//! state, the member catches up and runs the handler again from its beginning. So a handler must make all
+//! checks before it changes anything.
+
+#[macro_use]
+mod route;
+
+mod call;
+mod context;
+mod error;
+mod host;
+#[cfg(feature = "openapi")]
+pub mod openapi;
+mod permissions;
+mod request;
+mod response;
+mod routes;
+mod wait;
+
+pub(super) use call::HttpCall;
+pub use error::ApiError;
+pub use host::{
+    Forwarded, HealthFacts, HostCall, HostResult, KeyOperation, KeyRequest, WeakRequest, WeakResponse,
+};
+pub use request::{Headers, Request, check_json};
+pub use response::{Encoded, Response, Success};
+pub use route::Route;
+pub use routes::{Change, KeyWrite, REPORT_AGE_MAX};
+
+use super::TaskId;
+use std::collections::BTreeSet;
+
+/// Settings of the HTTP API.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Maximum number of keyspaces. Additional ones are refused.
+    pub keyspaces_max: usize,
+    /// Maximum number of external participants, and of other clusters that use one keyspace.
+    pub participants_max: usize,
+    /// Maximum size of a request of ZooKeeper's clients, in bytes. An import refuses nodes that need more.
+    pub zookeeper_request_bytes_max: u64,
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config { keyspaces_max: 64, participants_max: 64, zookeeper_request_bytes_max: 1 << 20 }
+    }
+}
+
+/// State that the requests of the HTTP API share.
+#[derive(Default)]
+pub struct Http {
+    /// Number of successful reads since the start.
+    pub reads: u64,
+    /// Number of successful changes since the start.
+    pub writes: u64,
+    /// Number of valid requests that could not be served.
+    pub failures: u64,
+    /// Calls that stream `/events`.
+    observers: BTreeSet<TaskId>,
+}

@@ -1,0 +1,260 @@
+//! Keys of keyspaces on the log. [`synod_keyspaces::reads`] decides what a read waits for.
+
+use super::super::prelude::*;
+use super::super::{keyspaces, transactions};
+use super::{AT, Change, KeyWrite, List, Target, continue_session, only_registers, session_token};
+use crate::member::session::{catch_up, seal};
+use bytes::Bytes;
+use synod_api::keyspaces::{Entry, KeyPage, KeyRead, Scalar, Written};
+use synod_keyspaces::processes::coordinator_of;
+use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
+use synod_keyspaces::session::{Session, SessionError, to_text};
+use synod_keyspaces::transactions::{Abort, Branch, HostError, Request, Transaction, Work};
+use synod_keyspaces::writes::{Put, operations};
+use synod_keyspaces::{Keyspace, Limit, Model, Version};
+use synod_protocols::Wire;
+use synod_protocols::commit::{Found, KeyOp, Refusal};
+
+/// The keys that a read has found.
+struct Snapshot {
+    pairs: Vec<(Bytes, Bytes)>,
+    version: Version,
+    /// The session's next token.
+    token: String,
+}
+
+pub(super) fn read(cx: &mut Context<'_, '_>, target: Target, key: Bytes) -> Handled<KeyRead> {
+    refuse_reserved(&key)?;
+    let level = target.level;
+    let at = requested_version(cx, level)?;
+    read_keys(cx, target, Keys::One(key.clone()), at)?.map(
+        move |cx, Snapshot { mut pairs, version, token }| {
+            Ok(KeyRead {
+                entry: entry(key, pairs.pop().map(|(_, value)| value)),
+                consistency: in_api(level),
+                version: public_version(level, version),
+                session: continue_session(cx, Some(token)),
+            })
+        },
+    )
+}
+
+pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Handled<KeyPage> {
+    refuse_reserved(&list.prefix)?;
+    let level = target.level;
+    let (at, after) = position(requested_version(cx, level)?, &list)?;
+    let page = Keys::Page { prefix: list.prefix.clone(), after, max: list.limit + 1 };
+    read_keys(cx, target, page, at)?.map(move |cx, Snapshot { mut pairs, version, token }| {
+        // A group omits keys only after the pair that exceeds the size of a page, so this leaves no gaps.
+        let more = list.truncate(&mut pairs, |(key, value)| key.len() + value.len());
+        Ok(KeyPage {
+            more,
+            next: pairs.last().filter(|_| more).map(|(last, _)| to_text(&(version, last.clone()).to_bytes())),
+            keys: pairs.into_iter().map(|(key, value)| entry(key, Some(value))).collect(),
+            consistency: in_api(level),
+            version: public_version(level, version),
+            session: continue_session(cx, Some(token)),
+        })
+    })
+}
+
+/// Writes keys on the leader, in a transaction. It takes one log entry.
+pub(super) fn write(cx: &mut Context<'_, '_>, space: &Keyspace, writes: Vec<KeyWrite>) -> Handled<Written> {
+    let written = writes.len();
+    let put = |KeyWrite { key, change, condition }| match change {
+        Change::Put(value) => Ok(Put { key, value, condition }),
+        _ => Err(only_registers(space)),
+    };
+    let work = operations(writes.into_iter().map(put).collect::<Result<_, _>>()?)?;
+    let session = open_session(cx, space)?;
+    let key = cx.idempotency_key()?;
+    cx.require_leader()?;
+    cx.require_fresh_state()?;
+
+    let request = Request::Run(Transaction { key, guard: cx.guard()?, ..transaction(cx, space, work) });
+    cx.coordinate(request).map(move |cx, response| {
+        let ended = match response {
+            Err(HostError::Unknown(name)) => return Err(keyspaces::unknown(&name).into()),
+            response => transactions::outcome_of(response?),
+        };
+        if let Some(abort) = &ended.abort {
+            return Err(aborted(abort).into());
+        }
+        let version = Some(ended.version.unwrap_or_default().to_string());
+        Ok(Written { written, version, session: continue_session(cx, Some(session.token(ended.index))) })
+    })
+}
+
+fn read_keys(
+    cx: &mut Context<'_, '_>,
+    Target { space, level }: Target,
+    keys: Keys,
+    at: Option<Version>,
+) -> Handled<Snapshot> {
+    if cx.state().keyspaces().is_divided(space.id) {
+        return read_ranges(cx, &space, keys, at);
+    }
+
+    let session = open_session(cx, &space)?;
+    let deadline = cx.now + cx.config.request_timeout;
+    let request = ReadRequest { space: space.id, level, keys, at, seen: session.seen, deadline };
+    let mut read = Read::new(cx.now, coordinator_of(cx.config.cluster), request);
+    let mut barrier = None;
+    Ok(Wait::new(move |cx| {
+        loop {
+            let progress = read.poll(cx.now, cx.replica.applied(), cx.state().keyspaces());
+            match progress.map_err(|error| read_failure(&space, error))? {
+                Progress::Confirm => {
+                    ready!(cx.barrier(&mut barrier))?;
+                    read.on_confirmed();
+                }
+                // The read itself explains a timeout.
+                Progress::Wait { index, until, .. } => {
+                    if ready!(catch_up(cx, index, until)) == Err(SessionError::Busy) {
+                        return Poll::Ready(Err(SessionError::Busy.into()));
+                    }
+                }
+                Progress::Done { pairs, index, version } => {
+                    return Poll::Ready(Ok(Snapshot { pairs, version, token: session.token(index) }));
+                }
+            }
+        }
+    }))
+}
+
+/// Reads a snapshot across the groups, at this group's leader. It is linearizable at every level.
+fn read_ranges(
+    cx: &mut Context<'_, '_>,
+    space: &Keyspace,
+    keys: Keys,
+    at: Option<Version>,
+) -> Handled<Snapshot> {
+    cx.require_leader()?;
+    let invalid = |_| bad_request("key", "the key or the prefix is not UTF-8: send text");
+    let text = |bytes: Bytes| String::from_utf8(bytes.into()).map_err(invalid);
+    let op = match keys {
+        Keys::One(key) => KeyOp::Get { key: text(key)? },
+        Keys::Page { prefix, after, max } => {
+            KeyOp::Scan { prefix: text(prefix)?, after: text(after)?, limit: max as u64 }
+        }
+    };
+    cx.require_fresh_state()?;
+
+    let session = open_session(cx, space)?;
+    let key = Bytes::from(op.key().to_owned());
+    let request = Request::Page(Transaction { at, ..transaction(cx, space, vec![op]) });
+    cx.coordinate(request).map(move |cx, response| {
+        let ended = transactions::outcome_of(response?);
+        if let Some(abort) = &ended.abort {
+            return Err(range_failure(abort, at).into());
+        }
+        let pairs = match ended.answers.into_iter().flat_map(|(_, found)| found).next() {
+            Some(Found::Value { value }) => vec![(key, value)],
+            Some(Found::Pairs { pairs, .. }) => {
+                pairs.into_iter().map(|(key, value)| (key.into(), value)).collect()
+            }
+            Some(Found::Missing) | None => Vec::new(),
+        };
+        Ok(Snapshot {
+            pairs,
+            version: ended.version.unwrap_or_default(),
+            token: session.token(cx.replica.applied()),
+        })
+    })
+}
+
+fn transaction(cx: &Context<'_, '_>, space: &Keyspace, ops: Vec<KeyOp>) -> Transaction {
+    let timeout = cx.config.request_timeout.min(cx.config.transactions.limits.timeout_max);
+    Transaction::new(vec![Branch { participant: space.name.clone(), work: Work::Keys(ops) }], timeout)
+}
+
+fn open_session(cx: &Context<'_, '_>, space: &Keyspace) -> Result<Session, SessionError> {
+    let seal = seal(cx).expect("the first keyspace creates the secret");
+    match Session::open(seal, space.id, session_token(cx)) {
+        // The token may be from another group, which only served linearizable reads.
+        Err(_) if space.model == Model::Linearizable && cx.state().keyspaces().membership().is_some() => {
+            Session::open(seal, space.id, None)
+        }
+        opened => opened,
+    }
+}
+
+fn entry(key: Bytes, value: Option<Bytes>) -> Entry {
+    Entry { key: key.into(), value: Some(value.map(|value| Scalar::Text(value.into()))), ..Entry::default() }
+}
+
+/// An eventual read has no version, because it does not wait for transactions in doubt. These may still commit
+/// below its version, and a condition on that version would miss them.
+fn public_version(level: Model, version: Version) -> Option<String> {
+    (level != Model::Eventual).then(|| version.to_string())
+}
+
+/// Returns the version of a page, and the last key of the previous one. All pages of a list have one version.
+fn position(at: Option<Version>, list: &List) -> Result<(Option<Version>, Bytes), ApiError> {
+    let Some(next) = list.after.clone() else { return Ok((at, list.start_after.clone())) };
+    match <(Version, Bytes)>::from_bytes(next) {
+        Ok((version, after)) if at.is_none_or(|at| at == version) => Ok((Some(version), after)),
+        _ => Err(bad_request(
+            "after",
+            "`after` is invalid: send the field `next` of the previous response, with the same `at`",
+        )),
+    }
+}
+
+/// Returns the version that a read asks for.
+fn requested_version(cx: &Context<'_, '_>, level: Model) -> Result<Option<Version>, ApiError> {
+    if level == Model::Eventual && cx.query(&AT).is_some() {
+        return Err(bad_request("at", "an eventual read has no version: ask for sequential or linearizable"));
+    }
+    cx.query(&AT).map(transactions::version).transpose()
+}
+
+fn refuse_reserved(key: &[u8]) -> Result<(), ApiError> {
+    let why = || "keys that begin with a zero byte are reserved: choose another key".to_owned();
+    if key.first() == Some(&0) { Err(bad_request("key", why())) } else { Ok(()) }
+}
+
+fn read_failure(space: &Keyspace, error: ReadError) -> ApiError {
+    let (status, code) = match error {
+        ReadError::Session(error) => return error.into(),
+        ReadError::Dropped => return keyspaces::unknown(&space.name),
+        ReadError::Divided => (StatusCode::SERVICE_UNAVAILABLE, "behind"),
+        ReadError::InDoubt(_) => (StatusCode::SERVICE_UNAVAILABLE, "in-doubt"),
+        ReadError::TooOld(_) => (StatusCode::GONE, "too-old"),
+        ReadError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
+    };
+    ApiError::new(status, code, error.to_string())
+}
+
+/// Creates the error for an aborted write.
+fn aborted(abort: &Abort) -> ApiError {
+    let conflict = StatusCode::CONFLICT;
+    let why = &abort.why;
+    match abort.refusal() {
+        Some(Refusal::Unexpected { name }) => {
+            let key = name.escape_debug();
+            let why = format!(
+                "the value of `{key}` does not match \"if\", so nothing was written: read it, and try again"
+            );
+            ApiError::new(conflict, "precondition", why)
+        }
+        Some(Refusal::TooMuch) => {
+            ApiError::new(conflict, "refused", format!("nothing was written: {why}")).at(Limit::Fixed.name())
+        }
+        _ if abort.should_retry() => {
+            ApiError::new(conflict, "locked", format!("nothing was written ({why}): try again"))
+        }
+        _ => ApiError::new(conflict, "refused", format!("nothing was written: {why}")),
+    }
+}
+
+fn range_failure(abort: &Abort, at: Option<Version>) -> ApiError {
+    let why = &abort.why;
+    match abort.refusal() {
+        Some(Refusal::TooOld) if at.is_some() => {
+            ApiError::new(StatusCode::GONE, "too-old", format!("{why}: read again without it"))
+        }
+        Some(Refusal::Locked { .. }) => unavailable("in-doubt", format!("{why}: try again")),
+        _ => unavailable("group-unavailable", format!("{why}: try again")),
+    }
+}

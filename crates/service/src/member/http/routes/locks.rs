@@ -1,0 +1,319 @@
+//! Locks, claims and sequencers. `docs/locks.md` is the guide.
+//!
+//! Every member serves these routes. The lock `NAME` has the permissions of the prefix `NAME/` in the etcd
+//! store, as etcd's lock of that name has.
+
+use super::prelude::*;
+use crate::member::http::context::parse_sequencer;
+use bytes::Bytes;
+use std::mem;
+use std::time::Duration;
+use synod_api::locks::{
+    self as api, ClaimRequest, ClaimState, ClaimStatus, LockMode, LockPage, LockState, Released,
+    ValidSequencer,
+};
+use synod_etcd::{Limit, prefix_end};
+use synod_locks::{Claim, Command, Locks, Mode, Owner, Refusal, Sequencer, Status, check_name, mode_name};
+use synod_replica::expiry::DRIFT_PPM;
+use synod_replica::model::{DataModel, ModelError, locks};
+use synod_replica::{Outcome, Request};
+
+/// Default time to live of a claim.
+const TTL_MS: u64 = 10_000;
+/// Maximum time for which a renewal waits for the lock. It then reports that the claim still waits.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Interval at which such a renewal looks at its claim, if the log has advanced.
+const WAIT_POLL: Duration = Duration::from_millis(20);
+/// Maximum number of waiting claims that are shown for a lock. The response says how to get the next ones.
+const WAITING_SHOWN_MAX: usize = 100;
+
+const LOCK: Parameter =
+    Parameter::path("lock", "Name of the lock. It has the permissions of the prefix `NAME/`.", "backup");
+const CLAIM: Parameter = Parameter::path("claim", "Id of the claim.", "7");
+const CHECKED: Parameter = Parameter::path("sequencer", "The sequencer.", "backup:exclusive:1:7");
+const LIMIT: Parameter = Parameter::limit(50, 200);
+const WAIT: Parameter =
+    Parameter::query("wait-ms", "Time to wait for the lock: at most half the time to live, and 30 s.")
+        .format(Format::Integer)
+        .example("0");
+const FAILED: Parameter =
+    Parameter::query("failed", "True if the holder has failed, so that its lock-delay follows.")
+        .format(Format::Boolean)
+        .example("false");
+
+routes!(
+    /// Acquire a lock, or join its queue
+    ///
+    /// Without `queue`, a lock that is not available gets 409. An Idempotency-Key lasts as long as its claim.
+    #[route(
+        "POST /v1/locks/{lock}/claims",
+        Access::Keys,
+        any_member,
+        parameters(&[LOCK, IDEMPOTENCY_KEY]),
+        optional_body,
+        example(r#"{"mode":"shared","ttl-ms":10000,"lock-delay-ms":0,"label":"host1","queue":false}"#),
+        status(StatusCode::CREATED)
+    )]
+    fn claim(cx: &mut Context<'_, '_>, body: &ClaimRequest) -> Handled<ClaimStatus> {
+        permit(cx, &cx.segment(&LOCK))?;
+        let claim = Claim {
+            lock: cx.segment(&LOCK).into_owned(),
+            mode: match body.mode {
+                LockMode::Exclusive => Mode::Exclusive,
+                LockMode::Shared => Mode::Shared,
+            },
+            ttl_ms: body.ttl_ms.unwrap_or(TTL_MS),
+            delay_ms: body.lock_delay_ms,
+            label: body.label.clone(),
+            key: cx.idempotency_key()?.map(|key| key.id),
+        };
+        claim.check()?;
+        if !cx.state().locks().has_room(&claim, cx.config.etcd.leases_max)? {
+            let why = "the cluster has too many claims on locks: release some, or try again later";
+            return Err(conflict("too-many", why).at(Limit::Leases.name()).into());
+        }
+
+        propose(cx, &Command::Claim { claim, queues: body.queue })?.then(|cx, status| {
+            let status = status.ok_or(Refusal::Unknown)?;
+            // The lease of a retry has begun before this request.
+            let remaining = match status.claim.key {
+                Some(_) => lease_time(cx, status.id, true)?,
+                None => done(Duration::from_millis(status.claim.ttl_ms))?,
+            };
+            remaining.map(|_, remaining| Ok(describe_status(status, remaining)))
+        })
+    }
+
+    /// Renew a claim
+    ///
+    /// Holders and waiting claims need renewals. A claim that has ended gets 404.
+    #[route(
+        "POST /v1/locks/{lock}/claims/{claim}/renew",
+        Access::Keys,
+        any_member,
+        without_space,
+        parameters(&[LOCK, CLAIM, WAIT]),
+        example_status(404)
+    )]
+    fn renew(cx: &mut Context<'_, '_>) -> Handled<ClaimStatus> {
+        let wait = cx.query(&WAIT).unwrap_or("0").parse().map(Duration::from_millis);
+        let wait =
+            wait.map_err(|_| ApiError::malformed("`wait-ms` is invalid: use a number of milliseconds"))?;
+        let id = find_permitted(cx)?.id;
+
+        lease_time(cx, id, true)?.then(move |cx, remaining| {
+            let deadline = cx.end_of_wait(wait.min(remaining / 2).min(WAIT_MAX));
+            let is_held = |cx: &Context<'_, '_>| Ok(find_permitted(cx)?.sequencer.is_some());
+            Wait::until(deadline, WAIT_POLL, is_held)
+                .map(move |cx, ()| Ok(describe_status(find_permitted(cx)?, remaining)))
+        })
+    }
+
+    /// Release a lock, or leave its queue
+    #[route(
+        "DELETE /v1/locks/{lock}/claims/{claim}",
+        Access::Keys,
+        any_member,
+        parameters(&[LOCK, CLAIM, FAILED]),
+        example_status(404)
+    )]
+    fn release(cx: &mut Context<'_, '_>) -> Handled<Released> {
+        let has_failed = cx.query(&FAILED).unwrap_or("false").parse();
+        let has_failed =
+            has_failed.map_err(|_| ApiError::malformed("`failed` is invalid: use true or false"))?;
+        let id = find_permitted(cx)?.id.0;
+        propose(cx, &Command::Release { id, has_failed })?
+            .map(move |_, _| Ok(Released { released: id.to_string() }))
+    }
+
+    /// Show a claim with its remaining time
+    #[route(
+        "GET /v1/locks/{lock}/claims/{claim}",
+        Access::Keys,
+        linearizable,
+        parameters(&[LOCK, CLAIM]),
+        example_status(404)
+    )]
+    fn show_claim(cx: &mut Context<'_, '_>) -> Handled<ClaimStatus> {
+        let status = find_permitted(cx)?;
+        lease_time(cx, status.id, false)?.map(|_, remaining| Ok(describe_status(status, remaining)))
+    }
+
+    /// Check a sequencer
+    ///
+    /// Linearizable. A stale sequencer gets 409 with the code `sequencer-stale`, so that a careless client
+    /// does not take it for valid.
+    #[route(
+        "GET /v1/sequencers/{sequencer}",
+        Access::Keys,
+        linearizable,
+        parameters(&[CHECKED]),
+        example_status(409)
+    )]
+    fn check(cx: &mut Context<'_, '_>) -> Handled<ValidSequencer> {
+        let sequencer = parse_sequencer(&cx.segment(&CHECKED))?;
+        permit(cx, &sequencer.lock)?;
+        if !cx.state().locks().is_valid(&sequencer)? {
+            let why = "the sequencer is stale: refuse the requests that come with it";
+            return Err(conflict("sequencer-stale", why).into());
+        }
+        let Sequencer { lock, mode, generation, .. } = sequencer;
+        done(ValidSequencer { lock, mode: in_api(mode_name(mode)), generation: generation.0.to_string() })
+    }
+
+    /// Show a lock
+    ///
+    /// Linearizable. Shows up to 100 claims that wait.
+    #[route("GET /v1/locks/{lock}", Access::Keys, linearizable, parameters(&[LOCK, AFTER]))]
+    fn show(cx: &mut Context<'_, '_>) -> Handled<api::Lock> {
+        let name = cx.segment(&LOCK);
+        permit(cx, &name)?;
+        let from = cx.query(&AFTER).unwrap_or("0").parse().map_err(|_| invalid_after())?;
+        done(describe_lock(cx.state().locks(), &name, Owner(from))?)
+    }
+
+    /// List the locks that are not free
+    ///
+    /// Shows those that the user may read. Reads this member's state, which may be stale.
+    #[route("GET /v1/locks", Access::Keys, parameters(&[AFTER, LIMIT]))]
+    fn list(cx: &mut Context<'_, '_>) -> Handled<LockPage> {
+        let limit = cx.limit(&LIMIT)?;
+        let mut last = cx.query(&AFTER).unwrap_or_default().to_owned();
+        if !last.is_empty() {
+            check_name(&last)?;
+        }
+
+        // A page ends only at a readable lock, because its position would reveal the name of another one.
+        let mut page = Vec::new();
+        Ok(Wait::new(move |cx| {
+            let model = cx.state().locks();
+            let more = page.len() == limit;
+            let following = locks::list(model.table(), format!("{last}\0").as_bytes(), 1)?.pop();
+            let Some((name, _)) = following.filter(|_| !more) else {
+                return Poll::Ready(Ok(LockPage {
+                    locks: mem::take(&mut page),
+                    more,
+                    next: more.then(|| last.clone()),
+                }));
+            };
+
+            last = String::from_utf8_lossy(&name).into_owned();
+            let (first, end) = range_of(&last);
+            if cx.may_read(&first, &end) {
+                page.push(describe_lock(model, &last, Owner(0))?);
+            }
+            cx.yield_now()
+        }))
+    }
+);
+
+/// Checks a lock's name, and the permission to read it or to change it.
+fn permit(cx: &Context<'_, '_>, lock: &str) -> Result<(), Halt> {
+    check_name(lock)?;
+    let (first, end) = range_of(lock);
+    let is_read = cx.request.route.is_read();
+    let needed =
+        || format!("the permission `{}` for the prefix `{lock}/`", if is_read { "read" } else { "write" });
+    cx.permit(needed, |auth, user| match is_read {
+        true => auth.check_read(user, &first, &end),
+        false => auth.check_write(user, &first, &end),
+    })
+}
+
+fn range_of(lock: &str) -> (Bytes, Bytes) {
+    let prefix = Bytes::from(format!("{lock}/"));
+    (prefix.clone(), prefix_end(&prefix))
+}
+
+/// Returns the claim in the path, if the user has the permission for its lock.
+fn find_permitted(cx: &Context<'_, '_>) -> Result<Status, Halt> {
+    let lock = cx.segment(&LOCK);
+    permit(cx, &lock)?;
+    let id = Owner(cx.segment(&CLAIM).parse().map_err(|_| Refusal::Unknown)?);
+    Ok(cx.state().locks().status(id)?.filter(|status| status.claim.lock == lock).ok_or(Refusal::Unknown)?)
+}
+
+fn propose(cx: &mut Context<'_, '_>, command: &Command) -> Handled<Option<Status>> {
+    cx.propose(command.to_log())?.map(|_, response| match response {
+        crate::Response::Locks(response) => Ok(response?),
+        _ => unreachable!("a response has the kind of its command"),
+    })
+}
+
+/// Returns the time for which a claim lasts, from the moment at which the client sent its request.
+fn lease_time(cx: &mut Context<'_, '_>, id: Owner, renews: bool) -> Handled<Duration> {
+    cx.ask_replica(Request::Lease { model: Locks::ID, lease: id.0, renews }).map(move |_, outcome| {
+        match outcome {
+            Outcome::Lease(Some(time)) if renews => Ok(time.left),
+            // The leader's count includes its allowance for drift.
+            Outcome::Lease(Some(time)) => Ok(time.left.saturating_sub(time.granted * DRIFT_PPM / 1_000_000)),
+            Outcome::Lease(None) => Err(Refusal::Unknown.into()),
+            _ => unreachable!("an outcome has the kind of its request"),
+        }
+    })
+}
+
+fn describe_claim(id: Owner, claim: Claim) -> api::Claim {
+    api::Claim {
+        id: id.0.to_string(),
+        mode: in_api(mode_name(claim.mode)),
+        label: claim.label,
+        ttl_ms: claim.ttl_ms,
+        lock_delay_ms: claim.delay_ms,
+    }
+}
+
+fn describe_status(status: Status, remaining: Duration) -> ClaimStatus {
+    ClaimStatus {
+        claim: describe_claim(status.id, status.claim),
+        state: if status.sequencer.is_some() { ClaimState::Held } else { ClaimState::Waiting },
+        remaining_ms: millis(remaining),
+        sequencer: status.sequencer.as_ref().map(Sequencer::to_string),
+        generation: status.sequencer.map(|sequencer| sequencer.generation.0.to_string()),
+    }
+}
+
+/// Describes a lock, with a page of its queue that begins at the claim `from`.
+fn describe_lock(model: &Locks, name: &str, from: Owner) -> Result<api::Lock, ModelError> {
+    let lock = locks::get(model.table(), name.as_bytes())?;
+    let mut waiting = model.waiting(name, from, WAITING_SHOWN_MAX + 1)?;
+    let next = waiting.get(WAITING_SHOWN_MAX).map(|next| next.0.to_string());
+    waiting.truncate(WAITING_SHOWN_MAX);
+
+    let claim = |id| model.claim(id).map(|claim| claim.map(|claim| describe_claim(id, claim))).transpose();
+    Ok(api::Lock {
+        lock: name.to_owned(),
+        state: match &lock {
+            None => LockState::Free,
+            Some(lock) if lock.failed.is_empty() => LockState::Held,
+            Some(_) => LockState::LockDelay,
+        },
+        mode: lock.as_ref().map(|lock| in_api(mode_name(lock.mode))),
+        generation: lock.as_ref().map(|lock| lock.generation.0.to_string()),
+        holders: lock
+            .into_iter()
+            .flat_map(|lock| lock.holders)
+            .filter_map(claim)
+            .collect::<Result<_, _>>()?,
+        waiting: waiting.into_iter().filter_map(claim).collect::<Result<_, _>>()?,
+        more: next.is_some(),
+        next,
+    })
+}
+
+impl From<Refusal> for ApiError {
+    fn from(refusal: Refusal) -> ApiError {
+        let (status, code) = match refusal {
+            Refusal::Name => (StatusCode::BAD_REQUEST, "name"),
+            Refusal::Ttl | Refusal::Delay | Refusal::Label | Refusal::Malformed => {
+                (StatusCode::BAD_REQUEST, "malformed")
+            }
+            Refusal::Held => (StatusCode::CONFLICT, "lock-held"),
+            Refusal::Delayed => (StatusCode::CONFLICT, "lock-delay"),
+            Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused"),
+            Refusal::Unknown => (StatusCode::NOT_FOUND, "claim-unknown"),
+            Refusal::Stale => (StatusCode::CONFLICT, "sequencer-stale"),
+        };
+        ApiError::new(status, code, refusal.to_string())
+    }
+}

@@ -1,0 +1,151 @@
+//! Status, metrics, events and faults. The host has the counters, links and files for them.
+
+use super::prelude::*;
+use crate::member::http::response::Complete;
+use crate::member::http::{Encoded, HostCall, HostResult, Response};
+use crate::member::{self, Needs};
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use synod_api::monitoring::{
+    Checks, Cluster, ElectionList, Faults, FaultsInjected, History, KeyspaceName, Login, Permission, Status,
+    Versions,
+};
+use synod_keyspaces::transactions::{self, Request};
+
+const SINCE: Parameter = Parameter::query("since", "Lists only samples with a later `time-ms`.")
+    .format(Format::Integer)
+    .example("0");
+
+routes!(
+    /// Show the versions of the etcd API and of Synod
+    #[route("GET /version", Access::Open, needs(Needs::Monitoring))]
+    fn version(cx: &mut Context<'_, '_>) -> Handled<Complete<Versions>> {
+        cx.delegate(HostCall::Version)
+    }
+
+    /// Show this document
+    #[route("GET /openapi.json", Access::Open, needs(Needs::Monitoring))]
+    fn document(cx: &mut Context<'_, '_>) -> Handled<Complete<Map<String, Value>>> {
+        cx.delegate(HostCall::Document)
+    }
+
+    /// Show metrics in the Prometheus text format
+    #[route("GET /metrics", Access::Open, needs(Needs::Monitoring), content_type("text/plain"))]
+    fn metrics(cx: &mut Context<'_, '_>) -> Handled<Complete<String>> {
+        use transactions::Response::{Reports, Stats};
+        // Only the leader has these, and it needs no quorum for them.
+        cx.coordinate(Request::Stats { must_be_complete: false }).then(|cx, stats| {
+            let work = if let Ok(Stats(work)) = stats { work } else { Default::default() };
+            cx.coordinate(Request::Reports).then(|cx, reports| {
+                let reports = if let Ok(Reports(reports)) = reports { reports } else { Vec::new() };
+                cx.delegate(HostCall::Metrics { work, reports })
+            })
+        })
+    }
+
+    /// Show the member's status
+    #[route("GET /status", Access::User, needs(Needs::Monitoring))]
+    fn status(cx: &mut Context<'_, '_>) -> Handled<Complete<Status>> {
+        cx.delegate(HostCall::Status)
+    }
+
+    /// Show the status of all members, and the user's permissions
+    ///
+    /// This member asks the others. It needs no quorum.
+    #[route("GET /cluster", Access::User, needs(Needs::Monitoring))]
+    fn cluster(cx: &mut Context<'_, '_>) -> Handled<Complete<Cluster>> {
+        let keyspaces = cx.state().registry().keyspaces();
+        let keyspaces =
+            keyspaces.map(|it| KeyspaceName { name: it.name.clone(), model: in_api(it.model) }).collect();
+        cx.delegate(HostCall::Cluster { login: login(cx), keyspaces })
+    }
+
+    /// List the recent elections, with their causes and messages
+    #[route("GET /elections", Access::User)]
+    fn elections(cx: &mut Context<'_, '_>) -> Handled<Complete<ElectionList>> {
+        cx.delegate(HostCall::Elections)
+    }
+
+    /// Show this member's requests, latency, syncs and size for the last hour
+    #[route("GET /history", Access::User, parameters(&[SINCE]))]
+    fn history(cx: &mut Context<'_, '_>) -> Handled<Complete<History>> {
+        let invalid = |_| ApiError::malformed("`since` is invalid: send the `time-ms` of a sample");
+        let since_ms = cx.query(&SINCE).unwrap_or("0").parse().map_err(invalid)?;
+        cx.delegate(HostCall::History { since_ms })
+    }
+
+    /// Watch events of this member
+    ///
+    /// An endless stream of Server-Sent Events, in the format of the simulator's traces.
+    #[route(
+        "GET /events",
+        Access::Any(Scope::Events),
+        content_type("text/event-stream"),
+        responds(503, "Too many clients watch the events.")
+    )]
+    fn events(cx: &mut Context<'_, '_>) -> Handled<Complete<String>> {
+        let id = cx.id();
+        cx.services.http.observers.insert(id);
+        // Events pass through this call, so admission ends the stream before a revoked user gets another one.
+        let mut next = cx.ask_host(HostCall::Subscribe(id));
+        Ok(Wait::new(move |cx| {
+            loop {
+                ready!(cx.credit());
+                match ready!(next.poll(cx))? {
+                    HostResult::Events(Some(events)) => cx.send(member::Response::Http(event_stream(events))),
+                    HostResult::Response(refusal) => return Poll::Ready(Ok(refusal.into())),
+                    _ => return Poll::Ready(Ok(event_stream(Bytes::new()).into())),
+                }
+                next = cx.ask_host(HostCall::NextEvents(id));
+            }
+        }))
+    }
+
+    /// Check all files of this member, and compare the members' states
+    ///
+    /// The checks run in the background, and damage is repaired. They have ended when the fields of
+    /// `integrity` in `/status` have reached the values of the response, and `agrees` is true.
+    #[route("POST /verify", Access::Admin, status(StatusCode::ACCEPTED))]
+    fn verify(cx: &mut Context<'_, '_>) -> Handled<Complete<Checks>> {
+        cx.delegate(HostCall::Verify)
+    }
+
+    /// Inject faults: cut or delay links, change the clock, or flip a bit
+    ///
+    /// For tests. The status is 404 unless the member was started with --fault-injection, and 409 if no bit
+    /// could be flipped. These errors, and those about peers and delays, are plain text.
+    #[route(
+        "POST /fault",
+        Access::Admin,
+        example(r#"{"block":[],"delay":{},"clock-ahead-ms":0}"#),
+        syntax(r#"{"block":["n2"],"block-in":[],"block-out":[],"unblock":["n3"],"delay":{"n2":"50ms"}}"#)
+    )]
+    fn fault(cx: &mut Context<'_, '_>, faults: &Faults) -> Handled<Complete<FaultsInjected>> {
+        cx.delegate(HostCall::Inject(faults.clone()))
+    }
+);
+
+fn event_stream(events: Bytes) -> Response {
+    let part = Encoded::new(StatusCode::OK, "text/event-stream", events);
+    Response::Encoded(part.with("cache-control", Some("no-store".to_owned())))
+}
+
+fn login(cx: &Context<'_, '_>) -> Login {
+    let auth = cx.state().users();
+    let roles =
+        auth.user(cx.user()).into_iter().flat_map(|user| &user.roles).filter_map(|role| auth.role(role));
+    let granted = roles.flat_map(|role| role.key_permission.iter().chain(&role.scoped_permission));
+    let permissions = granted.map(|it| Permission {
+        scope: it.scope().word().to_owned(),
+        name: it.name.clone(),
+        key: it.key.clone().into(),
+        range_end: it.range_end.clone().into(),
+        access: it.perm_type().as_str_name().to_lowercase(),
+    });
+    Login {
+        required: auth.is_enabled(),
+        user: cx.user().to_owned(),
+        administrator: auth.check_admin(Some(cx.user())).is_ok(),
+        permissions: permissions.collect(),
+    }
+}

@@ -1,0 +1,281 @@
+//! Registration of external participants.
+
+use super::keyspaces::{self, change_registry, is_forced, require_room};
+use super::prelude::*;
+use super::transactions::listing;
+use crate::member::transactions::{ParticipantQuery, QueryResult, REPLY_SCHEME, registration};
+use synod_api::participants::{Participant, ParticipantKind, ParticipantList, Registration};
+use synod_keyspaces::processes::coordinator_of;
+use synod_keyspaces::transactions::{Request, Response};
+use synod_keyspaces::{Command, Done, ExternalParticipant, Limit, NAME_BYTES_MAX};
+use synod_protocols::NodeId;
+
+const SYNTAX: &str = concat!(
+    r#"{"kind":"postgres","url":"postgres://USER:PASSWORD@HOST:PORT/DATABASE"} or "#,
+    r#"{"kind":"cluster","endpoints":["http://HOST:PORT"],"keyspace":"NAME"} or "#,
+    r#"{"kind":"http","url":"http://HOST:PORT"}"#,
+);
+
+const NAME: Parameter = Parameter::path(
+    "participant",
+    "Name of the participant. It must differ from the names of all keyspaces.",
+    "shop",
+);
+const FORCE: Parameter = Parameter {
+    description: "Also removes an unreachable database. Aborted transactions may stay prepared in it.",
+    ..keyspaces::FORCE
+};
+
+routes!(
+    /// List registered participants
+    #[route("GET /v1/participants", Access::Admin, linearizable)]
+    fn list(cx: &mut Context<'_, '_>) -> Handled<ParticipantList> {
+        let all = cx.state().registry().external_participants();
+        done(ParticipantList { participants: all.map(|it| describe(cx, it)).collect() })
+    }
+
+    /// Show a participant
+    #[route("GET /v1/participants/{participant}", Access::Admin, linearizable, parameters(&[NAME]))]
+    fn show(cx: &mut Context<'_, '_>) -> Handled<Participant> {
+        done(describe(cx, &find(cx)?))
+    }
+
+    /// Register a participant
+    ///
+    /// Participants of transactions are PostgreSQL databases, and linearizable or sequential keyspaces of
+    /// other Synod clusters. HTTP services take part in sagas, and with `two-phase` in transactions.
+    /// Addresses and credentials can change at any time, and responses omit the secrets. Registration tests
+    /// if a database supports prepared transactions, and creates the tables `synod_transactions`,
+    /// `synod_coordinators` and `synod_by_hand` in it.
+    #[route(
+        "PUT /v1/participants/{participant}",
+        Access::Admin,
+        without_space,
+        parameters(&[NAME]),
+        secret_body,
+        syntax(SYNTAX),
+        example(r#"{"kind":"http","url":"http://127.0.0.1:8080"}"#),
+        status(StatusCode::CREATED),
+        responds(200, "The participant already existed, and was updated.")
+    )]
+    fn register(cx: &mut Context<'_, '_>, body: &Registration) -> Handled<Participant> {
+        // Open transactions and sagas may need new credentials or a new address to end, even on a full disk.
+        if find(cx).is_err() {
+            cx.require_space()?;
+            let count = cx.state().registry().external_participants().count();
+            let text = "participants are registered: remove one first";
+            require_room(Limit::Participants, count, cx.config.http.participants_max, text)?;
+        }
+
+        let requested = body.clone();
+        cx.ask_participant(ParticipantQuery::Identify(body.clone())).then(move |cx, result| {
+            let QueryResult::Identified(identified) = result else { return Err(failure(result).into()) };
+            check_remote_keyspace(cx, &requested, &identified)?;
+            replace(cx, identified)
+        })
+    }
+
+    /// Remove a participant
+    ///
+    /// Refused while the participant takes part in a transaction or a saga.
+    #[route("DELETE /v1/participants/{participant}", Access::Admin, parameters(&[NAME, FORCE]))]
+    fn delete(cx: &mut Context<'_, '_>) -> Handled<Participant> {
+        let external = find(cx)?;
+        let removed = describe(cx, &external);
+        let force = is_forced(cx)?;
+        unfinished_work(cx, external, force)?.then(|cx, work| {
+            if let Some(why) = work {
+                return Err(conflict("participant-in-transaction", why).into());
+            }
+            let command = Command::Unregister { name: removed.name.clone() };
+            change_registry(cx, &command)?.map(|_, result| Ok(result.map(|_| removed)?))
+        })
+    }
+);
+
+/// Checks that an identified keyspace of another cluster can take part.
+fn check_remote_keyspace(
+    cx: &Context<'_, '_>,
+    requested: &Registration,
+    identified: &Registration,
+) -> Result<(), ApiError> {
+    let Some((remote, _)) = registration::remote_keyspace(identified) else { return Ok(()) };
+    let is_same = |other: &Registration| registration::is_same_system(other, identified);
+    // One participant with two names would have to prepare the same transaction twice.
+    let mut others = cx.state().registry().external_participants().filter(|it| it.name != cx.segment(&NAME));
+    let alias = others.find(|other| registration::of(other).as_ref().is_some_and(is_same));
+
+    let why = if remote.cluster == coordinator_of(cx.config.cluster) {
+        "the keyspace belongs to this cluster: use its name in transactions, without registration".to_owned()
+    } else if matches!(requested, Registration::Cluster { found: Some(_), .. }) && !is_same(requested) {
+        format!(
+            "`found` does not match the keyspace at these endpoints, {remote}: correct the endpoints, or \
+             omit `found`"
+        )
+    } else if let Some(alias) = alias {
+        format!("this keyspace is already registered as `{}`: use that name", alias.name)
+    } else {
+        return Ok(());
+    };
+    Err(conflict("cannot-take-part", why))
+}
+
+/// Stores a registration, unless it would replace another system that has unfinished work.
+fn replace(cx: &mut Context<'_, '_>, mut new: Registration) -> Handled<Participant> {
+    let before = find(cx).ok();
+    let same =
+        before.as_ref().and_then(registration::of).filter(|old| registration::is_same_system(old, &new));
+    if let Registration::Cluster { reply_token, .. } = &mut new {
+        // A keyspace in doubt has the earlier token.
+        *reply_token = match same.as_ref().and_then(registration::reply_token) {
+            Some(earlier) => earlier.to_owned(),
+            None => format!("{REPLY_SCHEME}{:016x}{:016x}", cx.env.random(), cx.env.random()),
+        };
+    }
+    let id = NodeId(before.as_ref().map_or(0, |before| before.id.0));
+    cx.attempt.status = before.is_some().then_some(StatusCode::OK);
+
+    let Some(replaced) = before.filter(|_| same.is_none()) else { return install(cx, id, new) };
+    unfinished_work(cx, replaced, false)?.then(move |cx, work| {
+        let Some(why) = work else { return install(cx, id, new) };
+        let advice = "To change only its address or credentials, register the same database or keyspace, or \
+                      keep `two-phase` for a service";
+        Err(conflict("participant-in-transaction", format!("{why}. {advice}")).into())
+    })
+}
+
+fn install(cx: &mut Context<'_, '_>, id: NodeId, new: Registration) -> Handled<Participant> {
+    let description = serde_json::to_vec(&new).expect("all keys are strings").into();
+    let command = Command::Register { name: cx.segment(&NAME).into_owned(), description };
+    let installation = match new {
+        Registration::Postgres { .. } => cx.ask_participant(ParticipantQuery::Install(id, new)),
+        _ => done(QueryResult::Done)?,
+    };
+    installation.then(move |cx, result| {
+        let QueryResult::Done = result else { return Err(failure(result).into()) };
+        change_registry(cx, &command)?.map(|cx, result| match result? {
+            Done::ExternalParticipant(external) => Ok(describe(cx, &external)),
+            _ => unreachable!("a response has the kind of its command"),
+        })
+    })
+}
+
+/// Describes an open transaction or saga of a participant. It would never learn the outcome after its removal.
+fn unfinished_work(
+    cx: &mut Context<'_, '_>,
+    external: ExternalParticipant,
+    force: bool,
+) -> Handled<Option<String>> {
+    let name = external.name.clone();
+    listing(cx)?.then(move |cx, listing| {
+        if let Some(open) =
+            listing.transactions.iter().find(|it| it.is_open() && it.participants.contains(&name))
+        {
+            return done(Some(format!(
+                "{name} takes part in the transaction {}: wait until it has ended",
+                open.txn
+            )));
+        }
+
+        cx.coordinate(Request::Stats { must_be_complete: true }).then(move |cx, response| {
+            let Response::Stats(stats) = response? else {
+                unreachable!("a response has the kind of its request")
+            };
+            match stats
+                .services
+                .iter()
+                .find(|(service, _)| *service == name)
+                .map_or(0, |(_, load)| load.sagas)
+            {
+                0 => prepared_work(cx, external, force),
+                sagas => done(Some(format!(
+                    "{name} takes part in {sagas} unfinished sagas: wait until they have ended, or cancel \
+                     them. `synod saga list --state open --service {name}` shows them"
+                ))),
+            }
+        })
+    })
+}
+
+/// Asks the participant itself. With `force`, one that cannot be asked counts as having nothing prepared.
+fn prepared_work(
+    cx: &mut Context<'_, '_>,
+    external: ExternalParticipant,
+    force: bool,
+) -> Handled<Option<String>> {
+    let Some(registered @ (Registration::Postgres { .. } | Registration::Http { two_phase: true, .. })) =
+        registration::of(&external)
+    else {
+        return done(None);
+    };
+    let ExternalParticipant { id, name, .. } = external;
+    cx.ask_participant(ParticipantQuery::ListPrepared(NodeId(id.0), registered)).map(move |_, result| {
+        Ok(match result {
+            QueryResult::Prepared(all) => all
+                .first()
+                .map(|txn| format!("{txn} is prepared at {name}: wait until its coordinator has ended it")),
+            _ if force => None,
+            failed => Some(format!(
+                "it is unknown if {name} has prepared transactions: {}. If its address or its credentials \
+                 have changed, register it again. If it is lost for good, remove it with force",
+                failure(failed)
+            )),
+        })
+    })
+}
+
+/// Returns the participant in the path.
+fn find(cx: &Context<'_, '_>) -> Result<ExternalParticipant, ApiError> {
+    let name = cx.segment(&NAME);
+    registration::named(cx.state().registry(), &name).cloned().ok_or_else(|| unknown(&name))
+}
+
+fn unknown(name: &str) -> ApiError {
+    let name: String = name.chars().take(NAME_BYTES_MAX).collect();
+    let why = format!("there is no registered participant `{name}`: GET /v1/participants lists them");
+    ApiError::new(StatusCode::NOT_FOUND, "participant-unknown", why)
+}
+
+fn failure(result: QueryResult) -> ApiError {
+    match result {
+        QueryResult::Invalid(why) => bad_request("address", why),
+        QueryResult::Failed(why) => conflict("cannot-take-part", why),
+        other => unreachable!("a result has the kind of its query: {other:?}"),
+    }
+}
+
+fn describe(cx: &Context<'_, '_>, external: &ExternalParticipant) -> Participant {
+    let named = Participant { name: external.name.clone(), id: external.id.0, ..Participant::default() };
+    match registration::of(external) {
+        None => Participant { url: Some(String::new()), ..named },
+        Some(Registration::Postgres { url, member_certificate, .. }) => Participant {
+            kind: ParticipantKind::Postgres,
+            url: Some(cx.env.redact_database_url(&url)),
+            member_certificate,
+            ..named
+        },
+        // The URL of a service cannot contain a password.
+        Some(Registration::Http { url, two_phase, headers, certificate, member_certificate, .. }) => {
+            Participant {
+                kind: ParticipantKind::Http,
+                url: Some(url),
+                two_phase,
+                header_names: headers.into_keys().collect(),
+                has_certificate: certificate.is_some(),
+                member_certificate,
+                ..named
+            }
+        }
+        Some(Registration::Cluster { endpoints, keyspace, found, user, member_certificate, .. }) => {
+            Participant {
+                kind: ParticipantKind::Cluster,
+                endpoints,
+                keyspace: Some(keyspace),
+                found,
+                user,
+                member_certificate,
+                ..named
+            }
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! Sagas: sequences of steps, each with a compensation that undoes it.
+
+mod plan;
+
+use super::prelude::*;
+use crate::member::http::permissions::denied;
+use crate::member::transactions::registration;
+use crate::member::transactions::service_work::{
+    DEPTH_MAX, OUTPUT_BYTES_MAX, StepKey, acted, is_too_deep, parse_key,
+};
+use bytes::Bytes;
+use serde_json::Value;
+use std::time::Duration;
+use synod_api::sagas::{self as api, ResolveStep, Saga, SagaAccepted, SagaPage, StepResult};
+use synod_auth::PermissionType;
+use synod_keyspaces::transactions::{
+    HostError, Request, Response, SAGA_FILTERS, SagaEvent, SagaFilter, SagaRequest, SagaStatus, StepStatus,
+    cluster_in_keys, outputs,
+};
+use synod_keyspaces::{Limit, Receipt};
+use synod_protocols::NodeId;
+use synod_protocols::commit::one_line;
+use synod_protocols::saga::{Failure, Intervention, Message, PlanError, Refusal, SagaId};
+
+/// Maximum time for which a request waits for the end of a saga. It then returns the current state.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Longest interval at which such a request checks its saga, if the log has advanced.
+const WAIT_POLL: Duration = Duration::from_millis(100);
+
+const NOT_OWN: &str = "a permission `sagas` for reading, or a saga of the same user";
+
+const ID: Parameter = Parameter::path("id", "Id of the saga.", "s7");
+const STEP: Parameter = Parameter::path("step", "Name of the step.", "give");
+const WAIT: Parameter =
+    Parameter::query("wait", "Time to wait for the saga's end, such as 500ms or 30s. At most 1m is used.")
+        .example("1s");
+const STATE: Parameter = Parameter::query(
+    "state",
+    "`open` selects all that have not ended, and `stuck` those that need an operator.",
+)
+.format(Format::OneOf(&SAGA_FILTERS))
+.example("open");
+const NAME: Parameter = Parameter::query("name", "Name of the sagas.").example("transfer");
+const USER: Parameter = Parameter::query("user", "User who started them.").example("ann");
+const SERVICE: Parameter = Parameter::query("service", "Service of one of their steps.").example("bank1");
+const LIMIT: Parameter = Parameter::limit(100, 1_000);
+
+routes!(
+    /// Start a saga
+    ///
+    /// Steps run in the order given by `after`, and otherwise concurrently. If a step is refused, the
+    /// completed steps are compensated in reverse order. The saga continues after crashes.
+    #[route(
+        "POST /v1/sagas",
+        Access::Write(Scope::Sagas),
+        parameters(&[IDEMPOTENCY_KEY, SEQUENCER]),
+        example(plan::EXAMPLE),
+        example_status(404),
+        status(StatusCode::CREATED)
+    )]
+    fn begin(cx: &mut Context<'_, '_>, body: &api::SagaRequest) -> Handled<SagaAccepted> {
+        let key = cx.idempotency_key()?;
+        // The services of a retried request may no longer exist.
+        if let Some(key) = &key
+            && let Some(Receipt::Saga { saga }) = cx.state().keyspaces().receipt(key)?
+        {
+            return done(SagaAccepted { saga: saga.to_string() });
+        }
+        let plan = plan::of_request(cx, body, key)?;
+        body.steps.iter().for_each(|step| cx.note_history_gap(&step.service));
+        change(cx, SagaRequest::Begin(plan))
+    }
+
+    /// Show a saga, or wait for its end
+    ///
+    /// With `wait`, the response comes when the saga has ended or the time is up, so check `state`.
+    /// A finished saga is kept for `outcome-retention`, and then gets 410.
+    #[route(
+        "GET /v1/sagas/{id}",
+        Access::Any(Scope::Sagas),
+        linearizable,
+        parameters(&[ID, WAIT]),
+        example_status(404)
+    )]
+    fn show(cx: &mut Context<'_, '_>) -> Handled<Saga> {
+        let id = parse_id(&cx.segment(&ID))?;
+        let wait = cx.query(&WAIT).map(parse_wait).transpose()?.unwrap_or_default();
+        let saga = describe_with_history(cx, id)?;
+        if wait.is_zero() || saga.state.has_ended() {
+            return done(saga);
+        }
+
+        // The index of open sagas is much cheaper to read than a history.
+        let has_ended = move |cx: &Context<'_, '_>| {
+            Ok(cx.state().keyspaces().saga_below(SagaId(id.0 + 1), true)? != Some(id))
+        };
+        Wait::until(cx.end_of_wait(wait), WAIT_POLL, has_ended)
+            .map(move |cx, ()| Ok(describe_with_history(cx, id)?))
+    }
+
+    /// List sagas
+    ///
+    /// Without the permission to read sagas, it lists only those of the same user.
+    #[route(
+        "GET /v1/sagas",
+        Access::Any(Scope::Sagas),
+        linearizable,
+        parameters(&[STATE, NAME, USER, SERVICE, AFTER, LIMIT])
+    )]
+    fn list(cx: &mut Context<'_, '_>) -> Handled<SagaPage> {
+        let [state, name, user, service] = [STATE, NAME, USER, SERVICE].map(|it| cx.query(&it));
+        if state.is_some_and(|state| !SAGA_FILTERS.contains(&state)) {
+            let why = format!("the state is invalid: use one of {}", SAGA_FILTERS.join(", "));
+            return Err(ApiError::malformed(why).into());
+        }
+        let limit = cx.limit(&LIMIT)?;
+        let below = cx.query(&AFTER).map_or(Ok(SagaId(u64::MAX)), parse_id)?;
+        let own = (!may_read_all(cx)).then(|| cx.user());
+        // The field `next` would reveal the sagas of others.
+        if user.zip(own).is_some_and(|(user, own)| user != own) {
+            return Err(denied("a permission `sagas` for reading").into());
+        }
+
+        let filter = SagaFilter { state, name, user: user.or(own), service };
+        let (sagas, next) = filter.page(cx.state().keyspaces(), below, limit)?;
+        let sagas = sagas.into_iter().filter(|saga| is_visible(cx, saga)).map(describe).collect();
+        done(SagaPage { sagas, more: next.is_some(), next: next.map(|next| next.to_string()) })
+    }
+
+    /// Cancel a saga
+    ///
+    /// Compensates the saga. Refused if its pivot has started.
+    #[route(
+        "POST /v1/sagas/{id}/cancel",
+        Access::Write(Scope::Sagas),
+        audited,
+        without_space,
+        parameters(&[ID]),
+        example_status(404)
+    )]
+    fn cancel(cx: &mut Context<'_, '_>) -> Handled<SagaAccepted> {
+        intervene(cx, Intervention::Cancel)
+    }
+
+    /// Resume a restored saga
+    ///
+    /// Ends the pause after a restore or a recovery, and approves no step. Steps may have run or been
+    /// compensated after the backup, so check the services first.
+    #[route(
+        "POST /v1/sagas/{id}/resume",
+        Access::Write(Scope::Sagas),
+        audited,
+        without_space,
+        parameters(&[ID]),
+        example_status(404)
+    )]
+    fn resume_restored(cx: &mut Context<'_, '_>) -> Handled<SagaAccepted> {
+        intervene(cx, Intervention::Continue)
+    }
+
+    /// Resume a step
+    ///
+    /// Approves a step, or retries its unfinished action or compensation at once. It also ends the pause of a
+    /// restored saga.
+    #[route(
+        "POST /v1/sagas/{id}/steps/{step}/resume",
+        Access::Write(Scope::Sagas),
+        audited,
+        without_space,
+        parameters(&[ID, STEP]),
+        example_status(404)
+    )]
+    fn resume(cx: &mut Context<'_, '_>) -> Handled<SagaAccepted> {
+        intervene(cx, Intervention::Resume { step: cx.segment(&STEP).into_owned() })
+    }
+
+    /// Resolve a step manually
+    ///
+    /// Ends an unfinished action or compensation without its service. Check the service's data first, and
+    /// make sure that it executes no late request.
+    #[route(
+        "POST /v1/sagas/{id}/steps/{step}/resolve",
+        Access::Admin,
+        without_space,
+        parameters(&[ID, STEP]),
+        example(r#"{"as":"done","output":{"receipt":"r7"}}"#),
+        syntax(r#"{"as":"done","output":{"receipt":"r7"}} or {"as":"undone"}"#),
+        example_status(404)
+    )]
+    fn resolve(cx: &mut Context<'_, '_>, body: &ResolveStep) -> Handled<SagaAccepted> {
+        let step = cx.segment(&STEP).into_owned();
+        let ResolveStep::Done { output } = body else { return intervene(cx, Intervention::Undone { step }) };
+        let why =
+            format!("the output has more than {OUTPUT_BYTES_MAX} bytes or {DEPTH_MAX} levels: send less");
+        let output = output_of(output).ok_or(HostError::TooLarge(Limit::Fixed, why))?;
+        intervene(cx, Intervention::Done { step, output })
+    }
+
+    /// Report the result of a step
+    ///
+    /// For a service that has responded with 202. It is safe to retry.
+    #[route(
+        "POST /v1/saga-results",
+        Access::Any(Scope::Participant),
+        audited,
+        without_space,
+        example(r#"{"key":"synod-46eb6ea064494c4c/s7/give/act","output":{"receipt":"r7"}}"#),
+        example_status(400)
+    )]
+    fn report(cx: &mut Context<'_, '_>, body: &StepResult) -> Handled<SagaAccepted> {
+        let key = parse_key(&body.key).ok_or_else(foreign_key)?;
+        let from = reporting_service(cx, &key)?;
+        let StepKey { saga, step, is_compensation, .. } = key;
+        let message = match (&body.output, &body.refused) {
+            (None, Some(why)) => {
+                let failure = Failure::refused(one_line(&why.replace(char::is_control, " ")));
+                Message::Failed { saga, step, is_compensation, failure }
+            }
+            (Some(_), None) if is_compensation => Message::Compensated { saga, step },
+            (Some(output), None) => acted(saga, step, output_of(output)),
+            _ => {
+                return Err(
+                    ApiError::malformed("send either `output`, which may be null, or `refused`").into()
+                );
+            }
+        };
+        change(cx, SagaRequest::Report { from, message })
+    }
+);
+
+/// Returns the service that has received an idempotency key, if the user may report for it.
+fn reporting_service(cx: &Context<'_, '_>, key: &StepKey) -> Result<NodeId, Halt> {
+    let found = find(cx, key.saga);
+    let origin = found.as_ref().ok().and_then(|found| found.origin.clone());
+    let own = || cluster_in_keys(&cx.config.transactions.cluster_name, cx.config.cluster);
+    if key.cluster != origin.unwrap_or_else(own) {
+        return Err(foreign_key().into());
+    }
+    let found = found?;
+    if !is_visible(cx, &found) {
+        return Err(denied(NOT_OWN).into());
+    }
+
+    let step = found.steps.iter().find(|step| step.name == key.step).ok_or_else(foreign_key)?;
+    cx.permit_named(Scope::Participant, &step.service)?;
+    // Only keyspaces know the results of their steps.
+    let service = registration::named(cx.state().registry(), &step.service).ok_or_else(foreign_key)?;
+    Ok(NodeId(service.id.0))
+}
+
+fn intervene(cx: &mut Context<'_, '_>, what: Intervention) -> Handled<SagaAccepted> {
+    let saga = parse_id(&cx.segment(&ID))?;
+    let found = find(cx, saga);
+    if !may_read_all(cx) && !found.as_ref().is_ok_and(|found| is_visible(cx, found)) {
+        return Err(denied(NOT_OWN).into());
+    }
+    let found = found?;
+    if !found.is_open() {
+        let why = format!("{saga} has already ended as {}, so nothing was changed", found.state);
+        return Err(conflict("too-late", why).into());
+    }
+    change(cx, SagaRequest::Intervene { saga, by: cx.user().to_owned(), what })
+}
+
+fn change(cx: &mut Context<'_, '_>, request: SagaRequest) -> Handled<SagaAccepted> {
+    cx.coordinate(Request::Saga(request)).map(|_, response| match response? {
+        Response::Saga(result) => Ok(SagaAccepted { saga: result.map_err(failure)?.to_string() }),
+        _ => unreachable!("a response has the kind of its request"),
+    })
+}
+
+fn find(cx: &Context<'_, '_>, saga: SagaId) -> Result<SagaStatus, ApiError> {
+    let state = cx.state();
+    match SagaStatus::read(state.keyspaces(), saga)? {
+        Some(found) => Ok(found),
+        None if state.keyspaces().has_expired(saga) => {
+            let why = format!(
+                "the outcome of {saga} has expired: `outcome-retention` sets how long outcomes are kept"
+            );
+            Err(ApiError::new(StatusCode::GONE, "saga-expired", why))
+        }
+        None => Err(unknown(saga)),
+    }
+}
+
+fn may_read_all(cx: &Context<'_, '_>) -> bool {
+    cx.check(|auth, user| auth.check_scope(user, Scope::Sagas, Some(PermissionType::Read))).is_ok()
+}
+
+fn is_visible(cx: &Context<'_, '_>, saga: &SagaStatus) -> bool {
+    may_read_all(cx) || (!cx.user().is_empty() && saga.label.user == cx.user())
+}
+
+fn parse_wait(text: &str) -> Result<Duration, ApiError> {
+    let invalid = |_| ApiError::malformed("`wait` is invalid: use a time such as 500ms, 30s or 1m");
+    Ok(humantime::parse_duration(text).map_err(invalid)?.min(WAIT_MAX))
+}
+
+fn foreign_key() -> ApiError {
+    ApiError::malformed("`key` is not the Idempotency-Key of a request from this cluster")
+}
+
+/// Encodes an output, unless it is too large.
+fn output_of(output: &Value) -> Option<Bytes> {
+    Some(Bytes::from(output.to_string()))
+        .filter(|output| output.len() <= OUTPUT_BYTES_MAX && !is_too_deep(output))
+}
+
+fn parse_id(id: &str) -> Result<SagaId, ApiError> {
+    let number = id.strip_prefix('s').and_then(|number| number.parse().ok());
+    number.map(SagaId).ok_or_else(|| {
+        let id: String = id.chars().take(80).collect();
+        ApiError::malformed(format!("`{id}` is not a saga id: ids look like s7"))
+    })
+}
+
+fn unknown(saga: SagaId) -> ApiError {
+    ApiError::new(
+        StatusCode::NOT_FOUND,
+        "saga-unknown",
+        format!("there is no saga {saga}: `synod saga list` and GET /v1/sagas list them"),
+    )
+}
+
+fn failure(refusal: Refusal) -> ApiError {
+    match refusal {
+        Refusal::Plan(why) => ApiError::new(
+            StatusCode::BAD_REQUEST,
+            "plan",
+            format!("{why}, so the saga was not started: correct the plan"),
+        )
+        .maybe_at((why == PlanError::Size).then(|| Limit::Fixed.name())),
+        Refusal::Busy => HostError::DiskFull.into(),
+        Refusal::Overloaded(_) => HostError::Busy(Limit::Sagas).into(),
+        Refusal::Size => ApiError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "too-large",
+            "the actions and compensations are too large in total: split the saga",
+        )
+        .at(Limit::RequestSize.name()),
+        Refusal::Unknown => ApiError::new(
+            StatusCode::NOT_FOUND,
+            "saga-unknown",
+            "the saga has just ended, or has no such step",
+        ),
+        Refusal::TooLate => ApiError::new(
+            StatusCode::CONFLICT,
+            "too-late",
+            "the saga is already being compensated, or its pivot has started: resume it, or resolve a step",
+        ),
+        Refusal::NotPaused => ApiError::new(
+            StatusCode::CONFLICT,
+            "not-paused",
+            "this does not apply to the current state, so nothing was changed: show the saga",
+        ),
+        Refusal::Damaged => ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "damaged",
+            "this member does not know the running sagas: use another member",
+        ),
+    }
+}
+
+fn describe_with_history(cx: &Context<'_, '_>, id: SagaId) -> Result<Saga, ApiError> {
+    let saga = Some(find(cx, id)?).filter(|saga| is_visible(cx, saga)).ok_or_else(|| unknown(id))?;
+    Ok(Saga { history: saga.history.iter().cloned().map(describe_event).collect(), ..describe(saga) })
+}
+
+fn describe(saga: SagaStatus) -> Saga {
+    Saga {
+        saga: saga.saga.to_string(),
+        began_ms: saga.history.first().map_or(0, |event| event.time.0),
+        ended_ms: saga.history.last().filter(|_| !saga.is_open()).map(|event| event.time.0),
+        name: saga.label.name,
+        state: in_api(saga.state),
+        why: saga.why,
+        stuck: saga.is_stuck,
+        restored: saga.is_suspended,
+        user: Some(saga.label.user).filter(|user| !user.is_empty()),
+        steps: saga.steps.into_iter().map(describe_step).collect(),
+        history: Vec::new(),
+    }
+}
+
+fn describe_step(step: StepStatus) -> api::StepStatus {
+    let StepStatus { name, service, state, after, output, attempts, error } = step;
+    let output = output.map(|output| outputs::readable(&output));
+    api::StepStatus { name, service, state: in_api(state), after, attempts, error, output }
+}
+
+fn describe_event(SagaEvent { time, event, step, attempt, user, why }: SagaEvent) -> api::SagaEvent {
+    let (attempt, status) = attempt.unzip();
+    api::SagaEvent {
+        time_ms: time.0,
+        event: event.to_owned(),
+        step,
+        attempt,
+        status: status.flatten(),
+        user,
+        why,
+    }
+}

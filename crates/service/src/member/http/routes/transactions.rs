@@ -1,0 +1,352 @@
+//! Transactions: atomic operations on one or several participants.
+
+use super::prelude::*;
+use crate::member::transactions::{ParticipantQuery, QueryResult, registration, service_work};
+use crate::member::{self, Notice};
+use bytes::Bytes;
+use serde_json::Value;
+use std::time::Duration;
+use synod_api::participants::Registration;
+use synod_api::transactions::{
+    self as api, BranchOutcome, KeyLock, Pair, Resolution, ResolveTransaction, ResolvedTransaction, ScanPage,
+    TransactionList, TransactionOutcome, TransactionRequest, UnreachableParticipant,
+};
+use synod_keyspaces::transactions::{
+    Abort, Branch, BranchState, BranchStatus, Ended, HostError, Listing, Request, Response, RouteChoice,
+    Transaction, TransactionStatus, Work, ops, takes_keys,
+};
+use synod_keyspaces::{Limit, Version};
+use synod_protocols::NodeId;
+use synod_protocols::commit::{Decision, Found, Refusal, TxnId};
+
+/// Default timeout of a transaction.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Warning in the response to a manual resolution.
+const WARNING: &str = "if the coordinator decides otherwise, the transaction is no longer atomic, and Synod \
+    cannot repair it. It is then listed with the state `damaged`, reported in the leader's log, and counted \
+    by the metric synod_heuristic_damage_total. Compare the data of all participants in that case";
+/// Warning in the response to the decision `forget`.
+const FORGET_WARNING: &str = "the commit is no longer sent to this participant. Make sure that it has the \
+    transaction's changes. If it returns with the transaction still prepared, it is told to abort";
+
+const EXAMPLE: &str = r#"{"branches":[{"participant":"bank1","work":[{"add":{"key":"alice","by":-100,"at-least":0}}]},{"participant":"bank2","work":[{"add":{"key":"bob","by":100}}]}],"route":"auto","timeout-ms":5000}"#;
+const RESOLVE_EXAMPLE: &str =
+    r#"{"participant":"bank1","decision":"abort","i-know-that-this-can-break-atomicity":true}"#;
+
+const ID: Parameter = Parameter::path("id", "Id of the transaction.", "n5.1.7");
+const STATE: Parameter = Parameter::query("state", "Lists only open transactions.")
+    .format(Format::OneOf(&["open"]))
+    .example("open");
+
+routes!(
+    /// Run a transaction
+    ///
+    /// All operations take effect, or none. A transaction on keyspaces of this cluster is one log entry, or
+    /// reads a snapshot. Otherwise it uses two-phase commit. It waits for locks until its timeout. An aborted
+    /// transaction also returns 200.
+    #[route(
+        "POST /v1/transactions",
+        Access::Write(Scope::Transactions),
+        any_group(has_participants),
+        without_space,
+        parameters(&[IDEMPOTENCY_KEY, SEQUENCER]),
+        example(EXAMPLE),
+        example_status(404)
+    )]
+    fn run(cx: &mut Context<'_, '_>, body: &TransactionRequest) -> Handled<TransactionOutcome> {
+        let transaction = Transaction {
+            branches: body.branches.iter().map(|it| permitted_branch(cx, it)).collect::<Result<_, _>>()?,
+            route: match body.route {
+                api::RouteChoice::Auto => RouteChoice::Auto,
+                api::RouteChoice::OneEntry => RouteChoice::OneEntry,
+                api::RouteChoice::TwoPhase => RouteChoice::TwoPhase,
+            },
+            timeout: body.timeout_ms.map_or(TIMEOUT, Duration::from_millis),
+            at: body.at.as_deref().map(version).transpose()?,
+            key: cx.idempotency_key()?,
+            guard: cx.guard()?,
+        };
+        if !transaction.is_snapshot(cx.state().registry()) {
+            cx.require_space()?;
+        }
+
+        body.branches.iter().for_each(|branch| cx.note_history_gap(&branch.participant));
+        cx.coordinate(Request::Run(transaction)).map(|cx, response| {
+            let ended = outcome_of(response?);
+            if let Some(abort) = ended.abort.as_ref().filter(|it| it.refusal() == Some(&Refusal::TooMuch)) {
+                cx.notify(Notice::Limit { name: Limit::Fixed.name(), message: abort.why.clone() });
+            }
+            Ok(describe_outcome(ended))
+        })
+    }
+
+    /// List open transactions and manual resolutions
+    ///
+    /// Contains the transactions that the leader coordinates, those that are prepared at its keyspaces or at
+    /// registered databases, and manual resolutions that the coordinator has contradicted or not confirmed.
+    #[route(
+        "GET /v1/transactions",
+        Access::Read(Scope::Transactions),
+        any_group(|_, _| true),
+        leader_only,
+        linearizable,
+        parameters(&[STATE])
+    )]
+    fn list(cx: &mut Context<'_, '_>) -> Handled<TransactionList> {
+        if let Some(other) = cx.query(&STATE).filter(|state| *state != "open") {
+            let other: String = other.chars().take(80).collect();
+            let why =
+                format!("the state {other:?} is invalid: use `open`, or omit it to list all transactions");
+            return Err(ApiError::malformed(why).into());
+        }
+        listing(cx)?.map(|cx, Listing { transactions, not_asked }| {
+            let wanted = transactions.into_iter().filter(|it| it.is_open() || cx.query(&STATE).is_none());
+            let not_asked =
+                not_asked.into_iter().map(|(participant, why)| UnreachableParticipant { participant, why });
+            Ok(TransactionList {
+                transactions: wanted.map(describe).collect(),
+                not_asked: not_asked.collect(),
+            })
+        })
+    }
+
+    /// Show an open transaction or a manual resolution
+    #[route(
+        "GET /v1/transactions/{id}",
+        Access::Read(Scope::Transactions),
+        any_group(|_, _| true),
+        leader_only,
+        linearizable,
+        parameters(&[ID]),
+        example_status(404)
+    )]
+    fn show(cx: &mut Context<'_, '_>) -> Handled<api::Transaction> {
+        let txn = parse_id(&cx.segment(&ID))?;
+        listing(cx)?.map(move |_, Listing { transactions, not_asked }| {
+            let found = transactions.into_iter().find(|it| it.txn == txn);
+            Ok(describe(found.ok_or_else(|| unknown(txn, &not_asked))?))
+        })
+    }
+
+    /// Resolve a transaction in doubt manually
+    ///
+    /// Only for a coordinator that is lost for good. If the coordinator decided otherwise, the transaction is
+    /// no longer atomic.
+    #[route(
+        "POST /v1/transactions/{id}/resolve",
+        Access::Admin,
+        any_group(|_, _| true),
+        without_space,
+        parameters(&[ID]),
+        example(RESOLVE_EXAMPLE),
+        example_status(404)
+    )]
+    fn resolve(cx: &mut Context<'_, '_>, body: &ResolveTransaction) -> Handled<ResolvedTransaction> {
+        let txn = parse_id(&cx.segment(&ID))?;
+        if !body.i_know_that_this_can_break_atomicity {
+            let why = format!(
+                "a manual decision can break atomicity: confirm that you know this, as in {RESOLVE_EXAMPLE}"
+            );
+            return Err(ApiError::malformed(why).into());
+        }
+
+        let ResolveTransaction { participant, decision, .. } = body.clone();
+        let (resolution, warning) = match decision {
+            Resolution::Commit => (decide(cx, txn, &participant, Decision::Commit)?, WARNING),
+            Resolution::Abort => (decide(cx, txn, &participant, Decision::Abort)?, WARNING),
+            Resolution::Forget => (forget(cx, txn, &participant)?, FORGET_WARNING),
+        };
+        let resolved = ResolvedTransaction {
+            transaction: txn.to_string(),
+            participant,
+            decision,
+            warning: warning.to_owned(),
+        };
+        resolution.map(|_, ()| Ok(resolved))
+    }
+);
+
+/// Lists the transactions of the coordinator, the keyspaces and the databases. The state must be fresh.
+pub(super) fn listing(cx: &mut Context<'_, '_>) -> Handled<Listing> {
+    cx.coordinate(Request::ListTransactions).then(|cx, response| {
+        let Response::Transactions(mut listing) = response? else {
+            unreachable!("a response has the kind of its request")
+        };
+        cx.ask_participant(ParticipantQuery::InspectDatabases).map(|cx, result| {
+            let QueryResult::Databases(databases) = result else { return Err(HostError::Unavailable.into()) };
+            for (id, state) in databases {
+                match state {
+                    Ok(state) => listing.add_database(cx.now, id, state),
+                    Err(why) => listing.add_unreachable(id, why),
+                }
+            }
+            Ok(listing.finish())
+        })
+    })
+}
+
+/// Returns the outcome in the response to a transaction.
+pub(super) fn outcome_of(response: Response) -> Ended {
+    let Response::Ended(ended) = response else { unreachable!("a response has the kind of its request") };
+    ended
+}
+
+/// Parses a version.
+pub(super) fn version(text: &str) -> Result<Version, ApiError> {
+    let invalid = |_| bad_request("at", "`at` is invalid: send the field `version` of an earlier response");
+    text.parse().map(Version).map_err(invalid)
+}
+
+/// A request without a valid body stays here, to be decoded or refused.
+fn has_participants(cx: &member::Context<'_>, request: &member::http::Request) -> bool {
+    let mut branches = request.body::<TransactionRequest>().into_iter().flat_map(|body| &body.branches);
+    branches.all(|branch| cx.state().registry().keyspace(&branch.participant).is_some())
+}
+
+fn permitted_branch(
+    cx: &Context<'_, '_>,
+    api::Branch { participant, work }: &api::Branch,
+) -> Result<Branch, Halt> {
+    let work = parse_work(cx, participant, work)?;
+    match &work {
+        Work::Keys(ops) if cx.state().registry().keyspace(participant).is_some() => {
+            cx.permit_ops(participant, ops)?;
+            // A branch without operations takes part too.
+            cx.permit_named(Scope::Keyspace, participant)?;
+        }
+        _ => cx.permit_named(Scope::Participant, participant)?,
+    }
+    Ok(Branch { participant: participant.clone(), work })
+}
+
+/// Parses operations on keys. Other work is validated by its participant.
+fn parse_work(cx: &Context<'_, '_>, participant: &str, work: &[Value]) -> Result<Work, ApiError> {
+    let registry = cx.state().registry();
+    if takes_keys(registry, participant) {
+        return Ok(Work::Keys(ops::read(work)?));
+    }
+    Ok(Work::Opaque(match registration::named(registry, participant).and_then(registration::of) {
+        Some(Registration::Http { .. }) => service_work::branch(work, cx.request.traceparent()),
+        _ => Bytes::from(Value::from(work).to_string()),
+    }))
+}
+
+fn decide(cx: &mut Context<'_, '_>, txn: TxnId, participant: &str, decision: Decision) -> Handled<()> {
+    let request = Request::Resolve { txn, participant: participant.to_owned(), decision };
+    cx.coordinate(request).then(move |cx, response| match response? {
+        Response::Resolved => done(()),
+        Response::ResolveAtDatabase(id) => decide_externally(cx, txn, id, decision),
+        _ => unreachable!("a response has the kind of its request"),
+    })
+}
+
+fn decide_externally(
+    cx: &mut Context<'_, '_>,
+    txn: TxnId,
+    participant: NodeId,
+    decision: Decision,
+) -> Handled<()> {
+    let registered = registration::find(cx.state().registry(), participant).and_then(registration::of);
+    if !matches!(registered, Some(Registration::Postgres { .. } | Registration::Http { two_phase: true, .. }))
+    {
+        let why = "this participant is neither a database nor a service with two-phase commit";
+        return Err(bad_request("not-in-doubt", why).into());
+    }
+    cx.ask_participant(ParticipantQuery::Resolve { participant, txn, decision }).map(|_, result| match result
+    {
+        QueryResult::Done => Ok(()),
+        QueryResult::Invalid(why) => Err(bad_request("not-in-doubt", why).into()),
+        QueryResult::Failed(why) => Err(bad_request("cannot-take-part", why).into()),
+        _ => Err(HostError::UnknownOutcome.into()),
+    })
+}
+
+fn forget(cx: &mut Context<'_, '_>, txn: TxnId, participant: &str) -> Handled<()> {
+    let warning =
+        format!("the commit of {txn} no longer waits for `{participant}`, on an operator's request");
+    cx.coordinate(Request::Forget { txn, participant: participant.to_owned() }).map(|cx, response| {
+        response?;
+        cx.notify(Notice::Warning(warning));
+        Ok(())
+    })
+}
+
+/// Parses a transaction id.
+fn parse_id(id: &str) -> Result<TxnId, ApiError> {
+    id.parse().map_err(|_| {
+        ApiError::malformed(format!(
+            "`{}` is not a transaction id: ids look like n5.1.7",
+            id.chars().take(80).collect::<String>()
+        ))
+    })
+}
+
+fn unknown(txn: TxnId, not_asked: &[(String, String)]) -> ApiError {
+    let mut why = format!("there is no open transaction {txn}: it has ended, or never existed");
+    for (name, reason) in not_asked {
+        why.push_str(&format!(". It may be in doubt at {name}, which could not be queried: {reason}"));
+    }
+    ApiError::new(StatusCode::NOT_FOUND, "transaction-unknown", why)
+}
+
+fn describe_outcome(ended: Ended) -> TransactionOutcome {
+    let decision = in_api(ended.decision());
+    let Ended { txn, abort, route, version, answers, .. } = ended;
+    TransactionOutcome {
+        transaction: txn.to_string(),
+        decision,
+        route: in_api(route),
+        answers: answers
+            .into_iter()
+            .map(|(name, found)| (name, found.into_iter().map(describe_found).collect()))
+            .collect(),
+        version: version.filter(|_| abort.is_none()).map(|version| version.to_string()),
+        code: abort.as_ref().map(|abort| abort.code().to_owned()),
+        retry: abort.as_ref().map(Abort::should_retry),
+        why: abort.map(|abort| abort.why),
+    }
+}
+
+fn describe_found(found: Found) -> Option<api::Found> {
+    match found {
+        Found::Missing => None,
+        Found::Value { value } => Some(api::Found::Value(value.into())),
+        Found::Pairs { pairs, more } => Some(api::Found::Scan(ScanPage {
+            more,
+            next: pairs.last().filter(|_| more).map(|(last, _)| last.clone()),
+            keys: pairs.into_iter().map(|(key, value)| Pair { key, value: value.into() }).collect(),
+        })),
+    }
+}
+
+fn describe(status: TransactionStatus) -> api::Transaction {
+    api::Transaction {
+        id: status.txn.to_string(),
+        state: in_api(status.state),
+        role: in_api(status.role),
+        damage: status.is_damaged(),
+        participants: status.participants,
+        waits_for: status.waits_for,
+        coordinator_at: status.coordinator_at,
+        locks: status.locks.into_iter().map(|(participant, key)| KeyLock { participant, key }).collect(),
+        age_ms: millis(status.age),
+        in_doubt: status.is_in_doubt,
+        branches: status.branches.into_iter().map(describe_branch).collect(),
+    }
+}
+
+fn describe_branch(BranchStatus { participant, state }: BranchStatus) -> api::BranchStatus {
+    use api::BranchState::{ByHand, Damaged, Prepared};
+    let branch = |state| api::BranchStatus { participant, state, age_ms: None, here: None, decided: None };
+    match state {
+        BranchState::Prepared { age } => api::BranchStatus { age_ms: Some(millis(age)), ..branch(Prepared) },
+        BranchState::HeuristicDecision { here } => {
+            api::BranchStatus { here: Some(in_api(here)), ..branch(ByHand) }
+        }
+        BranchState::Damaged { here, decided } => api::BranchStatus {
+            here: Some(here.map_or(BranchOutcome::Lost, in_api)),
+            decided: Some(in_api(decided)),
+            ..branch(Damaged)
+        },
+    }
+}

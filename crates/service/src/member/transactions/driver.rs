@@ -1,0 +1,406 @@
+//! The job that steps the [`TransactionHost`] and routes its output.
+
+use super::{
+    Credentials, Envelope, ParticipantEffect, ParticipantEvent, PeerError, Remote, To, registration,
+};
+use crate::member::{self, Context, Effect, Job, groups};
+use crate::{Machine, Response};
+use std::collections::BTreeMap;
+use std::mem;
+use std::task::Poll;
+use std::time::Duration;
+use synod_api::participants::Registration;
+use synod_auth::Scope;
+use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
+use synod_keyspaces::transactions::{
+    Input, Notice, Outbox, ProposalId, TransactionConfig, TransactionHost, admitted, participant_name,
+};
+use synod_keyspaces::{Executed, GroupId, KeyspaceId, MustRun, Version};
+use synod_protocols::commit::{self, Decision, Message, Refusal, TxnId, Vote};
+use synod_protocols::log::{Epoch, Ticket};
+use synod_protocols::{NodeId, Time, saga};
+use synod_replica::{Change, Outcome, Reply, Request};
+
+/// Time that transactions get to end before a planned stop. Slower ones are repeated at the next leader.
+const GRACE: Duration = Duration::from_secs(1);
+/// Pause between the attempts of a leader with a wrong clock to hand the leadership over.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Driver {
+    /// Created in the first poll, because it needs a random number.
+    host: Option<TransactionHost>,
+    proposals: BTreeMap<Ticket, ProposalId>,
+    leadership: Option<Leadership>,
+    /// Generation of the registry at the last poll.
+    generation: u64,
+    /// Processes that had to run at the last poll.
+    must_run: MustRun,
+    /// True if the protocols have had an input since their last [`Input::Timeout`].
+    is_dirty: bool,
+    hands_over_at: Time,
+    drain: Drain,
+}
+
+struct Leadership {
+    epoch: Epoch,
+    sweeps_at: Time,
+    /// The move that the first group's leader has seen last.
+    moving: Option<Version>,
+}
+
+/// Progress of a planned stop.
+#[derive(Clone, Copy, Default)]
+enum Drain {
+    #[default]
+    NotBegun,
+    InterruptsAt(Time),
+    Interrupted,
+}
+
+impl Job for Driver {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        cx.wake_on_next_run();
+        if !cx.is_trusted() {
+            self.maybe_step_down(cx);
+        }
+        // These come before a change of the role, so that a client learns of a commit if possible.
+        while let Some(reply) = cx.next_reply() {
+            self.on_reply(cx, reply);
+        }
+        self.follow_role(cx);
+        self.follow_state(cx);
+
+        while let Some(event) = cx.services.transactions.events.pop_front() {
+            on_event(cx, event);
+        }
+        while let Some(input) = cx.services.transactions.inputs.pop_front() {
+            self.step(cx, input);
+        }
+        self.follow_drain(cx);
+        if self.leadership.is_some() {
+            self.lead(cx);
+        }
+        Poll::Pending
+    }
+
+    fn runs_in_quarantine(&self) -> bool {
+        true
+    }
+}
+
+impl Driver {
+    /// To the processes, another epoch is a crash and a recovery, even if this member leads both.
+    fn follow_role(&mut self, cx: &mut Context<'_>) {
+        let leads = cx.conditions.is_leader && cx.is_trusted() && !cx.conditions.is_stopping;
+        let epoch = leads.then_some(cx.conditions.epoch);
+        if epoch == self.leadership.as_ref().map(|it| it.epoch) {
+            return;
+        }
+        self.maybe_step_down(cx);
+        if let Some(epoch) = epoch {
+            self.leadership = Some(Leadership { epoch, sweeps_at: Time::ZERO, moving: None });
+            self.step(cx, Input::Role { leads: true });
+        }
+    }
+
+    fn maybe_step_down(&mut self, cx: &mut Context<'_>) {
+        if self.leadership.take().is_some() {
+            self.step(cx, Input::Role { leads: false });
+            emit(cx, ParticipantEffect::Disconnect);
+        }
+    }
+
+    /// Notices entries that others have proposed. A new leader may still be applying its log.
+    fn follow_state(&mut self, cx: &Context<'_>) {
+        let state = cx.state().keyspaces();
+        if self.generation != state.generation() || self.must_run != *state.must_run() {
+            self.generation = state.generation();
+            self.must_run = state.must_run().clone();
+            self.is_dirty = true;
+        }
+    }
+
+    fn follow_drain(&mut self, cx: &mut Context<'_>) {
+        if cx.conditions.is_draining && matches!(self.drain, Drain::NotBegun) {
+            self.drain = Drain::InterruptsAt(cx.now + GRACE);
+        }
+        if let Drain::InterruptsAt(time) = self.drain
+            && cx.until(time).is_ready()
+        {
+            self.drain = Drain::Interrupted;
+            self.step(cx, Input::Interrupt);
+        }
+    }
+
+    fn on_reply(&mut self, cx: &mut Context<'_>, Reply { ticket, outcome }: Reply<Machine>) {
+        // The result of a leadership transfer does not matter.
+        let Some(proposal) = self.proposals.remove(&ticket) else { return };
+        let outcome = match outcome {
+            Outcome::Applied { index, response: Response::Keyspaces(response) } => Ok((index, response)),
+            Outcome::Applied { index, response: Response::Locks(Err(_)) } => {
+                Ok((index, synod_keyspaces::Response::Executed(Executed::Fenced)))
+            }
+            Outcome::Failed(error) => Err(error),
+            _ => unreachable!("a response has the kind of its command"),
+        };
+        self.step(cx, Input::Proposed { proposal, outcome });
+    }
+
+    /// Does the leader's work after a batch of inputs.
+    fn lead(&mut self, cx: &mut Context<'_>) {
+        if self.is_dirty || self.host(cx).deadline().is_some_and(|deadline| deadline <= cx.now) {
+            self.step(cx, Input::Timeout);
+            self.is_dirty = false;
+            self.maybe_hand_over(cx);
+        }
+        if let Some(deadline) = self.host(cx).deadline() {
+            cx.wake_at(deadline);
+        }
+        if let Some(leadership) = &mut self.leadership {
+            leadership.count_moves(cx);
+            leadership.maybe_sweep(cx);
+        }
+    }
+
+    /// Transfers the leadership if this member's clock is wrong. Only leaders use their clocks.
+    fn maybe_hand_over(&mut self, cx: &mut Context<'_>) {
+        let has_groups = cx.state().keyspaces().division().is_some();
+        if has_groups && cx.now >= self.hands_over_at && self.host(cx).has_wrong_clock() {
+            self.hands_over_at = cx.now + HANDOVER_PAUSE;
+            let warning = "this leader refuses work and tries to step down, because its clock is wrong";
+            cx.notify(member::Notice::Warning(warning.to_owned()));
+            cx.submit(Request::Change(Change::TransferLeadership(None)));
+        }
+    }
+
+    fn host(&mut self, cx: &mut Context<'_>) -> &mut TransactionHost {
+        self.host.get_or_insert_with(|| {
+            let super::Config { work_bytes_max, limits, retention, .. } = cx.config.transactions;
+            TransactionHost::new(TransactionConfig {
+                cluster: cx.config.cluster,
+                member: cx.config.id,
+                nonce: cx.env.random(),
+                work_bytes_max,
+                limits,
+                retention,
+            })
+        })
+    }
+
+    fn step(&mut self, cx: &mut Context<'_>, input: Input) {
+        self.is_dirty = true;
+        let host = self.host(cx);
+        if cx.state().keyspaces().membership().is_some() {
+            host.set_wall_clock(groups::read_clock(cx));
+        }
+        let mut out = Outbox::default();
+        host.step(cx.now, input, cx.replica.applied(), cx.state().keyspaces(), &mut out);
+
+        for proposal in out.proposals {
+            self.proposals.insert(cx.submit(Request::Command(proposal.to_log())), proposal.id);
+        }
+        out.messages.into_iter().for_each(|message| route(cx, message));
+        out.envelopes.into_iter().for_each(|(group, envelope)| groups::send_envelope(cx, group, envelope));
+        out.calls.into_iter().for_each(|call| emit(cx, ParticipantEffect::Call(call)));
+        out.notices.into_iter().for_each(|notice| report(cx, notice));
+        out.replies.into_iter().for_each(|reply| cx.services.transactions.on_reply(cx.tasks, reply));
+    }
+}
+
+impl Leadership {
+    fn count_moves(&mut self, cx: &mut Context<'_>) {
+        let membership = cx.replica.machine().keyspaces().membership();
+        let Some(first) = membership.filter(|it| it.own == GroupId::FIRST) else { return };
+        let moving = first.layout.moving.as_ref().map(|it| it.id);
+        match mem::replace(&mut self.moving, moving).filter(|old| Some(*old) != moving) {
+            Some(ended) if first.layout.placement > ended => cx.services.transactions.moves_completed += 1,
+            Some(_) => cx.services.transactions.moves_undone += 1,
+            None => {}
+        }
+    }
+
+    fn maybe_sweep(&mut self, cx: &mut Context<'_>) {
+        if cx.state().registry().external_participants().next().is_none() {
+            return;
+        }
+        if self.sweeps_at <= cx.now {
+            self.sweeps_at = cx.now + cx.config.transactions.sweep_interval;
+            emit(cx, ParticipantEffect::Sweep);
+        }
+        cx.wake_at(self.sweeps_at);
+    }
+}
+
+fn on_event(cx: &mut Context<'_>, event: ParticipantEvent) {
+    match event {
+        ParticipantEvent::Message(message) => {
+            cx.services.transactions.tell(cx.tasks, Input::Message(message))
+        }
+        ParticipantEvent::Served { from, message } => {
+            cx.services.transactions.tell(cx.tasks, Input::Served { from, message })
+        }
+        ParticipantEvent::HeuristicDamage { participant, txn, here, decided } => {
+            report_damage(cx, participant, txn, here, decided)
+        }
+        ParticipantEvent::ClusterResponded { sent, result } => {
+            let responses = match result {
+                Ok(responses) => responses,
+                Err(PeerError::Refused(why)) => vote_no(&sent.message, why).into_iter().collect(),
+                Err(PeerError::NoAnswer(_)) => Vec::new(),
+            };
+            let is_for_coordinator = sent.from == coordinator_of(cx.config.cluster);
+            let coordinator = if is_for_coordinator { sent.from } else { sent.to };
+            for response in responses {
+                respond(cx, &sent, admitted(coordinator, is_for_coordinator, response));
+            }
+        }
+    }
+}
+
+/// Sends a message to a database, a service or another cluster.
+fn route(cx: &mut Context<'_>, sent: ProcessMessage) {
+    if let Some(call) = cx.services.transactions.exchanges.offer(&sent) {
+        return cx.tasks.wake(call);
+    }
+    let remote = match registration::find(cx.state().registry(), sent.to).and_then(registration::of) {
+        Some(Registration::Postgres { .. }) => return emit(cx, ParticipantEffect::SendToDatabase(sent)),
+        Some(Registration::Http { two_phase: true, .. }) => {
+            return emit(cx, ParticipantEffect::SendToService(sent));
+        }
+        // Only the coordinator talks to keyspaces in other clusters. It also gets the questions of local
+        // participants, so these can be dropped.
+        Some(Registration::Cluster { .. }) if sent.from != coordinator_of(cx.config.cluster) => return,
+        Some(registration) => remote_keyspace(cx, &sent, &registration),
+        None => remote_coordinator(cx, &sent),
+    };
+    match remote {
+        Some(remote) => emit(cx, ParticipantEffect::SendToCluster(remote, sent)),
+        None => respond(cx, &sent, decline(&sent.message)),
+    }
+}
+
+fn remote_keyspace(cx: &Context<'_>, sent: &ProcessMessage, registered: &Registration) -> Option<Remote> {
+    let (keyspace, endpoints) = registration::remote_keyspace(registered)?;
+    let header = Envelope {
+        coordinator: sent.from,
+        participant: sent.to,
+        to: To::Keyspace(keyspace),
+        reply: groups::endpoints(cx),
+        reply_token: registration::reply_token(registered)?.to_owned(),
+        messages: Vec::new(),
+    };
+    Some(Remote { endpoints: endpoints.to_vec(), credentials: registration::credentials(registered), header })
+}
+
+/// Finds a coordinator that has contacted the sending keyspace.
+fn remote_coordinator(cx: &Context<'_>, sent: &ProcessMessage) -> Option<Remote> {
+    let contact = cx.state().keyspaces().contact(KeyspaceId(sent.from.0), sent.to).ok()??;
+    let may_see_certificate =
+        cx.state().users().check_scope(Some(&contact.user), Scope::MemberCertificate, None);
+    let credentials = Credentials {
+        authorization: Some(contact.reply_token).filter(|token| !token.is_empty()),
+        shows_certificate: may_see_certificate.is_ok(),
+    };
+    let header = Envelope {
+        coordinator: sent.to,
+        participant: contact.participant,
+        to: To::Coordinator,
+        reply: groups::endpoints(cx),
+        reply_token: String::new(),
+        messages: Vec::new(),
+    };
+    Some(Remote { endpoints: contact.endpoints, credentials, header })
+}
+
+/// Passes the response to a message back to its sender.
+fn respond(cx: &mut Context<'_>, sent: &ProcessMessage, response: Option<Message>) {
+    if let Some(message) = response {
+        let response = ProcessMessage { from: sent.to, to: sent.from, message };
+        cx.services.transactions.tell(cx.tasks, Input::Message(response));
+    }
+}
+
+/// Creates the answer to a message that the other cluster has refused. Voting no is safe, whatever it has
+/// promised before: the transaction aborts. One-phase work gets no answer, because an earlier request may
+/// have executed it.
+fn vote_no(message: &Message, why: String) -> Option<Message> {
+    match message {
+        Message::Prepare { txn, .. } | Message::Work { txn, .. } => {
+            Some(Message::Vote { txn: *txn, vote: Vote::No { why: Refusal::Declined { why } } })
+        }
+        _ => None,
+    }
+}
+
+/// Refuses the work of a transaction for a participant that has received none of it.
+fn decline(message: &Message) -> Option<Message> {
+    let why = "it takes part in sagas only, not in transactions".to_owned();
+    let Message::OnePhase { txn, .. } = *message else { return vote_no(message, why) };
+    Some(Message::Finished { txn, outcome: commit::Outcome::Aborted { why: Refusal::Declined { why } } })
+}
+
+fn emit(cx: &mut Context<'_>, effect: ParticipantEffect) {
+    cx.emit(Effect::Participant(Box::new(effect)));
+}
+
+fn report(cx: &mut Context<'_>, notice: Notice) {
+    use member::Notice::{Info, Warning};
+    match notice {
+        Notice::Resolved { participant, txn, decision } => {
+            let name = participant_name(cx.state().registry(), participant);
+            cx.notify(Info(format!("{txn} in the keyspace `{name}` was resolved manually: {decision}")));
+        }
+        Notice::HeuristicDamage { participant, txn, here, decided } => {
+            report_damage(cx, participant, txn, Some(here), decided)
+        }
+        Notice::Saga(saga::Event::Paused { why: saga::PauseReason::Planned, .. }) => {}
+        Notice::Saga(saga::Event::Paused { saga, step, .. }) => {
+            cx.notify(Warning(format!("the step {step} of the saga {saga} waits for a person")));
+        }
+        Notice::Saga(_) => {}
+        Notice::Unreadable(why) => cx.notify(Warning(why)),
+    }
+}
+
+fn report_damage(cx: &mut Context<'_>, at: NodeId, txn: TxnId, here: Option<Decision>, decided: Decision) {
+    cx.services.transactions.heuristic_damage += 1;
+    let name = participant_name(cx.state().registry(), at);
+    let how = match here {
+        Some(here) => format!("ended differently at `{name}` ({here})"),
+        None => format!("is neither prepared nor marked at `{name}`"),
+    };
+    cx.notify(member::Notice::Warning(format!(
+        "HEURISTIC DAMAGE: {txn} {how}, and its coordinator has decided {decided}: it is not atomic any \
+         more. Compare the data of its participants, and repair them manually"
+    )));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_protocols::commit::Stamp;
+
+    const COORDINATOR: NodeId = NodeId(u64::MAX >> 1);
+
+    fn txn(number: u64) -> TxnId {
+        TxnId { coordinator: COORDINATOR, epoch: 1, number }
+    }
+
+    fn decide(number: u64, decision: Decision) -> Message {
+        Message::Decide { stamp: Stamp { epoch: 1, floor: txn(1) }, txn: txn(number), decision }
+    }
+
+    #[test]
+    fn a_refusal_is_a_no_unless_the_work_may_be_done_already() {
+        let stamp = Stamp { epoch: 1, floor: txn(1) };
+        let txn = txn(1);
+        let why = || "there is no such keyspace".to_owned();
+        let prepare =
+            Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation: 0, work: None };
+        let no = Message::Vote { txn, vote: Vote::No { why: Refusal::Declined { why: why() } } };
+        assert_eq!(vote_no(&prepare, why()), Some(no));
+        assert_eq!(vote_no(&Message::OnePhase { stamp, txn, incarnation: 0, work: None }, why()), None);
+        assert_eq!(vote_no(&decide(1, Decision::Commit), why()), None);
+    }
+}

@@ -1,0 +1,73 @@
+//! Registrations of external participants. The registry stores them as JSON, including their secrets.
+
+use super::{Credentials, RemoteKeyspace};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use synod_api::participants::Registration;
+use synod_keyspaces::{ExternalParticipant, Registry};
+use synod_protocols::NodeId;
+
+/// Returns the registration of a participant, unless this release cannot read it.
+pub fn of(participant: &ExternalParticipant) -> Option<Registration> {
+    serde_json::from_slice(&participant.description).ok()
+}
+
+/// Returns the external participant with this id.
+pub fn find(registry: &Registry, id: NodeId) -> Option<&ExternalParticipant> {
+    registry.external_participants().find(|external| external.id.0 == id.0)
+}
+
+/// Returns the external participant with this name.
+pub fn named<'a>(registry: &'a Registry, name: &str) -> Option<&'a ExternalParticipant> {
+    registry.external_participants().find(|external| external.name == name)
+}
+
+/// True if `other` can continue the unfinished work of `old`. Addresses and credentials may
+/// differ. A service has no identity that could be checked.
+pub fn is_same_system(old: &Registration, other: &Registration) -> bool {
+    match (old, other) {
+        (Registration::Postgres { identity, .. }, Registration::Postgres { identity: other, .. }) => {
+            identity == other
+        }
+        (Registration::Http { two_phase, .. }, Registration::Http { two_phase: other, .. }) => {
+            two_phase <= other
+        }
+        (Registration::Cluster { found, .. }, Registration::Cluster { found: other, .. }) => found == other,
+        _ => false,
+    }
+}
+
+/// Returns the reply token of another cluster's keyspace.
+pub fn reply_token(registration: &Registration) -> Option<&str> {
+    let Registration::Cluster { reply_token, .. } = registration else { return None };
+    Some(reply_token)
+}
+
+/// Returns the credentials for HTTP requests and for TLS.
+pub fn credentials(registration: &Registration) -> Credentials {
+    match registration {
+        Registration::Postgres { member_certificate, .. } | Registration::Http { member_certificate, .. } => {
+            Credentials { authorization: None, shows_certificate: *member_certificate }
+        }
+        Registration::Cluster { user, password, member_certificate, .. } => {
+            let login = user.as_ref().zip(password.as_ref());
+            let authorization = login.map(|(user, password)| basic_authorization(user, password));
+            Credentials { authorization, shows_certificate: *member_certificate }
+        }
+    }
+}
+
+/// Returns the keyspace and the endpoints, if this describes a keyspace of another cluster.
+pub fn remote_keyspace(registration: &Registration) -> Option<(RemoteKeyspace, &[String])> {
+    let Registration::Cluster { endpoints, keyspace, found: Some(found), .. } = registration else {
+        return None;
+    };
+    let cluster = NodeId(found.cluster.parse().ok()?);
+    let id = NodeId(found.id.parse().ok()?);
+    Some((RemoteKeyspace { cluster, id, name: keyspace.clone() }, endpoints))
+}
+
+/// Returns the value of the header `Authorization` for a name and password, in the scheme `Basic`.
+pub fn basic_authorization(user: &str, password: &str) -> String {
+    format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
+}
