@@ -39,7 +39,7 @@ import { TIMELESS, course, enter, timelessView } from './page/views.js';
 import { byId, put } from './shell/dom.js';
 import { showHelp } from './shell/help.js';
 import { closeMenu, showMenu } from './shell/menu.js';
-import { say, tip, toast } from './shell/notices.js';
+import { announce, tip, toast } from './shell/notices.js';
 import { arrive, canRedo, canUndo, onPast, pushAddress, redo, replaceAddress, undo } from './shell/past.js';
 import { theme } from './shell/theme.js';
 import { Transport } from './shell/transport.js';
@@ -273,7 +273,7 @@ async function addLine(line, at = state.t) {
   const how = { t: now, keep: true },
     isDone = await (isCompared ? loadCompare(text, { ...how, protocols }) : load(text, how));
   if (isDone) {
-    say(`At ${time}: ${line}.`);
+    announce(`At ${time}: ${line}.`);
     play();
   }
 }

@@ -41,10 +41,13 @@ const GUESSES = [
 ];
 
 export class Cap {
-  /** @param {HTMLElement} box @param {{complain:(why:string) => void, say:(text:string) => void}} does */
-  constructor(box, does) {
+  /**
+   * @param {HTMLElement} box
+   * @param {{showError:(why:string) => void, announce:(text:string) => void}} callbacks
+   */
+  constructor(box, callbacks) {
     this.box = box;
-    this.does = does;
+    this.callbacks = callbacks;
     this.asked = 0;
     this.playing = 0;
     this.t = 0;
@@ -114,7 +117,7 @@ export class Cap {
       this.draw();
       return true;
     } catch (error) {
-      this.does.complain(/** @type {Error} */ (error).message);
+      this.callbacks.showError(/** @type {Error} */ (error).message);
       return false;
     } finally {
       if (asked === this.asked) this.box.removeAttribute('aria-busy');
@@ -150,7 +153,7 @@ export class Cap {
       const part = Math.min(1, Math.max(0, now - start) / PLAY_MS);
       this.seek(from + part * (this.end - from));
       if (part < 1 && !this.box.hidden) this.playing = requestAnimationFrame(frame);
-      else if (part === 1 && this.answer) this.does.say(capSays(this.answer.recordings));
+      else if (part === 1 && this.answer) this.callbacks.announce(capSays(this.answer.recordings));
     };
     this.playing = requestAnimationFrame(frame);
   }
@@ -219,8 +222,8 @@ export class Cap {
       else this.drawQuestion();
     };
     const buttons = GUESSES.map(([text]) => {
-      const does = { 'aria-pressed': String(this.guess === text), onclick: () => choose(text) };
-      return h('button', { type: 'button', class: 'answer', key: text, text, ...does });
+      const attributes = { 'aria-pressed': String(this.guess === text), onclick: () => choose(text) };
+      return h('button', { type: 'button', class: 'answer', key: text, text, ...attributes });
     });
     const verdict = this.guess === right?.[0] ? 'Correct.' : `The answer is: ${list(levels) || 'none'}.`,
       reason =
@@ -246,7 +249,7 @@ export class Cap {
     });
     const onchange = (/** @type {any} */ e) => {
       if (/^\d{1,6}$/.test(e.target.value)) this.change({ seed: e.target.value });
-      else this.does.complain(`The seed must be a number from 0 to ${SEED_MAX}.`);
+      else this.callbacks.showError(`The seed must be a number from 0 to ${SEED_MAX}.`);
     };
     const range = { type: 'number', min: 0, max: SEED_MAX, step: 1, value: this.knobs.seed },
       next = () => this.change({ seed: String((Number(this.knobs.seed) + 1) % (SEED_MAX + 1)) });

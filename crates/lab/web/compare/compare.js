@@ -16,7 +16,7 @@ import { duration, summary } from '../data/words.js';
 /** @typedef {import('./measures.js').Cost} Cost */
 /**
  * @typedef {{choose:(ids:string[])=>void, act:(line:string)=>void, seek:(t:number)=>void,
- * tip:(text:string|null, at?:DOMRect)=>void, hold:()=>void}} Does
+ * tip:(text:string|null, at?:DOMRect)=>void, hold:()=>void}} Callbacks
  */
 
 /** First run: the leader crashes, and restarts later. */
@@ -97,8 +97,8 @@ export class Lockstep {
 
 /** One protocol: its text, its ring and its diagram. */
 class Lane {
-  /** @param {string} id @param {Trace} trace @param {Does} does */
-  constructor(id, trace, does) {
+  /** @param {string} id @param {Trace} trace @param {Callbacks} callbacks */
+  constructor(id, trace, callbacks) {
     this.id = id;
     this.trace = trace;
     this.measures = new Measures(trace);
@@ -110,19 +110,19 @@ class Lane {
       time = h('div', { class: 'spacetime' }),
       words = h('div', { class: 'lane-words' }, h('h2', {}, this.link), this.says, this.cost);
     this.el = h('article', { class: 'lane', 'data-lane': id }, words, cluster, time);
-    const node = (/** @type {string} */ id) => does.act(this.nodeVerb(id)),
-      link = (/** @type {string} */ a, /** @type {string} */ b) => does.act(this.linkVerb(a, b));
+    const node = (/** @type {string} */ id) => callbacks.act(this.nodeVerb(id)),
+      link = (/** @type {string} */ a, /** @type {string} */ b) => callbacks.act(this.linkVerb(a, b));
     const gestures = {
       node,
       link,
       linkMenu: link,
-      tip: does.tip,
+      tip: callbacks.tip,
       nodeVerb: (/** @type {string} */ id) => `${this.nodeVerb(id)}, with all protocols`,
       linkVerb: (/** @type {string} */ a, /** @type {string} */ b) =>
         `${this.linkVerb(a, b)}, with all protocols`,
     };
     this.cluster = new Cluster(cluster, gestures);
-    this.time = new SpaceTime(time, does);
+    this.time = new SpaceTime(time, callbacks);
   }
 
   /** @param {Trace} trace */
@@ -158,9 +158,9 @@ class Lane {
 }
 
 export class Compare {
-  /** @param {HTMLElement} box @param {Does} does */
-  constructor(box, does) {
-    this.does = does;
+  /** @param {HTMLElement} box @param {Callbacks} callbacks */
+  constructor(box, callbacks) {
+    this.callbacks = callbacks;
     /** @type {Lane[]} */ this.rows = [];
     /** @type {Lockstep|null} */ this.lockstep = null;
     this.costsKey = '';
@@ -197,7 +197,7 @@ export class Compare {
     this.lockstep = lockstep;
     const { runs } = lockstep;
     if (this.rows.map((row) => row.id).join() !== runs.map((run) => run.id).join()) {
-      this.rows = runs.map(({ id, trace }) => new Lane(id, trace, this.does));
+      this.rows = runs.map(({ id, trace }) => new Lane(id, trace, this.callbacks));
       this.list.replaceChildren(...this.rows.map((row) => row.el));
     }
     this.rows.forEach((row, i) => row.show(runs[i].trace));
@@ -214,15 +214,15 @@ export class Compare {
   /** @param {string} id @param {string} text */
   #chip(id, text) {
     const pressed = String(this.rows.some((row) => row.id === id)),
-      does = { 'aria-pressed': pressed, onclick: () => this.#choose(id) };
-    return h('button', { type: 'button', class: 'chip', key: id, 'data-protocol': id, text, ...does });
+      attributes = { 'aria-pressed': pressed, onclick: () => this.#choose(id) };
+    return h('button', { type: 'button', class: 'chip', key: id, 'data-protocol': id, text, ...attributes });
   }
 
   /** Adds a protocol or removes it. @param {string} id */
   #choose(id) {
     const ids = this.rows.map((row) => row.id),
       next = PROTOCOLS.map((p) => p.id).filter((other) => ids.includes(other) !== (other === id));
-    if (next.length) this.does.choose(next);
+    if (next.length) this.callbacks.choose(next);
   }
 
   /** The common window of all diagrams. */
@@ -271,8 +271,8 @@ export class Compare {
     if (v.cuts.size) verbs.unshift('heal');
     if (v.nodes.some((n) => n.paused)) verbs.unshift('resume all');
     const button = (/** @type {string} */ line) => {
-      const does = { text: line, 'data-line': line, onclick: () => this.does.act(line) };
-      return h('button', { type: 'button', class: 'verb', key: line, ...does });
+      const attributes = { text: line, 'data-line': line, onclick: () => this.callbacks.act(line) };
+      return h('button', { type: 'button', class: 'verb', key: line, ...attributes });
     };
     update(this.verbs, ...verbs.map(button));
   }
@@ -286,8 +286,8 @@ export class Compare {
     this.rows.forEach(({ cost }, i) => put(cost, { text: costSays(costs[i]) }));
     const names = this.rows.map(({ id }) => h('th', { scope: 'col', text: aboutProtocol(id)?.name ?? id })),
       lines = costLines(oneWay(this.lockstep?.header.script ?? ''));
-    const rows = lines.map(([text, say]) =>
-      h('tr', {}, h('th', { scope: 'row', text }), ...costs.map((c) => h('td', { text: say(c) }))),
+    const rows = lines.map(([text, format]) =>
+      h('tr', {}, h('th', { scope: 'row', text }), ...costs.map((c) => h('td', { text: format(c) }))),
     );
     update(this.costs, h('thead', {}, h('tr', {}, h('th'), ...names)), h('tbody', {}, ...rows));
   }

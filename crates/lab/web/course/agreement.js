@@ -41,9 +41,9 @@ const WAITS = 'never';
 export const OUTCOMES = ['A', 'B', 'C', 'D'];
 
 export class Agreement {
-  /** @param {HTMLElement} box @param {import('./run.js').Does} does */
-  constructor(box, does) {
-    this.does = does;
+  /** @param {HTMLElement} box @param {import('./run.js').Callbacks} callbacks */
+  constructor(box, callbacks) {
+    this.callbacks = callbacks;
     this.subject = SUBJECTS[0];
     this.isJudged = false;
     this.box = h('div', { class: 'agreement' });
@@ -74,7 +74,7 @@ export class Agreement {
     this.isJudged = true;
     this.open();
     const good = outcomes(this.subject).findIndex((decided) => !broken(this.subject, decided));
-    this.does.done(OUTCOMES[good], 0);
+    this.callbacks.done(OUTCOMES[good], 0);
   }
 
   stop() {}

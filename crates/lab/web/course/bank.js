@@ -74,9 +74,9 @@ function isEssential(e, at, all) {
 export class Bank extends Stepper {
   /**
    * @param {HTMLElement} box @param {{protocol:string, end:number, won?:(run:Run) => boolean}} goal
-   * @param {import('../drawings/stepper.js').Does & {say:(text:string) => void}} does
+   * @param {import('../drawings/stepper.js').Callbacks & {announce:(text:string) => void}} callbacks
    */
-  constructor(box, { protocol, end, won }, does) {
+  constructor(box, { protocol, end, won }, callbacks) {
     /** @type {Fault[]} */ let faults = [];
     /** @type {import('../transfer/ladder.js').Inject} */
     const menu = (whom, t, at) => faultMenu(whom, t, at, (one) => add({ ...one, at: one.at / MS }));
@@ -88,8 +88,8 @@ export class Bank extends Stepper {
     };
     const add = (/** @type {Fault} */ fault) => change([...faults, fault]);
     const done = (/** @type {Run} */ run, /** @type {number} */ t) =>
-      won?.(run) ? does.done(run, t) : does.say(`Not yet. ${run.outcome.says}`);
-    super(box, { choices: [choice] }, { ...does, done });
+      won?.(run) ? callbacks.done(run, t) : callbacks.announce(`Not yet. ${run.outcome.says}`);
+    super(box, { choices: [choice] }, { ...callbacks, done });
     const form = faultForm(protocol === 'none' ? 'Client' : 'Coordinator', end, add);
     this.verbs.replaceChildren(form);
     this.verbs.after(verb('anew', 'Reset', () => change([])));

@@ -25,7 +25,7 @@ export const CAP = {
       answers: ['Yes, with exact clocks', 'Not before the partition heals'],
       right: 1,
       todo: 'Decide for n1, then heal the partition. Try both choices.',
-      picture: (box, does) => new Stepper(box, CHOICE, does),
+      picture: (box, callbacks) => new Stepper(box, CHOICE, callbacks),
       holds: ({ calls: [, read], lost }) => (lost ? read.isStale && lost.client === 'Ben' : read.isRefused),
       why: ({ lost }) => (lost ? [ANSWERS, REFUSES] : [REFUSES, ANSWERS]),
     },

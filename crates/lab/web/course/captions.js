@@ -72,12 +72,12 @@ export class Narration {
     const senders = [...new Set(of('send').map((e) => e.from))],
       firstOfEachSender = senders.map((id) => sent.find((text, i) => text && of('send')[i].from === id));
     // A message gets the caption only if nothing more important happens.
-    const said = [...causes, ...(effects.some(Boolean) ? effects : firstOfEachSender)].filter(Boolean);
+    const sentences = [...causes, ...(effects.some(Boolean) ? effects : firstOfEachSender)].filter(Boolean);
     for (const violation of this.trace.header.verdict.violations) {
       const words = violation.t === t && BROKEN.find(([promise]) => promise.test(violation.promise))?.[1];
-      if (words) said.splice(effects.some(Boolean) ? 1 : 0, Infinity, `Broken: ${words}.`);
+      if (words) sentences.splice(effects.some(Boolean) ? 1 : 0, Infinity, `Broken: ${words}.`);
     }
-    if (said.length) this.captions.push({ t, text: said.join(' ') });
+    if (sentences.length) this.captions.push({ t, text: sentences.join(' ') });
   }
 
   /** @param {Event[]} faults of one moment */
@@ -85,7 +85,7 @@ export class Narration {
     if (!faults.length) return [];
     const v = view(this.trace, faults[0].t);
     /** @param {RegExp} line @param {string} one @param {string} [many] */
-    const say = (line, one, many = one) => {
+    const phrase = (line, one, many = one) => {
       const found = faults.flatMap((e) => line.exec(e.text)?.slice(1, 2) ?? []);
       return found.length ? (found.length > 1 ? many : one).replace('%', list(found)) : '';
     };
@@ -93,15 +93,15 @@ export class Narration {
     const isSilentCrash = !v.cuts.size && faults.some((e) => e.text.startsWith('isolate'));
     const running = v.nodes.filter((n) => n.up).length;
     return [
-      say(/^crash (n\d+)/, '% crashes.', '% crash.'),
-      say(/^restart (n\d+)/, '% restarts from its disk.', '% restart from their disks.'),
-      running > 0 && running < v.quorum && say(/^(crash|restart)/, 'No majority is running.'),
-      !isSilentCrash && say(/^isolate (n\d+)/, 'A partition cuts % off.'),
-      say(/^(partition)/, 'A partition splits the network.'),
-      say(/^(cut)/, 'A link fails.', 'Links fail.'),
-      !isSilentCrash && say(/^(heal)/, 'The network heals.'),
-      say(/^(delay)/, 'The network delays a message.', 'The network delays messages.'),
-      say(/^disk (n\d+) stall/, 'The disk of % is slow.', 'The disks of % are slow.'),
+      phrase(/^crash (n\d+)/, '% crashes.', '% crash.'),
+      phrase(/^restart (n\d+)/, '% restarts from its disk.', '% restart from their disks.'),
+      running > 0 && running < v.quorum && phrase(/^(crash|restart)/, 'No majority is running.'),
+      !isSilentCrash && phrase(/^isolate (n\d+)/, 'A partition cuts % off.'),
+      phrase(/^(partition)/, 'A partition splits the network.'),
+      phrase(/^(cut)/, 'A link fails.', 'Links fail.'),
+      !isSilentCrash && phrase(/^(heal)/, 'The network heals.'),
+      phrase(/^(delay)/, 'The network delays a message.', 'The network delays messages.'),
+      phrase(/^disk (n\d+) stall/, 'The disk of % is slow.', 'The disks of % are slow.'),
     ];
   }
 

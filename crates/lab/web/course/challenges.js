@@ -24,7 +24,7 @@ const ONE_WRITE = 'at 700ms put x 1 on n1\n';
  */
 const playground =
   (script, verbs, broken = () => null, more = {}) =>
-  (box, does) =>
+  (box, callbacks) =>
     new Run(
       box,
       {
@@ -42,7 +42,7 @@ const playground =
         },
         ...more,
       },
-      does,
+      callbacks,
     );
 
 /**
@@ -101,7 +101,7 @@ const SLOWLY = { from: 0.64, at: 0.645, turn: 0.12, topics: ['election'], logs: 
  * @param {string} protocol @param {(run:import('./bank.js').Run) => boolean} [won]
  * @returns {Scene['picture']}
  */
-const bank = (protocol, won) => (box, does) => new Bank(box, { protocol, end: 1600, won }, does);
+const bank = (protocol, won) => (box, callbacks) => new Bank(box, { protocol, end: 1600, won }, callbacks);
 
 /** @type {Challenge[]} */
 export const CHALLENGES = [
@@ -200,7 +200,7 @@ export const CHALLENGES = [
           'A value is fixed when a majority has accepted it. Hold back such an Accept.',
           'Let the other proposer time out, and deliver its Prepare first. Then the Accept is refused.',
         ],
-        picture: (box, does) => new Schedule(box, { goal: 30 }, does),
+        picture: (box, callbacks) => new Schedule(box, { goal: 30 }, callbacks),
         why: () => [
           `There is always a next move that keeps both results possible. Real networks do not choose it
             every time.`,

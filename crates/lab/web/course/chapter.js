@@ -56,7 +56,7 @@ export function chapter(box, section, notices) {
   };
   const open = async () => {
     const response = await fetch('course/essay.md').catch(() => null);
-    if (!response?.ok) return notices.complain('The essay could not be loaded. Reload the page.');
+    if (!response?.ok) return notices.showError('The essay could not be loaded. Reload the page.');
     // The title is already there, and may have the focus.
     article.append(...markdown(await response.text(), embeds).slice(1));
     for (const { dataset, textContent } of article.querySelectorAll('h2'))
@@ -108,12 +108,12 @@ class Figure {
 
   async open() {
     const { scene } = this.part,
-      say = (/** @type {string} */ text) => put(this.note, { text });
+      announce = (/** @type {string} */ text) => put(this.note, { text });
     const done = (/** @type {unknown} */ run, /** @type {unknown} */ t) => {
-      say('');
+      announce('');
       check(scene, run, t);
     };
-    this.picture = drawPicture(scene, this.box, { ...this.notices, still: true, done, say });
+    this.picture = drawPicture(scene, this.box, { ...this.notices, still: true, done, announce });
     await this.picture.open();
     if (!this.box.isConnected) return;
     this.picture.allow();
@@ -157,13 +157,13 @@ function withCaption({ part, box, note, lab }, number, text) {
  * Returns folded source code, which is loaded when the reader unfolds it.
  * @param {string} name @param {string} title @param {Notices} notices
  */
-function quotation(name, title, { complain }) {
+function quotation(name, title, { showError }) {
   const body = h('div');
   const load = async () => {
     /** @type {{name:string, file:string, code:string}[]} */ const all = await request('/api/excerpts');
     const own = all.filter((one) => one.name === name);
     body.replaceChildren(...own.flatMap((one) => [h('p', {}, one.file), code(one.code, /(\/\/.*)/)]));
   };
-  const ontoggle = () => body.firstChild || load().catch((error) => complain(error.message));
+  const ontoggle = () => body.firstChild || load().catch((error) => showError(error.message));
   return h('details', { ontoggle }, h('summary', {}, h('b', {}, 'In the code: '), ...inline(title)), body);
 }

@@ -68,7 +68,7 @@ export const CONSENSUS = {
       ask: 'Which outcome is consensus?',
       answers: OUTCOMES,
       right: (outcome) => outcome,
-      picture: (box, does) => new Agreement(box, does),
+      picture: (box, callbacks) => new Agreement(box, callbacks),
       why: (outcome) => [
         `Only ${outcome} has all three properties. A crashed node need not decide, and the most popular
           proposal need not win. A commit has a stricter rule: every node must be for it.`,
@@ -292,7 +292,7 @@ export const WEAKER = {
       answers: ['all four', 'causal and eventual', 'only eventual'],
       right: 1,
       todo: 'Click the models to see what each needs and survives.',
-      picture: (box, does) => new Models(box, does),
+      picture: (box, callbacks) => new Models(box, callbacks),
       holds: (writable) => writable.join() === 'causal,eventual',
       why: () => [
         'Causal and eventual stores accept a write at one node alone. The two stronger ones need a majority.',

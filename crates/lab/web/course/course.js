@@ -35,11 +35,11 @@ import { Exercise } from './exercise.js';
  * @property {(run:any, t:any) => boolean} [holds] true if the scene's fixed sentences describe this run
  * @property {RegExp} [shows] the caption, verdict or balances of the frames that the answer describes. Beside
  *   other frames, the answer is not marked
- * @property {(box:HTMLElement, does:import('./run.js').Does) => Picture} picture
+ * @property {(box:HTMLElement, does:import('./run.js').Callbacks) => Picture} picture
  */
 /** @typedef {{title:string, words:string, scenes:Scene[], cost?:string, uses?:string}} Step */
 /** @typedef {{opened:Promise<unknown>, stop:() => void, scrollTo?:(section:string) => void}} Shown */
-/** @typedef {Pick<import('./run.js').Does, 'complain'|'tip'>} Notices */
+/** @typedef {Pick<import('./run.js').Callbacks, 'showError'|'tip'>} Notices */
 
 /** The control that each key activates. @type {Record<string, string>} */
 const KEYS = {
@@ -97,7 +97,7 @@ export class Course {
     if (place.kind === 'landing') return landing(box, notices);
     if (place.kind === 'chapter') return chapter(box, place.section, notices);
     if (place.kind === 'figure') return embedded(box, place.part, notices);
-    if (place.isUnknown) notices.complain('This link names no challenge. Here is the first one.');
+    if (place.isUnknown) notices.showError('This link names no challenge. Here is the first one.');
     return new Exercise(box, place.part, notices);
   }
 

@@ -44,7 +44,7 @@ export class Exercise {
       still: calm(),
       begin: () => this.#withdraw(),
       done: (run, t) => this.#explain(run, t),
-      say: (text) => put(this.todo, { text, hidden: !text }),
+      announce: (text) => put(this.todo, { text, hidden: !text }),
     });
     this.opened = Promise.resolve(this.picture.open()).then(() =>
       put(lab, { hidden: !this.picture.lab?.() }),

@@ -18,7 +18,7 @@ export const FLP = {
       answers: ['Yes', 'No, they decide at some time'],
       right: 0,
       todo: `Click steps on the right. Deliver ${DELIVERIES} messages, and keep both 0 and 1 possible.`,
-      picture: (box, does) => new Schedule(box, { goal: DELIVERIES, helper: 'adversary' }, does),
+      picture: (box, callbacks) => new Schedule(box, { goal: DELIVERIES, helper: 'adversary' }, callbacks),
       why: (_, delivered) => [
         `After ${delivered} messages, both decisions are still possible: the configuration is **bivalent**.`,
         `The proof shows that the network can delay any message until it leads to another bivalent
@@ -33,8 +33,8 @@ export const FLP = {
       answers: ['No, FLP rules it out', 'Only if a node crashes', 'Yes'],
       right: 2,
       todo: 'Press “Deliver on time”, or always click the top step: the oldest message.',
-      picture: (box, does) =>
-        new Schedule(box, { goal: 'decided', first: 'adversary', helper: 'timely' }, does),
+      picture: (box, callbacks) =>
+        new Schedule(box, { goal: 'decided', first: 'adversary', helper: 'timely' }, callbacks),
       why: (view, delivered) => [
         `The nodes decided ${view.decided} after ${delivered} messages in total. A ballot succeeds if no
           higher one interrupts it.`,

@@ -6,7 +6,7 @@ import { request } from '../data/request.js';
 import { Bars } from '../drawings/bars.js';
 import { h, put } from '../shell/dom.js';
 
-/** @typedef {import('../data/histories.js').Held} Held @typedef {import('./run.js').Does} Does */
+/** @typedef {import('../data/histories.js').Held} Held @typedef {import('./run.js').Callbacks} Callbacks */
 /**
  * @typedef {object} Plan
  * @property {Held} held
@@ -24,10 +24,10 @@ const LEAST_NS = 2e8;
 const BARS_SHARE = 0.76;
 
 export class History {
-  /** @param {HTMLElement} box @param {Plan} plan @param {Does} does */
-  constructor(box, plan, does) {
+  /** @param {HTMLElement} box @param {Plan} plan @param {Callbacks} callbacks */
+  constructor(box, plan, callbacks) {
     this.plan = plan;
-    this.does = does;
+    this.callbacks = callbacks;
     this.held = structuredClone(plan.held);
     this.allowed = false;
     this.judging = 0;
@@ -44,7 +44,7 @@ export class History {
         this.#move(id, start, end),
       done: () => this.draw(),
       select: () => {},
-      tip: does.tip,
+      tip: callbacks.tip,
     };
     this.bars = new Bars(bars, doesBars, plan.words ?? plainly);
     new ResizeObserver(() => this.draw()).observe(this.box);
@@ -63,7 +63,7 @@ export class History {
 
   async show() {
     if (this.plan.verb) await this.#change();
-    else this.does.done(this.finding, 0);
+    else this.callbacks.done(this.finding, 0);
   }
 
   stop() {}
@@ -99,9 +99,9 @@ export class History {
       const { model, goal } = this.plan;
       this.finding = view.judgement.models.find((/** @type {any} */ one) => one.model === model);
       this.draw();
-      if (this.isChanged && this.finding?.verdict === goal) this.does.done(this.finding, 0);
+      if (this.isChanged && this.finding?.verdict === goal) this.callbacks.done(this.finding, 0);
     } catch (error) {
-      this.does.complain(/** @type {Error} */ (error).message);
+      this.callbacks.showError(/** @type {Error} */ (error).message);
     }
   }
 

@@ -23,7 +23,7 @@ export function elected(trace, t) {
 /**
  * The drawn view. `opened` resolves when its picture plays.
  * @typedef {{picture:Run, opened:Promise<void>, stop:() => void}} Landing
- * @typedef {Pick<import('./run.js').Does, 'complain'|'tip'>} Does
+ * @typedef {Pick<import('./run.js').Callbacks, 'showError'|'tip'>} Callbacks
  * @typedef {import('../data/trace.js').Trace} Trace
  */
 
@@ -31,21 +31,25 @@ export function elected(trace, t) {
 
 /**
  * Draws the view while the page loads. The course takes it over.
- * @param {HTMLElement} box @param {Does} does
+ * @param {HTMLElement} box @param {Callbacks} callbacks
  */
-export function drawEarly(box, does) {
-  early = draw(box, does);
+export function drawEarly(box, callbacks) {
+  early = draw(box, callbacks);
 }
 
-/** Returns the view that the box shows already, or draws it. @param {HTMLElement} box @param {Does} does */
-export function landing(box, does) {
-  const shown = early && box.contains(early.picture.box) ? early : draw(box, does);
+/**
+ * Returns the view that the box shows already, or draws it.
+ * @param {HTMLElement} box
+ * @param {Callbacks} callbacks
+ */
+export function landing(box, callbacks) {
+  const shown = early && box.contains(early.picture.box) ? early : draw(box, callbacks);
   early = null;
   return shown;
 }
 
-/** @param {HTMLElement} box @param {Does} does @returns {Landing} */
-function draw(box, { complain, tip }) {
+/** @param {HTMLElement} box @param {Callbacks} callbacks @returns {Landing} */
+function draw(box, { showError, tip }) {
   const { last } = progress(),
     place = h('div', { class: 'figure' }),
     todo = h('p', { class: 'landing-todo', role: 'status', text: 'Click the leader to crash it.' }),
@@ -75,15 +79,17 @@ function draw(box, { complain, tip }) {
       ),
     ),
   );
-  const say = (/** @type {string} */ text) => put(todo, { text });
+  const announce = (/** @type {string} */ text) => put(todo, { text });
   const done = (/** @type {Trace} */ trace, /** @type {number} */ t) => {
     const leader = leaderOf(view(trace, elected(trace, t) ?? t)),
       isKept = leader?.log.some(([, , label]) => label === 'x=1');
-    say(`x = 1 ${isKept ? 'survived' : 'was lost in'} the election. Click any node to crash or restart it.`);
+    announce(
+      `x = 1 ${isKept ? 'survived' : 'was lost in'} the election. Click any node to crash or restart it.`,
+    );
     box.dataset.state = 'why';
   };
   box.dataset.state = 'act';
-  const picture = new Run(place, PLAN, { done, finish: () => {}, say, complain, tip, still: calm() }),
+  const picture = new Run(place, PLAN, { done, finish: () => {}, announce, showError, tip, still: calm() }),
     opened = picture.open();
   picture.allow();
   return { picture, opened, stop: () => picture.stop() };

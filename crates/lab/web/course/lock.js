@@ -87,7 +87,8 @@ function deposits(isFenced) {
       steps = inSteps(captions, (step) => draw(run, step, isFenced));
     return { ...steps, pause: run.length - 2, lab: labAddress(run), run };
   };
-  return (box, does) => new Stepper(box, { choices: [{ id: 'play', label: 'Ann continues', load }] }, does);
+  return (box, callbacks) =>
+    new Stepper(box, { choices: [{ id: 'play', label: 'Ann continues', load }] }, callbacks);
 }
 
 const QUESTION = {

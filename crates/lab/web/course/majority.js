@@ -20,13 +20,13 @@ export const MAJORITY = {
   answers: ['2', '3', '5'],
   right: 1,
   todo: 'Try all three sizes.',
-  picture: (box, does) => {
+  picture: (box, callbacks) => {
     const choices = [2, 5, 3].map((size) => ({
       id: `quorum-${size}`,
       label: `${size} of ${NODES.length} decide`,
       load: async () => quorums(size),
     }));
-    return new Stepper(box, { choices }, does);
+    return new Stepper(box, { choices }, callbacks);
   },
   why: () => [
     `With two, both sides of a partition can decide, and with five, one fault stops everything. Three is safe

@@ -4,7 +4,10 @@
 import { request } from '../data/request.js';
 import { h, update } from '../shell/dom.js';
 
-/** @typedef {import('./run.js').Does} Does @typedef {import('../cap/sums.js').Recording} Recording */
+/**
+ * @typedef {import('./run.js').Callbacks} Callbacks
+ * @typedef {import('../cap/sums.js').Recording} Recording
+ */
 
 const MODELS = [
   {
@@ -42,9 +45,9 @@ const MODELS = [
 const PARTITION = { members: 3, cut_ms: 1000, delay_ms: 10, seed: 1 };
 
 export class Models {
-  /** @param {HTMLElement} box @param {Does} does */
-  constructor(box, does) {
-    this.does = does;
+  /** @param {HTMLElement} box @param {Callbacks} callbacks */
+  constructor(box, callbacks) {
+    this.callbacks = callbacks;
     this.allowed = false;
     /** @type {Recording['cap'][]} */ this.measured = [];
     this.chosen = MODELS[0];
@@ -58,7 +61,7 @@ export class Models {
       this.measured = recordings.map((/** @type {Recording} */ one) => one.cap);
       this.#draw();
     } catch (error) {
-      this.does.complain(/** @type {Error} */ (error).message);
+      this.callbacks.showError(/** @type {Error} */ (error).message);
     }
   }
 
@@ -71,7 +74,7 @@ export class Models {
     this.chosen = model;
     this.#draw();
     const writable = this.measured.filter((one) => serves(one).writes).map((one) => one.level);
-    if (this.allowed) this.does.done(writable, 0);
+    if (this.allowed) this.callbacks.done(writable, 0);
   }
 
   stop() {}

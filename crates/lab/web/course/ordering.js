@@ -11,7 +11,7 @@ import { h } from '../shell/dom.js';
  * An operation is the deposit, or the name of the client that claims. `place` is its timestamp or its
  * position.
  * @typedef {{operation:string, place:string}} Entry
- * @typedef {{node:string, does:string, caption:string, known:Entry[], client?:string}} Step `known` is the
+ * @typedef {{node:string, action:string, caption:string, known:Entry[], client?:string}} Step `known` is the
  *   node's order afterwards, and `client` gets its answer in this step
  */
 
@@ -75,7 +75,8 @@ function claims(record) {
       texts = [...steps.map((step) => step.caption), `The nodes agree on the order. ${result}`];
     return { ...inSteps(texts, (at) => draw(steps, at)), pause: 1, lab, winners };
   };
-  return (box, does) => new Stepper(box, { choices: [{ id: 'play', label: 'Send the claims', load }] }, does);
+  return (box, callbacks) =>
+    new Stepper(box, { choices: [{ id: 'play', label: 'Send the claims', load }] }, callbacks);
 }
 
 async function byTimestamps() {
@@ -88,11 +89,11 @@ async function byTimestamps() {
       next = known[known.indexOf(operation) + 1];
     if (origin !== node) {
       const caption = `${node} receives ${what}${next ? `, which sorts before ${named(next)}` : ''}.`;
-      return { ...step, does: `receives ${place}`, caption };
+      return { ...step, action: `receives ${place}`, caption };
     }
     const stamped = {
       ...step,
-      does: `stamps ${what} ${place}`,
+      action: `stamps ${what} ${place}`,
       caption: `${node} gives ${what} the timestamp ${place}.`,
     };
     return operation === DEPOSIT ? stamped : { ...stamped, client: operation };
@@ -108,8 +109,8 @@ async function byLog() {
     if (!CLIENTS[node]) continue;
     let known = steps.findLast((step) => step.node === node)?.known ?? [];
     if (e.k === 'op' && e.phase === 'invoke' && e.value !== DEPOSIT) {
-      const does = `broadcasts ${named(e.value)}`;
-      steps.push({ node, does, known, caption: `${node} ${does}, and waits.` });
+      const action = `broadcasts ${named(e.value)}`;
+      steps.push({ node, action, known, caption: `${node} ${action}, and waits.` });
     }
     if (e.k !== 'state') continue;
     for (const [index, , label] of e.s.log) {
@@ -119,7 +120,7 @@ async function byLog() {
       known = [...known, entry];
       const caption = `The log delivers ${named(entry.operation)} to ${node}.`,
         client = entry.operation === CLIENTS[node] ? entry.operation : undefined;
-      steps.push({ node, does: `receives ${entry.place}`, known, caption, client });
+      steps.push({ node, action: `receives ${entry.place}`, known, caption, client });
     }
   }
   return { steps, lab: simAddress({ script: SCRIPT }) };
@@ -149,7 +150,7 @@ function draw(steps, at) {
     return h(
       'p',
       { class: 'ordering-step', 'data-later': i > at },
-      step.does,
+      step.action,
       step.client && h('b', { class: isWrong && 'is-wrong', text }),
     );
   };

@@ -28,14 +28,14 @@ export function record() {
 }
 
 /** @type {import('./course.js').Scene['picture']} */
-export function partition(box, does) {
+export function partition(box, callbacks) {
   /** @type {Answer|undefined} */ let answer;
   const choices = LEVELS.map((id) => ({
     id,
     label: sentence(id),
     load: async () => chart((answer ??= await record()), id),
   }));
-  return new Stepper(box, { choices }, does);
+  return new Stepper(box, { choices }, callbacks);
 }
 
 /** @param {Answer} answer @param {string} level */

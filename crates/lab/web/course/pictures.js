@@ -7,6 +7,6 @@ import { Run } from './run.js';
 /** @typedef {import('./course.js').Scene['picture']} Make */
 
 /** @param {import('./run.js').Plan} plan @returns {Make} */
-export const run = (plan) => (box, does) => new Run(box, plan, does);
+export const run = (plan) => (box, callbacks) => new Run(box, plan, callbacks);
 /** @param {import('./history.js').Plan} plan @returns {Make} */
-export const history = (plan) => (box, does) => new History(box, plan, does);
+export const history = (plan) => (box, callbacks) => new History(box, plan, callbacks);

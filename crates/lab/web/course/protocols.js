@@ -37,14 +37,14 @@ function paxos(common, ...choices) {
     label,
     load: () => ballots(`${PAXOS}${lines}\n`, common),
   }));
-  return (box, does) => new Stepper(box, { choices: buttons }, does);
+  return (box, callbacks) => new Stepper(box, { choices: buttons }, callbacks);
 }
 
 /** @param {...string} protocols @returns {Scene['picture']} */
 function crash(...protocols) {
   const choices = [{ id: 'play', label: 'Crash n1', load: () => elections(protocols) }];
-  return (box, does) =>
-    new Stepper(box, { choices, note: protocols.join() === 'zab' ? undefined : omissionNote() }, does);
+  return (box, callbacks) =>
+    new Stepper(box, { choices, note: protocols.join() === 'zab' ? undefined : omissionNote() }, callbacks);
 }
 
 /** Lists the new leaders, each with the message that brought x=1 to n2. @param {Elections} elections */
@@ -202,9 +202,9 @@ const EXTENSIONS = {
   answers: ['Yes, without x=1', 'Yes, after it has fetched x=1', 'No'],
   right: 1,
   todo: 'Press “Crash n1”.',
-  picture: (box, does) => {
+  picture: (box, callbacks) => {
     const choices = [{ id: 'play', label: 'Crash n1', load: () => elections(['raft'], true) }];
-    return new Stepper(box, { choices }, does);
+    return new Stepper(box, { choices }, callbacks);
   },
   holds: (run) => results(run) === 'n2 FetchedLog',
   why: () => [

@@ -9,16 +9,16 @@ import { LiveTrace, act } from '../data/live.js';
 import { Cluster } from '../drawings/cluster.js';
 import { h, put } from '../shell/dom.js';
 
-/** @typedef {import('./run.js').Does} Does */
+/** @typedef {import('./run.js').Callbacks} Callbacks */
 
 const COMMANDS = `# in the directory of Synod’s sources
 cargo install --locked --path crates/synod
 synod demo`;
 
 export class Real {
-  /** @param {HTMLElement} box @param {Does} does */
-  constructor(box, does) {
-    this.does = does;
+  /** @param {HTMLElement} box @param {Callbacks} callbacks */
+  constructor(box, callbacks) {
+    this.callbacks = callbacks;
     this.frame = 0;
     /** The killed leader, until another node leads. @type {{id:string, epoch:number, at:number}|null} */
     this.killed = null;
@@ -49,7 +49,7 @@ export class Real {
       ),
     );
     this.isExplained = true;
-    if (this.allowed) this.does.finish();
+    if (this.allowed) this.callbacks.finish();
   }
 
   #connect() {
@@ -59,7 +59,7 @@ export class Real {
     this.cluster = new Cluster(h('div', { class: 'ring-box run-ring' }), {
       node: (node) => this.#click(node),
       nodeVerb: (node) => (this.#refusal(node) ? node : `${this.#verb(node)} ${node}`),
-      tip: this.does.tip,
+      tip: this.callbacks.tip,
     });
     this.box.replaceChildren(this.says, this.cluster.box);
     const frame = () => {
@@ -86,14 +86,14 @@ export class Real {
     const verb = this.#verb(node),
       refusal = this.#refusal(node),
       killed = { id: node, epoch: this.shown.byId.get(node)?.epoch ?? 0, at: performance.now() };
-    this.does.tip(null);
-    if (refusal) return this.does.say(refusal);
+    this.callbacks.tip(null);
+    if (refusal) return this.callbacks.announce(refusal);
     try {
       await act({ do: verb, node });
       // A restarted node may win the election itself, so a start ends the measurement.
       this.killed = verb === 'kill' ? killed : null;
     } catch (error) {
-      this.does.complain(/** @type {Error} */ (error).message);
+      this.callbacks.showError(/** @type {Error} */ (error).message);
     }
   }
 
@@ -110,19 +110,19 @@ export class Real {
       { killed } = this;
     if (killed && leader && leader.id !== killed.id && leader.epoch > killed.epoch) {
       this.killed = null;
-      this.does.finish(Math.round(performance.now() - killed.at));
+      this.callbacks.finish(Math.round(performance.now() - killed.at));
     }
   }
 
   allow() {
     this.allowed = true;
     this.box.classList.add('allowed');
-    if (this.isExplained) this.does.finish();
+    if (this.isExplained) this.callbacks.finish();
   }
 
   /** Kills nothing: only the reader may end a real process. */
   show() {
-    this.does.finish();
+    this.callbacks.finish();
   }
 
   stop() {

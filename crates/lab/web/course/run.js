@@ -17,9 +17,9 @@ import { Narration } from './captions.js';
  * Callbacks of a picture: `done` after an action at `t` of a run, `finish` where there is no run. If `still`
  * is true, the picture starts no animation by itself. `begin` announces that another run replaces the last
  * one.
- * @typedef {{done:(run:any, t:any) => void, finish:(score?:number) => void, say:(text:string) => void,
- *   complain:(text:string) => void, tip:(text:string|null, at?:DOMRect) => void, still:boolean,
- *   begin?:() => void}} Does
+ * @typedef {{done:(run:any, t:any) => void, finish:(score?:number) => void, announce:(text:string) => void,
+ *   showError:(text:string) => void, tip:(text:string|null, at?:DOMRect) => void, still:boolean,
+ *   begin?:() => void}} Callbacks
  * @typedef {{label:string, line?:string, script?:string}} Verb adds actions to the script, separated by
  *   semicolons, or replaces the script
  * @typedef {object} Plan
@@ -56,23 +56,23 @@ export function crashOrRestart(id, v) {
 }
 
 export class Run {
-  /** @param {HTMLElement} box @param {Plan} plan @param {Does} does */
-  constructor(box, plan, does) {
+  /** @param {HTMLElement} box @param {Plan} plan @param {Callbacks} callbacks */
+  constructor(box, plan, callbacks) {
     this.plan = plan;
-    this.does = does;
+    this.callbacks = callbacks;
     /** @type {Narration|null} */ this.run = null;
     /** The run before any action. @type {Trace|null} */ this.first = null;
     /** The reader's lines in the shown run. @type {{t:number, line:string}[]} */ this.actions = [];
     this.allowed = false;
     /** Number of the latest request. The answers to earlier ones are ignored. */ this.asked = 0;
     const speed = plan.topics.includes('heartbeats') ? HEARTBEAT_SPEED : Infinity;
-    this.player = new Player((t) => this.#draw(t), does.still, speed);
+    this.player = new Player((t) => this.#draw(t), callbacks.still, speed);
     this.cluster = new Cluster(
       h('div', { class: 'ring-box run-ring' }),
       {
         node: (id) => this.#click(id),
         nodeVerb: (id) => /** @type {Verb} */ (this.#effect(id)).label ?? id,
-        tip: does.tip,
+        tip: callbacks.tip,
       },
       plan.inside,
     );
@@ -94,7 +94,7 @@ export class Run {
 
   /** Plays the first part, and stops at the interesting moment. */
   async open() {
-    this.does.begin?.();
+    this.callbacks.begin?.();
     const { script, from, at } = this.plan,
       trace = await this.#load(script);
     if (!trace) return;
@@ -141,7 +141,7 @@ export class Run {
       return trace;
     } catch (error) {
       this.player.seek(this.player.t);
-      this.does.complain(/** @type {Error} */ (error).message);
+      this.callbacks.showError(/** @type {Error} */ (error).message);
       return null;
     } finally {
       clearTimeout(slow);
@@ -171,9 +171,9 @@ export class Run {
   /** @param {string} id */
   #click(id) {
     const effect = this.#effect(id);
-    this.does.tip(null);
+    this.callbacks.tip(null);
     if (typeof effect !== 'string') this.#act(effect);
-    else if (effect) this.does.say(effect);
+    else if (effect) this.callbacks.announce(effect);
   }
 
   /** Runs the script again with an action, and plays until its effect can be seen. @param {Verb} verb */
@@ -185,14 +185,14 @@ export class Run {
       added = (line?.split('; ') ?? []).map((one) => ({ t: now, line: `at ${time} ${one}` })),
       actions = [...earlier, ...added],
       whole = actions.reduce((text, action) => withLine(text, action.line), script);
-    if (!plan.anyTime) this.does.begin?.();
+    if (!plan.anyTime) this.callbacks.begin?.();
     const trace = await this.#load(line || plan.anyTime ? lasting(whole, now + AFTER_NS) : whole);
     if (!trace) return;
     const end = plan.until(trace, now),
       start = script === plan.script ? now : plan.from * 1e9;
     this.actions = end === null && !plan.anyTime ? [] : actions;
     if (end === null) this.#play(start, now + (plan.turn ?? TURN) * 1e9);
-    else this.#play(start, end, () => this.does.done(trace, now));
+    else this.#play(start, end, () => this.callbacks.done(trace, now));
   }
 
   /**
@@ -204,7 +204,7 @@ export class Run {
       { from, endless } = this.plan,
       state = (/** @type {number} */ t) => ({ t, text: summary(view(trace, t), trace.header.protocol) }),
       events = captions.filter(({ t }) => t >= from * 1e9 && t <= end),
-      goesOn = endless && !this.does.still;
+      goesOn = endless && !this.callbacks.still;
     if (events[0]?.t !== from * 1e9) events.unshift(state(from * 1e9));
     if (events.at(-1)?.t !== end && !goesOn) events.push(state(end));
     this.player.load(events);

@@ -13,10 +13,11 @@ export function figureBox(scene) {
 
 /**
  * Draws the picture of a scene.
- * @param {Scene} scene @param {HTMLElement} box @param {Omit<import('./run.js').Does, 'finish'>} does
+ * @param {Scene} scene @param {HTMLElement} box
+ * @param {Omit<import('./run.js').Callbacks, 'finish'>} callbacks
  */
-export function drawPicture(scene, box, does) {
-  return scene.picture(box, { ...does, finish: (score = 0) => does.done(undefined, score) });
+export function drawPicture(scene, box, callbacks) {
+  return scene.picture(box, { ...callbacks, finish: (score = 0) => callbacks.done(undefined, score) });
 }
 
 /**

@@ -13,8 +13,12 @@ import { Game } from '../flp/game.js';
  */
 
 export class Schedule {
-  /** @param {HTMLElement} box @param {Plan} plan @param {import('../drawings/stepper.js').Does} does */
-  constructor(box, plan, { done, complain }) {
+  /**
+   * @param {HTMLElement} box
+   * @param {Plan} plan
+   * @param {import('../drawings/stepper.js').Callbacks} callbacks
+   */
+  constructor(box, plan, { done, showError }) {
     const { goal, helper } = plan;
     const moved = (/** @type {import('../flp/graph.js').View} */ view) => {
       const { delivered } = this.game,
@@ -22,7 +26,7 @@ export class Schedule {
       if (isWon) done(view, delivered);
     };
     this.plan = plan;
-    /** @type {Game} */ this.game = new Game(box, helper ? [helper] : [], { moved, complain });
+    /** @type {Game} */ this.game = new Game(box, helper ? [helper] : [], { moved, showError });
   }
 
   async open() {

@@ -23,7 +23,7 @@ const FOR_REAL = {
       answers: ['a few seconds at most', 'about a minute', 'until somebody restarts it'],
       right: 0,
       todo: 'Click the leader to kill its process.',
-      picture: (box, does) => new Real(box, does),
+      picture: (box, callbacks) => new Real(box, callbacks),
       why: (_, ms) => [
         ms > 0
           ? `After ${ms} ms the others had a new leader. Click the crashed node to start it again.`

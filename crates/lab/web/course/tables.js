@@ -6,7 +6,7 @@ import { request } from '../data/request.js';
 import { duration } from '../data/words.js';
 import { APPROACHES, outcomeOf, transferAddress } from '../transfer/recording.js';
 
-/** @typedef {import('./run.js').Does} Does */
+/** @typedef {import('./run.js').Callbacks} Callbacks */
 
 /** The chapter's table: the users and the key idea of each protocol. */
 export class Protocols {
@@ -42,10 +42,10 @@ const UNTIL_NS = 5e9;
 
 /** The approaches with pros, cons, and what was measured. */
 export class Costs {
-  /** @param {HTMLElement} box @param {Does} does */
-  constructor(box, does) {
+  /** @param {HTMLElement} box @param {Callbacks} callbacks */
+  constructor(box, callbacks) {
     this.box = box;
-    this.does = does;
+    this.callbacks = callbacks;
     this.allowed = false;
   }
 
@@ -56,7 +56,7 @@ export class Costs {
       });
       this.#draw();
     } catch (error) {
-      this.does.complain(/** @type {Error} */ (error).message);
+      this.callbacks.showError(/** @type {Error} */ (error).message);
     }
   }
 

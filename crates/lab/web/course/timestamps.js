@@ -27,12 +27,12 @@ export const COMMIT_WAIT = {
   answers: ['Never', 'Only if Ann is answered too soon', 'Always'],
   right: 1,
   todo: 'Trust the clocks first, and then let them admit their error.',
-  picture: (box, does) => {
+  picture: (box, callbacks) => {
     const choices = [
       { id: 'play', label: 'Trust the clocks', load: () => timeline(0) },
       { id: 'other', label: `Admit ±${ERROR_MS} ms, and wait`, load: () => timeline(ERROR_MS) },
     ];
-    return new Stepper(box, { choices }, does);
+    return new Stepper(box, { choices }, callbacks);
   },
   holds: ({ run }) => run.is_stale === (run.answered_at === run.replicated_at),
   why: ({ run }) => [

@@ -29,11 +29,11 @@ function runs(plan, ...choices) {
     load: async () => ({ ...(await transfer({ ...plan, ...choice.with })), choice }),
   }));
   return {
-    picture: (box, does) =>
+    picture: (box, callbacks) =>
       new Stepper(
         box,
         { choices: buttons, note: plan.isBrief && h('p', { class: 'omission-note' }, OMITTED) },
-        does,
+        callbacks,
       ),
     why: (run) => run.choice.why(run),
     holds: (run) => run.choice.ends.test(run.outcome.says),
@@ -270,7 +270,7 @@ const COMPARISON = {
   answers: ['2', '4', '8'],
   right: 2,
   flow: true,
-  picture: (box, does) => new Costs(box, does),
+  picture: (box, callbacks) => new Costs(box, callbacks),
   why: () => [
     `Two-phase commit exchanges four messages with each bank: prepare, the vote, commit and an
       acknowledgement. The decision is known after half of them.`,

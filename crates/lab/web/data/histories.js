@@ -66,11 +66,11 @@ export function toLines(held) {
 
 /** Describes the request of an operation, such as `put x = 1`. @param {Operation} o */
 export function called(o) {
-  const say = (/** @type {any} */ value) => (typeof value === 'string' ? value : JSON.stringify(value));
+  const format = (/** @type {any} */ value) => (typeof value === 'string' ? value : JSON.stringify(value));
   const name = o.key ? `${o.op} ${o.key}` : o.op;
-  if (o.op === 'cas') return `${name} ${say(o.expect ?? null)} ⇒ ${say(o.value)}`;
+  if (o.op === 'cas') return `${name} ${format(o.expect ?? null)} ⇒ ${format(o.value)}`;
   if (o.more?.ops) return `${name} ${JSON.stringify(o.more.ops)}`;
-  return o.value === null || o.value === undefined ? name : `${name} = ${say(o.value)}`;
+  return o.value === null || o.value === undefined ? name : `${name} = ${format(o.value)}`;
 }
 
 /** Describes the response of an operation. @param {Operation} o */
@@ -123,8 +123,8 @@ export function fromAddress(text) {
 /** @param {any[]} row @param {number} id @returns {Operation} */
 function operation(row, id) {
   const [client, start, end, op, key, value, expect, outcome, answered, answer, more, reply] = row;
-  const said = { outcome, answered: answered === 1, answer, more, reply };
-  return { id, client, start, end, op, key, value, expect, ...said };
+  const response = { outcome, answered: answered === 1, answer, more, reply };
+  return { id, client, start, end, op, key, value, expect, ...response };
 }
 
 /**

@@ -42,11 +42,11 @@ export class Bars {
   /**
    * @param {HTMLElement} box
    * @param {{move:(id:number, start:number, end:number|null) => void, done:() => void,
-   * select:(id:number|null) => void, tip:(text:string|null, at?:DOMRect) => void}} does
+   * select:(id:number|null) => void, tip:(text:string|null, at?:DOMRect) => void}} callbacks
    * @param {Words} [words] the text of a bar in two lines, which make it shorter
    */
-  constructor(box, does, words) {
-    this.does = does;
+  constructor(box, callbacks, words) {
+    this.callbacks = callbacks;
     this.words = words;
     this.names = h('div', { class: 'bar-names' });
     this.view = h('div', { class: 'bar-view' });
@@ -151,8 +151,8 @@ export class Bars {
       x = scale.x(o.start),
       end = o.end === null ? scale.width - 4 : scale.x(o.end);
     const own = this.overlay.own.includes(o.id),
-      said = this.words ? this.words(o).join(' ') : `${called(o)} ${heard(o)}`.trim(),
-      words = `${o.client}: ${said}`;
+      description = this.words ? this.words(o).join(' ') : `${called(o)} ${heard(o)}`.trim(),
+      words = `${o.client}: ${description}`;
     const open = o.outcome === 'unknown',
       isSelected = this.selected === o.id,
       classes = ['bar', o.outcome, own && 'own', isSelected && 'selected', o.answered && 'read'],
@@ -208,7 +208,7 @@ export class Bars {
 
   /** @param {PointerEvent} e @param {Operation} o */
   grab(e, o) {
-    this.does.select(o.id);
+    this.callbacks.select(o.id);
     if (!this.editable || e.button !== 0) return;
     e.preventDefault();
     const part = this.gripOf(e, o),
@@ -220,7 +220,7 @@ export class Bars {
       t === null ? null : scale.t(scale.x(t) + by);
     const move = (/** @type {PointerEvent} */ to) => {
       const by = (to.clientX - from) / this.zoom;
-      this.does.move(
+      this.callbacks.move(
         o.id,
         part === 'end' ? start : /** @type {number} */ (at(start, by)),
         part === 'start' ? end : at(end, by),
@@ -231,7 +231,7 @@ export class Bars {
       removeEventListener('pointerup', up);
       removeEventListener('pointercancel', up);
       this.held = null;
-      this.does.done();
+      this.callbacks.done();
     };
     addEventListener('pointermove', move);
     addEventListener('pointerup', up);
@@ -241,7 +241,7 @@ export class Bars {
   /** @param {KeyboardEvent} e @param {Operation} o */
   key(e, o) {
     if (e.key === 'Enter' || e.key === ' ') {
-      this.does.select(o.id);
+      this.callbacks.select(o.id);
       e.preventDefault();
       return;
     }
@@ -249,9 +249,9 @@ export class Bars {
     if (!by || !this.editable) return;
     e.preventDefault();
     const step = (/** @type {number} */ t) => beyond(this.history, t, by);
-    if (e.shiftKey) this.does.move(o.id, step(o.start), o.end);
-    else this.does.move(o.id, o.start, o.end === null ? null : step(o.end));
-    this.does.done();
+    if (e.shiftKey) this.callbacks.move(o.id, step(o.start), o.end);
+    else this.callbacks.move(o.id, o.start, o.end === null ? null : step(o.end));
+    this.callbacks.done();
   }
 
   /**

@@ -36,13 +36,13 @@ const DRAG_MIN = 0.04;
 
 export class Cluster {
   /**
-   * @param {HTMLElement} box @param {Gestures} does
+   * @param {HTMLElement} box @param {Gestures} callbacks
    * @param {(n:NodeView) => string} [inside] text in a node, instead of its term
    */
-  constructor(box, does, inside) {
+  constructor(box, callbacks, inside) {
     this.box = box;
-    this.does = does;
-    this.ring = new Ring(does, inside);
+    this.callbacks = callbacks;
+    this.ring = new Ring(callbacks, inside);
     /** The message that the user holds, where it is now. @type {MessageView|null} */ this.dragged = null;
     // A caption or the table of events says the same to a screen reader.
     this.layer = s('g', { class: 'run-notes', 'aria-hidden': 'true' });
@@ -75,7 +75,7 @@ export class Cluster {
 
   /** @param {MessageView} m @param {(id:string) => Point} at */
   #listeners(m, at) {
-    const { messageMenu, tip } = this.does;
+    const { messageMenu, tip } = this.callbacks;
     if (!messageMenu) return {};
     return {
       'data-message': m.m,
@@ -95,7 +95,7 @@ export class Cluster {
    */
   #drag(start, m, from, to) {
     if (start.button !== 0 || m.dying) return;
-    const { does } = this,
+    const { callbacks } = this,
       scale = this.ring.svg.getScreenCTM().a,
       [dx, dy] = [(from.x - to.x) * scale, (from.y - to.y) * scale],
       listening = new AbortController();
@@ -104,17 +104,17 @@ export class Cluster {
       const back = ((e.x - start.x) * dx + (e.y - start.y) * dy) / (dx * dx + dy * dy);
       delay = back < DRAG_MIN ? 0 : Math.max(1e6, back * ((m.end ?? m.sent + 1e7) - m.sent));
       this.dragged = delay ? { ...m, progress: Math.max(0, m.progress - back) } : null;
-      does.tip(delay ? `delay by ${Math.round(delay / 1e6)} ms` : null, pointer(e));
+      callbacks.tip(delay ? `delay by ${Math.round(delay / 1e6)} ms` : null, pointer(e));
       this.redraw();
     };
     const end = (/** @type {PointerEvent} */ e) => {
       listening.abort();
       this.dragged = null;
-      does.tip(null);
+      callbacks.tip(null);
       this.redraw();
       if (e.type === 'pointercancel') return;
-      if (delay) does.delay?.(m, delay);
-      else does.messageMenu?.(m, pointer(e));
+      if (delay) callbacks.delay?.(m, delay);
+      else callbacks.messageMenu?.(m, pointer(e));
     };
     const options = { signal: listening.signal };
     addEventListener('pointermove', move, options);

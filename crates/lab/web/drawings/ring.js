@@ -30,13 +30,13 @@ let rings = 0;
 
 export class Ring {
   /**
-   * @param {Gestures} does
+   * @param {Gestures} callbacks
    * @param {(n:import('../data/view.js').NodeView) => string} [inside] text in a node, instead of its term
    */
-  constructor(does, inside) {
+  constructor(callbacks, inside) {
     this.inside = inside;
-    this.does = { ...does, nodeMenu: does.nodeMenu ?? does.node };
-    this.hasMenus = !!does.nodeMenu;
+    this.callbacks = { ...callbacks, nodeMenu: callbacks.nodeMenu ?? callbacks.node };
+    this.hasMenus = !!callbacks.nodeMenu;
     this.svg = s('svg', { class: 'ring', role: 'group', 'aria-label': 'Cluster' });
     this.hatching = `hatching-${++rings}`;
     this.svg.append(defs(this.hatching));
@@ -72,13 +72,13 @@ export class Ring {
     const rect = () => parts.g.getBoundingClientRect();
     this.#press(
       parts.hit,
-      () => this.does.link?.(a, b),
-      () => this.does.linkMenu?.(a, b, rect()),
+      () => this.callbacks.link?.(a, b),
+      () => this.callbacks.linkMenu?.(a, b, rect()),
     );
     parts.hit.addEventListener('pointerenter', () =>
-      this.does.tip(this.does.linkVerb?.(a, b) ?? null, rect()),
+      this.callbacks.tip(this.callbacks.linkVerb?.(a, b) ?? null, rect()),
     );
-    parts.hit.addEventListener('pointerleave', () => this.does.tip(null));
+    parts.hit.addEventListener('pointerleave', () => this.callbacks.tip(null));
     this.linkLayer.append(parts.g);
     this.links.set(`${a}>${b}`, parts);
   }
@@ -133,15 +133,15 @@ export class Ring {
     const rect = () => parts.disc.getBoundingClientRect();
     this.#press(
       g,
-      () => this.does.node(id),
-      () => this.does.nodeMenu(id, rect()),
+      () => this.callbacks.node(id),
+      () => this.callbacks.nodeMenu(id, rect()),
     );
     g.addEventListener('pointerenter', () => {
-      this.does.select?.(id);
-      this.does.tip(this.does.nodeVerb(id), rect());
+      this.callbacks.select?.(id);
+      this.callbacks.tip(this.callbacks.nodeVerb(id), rect());
     });
-    g.addEventListener('pointerleave', () => this.does.tip(null));
-    g.addEventListener('focus', () => this.does.select?.(id));
+    g.addEventListener('pointerleave', () => this.callbacks.tip(null));
+    g.addEventListener('focus', () => this.callbacks.select?.(id));
     g.addEventListener('keydown', (/** @type {KeyboardEvent} */ e) => this.#key(e, id, rect));
     this.nodeLayer.append(g);
     this.nodes.set(id, parts);
@@ -154,9 +154,9 @@ export class Ring {
       const next = this.ids[(this.ids.indexOf(id) + step + this.ids.length) % this.ids.length];
       for (const [other, parts] of this.nodes) put(parts.g, { tabindex: other === next ? 0 : -1 });
       this.nodes.get(next).g.focus();
-    } else if (e.key === 'Enter') this.does.node(id);
+    } else if (e.key === 'Enter') this.callbacks.node(id);
     else if (e.key === ' ' || e.key === 'ContextMenu' || e.key === 'm' || (e.key === 'F10' && e.shiftKey))
-      this.does.nodeMenu(id, rect());
+      this.callbacks.nodeMenu(id, rect());
     else return;
     e.preventDefault();
     e.stopPropagation();
@@ -278,15 +278,15 @@ export class Ring {
       r = this.r ?? 40;
     const role = !n.up ? 'crashed' : n.paused ? `paused ${n.role}` : n.role,
       own = roleWord(n.role, this.protocol ?? ''),
-      said = !n.up ? 'crashed' : n.paused ? `paused ${own}` : own,
+      state = !n.up ? 'crashed' : n.paused ? `paused ${own}` : own,
       part = n.part !== 'voter' && `part-${n.part}`,
       classes = ['node', role, part, this.selected === n.id && 'selected', n.syncing && 'syncing'];
     put(parts.g, {
       class: classes.filter(Boolean).join(' '),
       // The visible text is the name, so that voice control can use it.
       'aria-description':
-        `${n.id}: ${said}, ${word} ${epochNumber(n.epoch)}, ${n.last} entries, ${n.committed} committed. ` +
-        `Enter: ${this.does.nodeVerb(n.id)}.${this.hasMenus ? ' M: menu.' : ''}`,
+        `${n.id}: ${state}, ${word} ${epochNumber(n.epoch)}, ${n.last} entries, ${n.committed} committed. ` +
+        `Enter: ${this.callbacks.nodeVerb(n.id)}.${this.hasMenus ? ' M: menu.' : ''}`,
     });
     put(parts.name, { text: n.id });
     const epoch = `${word} ${epochNumber(n.epoch)}`;

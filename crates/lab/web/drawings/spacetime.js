@@ -37,10 +37,10 @@ const COLOURS = [
 export class SpaceTime {
   /**
    * @param {HTMLElement} box
-   * @param {{seek:(t:number)=>void, tip:(text:string|null, at?:DOMRect)=>void, hold:()=>void}} does
+   * @param {{seek:(t:number)=>void, tip:(text:string|null, at?:DOMRect)=>void, hold:()=>void}} callbacks
    */
-  constructor(box, does) {
-    this.does = does;
+  constructor(box, callbacks) {
+    this.callbacks = callbacks;
     this.box = box;
     this.picture = h('canvas', { 'aria-hidden': 'true' });
     this.overlay = h('canvas', {
@@ -146,8 +146,8 @@ export class SpaceTime {
       fingers.set(e.pointerId, { x: e.offsetX });
       if (fingers.size === 2) apart = distance();
       else {
-        this.does.hold();
-        this.does.seek(this.time(e.offsetX));
+        this.callbacks.hold();
+        this.callbacks.seek(this.time(e.offsetX));
       }
     });
     const distance = () => {
@@ -166,11 +166,11 @@ export class SpaceTime {
           now = distance();
         this.zoom(apart / now, this.time((a.x + b.x) / 2));
         apart = now;
-      } else this.does.seek(this.time(e.offsetX));
+      } else this.callbacks.seek(this.time(e.offsetX));
     });
     for (const over of ['pointerup', 'pointercancel'])
       el.addEventListener(over, (/** @type {any} */ e) => fingers.delete(e.pointerId));
-    el.addEventListener('pointerleave', () => this.does.tip(null));
+    el.addEventListener('pointerleave', () => this.callbacks.tip(null));
     el.addEventListener(
       'wheel',
       (e) => {
@@ -200,7 +200,7 @@ export class SpaceTime {
         best = spot;
       }
     }
-    this.does.tip(best ? best.text : null, best && new DOMRect(e.clientX - 6, e.clientY - 10, 12, 20));
+    this.callbacks.tip(best ? best.text : null, best && new DOMRect(e.clientX - 6, e.clientY - 10, 12, 20));
   }
 
   /** Draws the cursor, and the diagram if it has changed. */

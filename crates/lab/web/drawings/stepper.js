@@ -18,22 +18,22 @@ import { Player } from '../shell/player.js';
 /** @typedef {{id:string, label:string, load:() => Promise<Timeline>}} Choice */
 /** @typedef {{choices:Choice[], resume?:string, note?:Element}} Plan */
 /**
- * @typedef {{done:(run:any, t:number) => void, complain:(text:string) => void, still:boolean, begin?:() =>
- *   void}} Does
+ * @typedef {{done:(run:any, t:number) => void, showError:(text:string) => void, still:boolean, begin?:() =>
+ *   void}} Callbacks
  */
 
 /** Units of a drawing in one em. */
 const EM = 16;
 
 export class Stepper {
-  /** @param {HTMLElement} box @param {Plan} plan @param {Does} does */
-  constructor(box, plan, does) {
+  /** @param {HTMLElement} box @param {Plan} plan @param {Callbacks} callbacks */
+  constructor(box, plan, callbacks) {
     this.plan = plan;
-    this.does = does;
+    this.callbacks = callbacks;
     this.asked = 0;
     /** @type {Timeline|null} */ this.timeline = null;
     this.drawing = h('div', { class: 'stepper-drawing' });
-    this.player = new Player((t) => this.timeline?.draw(this.drawing, t), does.still);
+    this.player = new Player((t) => this.timeline?.draw(this.drawing, t), callbacks.still);
     this.buttons = plan.choices.map((one) => verb(one.id, one.label, () => this.choose(one)));
     this.resume = verb('resume', plan.resume ?? '', () => this.#finish(this.timeline?.stop ?? 0));
     this.verbs = h('div', { class: 'stepper-verbs' }, ...this.buttons, !!plan.resume && this.resume);
@@ -69,7 +69,7 @@ export class Stepper {
 
   /** Loads a run, and plays it from its pause. @param {Choice} choice */
   async choose(choice) {
-    this.does.begin?.();
+    this.callbacks.begin?.();
     const timeline = await this.#load(choice);
     if (!timeline) return;
     put(this.box, { 'data-choice': choice.id, 'data-resumable': false });
@@ -88,7 +88,7 @@ export class Stepper {
       this.timeline = timeline;
       return timeline;
     } catch (error) {
-      if (asked === this.asked) this.does.complain(/** @type {Error} */ (error).message);
+      if (asked === this.asked) this.callbacks.showError(/** @type {Error} */ (error).message);
       return null;
     }
   }
@@ -97,7 +97,7 @@ export class Stepper {
   #finish(from) {
     const { timeline } = this,
       end = timeline?.events.at(-1)?.t ?? 0;
-    this.#play(from, end, () => this.does.done(timeline, end));
+    this.#play(from, end, () => this.callbacks.done(timeline, end));
   }
 
   /** Later events stay out of reach. @param {number} from @param {number} to @param {() => void} [then] */

@@ -8,7 +8,7 @@ import { PATH_MAX, graph, legend, possible } from './graph.js';
 
 /** @typedef {import('./graph.js').View} View */
 /** @typedef {'adversary'|'timely'} Scheduler */
-/** @typedef {{moved:(view:View) => void, complain:(text:string) => void}} Does */
+/** @typedef {{moved:(view:View) => void, showError:(text:string) => void}} Callbacks */
 
 /** Minimum number of messages that the adversary delivers at one press. */
 export const DELIVERIES = 12;
@@ -32,9 +32,9 @@ const SCHEDULERS = {
 const LABELS = { adversary: 'Adversary plays', timely: 'Deliver on time' };
 
 export class Game {
-  /** @param {HTMLElement} box @param {Scheduler[]} schedulers one button each @param {Does} does */
-  constructor(box, schedulers, does) {
-    this.does = does;
+  /** @param {HTMLElement} box @param {Scheduler[]} schedulers one button each @param {Callbacks} callbacks */
+  constructor(box, schedulers, callbacks) {
+    this.callbacks = callbacks;
     /** @type {string[]} */ this.steps = [];
     /** The last configurations, by their schedules. @type {Map<string, View>} */ this.path = new Map();
     this.asked = 0;
@@ -82,7 +82,7 @@ export class Game {
         if (asked !== this.asked) return null;
       }
     } catch (error) {
-      if (asked === this.asked) this.does.complain(/** @type {Error} */ (error).message);
+      if (asked === this.asked) this.callbacks.showError(/** @type {Error} */ (error).message);
       return null;
     }
     this.steps = steps;
@@ -100,13 +100,13 @@ export class Game {
       if (!more.length) break;
       view = await this.load([...this.steps, ...more]);
     }
-    if (view) this.does.moved(view);
+    if (view) this.callbacks.moved(view);
   }
 
   /** @param {string[]} steps */
   async #move(steps) {
     const view = await this.load(steps);
-    if (view) this.does.moved(view);
+    if (view) this.callbacks.moved(view);
   }
 
   #draw() {

@@ -48,8 +48,8 @@ const BREAKS = {
 };
 const MS = 1e6;
 
-/** Draws the page, once. @param {HTMLElement} box @param {(why:string) => void} complain */
-export async function drawMatrix(box, complain) {
+/** Draws the page, once. @param {HTMLElement} box @param {(why:string) => void} showError */
+export async function drawMatrix(box, showError) {
   if (box.firstChild) return;
   /** @type {Matrix} */ const matrix = await request('matrix/matrix.json');
   const faultsOf = (/** @type {(cell:Cell) => unknown} */ is) => matrix.cells.filter(is).map((c) => c.fault),
@@ -67,10 +67,10 @@ export async function drawMatrix(box, complain) {
     h(
       'section',
       { class: 'tables' },
-      h('div', { class: 'breaks' }, ...[...broken].map((fault) => card(matrix, fault, complain))),
+      h('div', { class: 'breaks' }, ...[...broken].map((fault) => card(matrix, fault, showError))),
       ...lessons(),
       h('h2', { text: 'Tolerated faults' }),
-      h('div', { class: 'wide' }, table(matrix, tolerated, complain)),
+      h('div', { class: 'wide' }, table(matrix, tolerated, showError)),
       command(),
     ),
   );
@@ -78,15 +78,15 @@ export async function drawMatrix(box, complain) {
 
 /**
  * A fault that breaks a guarantee, with the reason and the cell of each protocol.
- * @param {Matrix} matrix @param {string} fault @param {(why:string) => void} complain
+ * @param {Matrix} matrix @param {string} fault @param {(why:string) => void} showError
  */
-function card(matrix, fault, complain) {
+function card(matrix, fault, showError) {
   const cells = matrix.cells.filter((cell) => cell.fault === fault),
     isUnsafe = cells.some((cell) => cell.unsafe_runs),
     [title, why] = BREAKS[fault] ?? [fault, 'The protocols should tolerate this fault. This is a bug.'];
   const rows = cells.flatMap((cell) => [
     h('dt', { text: aboutProtocol(cell.protocol)?.name ?? cell.protocol }),
-    h('dd', {}, button(matrix, cell, complain)),
+    h('dd', {}, button(matrix, cell, showError)),
   ]);
   return h(
     'article',
@@ -115,8 +115,8 @@ function about({ cells, seeds, nodes }) {
   );
 }
 
-/** @param {Matrix} matrix @param {string[]} faults @param {(why:string) => void} complain */
-function table(matrix, faults, complain) {
+/** @param {Matrix} matrix @param {string[]} faults @param {(why:string) => void} showError */
+function table(matrix, faults, showError) {
   const { cells } = matrix,
     protocols = [...new Set(cells.map((cell) => cell.protocol))];
   const head = ['Fault', ...protocols.map((p) => aboutProtocol(p)?.name ?? p)];
@@ -128,7 +128,7 @@ function table(matrix, faults, complain) {
       h('code', { text: fault }),
       h('span', { text: aboutFault(fault) }),
     );
-    return h('tr', {}, name, ...row.map((cell) => h('td', {}, cell && button(matrix, cell, complain))));
+    return h('tr', {}, name, ...row.map((cell) => h('td', {}, cell && button(matrix, cell, showError))));
   });
   return h(
     'table',
@@ -172,8 +172,8 @@ function details({ protocol, served, example, faults, runs }) {
   return `${faults.toLocaleString('en')} faults in ${runs} runs, and no violation`;
 }
 
-/** @param {Matrix} matrix @param {Cell} cell @param {(why:string) => void} complain */
-function button(matrix, cell, complain) {
+/** @param {Matrix} matrix @param {Cell} cell @param {(why:string) => void} showError */
+function button(matrix, cell, showError) {
   const [kind, sign, text] = result(cell);
   return h(
     'button',
@@ -182,7 +182,7 @@ function button(matrix, cell, complain) {
       class: `cell ${kind}${cell.as_expected ? '' : ' wrong'}`,
       title: details(cell),
       'data-cell': `${cell.protocol}/${cell.fault}`,
-      onclick: () => open(matrix, cell).catch((error) => complain(error.message)),
+      onclick: () => open(matrix, cell).catch((error) => showError(error.message)),
     },
     h('span', { class: 'sign', 'aria-hidden': 'true', text: sign }),
     h('span', { text }),

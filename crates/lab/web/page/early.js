@@ -13,7 +13,7 @@ if (!carried && /^#?(learn)?$/.test(location.hash)) {
   restoreTheme();
   lab.hidden = byId('transport').hidden = true;
   byId('learn').hidden = false;
-  drawEarly(byId('learn'), { complain: toast, tip });
+  drawEarly(byId('learn'), { showError: toast, tip });
   // All modules have run by then, unless one is missing.
   addEventListener('load', () => {
     if (!lab.dataset.ready) toast(MISSING, 60_000);

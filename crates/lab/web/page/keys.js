@@ -11,11 +11,11 @@ import { TIMELESS } from './views.js';
 /**
  * `onNode` returns the keys for the selected node.
  * @typedef {{diagram:() => {from:number, to:number, zoom:(factor:number) => void},
- * select:(id:string) => void, onNode:() => Record<string, () => void>}} Does
+ * select:(id:string) => void, onNode:() => Record<string, () => void>}} Callbacks
  */
 
-/** Handles a pressed key. @param {KeyboardEvent} e @param {Does} does */
-export function onKey(e, does) {
+/** Handles a pressed key. @param {KeyboardEvent} e @param {Callbacks} callbacks */
+export function onKey(e, callbacks) {
   const target = /** @type {HTMLElement} */ (e.target);
   if (target.closest('input, textarea, select, dialog')) return;
   // On many keyboards, brackets need Alt or AltGr.
@@ -31,7 +31,7 @@ export function onKey(e, does) {
   if (TIMELESS.includes(state.place)) return;
   const onButton = target.closest('button, a, summary, [role=tab]');
   if (e.key === ' ' && onButton) return;
-  const diagram = does.diagram(),
+  const diagram = callbacks.diagram(),
     span = diagram.to - diagram.from,
     nodes = state.trace?.header.nodes ?? [];
   const action = /** @type {Record<string, () => void>} */ ({
@@ -57,7 +57,7 @@ export function onKey(e, does) {
     '=': () => diagram.zoom(0.7),
     '-': () => diagram.zoom(1 / 0.7),
     '?': () => showHelp(byId('help')),
-    ...(state.place === 'compare' ? {} : does.onNode()),
+    ...(state.place === 'compare' ? {} : callbacks.onNode()),
   })[e.key];
   if (action) {
     action();
@@ -67,7 +67,7 @@ export function onKey(e, does) {
   }
   const number = state.place === 'compare' ? 0 : Number(e.key);
   if (number >= 1 && number <= nodes.length) {
-    does.select(nodes[number - 1]);
+    callbacks.select(nodes[number - 1]);
     e.preventDefault();
   }
 }

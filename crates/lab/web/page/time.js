@@ -4,7 +4,7 @@
 import { compareAddress, simAddress } from '../data/script.js';
 import { FORMAT } from '../data/trace.js';
 import { calm } from '../shell/dom.js';
-import { say } from '../shell/notices.js';
+import { announce } from '../shell/notices.js';
 import { replaceAddress } from '../shell/past.js';
 import { state } from './state.js';
 
@@ -66,7 +66,7 @@ export function jump(by) {
   pause();
   if (mark) {
     seek(mark.t);
-    say(mark.label);
+    announce(mark.label);
   } else seek(by > 0 ? state.trace.until : state.trace.start);
 }
 
@@ -116,7 +116,7 @@ function advance(now, passed) {
   }
   state.t = Math.min(until, before + (by / 1000) * state.speed);
   state.dirty = true;
-  for (const mark of state.trace.header.marks) if (mark.t > before && mark.t <= state.t) say(mark.label);
+  for (const mark of state.trace.header.marks) if (mark.t > before && mark.t <= state.t) announce(mark.label);
   if (state.t >= until) pause();
   state.trace.ensure(state.t, Math.min(until, state.t + 2 * state.speed));
 }

@@ -7,18 +7,18 @@ import { coursePlace } from '../course/places.js';
 import { readAddress } from '../data/script.js';
 import { drawMatrix } from '../matrix/matrix.js';
 import { byId } from '../shell/dom.js';
-import { say, tip, toast } from '../shell/notices.js';
+import { announce, tip, toast } from '../shell/notices.js';
 import { Transfer } from '../transfer/transfer.js';
 import { Verdicts } from '../verdicts/verdicts.js';
 import { lab, state } from './state.js';
 
 const PLACES = ['learn', 'sim', 'compare', 'matrix', 'verdicts', 'cap', 'transfer', 'replay'];
 
-const does = { complain: toast, say, tip };
-const cap = new Cap(byId('cap'), does);
-export const course = new Course(byId('learn'), does);
-const transfer = new Transfer(byId('transfer'), does);
-const verdicts = new Verdicts(byId('verdicts'), does);
+const callbacks = { showError: toast, announce, tip };
+const cap = new Cap(byId('cap'), callbacks);
+export const course = new Course(byId('learn'), callbacks);
+const transfer = new Transfer(byId('transfer'), callbacks);
+const verdicts = new Verdicts(byId('verdicts'), callbacks);
 
 /** Views that show no run, and so have no time. Each function opens the part that an address names. */
 const VIEWS = /** @type {Record<string, (fragment:string) => void>} */ ({

@@ -3,7 +3,7 @@
 
 import { h } from './dom.js';
 
-/** @typedef {{label:string, does?:() => void, note?:string}|{heading:string}} MenuItem */
+/** @typedef {{label:string, action?:() => void, note?:string}|{heading:string}} MenuItem */
 
 /** @type {HTMLElement|null} */ let open = null;
 /** @type {any} */ let before = null;
@@ -44,15 +44,15 @@ export function showMenu(title, at, items) {
 /** @param {MenuItem} item */
 function entry(item) {
   if ('heading' in item) return h('p', { class: 'menu-heading', role: 'presentation', text: item.heading });
-  const { label, does, note } = item;
+  const { label, action, note } = item;
   const choose = () => {
-    if (!does) return;
+    if (!action) return;
     closeMenu();
-    does();
+    action();
   };
   return h(
     'button',
-    { type: 'button', role: 'menuitem', tabindex: -1, 'aria-disabled': String(!does), onclick: choose },
+    { type: 'button', role: 'menuitem', tabindex: -1, 'aria-disabled': String(!action), onclick: choose },
     h('span', { text: label }),
     note && h('small', { text: note }),
   );

@@ -4,7 +4,7 @@
 import { byId, h } from './dom.js';
 
 /** Announces a text to screen readers. @param {string} text */
-export function say(text) {
+export function announce(text) {
   byId('speak').textContent = text;
 }
 

@@ -26,31 +26,31 @@ export class Transport {
   /**
    * @param {HTMLElement} bar
    * @param {{toggle:()=>void, step:(by:number)=>void, jump:(by:number)=>void, seek:(t:number)=>void,
-   * end:()=>void, speed:(ns:number)=>void, hold:()=>void}} does
+   * end:()=>void, speed:(ns:number)=>void, hold:()=>void}} callbacks
    */
-  constructor(bar, does) {
+  constructor(bar, callbacks) {
     /** @type {(id:string, title:string, d:string, onclick:() => void, kind?:string) => any} */
     const button = (id, title, d, onclick, kind = '') => {
       const looks = { id, title, 'aria-label': title, class: `key ${kind}` };
       return h('button', { type: 'button', ...looks, onclick }, svg(d, kind));
     };
-    this.play = button('play', 'Play (space)', ICON.play, does.toggle, 'main');
-    this.end = button('to-end', 'To the end (End)', ICON.end, does.end);
+    this.play = button('play', 'Play (space)', ICON.play, callbacks.toggle, 'main');
+    this.end = button('to-end', 'To the end (End)', ICON.end, callbacks.end);
     const keys = h(
       'div',
       { class: 'keys' },
-      button('jump-back', 'Previous important event ([)', ICON.before, () => does.jump(-1)),
-      button('step-back', 'Previous event (comma)', ICON.back, () => does.step(-1)),
+      button('jump-back', 'Previous important event ([)', ICON.before, () => callbacks.jump(-1)),
+      button('step-back', 'Previous event (comma)', ICON.back, () => callbacks.step(-1)),
       this.play,
-      button('step', 'Next event (full stop)', ICON.step, () => does.step(1)),
-      button('jump', 'Next important event (])', ICON.next, () => does.jump(1)),
+      button('step', 'Next event (full stop)', ICON.step, () => callbacks.step(1)),
+      button('jump', 'Next important event (])', ICON.next, () => callbacks.jump(1)),
       this.end,
     );
     this.now = h('output', { class: 'now', 'aria-label': 'Time in the run' });
     this.speed = h('select', {
       id: 'speed',
       'aria-label': 'Speed',
-      onchange: () => does.speed(Number(this.speed.value)),
+      onchange: () => callbacks.speed(Number(this.speed.value)),
     });
     const per = innerWidth < 900 ? '/s' : ' per second';
     for (const ns of SPEEDS) this.speed.append(h('option', { value: ns, text: `${amount(ns)}${per}` }));
@@ -62,23 +62,23 @@ export class Transport {
     const parts = [h('div', { class: 'track-line' }), this.window, this.done, this.marks, this.knob],
       slider = { role: 'slider', tabindex: 0, 'aria-label': 'Time', 'aria-valuemin': 0 };
     this.track = h('div', { class: 'track', ...slider }, ...parts);
-    this.#drag(does);
-    this.does = does;
+    this.#drag(callbacks);
+    this.callbacks = callbacks;
     bar.replaceChildren(keys, this.track, this.now, this.rate);
     /** @type {any} */ this.trace = null;
   }
 
-  /** @param {any} does */
-  #drag(does) {
+  /** @param {any} callbacks */
+  #drag(callbacks) {
     const at = (/** @type {PointerEvent} */ e) => {
       const box = this.track.getBoundingClientRect(),
         share = Math.max(0, Math.min(1, (e.clientX - box.left - 8) / (box.width - 16)));
-      does.seek(this.trace.start + share * (this.trace.until - this.trace.start));
+      callbacks.seek(this.trace.start + share * (this.trace.until - this.trace.start));
     };
     this.track.addEventListener('pointerdown', (/** @type {PointerEvent} */ e) => {
       if (!this.trace) return;
       this.track.setPointerCapture(e.pointerId);
-      does.hold();
+      callbacks.hold();
       at(e);
     });
     this.track.addEventListener('pointermove', (/** @type {PointerEvent} */ e) => {

@@ -9,11 +9,11 @@ const ABOUT =
   'adds a line.';
 
 export class ScriptPanel {
-  /** @param {HTMLElement} panel @param {{run:(text:string)=>void, seek:(t:number)=>void}} does */
-  constructor(panel, does) {
-    this.does = does;
+  /** @param {HTMLElement} panel @param {{run:(text:string)=>void, seek:(t:number)=>void}} callbacks */
+  constructor(panel, callbacks) {
+    this.callbacks = callbacks;
     this.list = h('ol', { class: 'timed' });
-    const run = () => does.run(this.text.value);
+    const run = () => callbacks.run(this.text.value);
     this.text = h('textarea', {
       id: 'script',
       spellcheck: 'false',
@@ -57,7 +57,7 @@ export class ScriptPanel {
 
   /** @param {string} script @param {{number:number, t:number, time:string, what:string}} line */
   #line(script, { number, t, time, what }) {
-    const seek = { text: time, title: 'Go to this moment', onclick: () => this.does.seek(t) },
+    const seek = { text: time, title: 'Go to this moment', onclick: () => this.callbacks.seek(t) },
       remove = { title: `Remove: ${what}`, 'aria-label': `Remove: at ${time} ${what}`, text: '×' };
     return h(
       'li',
@@ -68,7 +68,7 @@ export class ScriptPanel {
         type: 'button',
         class: 'remove',
         ...remove,
-        onclick: () => this.does.run(withoutLine(script, number)),
+        onclick: () => this.callbacks.run(withoutLine(script, number)),
       }),
     );
   }

@@ -7,10 +7,10 @@
 export function nodeMenu({ v, forkable, line, inspect }, id) {
   const n = v.byId.get(id),
     others = v.nodes.filter((/** @type {any} */ x) => x.id !== id);
-  /** @type {MenuItem[]} */ const items = [{ label: 'Inspect', does: () => inspect(id) }];
+  /** @type {MenuItem[]} */ const items = [{ label: 'Inspect', action: () => inspect(id) }];
   if (!forkable) return items;
   const add = (/** @type {string} */ label, /** @type {string} */ text, note = '') =>
-    items.push({ label, does: () => line(text), note });
+    items.push({ label, action: () => line(text), note });
   if (!n.up) add('Restart', `restart ${id}`, 'with the data on its disk');
   else {
     add('Crash', `crash ${id}`, 'loses everything that was not synced');
@@ -56,13 +56,13 @@ export function linkMenu({ v, forkable, line }, a, b) {
   if (!forkable) return [];
   /** @type {MenuItem[]} */ const items = [];
   if (!cut(a, b) || !cut(b, a))
-    items.push({ label: 'Cut both directions', does: () => line(`cut ${a} ${b}`) });
+    items.push({ label: 'Cut both directions', action: () => line(`cut ${a} ${b}`) });
   for (const [x, y] of [
     [a, b],
     [b, a],
   ])
-    if (!cut(x, y)) items.push({ label: `Cut only ${x} to ${y}`, does: () => line(`cut ${x} -> ${y}`) });
-  if (isCut) items.push({ label: 'Heal', does: () => line(`heal ${a} ${b}`) });
+    if (!cut(x, y)) items.push({ label: `Cut only ${x} to ${y}`, action: () => line(`cut ${x} -> ${y}`) });
+  if (isCut) items.push({ label: 'Heal', action: () => line(`heal ${a} ${b}`) });
   return items;
 }
 
@@ -73,9 +73,9 @@ export function linkMenu({ v, forkable, line }, a, b) {
 export function messageMenu({ forkable, line }, m) {
   if (!forkable) return [{ label: m.detail || m.name }];
   return [
-    { label: 'Lose it', does: () => line(`lose m${m.m}`, m.sent) },
-    { label: 'Delay it by 50 ms', does: () => line(`delay m${m.m} 50ms`, m.sent) },
-    { label: 'Delay it by 500 ms', does: () => line(`delay m${m.m} 500ms`, m.sent) },
-    { label: 'Deliver it twice', does: () => line(`duplicate m${m.m}`, m.sent) },
+    { label: 'Lose it', action: () => line(`lose m${m.m}`, m.sent) },
+    { label: 'Delay it by 50 ms', action: () => line(`delay m${m.m} 50ms`, m.sent) },
+    { label: 'Delay it by 500 ms', action: () => line(`delay m${m.m} 500ms`, m.sent) },
+    { label: 'Deliver it twice', action: () => line(`duplicate m${m.m}`, m.sent) },
   ];
 }

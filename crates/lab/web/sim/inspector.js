@@ -14,10 +14,11 @@ const COMPARE = 'compare: the members check that their states have the same dige
 
 export class Inspector {
   /**
-   * @param {HTMLElement} panel @param {{select:(id:string)=>void, menu:(id:string, at:DOMRect)=>void}} does
+   * @param {HTMLElement} panel
+   * @param {{select:(id:string)=>void, menu:(id:string, at:DOMRect)=>void}} callbacks
    */
-  constructor(panel, does) {
-    this.does = does;
+  constructor(panel, callbacks) {
+    this.callbacks = callbacks;
     this.picker = h('div', { class: 'picker', role: 'group', 'aria-label': 'Node' });
     this.title = h('h2');
     this.more = h('button', {
@@ -25,7 +26,7 @@ export class Inspector {
       class: 'soft',
       text: 'Inject a fault…',
       'aria-haspopup': 'menu',
-      onclick: () => does.menu(this.id, this.more.getBoundingClientRect()),
+      onclick: () => callbacks.menu(this.id, this.more.getBoundingClientRect()),
     });
     this.waits = h('p', { class: 'waits' });
     this.timer = h('div', { class: 'meter', 'aria-hidden': 'true' }, h('div'));
@@ -79,8 +80,8 @@ export class Inspector {
 
   /** @param {string} id */
   #pick(id) {
-    const does = { onclick: () => this.does.select(id), 'aria-pressed': String(id === this.id) };
-    return h('button', { type: 'button', key: id, text: id, 'data-pick': id, ...does });
+    const attributes = { onclick: () => this.callbacks.select(id), 'aria-pressed': String(id === this.id) };
+    return h('button', { type: 'button', key: id, text: id, 'data-pick': id, ...attributes });
   }
 
   /** @param {NodeView} n @param {number} t */

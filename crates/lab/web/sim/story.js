@@ -54,11 +54,11 @@ function phaseOf(e, t) {
 export class Story {
   /**
    * @param {HTMLElement} box
-   * @param {{act:(line:string)=>void, guess:(id:string)=>void, jump:(t:number)=>void}} does
+   * @param {{act:(line:string)=>void, guess:(id:string)=>void, jump:(t:number)=>void}} callbacks
    */
-  constructor(box, does) {
+  constructor(box, callbacks) {
     this.box = box;
-    this.does = does;
+    this.callbacks = callbacks;
     this.key = '';
     /** The user's guesses, by run and election. @type {Map<string,string>} */ this.guesses = new Map();
   }
@@ -127,9 +127,13 @@ export class Story {
   /** A list of moments to jump to. @param {Step[]} steps */
   #steps(steps) {
     const items = steps.map(({ t, label, isBad }) => {
-      const does = { class: `soft${isBad ? ' violation' : ''}`, onclick: () => this.does.jump(t) },
+      const attributes = { class: `soft${isBad ? ' violation' : ''}`, onclick: () => this.callbacks.jump(t) },
         time = h('span', { class: 'at-time', text: clock(t) });
-      return h('li', { key: `${t} ${label}` }, h('button', { type: 'button', ...does }, time, ` ${label}`));
+      return h(
+        'li',
+        { key: `${t} ${label}` },
+        h('button', { type: 'button', ...attributes }, time, ` ${label}`),
+      );
     });
     return h('ol', { class: 'steps' }, ...items);
   }
@@ -233,12 +237,12 @@ export class Story {
   #question(trace, v, e, phase, guess) {
     const winner = e.winner ?? 'nobody';
     if (phase === 'after') {
-      const said =
+      const feedback =
         guess === winner ? `You guessed ${guess}. Correct.` : `You guessed ${guess}. It was ${winner}.`;
       return h(
         'div',
         { class: 'question', key: 'why' },
-        guess && h('p', {}, h('strong', { text: said })),
+        guess && h('p', {}, h('strong', { text: feedback })),
         h('h2', { text: `Why ${winner}?` }),
         ...why(trace, e).map((text) => h('p', { text })),
       );
@@ -246,7 +250,7 @@ export class Story {
     const choose = (/** @type {string} */ id) => {
       this.guesses.set(`${trace.header.seed}/${e.at}`, id);
       this.key = '';
-      this.does.guess(id);
+      this.callbacks.guess(id);
     };
     const ids = [...v.nodes.map((n) => n.id).filter((id) => id !== e.lost), 'nobody'],
       answers = ids.map((id) => {
@@ -275,7 +279,7 @@ export class Story {
         key: line,
         text,
         'data-line': line,
-        onclick: () => this.does.act(line),
+        onclick: () => this.callbacks.act(line),
       });
     });
     return h(
@@ -446,9 +450,9 @@ function whyFirst(trace, e, winner) {
   const first = starts[0],
     own = starts.findLast((/** @type {any} */ x) => x.n === winner);
   if (!own) return [];
-  const said = [];
+  const sentences = [];
   if (first.n !== winner)
-    said.push(
+    sentences.push(
       `The election timeout of ${first.n} expired first, at ${clock(first.t, 2)}, but ${first.n} did not ` +
         'get a majority.',
     );
@@ -457,11 +461,11 @@ function whyFirst(trace, e, winner) {
   );
   const rival = rivals.sort((a, b) => Number(a.deadline) - Number(b.deadline))[0],
     lead = rival ? `, ${duration(Number(rival.deadline) - own.t)} before that of ${rival.id}` : '';
-  said.push(
+  sentences.push(
     `The election timeout of ${winner} expired at ${clock(own.t, 2)}${lead}. Timeouts are random, so ` +
       'usually only one node starts an election.',
   );
-  return said;
+  return sentences;
 }
 
 /** Who voted for the winner. @param {any} trace @param {Election} e @param {string} name */

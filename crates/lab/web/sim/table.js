@@ -23,9 +23,9 @@ const KINDS = [
 ];
 
 export class EventTable {
-  /** @param {HTMLElement} panel @param {{seek:(t:number)=>void}} does */
-  constructor(panel, does) {
-    this.does = does;
+  /** @param {HTMLElement} panel @param {{seek:(t:number)=>void}} callbacks */
+  constructor(panel, callbacks) {
+    this.callbacks = callbacks;
     /** Filters that are turned off. */ this.off = new Set(['disk']);
     const filters = KINDS.map(([key, label]) => this.#filter(key, label));
     this.words = h('input', {
@@ -91,7 +91,7 @@ export class EventTable {
   /** @param {any} e @param {boolean} isCurrent @param {boolean} isLater */
   #row(e, isCurrent, isLater) {
     const { who, what, detail } = eventWords(e, this.trace.header.protocol),
-      seek = { text: clock(e.t, 4), title: 'Go to this moment', onclick: () => this.does.seek(e.t) };
+      seek = { text: clock(e.t, 4), title: 'Go to this moment', onclick: () => this.callbacks.seek(e.t) };
     return h(
       'tr',
       {

@@ -186,15 +186,16 @@ export function captionsOf(recording, until) {
     messages = messagesOf(recording),
     arrivals = [...new Set(messages.map((one) => one.at))];
   const arrivalsAt = (/** @type {number} */ t) => messages.filter((one) => one.at === t);
-  const said = (/** @type {Event[]} */ some) => some.map((e) => ({ t: e.t, text: eventSays(recording, e) }));
+  const describe = (/** @type {Event[]} */ some) =>
+    some.map((e) => ({ t: e.t, text: eventSays(recording, e) }));
   const facts = [
     { t: 0, text: `A has $${spans[0].a}, and B has $${spans[0].b}. A wants to pay $100.` },
     ...arrivals.map((t) => ({ t, text: messagesSay(recording, arrivalsAt(t)) })),
-    ...said(recording.events.filter((e) => e.kind === 'decided')),
-    ...said(replicationOf(recording)),
+    ...describe(recording.events.filter((e) => e.kind === 'decided')),
+    ...describe(replicationOf(recording)),
     ...spans.slice(1).map((span, i) => ({ t: span.t, text: changeSays(spans[i], span) })),
     // A fault takes effect after all other events of its moment.
-    ...said(recording.events.filter((e) => e.kind in HAPPENS)),
+    ...describe(recording.events.filter((e) => e.kind in HAPPENS)),
   ].filter(({ t, text }) => text && t < until);
   const times = [...new Set(facts.map(({ t }) => t))].sort((a, b) => a - b),
     textAt = (/** @type {number} */ t) => facts.flatMap((one) => (one.t === t ? one.text : [])).join(' ');

@@ -94,10 +94,13 @@ const COSTS =
   'figures are measured in the run above.';
 
 export class Transfer {
-  /** @param {HTMLElement} box @param {{complain:(why:string) => void, say:(text:string) => void}} does */
-  constructor(box, does) {
+  /**
+   * @param {HTMLElement} box
+   * @param {{showError:(why:string) => void, announce:(text:string) => void}} callbacks
+   */
+  constructor(box, callbacks) {
     this.box = box;
-    this.does = does;
+    this.callbacks = callbacks;
     this.asked = 0;
     /** @type {Fault[]} */ this.injected = [];
     this.refused = false;
@@ -181,7 +184,7 @@ export class Transfer {
       this.draw();
       this.box.dataset.ready = String(asked);
     } catch (error) {
-      this.does.complain(/** @type {Error} */ (error).message);
+      this.callbacks.showError(/** @type {Error} */ (error).message);
     }
   }
 
@@ -305,10 +308,10 @@ export class Transfer {
 export function faultMenu(whom, t, at, inject) {
   const add = (/** @type {Fault['kind']} */ kind) => () => inject({ at: t, kind, whom });
   showMenu(`${sentence(WHO[whom])} at ${span(t)}`, at, [
-    { label: 'Crash', does: add('crash'), note: 'it loses everything that was not synced' },
-    { label: 'Restart', does: add('start') },
-    { label: 'Cut off', does: add('cut'), note: 'it keeps running, but reaches no other machine' },
-    { label: 'Heal the network', does: add('heal') },
+    { label: 'Crash', action: add('crash'), note: 'it loses everything that was not synced' },
+    { label: 'Restart', action: add('start') },
+    { label: 'Cut off', action: add('cut'), note: 'it keeps running, but reaches no other machine' },
+    { label: 'Heal the network', action: add('heal') },
   ]);
 }
 

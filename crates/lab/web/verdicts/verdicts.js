@@ -50,11 +50,11 @@ const REASONS_MAX = 12;
 export class Verdicts {
   /**
    * @param {HTMLElement} box
-   * @param {{complain:(why:string) => void, say:(text:string) => void, tip:any}} does
+   * @param {{showError:(why:string) => void, announce:(text:string) => void, tip:any}} callbacks
    */
-  constructor(box, does) {
+  constructor(box, callbacks) {
     this.box = box;
-    this.does = does;
+    this.callbacks = callbacks;
     this.asked = 0;
     this.busy = false;
     this.again = false;
@@ -114,7 +114,7 @@ export class Verdicts {
     const text = told.get('d'),
       carried = text ? fromAddress(text) : null;
     if (text && !carried)
-      this.does.complain(
+      this.callbacks.showError(
         'This link is damaged: its history cannot be read. The page shows an example instead.',
       );
     if (!carried) this.example = EXAMPLES.find((one) => one.id === told.get('e')) ?? EXAMPLES[0];
@@ -146,7 +146,7 @@ export class Verdicts {
 
   /** Says why a history cannot be shown, and shows an example. @param {Error} error */
   failed(error) {
-    this.does.complain(error.message);
+    this.callbacks.showError(error.message);
     [this.example] = EXAMPLES;
     this.source = '';
     this.hold(structuredClone(this.example.held));
@@ -176,19 +176,19 @@ export class Verdicts {
    */
   async fromKeyspace(name, ticket) {
     let seen = -1,
-      said = '';
+      reported = '';
     for (;;) {
       const path = `/api/history/live?keyspace=${encodeURIComponent(name)}&seen=${Math.max(0, seen)}`,
         view = await request(path).catch((error) => error);
       if (ticket !== this.asked || this.box.hidden) return;
       if (view instanceof Error) {
-        if (view.message !== said) this.does.complain((said = view.message));
+        if (view.message !== reported) this.callbacks.showError((reported = view.message));
       } else if (view.none) {
-        if (said !== 'none') this.empty(name);
-        said = 'none';
+        if (reported !== 'none') this.empty(name);
+        reported = 'none';
       } else if (!view.same) {
         seen = view.keyspace.version;
-        said = '';
+        reported = '';
         this.follow(view);
       }
       await pause();
@@ -257,7 +257,7 @@ export class Verdicts {
     this.asked += 1;
     this.promise = null;
     this.drawPromise();
-    this.does.say('You are editing a copy. New operations of the cluster are no longer added.');
+    this.callbacks.announce('You are editing a copy. New operations of the cluster are no longer added.');
   }
 
   /** Checks a file, in any format that the checker reads. @param {File} file */
@@ -272,7 +272,7 @@ export class Verdicts {
     this.source = `${file.name}, ${view.judgement.operations.toLocaleString('en')} operations`;
     this.take(view);
     this.remember();
-    this.does.say(`${file.name}: ${this.summary()}`);
+    this.callbacks.announce(`${file.name}: ${this.summary()}`);
   }
 
   /** Sends a history to the checker. @param {string|ArrayBuffer} body @returns {Promise<Judged|null>} */
@@ -280,7 +280,7 @@ export class Verdicts {
     try {
       return await request('/api/history', { body });
     } catch (error) {
-      this.does.complain(/** @type {Error} */ (error).message);
+      this.callbacks.showError(/** @type {Error} */ (error).message);
       return null;
     }
   }
@@ -326,7 +326,7 @@ export class Verdicts {
   flips(before, after) {
     const was = new Map(before.judgement.models.map((m) => [m.model, m.verdict]));
     const changed = this.cards(after).filter((m) => was.get(m.model) !== m.verdict);
-    if (changed.length) this.does.say(changed.map((m) => `${m.model}: ${m.verdict}`).join(', '));
+    if (changed.length) this.callbacks.announce(changed.map((m) => `${m.model}: ${m.verdict}`).join(', '));
   }
 
   get editable() {
@@ -405,7 +405,7 @@ export class Verdicts {
           this.remember();
         },
         select: (id) => this.select(id),
-        tip: this.does.tip,
+        tip: this.callbacks.tip,
       });
       const parts = [
         this.attempt,
