@@ -8,6 +8,7 @@ starts. All sagas must end, and move their money once. Needs Linux.
 import argparse
 import concurrent.futures
 import contextlib
+import json
 import re
 import sys
 import time
@@ -15,8 +16,9 @@ import urllib.request
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "examples/bank"))
-from client import Cluster
 from system import MEMBERS, System
+
+import synod
 
 CLIENTS = 16
 # Time without an end of a saga after which the run has failed, in seconds.
@@ -24,21 +26,11 @@ STALL = 120
 
 
 def saga(first, second):
-    def step(name, service, amount):
-        action = {"post": {"path": "/move", "body": {"account": "a", "amount": amount}}}
-        undo = {"post": {"path": "/undo"}}
-        return {
-            "name": name,
-            "service": service,
-            "action": action,
-            "compensation": undo,
-            "deadline-ms": 86_400_000,
-        }
-
-    return {
-        "name": "transfer",
-        "steps": [step("debit", first, -1), step("credit", second, 1) | {"after": ["debit"]}],
-    }
+    plan = synod.Saga("transfer")
+    for name, service, amount in (("debit", first, -1), ("credit", second, 1)):
+        action = synod.post("/move", {"account": "a", "amount": amount})
+        plan.step(name, service, action, synod.post("/undo"), deadline=86_400)
+    return plan
 
 
 def megabytes(system):
@@ -77,9 +69,9 @@ def main(count):
         before, began = megabytes(system), time.monotonic()
 
         def begin(first):
-            cluster = Cluster(system.endpoints)
+            db = synod.Client(system.endpoints, timeout=STALL)
             for number in range(first, count, CLIENTS):
-                cluster.call("POST", "/v1/sagas", saga("north", "south"), key=str(number))
+                db.start_saga(saga("north", "south"), order_id=str(number))
 
         with concurrent.futures.ThreadPoolExecutor(CLIENTS) as clients:
             list(clients.map(begin, range(CLIENTS)))
@@ -99,7 +91,8 @@ def main(count):
 
         system.start("south")
         wait_until("all money has arrived", lambda: system.balances("south")["a"], count)
-        listed = lambda: Cluster(system.endpoints).call("GET", "/v1/sagas?state=open&limit=1")["sagas"]
+        url = f"http://{system.address(leader)}/v1/sagas?state=open&limit=1"
+        listed = lambda: json.load(urllib.request.urlopen(url))["sagas"]
         wait_until("all sagas have ended", listed, [])
         if (balances := [system.balances(bank)["a"] for bank in ("north", "south")]) != [0, count]:
             sys.exit(f"The balances are {balances}.")

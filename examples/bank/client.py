@@ -4,48 +4,17 @@
 Usage: SYNOD_ENDPOINTS=HOST:PORT,... client.py FILE FIRST STEP END
 
 It places the orders in range(FIRST, END, STEP), and appends their outcomes to FILE. After a restart it sends
-the first order without an outcome again. The Idempotency-Key makes that safe.
+the first order without an outcome again. The order id makes that safe.
 """
 
-import http.client
 import json
-import os
 import random
 import sys
-import time
 from pathlib import Path
-from urllib.parse import urlsplit
+
+import synod
 
 ACCOUNTS = 20
-
-
-class Cluster:
-    def __init__(self, endpoints):
-        self.endpoints, self.link = endpoints, None
-
-    def call(self, method, path, body=None, key=None):
-        """Repeats a request until it has an answer. A POST needs a key for that."""
-        while True:
-            self.link = self.link or http.client.HTTPConnection(random.choice(self.endpoints), timeout=15)
-            try:
-                self.link.request(
-                    method, path, body and json.dumps(body), {"Idempotency-Key": key} if key else {}
-                )
-                response = self.link.getresponse()
-                answer = json.load(response)
-            except (OSError, http.client.HTTPException):
-                response = None
-            if response and response.status < 300:
-                return answer
-            if response and response.status not in (307, 429, 503, 504):
-                sys.exit(f"{method} {path}: {answer}")
-            self.link.close()
-            self.link = None
-            if response and response.status == 307:
-                self.link = http.client.HTTPConnection(
-                    urlsplit(response.headers["Location"]).netloc, timeout=15
-                )
-            time.sleep(0.05)
 
 
 def movements(order):
@@ -59,26 +28,31 @@ def movements(order):
     ]
 
 
-def by_transaction(cluster, order):
-    branches = [{"participant": bank, "work": [movement]} for bank, movement in movements(order)]
-    answer = cluster.call("POST", "/v1/transactions", {"branches": branches}, key=f"order-{order}")
-    return answer["decision"] == "commit"
+def by_transaction(db, order_id, withdrawal, deposit):
+    """Two-phase commit: both banks promise, and then both commit. Returns False if one refuses."""
+
+    def transfer(tx):
+        tx.enlist(*withdrawal)
+        tx.enlist(*deposit)
+
+    try:
+        db.transact(transfer, order_id=order_id)
+    except synod.Aborted as abort:
+        if abort.code != "declined":
+            raise
+        return False
+    return True
 
 
-def by_saga(cluster, order):
-    debit, credit = (
-        {"service": bank, "action": {"post": {"path": "/move", "body": movement}}}
-        for bank, movement in movements(order)
-    )
+def by_saga(db, order_id, withdrawal, deposit):
+    """A saga: one bank after the other. Returns False if one refuses."""
+    source, debit = withdrawal
+    target, credit = deposit
+    saga = synod.Saga("transfer")
+    saga.step("debit", source, synod.post("/move", debit), compensation=synod.post("/undo"))
     # Money that has arrived may be spent at once, so the deposit is the pivot.
-    steps = [
-        debit | {"name": "debit", "compensation": {"post": {"path": "/undo"}}},
-        credit | {"name": "credit", "after": ["debit"], "pivot": True},
-    ]
-    saga = cluster.call("POST", "/v1/sagas", {"name": "order", "steps": steps}, key=f"order-{order}")["saga"]
-    while (state := cluster.call("GET", f"/v1/sagas/{saga}")["state"]) not in ("done", "compensated"):
-        time.sleep(0.02)
-    return state == "done"
+    saga.step("credit", target, synod.post("/move", credit), pivot=True)
+    return db.wait_for_saga(db.start_saga(saga, order_id=order_id)).done
 
 
 def outcomes(path):
@@ -87,12 +61,13 @@ def outcomes(path):
 
 
 def main(path, first, step, end):
-    cluster, known = Cluster(os.environ["SYNOD_ENDPOINTS"].split(",")), outcomes(path)
+    db = synod.Client(timeout=300)
+    known = outcomes(path)
     with path.open("a", buffering=1) as file:
         for order in range(first, end, step):
             if order not in known:
                 place = by_saga if order // step % 2 else by_transaction
-                file.write(json.dumps([order, place(cluster, order)]) + "\n")
+                file.write(json.dumps([order, place(db, f"order-{order}", *movements(order))]) + "\n")
 
 
 if __name__ == "__main__":

@@ -14,8 +14,9 @@ import sqlite3
 import sys
 import time
 
+from system import BANKS, HERE, MEMBERS, System  # First, because it finds the package `synod`.
+
 import client
-from system import BANKS, HERE, MEMBERS, System
 
 CLIENTS = [f"client{number}" for number in range(8)]
 BALANCE = 2_000
@@ -60,7 +61,7 @@ def problems(system, outcomes):
             sums = db.execute("SELECT reference, account, sum(amount) FROM ledger GROUP BY 1, 2")
             found |= {(int(order), bank, account): amount for order, account, amount in sums if amount}
             total += db.execute("SELECT sum(balance) FROM accounts").fetchone()[0]
-            for (name,) in db.execute("SELECT name FROM transactions WHERE state = 'prepared'"):
+            for (name,) in db.execute("SELECT name FROM synod_barrier WHERE state = 'prepared'"):
                 yield f"{name} is still prepared at {bank}"
     for order in (order for order, is_done in outcomes.items() if is_done):
         expected |= {(order, bank, move["account"]): move["amount"] for bank, move in client.movements(order)}

@@ -1,20 +1,27 @@
 #!/usr/bin/env python3
 """Starts a cluster and two banks, and transfers $100 from ann to bob: by two-phase commit, and by a saga."""
 
-import os
-import shlex
 import subprocess
 import sys
 import time
 
-from system import HERE, System
+from system import HERE, System  # First, because it finds the package `synod`.
+
+import synod
+from client import by_saga, by_transaction
 
 
 def main(system):
-    def synod(*words, code=0):
-        print("\n$", shlex.join(["synod", *words]), flush=True)
-        if subprocess.run([system.synod, *words], env=system.env).returncode != code:
-            sys.exit("The command has ended differently than expected.")
+    db = synod.Client(system.endpoints, timeout=120)
+
+    def transfer(place, order_id, to):
+        is_done = place(
+            db,
+            order_id,
+            ("north", {"account": "ann", "amount": -100}),
+            ("south", {"account": to, "amount": 100}),
+        )
+        print(f"{order_id}, $100 from ann to {to}: {'done' if is_done else 'refused'}")
 
     def expect(ann, bob):
         # Services learn of a commit a moment after the client.
@@ -25,36 +32,28 @@ def main(system):
             time.sleep(0.05)
         sys.exit(f"The balances are {found} instead of {(ann, bob)}.")
 
-    saga, samples = (os.path.relpath(HERE / name) for name in ("transfer.toml", "participant.toml"))
     expect(500, 0)
 
     print("\n# Two-phase commit: both banks promise, then both commit.")
-    transfer = [
-        "--at",
-        "north",
-        '{"account": "ann", "amount": -100}',
-        "--at",
-        "south",
-        '{"account": "bob", "amount": 100}',
-    ]
-    synod("txn", "run", *transfer, "--idempotency-key", "order-1")
+    transfer(by_transaction, "order-1", "bob")
     expect(400, 100)
 
-    print("\n# The same request again gets the first outcome, and moves no money.")
-    synod("txn", "run", *transfer, "--idempotency-key", "order-1")
+    print("\n# The same order again gets the first outcome, and moves no money.")
+    transfer(by_transaction, "order-1", "bob")
     expect(400, 100)
 
     print("\n# A saga: one bank after the other, without locks.")
-    synod("saga", "run", saga, "--wait")
+    transfer(by_saga, "order-2", "bob")
     expect(300, 200)
 
     print("\n# The second bank refuses, so the first step is compensated.")
-    synod("saga", "run", saga, "--set", "to=nobody", "--wait", code=1)
+    transfer(by_saga, "order-3", "nobody")
     expect(300, 200)
 
-    print("\n# The bank tolerates repeated, late and concurrent requests.")
+    print("\n# The bank tolerates repeated, late and concurrent requests.", flush=True)
     url = f"http://{system.address('north')}"
-    synod("participant", "test", samples, "--url", url, "--header-env", "Authorization=BANK_AUTHORIZATION")
+    test = [system.synod, "participant", "test", HERE / "participant.toml", "--url", url]
+    subprocess.run([*test, "--header-env", "Authorization=BANK_AUTHORIZATION"], env=system.env, check=True)
 
 
 if __name__ == "__main__":

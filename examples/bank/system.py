@@ -1,6 +1,7 @@
 """Starts three members of Synod and two banks, each as a process, with their data in one folder."""
 
 import contextlib
+import importlib.util
 import json
 import os
 import secrets
@@ -16,6 +17,23 @@ from pathlib import Path
 HERE = Path(__file__).parent
 BANKS = ("north", "south")
 MEMBERS = ("n1", "n2", "n3")
+
+
+def find_package():
+    """Lets this process and its children import the package `synod` of this repository."""
+    root = HERE.resolve().parents[1]
+    paths = [str(root / "clients/python/src"), str(root / "target/python-packages")]
+    sys.path[:0] = paths
+    os.environ["PYTHONPATH"] = os.pathsep.join([*paths, *filter(None, [os.environ.get("PYTHONPATH")])])
+    if not importlib.util.find_spec("urllib3"):
+        if subprocess.run(
+            [sys.executable, "-m", "pip", "install", "--target", paths[1], "urllib3<3"]
+        ).returncode:
+            sys.exit("Cannot install urllib3. On Debian: apt-get install python3-urllib3")
+        importlib.invalidate_caches()
+
+
+find_package()
 
 
 def find_synod():
