@@ -3,9 +3,9 @@
 use clap::Subcommand;
 use prost::Message;
 use serde_json::json;
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
-use synod_client::grpc;
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::grpc;
 use synod_etcd::proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthStatusRequest, AuthStatusResponse,
 };

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Example: a cluster on this machine that encrypts all connections, and requires

@@ -6,12 +6,12 @@ use clap::Args;
 use http::Method;
 use serde_json::json;
 use std::num::NonZeroU32;
-use synod_client::api::segment;
-use synod_client::arguments::Cluster;
-use synod_client::delete::{DELETE, in_batches};
-use synod_client::failure::Done;
-use synod_client::grpc;
-use synod_client::runtime::block_on;
+use synod_cli::api::segment;
+use synod_cli::arguments::Cluster;
+use synod_cli::delete::{DELETE, in_batches};
+use synod_cli::failure::Done;
+use synod_cli::grpc;
+use synod_cli::runtime::block_on;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 

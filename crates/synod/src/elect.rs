@@ -5,10 +5,10 @@ use clap::Args;
 use http::HeaderValue;
 use std::cell::Cell;
 use std::time::Duration;
-use synod_client::arguments::{Endpoints, Login};
-use synod_client::failure::{Done, Failure};
-use synod_client::grpc::{self, CallError, Targets, UNAVAILABLE};
-use synod_client::runtime::{asked_to_stop, block_on};
+use synod_cli::arguments::{Endpoints, Login};
+use synod_cli::failure::{Done, Failure};
+use synod_cli::grpc::{self, CallError, Targets, UNAVAILABLE};
+use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     LeaseRevokeResponse,

@@ -15,7 +15,7 @@ use clap::{Args, FromArgMatches};
 use sources::Given;
 use std::ffi::OsString;
 use std::path::Path;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_replica::identity::shell_word;
 use synod_server::{Config, ETCD_VERSION, has_etcd_data};
 

@@ -4,8 +4,8 @@
 use clap::Args;
 use serde_json::{Value, json};
 use std::time::Duration;
-use synod_client::failure::Done;
-use synod_client::progress::Progress;
+use synod_cli::failure::Done;
+use synod_cli::progress::Progress;
 use synod_protocols::ben_or::BenOr;
 use synod_protocols::paxos::Paxos;
 use synod_sim::flp::{Findings, Run, TIMEOUT_MS, Turn};

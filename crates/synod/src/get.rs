@@ -7,11 +7,11 @@ use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
-use synod_client::api::segment;
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
-use synod_client::grpc;
-use synod_client::runtime::block_on;
+use synod_cli::api::segment;
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::grpc;
+use synod_cli::runtime::block_on;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
 

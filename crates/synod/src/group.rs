@@ -5,12 +5,12 @@ use http::Method;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_client::api::{self, Session};
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
-use synod_client::http::{endpoint, is_secure};
-use synod_client::progress::Progress;
-use synod_client::runtime::block_on;
+use synod_cli::api::{self, Session};
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::http::{endpoint, is_secure};
+use synod_cli::progress::Progress;
+use synod_cli::runtime::block_on;
 use synod_server::{GroupSecret, parse_duration};
 
 pub const EXAMPLE: &str = "\

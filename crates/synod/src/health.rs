@@ -8,9 +8,9 @@ use http::Method;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_client::failure::{Done, Failure};
-use synod_client::http::{Answer, HttpClient};
-use synod_client::runtime::block_on;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::http::{Answer, HttpClient};
+use synod_cli::runtime::block_on;
 use synod_server::parse_duration;
 use synod_server::tls::{Client, ClientFiles};
 

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_launcher::{Job, JobEvent};
 use synod_locks::{Estimate, Standing};
 use synod_server::{clock, parse_duration};

@@ -4,9 +4,9 @@ use crate::session_file::{self, Place};
 use clap::{Args, ValueEnum};
 use http::Method;
 use serde_json::Value;
-use synod_client::api::{CallError, Session, new_key, segment};
-use synod_client::arguments::Cluster;
-use synod_client::failure::Failure;
+use synod_cli::api::{CallError, Session, new_key, segment};
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::Failure;
 use synod_locks::Sequencer;
 
 /// Keyspace of a key, and consistency of the request.
@@ -53,7 +53,7 @@ impl Fencing {
         let mut session = Session::of(cluster)?;
         let key = key.map_or_else(new_key, str::to_owned);
         session.set_sequencer(self.sequencer());
-        synod_client::runtime::block_on(session.call_once(Method::POST, path, Some(body), &key))
+        synod_cli::runtime::block_on(session.call_once(Method::POST, path, Some(body), &key))
     }
 }
 

@@ -4,9 +4,9 @@ use crate::keys::{Level, api_name};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
-use synod_client::api::{self, segment};
-use synod_client::arguments::Cluster;
-use synod_client::failure::Done;
+use synod_cli::api::{self, segment};
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::Done;
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use synod_client::failure::{Done, Failure};
-use synod_client::runtime::{asked_to_stop, block_on};
+use synod_cli::failure::{Done, Failure};
+use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_lab::Lab;
 
 pub const EXAMPLE: &str = "\

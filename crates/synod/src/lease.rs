@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::time::Duration;
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
-use synod_client::grpc;
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::grpc;
 use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,

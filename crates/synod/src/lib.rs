@@ -2,13 +2,13 @@
 //!
 //! `cli` lists the commands. Options and code of each are in the module of the same name:
 //! `synod sim failover` is `sim/failover.rs`. Demos, benchmarks and fault tests are in `synod-tools`, and the
-//! parts that all commands share in `synod-client`.
+//! parts that all commands share in `synod-cli`.
 
 // Only `run` is reachable from outside. Elsewhere `pub` marks the items that a module offers to others.
 #![allow(unreachable_pub)]
 
 #[macro_use]
-extern crate synod_client;
+extern crate synod_cli;
 
 mod auth;
 mod cert;
@@ -61,7 +61,7 @@ use clap::FromArgMatches;
 use clap::error::ErrorKind;
 use cli::{Cli, Command};
 use std::process::ExitCode;
-use synod_client::failure::Failure;
+use synod_cli::failure::Failure;
 
 /// Runs the command in the arguments of this process, and returns its exit code.
 pub fn run() -> ExitCode {
@@ -121,7 +121,7 @@ fn parse() -> Result<Cli, clap::Error> {
         arguments.push("demo".into());
     }
     let matches = cli::command().try_get_matches_from(arguments)?;
-    synod_client::tls::configure(&matches)
+    synod_cli::tls::configure(&matches)
         .map_err(|why| cli::command().error(ErrorKind::ValueValidation, why))?;
     Cli::from_arg_matches(&matches)
 }

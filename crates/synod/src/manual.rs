@@ -5,7 +5,7 @@ use clap::{Args, Command};
 use clap_complete::Shell;
 use std::io::Write;
 use std::path::PathBuf;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 
 pub const COMPLETIONS_EXAMPLE: &str = "\
 Examples:

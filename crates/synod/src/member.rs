@@ -4,10 +4,10 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
-use synod_client::grpc::{self, CallError};
-use synod_client::http::{authority, is_secure};
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::grpc::{self, CallError};
+use synod_cli::http::{authority, is_secure};
 use synod_etcd::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, StatusRequest, StatusResponse,

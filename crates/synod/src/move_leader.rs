@@ -3,8 +3,8 @@
 use crate::member::{change, find};
 use clap::Args;
 use serde_json::json;
-use synod_client::arguments::Cluster;
-use synod_client::failure::Done;
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::Done;
 use synod_etcd::proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 
 pub const EXAMPLE: &str = "\

@@ -4,9 +4,9 @@ use crate::group::{follow, items, moving, report, usage};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
-use synod_client::api;
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
+use synod_cli::api;
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Examples:

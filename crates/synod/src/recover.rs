@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_server::{Epoch, MemberAddress, Remains, RevisionBump};
 
 pub const EXAMPLE: &str = "\

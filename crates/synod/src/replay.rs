@@ -4,7 +4,7 @@ use crate::lab;
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_lab::Lab;
 
 pub const EXAMPLE: &str = "\

@@ -16,8 +16,8 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_client::failure::{Done, Failure};
-use synod_client::runtime::{asked_to_stop, block_on};
+use synod_cli::failure::{Done, Failure};
+use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_server::{Config, Error, Server};
 use tokio::sync::oneshot;
 

@@ -6,8 +6,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
-use synod_client::failure::Failure;
-use synod_client::state_folder;
+use synod_cli::failure::Failure;
+use synod_cli::state_folder;
 
 /// Maximum size in bytes of a file with a token. A token has up to 16 KiB, and Base64 turns 3 bytes into 4
 /// characters.

@@ -4,8 +4,8 @@ use crate::sim::{Run, address, page_line, save, script, simulate};
 use clap::Args;
 use std::io::Write;
 use std::path::PathBuf;
-use synod_client::failure::{Done, Failure};
-use synod_client::progress::Progress;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::progress::Progress;
 use synod_sim::{NoTrace, Story};
 
 pub const EXAMPLE: &str = "\

@@ -4,12 +4,12 @@ use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use synod_client::api::client_of;
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
-use synod_client::grpc::{self, CallError};
-use synod_client::running_demos;
-use synod_client::runtime::block_on;
+use synod_cli::api::client_of;
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::grpc::{self, CallError};
+use synod_cli::running_demos;
+use synod_cli::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{MemberListRequest, MemberListResponse, StatusRequest, StatusResponse};
 use synod_replica::Readiness;
 

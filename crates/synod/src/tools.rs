@@ -5,7 +5,7 @@ use crate::{flp, lab, replay, shrink, sim};
 use clap::Subcommand;
 use std::process::ExitCode;
 use std::time::Duration;
-use synod_client::failure::Failure;
+use synod_cli::failure::Failure;
 use synod_tools::{bench, check, demo, failover, test};
 
 /// Time after which a simulation is long enough to recommend an optimised build.
@@ -83,7 +83,7 @@ fn warn_if_slow(tool: &Tool, notice: &'static str) {
         Tool::Sim(_) | Tool::Shrink(_) | Tool::Flp(_) => {
             std::thread::spawn(move || {
                 std::thread::sleep(LONG_SIMULATION);
-                synod_client::progress::suspend(warn);
+                synod_cli::progress::suspend(warn);
             });
         }
         Tool::Demo(_) | Tool::Lab(_) | Tool::Replay(_) | Tool::Test(_) => {}

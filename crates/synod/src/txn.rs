@@ -9,9 +9,9 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use synod_api::check_numbers;
-use synod_client::api::{self, segment};
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
+use synod_cli::api::{self, segment};
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Examples:

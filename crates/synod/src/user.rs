@@ -2,8 +2,8 @@
 
 use crate::auth::{call, change, print_names, report};
 use clap::{Args, Subcommand};
-use synod_client::arguments::{Cluster, PasswordSource};
-use synod_client::failure::{Done, Failure};
+use synod_cli::arguments::{Cluster, PasswordSource};
+use synod_cli::failure::{Done, Failure};
 use synod_etcd::auth::ROOT;
 use synod_etcd::proto::authpb::UserAddOptions;
 use synod_etcd::proto::etcdserverpb::{

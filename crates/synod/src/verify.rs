@@ -8,12 +8,12 @@ use serde_json::json;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use synod_client::api::{CallError, Session};
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
-use synod_client::http::endpoint;
-use synod_client::progress::Progress;
-use synod_client::runtime::block_on;
+use synod_cli::api::{CallError, Session};
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::http::endpoint;
+use synod_cli::progress::Progress;
+use synod_cli::runtime::block_on;
 use synod_server::Verified;
 
 pub const EXAMPLE: &str = "\

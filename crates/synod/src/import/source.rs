@@ -3,8 +3,8 @@
 use super::Checksum;
 use std::fmt::Display;
 use std::time::Duration;
-use synod_client::failure::Failure;
-use synod_client::zookeeper::{Reply, Session};
+use synod_cli::failure::Failure;
+use synod_cli::zookeeper::{Reply, Session};
 use synod_zookeeper::Node;
 use synod_zookeeper::protocol::{Acl, ErrorCode, Request, Response, SessionId, Zxid};
 

@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use synod_client::api::{self, segment};
-use synod_client::arguments::{Cluster, PasswordSource};
-use synod_client::failure::{Done, Failure};
-use synod_client::http::authority;
+use synod_cli::api::{self, segment};
+use synod_cli::arguments::{Cluster, PasswordSource};
+use synod_cli::failure::{Done, Failure};
+use synod_cli::http::authority;
 
 pub const EXAMPLE: &str = "\
 Examples:

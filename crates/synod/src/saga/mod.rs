@@ -12,9 +12,9 @@ use std::fmt::Write as _;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use synod_client::api::{self, segment};
-use synod_client::arguments::Cluster;
-use synod_client::failure::{Done, Failure};
+use synod_cli::api::{self, segment};
+use synod_cli::arguments::Cluster;
+use synod_cli::failure::{Done, Failure};
 use synod_keyspaces::transactions::SAGA_FILTERS;
 
 pub const EXAMPLE: &str = "\

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 use std::collections::BTreeMap;
-use synod_client::api::segment;
+use synod_cli::api::segment;
 
 /// The values of all parameters of a file.
 pub struct Parameters(BTreeMap<String, Value>);

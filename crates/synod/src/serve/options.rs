@@ -3,7 +3,7 @@
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use std::collections::BTreeMap;
 use std::path::Path;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_server::{About, Arity, Config, Declaration, MemberAddress};
 use toml::{Table, Value};
 

@@ -5,7 +5,7 @@ use super::{names, save, threads, verdict};
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_sim::bank::{
     Blocking, Cell, FAULTS, Log, Matrix, PARTICIPANTS_MAX, Protocol, Scenario, banks, blocking, cost,
     run as play,

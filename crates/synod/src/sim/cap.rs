@@ -3,7 +3,7 @@
 use super::verdict;
 use clap::Args;
 use std::time::Duration;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_server::parse_duration;
 use synod_sim::weak::{Cap, CapScenario, Level, MEMBERS_MAX, Side, cap};
 

@@ -3,8 +3,8 @@
 use super::named_or_all;
 use clap::Args;
 use serde_json::json;
-use synod_client::arguments::protocol;
-use synod_client::failure::{Done, Failure};
+use synod_cli::arguments::protocol;
+use synod_cli::failure::{Done, Failure};
 use synod_sim::costs::{COMMANDS_MAX, Cost, Costs, VALUE_BYTES, costs};
 
 pub const EXAMPLE: &str = "\

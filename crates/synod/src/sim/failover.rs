@@ -3,9 +3,9 @@
 use super::{named_or_all, page_address, simulate, threads};
 use clap::Args;
 use serde_json::{Value, json};
-use synod_client::arguments::protocol;
-use synod_client::failure::{Done, Failure};
-use synod_client::progress::Progress;
+use synod_cli::arguments::protocol;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::progress::Progress;
 use synod_sim::NoTrace;
 use synod_sim::failover::{Failovers, Loss, failovers, script};
 

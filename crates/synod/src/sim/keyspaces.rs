@@ -3,7 +3,7 @@
 
 use super::{names, verdict};
 use clap::Args;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_sim::bank::Log;
 use synod_sim::keyspaces::{self, FAULTS, Outcome, Scenario};
 use synod_sim::{Faults, Lines, NoTrace, Sink, Situation, Situations, groups};

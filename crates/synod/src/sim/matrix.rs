@@ -6,9 +6,9 @@ use serde_json::json;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use synod_client::arguments::protocol;
-use synod_client::failure::{Done, Failure};
-use synod_client::progress::Progress;
+use synod_cli::arguments::protocol;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::progress::Progress;
 use synod_server::parse_duration;
 use synod_sim::{Cell, Fault, Matrix, Span};
 

@@ -15,9 +15,9 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use synod_client::arguments::protocol;
-use synod_client::failure::{Done, Failure};
-use synod_client::progress::Progress;
+use synod_cli::arguments::protocol;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::progress::Progress;
 use synod_server::parse_duration;
 use synod_sim::script::{Mix, Progress as Expected, Workload};
 use synod_sim::{

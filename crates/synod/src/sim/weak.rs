@@ -5,7 +5,7 @@ use super::{names, save, threads, verdict};
 use clap::Args;
 use std::io::Write;
 use std::path::PathBuf;
-use synod_client::failure::{Done, Failure};
+use synod_cli::failure::{Done, Failure};
 use synod_protocols::weak::Kind;
 use synod_sim::weak::{Cell, FAULTS, Level, MEMBERS_MAX, Matrix, Outcome, Scenario, run as play, separate};
 use synod_sim::{Faults, Lines, NoTrace, Trace};

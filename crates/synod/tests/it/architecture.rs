@@ -71,7 +71,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("site", &["lab"]),
     ("bench", &[]),
     ("launcher", &[]),
-    ("client", &["protocols", "zookeeper", "etcd", "http", "server"]),
+    ("cli", &["protocols", "zookeeper", "etcd", "http", "server"]),
     (
         "tools",
         &[
@@ -84,7 +84,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "lab",
             "bench",
             "launcher",
-            "client",
+            "cli",
         ],
     ),
     ("codegen", &[]),

@@ -3,8 +3,8 @@
 use super::{Cluster, MARKUP, PASSWORD, api, assert_unharmed, count, go, press, shows};
 use crate::zookeeper_tools::{create, try_session};
 use synod_browser::Browser;
-use synod_client::runtime::block_on;
-use synod_client::zookeeper::Session;
+use synod_cli::runtime::block_on;
+use synod_cli::zookeeper::Session;
 use synod_zookeeper::protocol::{Create, Request};
 
 /// Creates nodes below `/app`. Returns the session that owns one of them.

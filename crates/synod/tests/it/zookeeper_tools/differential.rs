@@ -14,8 +14,8 @@ use super::{Server, create, java, login, ok};
 use crate::support::TIMEOUT;
 use bytes::Bytes;
 use std::collections::HashMap;
-use synod_client::runtime::block_on;
-use synod_client::zookeeper::{Reply, Session};
+use synod_cli::runtime::block_on;
+use synod_cli::zookeeper::{Reply, Session};
 use synod_protocols::Rng;
 use synod_zookeeper::digest_id;
 use synod_zookeeper::protocol::{

@@ -2,8 +2,8 @@
 
 use super::{Server, assert_empty, create, login, ok};
 use crate::support::TIMEOUT;
-use synod_client::runtime::block_on;
-use synod_client::zookeeper::Session;
+use synod_cli::runtime::block_on;
+use synod_cli::zookeeper::Session;
 use synod_zookeeper::digest_id;
 use synod_zookeeper::protocol::{ANY_VERSION, Acl, ConnectRequest, Create, Id, Request};
 use tokio::net::{TcpListener, TcpStream};
