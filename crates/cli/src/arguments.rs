@@ -11,9 +11,6 @@ use std::time::Duration;
 use synod_protocols::catalogue::{REPLICATED_LOGS, replicated_log};
 use synod_server::{basic_authorization, parse_duration};
 
-/// Endpoints of the first demo on a machine.
-const DEMO_ENDPOINTS: &str = "127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793";
-
 /// Maximum length of a password in bytes.
 const PASSWORD_BYTES_MAX: usize = 1024;
 
@@ -145,7 +142,7 @@ pub struct Endpoints {
           default_value = demo_endpoints(), hide_default_value = true, hide_env_values = true)]
     pub endpoints: Vec<String>,
     #[command(flatten)]
-    #[allow(dead_code, reason = "`client::tls` reads them before the command starts")]
+    #[allow(dead_code, reason = "`tls::configure` reads them before the command starts")]
     pub tls: TlsOptions,
 }
 
@@ -195,7 +192,8 @@ pub struct TlsOptions {
 fn demo_endpoints() -> &'static str {
     static ENDPOINTS: OnceLock<String> = OnceLock::new();
     ENDPOINTS.get_or_init(|| {
-        running_demos::latest().map_or_else(|| DEMO_ENDPOINTS.to_owned(), |demo| demo.endpoints)
+        running_demos::latest()
+            .map_or_else(|| synod_client::Config::DEMO_ENDPOINTS.to_owned(), |demo| demo.endpoints)
     })
 }
 

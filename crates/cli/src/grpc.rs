@@ -15,7 +15,7 @@ use synod_etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse}
 use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest};
 use synod_etcd::{Code, Refusal};
 use synod_http::grpc::{Limits, Requests};
-use synod_server::tls::{Protocol, refusal};
+use synod_tls::{Protocol, refusal};
 use tokio::time::{Instant, timeout_at};
 
 /// Error of a call.

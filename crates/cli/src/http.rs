@@ -5,7 +5,7 @@ use http::header::LOCATION;
 use http::{Method, StatusCode};
 use std::io;
 use synod_http::client::{Connection, Lines, Request};
-use synod_server::tls::{Client, Protocol, TlsError, dial};
+use synod_tls::{Client, Protocol, TlsError, dial};
 
 pub use synod_http::client::{Answer, NoAnswer};
 

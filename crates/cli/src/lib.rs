@@ -1,7 +1,6 @@
-//! Clients of the members' APIs, and everything else that the commands of `synod` share.
+//! Everything that the commands of `synod` share. The crate has no stable interface.
 //!
-//! [`grpc`] calls etcd's API, and [`api`] Synod's own over HTTP/1.1. Both try one endpoint after the other,
-//! and never repeat a write whose outcome is unknown. The crate has no stable interface.
+//! [`grpc`] calls etcd's API, and [`api`] calls Synod's own through the library `synod-client`.
 
 #![allow(missing_docs, reason = "only the commands use these items, and they have clear names")]
 

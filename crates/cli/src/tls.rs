@@ -5,7 +5,7 @@ use crate::arguments::TlsOptions;
 use clap::{ArgMatches, FromArgMatches};
 use std::io;
 use std::sync::OnceLock;
-use synod_server::tls::{Client, ClientFiles, Protocol, Stream, TlsError, dial};
+use synod_tls::{Client, ClientFiles, Protocol, Stream, TlsError, dial};
 
 static OPTIONS: OnceLock<TlsOptions> = OnceLock::new();
 static CLIENT: OnceLock<Result<Client, TlsError>> = OnceLock::new();
@@ -37,13 +37,13 @@ pub fn configure(matches: &ArgMatches) -> Result<(), TlsError> {
 /// # Errors
 /// The reason why a file cannot be used.
 pub fn client() -> Result<Client, TlsError> {
-    let load = || {
-        let TlsOptions { cacert, cert, key, insecure_skip_tls_verify } =
-            OPTIONS.get().cloned().unwrap_or_default();
-        let skip_verification = insecure_skip_tls_verify;
-        Client::new(&ClientFiles { trusted_ca: cacert, identity: cert.zip(key), skip_verification })
-    };
-    CLIENT.get_or_init(load).clone()
+    CLIENT.get_or_init(|| Client::new(&files())).clone()
+}
+
+pub(crate) fn files() -> ClientFiles {
+    let TlsOptions { cacert, cert, key, insecure_skip_tls_verify } =
+        OPTIONS.get().cloned().unwrap_or_default();
+    ClientFiles { trusted_ca: cacert, identity: cert.zip(key), skip_verification: insecure_skip_tls_verify }
 }
 
 /// Connects to an endpoint: `host:port`, with or without `http://`, or `https://host:port`.

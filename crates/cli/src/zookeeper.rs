@@ -6,7 +6,7 @@ use crate::tls;
 use bytes::{Bytes, BytesMut};
 use std::io::{self, ErrorKind};
 use std::time::Duration;
-use synod_server::tls::{Protocol, Stream};
+use synod_tls::{Protocol, Stream};
 use synod_zookeeper::protocol::{
     AUTH_XID, ConnectRequest, ConnectResponse, EVENT_XID, ErrorCode, Event, Malformed, PING_XID, ReplyHeader,
     Request, Response, SET_WATCHES_XID, Zxid, split_frame,

@@ -198,7 +198,7 @@ impl Client<'_> {
         if let Some(id) = answer.as_ref().ok().and_then(|claim| claim["claim"].as_str()) {
             self.path = Some(format!("{claims}/{id}"));
         }
-        self.unless_ended(answer)
+        Self::unless_ended(answer)
     }
 
     /// Renews the claim. The timeout leaves time to ask other members before jeopardy.
@@ -207,26 +207,24 @@ impl Client<'_> {
         let path = format!("{path}/renew?wait-ms={}", wait.as_millis());
         self.session.set_timeout(wait + self.options.cluster.timeout.min(self.options.holding.ttl / 4));
         let answer = self.session.call(Method::POST, &path, None).await;
-        self.unless_ended(answer)
+        Self::unless_ended(answer)
     }
 
     /// Ends the claim. If no member answers, it expires.
     async fn release(&mut self, has_failed: bool) {
         let Some(path) = self.path.take().map(|path| format!("{path}?failed={has_failed}")) else { return };
-        // The connection may be in the middle of a renewal.
-        self.session.reconnect();
         self.session.set_timeout(self.options.cluster.timeout.min(self.options.holding.ttl));
         let answer = self.session.call_once(Method::DELETE, &path, None, &new_key()).await;
-        if self.unless_ended(answer).is_err() {
+        if Self::unless_ended(answer).is_err() {
             eprintln!("The lock `{}` could not be released. It expires by itself.", self.name);
         }
     }
 
-    /// Returns `None` for a claim that has ended. After any other error, another member is asked.
-    fn unless_ended(&mut self, answer: Result<Value, CallError>) -> Result<Option<Value>, CallError> {
+    /// Returns `None` for a claim that has ended.
+    fn unless_ended(answer: Result<Value, CallError>) -> Result<Option<Value>, CallError> {
         match answer {
             Err(CallError::Refused { code, .. }) if code == "claim-unknown" => Ok(None),
-            answer => answer.map(Some).inspect_err(|_| self.session.switch_member()),
+            answer => answer.map(Some),
         }
     }
 }

@@ -21,6 +21,8 @@ ATTEMPT_TIMEOUT = 7.0
 CONNECT_TIMEOUT = 2.0
 # Longest pause between two attempts, in seconds.
 PAUSE_MAX = 0.5
+# Number of times that the pause between two members doubles. It stays short to find a new leader soon.
+FAILOVER_DOUBLINGS = 4
 # Number of redirects in a row after which the next endpoint is tried.
 REDIRECTS_MAX = 3
 # Number of idle connections that are kept to each member. Additional ones are closed after their request.
@@ -145,7 +147,7 @@ class Transport:
                     break
                 redirects = 0
                 failures += 1
-                back_off(failures, deadline)
+                back_off(min(failures, FAILOVER_DOUBLINGS), deadline)
                 continue
 
             if not isinstance(result, Refused):

@@ -1,5 +1,6 @@
 //! The example in `examples/bank`, and `synod participant test` with faulty copies of its service.
 
+use crate::clients::{self, has_python_with, package};
 use serde_json::Value;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -13,10 +14,7 @@ fn example(file: &str) -> PathBuf {
 
 /// Runs a script of the example, which must succeed. Returns its output.
 fn python(script: &str, arguments: &[&str]) -> String {
-    let folder = Path::new(SYNOD).parent().expect("a folder").display();
-    let mut command = Command::new("python3");
-    command.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap_or_default()));
-    let output = command.arg("-B").arg(example(script)).args(arguments).output().expect("python3 runs");
+    let output = clients::python().arg(example(script)).args(arguments).output().expect("python3 runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
     text
@@ -24,14 +22,14 @@ fn python(script: &str, arguments: &[&str]) -> String {
 
 #[test]
 fn the_example_transfers_by_two_phase_commit_and_by_a_saga() {
-    if synod_skip::has("python3") {
+    if has_python_with(&["urllib3"]) {
         assert!(python("run.py", &[]).contains("ann has 300 at north, and bob has 200 at south"));
     }
 }
 
 #[test]
 fn each_order_takes_effect_once_while_members_banks_and_clients_are_killed() {
-    if synod_skip::has("python3") {
+    if has_python_with(&["urllib3"]) {
         assert!(python("orders.py", &["--orders", "200"]).contains("exactly once"));
     }
 }
@@ -45,9 +43,11 @@ impl Drop for Service {
     }
 }
 
-/// Tests the example's service with these changes to its source. Returns the broken rules.
+/// Tests the example's service with these changes to the source of the barrier. Returns the broken rules.
 fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
-    let mut source = std::fs::read_to_string(example("bank.py")).expect("the example");
+    let read = |path| std::fs::read_to_string(path).expect("a source file");
+    let bank = read(example("bank.py")).replace("import synod", "import __main__ as synod");
+    let mut source = read(package("src/synod/_barrier.py")) + &bank;
     for (old, new) in changes {
         assert!(source.contains(old), "{old}");
         source = source.replacen(old, new, 1);
@@ -77,25 +77,25 @@ fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn participant_test_names_the_rule_that_a_service_breaks() {
-    if !synod_skip::has("python3") {
+    if !has_python_with(&["urllib3"]) {
         return;
     }
-    let replace = ("INSERT INTO responses", "REPLACE INTO responses");
     // The check for a duplicate and the effect are in two transactions.
-    let gap = "db.commit(); SERVER.lock.release(); __import__('time').sleep(0.05); SERVER.lock.acquire()";
-    let gap = format!("{gap}; movement = {{");
+    let gap = "db = self._connection; db.commit(); SERVER.lock.release(); __import__('time').sleep(0.05); \
+        SERVER.lock.acquire(); db.execute('BEGIN'); return Response(self._advance";
     let global = "global SERVER; SERVER = server; server.lock =";
+    let undo = "undo if state == \"acted\" else None, output";
     let mistakes: [(&[(&str, &str)], &str); 7] = [
-        (&[("return first  #", "pass  #"), replace], "a repeated action"),
-        (&[("return first\n", "pass\n"), replace], "a repeated compensation"),
-        (&[("or (None, None)", "or (200, {'account': 'test', 'amount': -1})")], "a compensation before"),
-        (&[("raise Refused(\"the step was already compensated\")", "pass")], "an action after"),
-        (&[("movement = {", &gap), ("server.lock =", global), replace], "concurrent retries"),
-        (&[("if state == \"aborted\":", "if False:")], "a prepare after"),
+        (&[("if state == \"acted\":", "if False:")], "a repeated action"),
+        (&[(undo, "undo if output else None, output")], "a repeated compensation"),
         (
-            &[("work if state == \"prepared\" else []", "work"), ("max(movement[\"amount\"], 0)", "2")],
-            "a commit",
+            &[(undo, "undo if state != 'compensated' else None, {'account': 'test', 'amount': -1}")],
+            "a compensation before",
         ),
+        (&[("if state == \"compensated\":", "if False:")], "an action after"),
+        (&[("return Response(self._advance", gap), ("server.lock =", global)], "concurrent retries"),
+        (&[("if state == \"aborted\":", "if False:")], "a prepare after"),
+        (&[("confirm if state == \"prepared\" else None", "confirm"), ("max(amount, 0)", "2")], "a commit"),
     ];
     assert_eq!(broken_rules(&[]), [""; 0]);
     for (changes, rule) in mistakes {

@@ -13,6 +13,7 @@ mod bank_example;
 mod bench_streams;
 mod bench_transfers;
 mod check;
+mod clients;
 mod console;
 mod demos;
 mod deploy;

@@ -1,0 +1,82 @@
+//! Errors, by what they say about the effect of a call.
+
+/// Result of a call.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// Error of a call. [`Error::is_not_applied`] tells if the call may have taken effect.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// Not applied: no member could serve the call before its deadline.
+    #[error("no member could serve the request ({}). Check the cluster and the endpoints", reasons(.0))]
+    Unavailable(Vec<EndpointFailure>),
+    /// Not applied: the cluster has refused the call.
+    #[error("{message}")]
+    Refused {
+        /// HTTP status.
+        status: u16,
+        /// One of the [API's codes](synod_api::error::CODES), or empty if the response had none.
+        code: String,
+        /// The reason, and what to do.
+        message: String,
+    },
+    /// Not applied: a participant has refused the transaction.
+    #[error("the transaction has aborted: {message}")]
+    Aborted {
+        /// Abort code, such as `declined` or `overdraft`.
+        code: String,
+        /// The reason.
+        message: String,
+    },
+    /// Not applied: the transaction has aborted for a temporary reason, such as a concurrent change.
+    /// [`Client::transact`](crate::Client::transact) retries until its deadline before it returns this.
+    #[error("the transaction has aborted: {0}. Try again later")]
+    Conflict(String),
+    /// Not applied: the configuration, an argument or a stored value is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// Not applied: a transaction's function has returned this error of its own.
+    #[error(transparent)]
+    Application(Box<dyn std::error::Error + Send + Sync>),
+    /// The call **may have taken effect**, or may still do so.
+    #[error("the outcome is unknown ({0}). Retry with the same order id, or read first")]
+    OutcomeUnknown(String),
+    /// The lock may have passed to another client before its release.
+    #[error("the lock was lost. Check the work that did not use its sequencer")]
+    LockLost,
+}
+
+/// The last failure of a call at one member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndpointFailure {
+    /// Address of the member.
+    pub endpoint: String,
+    /// The reason.
+    pub why: String,
+}
+
+impl Error {
+    /// True if this call has had no effect, and never will.
+    pub fn is_not_applied(&self) -> bool {
+        !matches!(self, Error::OutcomeUnknown(_) | Error::LockLost)
+    }
+
+    /// Returns the code of a refusal or an abort.
+    pub fn code(&self) -> Option<&str> {
+        match self {
+            Error::Refused { code, .. } | Error::Aborted { code, .. } => Some(code),
+            _ => None,
+        }
+    }
+
+    /// Creates the error for a successful response that lacks a field.
+    pub(crate) fn missing(field: &str) -> Error {
+        Error::OutcomeUnknown(format!("the response has no valid `{field}`"))
+    }
+}
+
+fn reasons(tried: &[EndpointFailure]) -> String {
+    let reasons: Vec<String> =
+        tried.iter().map(|failure| format!("{}: {}", failure.endpoint, failure.why)).collect();
+    if reasons.is_empty() { "the deadline has passed".to_owned() } else { reasons.join("; ") }
+}

@@ -1,0 +1,58 @@
+//! Runs the tests of the Python package.
+
+use super::{package, python};
+use std::path::Path;
+
+/// True if Python and these packages are installed. Otherwise reports that the test is skipped.
+pub(crate) fn has_python_with(packages: &[&str]) -> bool {
+    let imports = [&["sys"], packages].concat().join(", ");
+    let check = format!("import {imports}; assert sys.version_info >= (3, 11)");
+    let is_ready = python().args(["-c", &check]).output().is_ok_and(|output| output.status.success());
+    if !is_ready {
+        synod_skip::missing(&format!(
+            "Python 3.11 or one of {packages:?} is missing. Install packages with pip"
+        ));
+    }
+    is_ready
+}
+
+fn unittest(name: &str) {
+    if has_python_with(&["urllib3"]) {
+        let output = python()
+            .args(["-m", "unittest", name])
+            .current_dir(package("tests"))
+            .output()
+            .expect("python3 runs");
+        print!("{}", String::from_utf8_lossy(&output.stdout));
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[test]
+fn the_client_and_its_documented_examples_work() {
+    unittest("test_client");
+}
+
+#[test]
+fn the_barrier_works_on_sqlite() {
+    unittest("test_barrier.Sqlite");
+}
+
+#[test]
+fn the_barrier_works_on_postgres() {
+    let has_server = Path::new("/usr/lib/postgresql").exists() || synod_skip::has("initdb");
+    if has_server && has_python_with(&["psycopg"]) {
+        unittest("test_barrier.Postgres");
+    }
+}
+
+#[test]
+fn a_bank_on_one_group_is_strictly_serializable_under_faults() {
+    unittest("test_faults.Bank.test_one_group");
+}
+
+#[test]
+#[ignore = "starts nine processes"]
+fn a_bank_on_three_groups_is_strictly_serializable_under_faults() {
+    unittest("test_faults.Bank.test_three_groups");
+}
