@@ -110,6 +110,12 @@ impl Admission {
                 Stage::Admitted(users) if cx.state().users().still_permits(*users) => {
                     return Poll::Ready(Ok(()));
                 }
+                // A stream keeps its verified login, so that any change of the password ends it.
+                Stage::Admitted(_)
+                    if self.policy.check == Check::PerMessage && cx.login().name().is_some() =>
+                {
+                    self.decide(cx, call)?
+                }
                 Stage::Admitted(_) => {
                     self.has_retried = false;
                     Stage::Identifying(Identification::default())
