@@ -3,6 +3,7 @@
 use crate::handle::Handle;
 use crate::net::Caller;
 use std::time::Duration;
+use synod_etcd::Refusal;
 use synod_service::member::zookeeper::{Request, Response, Summary};
 use synod_service::member::{self, Rejection};
 use synod_zookeeper::service::{ConnectionInfo, Stats};
@@ -13,12 +14,17 @@ const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requ
 
 pub(super) async fn answer(handle: &Handle, caller: &Caller, word: &str) -> String {
     let request = Request::Summary { is_detailed: matches!(word, "stat" | "cons" | "conf") };
+    let mut not_serving = NOT_SERVING.to_owned();
     let summary = match handle.call(caller.with(None), member::Request::ZooKeeper(request)).await {
         Ok(member::Response::ZooKeeper(Response::Summary(summary))) => summary,
         Err(Rejection::Access(_)) => {
             return format!(
                 "{word} needs the certificate of a user, because authentication is enabled. Use srvr.\n"
             );
+        }
+        Err(Rejection::Group(referral)) => {
+            not_serving += &format!("{}\n", Refusal::from(referral));
+            None
         }
         _ => None,
     };
@@ -30,7 +36,7 @@ pub(super) async fn answer(handle: &Handle, caller: &Caller, word: &str) -> Stri
         ("envi", _) => {
             format!("Environment:\nzookeeper.version={VERSION}\nos.name={}\n", std::env::consts::OS)
         }
-        ("srvr" | "stat" | "mntr" | "wchs" | "cons" | "conf", None) => NOT_SERVING.to_owned(),
+        ("srvr" | "stat" | "mntr" | "wchs" | "cons" | "conf", None) => not_serving,
         ("srvr", Some(summary)) => format!("Zookeeper version: {VERSION}\n{}", server(summary)),
         ("stat", Some(summary)) => format!(
             "Zookeeper version: {VERSION}\nClients:\n{}\n{}",

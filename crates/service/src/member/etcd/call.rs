@@ -3,11 +3,11 @@
 use super::driver::{Driver, Progress};
 use super::streams::LeaderCheck;
 use super::{Request, Response, conclude, on_refused, policy_for_large, policy_of};
-use crate::member::{self, Call, CatchUp, Check, Context, Needs, Policy, Rejection, session};
+use crate::member::{self, Call, CatchUp, Check, Context, Needs, Policy, Rejection, groups, session};
 use bytes::Bytes;
 use std::mem;
 use std::task::{Poll, ready};
-use synod_auth::Login;
+use synod_auth::{Access, Login};
 use synod_etcd::service::{self, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceState};
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::KeyspaceId;
@@ -102,8 +102,12 @@ impl EtcdCall {
 impl Call for EtcdCall {
     /// etcd's service adds the checks of keys and of space for each operation, because a lock consists of
     /// several, and because the log checks its commands again.
-    fn policy(&self, _: &Context<'_>) -> Policy {
-        let policy = policy_of(self.rpc.route);
+    fn policy(&self, cx: &Context<'_>) -> Policy {
+        let mut policy = policy_of(self.rpc.route);
+        if self.rpc.route.access == Access::Open && groups::lacks_users(cx) {
+            // Stale users could accept an old password, and all groups accept the first group's tokens.
+            policy.needs = Needs::FirstGroup;
+        }
         let Some(Driver { call, .. }) = &self.driver else { return Policy { check: Check::Once, ..policy } };
         Policy {
             needs: if call.is_monitoring() { policy.needs.min(Needs::Process) } else { policy.needs },

@@ -2,7 +2,7 @@
 
 use super::Response;
 use super::logins::{ROUTE, check_role};
-use crate::member::{self, Call, Context, Needs, Policy, Rejection};
+use crate::member::{self, Call, Context, Policy, Rejection};
 use std::task::Poll;
 use synod_auth::{Access, Auth, AuthError, Route};
 use synod_protocols::log::Role;
@@ -47,7 +47,7 @@ pub(super) struct Summarize {
 impl Call for Summarize {
     fn policy(&self, _: &Context<'_>) -> Policy {
         let route = if self.needs_user { ROUTE } else { Route { access: Access::Open, ..ROUTE } };
-        Policy { needs: Needs::Monitoring, ..Policy::read(route) }
+        Policy::read(route)
     }
 
     fn permit(&self, users: &Auth, user: Option<&str>) -> Result<(), AuthError> {
