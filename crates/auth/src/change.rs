@@ -1,13 +1,15 @@
 //! Changes to users and roles. The checks and their order are those of etcd.
 
-use super::memory::{NAME_BYTES_MAX, check_name_size};
 use super::{Auth, ROLES, ROOT, USERS, has_role, stored_key};
-use crate::AUTH;
-use crate::AuthError;
 use crate::proto::permission::Type;
 use crate::proto::{Permission, Role, Settings, User, UserAddOptions};
+use crate::{AUTH, AuthError, AuthLimit};
 use bytes::Bytes;
 use prost::Message;
+
+/// Highest value of [`AuthLimits::name_bytes_max`](crate::AuthLimits). A name must fit into a token, and
+/// that into a header.
+pub const NAME_BYTES_MAX: usize = 1024;
 
 /// Pairs to write to the map. `None` removes a pair.
 pub type Writes = Vec<(Bytes, Option<Bytes>)>;
@@ -266,4 +268,12 @@ fn imported_name(name: &[u8], empty: AuthError) -> Result<String, AuthError> {
 
 fn check_name(name: &str, empty: AuthError) -> Result<(), AuthError> {
     if name.is_empty() { Err(empty) } else { check_name_size(name, NAME_BYTES_MAX) }
+}
+
+pub(super) fn check_name_size(name: &str, bytes_max: usize) -> Result<(), AuthError> {
+    if name.len() <= bytes_max {
+        return Ok(());
+    }
+    let text = format!("the name has {} bytes: use at most auth-name-size-max ({bytes_max})", name.len());
+    Err(AuthError::Limit(AuthLimit::NameSize, text))
 }

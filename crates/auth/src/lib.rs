@@ -23,10 +23,10 @@ pub mod proto {
 
 use crate::proto::{Role, Settings, User};
 use bytes::Bytes;
-pub use change::{Change, Writes};
+pub use change::{Change, NAME_BYTES_MAX, Writes};
 pub use error::{AuthError, AuthLimit};
 pub use login::{KnownPasswords, Login, Password, Proof, Verified, basic_authorization};
-pub use memory::{AuthLimits, NAME_BYTES_MAX};
+pub use memory::AuthLimits;
 use prost::Message;
 pub use proto::Scope;
 pub use proto::permission::Type as PermissionType;

@@ -5,6 +5,7 @@
 
 use super::{Auth, has_role};
 use crate::AuthError;
+use crate::change::{NAME_BYTES_MAX, check_name_size};
 use crate::proto::{Permission, Role, User};
 use crate::{AuthLimit, Change};
 
@@ -12,8 +13,6 @@ use crate::{AuthLimit, Change};
 const RECORD_BYTES: u64 = 512;
 /// Estimated memory of a permission without its keys, or of a user's role without its name, in bytes.
 const GRANT_BYTES: u64 = 192;
-/// Highest value of [`AuthLimits::name_bytes_max`]. A name must fit into a token, and that into a header.
-pub const NAME_BYTES_MAX: usize = 1024;
 
 /// Limits of users and roles, in bytes. They refuse only changes that add something.
 #[derive(Clone, Copy, Debug)]
@@ -90,14 +89,6 @@ impl Auth {
             _ => None,
         }
     }
-}
-
-pub(super) fn check_name_size(name: &str, bytes_max: usize) -> Result<(), AuthError> {
-    if name.len() <= bytes_max {
-        return Ok(());
-    }
-    let text = format!("the name has {} bytes: use at most auth-name-size-max ({bytes_max})", name.len());
-    Err(AuthError::Limit(AuthLimit::NameSize, text))
 }
 
 /// A name is in its record, and is also the record's key.
