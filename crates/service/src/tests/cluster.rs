@@ -110,6 +110,10 @@ impl<M: DataModel> Cluster<M> {
         self.members[at].replica.as_ref().expect("it runs")
     }
 
+    pub(super) fn replica_mut(&mut self, at: usize) -> &mut Replica<ModelMachine<M>> {
+        self.members[at].replica.as_mut().expect("it runs")
+    }
+
     pub(super) fn models(&self, at: usize) -> &M {
         self.replica(at).machine().models()
     }

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod locks;
+mod member;
 
 use crate::ModelMachine;
 use crate::alarms::{self, Alarms};

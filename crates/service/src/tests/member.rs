@@ -1,0 +1,201 @@
+//! Admission and backpressure of a [`Member`], with a host that the test controls.
+
+use super::cluster::Cluster;
+use crate::Models;
+use crate::alarms::Command as Alarm;
+use crate::member::*;
+use bytes::Bytes;
+use prost::Message as _;
+use std::mem::take;
+use std::time::Duration;
+use synod_auth::{Access, AuthError, Password, Proof, Route};
+use synod_etcd::proto::etcdserverpb as pb;
+use synod_etcd::proto::etcdserverpb::auth_change::Change;
+use synod_etcd::service::Rpc;
+use synod_etcd::{Command, change_entry, checked_entry};
+use synod_protocols::log::Member as LogMember;
+use synod_protocols::{NodeId, Time};
+use synod_replica::clock::Clock;
+use synod_replica::identity::MemberRecord;
+use synod_replica::{ClusterId, Reply};
+
+const ROUTE: Route = Route { name: "test", access: Access::User };
+
+#[test]
+fn a_request_without_a_login_is_rejected_and_audited() {
+    let mut host = Host::with_users();
+    host.call(1, None, Request::Admit(Policy::read(ROUTE)));
+    assert_eq!(host.results(), [(1, Err(AuthError::UserEmpty.into()))]);
+    assert!(matches!(host.out.notices[..], [Notice::Audit(Audit { result: AuditResult::Refused(_), .. })]));
+}
+
+#[test]
+fn only_requests_that_add_data_are_rejected_without_space() {
+    let mut host = Host::new();
+    host.apply(Alarm::LastingAlarm { member: NodeId(2), is_raised: true }.to_log());
+    host.call(1, None, Request::Admit(Policy::write(ROUTE)));
+    host.call(2, None, Request::Admit(Policy { adds_data: false, ..Policy::write(ROUTE) }));
+    assert_eq!(host.results(), [(1, Err(Rejection::NoSpace(SpaceLimit::Quota))), (2, Ok(()))]);
+}
+
+#[test]
+fn a_cancelled_login_counts_until_its_hash_is_done() {
+    let mut host = Host::with_users();
+    for id in 1..=4 {
+        host.call(id, Some("guess"), Request::Admit(Policy::read(ROUTE)));
+    }
+    assert_eq!(host.results(), [(4, Err(Rejection::TooManyLogins))]);
+
+    host.step(Input::Cancel(TaskId(1)));
+    assert_eq!(host.out.effects.len(), 2);
+    host.step(Input::Completed(host.out.effects[0].1, Completion::Verified(false)));
+    assert_eq!(host.out.effects[2].0, TaskId(3));
+}
+
+#[test]
+fn a_password_that_is_replaced_during_its_verification_is_not_accepted() {
+    let mut host = Host::with_users();
+    host.call(1, Some("old"), Request::Admit(Policy::read(ROUTE)));
+    let new = pb::AuthUserChangePasswordRequest {
+        name: "root".into(),
+        password: "new hash".into(),
+        ..Default::default()
+    };
+    host.change_users(Change::UserChangePassword(new));
+
+    host.step(Input::Completed(host.out.effects[0].1, Completion::Verified(true)));
+    host.step(Input::Completed(host.out.effects[1].1, Completion::Verified(false)));
+    assert_eq!(host.results(), [(1, Err(AuthError::AuthFailed.into()))]);
+}
+
+#[test]
+fn a_watcher_gets_more_changes_only_after_it_has_taken_the_last_ones() {
+    let mut host = Host::new();
+    let rpc = Rpc::of("/etcdserverpb.Watch/Watch").unwrap();
+    host.call(1, None, Request::Etcd(etcd::Request::new(rpc, None)));
+    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+    let request =
+        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    host.step(Input::Message(TaskId(1), Message::Frames(vec![request.encode_to_vec().into()])));
+    while host.out.outputs.pop().is_some() {
+        host.step(Input::Credit(TaskId(1)));
+    }
+
+    for _ in 0..3 {
+        host.apply(Command::Put(pb::PutRequest { key: "k".into(), ..Default::default() }).encode());
+    }
+    for count in [1, 2] {
+        let [(_, Output::Part(Response::Etcd(etcd::Response::Changes(parts))))] =
+            &take(&mut host.out.outputs)[..]
+        else {
+            panic!("there is not exactly one batch")
+        };
+        assert_eq!(parts[0].events.len(), count);
+        host.step(Input::Credit(TaskId(1)));
+    }
+}
+
+/// Answers requests to the replica at once, and leaves the rest of the outbox to the test.
+struct Host {
+    cluster: Cluster<Models>,
+    member: Member,
+    out: Outbox,
+}
+
+impl Host {
+    fn new() -> Host {
+        let mut cluster = Cluster::new("raft");
+        cluster.leader();
+        let member = Member::new(Config { logins_max: 3, ..Config::new(ClusterId(1), NodeId(1)) });
+        Host { cluster, member, out: Outbox::default() }
+    }
+
+    fn with_users() -> Host {
+        let mut host = Host::new();
+        let root = || "root".to_owned();
+        host.change_users(Change::UserAdd(pb::AuthUserAddRequest {
+            name: root(),
+            password: "hash".into(),
+            ..Default::default()
+        }));
+        host.change_users(Change::UserGrantRole(pb::AuthUserGrantRoleRequest { user: root(), role: root() }));
+        host.change_users(Change::Enable(Default::default()));
+        host
+    }
+
+    fn change_users(&mut self, change: Change) {
+        let revision = self.cluster.replica(0).machine().users().revision();
+        self.apply(checked_entry(revision, &change_entry(change)));
+    }
+
+    fn apply(&mut self, command: Bytes) {
+        self.cluster.request(0, synod_replica::Request::Command(command));
+        self.run();
+    }
+
+    fn call(&mut self, id: u64, password: Option<&str>, request: Request) {
+        let proof =
+            password.map(|text| Proof::Password { user: "root".into(), password: Password(text.into()) });
+        self.step(Input::Call { id: TaskId(id), caller: Caller { proof, ..Caller::default() }, request });
+    }
+
+    fn step(&mut self, input: Input) {
+        self.member.step(input);
+        self.run();
+    }
+
+    fn run(&mut self) {
+        self.member.run(self.cluster.now, self.cluster.replica_mut(0), &mut Roomy, &mut self.out);
+        for (ticket, request) in take(&mut self.out.requests) {
+            let outcome = self.cluster.request(0, request);
+            self.step(Input::Reply(Reply { ticket, outcome }));
+        }
+    }
+
+    fn results(&mut self) -> Vec<(u64, Result<(), Rejection>)> {
+        let result = |(TaskId(id), output)| match output {
+            Output::End(result) => (id, result.map(drop)),
+            Output::Part(part) => panic!("{part:?}"),
+        };
+        self.out.outputs.drain(..).map(result).collect()
+    }
+}
+
+/// An environment without limits.
+struct Roomy;
+
+impl Environment for Roomy {
+    fn random(&mut self) -> u64 {
+        7
+    }
+
+    fn wall_clock(&self) -> Clock {
+        Clock::default()
+    }
+
+    fn unchecked_clocks(&self) -> (Time, Duration) {
+        Default::default()
+    }
+
+    fn record(&self, _: &LogMember) -> Option<MemberRecord> {
+        None
+    }
+
+    fn client_address(&self, _: NodeId) -> Option<String> {
+        None
+    }
+
+    fn is_connected(&self, _: NodeId) -> bool {
+        true
+    }
+
+    fn redact_database_url(&self, _: &str) -> String {
+        String::new()
+    }
+
+    fn has_room(&self, _: ConnectionId, _: Room) -> bool {
+        true
+    }
+
+    fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}
+}
