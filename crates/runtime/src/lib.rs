@@ -15,6 +15,7 @@ pub mod runtime;
 pub mod task;
 pub mod transport;
 mod verify;
+pub mod warnings;
 
 pub use error::Error;
 pub use synod_tls as tls;

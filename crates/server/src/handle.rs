@@ -10,11 +10,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use synod_runtime::config::Settings;
-use synod_runtime::task::spawn_local;
+use synod_runtime::task::{describe_panic, spawn_local};
 use synod_service::member::{Caller, Input, Message, Output, Rejection, Request, Response, TaskId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{Notify, watch};
@@ -181,7 +182,10 @@ impl Handle {
         {
             drop(calls);
             let call = self.call_with(delivery.call);
-            on_output(call.take(delivery), call);
+            // The callback belongs to a connection, so its panic must not end the task that all of them share.
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| on_output(call.take(delivery), call))) {
+                tracing::error!("dropped a client after {}", describe_panic(&*panic));
+            }
         }
     }
 }

@@ -56,8 +56,8 @@ pub use synod_replica::address::MemberInfo;
 
 use crate::config::Settings;
 use crate::metrics::Histogram;
-use crate::os::clock;
 use crate::transport::{Connection, FaultChange, Hello, Link};
+use crate::warnings::Warnings;
 use crate::{Error, keys};
 use applied::Applied;
 use bytes::Bytes;
@@ -72,7 +72,6 @@ use request_times::RequestTimes;
 use scrub::Scrubbing;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 use synod_keyspaces::KeyspaceId;
 use synod_protocols::log::{MembershipChange, Ticket};
 use synod_protocols::weak::{Message as WeakMessage, Request as WeakRequest};
@@ -89,8 +88,6 @@ use weak::Weak;
 /// A read-only request of a service's clients.
 type QueryOf<S> = <<S as Service>::Machine as StateMachine>::Query;
 
-/// Minimum interval between two equal log messages about the same peer.
-const LOG_AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// Size of the messages and commands after which a turn takes no more, in bytes. The rest waits for the next
 /// turn, so that heartbeats and answers leave in between.
 const TURN_BYTES_MAX: usize = 4 << 20;
@@ -220,7 +217,7 @@ pub struct Runtime<S: Service> {
     distrust: Notify,
     /// Error found between two turns. The next turn stops the member with it.
     failure: RefCell<Option<Error>>,
-    logged: RefCell<LiteMap<(NodeId, String), Time>>,
+    warnings: Warnings,
     stopping: Cell<bool>,
     /// Dropped last, so that the directory stays locked while the state and the log are closed.
     directory: Rc<RefCell<Directory>>,
@@ -298,7 +295,7 @@ impl<S: Service> Runtime<S> {
             takes_part: watch::Sender::new(false),
             distrust: Notify::new(),
             failure: RefCell::default(),
-            logged: RefCell::default(),
+            warnings: Warnings::default(),
             stopping: Cell::new(false),
         })
     }
@@ -332,15 +329,7 @@ impl<S: Service> Runtime<S> {
     /// Writes a line about a problem with a peer to the log, unless the same line was written within
     /// a minute.
     pub fn log_once(&self, peer: NodeId, line: String) {
-        let now = clock::now();
-        let mut logged = self.logged.borrow_mut();
-        logged.retain(|_, when| now.since(*when) < LOG_AGAIN_AFTER);
-        let key = (peer, line);
-        // Bounded, because a peer could send ever new texts.
-        if logged.len() < 1000 && !logged.contains_key(&key) {
-            tracing::warn!("{}", key.1);
-            logged.insert(key, now);
-        }
+        self.warnings.warn(peer, line);
     }
 
     pub(crate) fn next_connection(&self) -> u64 {

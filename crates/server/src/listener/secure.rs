@@ -1,7 +1,7 @@
 //! TLS connections of clients.
 
-use super::speaks_http2;
-use crate::host::Member;
+use super::connection::speaks_http2;
+use crate::handle::Handle;
 use crate::net::grpc::{self, Accepted, Bounds};
 use crate::net::http1::{self, ApiError};
 use crate::net::{ClientConnection, policy};
@@ -34,7 +34,7 @@ async fn accept(tls: &PortTls, socket: TcpStream) -> io::Result<(Stream, bool)> 
 /// Begins the connection of a client, as [`accept`]. Returns `None` if there is none: the client has
 /// disconnected, was refused, or was told to use TLS.
 pub(super) async fn begin(
-    member: &Member,
+    handle: &Handle,
     tls: &PortTls,
     socket: TcpStream,
     client: &Arc<ClientConnection>,
@@ -42,7 +42,7 @@ pub(super) async fn begin(
     let address = socket.peer_addr().ok()?;
     let handshake = async {
         if is_plain(&socket).await? {
-            let explaining = explain(member, socket, client);
+            let explaining = explain(handle, socket, client);
             // Ignore a timeout: the client had time enough to read the answer.
             let _ = timeout(EXPLAIN_TIMEOUT, explaining).await;
             return Ok(None);
@@ -55,7 +55,10 @@ pub(super) async fn begin(
             // Other errors come from clients that only test the port.
             if let Some(why) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
                 let why = tls::explain(why);
-                member.log_once(NodeId(0), format!("refused a client from {}: TLS: {why}", address.ip()));
+                handle
+                    .clients()
+                    .warnings
+                    .warn(NodeId(0), format!("refused a client from {}: TLS: {why}", address.ip()));
             }
             None
         }
@@ -79,7 +82,7 @@ async fn is_plain(socket: &TcpStream) -> io::Result<bool> {
 }
 
 /// Answers the requests of a client without TLS with the advice to use it.
-async fn explain(member: &Member, socket: TcpStream, client: &Arc<ClientConnection>) {
+async fn explain(handle: &Handle, socket: TcpStream, client: &Arc<ClientConnection>) {
     match speaks_http2(&socket).await {
         Some(true) => {
             let bounds = Bounds {
@@ -89,7 +92,7 @@ async fn explain(member: &Member, socket: TcpStream, client: &Arc<ClientConnecti
                 answer_timeout: EXPLAIN_TIMEOUT,
             };
             let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));
-            let policy = policy(&member.config);
+            let policy = policy(handle.config());
             let ignore = |_: Accepted<()>| ();
             let methods = (refuse, |(): &()| false);
             grpc::serve(Stream::Plain(socket), client, &policy, bounds, || false, methods, ignore).await;

@@ -21,6 +21,7 @@ use synod_etcd::{Limit, Refusal};
 use synod_protocols::Time;
 use synod_runtime::os::clock;
 use synod_runtime::task::lock;
+use synod_runtime::warnings::Warnings;
 use synod_service::member::ConnectionId;
 use synod_storage::files::file_limit;
 use tokio::sync::Notify;
@@ -64,6 +65,7 @@ pub(crate) struct Clients {
     pub refused: Counter,
     /// gRPC calls since the start.
     pub calls: CallCounts,
+    pub warnings: Warnings,
     pub gateway: GatewayPermits,
     pub consul: ConsulCounts,
 }
@@ -130,6 +132,7 @@ impl Clients {
             closed: Counter::default(),
             refused: Counter::default(),
             calls: CallCounts::default(),
+            warnings: Warnings::default(),
             gateway: GatewayPermits::new(config.client_streams_max as usize),
             consul: ConsulCounts::default(),
         })

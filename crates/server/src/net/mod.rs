@@ -17,7 +17,7 @@ mod read_slots;
 
 pub(crate) use caller::Caller;
 pub(crate) use counter::Counter;
-pub(crate) use limits::{Charge, ClientConnection, Clients};
+pub(crate) use limits::{Admitted, Charge, ClientConnection, Clients};
 pub(crate) use metered::Metered;
 pub(crate) use origin::policy;
 pub(crate) use read_slots::ReadSlot;

@@ -50,6 +50,7 @@ mod transactions;
 mod watch;
 mod weak;
 mod weak_processes;
+mod workers;
 
 /// Entry point for the member processes of other tests. It tests nothing itself.
 #[test]

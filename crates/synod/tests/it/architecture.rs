@@ -96,6 +96,9 @@ const PURE: &[&str] = &[
     "service",
 ];
 
+/// The parts of the server that run on worker threads, and handle only bytes.
+const FRONT_ENDS: [&str; 5] = ["api/", "groups/", "handle.rs", "listener/", "net/"];
+
 /// Packages that a program with an embedded state machine does not need.
 const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];
 
@@ -295,6 +298,59 @@ fn pure_crates_see_no_clock_socket_file_thread_or_unordered_map() {
             }
         });
     }
+}
+
+/// Visits the code of the server's files, with their paths below `src`.
+fn server_sources(mut visit: impl FnMut(&str, &str)) {
+    let folder = root().join("crates/server/src");
+    sources(&folder, &mut |path, source| {
+        let path = path.strip_prefix(&folder).expect("it is in there").to_string_lossy();
+        visit(&path, &shipped(source).map(|(_, line)| line).collect::<Vec<_>>().join("\n"));
+    });
+}
+
+#[test]
+fn front_ends_reach_the_member_only_through_its_handle() {
+    let mut count = 0;
+    server_sources(|path, source| {
+        if !FRONT_ENDS.iter().any(|prefix| path.starts_with(prefix)) {
+            return;
+        }
+        count += 1;
+        for module in imports::used_by(path, source) {
+            // Only the listener chooses between the APIs.
+            let is_allowed = ["config", "handle", "net"].contains(&module)
+                || path.starts_with(module)
+                || path.starts_with("listener/") && ["api", "groups"].contains(&module);
+            assert!(is_allowed, "{path} uses `{module}`: send the member a request instead");
+        }
+        for name in ["synod_runtime::runtime", "synod_storage::state", "Machine"] {
+            assert!(!source.contains(name), "{path} uses `{name}`: send the member a request instead");
+        }
+    });
+    assert!(count > 20, "{count}");
+}
+
+#[test]
+fn front_ends_do_not_import_each_other() {
+    server_sources(|path, source| {
+        let Some(path) = path.strip_prefix("api/").filter(|path| *path != "mod.rs") else { return };
+        // Seen from `api`, the front ends are top-level modules.
+        let source = source.replace("crate::api::", "crate::");
+        for module in imports::used_by(path, &source) {
+            let is_allowed = ["config", "handle", "net"].contains(&module) || path.starts_with(module);
+            assert!(is_allowed, "api/{path} uses `{module}`: move what both need to `net`");
+        }
+    });
+}
+
+#[test]
+fn every_task_of_the_server_is_supervised() {
+    server_sources(|path, source| {
+        for name in ["tokio::spawn", "tokio::task::spawn_local", "tokio::task::spawn("] {
+            assert!(!source.contains(name), "{path} uses `{name}`: use synod_runtime::task");
+        }
+    });
 }
 
 #[test]

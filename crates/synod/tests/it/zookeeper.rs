@@ -107,6 +107,7 @@ impl Single {
             data_dir: self.folder.path().join(data_dir),
             election_timeout: Duration::from_secs(5),
             request_timeout: Duration::from_secs(60),
+            workers: std::env::var("SYNOD_WORKERS").ok().map(|count| count.parse().expect("a number")),
             client_transport_security: Security {
                 cert_file: file("member.pem"),
                 key_file: file("member.key"),

@@ -76,6 +76,7 @@ pub fn configs(root: &std::path::Path, count: usize) -> Vec<Config> {
             data_dir: root.join(&member.name),
             segment_size: 1 << 20,
             fault_injection: true,
+            workers: workers(),
             // Short, because many tests wait for elections.
             election_timeout: Duration::from_millis(400),
             // On a busy machine the leader may change at any time. Requests wait for the next one.
@@ -83,6 +84,11 @@ pub fn configs(root: &std::path::Path, count: usize) -> Vec<Config> {
             ..Config::default()
         })
         .collect()
+}
+
+/// Returns the number of workers from `SYNOD_WORKERS`, so that the tests can run with and without them.
+pub fn workers() -> Option<usize> {
+    std::env::var("SYNOD_WORKERS").ok().map(|count| count.parse().expect("SYNOD_WORKERS is a number"))
 }
 
 /// A cluster in this process.

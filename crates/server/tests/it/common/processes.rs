@@ -19,8 +19,16 @@ pub fn be_a_member() {
     let name = part();
     let data_dir = part().into();
     let members = parts.map(|member| member.parse().expect("a member")).collect();
-    let config =
-        Config { cluster, protocol, name, data_dir, members, segment_size: 1 << 20, ..Config::default() };
+    let config = Config {
+        cluster,
+        protocol,
+        name,
+        data_dir,
+        members,
+        segment_size: 1 << 20,
+        workers: workers(),
+        ..Config::default()
+    };
     match Server::start(config).and_then(Server::wait) {
         Ok(()) => {}
         Err(error) => {

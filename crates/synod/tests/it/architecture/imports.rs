@@ -56,6 +56,11 @@ impl Imports {
     }
 }
 
+/// Returns the names at the crate's root that a file uses. `path` is below `src`.
+pub(super) fn used_by<'a>(path: &str, source: &'a str) -> Vec<&'a str> {
+    names_at_root(source, depth(path))
+}
+
 /// Returns the top-level module of a file.
 fn top_level(path: &str) -> &str {
     path.split(['/', '.']).next().unwrap_or_default()

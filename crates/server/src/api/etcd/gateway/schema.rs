@@ -92,7 +92,7 @@ fn internal(error: &dyn std::fmt::Display) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::http::gateway::routes;
+    use crate::api::etcd::gateway::routes;
     use synod_etcd::proto::etcdserverpb::{LeaseKeepAliveRequest, Member, MemberListResponse, RangeRequest};
 
     const VALUES_MAX: usize = 1_000;
