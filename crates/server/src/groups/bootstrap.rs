@@ -44,7 +44,6 @@ pub(crate) fn prepare(config: &mut Config) -> Result<groups::Config, Error> {
     Ok(groups::Config {
         is_further_group,
         secret,
-        scheme: config.client_scheme(),
         users_bytes_max: config.request_size_max as usize,
         ..groups::Config::default()
     })

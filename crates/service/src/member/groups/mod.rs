@@ -42,8 +42,6 @@ pub struct Config {
     pub is_further_group: bool,
     /// The secret that the first group must prove to add this one.
     pub secret: Option<GroupSecret>,
-    /// Scheme of the members' endpoints: `http` or `https`.
-    pub scheme: &'static str,
     /// Pause between two rounds, in which a member reads the others' clocks and the version of the users.
     pub round_interval: Duration,
     /// Time in which a clock reading must arrive to count. A slower one would agree with a wrong clock too.
@@ -63,7 +61,6 @@ impl Default for Config {
         Config {
             is_further_group: false,
             secret: None,
-            scheme: "http",
             round_interval: Duration::from_secs(1),
             clock_timeout: Duration::from_millis(500),
             clock_tolerance: None,
@@ -201,7 +198,7 @@ pub(super) fn endpoints(cx: &Context<'_>) -> Vec<String> {
 
 fn endpoint_of(cx: &Context<'_>, member: &LogMember) -> Option<String> {
     let address = cx.env.client_address(member.id).or_else(|| cx.env.record(member)?.clients)?;
-    Some(format!("{}://{address}", cx.config.groups.scheme))
+    Some(format!("{}://{address}", cx.config.client_scheme))
 }
 
 /// Returns the first group, if this is another one. Members that respond come first. Otherwise their order is
