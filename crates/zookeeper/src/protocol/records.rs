@@ -170,6 +170,9 @@ macro_rules! handshake {
             }
 
             /// Decodes a frame.
+            ///
+            /// # Errors
+            /// The bytes end early, or have an invalid field.
             pub fn decode(mut frame: Bytes) -> Result<$name, Malformed> {
                 take::<i32>(&mut frame).and_then(|_version| take(&mut frame))
             }
@@ -192,6 +195,9 @@ pub struct ReplyHeader {
 
 impl ReplyHeader {
     /// Splits a frame into its header and its body.
+    ///
+    /// # Errors
+    /// The bytes end early, or have an invalid field.
     pub fn decode(mut frame: Bytes) -> Result<(ReplyHeader, Bytes), Malformed> {
         Ok((take(&mut frame)?, frame))
     }
@@ -227,6 +233,9 @@ impl Event {
     }
 
     /// Decodes the body after a [`ReplyHeader`] with [`EVENT_XID`].
+    ///
+    /// # Errors
+    /// The bytes end early, or have an invalid field.
     pub fn decode(mut body: Bytes) -> Result<Event, Malformed> {
         let kind: i32 = take(&mut body)?;
         let _state: i32 = take(&mut body)?;

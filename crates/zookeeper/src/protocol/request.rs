@@ -185,6 +185,9 @@ impl Request {
     }
 
     /// Decodes a frame into its xid and its request.
+    ///
+    /// # Errors
+    /// The bytes end early, or have an invalid field.
     pub fn decode(mut frame: Bytes) -> Result<(i32, Request), Malformed> {
         let xid = take(&mut frame)?;
         let opcode = take(&mut frame)?;

@@ -51,6 +51,9 @@ impl Response {
     }
 
     /// Decodes the body after a [`ReplyHeader`] without an error. `opcode` is that of the request.
+    ///
+    /// # Errors
+    /// The bytes end early, or have an invalid field.
     pub fn decode(opcode: i32, mut body: Bytes) -> Result<Response, Malformed> {
         Response::take_body(opcode, &mut body)
     }

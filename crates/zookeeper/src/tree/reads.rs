@@ -33,11 +33,17 @@ impl Tree {
     }
 
     /// Returns a node.
+    ///
+    /// # Errors
+    /// The state cannot be read.
     pub fn node(&self, path: &str) -> Result<Option<Node>, ModelError> {
         self.record(path)?.map(|record| self.to_node(path.to_owned(), &record)).transpose()
     }
 
     /// Returns up to `count_max` children of a node, at least one, whose names follow `after`.
+    ///
+    /// # Errors
+    /// The state cannot be read.
     pub fn children_after(
         &self,
         path: &str,
@@ -63,6 +69,9 @@ impl Tree {
 
     /// Returns a page of all nodes, ordered by their parent's path and then by name. It begins behind
     /// `after`, and ends with the node that reaches one of the limits.
+    ///
+    /// # Errors
+    /// The state cannot be read.
     pub fn nodes_after(
         &self,
         after: Option<&str>,
@@ -85,11 +94,17 @@ impl Tree {
     }
 
     /// Returns the paths of a session's ephemeral nodes, in order.
+    ///
+    /// # Errors
+    /// The state cannot be read.
     pub fn ephemerals(&self, session: SessionId) -> Result<Vec<String>, ModelError> {
         self.first_ephemerals(session, usize::MAX)
     }
 
     /// Returns the first of these paths: up to `count_max`, which is at least 1.
+    ///
+    /// # Errors
+    /// The state cannot be read.
     pub fn first_ephemerals(&self, session: SessionId, count_max: usize) -> Result<Vec<String>, ModelError> {
         let mut paths = Vec::new();
         if self.ephemeral_bytes(session) > 0 {
