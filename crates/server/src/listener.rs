@@ -12,7 +12,7 @@ use self::workers::Workers;
 use crate::api::consul;
 use crate::config::{Config, Url};
 use crate::handle::Handle;
-use crate::host::{self, Host, Member};
+use crate::host::{self, Host, Runtime};
 use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -93,7 +93,7 @@ impl Listener<Host> for ClientPorts {
         join_all(ports.iter().map(|port| reject_clients(port, waits))).await;
     }
 
-    fn serve(member: &Rc<Member>, (ClientPorts { has_been_ready }, ports): Self::Open) {
+    fn serve(member: &Rc<Runtime>, (ClientPorts { has_been_ready }, ports): Self::Open) {
         host::start(member);
         let workers = Rc::new(match member.config.worker_count() {
             0 => Workers::on_this_thread(host::handle(member)),

@@ -1,19 +1,19 @@
 //! Saves the backups that the member schedules. [`Series`] keeps their files.
 
 use crate::backup::Series;
-use crate::host::{Member, services, snapshot};
+use crate::host::{Runtime, services, snapshot};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{iter, thread};
 use tokio::sync::{mpsc, oneshot};
 
 /// Returns the time of the newest backup since 1970.
-pub(super) async fn newest(member: &Member) -> Option<Duration> {
+pub(super) async fn newest(member: &Runtime) -> Option<Duration> {
     let series = series(member)?;
     in_thread(move || Ok(series.newest(SystemTime::now()))).await.ok()??.duration_since(UNIX_EPOCH).ok()
 }
 
 /// Saves a backup, and returns its time. Logs a failure.
-pub(super) async fn add(member: &Member, time: Duration) -> Option<Duration> {
+pub(super) async fn add(member: &Runtime, time: Duration) -> Option<Duration> {
     let saved = save(member, series(member)?, UNIX_EPOCH + time).await;
     if let Err(why) = &saved
         && !member.is_stopping()
@@ -23,12 +23,12 @@ pub(super) async fn add(member: &Member, time: Duration) -> Option<Duration> {
     saved.is_ok().then_some(time)
 }
 
-fn series(member: &Member) -> Option<Series> {
+fn series(member: &Runtime) -> Option<Series> {
     let config = &member.config;
     Some(Series::new(config.backup_dir.clone()?, (config.cluster_id(), member.id), config.backup_keep))
 }
 
-async fn save(member: &Member, series: Series, time: SystemTime) -> Result<(), String> {
+async fn save(member: &Runtime, series: Series, time: SystemTime) -> Result<(), String> {
     let (send, mut parts) = mpsc::channel(1);
     let reserve = services(member).maintenance.disk.measured.space.limit(member.config.disk_reserve);
     let data_dir = member.config.data_dir.clone();

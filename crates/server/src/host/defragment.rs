@@ -4,7 +4,7 @@
 //! writes are refused. The call then merges all tables. That cannot be cancelled and may take minutes, so the
 //! operator chooses the time for each member.
 
-use super::{Member, services};
+use super::{Runtime, services};
 use crate::engine::InFiles;
 use std::fmt::Display;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 /// Interval at which a waiting call checks the progress of the sweep.
 const POLL: Duration = Duration::from_millis(50);
 
-pub(super) async fn run(member: &Member) -> Result<(), Refusal> {
+pub(super) async fn run(member: &Runtime) -> Result<(), Refusal> {
     while !flush_removals(member)? {
         sleep(POLL).await;
     }
@@ -23,7 +23,7 @@ pub(super) async fn run(member: &Member) -> Result<(), Refusal> {
 }
 
 /// Returns true once the compacted history is removed, and the removals are on their way to the disk.
-fn flush_removals(member: &Member) -> Result<bool, Refusal> {
+fn flush_removals(member: &Runtime) -> Result<bool, Refusal> {
     if services(member).maintenance.disk.is_low {
         return Err(failed("the disk is almost full. Free some space"));
     }

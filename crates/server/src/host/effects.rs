@@ -1,11 +1,11 @@
 //! Executes the member's effects.
 
-use super::{Completer, Member, consul, passwords};
+use super::{Completer, Runtime, consul, passwords};
 use std::rc::Rc;
 use synod_service::member::Effect;
 
 /// Begins an effect. Nothing of the member is borrowed meanwhile.
-pub(super) fn start(member: &Rc<Member>, effect: Effect, done: Completer) {
+pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     match effect {
         Effect::Etcd(effect) => super::etcd::start(member, effect, done),
         Effect::Maintenance(effect) => super::maintenance::start(member, effect, done),

@@ -1,6 +1,6 @@
 //! The facts that the pure member reads from the server.
 
-use super::Member;
+use super::Runtime;
 use super::runner::Runner;
 use crate::net::Clients;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use synod_service::member::{ConnectionId, Environment, Room, TaskId};
 
 pub(super) struct HostEnvironment<'a> {
     /// Only for its configuration and clocks, because its replica and its service are borrowed.
-    pub member: &'a Member,
+    pub member: &'a Runtime,
     pub peers: Peers<'a>,
     pub clients: &'a Clients,
     pub runner: &'a Runner,

@@ -1,7 +1,7 @@
 //! The effects of etcd's calls.
 
 use super::health::{disk_bytes, health, is_learning, problem, quota_bytes};
-use super::{Completer, Member, defragment, integrity, snapshot};
+use super::{Completer, Runtime, defragment, integrity, snapshot};
 use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::{DowngradeInfo, ResponseHeader, StatusResponse};
 use synod_etcd::service::Response as Message;
@@ -12,7 +12,7 @@ use synod_runtime::runtime::weak::{self, DataAtRisk};
 use synod_service::member::Completion;
 use synod_service::member::etcd::{Effect, MINOR_VERSION, Response, VERSION};
 
-pub(super) fn start(member: &Rc<Member>, effect: Effect, done: Completer) {
+pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     let member = Rc::clone(member);
     match effect {
         Effect::Status(header) => {
@@ -42,7 +42,7 @@ fn completion(result: Result<Response, Refusal>) -> Completion {
     Completion::Response(result.unwrap_or_else(Response::Refused).into())
 }
 
-fn status(member: &Member, header: ResponseHeader) -> StatusResponse {
+fn status(member: &Runtime, header: ResponseHeader) -> StatusResponse {
     let status = member.status();
     let (size, in_use) = disk_bytes(member);
     let errors = match health(member) {

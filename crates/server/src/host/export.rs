@@ -1,6 +1,6 @@
 //! Drives the [`Export`] of a backup, in a cluster with several groups.
 
-use super::Member;
+use super::Runtime;
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -34,13 +34,13 @@ const RENEWALS: u32 = 6;
 
 /// The export of one backup. It does nothing in a cluster of one group.
 pub(super) struct Exporter<'a> {
-    member: &'a Member,
+    member: &'a Runtime,
     export: RefCell<Option<Export>>,
 }
 
 impl<'a> Exporter<'a> {
     /// Runs a backup. Renews its hold meanwhile, and releases it afterwards.
-    pub(super) async fn during<T>(member: &'a Member, backup: impl AsyncFnOnce(&Exporter<'a>) -> T) -> T {
+    pub(super) async fn during<T>(member: &'a Runtime, backup: impl AsyncFnOnce(&Exporter<'a>) -> T) -> T {
         let exporter = Exporter { member, export: RefCell::default() };
         let result = tokio::select! {
             result = backup(&exporter) => result,

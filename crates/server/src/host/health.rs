@@ -1,12 +1,12 @@
 //! The member's health and size, for status and metrics.
 
-use super::{Member, services};
+use super::{Runtime, services};
 use crate::engine::InFiles;
 use synod_replica::Readiness;
 use synod_service::member::members::is_learner;
 
 /// Returns the ability of the member to serve clients, including the alarms about disk space.
-pub(crate) fn health(member: &Member) -> Readiness {
+pub(crate) fn health(member: &Runtime) -> Readiness {
     match member.readiness() {
         Readiness::Ready if is_out_of_space(member) => Readiness::DiskFull,
         readiness => readiness,
@@ -14,7 +14,7 @@ pub(crate) fn health(member: &Member) -> Readiness {
 }
 
 /// Returns the reason why the member cannot serve all requests of clients, if there is one.
-pub(crate) fn problem(member: &Member) -> Option<String> {
+pub(crate) fn problem(member: &Runtime) -> Option<String> {
     let has_lasting_alarm = !member.state().lasting_alarms().is_empty();
     match health(member) {
         Readiness::Ready => stall(member).or_else(|| member.weak().missing_data()),
@@ -28,7 +28,7 @@ pub(crate) fn problem(member: &Member) -> Option<String> {
 }
 
 /// Returns the size of the state on disk in bytes, and how many of them hold data.
-pub(crate) fn disk_bytes(member: &Member) -> (u64, u64) {
+pub(crate) fn disk_bytes(member: &Runtime) -> (u64, u64) {
     let (size, in_use) = member.state().files().disk_bytes();
     // Until the first table is stored, all data are in the journal.
     (size, if in_use == 0 { size } else { in_use.min(size) })
@@ -36,7 +36,7 @@ pub(crate) fn disk_bytes(member: &Member) -> (u64, u64) {
 
 /// Returns the size of the state above which writes are refused, given its `size` now. Without a quota, the
 /// disk decides. `None` until the disk has been measured.
-pub(crate) fn quota_bytes(member: &Member, size: u64) -> Option<u64> {
+pub(crate) fn quota_bytes(member: &Runtime, size: u64) -> Option<u64> {
     let space = services(member).maintenance.disk.measured.space;
     match member.config.quota_backend_bytes {
         0 => (space.total > 0)
@@ -46,17 +46,17 @@ pub(crate) fn quota_bytes(member: &Member, size: u64) -> Option<u64> {
 }
 
 /// True if this member does not vote.
-pub(crate) fn is_learning(member: &Member) -> bool {
+pub(crate) fn is_learning(member: &Runtime) -> bool {
     let members = member.members();
     members.iter().any(|found| found.id == member.id && is_learner(found.part))
 }
 
 /// Returns the reason why the state is not being stored, if there is one.
-pub(crate) fn stall(member: &Member) -> Option<String> {
+pub(crate) fn stall(member: &Runtime) -> Option<String> {
     services(member).maintenance.stall()
 }
 
 /// True if the cluster refuses additional data.
-pub(crate) fn is_out_of_space(member: &Member) -> bool {
+pub(crate) fn is_out_of_space(member: &Runtime) -> bool {
     services(member).maintenance.space_limit().is_some()
 }

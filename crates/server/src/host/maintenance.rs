@@ -1,6 +1,6 @@
 //! The effects of the member's background work: measurements of the disk, and requests to the state engine.
 
-use super::{Completer, Member, backups};
+use super::{Completer, Runtime, backups};
 use crate::engine::InFiles;
 use std::path::Path;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use synod_service::member::maintenance::{Completion, Effect, Measurement, Storag
 use synod_service::member::members::is_learner;
 use synod_storage::state::FlushSlot;
 
-pub(super) fn start(member: &Rc<Member>, effect: Effect, done: Completer) {
+pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     let member = Rc::clone(member);
     match effect {
         Effect::MeasureDisk => {
@@ -42,7 +42,7 @@ pub(super) fn disk_space(directory: &Path, state: &Machine, measured: &Measureme
 }
 
 /// Also updates the member's turn for storing the state, because the voters may change.
-async fn measure(member: &Member) -> Option<Measurement> {
+async fn measure(member: &Runtime) -> Option<Measurement> {
     let voters =
         member.members().into_iter().filter(|member| !is_learner(member.part)).map(|member| member.id);
     member.state().files().set_flush_slot(FlushSlot::of(member.id, voters.collect()));
@@ -67,7 +67,7 @@ fn memory_bytes(state: &Machine) -> u64 {
     state.files().memory_bytes().0 as u64
 }
 
-fn poll_storage(member: &Member, flushes: bool) -> Result<StorageStatus, Box<dyn std::error::Error>> {
+fn poll_storage(member: &Runtime, flushes: bool) -> Result<StorageStatus, Box<dyn std::error::Error>> {
     let mut state = member.state_mut();
     let is_sweeping = state.is_sweeping();
     let mut files = state.files_mut();

@@ -29,7 +29,7 @@ pub(crate) use runner::{connect, handle, services, start, tell};
 pub(crate) use service::Host;
 pub(crate) use synod_service::Machine;
 
-/// A member that serves the store.
-pub(crate) type Member = synod_runtime::runtime::Runtime<Host>;
-/// The state of such a member that only a turn changes.
+/// The runtime of a server: its replica, its links, and the [`Host`].
+pub(crate) type Runtime = synod_runtime::runtime::Runtime<Host>;
+/// The part of it that only a turn changes.
 pub(crate) type Core = synod_runtime::runtime::Core<Host>;

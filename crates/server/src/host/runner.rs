@@ -5,7 +5,7 @@
 
 use super::completer::{Completer, RunningEffects};
 use super::environment::HostEnvironment;
-use super::{Member, effects};
+use super::{Runtime, effects};
 use crate::audit;
 use crate::handle::{Channel, Delivery, Handle, Phase};
 use crate::net::Charge;
@@ -54,7 +54,7 @@ struct FrontEnd {
 }
 
 /// Starts the task that runs the member between turns.
-pub(crate) fn start(member: &Rc<Member>) {
+pub(crate) fn start(member: &Rc<Runtime>) {
     let runner = Runner::of(member);
     spawn_local(audit::renew_budget());
     let batches = runner.receiver.take().expect("a member starts once");
@@ -63,7 +63,7 @@ pub(crate) fn start(member: &Rc<Member>) {
 }
 
 /// Returns the channel for the front ends of one thread.
-pub(crate) fn connect(member: &Member) -> Channel {
+pub(crate) fn connect(member: &Runtime) -> Channel {
     let runner = Runner::of(member);
     let (sender, outputs) = unbounded_channel();
     let mut front_ends = runner.front_ends.borrow_mut();
@@ -79,17 +79,17 @@ pub(crate) fn connect(member: &Member) -> Channel {
 }
 
 /// Returns the handle for front ends on the member's own thread.
-pub(crate) fn handle(member: &Member) -> Handle {
+pub(crate) fn handle(member: &Runtime) -> Handle {
     Runner::of(member).own_handle.get_or_init(|| Handle::start(connect(member))).clone()
 }
 
 /// Passes an input to the member, which runs soon.
-pub(crate) fn tell(member: &Member, input: Input) {
+pub(crate) fn tell(member: &Runtime, input: Input) {
     member.service().runner.tell(input);
 }
 
 /// Returns the state of the member's services.
-pub(crate) fn services(member: &Member) -> Ref<'_, Services> {
+pub(crate) fn services(member: &Runtime) -> Ref<'_, Services> {
     Ref::map(member.service(), |host| host.member().services())
 }
 
@@ -113,7 +113,7 @@ impl Runner {
         })
     }
 
-    pub(super) fn of(member: &Member) -> Rc<Runner> {
+    pub(super) fn of(member: &Runtime) -> Rc<Runner> {
         Rc::clone(&member.service().runner)
     }
 
@@ -122,7 +122,7 @@ impl Runner {
         self.wake.notify_one();
     }
 
-    pub(super) fn after_turn(self: &Rc<Self>, member: &Rc<Member>) {
+    pub(super) fn after_turn(self: &Rc<Self>, member: &Rc<Runtime>) {
         let phase = match member.has_applied_admission() {
             _ if member.is_stopping() => Phase::Stopping,
             true => Phase::Serving,
@@ -152,7 +152,7 @@ impl Runner {
         reserved.clear();
     }
 
-    async fn serve(self: Rc<Self>, member: Rc<Member>, mut batches: UnboundedReceiver<Vec<Input>>) {
+    async fn serve(self: Rc<Self>, member: Rc<Runtime>, mut batches: UnboundedReceiver<Vec<Input>>) {
         let mut timer = pin!(sleep(Duration::ZERO));
         loop {
             for _ in 0..batches.len() {
@@ -194,7 +194,7 @@ impl Runner {
     }
 
     /// Runs the member once, and returns its deadline.
-    fn run(self: &Rc<Self>, member: &Rc<Member>) -> Option<Time> {
+    fn run(self: &Rc<Self>, member: &Rc<Runtime>) -> Option<Time> {
         let mut out = self.outbox.take();
         let deadline = member.with_replica(|replica, peers| {
             let host = &mut *member.service_mut();
@@ -219,7 +219,7 @@ impl Runner {
     }
 }
 
-fn report(member: &Member, notice: Notice) {
+fn report(member: &Runtime, notice: Notice) {
     match notice {
         Notice::Info(line) => tracing::info!("{line}"),
         Notice::Warning(line) => tracing::warn!("{line}"),

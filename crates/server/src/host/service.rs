@@ -3,7 +3,7 @@
 use super::http::HttpState;
 use super::participants::Adapters;
 use super::runner::Runner;
-use super::{ConsulState, Core, Machine, Member, label};
+use super::{ConsulState, Core, Machine, Runtime, label};
 use crate::config::Config;
 use crate::groups::Dialler;
 use crate::net::Clients;
@@ -95,12 +95,12 @@ impl Service for Host {
         config.advertised_client_address()
     }
 
-    fn answer(member: &Member, _: &Core, replies: Vec<Reply<Machine>>) {
+    fn answer(member: &Runtime, _: &Core, replies: Vec<Reply<Machine>>) {
         let mut host = member.service_mut();
         replies.into_iter().for_each(|reply| host.member_mut().step(Input::Reply(reply)));
     }
 
-    fn turned(_: &Rc<Member>, core: &mut Core, now: Time) -> Result<(), Error> {
+    fn turned(_: &Rc<Runtime>, core: &mut Core, now: Time) -> Result<(), Error> {
         // An empty or old registry would delete weak keyspaces.
         if core.is_state_trusted() {
             core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
@@ -108,7 +108,7 @@ impl Service for Host {
         Ok(())
     }
 
-    fn after_turn(member: &Rc<Member>) {
+    fn after_turn(member: &Rc<Runtime>) {
         Runner::of(member).after_turn(member);
     }
 

@@ -6,7 +6,7 @@
 use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
 use crate::engine::InFiles;
 use crate::host::export::Exporter;
-use crate::host::{Member, integrity};
+use crate::host::{Runtime, integrity};
 use crate::net::grpc::Disconnected;
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
@@ -109,7 +109,7 @@ impl Sink {
 }
 
 /// Sends a snapshot to a client, for as long as the member permits its call.
-pub(super) async fn send(member: &Member, client: super::Sink) -> Result<(), Refusal> {
+pub(super) async fn send(member: &Runtime, client: super::Sink) -> Result<(), Refusal> {
     send_to(member, Sink::Client(client)).await.map_err(|refusal| {
         match &refusal {
             Some(refusal) => tracing::warn!("a backup has failed: {}", refusal.message),
@@ -123,13 +123,13 @@ pub(super) async fn send(member: &Member, client: super::Sink) -> Result<(), Ref
 
 /// Sends a snapshot to a thread. Returns `Err(None)` if that has ended.
 pub(super) async fn send_to_thread(
-    member: &Member,
+    member: &Runtime,
     thread: mpsc::Sender<Blob>,
 ) -> Result<(), Option<Refusal>> {
     send_to(member, Sink::Thread(thread)).await
 }
 
-async fn send_to(member: &Member, sink: Sink) -> Result<(), Option<Refusal>> {
+async fn send_to(member: &Runtime, sink: Sink) -> Result<(), Option<Refusal>> {
     Exporter::during(member, async |exporter| {
         send_while_trusted(member, exporter, open(member, exporter).await?, sink).await
     })
@@ -137,7 +137,7 @@ async fn send_to(member: &Member, sink: Sink) -> Result<(), Option<Refusal>> {
 }
 
 async fn send_while_trusted(
-    member: &Member,
+    member: &Runtime,
     exporter: &Exporter<'_>,
     snapshot: Snapshot,
     mut sink: Sink,
@@ -157,7 +157,7 @@ async fn send_while_trusted(
 }
 
 /// Returns a snapshot with everything that was acknowledged before.
-async fn open(member: &Member, exporter: &Exporter<'_>) -> Result<Snapshot, Refusal> {
+async fn open(member: &Runtime, exporter: &Exporter<'_>) -> Result<Snapshot, Refusal> {
     let places = crate::config::SNAPSHOTS_MAX;
     let busy = || {
         let text = format!("this member already sends snapshots-max ({places}) snapshots: try again later");
@@ -224,7 +224,7 @@ fn unwritable(error: &io::Error) -> Refusal {
 }
 
 /// Sends the whole snapshot. Returns `Err(None)` if the client has disconnected.
-async fn send_all(member: &Member, snapshot: Snapshot, sink: &mut Sink) -> Result<(), Option<Refusal>> {
+async fn send_all(member: &Runtime, snapshot: Snapshot, sink: &mut Sink) -> Result<(), Option<Refusal>> {
     let Snapshot { view, context, files, estimate, _place } = snapshot;
     let wait = member.config.answer_timeout;
     let (ask, mut asked) = mpsc::unbounded_channel();

@@ -402,11 +402,6 @@ impl ClientConnection {
         if self.is_local { limit } else { half(limit) }
     }
 
-    /// Returns the size of the answers that the client has not read, in bytes.
-    pub(crate) fn unread_bytes(&self) -> usize {
-        self.unread.bytes.get()
-    }
-
     fn is_busy(&self) -> bool {
         self.requests.get() > 0 || self.unread.bytes.get() > 0
     }

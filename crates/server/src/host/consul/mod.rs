@@ -5,7 +5,7 @@ mod probes;
 
 pub(super) use probes::probe;
 
-use super::{Member, services};
+use super::{Runtime, services};
 use crate::config::Config;
 use lookups::Lookups;
 use std::sync::{Arc, OnceLock};
@@ -50,7 +50,7 @@ pub(super) fn settings(config: &Settings<Config>) -> consul::Config {
 }
 
 /// Adds the metrics of this API.
-pub(crate) fn write_metrics(member: &Member, out: &mut Metrics) {
+pub(crate) fn write_metrics(member: &Runtime, out: &mut Metrics) {
     let ports = &member.service().clients.consul;
     let service = &services(member).consul;
     let counts = member.state().consul().counts();

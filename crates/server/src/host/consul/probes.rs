@@ -4,7 +4,7 @@
 //! the address with the allowed networks, and connects to that address. Redirects are treated alike. It never
 //! shows its own certificate.
 
-use crate::host::Member;
+use crate::host::Runtime;
 use http::{StatusCode, Uri};
 use std::error::Error;
 use std::rc::Rc;
@@ -22,14 +22,14 @@ const BODY_BYTES_MAX: usize = 4_096;
 
 type Attempt<T> = Result<T, Box<dyn Error>>;
 
-pub(in crate::host) async fn probe(member: Rc<Member>, request: ProbeRequest) -> Completion {
+pub(in crate::host) async fn probe(member: Rc<Runtime>, request: ProbeRequest) -> Completion {
     let result = attempt(&member, &request.target, request.http.as_ref()).await;
     let (status, output) = result.unwrap_or_else(|why| (Status::Critical, why.to_string()));
     Completion::Probed(ProbeResult { status, output })
 }
 
 /// Runs a check once. The output omits the URL, which may contain a secret.
-async fn attempt(member: &Member, target: &str, http: Option<&HttpProbe>) -> Attempt<(Status, String)> {
+async fn attempt(member: &Runtime, target: &str, http: Option<&HttpProbe>) -> Attempt<(Status, String)> {
     let Some(mut http) = http.cloned() else {
         connect(member, target).await?;
         return Ok((Status::Passing, format!("TCP connect {target}: Success")));
@@ -59,7 +59,7 @@ async fn attempt(member: &Member, target: &str, http: Option<&HttpProbe>) -> Att
     Err(format!("more than {REDIRECTS_MAX} redirects").into())
 }
 
-async fn fetch(member: &Member, url: &Uri, http: &HttpProbe) -> Attempt<Answer> {
+async fn fetch(member: &Runtime, url: &Uri, http: &HttpProbe) -> Attempt<Answer> {
     let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
         return Err("the URL must begin with http:// or https://".into());
     };
@@ -95,7 +95,7 @@ async fn fetch(member: &Member, url: &Uri, http: &HttpProbe) -> Attempt<Answer> 
     Ok(connection.ask_for_any_size(&request, BODY_BYTES_MAX).await?.0)
 }
 
-async fn connect(member: &Member, target: &str) -> Attempt<TcpStream> {
+async fn connect(member: &Runtime, target: &str) -> Attempt<TcpStream> {
     let failed = |why: String| format!("cannot connect to {target}: {why}");
     let config = &member.config;
     let state = Rc::clone(&member.service().consul);

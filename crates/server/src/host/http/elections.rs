@@ -2,7 +2,7 @@
 
 use super::history::wall_micros;
 use super::relay::{self, PeerRequest};
-use crate::host::Member;
+use crate::host::Runtime;
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ pub(super) struct Report {
     time_us: i64,
 }
 
-pub(super) async fn list(member: &Member) -> Response {
+pub(super) async fn list(member: &Runtime) -> Response {
     let reports = join_all(member.members().into_iter().map(|other| fetch(member, other.id))).await;
     let mut by_term = BTreeMap::<_, Vec<Election>>::new();
     for election in reports.into_iter().flatten() {
@@ -38,7 +38,7 @@ pub(super) async fn list(member: &Member) -> Response {
     Response::json(StatusCode::OK, ElectionList { elections })
 }
 
-pub(super) fn report(member: &Member) -> Report {
+pub(super) fn report(member: &Runtime) -> Report {
     let now = clock::now();
     let wall = wall_micros();
     let me = &member.config.name;
@@ -66,7 +66,7 @@ pub(super) fn report(member: &Member) -> Report {
 }
 
 /// Returns a member's elections, with times of this member's clock. The error is at most one round trip.
-async fn fetch(member: &Member, from: NodeId) -> Vec<Election> {
+async fn fetch(member: &Runtime, from: NodeId) -> Vec<Election> {
     if from == member.id {
         return report(member).elections;
     }

@@ -2,7 +2,7 @@
 //! simulator's clients.
 
 use crate::config::{EVENT_BACKLOG_MAX, EVENT_STREAMS_MAX};
-use crate::host::Member;
+use crate::host::Runtime;
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ struct ShownRequest {
     is_read: bool,
 }
 
-pub(super) fn subscribe(member: &Member, call: TaskId) -> HostResult {
+pub(super) fn subscribe(member: &Runtime, call: TaskId) -> HostResult {
     let clients = Arc::clone(&member.service().clients);
     let limits = (EVENT_STREAMS_MAX, EVENT_BACKLOG_MAX);
     let receiver = member.events().watch(clock::now(), member.protocol, limits, move || {
@@ -61,19 +61,19 @@ pub(super) fn subscribe(member: &Member, call: TaskId) -> HostResult {
 }
 
 /// Waits for events, and returns all that there are.
-pub(super) async fn next(member: &Member, call: TaskId) -> Option<Bytes> {
+pub(super) async fn next(member: &Runtime, call: TaskId) -> Option<Bytes> {
     let receiver = Rc::clone(member.service().http.subscriptions.receivers.get(&call)?);
     let mut events = Vec::new();
     receiver.lock().await.recv_many(&mut events, EVENT_BACKLOG_MAX).await;
     (!events.is_empty()).then(|| events.concat().into())
 }
 
-pub(super) fn unsubscribe(member: &Member, call: TaskId) {
+pub(super) fn unsubscribe(member: &Runtime, call: TaskId) {
     member.service_mut().http.subscriptions.receivers.remove(&call);
 }
 
 /// Emits the start of a request's operations.
-pub(super) fn begin(member: &Member, call: TaskId, request: &KeyRequest) {
+pub(super) fn begin(member: &Runtime, call: TaskId, request: &KeyRequest) {
     let emit = |describe: &dyn Fn() -> Value| {
         member.events().operation_begins(clock::now(), || {
             let mut event = describe();
@@ -96,7 +96,7 @@ pub(super) fn begin(member: &Member, call: TaskId, request: &KeyRequest) {
 }
 
 /// Emits the result. Without a response, the operations stay open in the history.
-pub(super) fn end(member: &Member, call: TaskId, response: Option<Response>) {
+pub(super) fn end(member: &Runtime, call: TaskId, response: Option<Response>) {
     let Some(shown) = member.service_mut().http.subscriptions.shown.remove(&call) else { return };
     let (phase, event) = match response.filter(|_| !shown.numbers.is_empty()) {
         Some(Response::Success(success)) => ("ok", result(&success)),

@@ -2,7 +2,7 @@
 
 use crate::config::parse_duration;
 use crate::engine::InFiles;
-use crate::host::{Member, tell};
+use crate::host::{Runtime, tell};
 use http::StatusCode;
 use litemap::LiteMap;
 use std::fs::File;
@@ -28,7 +28,7 @@ const SCRUB_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which a flush is checked for its end.
 const FLUSH_POLL: Duration = Duration::from_millis(50);
 
-pub(super) async fn inject(member: &Rc<Member>, request: &Faults) -> Response {
+pub(super) async fn inject(member: &Rc<Runtime>, request: &Faults) -> Response {
     if !member.config.fault_injection {
         return Response::text(
             StatusCode::NOT_FOUND,
@@ -59,7 +59,7 @@ pub(super) async fn inject(member: &Rc<Member>, request: &Faults) -> Response {
 }
 
 /// Flips a random bit in a file of the state, and begins to scrub soon. Returns the file and the offset.
-async fn flip_bit(member: &Rc<Member>) -> io::Result<(String, u64)> {
+async fn flip_bit(member: &Rc<Runtime>) -> io::Result<(String, u64)> {
     if member.members().len() == 1 {
         return Err(io::Error::other("this member has the only copy of the data. Add another member first"));
     }
@@ -84,7 +84,7 @@ async fn flip_bit(member: &Rc<Member>) -> io::Result<(String, u64)> {
 }
 
 /// Returns the state's files. A young state is only in memory, and is stored first.
-async fn stored_files(member: &Member) -> io::Result<Vec<PathBuf>> {
+async fn stored_files(member: &Runtime) -> io::Result<Vec<PathBuf>> {
     while member.is_state_trusted() {
         let paths = member.state().files().paths();
         if !paths.is_empty() {
@@ -97,7 +97,7 @@ async fn stored_files(member: &Member) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Returns the requested changes for each peer.
-fn changes(member: &Member, request: &Faults) -> Result<LiteMap<NodeId, FaultChange>, String> {
+fn changes(member: &Runtime, request: &Faults) -> Result<LiteMap<NodeId, FaultChange>, String> {
     let mut changes: LiteMap<NodeId, FaultChange> = LiteMap::new();
     let mut at = |name: &String, change: &dyn Fn(&mut FaultChange)| {
         let peer = member.peer_named(name);

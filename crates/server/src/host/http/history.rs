@@ -1,7 +1,7 @@
 //! `GET /history`: samples of this member's main figures for the last hour. They are kept in memory.
 
 use crate::host::health::disk_bytes;
-use crate::host::{Member, services};
+use crate::host::{Runtime, services};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
@@ -34,13 +34,13 @@ struct Totals {
     times: [Histogram; 3],
 }
 
-pub(super) fn since(member: &Member, time_ms: i64) -> History {
+pub(super) fn since(member: &Runtime, time_ms: i64) -> History {
     let samples = &member.service().http.history.samples;
     History { samples: samples.iter().filter(|sample| sample.time_ms > time_ms).cloned().collect() }
 }
 
 /// Takes samples for as long as the member runs.
-pub(super) async fn record(member: Rc<Member>) {
+pub(super) async fn record(member: Rc<Runtime>) {
     let mut before = Totals::of(&member);
     member.service_mut().http.history.state_bytes = disk_bytes(&member).0;
     loop {
@@ -63,7 +63,7 @@ pub(super) async fn record(member: Rc<Member>) {
 }
 
 /// Returns the alarms that concern this member.
-pub(super) fn alarms(member: &Member) -> Vec<Alarm> {
+pub(super) fn alarms(member: &Runtime) -> Vec<Alarm> {
     let alarms = [
         (Alarm::Disk, services(member).maintenance.disk.is_low),
         (Alarm::Quota, !member.state().lasting_alarms().is_empty()),
@@ -78,7 +78,7 @@ pub(super) fn wall_micros() -> i64 {
 }
 
 impl Totals {
-    fn of(member: &Member) -> Totals {
+    fn of(member: &Runtime) -> Totals {
         let stats = services(member).etcd.stats;
         let counters = &member.counters;
         let Http { reads, writes, failures, .. } = services(member).http;
@@ -95,7 +95,7 @@ impl Totals {
         }
     }
 
-    fn sample(&self, before: &Totals, member: &Member) -> Sample {
+    fn sample(&self, before: &Totals, member: &Runtime) -> Sample {
         let seconds = (self.at - before.at).as_secs_f64();
         let rate = |i: usize| {
             (self.counts[i].saturating_sub(before.counts[i]) as f64 * 10.0 / seconds).round() / 10.0
@@ -124,7 +124,7 @@ impl Totals {
     }
 }
 
-async fn certificates(member: &Member) -> Vec<Certificate> {
+async fn certificates(member: &Runtime) -> Vec<Certificate> {
     let clients = &member.config.client_transport_security;
     let peers = &member.config.peer_transport_security;
     let mut found = Vec::new();

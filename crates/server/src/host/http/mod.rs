@@ -8,7 +8,7 @@ mod metrics;
 mod relay;
 mod status;
 
-use super::{Completer, Member, health};
+use super::{Completer, Runtime, health};
 use http::StatusCode;
 use serde_json::Value;
 use std::rc::Rc;
@@ -39,13 +39,13 @@ pub(super) struct HttpState {
 }
 
 /// Starts the background tasks.
-pub(super) fn spawn_tasks(member: &Rc<Member>) {
+pub(super) fn spawn_tasks(member: &Rc<Runtime>) {
     spawn_local(history::record(Rc::clone(member)));
     spawn_local(relay::serve(Rc::clone(member)));
 }
 
 /// Begins a call. Those that change subscriptions or emit events are executed at once, to keep their order.
-pub(super) fn start(member: &Rc<Member>, call: HostCall, done: Completer) {
+pub(super) fn start(member: &Rc<Runtime>, call: HostCall, done: Completer) {
     let member = Rc::clone(member);
     let finished = |response| Completion::Http(HostResult::Response(response));
     let response = match call {
@@ -107,7 +107,7 @@ fn versions() -> Versions {
     }
 }
 
-fn health_facts(member: &Member) -> HealthFacts {
+fn health_facts(member: &Runtime) -> HealthFacts {
     HealthFacts {
         readiness: health::health(member),
         problem: health::problem(member),
@@ -117,7 +117,7 @@ fn health_facts(member: &Member) -> HealthFacts {
 }
 
 async fn ask_weak(
-    member: &Rc<Member>,
+    member: &Rc<Runtime>,
     space: &Keyspace,
     request: WeakRequest,
 ) -> Result<WeakResponse, WeakError> {

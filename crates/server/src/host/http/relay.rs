@@ -5,7 +5,7 @@
 //! permissions.
 
 use super::{elections, status};
-use crate::host::{Member, handle};
+use crate::host::{Runtime, handle};
 use crate::net::Caller;
 use bytes::Bytes;
 use http::StatusCode;
@@ -56,7 +56,7 @@ enum Identity {
 }
 
 /// Responds to other members, for as long as this one runs.
-pub(super) async fn serve(member: Rc<Member>) {
+pub(super) async fn serve(member: Rc<Runtime>) {
     let mut calls = member.accept_peer_calls();
     while let Some(call) = calls.recv().await {
         // A later release may have other requests. They time out.
@@ -77,7 +77,7 @@ pub(super) async fn serve(member: Rc<Member>) {
 
 /// Asks another member for a report.
 pub(super) async fn report<T: DeserializeOwned>(
-    member: &Member,
+    member: &Runtime,
     peer: NodeId,
     request: &PeerRequest,
 ) -> Result<T, PeerCallError> {
@@ -86,7 +86,7 @@ pub(super) async fn report<T: DeserializeOwned>(
 }
 
 /// Lets another member execute a request.
-pub(super) async fn forward(member: &Member, peer: NodeId, request: Forwarded) -> Response {
+pub(super) async fn forward(member: &Runtime, peer: NodeId, request: Forwarded) -> Response {
     let Forwarded { method, target, headers, body, address, login } = request;
     let identity = match login {
         Login::Token(Some(it)) | Login::Password(Some(it)) => {
@@ -121,7 +121,7 @@ pub(super) async fn forward(member: &Member, peer: NodeId, request: Forwarded) -
 
 /// Executes a forwarded request within the limits of its client. The sender has checked the login, so even a
 /// large body is decoded at once.
-async fn execute(member: &Member, head: Head, body: Bytes) -> Result<Response, ApiError> {
+async fn execute(member: &Runtime, head: Head, body: Bytes) -> Result<Response, ApiError> {
     let handle = handle(member);
     let ip = head.address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
     let admitted = handle.clients().admit(ip).ok_or_else(busy)?;

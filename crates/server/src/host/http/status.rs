@@ -3,7 +3,7 @@
 use super::history;
 use super::relay::{self, PeerRequest};
 use crate::engine::InFiles;
-use crate::host::{Member, health, integrity, services};
+use crate::host::{Runtime, health, integrity, services};
 use futures_util::future::join_all;
 use http::StatusCode;
 use synod_api::monitoring::{
@@ -14,7 +14,7 @@ use synod_replica::Readiness;
 use synod_runtime::runtime::{MemberInfo, PeerCallError, role_name};
 use synod_service::member::http::Response;
 
-pub(super) fn status(member: &Member) -> Status {
+pub(super) fn status(member: &Runtime) -> Status {
     let state = member.state();
     let status = member.status();
     let problem = health::problem(member);
@@ -80,7 +80,7 @@ pub(super) fn status(member: &Member) -> Status {
 }
 
 /// Returns this member's status, with its resources.
-pub(super) fn report(member: &Member) -> MemberReport {
+pub(super) fn report(member: &Runtime) -> MemberReport {
     let space = services(member).maintenance.disk.measured.space;
     let backups = services(member).maintenance.backups;
     let recorded = &member.service().http.history;
@@ -104,7 +104,7 @@ pub(super) fn report(member: &Member) -> MemberReport {
 }
 
 /// Collects the reports of all members that this one reaches.
-pub(super) async fn cluster(member: &Member, login: Login, keyspaces: Vec<KeyspaceName>) -> Response {
+pub(super) async fn cluster(member: &Runtime, login: Login, keyspaces: Vec<KeyspaceName>) -> Response {
     let members = join_all(member.member_infos().into_iter().map(|info| describe(member, info))).await;
     let cluster = Cluster {
         cluster: member.config.cluster.clone(),
@@ -119,14 +119,14 @@ pub(super) async fn cluster(member: &Member, login: Login, keyspaces: Vec<Keyspa
 }
 
 /// Begins all integrity checks, and returns the values that their counters have at the end.
-pub(super) fn verify(member: &Member) -> Checks {
+pub(super) fn verify(member: &Runtime) -> Checks {
     let state_passes = member.state().files().scrub_now();
     member.request_comparison();
     let log_passes = member.scrub_now();
     Checks { state_passes, log_passes, compared: member.comparison().index.next().0 }
 }
 
-async fn describe(member: &Member, info: MemberInfo) -> ClusterMember {
+async fn describe(member: &Runtime, info: MemberInfo) -> ClusterMember {
     let status = match info.id == member.id {
         true => Ok(report(member)),
         false => relay::report(member, info.id, &PeerRequest::Status).await,
@@ -147,12 +147,12 @@ async fn describe(member: &Member, info: MemberInfo) -> ClusterMember {
     }
 }
 
-fn endpoints(member: &Member) -> Vec<String> {
+fn endpoints(member: &Runtime) -> Vec<String> {
     let addresses = member.member_infos().into_iter().filter_map(|info| info.clients);
     addresses.map(|address| format!("{}://{address}", member.config.client_scheme())).collect()
 }
 
-fn integrity(member: &Member) -> Integrity {
+fn integrity(member: &Runtime) -> Integrity {
     let state = member.state().files().scrub_status();
     let log = member.log_scrub();
     let repair = member.repair_status();

@@ -5,7 +5,7 @@ mod clusters;
 mod databases;
 mod services;
 
-use super::{Member, tell};
+use super::{Runtime, tell};
 use crate::participants::{database, find_keyspace, registration as adapters};
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(super) struct Adapters {
 
 /// Passes the events of adapters to the member.
 #[derive(Clone)]
-struct Mailbox(Rc<Member>);
+struct Mailbox(Rc<Runtime>);
 
 impl Mailbox {
     fn send(&self, event: ParticipantEvent) {
@@ -43,7 +43,7 @@ impl Mailbox {
     }
 }
 
-pub(super) fn start(member: &Rc<Member>, effect: ParticipantEffect) {
+pub(super) fn start(member: &Rc<Runtime>, effect: ParticipantEffect) {
     let mailbox = &Mailbox(Rc::clone(member));
     let host = member.service();
     let adapters = &mut *host.adapters.borrow_mut();
@@ -66,7 +66,7 @@ pub(super) fn start(member: &Rc<Member>, effect: ParticipantEffect) {
     }
 }
 
-pub(super) async fn query(member: Rc<Member>, query: ParticipantQuery) -> Completion {
+pub(super) async fn query(member: Rc<Runtime>, query: ParticipantQuery) -> Completion {
     let result = match query {
         ParticipantQuery::Identify(requested) => identify(requested).await,
         ParticipantQuery::Install(id, registered) => install(id, &registered).await,
@@ -116,7 +116,7 @@ async fn install(id: NodeId, registered: &Registration) -> Queried {
     Ok(QueryResult::Done)
 }
 
-async fn list_prepared(member: &Member, id: NodeId, registered: &Registration) -> Queried {
+async fn list_prepared(member: &Runtime, id: NodeId, registered: &Registration) -> Queried {
     Ok(QueryResult::Prepared(match registered {
         Registration::Postgres { url, member_certificate, .. } => {
             database(url, id, *member_certificate)?.in_doubt().await?.into_iter().map(|it| it.txn).collect()
@@ -129,7 +129,7 @@ async fn list_prepared(member: &Member, id: NodeId, registered: &Registration) -
     }))
 }
 
-async fn resolve(member: &Member, id: NodeId, txn: TxnId, decision: Decision) -> Queried {
+async fn resolve(member: &Runtime, id: NodeId, txn: TxnId, decision: Decision) -> Queried {
     let database = member.service().adapters.borrow_mut().databases.adapter(member.state().registry(), id);
     if let Some(database) = database {
         if let Err(why) = database.resolve(txn, decision).await? {

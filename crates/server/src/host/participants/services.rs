@@ -1,7 +1,7 @@
 //! Adapters for HTTP services. They exist while this member is the leader.
 
 use super::Mailbox;
-use crate::host::Member;
+use crate::host::Runtime;
 use crate::participants::{HttpService, registration as adapters};
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -40,13 +40,13 @@ struct Service {
 }
 
 /// Returns the name of this cluster in idempotency keys.
-fn cluster_in_keys(member: &Member) -> String {
+fn cluster_in_keys(member: &Runtime) -> String {
     transactions::cluster_in_keys(&member.config.cluster, member.config.cluster_id())
 }
 
 impl Services {
     /// Sends the request of a saga, in a task of its own. The answer arrives at the mailbox.
-    pub(super) fn call(&mut self, member: &Member, mailbox: &Mailbox, request: ServiceCall) {
+    pub(super) fn call(&mut self, member: &Runtime, mailbox: &Mailbox, request: ServiceCall) {
         let ServiceCall { call, message, timeout, traceparent, origin } = request;
         let service = self.service(member, call.service);
         let mailbox = mailbox.clone();
@@ -64,7 +64,7 @@ impl Services {
     }
 
     /// Sends a message of two-phase commit.
-    pub(super) fn send(&mut self, member: &Member, mailbox: &Mailbox, sent: ProcessMessage) {
+    pub(super) fn send(&mut self, member: &Runtime, mailbox: &Mailbox, sent: ProcessMessage) {
         let Some(service) = self.service(member, sent.to) else { return };
         let ProcessMessage { from, to, message } = sent;
         let mailbox = mailbox.clone();
@@ -92,7 +92,7 @@ impl Services {
     }
 
     /// Asks the coordinator for the decision on every transaction that a service has prepared.
-    pub(super) fn sweep(&mut self, member: &Member, mailbox: &Mailbox) {
+    pub(super) fn sweep(&mut self, member: &Runtime, mailbox: &Mailbox) {
         let ids: Vec<_> =
             member.state().registry().external_participants().map(|it| NodeId(it.id.0)).collect();
         self.0.retain(|id, _| ids.contains(id));
@@ -120,7 +120,7 @@ impl Services {
         }
     }
 
-    fn service(&mut self, member: &Member, id: NodeId) -> Option<Rc<Service>> {
+    fn service(&mut self, member: &Runtime, id: NodeId) -> Option<Rc<Service>> {
         let state = member.state();
         let external = registration::find(state.registry(), id)?;
         if self.0.get(&id).is_none_or(|known| known.description != external.description) {

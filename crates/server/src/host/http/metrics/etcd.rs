@@ -2,7 +2,7 @@
 //! lists those whose meaning differs.
 
 use crate::engine::InFiles;
-use crate::host::Member;
+use crate::host::Runtime;
 use crate::host::health::{is_learning, quota_bytes};
 use crate::net::Clients;
 use synod_runtime::metrics::{MetricType, Metrics};
@@ -11,7 +11,7 @@ use synod_runtime::transport::Link;
 use synod_service::member::etcd::{MINOR_VERSION, VERSION};
 
 /// Adds the metrics. `disk_bytes` are the size of the state's files, and the part of it that holds data.
-pub(super) fn write(member: &Member, disk_bytes: (u64, u64), out: &mut Metrics) {
+pub(super) fn write(member: &Runtime, disk_bytes: (u64, u64), out: &mut Metrics) {
     write_server(member, out);
     write_store(member, disk_bytes, out);
     write_calls(&member.service().clients, out);
@@ -35,7 +35,7 @@ fn write_process(out: &mut Metrics) {
     }
 }
 
-fn write_server(member: &Member, out: &mut Metrics) {
+fn write_server(member: &Runtime, out: &mut Metrics) {
     let status = member.status();
     let id = format!("{:x}", member.id.0);
     let minor = MINOR_VERSION.strip_suffix(".0").unwrap_or(MINOR_VERSION);
@@ -79,7 +79,7 @@ fn write_server(member: &Member, out: &mut Metrics) {
     out.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", status.bytes_written);
 }
 
-fn write_store(member: &Member, (size, in_use): (u64, u64), out: &mut Metrics) {
+fn write_store(member: &Runtime, (size, in_use): (u64, u64), out: &mut Metrics) {
     let services = crate::host::services(member);
     let watchers = services.etcd.watchers().len();
     let behind = services.etcd.watchers().behind();
@@ -110,7 +110,7 @@ fn write_store(member: &Member, (size, in_use): (u64, u64), out: &mut Metrics) {
     );
 }
 
-fn write_disk(member: &Member, size: u64, out: &mut Metrics) {
+fn write_disk(member: &Runtime, size: u64, out: &mut Metrics) {
     out.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
         "Durations of log writes with their syncs.",
@@ -126,7 +126,7 @@ fn write_disk(member: &Member, size: u64, out: &mut Metrics) {
     out.gauge("etcd_server_quota_backend_bytes", help, quota);
 }
 
-fn write_network(member: &Member, out: &mut Metrics) {
+fn write_network(member: &Runtime, out: &mut Metrics) {
     let traffic = &member.service().clients.calls.traffic;
     out.counter(
         "etcd_network_client_grpc_received_bytes_total",

@@ -1,6 +1,6 @@
 //! Metrics of groups, moves and clocks.
 
-use crate::host::{Member, services};
+use crate::host::{Runtime, services};
 use std::time::Duration;
 use synod_keyspaces::transactions::groups::Report;
 use synod_keyspaces::{GroupId, GroupState, Layout};
@@ -10,7 +10,7 @@ use synod_service::member::http::REPORT_AGE_MAX;
 /// The last report of each group, with its age.
 pub(super) type Reports = [(GroupId, Duration, Report)];
 
-pub(super) fn write(member: &Member, reports: &Reports, out: &mut Metrics) {
+pub(super) fn write(member: &Runtime, reports: &Reports, out: &mut Metrics) {
     let state = member.state();
     let services = services(member);
     let division = state.keyspaces().division();

@@ -1,11 +1,11 @@
 //! Metrics of scrubbing, repairs and comparisons.
 
 use crate::engine::InFiles;
-use crate::host::{Member, integrity};
+use crate::host::{Runtime, integrity};
 use synod_runtime::metrics::MetricType::{Counter, Gauge};
 use synod_runtime::metrics::Metrics;
 
-pub(super) fn write(member: &Member, out: &mut Metrics) {
+pub(super) fn write(member: &Runtime, out: &mut Metrics) {
     let state = member.state().files().scrub_status();
     let log = member.log_scrub();
     let repairing = (member.repair_status().is_running.into(), log.is_repairing.into());

@@ -1,11 +1,11 @@
 //! Metrics that show where writes lose time. docs/operations.md explains how to read them.
 
-use crate::host::Member;
+use crate::host::Runtime;
 use std::time::Duration;
 use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::os::{ThreadTimes, thread_times};
 
-pub(super) fn write(member: &Member, out: &mut Metrics) {
+pub(super) fn write(member: &Runtime, out: &mut Metrics) {
     let counters = &member.counters;
     out.histogram("synod_disk_seconds", "Durations of log writes with their syncs.", &counters.disk_times);
     out.gauge(
@@ -43,7 +43,7 @@ fn write_threads(out: &mut Metrics) {
     counter("synod_thread_cpu_wait_seconds_total", help, |times| times.waiting);
 }
 
-fn write_recorder(member: &Member, out: &mut Metrics) {
+fn write_recorder(member: &Runtime, out: &mut Metrics) {
     let (is_active, bytes) = member.recording();
     let limit = member.config.flight_recorder_size_max;
     out.flag("synod_flight_recorder_active", "1 while the flight recorder records.", is_active);

@@ -8,7 +8,7 @@ mod transactions;
 mod zookeeper;
 
 use crate::engine::InFiles;
-use crate::host::Member;
+use crate::host::Runtime;
 use crate::host::health::disk_bytes;
 use synod_etcd::RECENT_BYTES_MAX;
 use synod_keyspaces::transactions::Stats;
@@ -17,7 +17,7 @@ use synod_runtime::metrics::{MetricType, Metrics};
 use synod_runtime::transport::Link;
 
 /// Returns all metrics in Prometheus' text format.
-pub(super) fn text(member: &Member, work: &Stats, reports: &groups::Reports) -> String {
+pub(super) fn text(member: &Runtime, work: &Stats, reports: &groups::Reports) -> String {
     // Measure this only once, because it reads the metadata of every file.
     let (size, in_use) = disk_bytes(member);
     let mut out = Metrics::default();
@@ -39,7 +39,7 @@ pub(super) fn text(member: &Member, work: &Stats, reports: &groups::Reports) -> 
     out.finish()
 }
 
-fn write_consensus(member: &Member, out: &mut Metrics) {
+fn write_consensus(member: &Runtime, out: &mut Metrics) {
     let status = member.status();
     let counters = &member.counters;
     let is_ready = crate::host::health::problem(member).is_none();
@@ -83,7 +83,7 @@ fn write_consensus(member: &Member, out: &mut Metrics) {
     );
 }
 
-fn write_clients(member: &Member, out: &mut Metrics) {
+fn write_clients(member: &Runtime, out: &mut Metrics) {
     let calls = member.service();
     let clients = &calls.clients;
     let config = &member.config;
@@ -153,7 +153,7 @@ fn write_clients(member: &Member, out: &mut Metrics) {
     );
 }
 
-fn write_disk_space(member: &Member, out: &mut Metrics) {
+fn write_disk_space(member: &Runtime, out: &mut Metrics) {
     let disk = crate::host::services(member).maintenance.disk;
     out.gauge(
         "synod_disk_free_bytes",
@@ -168,7 +168,7 @@ fn write_disk_space(member: &Member, out: &mut Metrics) {
     out.flag("synod_disk_alarm", "1 if this member has too little free disk space.", disk.is_low);
 }
 
-fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
+fn write_state(member: &Runtime, disk_bytes: u64, out: &mut Metrics) {
     let state = member.state();
     let store = state.store();
     out.gauge("synod_keys", "Number of keys.", store.key_count());
@@ -200,7 +200,7 @@ fn write_state(member: &Member, disk_bytes: u64, out: &mut Metrics) {
 }
 
 /// Adds everything that can use much memory, with its limit. docs/configuration.md has the same list.
-fn write_memory(member: &Member, out: &mut Metrics) {
+fn write_memory(member: &Runtime, out: &mut Metrics) {
     let status = member.status();
     let config = &member.config;
     let state = member.state();
@@ -248,7 +248,7 @@ fn write_memory(member: &Member, out: &mut Metrics) {
     }
 }
 
-fn write_backups(member: &Member, out: &mut Metrics) {
+fn write_backups(member: &Runtime, out: &mut Metrics) {
     if member.config.backup_dir.is_none() {
         return;
     }
@@ -267,7 +267,7 @@ fn write_backups(member: &Member, out: &mut Metrics) {
     out.counter("synod_backup_failures_total", "Scheduled backups that have failed.", backups.failures);
 }
 
-fn write_peers(member: &Member, out: &mut Metrics) {
+fn write_peers(member: &Runtime, out: &mut Metrics) {
     use MetricType::{Counter, Gauge};
 
     let mut write = |name: &str, kind: MetricType, help: &str, value: fn(&Link) -> u64| {

@@ -1,9 +1,9 @@
 //! Metrics of ZooKeeper's tree and clients.
 
-use crate::host::Member;
+use crate::host::Runtime;
 use synod_runtime::metrics::Metrics;
 
-pub(super) fn write(member: &Member, out: &mut Metrics) {
+pub(super) fn write(member: &Runtime, out: &mut Metrics) {
     let state = member.state();
     let calls = member.service();
     let tree = &state.models().zookeeper;
