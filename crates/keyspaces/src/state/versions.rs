@@ -90,8 +90,17 @@ pub(super) struct Clock {
 
 wire_format!(struct Clock { now, horizon, swept, outcomes_swept, expired_saga, age, marks_swept });
 
-/// An entry of the undo log: the key, the version that changed it, and the encoded old value.
-pub(super) type Replaced = (String, Version, Bytes);
+/// An entry of the undo log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Replaced {
+    pub(super) key: String,
+    /// The version that changed the key.
+    pub(super) version: Version,
+    /// The encoded value before that.
+    pub(super) old: Bytes,
+}
+
+wire_format!(struct Replaced { key, version, old });
 
 /// Values at an earlier version by key, up to a last key.
 pub(super) struct Undone {
@@ -364,7 +373,8 @@ impl Keyspaces {
                 return ControlFlow::Break(());
             }
             if self.clock.horizon < version && version <= last {
-                found.push((String::from_utf8_lossy(&key).into_owned(), version, old.clone()));
+                let key = String::from_utf8_lossy(&key).into_owned();
+                found.push(Replaced { key, version, old: old.clone() });
             }
             ControlFlow::Continue(())
         })?;
@@ -387,7 +397,7 @@ impl Keyspaces {
         entries: Vec<Replaced>,
     ) -> Result<(), ModelError> {
         let mut changed = BTreeMap::<Version, Vec<String>>::new();
-        for (key, version, old) in entries {
+        for Replaced { key, version, old } in entries {
             if self.clock.swept < version && self.replaced_at(space, &key, version)?.is_none() {
                 self.table.put(&version.key(&undo_entries(space, key.as_bytes())), old);
                 changed.entry(version).or_default().push(key);

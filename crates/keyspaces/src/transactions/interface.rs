@@ -1,6 +1,6 @@
 //! Types that a [`TransactionHost`](super::TransactionHost) and its program exchange.
 
-use super::groups::{Envelope, Report};
+use super::groups::{Envelope, LastReport};
 use super::{PartialListing, Transaction};
 use crate::processes::{self, ProcessMessage};
 use crate::{Command, GroupId, Limit, Route, Version};
@@ -285,7 +285,7 @@ pub enum Response {
     /// The unfinished work.
     Stats(Stats),
     /// The last report of each group, with its age.
-    Reports(Vec<(GroupId, Duration, Report)>),
+    Reports(Vec<LastReport>),
 }
 
 /// The unfinished work that the leader knows of.

@@ -20,7 +20,25 @@ pub struct Listing {
     /// The transactions, ordered by id.
     pub transactions: Vec<TransactionStatus>,
     /// Databases that could not be queried, with the reason.
-    pub not_asked: Vec<(String, String)>,
+    pub unreachable: Vec<UnreachableDatabase>,
+}
+
+/// A database that a [`Listing`] does not cover.
+#[derive(Clone, Debug)]
+pub struct UnreachableDatabase {
+    /// Its name as a participant.
+    pub name: String,
+    /// The reason.
+    pub why: String,
+}
+
+/// A lock of a transaction.
+#[derive(Clone, Debug)]
+pub struct HeldLock {
+    /// Name of the participant.
+    pub participant: String,
+    /// The key, or the table of a database.
+    pub key: String,
 }
 
 /// A transaction.
@@ -39,7 +57,7 @@ pub struct TransactionStatus {
     /// Endpoints of the coordinator, if it belongs to another cluster and is known here.
     pub coordinator_at: Vec<String>,
     /// Locks, each with its participant.
-    pub locks: Vec<(String, String)>,
+    pub locks: Vec<HeldLock>,
     /// Time since this member learned of the transaction, or since a database prepared it.
     pub age: Duration,
     /// True if a participant has prepared the transaction, and the decision is not known here.
@@ -143,7 +161,7 @@ pub struct PartialListing {
     /// True if that coordinator is running, so the list of its open transactions is complete.
     knows_own: bool,
     transactions: BTreeMap<TxnId, TransactionStatus>,
-    not_asked: Vec<(String, String)>,
+    unreachable: Vec<UnreachableDatabase>,
 }
 
 impl PartialListing {
@@ -154,7 +172,7 @@ impl PartialListing {
             own: processes.coordinator_id(),
             knows_own: processes.coordinator().is_some(),
             transactions: BTreeMap::new(),
-            not_asked: Vec::new(),
+            unreachable: Vec::new(),
         };
         let is_implicit = |id: NodeId| id == LOCKS || GroupId::of_participant(id).is_some();
         for open in processes.coordinator().into_iter().flat_map(Coordinator::transactions) {
@@ -248,7 +266,7 @@ impl PartialListing {
     fn add_lock(&mut self, id: NodeId, txn: TxnId, key: String) {
         let participant = self.name(id);
         if let Some(status) = self.transactions.get_mut(&txn) {
-            status.locks.push((participant, key));
+            status.locks.push(HeldLock { participant, key });
         }
     }
 
@@ -274,7 +292,7 @@ impl PartialListing {
 
     /// Adds a database that could not be queried, with the reason.
     pub fn add_unreachable(&mut self, id: NodeId, why: String) {
-        self.not_asked.push((self.name(id), why));
+        self.unreachable.push(UnreachableDatabase { name: self.name(id), why });
     }
 
     /// Returns the listing.
@@ -290,6 +308,6 @@ impl PartialListing {
                 status.state = if status.is_damaged() { DAMAGED } else { HEURISTIC };
             }
         }
-        Listing { transactions, not_asked: self.not_asked }
+        Listing { transactions, unreachable: self.unreachable }
     }
 }

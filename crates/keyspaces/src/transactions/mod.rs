@@ -33,8 +33,8 @@ pub use interface::{
     Response, SagaRequest, ServiceCall, Stats, StepCall,
 };
 pub use listing::{
-    BranchState, BranchStatus, DatabaseState, Listing, PartialListing, PreparedBranch, STATES,
-    TransactionStatus,
+    BranchState, BranchStatus, DatabaseState, HeldLock, Listing, PartialListing, PreparedBranch, STATES,
+    TransactionStatus, UnreachableDatabase,
 };
 pub use plan::{Branch, RouteChoice, Transaction, Work, check_op, takes_keys};
 pub use remote_cluster::admitted;

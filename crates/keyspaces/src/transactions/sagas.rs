@@ -72,8 +72,10 @@ pub struct SagaEvent {
     pub event: &'static str,
     /// Name of the step.
     pub step: Option<String>,
-    /// Number of a failed attempt, and its status code if there was a response.
-    pub attempt: Option<(u64, Option<u64>)>,
+    /// Number of a failed attempt.
+    pub attempt: Option<u64>,
+    /// Its status code, if there was a response.
+    pub status: Option<u64>,
     /// Name of the operator.
     pub user: Option<String>,
     /// The error, the reason or the intervention.
@@ -253,7 +255,8 @@ fn event(time: WallTime, record: SagaRecord, saga: &Saga) -> Option<SagaEvent> {
         }
         SagaRecord::Ended { .. } => ("ended", None),
     };
-    Some(SagaEvent { time, event, step, attempt, user, why })
+    let (attempt, status) = attempt.unzip();
+    Some(SagaEvent { time, event, step, attempt, status: status.flatten(), user, why })
 }
 
 fn step_state(state: &StepState) -> &'static str {

@@ -258,7 +258,7 @@ impl Keyspaces {
                     if !budget.take(key.len() + old.as_ref().map_or(0, Bytes::len)) {
                         return Ok(place);
                     }
-                    chunk.replaced.extend(old.map(|old| (key, version, old)));
+                    chunk.replaced.extend(old.map(|old| Replaced { key, version, old }));
                 }
                 Changed::Receipt { key } => {
                     let (kept, bytes) = self.kept_receipt(key)?.unzip();

@@ -10,7 +10,7 @@ mod routing;
 mod snapshots;
 
 use super::clock::VersionClock;
-use super::{Envelope, Message, Report};
+use super::{Envelope, LastReport, Message, Report};
 use crate::transactions::host::fencing::Check;
 use crate::transactions::host::{Context, RETRY, TransactionHost};
 use crate::transactions::interface::{HostError, Proposer, Response};
@@ -111,9 +111,9 @@ impl Groups {
     }
 
     /// Returns the last report of each group, with its age.
-    pub(in crate::transactions) fn reports(&self, now: Time) -> Vec<(GroupId, Duration, Report)> {
+    pub(in crate::transactions) fn reports(&self, now: Time) -> Vec<LastReport> {
         let reports = self.leading.peers.iter().filter_map(|(id, peer)| Some((*id, peer.report.clone()?)));
-        reports.map(|(id, (time, report))| (id, now.since(time), report)).collect()
+        reports.map(|(group, (time, report))| LastReport { group, age: now.since(time), report }).collect()
     }
 }
 

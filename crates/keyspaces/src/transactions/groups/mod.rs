@@ -18,6 +18,7 @@ use crate::{
     Branches, Group, GroupId, GroupState, IdempotencyKey, KeyspaceId, Layout, Outcome, Route, Version,
 };
 use bytes::Bytes;
+use std::time::Duration;
 use synod_protocols::{Describe, NodeId, Wire, commit, wire_format};
 use synod_replica::clock::ClockReading;
 
@@ -187,8 +188,8 @@ pub struct Report {
     pub(super) version: Version,
     /// See [`Transfer::steps`](crate::Transfer::steps).
     pub(super) steps: u64,
-    /// The move for which it has all data, with the source's oldest version.
-    pub(super) ready: Option<(Version, Version)>,
+    /// The move for which it has all data.
+    pub(super) ready: Option<CopiedMove>,
     /// True if it can be removed.
     pub(super) is_drained: bool,
     /// The groups whose decisions its prepared transactions wait for.
@@ -200,6 +201,27 @@ pub struct Report {
 wire_format!(struct Report {
     layout, endpoints, usage, moved_bytes, is_full, clock, version, steps, ready, is_drained, awaited, closed
 });
+
+/// A move whose target has all data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CopiedMove {
+    id: Version,
+    /// The source's oldest version.
+    since: Version,
+}
+
+wire_format!(struct CopiedMove { id, since });
+
+/// The last report that the first group's leader has from a group.
+#[derive(Clone, Debug)]
+pub struct LastReport {
+    /// The sender.
+    pub group: GroupId,
+    /// Time since it has arrived.
+    pub age: Duration,
+    /// The report.
+    pub report: Report,
+}
 
 impl Describe for Envelope {
     fn name(&self) -> &'static str {

@@ -4,13 +4,12 @@ use super::{Headers, KeyWrite, Response};
 use crate::member::TaskId;
 use bytes::Bytes;
 use core::net::SocketAddr;
-use std::time::Duration;
 use synod_api::monitoring::{self, Faults, KeyspaceName};
 use synod_auth::Login;
 use synod_keyspaces::transactions::Stats;
-use synod_keyspaces::transactions::groups::Report;
+use synod_keyspaces::transactions::groups::LastReport;
 use synod_keyspaces::weak::WeakError;
-use synod_keyspaces::{GroupId, Keyspace, KeyspaceId, Model};
+use synod_keyspaces::{Keyspace, KeyspaceId, Model};
 use synod_protocols::NodeId;
 use synod_protocols::weak::{Content, Kind, Name, Write};
 use synod_replica::Readiness;
@@ -43,7 +42,7 @@ pub enum HostCall {
         /// Unfinished transactions and sagas.
         work: Stats,
         /// Last report of each group, with its age.
-        reports: Vec<(GroupId, Duration, Report)>,
+        reports: Vec<LastReport>,
     },
     /// Yields [`HostResult::Health`].
     Health,

@@ -4,7 +4,7 @@
 use super::{Context, RETRY, TransactionHost};
 use crate::state::{Collection, Cursor};
 use crate::transactions::groups::survey::Survey;
-use crate::transactions::groups::{Message, Report, balancer};
+use crate::transactions::groups::{CopiedMove, Message, Report, balancer};
 use crate::transactions::interface::Proposer;
 use crate::{
     Change, Closing, GroupCommand, GroupId, GroupState, HOLD_TIME, Layout, Membership, Move, Range, Version,
@@ -183,7 +183,7 @@ impl TransactionHost {
                 clock: self.groups.clock.reading,
                 version: state.version(),
                 steps: transfer.steps,
-                ready,
+                ready: ready.map(|(id, since)| CopiedMove { id, since }),
                 // Without a range, the group is the home of no transaction. So it makes no further decision.
                 is_drained: layout.is_drained(membership.own)
                     && transfer.unowned.is_empty()
@@ -211,7 +211,9 @@ impl TransactionHost {
             return Some(Change::Lead { lead_us });
         }
         if let Some(&Move { id, to, .. }) = layout.moving.as_ref() {
-            if let Some((_, since)) = report(to).and_then(|it| it.ready).filter(|(ready, _)| *ready == id) {
+            if let Some(CopiedMove { since, .. }) =
+                report(to).and_then(|it| it.ready).filter(|it| it.id == id)
+            {
                 return Some(Change::Finish { id, since });
             }
             let largest_chunk = Duration::from_secs((self.work_bytes_max / RATE_MIN) as u64);

@@ -1,14 +1,13 @@
 //! Metrics of groups, moves and clocks.
 
 use crate::host::{Runtime, services};
-use std::time::Duration;
-use synod_keyspaces::transactions::groups::Report;
+use synod_keyspaces::transactions::groups::LastReport;
 use synod_keyspaces::{GroupId, GroupState, Layout};
 use synod_runtime::metrics::{MetricType, Metrics};
 use synod_service::member::http::REPORT_AGE_MAX;
 
 /// The last report of each group, with its age.
-pub(super) type Reports = [(GroupId, Duration, Report)];
+pub(super) type Reports = [LastReport];
 
 pub(super) fn write(member: &Runtime, reports: &Reports, out: &mut Metrics) {
     let state = member.state();
@@ -66,7 +65,7 @@ pub(super) fn write(member: &Runtime, reports: &Reports, out: &mut Metrics) {
 /// Writes a sample for each group, at the leader of the first one.
 fn write_reports(layout: Option<&Layout>, reports: &Reports, out: &mut Metrics) {
     let report =
-        |id| reports.iter().find(|(it, age, _)| *it == id && *age < REPORT_AGE_MAX).map(|(.., it)| it);
+        |id| reports.iter().find(|it| it.group == id && it.age < REPORT_AGE_MAX).map(|it| &it.report);
     let mut by_group = |name, help, value: &dyn Fn(GroupId) -> Option<u64>| {
         out.describe(name, MetricType::Gauge, help);
         let groups = layout.into_iter().flat_map(Layout::live_groups);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use synod_api::groups::{
     self as api, AddGroup, ChangeRange, GroupAdded, GroupProblem, RangeAction, SetBalancer,
 };
-use synod_keyspaces::transactions::groups::Report;
+use synod_keyspaces::transactions::groups::{LastReport, Report};
 use synod_keyspaces::transactions::{Request, Response, participant_name};
 use synod_keyspaces::{
     CLOCK_ERROR_MAX, Change, Command, Group, GroupCommand, GroupId, GroupState, Layout, Model, Range,
@@ -164,13 +164,9 @@ fn describe(cx: &Context<'_, '_>, reports: Option<Response>) -> api::Layout {
     api::Layout { groups: vec![only], ranges, ..api::Layout::default() }
 }
 
-fn describe_divided(
-    layout: &Layout,
-    registry: &Registry,
-    reports: &[(GroupId, Duration, Report)],
-) -> api::Layout {
+fn describe_divided(layout: &Layout, registry: &Registry, reports: &[LastReport]) -> api::Layout {
     let report =
-        |id| reports.iter().find(|(it, age, _)| *it == id && *age < REPORT_AGE_MAX).map(|(.., it)| it);
+        |id| reports.iter().find(|it| it.group == id && it.age < REPORT_AGE_MAX).map(|it| &it.report);
     let span = |span: &Span| api::Span {
         keyspace: participant_name(registry, NodeId(span.space.0)),
         start: span.start.clone(),

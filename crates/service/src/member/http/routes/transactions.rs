@@ -12,8 +12,8 @@ use synod_api::transactions::{
     TransactionList, TransactionOutcome, TransactionRequest, UnreachableParticipant,
 };
 use synod_keyspaces::transactions::{
-    Abort, Branch, BranchState, BranchStatus, Ended, HostError, Listing, Request, Response, RouteChoice,
-    Transaction, TransactionStatus, Work, ops, takes_keys,
+    Abort, Branch, BranchState, BranchStatus, Ended, HeldLock, HostError, Listing, Request, Response,
+    RouteChoice, Transaction, TransactionStatus, UnreachableDatabase, Work, ops, takes_keys,
 };
 use synod_keyspaces::{Limit, Version};
 use synod_protocols::NodeId;
@@ -99,10 +99,11 @@ routes!(
                 format!("the state {other:?} is invalid: use `open`, or omit it to list all transactions");
             return Err(ApiError::malformed(why).into());
         }
-        listing(cx)?.map(|cx, Listing { transactions, not_asked }| {
+        listing(cx)?.map(|cx, Listing { transactions, unreachable }| {
             let wanted = transactions.into_iter().filter(|it| it.is_open() || cx.query(&STATE).is_none());
-            let not_asked =
-                not_asked.into_iter().map(|(participant, why)| UnreachableParticipant { participant, why });
+            let not_asked = unreachable
+                .into_iter()
+                .map(|it| UnreachableParticipant { participant: it.name, why: it.why });
             Ok(TransactionList {
                 transactions: wanted.map(describe).collect(),
                 not_asked: not_asked.collect(),
@@ -122,9 +123,9 @@ routes!(
     )]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Transaction> {
         let txn = parse_id(&cx.segment(&ID))?;
-        listing(cx)?.map(move |_, Listing { transactions, not_asked }| {
+        listing(cx)?.map(move |_, Listing { transactions, unreachable }| {
             let found = transactions.into_iter().find(|it| it.txn == txn);
-            Ok(describe(found.ok_or_else(|| unknown(txn, &not_asked))?))
+            Ok(describe(found.ok_or_else(|| unknown(txn, &unreachable))?))
         })
     }
 
@@ -281,9 +282,9 @@ fn parse_id(id: &str) -> Result<TxnId, ApiError> {
     })
 }
 
-fn unknown(txn: TxnId, not_asked: &[(String, String)]) -> ApiError {
+fn unknown(txn: TxnId, unreachable: &[UnreachableDatabase]) -> ApiError {
     let mut why = format!("there is no open transaction {txn}: it has ended, or never existed");
-    for (name, reason) in not_asked {
+    for UnreachableDatabase { name, why: reason } in unreachable {
         why.push_str(&format!(". It may be in doubt at {name}, which could not be queried: {reason}"));
     }
     ApiError::new(StatusCode::NOT_FOUND, "transaction-unknown", why)
@@ -328,7 +329,11 @@ fn describe(status: TransactionStatus) -> api::Transaction {
         participants: status.participants,
         waits_for: status.waits_for,
         coordinator_at: status.coordinator_at,
-        locks: status.locks.into_iter().map(|(participant, key)| KeyLock { participant, key }).collect(),
+        locks: status
+            .locks
+            .into_iter()
+            .map(|HeldLock { participant, key }| KeyLock { participant, key })
+            .collect(),
         age_ms: millis(status.age),
         in_doubt: status.is_in_doubt,
         branches: status.branches.into_iter().map(describe_branch).collect(),

@@ -388,15 +388,6 @@ fn describe_step(step: StepStatus) -> api::StepStatus {
     api::StepStatus { name, service, state: in_api(state), after, attempts, error, output }
 }
 
-fn describe_event(SagaEvent { time, event, step, attempt, user, why }: SagaEvent) -> api::SagaEvent {
-    let (attempt, status) = attempt.unzip();
-    api::SagaEvent {
-        time_ms: time.0,
-        event: event.to_owned(),
-        step,
-        attempt,
-        status: status.flatten(),
-        user,
-        why,
-    }
+fn describe_event(SagaEvent { time, event, step, attempt, status, user, why }: SagaEvent) -> api::SagaEvent {
+    api::SagaEvent { time_ms: time.0, event: event.to_owned(), step, attempt, status, user, why }
 }
