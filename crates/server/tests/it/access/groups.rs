@@ -5,6 +5,9 @@ use crate::common::joining::{SECRET, add_group, invitation, waiting_group};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
+use synod_protocols::Wire;
+use synod_server::tls::KeyPair;
+use synod_service::member::groups::{LinkError, LinkRequest, LinkResponse};
 
 fn new_group(root: &As) -> (Cluster, String) {
     let (cluster, endpoint) = waiting_group(|_| ());
@@ -59,6 +62,47 @@ fn add_watched(root: &As, endpoint: &str) -> (u16, bool) {
     let text = String::from_utf8_lossy(&seen);
     assert!(!text.contains(SECRET) && !text.contains("$2b$"));
     (status, seen.len() > BALLAST_BYTES)
+}
+
+/// Sends a request on a link, with a key that belongs to no group.
+fn call_as_stranger(endpoint: &str, request: &LinkRequest) -> std::io::Result<LinkResponse> {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let mut socket = tokio::net::TcpStream::connect(endpoint).await?;
+        socket.write_all(&[0, 1]).await?;
+        socket.read_u16().await?;
+        let mut link = KeyPair::from_seed(&[7; 32]).expect("a key").connect(socket, None).await?;
+
+        let request = request.to_bytes();
+        link.write_u32(request.len() as u32).await?;
+        link.write_all(&request).await?;
+        link.flush().await?;
+        let mut response = vec![0; link.read_u32().await? as usize];
+        link.read_exact(&mut response).await?;
+        Ok(LinkResponse::from_bytes(response.into()).expect("a response"))
+    })
+}
+
+#[test]
+fn a_stranger_on_a_link_gets_only_the_key_of_a_waiting_group() {
+    let (_first, root) = single();
+    let (_second, second) = new_group(&root);
+    let (_third, waiting) = waiting_group(|_| ());
+    until("it has a key", || {
+        matches!(call_as_stranger(&waiting, &LinkRequest::Identify), Ok(LinkResponse::Identity { .. }))
+            .then_some(())
+    });
+
+    let deliver =
+        |bytes| LinkRequest::Deliver { to: synod_server::NodeId(1), envelopes: vec![vec![0; bytes].into()] };
+    for endpoint in [&root.endpoint, &second, &waiting] {
+        for request in [LinkRequest::Users { known: 0 }, LinkRequest::Clock, deliver(1)] {
+            let response = until("a response", || call_as_stranger(endpoint, &request).ok());
+            let expected = LinkError::Stranger.to_string();
+            assert!(matches!(&response, LinkResponse::Refused { why } if *why == expected), "{response:?}");
+        }
+        assert!(call_as_stranger(endpoint, &deliver(32 << 10)).is_err(), "a large request is not read");
+    }
 }
 
 #[test]
