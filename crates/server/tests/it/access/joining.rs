@@ -58,16 +58,18 @@ fn a_waiting_group_serves_only_monitoring_also_after_a_restart_without_its_secre
         [method, path] => ask(&new, method, &path.replace(['{', '}'], ""), &[], "").text,
         _ => unreachable!("{name}"),
     };
-    let guarded = PERMISSIONS.iter().filter(|(name, access)| *access != Access::Open);
-    let served: Vec<_> =
-        guarded.map(|(name, _)| *name).filter(|name| !answer(name).contains(WAITING)).collect();
+    let routes = synod_service::member::http::Route::all().iter().map(|route| (route.name, route.access));
+    let guarded = PERMISSIONS.iter().copied().chain(routes).filter(|(_, access)| *access != Access::Open);
+    let mut served: Vec<_> =
+        guarded.map(|(name, _)| name).filter(|name| !answer(name).contains(WAITING)).collect();
+    served.sort_unstable();
     assert_eq!(
         served,
         [
             "/etcdserverpb.Cluster/MemberList",
             "/etcdserverpb.Maintenance/Status",
-            "GET /status",
-            "GET /cluster"
+            "GET /cluster",
+            "GET /status"
         ]
     );
     for endpoint in synod_consul::api::ENDPOINTS {
