@@ -172,6 +172,11 @@ class Transactions(Case):
         self.assert_refused("overdraft", self.db.transact, withdraw, order_id="refused")
         self.assertEqual(self.bank.get("a3"), "1")
 
+    def test_a_snapshot_that_has_expired_is_replaced(self):
+        responses = [None, error(410, "too-old")]
+        proxy = serve(lambda request: (responses and responses.pop(0)) or request.forward(self.address))
+        self.assertEqual(self.through(proxy).transact(lambda tx: tx.get("bank", "a") or increment(tx)), 1)
+
     def test_misuse_fails_before_anything_is_written(self):
         self.assertRaises(TypeError, self.db.transact, lambda tx: (increment(tx), 1), order_id="tuple")
         self.assertRaises(TypeError, self.db.transact, lambda tx: tx.put("bank", "count", None))
@@ -218,13 +223,17 @@ class Keyspaces(Case):
         self.assertRaises(synod.OutcomeUnknown, self.through(serve(respond)).keyspace("likes").increment, "a")
         self.assertEqual(space.counter("a"), 1)
 
+    def test_calls_reuse_their_connection(self):
+        with mock.patch("urllib3.util.connection.create_connection", side_effect=AssertionError):
+            self.assertEqual(self.db.transact(increment), 1)
+
     def test_a_write_that_reached_nobody_is_not_applied(self):
         self.assertRaises(
             synod.Unavailable, synod.Client(free_address(), timeout=0.2).keyspace("bank").put, "a", 1
         )
 
     def test_the_error_of_a_gateway_is_no_refusal(self):
-        responses = [error(403, "permission-denied"), (502, b"Bad Gateway")]
+        responses = [(404, b"Not Found"), (502, b"Bad Gateway")]
         self.assertRaises(
             synod.OutcomeUnknown, self.through(serve(lambda _: responses.pop())).keyspace("bank").put, "a", 1
         )
@@ -245,6 +254,13 @@ class Failover(Case):
                 reader = synod.Client(self.cluster.endpoints, timeout=TIMEOUT)
                 self.assertIsNone(reader.keyspace(model).get("key"))
                 self.assertEqual(reader.keyspace(model, session=writer.session).get("key"), "new")
+
+    def test_a_member_that_has_not_heard_of_a_saga_is_passed_over(self):
+        stale, *others = self.cluster.groups[0]
+        with self.cluster.partition(stale):
+            starter = synod.Client([member.address for member in others], timeout=TIMEOUT)
+            saga_id = starter.start_saga(synod.Saga("put").step("put", "bank", synod.put("a", 1), pivot=True))
+            self.assertTrue(synod.Client(self.cluster.endpoints, timeout=TIMEOUT).wait_for_saga(saga_id).done)
 
     def test_a_silent_leader_is_passed_over(self):
         with self.cluster.pause(self.cluster.leader()):

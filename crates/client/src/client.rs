@@ -39,8 +39,19 @@ const TEMPORARY: [&str; 10] = [
     "not-started",
     "wrong-clock",
 ];
-/// Statuses of refusals that also hold for earlier attempts. Others, such as a revoked login, do not.
-const CONCLUSIVE: [u16; 4] = [400, 404, 409, 422];
+/// Codes of refusals that also hold for earlier attempts. Others do not, such as a revoked login or a
+/// gateway's 404.
+const CONCLUSIVE: [&str; 9] = [
+    "claim-unknown",
+    "idempotency-key-reused",
+    "idempotency-not-here",
+    "keyspace-exists",
+    "lock-delay",
+    "lock-held",
+    "locked",
+    "precondition",
+    "sequencer-stale",
+];
 
 /// A client of a cluster. Clones share their connections. Calls need a `tokio` runtime.
 ///
@@ -125,7 +136,7 @@ impl Client {
             let why = match self.attempt(&target, request, &headers, deadline).await {
                 Attempt::Done(body) => return Ok(body),
                 Attempt::Refused(status, ErrorDetail { code, message }) => {
-                    return Err(match unknown.filter(|_| !CONCLUSIVE.contains(&status)) {
+                    return Err(match unknown.filter(|_| !CONCLUSIVE.contains(&code.as_str())) {
                         Some(why) => Error::OutcomeUnknown(format!("{why}; then: {message}")),
                         None => Error::Refused { status, code, message },
                     });

@@ -1,7 +1,7 @@
 //! Locks with automatic renewal.
 //!
-//! The client counts its lease from the moment at which it sent the last successful renewal. The leader counts
-//! from a later moment, so the client gives the lock up before it can pass on.
+//! The client counts its lease from the moment at which it sent the last successful renewal. The leader
+//! counts from a later moment, so the client gives the lock up before it can pass on.
 
 use crate::client::after;
 use crate::request::Effect;
@@ -131,7 +131,8 @@ impl Lock {
         &self.sequencer
     }
 
-    /// Returns a number that grows whenever the lock changes from free to held, for resources outside of Synod.
+    /// Returns a number that grows whenever the lock changes from free to held, for resources outside of
+    /// Synod.
     pub fn fencing_token(&self) -> u64 {
         self.fencing_token
     }

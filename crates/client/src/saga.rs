@@ -19,8 +19,8 @@ impl Saga {
         Saga(SagaRequest { name: name.to_owned(), steps: Vec::new() })
     }
 
-    /// Adds a step at an HTTP service or a keyspace, after the previous one. Returns it, so that its order and
-    /// its deadlines can be changed. Only the steps before the pivot need a compensation.
+    /// Adds a step at an HTTP service or a keyspace, after the previous one. Returns it, so that its order
+    /// and its deadlines can be changed. Only the steps before the pivot need a compensation.
     pub fn step(&mut self, name: &str, service: &str, action: Work, compensation: Option<Work>) -> &mut Step {
         let steps = &mut self.0.steps;
         let index = steps.len();

@@ -32,8 +32,8 @@ impl Client {
     /// function runs again, so it must have no other effects.
     ///
     /// # Errors
-    /// Any error of the function, which then writes nothing. Also [`Error::Aborted`], [`Error::Conflict`], and
-    /// those of [`Client::call`].
+    /// Any error of the function, which then writes nothing. Also [`Error::Aborted`], [`Error::Conflict`],
+    /// and those of [`Client::call`].
     // With `AsyncFnMut(&mut Transaction)`, the compiler cannot prove that a closure which borrows is `Send`.
     pub async fn transact<T, F>(&self, mut function: impl FnMut(Transaction) -> F) -> Result<T>
     where
@@ -48,8 +48,9 @@ impl Client {
         }
     }
 
-    /// Like [`Client::transact`], but at most one transaction with this order id commits, even across crashes.
-    /// Later calls get its result, which is stored as JSON in [`ORDER_MARKERS`], or its [`Error::Aborted`].
+    /// Like [`Client::transact`], but at most one transaction with this order id commits, even across
+    /// crashes. Later calls get its result, which is stored as JSON in [`ORDER_MARKERS`], or its
+    /// [`Error::Aborted`].
     ///
     /// # Errors
     /// As [`Client::transact`]. After any of them, it is safe to call again with the same id.

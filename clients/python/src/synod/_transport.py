@@ -42,8 +42,15 @@ TEMPORARY = {
     "not-started",
     "wrong-clock",
 }
-# Statuses of refusals that also hold for earlier attempts. Others, such as a revoked login, do not.
-CONCLUSIVE = {400, 404, 409, 422}
+# Codes of refusals that also hold for earlier attempts. Others do not, such as a revoked login or a gateway's
+# 404.
+CONCLUSIVE = {
+    "idempotency-key-reused",
+    "idempotency-not-here",
+    "keyspace-exists",
+    "locked",
+    "sequencer-stale",
+}
 
 
 class Effect(enum.Enum):
@@ -125,17 +132,22 @@ class Transport:
         fields = self._headers | {name: value for name, value in (headers or {}).items() if value is not None}
         target = self._target
         tried: dict[str, str] = {}
-        unknown = None
+        unknown: str | None = None
         failures = 0
         redirects = 0
 
         while (left := deadline - now()) > 0:
             try:
-                status, result = self._attempt(
-                    target, method, path, data, fields, min(left, ATTEMPT_TIMEOUT + wait)
-                )
+                return self._attempt(target, method, path, data, fields, min(left, ATTEMPT_TIMEOUT + wait))
+            except Refused as refusal:
+                if unknown is None or refusal.code in CONCLUSIVE:
+                    raise
+                unknown += f"; then: {refusal}"
+                break
             except Failure as failure:
-                tried[target] = failure.why
+                # An attempt that ends with the deadline does not say why the earlier ones failed.
+                if target not in tried or now() < deadline:
+                    tried[target] = failure.why
                 if failure.redirect and redirects < REDIRECTS_MAX:
                     redirects += 1
                     target = self._target = failure.redirect
@@ -148,14 +160,6 @@ class Transport:
                 redirects = 0
                 failures += 1
                 back_off(min(failures, FAILOVER_DOUBLINGS), deadline)
-                continue
-
-            if not isinstance(result, Refused):
-                return result
-            if unknown is None or status in CONCLUSIVE:
-                raise result
-            unknown += f"; then: {result}"
-            break
 
         if unknown:
             raise OutcomeUnknown(
@@ -179,8 +183,8 @@ class Transport:
 
     def _attempt(
         self, target: str, method: str, path: str, data: bytes | None, headers: dict[str, str], seconds: float
-    ) -> tuple[int, Any]:
-        """Returns the status with the JSON of a success or with a `Refused`. Otherwise raises `Failure`."""
+    ) -> Any:
+        """Returns the JSON of a success. Otherwise raises `Refused` or `Failure`."""
         timeout = urllib3.Timeout(total=seconds, connect=CONNECT_TIMEOUT)
         try:
             # The pool sends the path as it is, while the manager would resolve a key named `..`.
@@ -201,14 +205,14 @@ class Transport:
         try:
             parsed = json.loads(content)
             if status < 300:
-                return status, parsed
+                return parsed
             refusal = Refused(parsed["error"]["code"], parsed["error"]["message"])
         except (ValueError, LookupError, TypeError):
             refusal = Refused(f"http-{status}", f"unexpected response {content[:200]!r}")
         if refusal.code in TEMPORARY:
             raise Failure(str(refusal))
         if 400 <= status < 500 or status == 507:
-            return status, refusal
+            raise refusal
         raise Failure(str(refusal), is_unknown=True)
 
 

@@ -9,8 +9,8 @@ use synod_storage::STATE_THREAD;
 /// A job, or `None` to end the thread.
 type Job = Option<Box<dyn FnOnce() + Send>>;
 
-/// Owner of the thread. Dropping it waits for all jobs, so that nothing writes to the data directory after its
-/// lock is released.
+/// Owner of the thread. Dropping it waits for all jobs, so that nothing writes to the data directory after
+/// its lock is released.
 pub(super) struct Worker {
     pub(super) queue: Queue,
     thread: Option<JoinHandle<()>>,

@@ -1,5 +1,5 @@
-//! A bank on the Rust client under kills, partitions and pauses, judged by the checker. `SYNOD_FAULTS` sets the
-//! number of faults.
+//! A bank on the Rust client under kills, partitions and pauses, judged by the checker. `SYNOD_FAULTS` sets
+//! the number of faults.
 
 use super::{Cluster, SYNOD, TIMEOUT};
 use serde_json::{Value, json};
