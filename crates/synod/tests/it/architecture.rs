@@ -75,9 +75,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("cli", &["api", "client", "tls", "protocols", "zookeeper", "etcd", "http", "server"]),
     (
         "tools",
-        &["protocols", "zookeeper", "replica", "etcd", "server", "check", "lab", "bench", "launcher", "cli"],
+        &["api", "protocols", "zookeeper", "replica", "etcd", "server", "check", "lab", "bench", "launcher", "cli"],
     ),
-    ("codegen", &[]),
+    ("codegen", &["service"]),
     ("skip", &[]),
     ("browser", &["skip"]),
 ];

@@ -4,6 +4,9 @@ use serde_json::Value;
 
 /// Validates `value` against `schema`, and returns the first error. References point into `document`.
 pub(crate) fn complaint(document: &Value, schema: &Value, value: &Value) -> Option<String> {
+    if schema == true {
+        return None;
+    }
     let words = schema.as_object().unwrap_or_else(|| panic!("no schema: {schema}"));
     let number = |word: &Value| word.as_i64().expect("a number");
     for (word, says) in words {
@@ -67,8 +70,6 @@ pub(crate) fn complaint(document: &Value, schema: &Value, value: &Value) -> Opti
             "maxItems" => value.as_array().is_none_or(|list| list.len() as i64 <= number(says)),
             "minimum" => value.as_i64().is_none_or(|value| value >= number(says)),
             "maximum" => value.as_i64().is_none_or(|value| value <= number(says)),
-            // The API description has only one pattern, which is that of names.
-            "pattern" => value.as_str().is_none_or(|text| text.starts_with(|c: char| c.is_ascii_lowercase())),
             other => panic!("the document says `{other}`, which this test does not understand"),
         };
         if !fits {
