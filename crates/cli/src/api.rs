@@ -6,8 +6,11 @@ use crate::arguments::Cluster;
 use crate::failure::Failure;
 use crate::runtime::block_on;
 use http::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::{Duration, Instant};
+use synod_api::to_json;
 use synod_client::api::header;
 use synod_client::{Client, Config, Error, Login, Request};
 
@@ -146,7 +149,7 @@ impl Session {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, CallError> {
-        self.send(Request::new(method, path), body).await
+        self.exchange(Request::new(method, path), body).await
     }
 
     /// Sends a change with an idempotency key, and retries it after unknown outcomes too. It takes effect at
@@ -158,7 +161,7 @@ impl Session {
         body: Option<&Value>,
         key: &str,
     ) -> Result<Value, CallError> {
-        match self.send(Request::new(method, path).idempotency_key(key), body).await {
+        match self.exchange(Request::new(method, path).idempotency_key(key), body).await {
             Err(CallError::Unknown(why)) => {
                 Err(CallError::Unknown(format!("{why}; the idempotency key was {key}")))
             }
@@ -166,7 +169,7 @@ impl Session {
         }
     }
 
-    async fn send(&mut self, request: Request, body: Option<&Value>) -> Result<Value, CallError> {
+    async fn exchange(&mut self, request: Request, body: Option<&Value>) -> Result<Value, CallError> {
         let client = self.client.clone().map_err(Error::Invalid)?.with_timeout(self.timeout);
         // One member gets the whole timeout, because administrative requests can take long.
         let mut request = request
@@ -190,23 +193,71 @@ pub fn client_of(endpoint: &str) -> HttpClient {
     }
 }
 
-/// Sends one request of a command. `path` is, for example, `/v1/sagas`.
-pub fn call(cluster: &Cluster, method: Method, path: &str, body: Option<&Value>) -> Result<Value, CallError> {
-    block_on(Session::of(cluster)?.call(method, path, body))
+/// Requests with the bodies of [`synod_api`]. The body `()` stands for none.
+impl Session {
+    /// Same as [`Session::read`], with a typed response.
+    pub async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, CallError> {
+        decode(self.read(path).await?)
+    }
+
+    /// Same as [`Session::call`], with typed bodies.
+    pub async fn send<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, CallError> {
+        decode(self.call(method, path, encode(body).as_ref()).await?)
+    }
+
+    /// Same as [`Session::call_once`], with typed bodies.
+    pub async fn send_once<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+        key: &str,
+    ) -> Result<T, CallError> {
+        decode(self.call_once(method, path, encode(body).as_ref(), key).await?)
+    }
 }
 
-/// Sends one POST request of a command with an idempotency key: `key`, or else a new one.
-pub fn post_once(cluster: &Cluster, path: &str, body: &Value, key: Option<&str>) -> Result<Value, CallError> {
-    let key = key.map_or_else(new_key, str::to_owned);
-    block_on(Session::of(cluster)?.call_once(Method::POST, path, Some(body), &key))
+fn encode(body: &impl Serialize) -> Option<Value> {
+    Some(to_json(body)).filter(|body| !body.is_null())
+}
+
+fn decode<T: DeserializeOwned>(response: Value) -> Result<T, CallError> {
+    serde_json::from_value(response).map_err(|error| {
+        CallError::Unknown(format!("the response is invalid ({error}): use the cluster's release of `synod`"))
+    })
+}
+
+/// Sends one request of a command, without a body. `path` is, for example, `/v1/sagas`.
+pub fn call<T: DeserializeOwned>(cluster: &Cluster, method: Method, path: &str) -> Result<T, CallError> {
+    send(cluster, method, path, &())
+}
+
+/// Sends one request of a command.
+pub fn send<T: DeserializeOwned>(
+    cluster: &Cluster,
+    method: Method,
+    path: &str,
+    body: &impl Serialize,
+) -> Result<T, CallError> {
+    block_on(Session::of(cluster)?.send(method, path, body))
+}
+
+/// Prints a body as one line, for the option `--json`.
+pub fn print_json(body: &impl Serialize) {
+    crate::println!("{}", to_json(body));
 }
 
 /// Repeats an idempotent request until it succeeds, is refused with a status from 400 to 499, or the time is
 /// up.
-pub async fn insist(
+pub async fn insist<T>(
     until: Instant,
-    mut attempt: impl AsyncFnMut() -> Result<Value, CallError>,
-) -> Result<Value, CallError> {
+    mut attempt: impl AsyncFnMut() -> Result<T, CallError>,
+) -> Result<T, CallError> {
     loop {
         match attempt().await {
             Ok(answer) => return Ok(answer),

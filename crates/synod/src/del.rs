@@ -6,7 +6,8 @@ use clap::Args;
 use http::Method;
 use serde_json::json;
 use std::num::NonZeroU32;
-use synod_cli::api::segment;
+use synod_api::keyspaces::Written;
+use synod_cli::api::{print_json, segment};
 use synod_cli::arguments::Cluster;
 use synod_cli::delete::{DELETE, in_batches};
 use synod_cli::failure::Done;
@@ -86,9 +87,9 @@ fn del_from(options: &Del, keyspace: &str) -> Done {
     query.extend(options.place.kind.map(|kind| ("kind", api_name(&kind))));
     query.extend(options.place.context.clone().map(|context| ("context", context)));
     let mut asking = Asking::of(&options.place, &options.cluster)?.fenced(&options.fencing);
-    let answer = block_on(asking.ask(Method::DELETE, &path, &query, None))?;
+    let answer: Written = block_on(asking.ask(Method::DELETE, &path, &query, &()))?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => println!("{keyspace}/{} is deleted", options.key),
     }
     Ok(())

@@ -1,13 +1,13 @@
 //! `synod get`: reads a key, or all keys with a prefix, from the etcd store or a keyspace.
 
 use crate::keys::{Asking, InKeyspace, api_name};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
-use serde_json::{Value, json};
-use synod_cli::api::segment;
+use serde_json::json;
+use synod_api::Text;
+use synod_api::keyspaces::{Entry, KeyPage, KeyRead, Scalar};
+use synod_cli::api::{print_json, segment};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
 use synod_cli::grpc;
@@ -113,13 +113,13 @@ fn get_from(options: &Get, keyspace: &str) -> Done {
         return block_on(list(options, keyspace, &mut asking, kind));
     }
     let path = format!("/v1/keyspaces/{}/keys/{}", segment(keyspace), segment(&options.key));
-    let answer = block_on(asking.ask(Method::GET, &path, kind.as_slice(), None))?;
+    let answer: KeyRead = block_on(asking.ask(Method::GET, &path, kind.as_slice(), &()))?;
     if options.cluster.json {
-        println!("{answer}");
+        print_json(&answer);
     } else {
-        held(&answer).iter().for_each(|line| println!("{line}"));
+        content(&answer.entry).iter().for_each(|line| println!("{line}"));
     }
-    match held(&answer).is_empty() {
+    match content(&answer.entry).is_empty() {
         true => Err(Failure::No(format!("There is no key `{}` in {keyspace}.", options.key))),
         false => Ok(()),
     }
@@ -139,17 +139,17 @@ async fn list(
         let mut query = vec![("prefix", options.key.clone()), ("limit", left.min(PAGE).to_string())];
         query.extend(kind.clone());
         query.extend(next.take().map(|next| ("after", next)));
-        let answer = asking.ask(Method::GET, &path, &query, None).await?;
-        let keys = answer["keys"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let answer: KeyPage = asking.ask(Method::GET, &path, &query, &()).await?;
+        let keys = &answer.keys;
         for entry in keys {
             match options.cluster.json {
-                true => println!("{entry}"),
-                false => println!("{} = {}", shown(&entry["key"]), held(entry).join(", ")),
+                true => print_json(entry),
+                false => println!("{} = {}", entry.key, content(entry).join(", ")),
             }
         }
         left -= keys.len() as i64;
-        match answer["next"].as_str() {
-            Some(more) if !keys.is_empty() => next = Some(more.to_owned()),
+        match answer.next {
+            Some(more) if !keys.is_empty() => next = Some(more),
             _ => return Ok(()),
         }
     }
@@ -158,24 +158,10 @@ async fn list(
 }
 
 /// Returns the content of a key as lines. A key without content gives no lines.
-fn held(entry: &Value) -> Vec<String> {
-    let many = entry["values"].as_array().or_else(|| entry["elements"].as_array());
-    match (many, &entry["value"]) {
-        (Some(many), _) => many.iter().map(shown).collect(),
-        (None, Value::Null) => Vec::new(),
-        (None, value) => vec![shown(value)],
-    }
-}
-
-/// Formats a value as text. Bytes that are not valid UTF-8 are replaced.
-fn shown(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Object(object) => {
-            let bytes =
-                object.get("base64").and_then(Value::as_str).and_then(|text| STANDARD.decode(text).ok());
-            String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
-        }
-        other => other.to_string(),
+fn content(entry: &Entry) -> Vec<String> {
+    match &entry.value {
+        Some(Some(Scalar::Text(text))) => vec![text.to_string()],
+        Some(Some(Scalar::Number(sum))) => vec![sum.to_string()],
+        _ => entry.values.iter().chain(&entry.elements).flatten().map(Text::to_string).collect(),
     }
 }

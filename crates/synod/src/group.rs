@@ -2,10 +2,12 @@
 
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_cli::api::{self, Session};
+use synod_api::groups::{AddGroup, Group, GroupAdded, GroupState, Layout, Move, SetBalancer};
+use synod_api::to_json;
+use synod_cli::api::{self, Session, print_json};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
 use synod_cli::http::{endpoint, is_secure};
@@ -78,17 +80,17 @@ pub fn run(command: &GroupCommand) -> Done {
     match command {
         GroupCommand::Add(options) => add(options),
         GroupCommand::List(cluster) => {
-            let layout = api::call(cluster, Method::GET, "/v1/groups", None)?;
+            let layout: Layout = api::call(cluster, Method::GET, "/v1/groups")?;
             report(cluster, &layout, &table(&layout))
         }
         GroupCommand::Remove(options) => remove(options),
         GroupCommand::Keep(GroupRemove { group, cluster }) => {
-            let layout = api::call(cluster, Method::POST, &format!("/v1/groups/{group}/keep"), None)?;
+            let layout: Layout = api::call(cluster, Method::POST, &format!("/v1/groups/{group}/keep"))?;
             report(cluster, &layout, &format!("group {group} stays, and accepts ranges"))
         }
         GroupCommand::Balance(GroupBalance { state, cluster }) => {
-            let layout =
-                api::call(cluster, Method::PUT, "/v1/balancer", Some(&json!({"on": state == "on"})))?;
+            let layout: Layout =
+                api::send(cluster, Method::PUT, "/v1/balancer", &SetBalancer { on: state == "on" })?;
             report(cluster, &layout, &format!("the balancer is {state}"))
         }
     }
@@ -97,58 +99,47 @@ pub fn run(command: &GroupCommand) -> Done {
 /// Shows the progress until `pending` has no message for the layout. Returns that layout.
 pub fn follow(
     cluster: &Cluster,
-    mut layout: Value,
-    pending: impl Fn(&Value) -> Option<String>,
-) -> Result<Value, Failure> {
+    mut layout: Layout,
+    pending: impl Fn(&Layout) -> Option<String>,
+) -> Result<Layout, Failure> {
     let progress = Progress::spinner();
     let mut session = Session::of(cluster)?;
     block_on(async {
         while let Some(message) = pending(&layout) {
-            let problem =
-                |group: &Value| Some(format!(" (group {}: {})", group["id"], group["problem"].as_str()?));
-            progress.set_message(
-                message + &items(&layout, "groups").iter().filter_map(problem).collect::<String>(),
-            );
+            let problem = |group: &Group| Some(format!(" (group {}: {})", group.id, group.problem?));
+            progress.set_message(message + &layout.groups.iter().filter_map(problem).collect::<String>());
             tokio::time::sleep(POLL).await;
             let lost =
                 |error| Failure::from(error).with("The cluster continues by itself: see `synod group list`.");
-            layout = session.read("/v1/groups").await.map_err(lost)?;
+            layout = session.get("/v1/groups").await.map_err(lost)?;
         }
         Ok(layout)
     })
 }
 
-/// Describes the move in progress.
-pub fn moving(layout: &Value) -> Option<String> {
-    let it = layout.get("moving")?;
-    let keyspace = it["keyspace"].as_str()?;
-    let copied = size(&it["copied-bytes"]);
-    Some(format!(
-        "moving {keyspace} {} from group {} to group {}: {copied} copied",
-        it["start"], it["from"], it["to"]
-    ))
+/// Describes a move.
+pub fn moving(Move { span, from, to, copied_bytes }: &Move) -> String {
+    let start = to_json(&span.start);
+    let copied = size(Some(*copied_bytes));
+    format!("moving {} {start} from group {from} to group {to}: {copied} copied", span.keyspace)
 }
 
-pub fn report(cluster: &Cluster, answer: &Value, text: &str) -> Done {
+pub fn report(cluster: &Cluster, answer: &impl Serialize, text: &str) -> Done {
     match cluster.json {
-        true => println!("{answer}"),
+        true => print_json(answer),
         false => println!("{text}"),
     }
     Ok(())
 }
 
-pub fn items<'a>(object: &'a Value, field: &str) -> &'a [Value] {
-    object[field].as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
 /// Returns the columns for the size and the load of a group or a range.
-pub fn usage(item: &Value) -> String {
-    let load = item["load"].as_u64().map_or("-".to_owned(), |load| format!("{load}/s"));
-    format!("{:>10} {load:>8}", size(&item["bytes"]))
+pub fn usage(bytes: Option<u64>, load: Option<u64>) -> String {
+    let load = load.map_or("-".to_owned(), |load| format!("{load}/s"));
+    format!("{:>10} {load:>8}", size(bytes))
 }
 
-fn size(bytes: &Value) -> String {
-    match bytes.as_u64() {
+fn size(bytes: Option<u64>) -> String {
+    match bytes {
         None => "-".to_owned(),
         Some(bytes @ ..100_000) => format!("{bytes} B"),
         Some(bytes) => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
@@ -162,28 +153,21 @@ fn add(GroupAdd { members, secret_file, clock_error_max, cluster }: &GroupAdd) -
     let url = |address: String| if is_secure(&address) { address } else { format!("http://{address}") };
     let members: Vec<String> = members.iter().map(|member| url(endpoint(member))).collect();
     let error = clock_error_max.map(|error| u64::try_from(error.as_micros()).unwrap_or(u64::MAX));
-    let answer = api::post_once(
-        cluster,
-        "/v1/groups",
-        &json!({"members": members, "clock-error-max-us": error, "secret": secret}),
-        None,
-    )?;
-    report(
-        cluster,
-        &answer,
-        &format!("added group {}: `synod group list` shows how it fills", answer["group"]),
-    )
+    let request = AddGroup { members, clock_error_max_us: error, secret: secret.map(str::to_owned) };
+    let answer: GroupAdded =
+        block_on(Session::of(cluster)?.send_once(Method::POST, "/v1/groups", &request, &api::new_key()))?;
+    report(cluster, &answer, &format!("added group {}: `synod group list` shows how it fills", answer.group))
 }
 
 fn remove(GroupRemove { group, cluster }: &GroupRemove) -> Done {
-    let find = |layout: &Value| items(layout, "groups").iter().find(|it| it["id"] == *group).cloned();
-    let begun = api::call(cluster, Method::DELETE, &format!("/v1/groups/{group}"), None)?;
+    let find = |layout: &Layout| layout.groups.iter().find(|it| it.id == *group).cloned();
+    let begun = api::call(cluster, Method::DELETE, &format!("/v1/groups/{group}"))?;
     let layout = follow(cluster, begun, |layout| {
-        let it = find(layout).filter(|it| it["state"] == "draining")?;
+        let it = find(layout).filter(|it| it.state == GroupState::Draining)?;
         Some(format!(
             "{} ranges left. {}",
-            it["ranges"],
-            obstacle(&it).or(moving(layout)).unwrap_or_default()
+            it.ranges,
+            obstacle(&it).or(layout.moving.as_ref().map(moving)).unwrap_or_default()
         ))
     })?;
     if find(&layout).is_some() {
@@ -192,24 +176,24 @@ fn remove(GroupRemove { group, cluster }: &GroupRemove) -> Done {
     report(cluster, &layout, &format!("removed group {group}: stop its members, and delete their data"))
 }
 
-fn obstacle(group: &Value) -> Option<String> {
-    Some(format!("the removal of group {} waits for {}", group["id"], group["waits-for"].as_str()?))
+fn obstacle(group: &Group) -> Option<String> {
+    Some(format!("the removal of group {} waits for {}", group.id, group.waits_for.as_ref()?))
 }
 
-fn table(layout: &Value) -> String {
+fn table(layout: &Layout) -> String {
     let mut lines = vec!["group  state        ranges       size     load  endpoints".to_owned()];
-    for group in items(layout, "groups") {
-        let endpoints: Vec<&str> = items(group, "endpoints").iter().filter_map(Value::as_str).collect();
-        let state = group["problem"].as_str().or(group["state"].as_str()).unwrap_or("?");
-        let [id, ranges] = ["id", "ranges"].map(|field| group[field].to_string());
-        lines.push(format!("{id:<6} {state:<12} {ranges:>6} {}  {}", usage(group), endpoints.join(",")));
+    for group in &layout.groups {
+        let Group { id, ranges, endpoints, .. } = group;
+        let state = group.problem.map_or(group.state.name(), |problem| problem.name());
+        let usage = usage(group.bytes, group.load);
+        lines.push(format!("{id:<6} {state:<12} {ranges:>6} {usage}  {}", endpoints.join(",")));
     }
-    let error = layout["clock-error-max-us"].as_u64();
-    let balancer = if layout["balancer"] == true { "on" } else { "off" };
+    let error = layout.clock_error_max_us;
+    let balancer = if layout.balancer == Some(true) { "on" } else { "off" };
     lines.extend(
         error.map(|us| format!("clock-error-max {:?}, balancer {balancer}", Duration::from_micros(us))),
     );
-    lines.extend(moving(layout));
-    lines.extend(items(layout, "groups").iter().filter_map(obstacle));
+    lines.extend(layout.moving.as_ref().map(moving));
+    lines.extend(layout.groups.iter().filter_map(obstacle));
     lines.join("\n")
 }

@@ -3,7 +3,9 @@
 use crate::session_file::{self, Place};
 use clap::{Args, ValueEnum};
 use http::Method;
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use synod_api::keyspaces::{KeyPage, KeyRead, Written};
 use synod_cli::api::{CallError, Session, new_key, segment};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::Failure;
@@ -43,17 +45,17 @@ impl Fencing {
     }
 
     /// Posts a request with the sequencer, under an idempotency key. The default is a random one.
-    pub fn post(
+    pub fn post<T: DeserializeOwned>(
         &self,
         cluster: &Cluster,
         path: &str,
-        body: &Value,
+        body: &impl Serialize,
         key: Option<&str>,
-    ) -> Result<Value, CallError> {
+    ) -> Result<T, CallError> {
         let mut session = Session::of(cluster)?;
         let key = key.map_or_else(new_key, str::to_owned);
         session.set_sequencer(self.sequencer());
-        synod_cli::runtime::block_on(session.call_once(Method::POST, path, Some(body), &key))
+        synod_cli::runtime::block_on(session.send_once(Method::POST, path, body, &key))
     }
 }
 
@@ -109,31 +111,54 @@ impl Asking {
         self
     }
 
-    pub async fn ask(
+    pub async fn ask<T: InSession>(
         &mut self,
         method: Method,
         path: &str,
         query: &[(&str, String)],
-        body: Option<&Value>,
-    ) -> Result<Value, Failure> {
+        body: &impl Serialize,
+    ) -> Result<T, Failure> {
         let level = self.consistency.clone().map(|level| ("consistency", level));
         let pairs: Vec<String> =
             query.iter().chain(&level).map(|(name, value)| format!("{name}={}", segment(value))).collect();
         let target = if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) };
-        let answer = match method {
-            Method::GET => self.session.read(&target).await,
-            _ => match self.session.call_once(method.clone(), &target, body, &new_key()).await {
+        let answer: T = match method {
+            Method::GET => self.session.get(&target).await,
+            _ => match self.session.send_once(method.clone(), &target, body, &new_key()).await {
                 // The keyspace is causal or eventual.
                 Err(CallError::Refused { code, .. }) if code == "idempotency-not-here" => {
-                    self.session.call(method, &target, body).await
+                    self.session.send(method, &target, body).await
                 }
                 answer => answer,
             },
         }?;
-        if let (Some(place), Some(token)) = (&self.place, answer["session"].as_str()) {
+        if let (Some(place), Some(token)) = (&self.place, answer.session()) {
             session_file::keep(place, token)?;
             self.session.show(Some(token.to_owned()));
         }
         Ok(answer)
+    }
+}
+
+/// A response that continues a session.
+pub trait InSession: DeserializeOwned {
+    fn session(&self) -> Option<&str>;
+}
+
+impl InSession for KeyRead {
+    fn session(&self) -> Option<&str> {
+        self.session.as_deref()
+    }
+}
+
+impl InSession for KeyPage {
+    fn session(&self) -> Option<&str> {
+        self.session.as_deref()
+    }
+}
+
+impl InSession for Written {
+    fn session(&self) -> Option<&str> {
+        self.session.as_deref()
     }
 }

@@ -3,8 +3,8 @@
 use crate::keys::{Level, api_name};
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
-use synod_cli::api::{self, segment};
+use synod_api::keyspaces::{CreateKeyspace, Keyspace, KeyspaceList};
+use synod_cli::api::{self, print_json, segment};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::Done;
 
@@ -64,27 +64,27 @@ pub fn run(command: &KeyspaceCommand) -> Done {
 
 fn create(options: &KeyspaceCreate) -> Done {
     let path = format!("/v1/keyspaces/{}", segment(&options.name));
-    let form = json!({"model": api_name(&options.model)});
-    let answer = api::call(&options.cluster, Method::PUT, &path, Some(&form))?;
+    let form = CreateKeyspace { model: api_name(&options.model) };
+    let answer: Keyspace = api::send(&options.cluster, Method::PUT, &path, &form)?;
     match options.cluster.json {
-        true => println!("{answer}"),
-        false => println!("keyspace {}, {}", text(&answer["name"]), text(&answer["model"])),
+        true => print_json(&answer),
+        false => println!("keyspace {}, {}", answer.name, answer.model),
     }
     Ok(())
 }
 
 fn list(cluster: &Cluster) -> Done {
-    let answer = api::call(cluster, Method::GET, "/v1/keyspaces", None)?;
+    let answer: KeyspaceList = api::call(cluster, Method::GET, "/v1/keyspaces")?;
     if cluster.json {
-        println!("{answer}");
+        print_json(&answer);
         return Ok(());
     }
-    let all = answer["keyspaces"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let all = answer.keyspaces;
     if all.is_empty() {
         println!("There are no keyspaces. `synod keyspace create` creates one.");
     }
     for one in all {
-        println!("{:<24} {:<13} {}", text(&one["name"]), text(&one["model"]), one["id"]);
+        println!("{:<24} {:<13} {}", one.name, one.model, one.id);
     }
     Ok(())
 }
@@ -92,14 +92,10 @@ fn list(cluster: &Cluster) -> Done {
 fn drop_keyspace(options: &KeyspaceDrop) -> Done {
     let force = if options.force { "?force=true" } else { "" };
     let path = format!("/v1/keyspaces/{}{force}", segment(&options.name));
-    let answer = api::call(&options.cluster, Method::DELETE, &path, None)?;
+    let answer: Keyspace = api::call(&options.cluster, Method::DELETE, &path)?;
     match options.cluster.json {
-        true => println!("{answer}"),
-        false => println!("dropped {}", text(&answer["name"])),
+        true => print_json(&answer),
+        false => println!("dropped {}", answer.name),
     }
     Ok(())
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or("?")
 }

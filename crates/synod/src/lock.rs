@@ -3,10 +3,11 @@
 use crate::holding::{Holding, PAUSE, exit, keep, stopped, supervise};
 use clap::Args;
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::cell::Cell;
 use std::process::ExitStatus;
 use std::time::Duration;
+use synod_api::locks::{ClaimRequest, ClaimStatus, LockMode, LockPage, Released, ValidSequencer};
 use synod_cli::api::{self, CallError, Session, new_key, segment};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
@@ -107,7 +108,7 @@ async fn hold(options: &Lock, name: &str) -> Done {
 }
 
 /// Returns the body of the claim.
-fn request(options: &Lock, name: &str) -> Result<Value, Failure> {
+fn request(options: &Lock, name: &str) -> Result<ClaimRequest, Failure> {
     if options.holding.ttl < TTL_MIN {
         return Err(Failure::Usage(format!("--ttl is too short: use at least {TTL_MIN:?}.")));
     }
@@ -123,10 +124,13 @@ fn request(options: &Lock, name: &str) -> Result<Value, Failure> {
         key: None,
     };
     claim.check().map_err(|why| Failure::Usage(why.to_string()))?;
-    Ok(json!({
-        "mode": mode_name(claim.mode), "ttl-ms": claim.ttl_ms, "lock-delay-ms": claim.delay_ms,
-        "label": claim.label, "queue": options.wait != Some(Duration::ZERO),
-    }))
+    Ok(ClaimRequest {
+        mode: if options.shared { LockMode::Shared } else { LockMode::Exclusive },
+        ttl_ms: Some(claim.ttl_ms),
+        lock_delay_ms: claim.delay_ms,
+        label: claim.label,
+        queue: options.wait != Some(Duration::ZERO),
+    })
 }
 
 /// A client with at most one claim.
@@ -140,7 +144,7 @@ struct Client<'a> {
 
 impl Client<'_> {
     /// Waits for the lock. If the claim expires meanwhile, it makes a new one.
-    async fn acquire(&mut self, request: &Value) -> Result<(Sequencer, Estimate), Failure> {
+    async fn acquire(&mut self, request: &ClaimRequest) -> Result<(Sequencer, Estimate), Failure> {
         let Holding { ttl, grace } = self.options.holding;
         let mut key = new_key();
         let mut has_waited = false;
@@ -152,7 +156,7 @@ impl Client<'_> {
                 None => self.claim(request, &key).await,
             };
             match answer {
-                Ok(Some(claim)) => match claim["sequencer"].as_str().and_then(|text| text.parse().ok()) {
+                Ok(Some(claim)) => match claim.sequencer.as_ref().and_then(|text| text.parse().ok()) {
                     Some(sequencer) => {
                         let estimate = Estimate::new(sent, remaining(&claim), grace);
                         // After a slow response, the command would begin close to jeopardy.
@@ -191,22 +195,22 @@ impl Client<'_> {
         }
     }
 
-    async fn claim(&mut self, request: &Value, key: &str) -> Result<Option<Value>, CallError> {
+    async fn claim(&mut self, request: &ClaimRequest, key: &str) -> Result<Option<ClaimStatus>, CallError> {
         let claims = format!("/v1/locks/{}/claims", segment(self.name));
         self.session.set_timeout(self.options.cluster.timeout);
-        let answer = self.session.call_once(Method::POST, &claims, Some(request), key).await;
-        if let Some(id) = answer.as_ref().ok().and_then(|claim| claim["claim"].as_str()) {
-            self.path = Some(format!("{claims}/{id}"));
+        let answer = self.session.send_once::<ClaimStatus>(Method::POST, &claims, request, key).await;
+        if let Ok(status) = &answer {
+            self.path = Some(format!("{claims}/{}", status.claim.id));
         }
         Self::unless_ended(answer)
     }
 
     /// Renews the claim. The timeout leaves time to ask other members before jeopardy.
-    async fn renew(&mut self, wait: Duration) -> Result<Option<Value>, CallError> {
+    async fn renew(&mut self, wait: Duration) -> Result<Option<ClaimStatus>, CallError> {
         let Some(path) = &self.path else { return Ok(None) };
         let path = format!("{path}/renew?wait-ms={}", wait.as_millis());
         self.session.set_timeout(wait + self.options.cluster.timeout.min(self.options.holding.ttl / 4));
-        let answer = self.session.call(Method::POST, &path, None).await;
+        let answer = self.session.send(Method::POST, &path, &()).await;
         Self::unless_ended(answer)
     }
 
@@ -214,14 +218,14 @@ impl Client<'_> {
     async fn release(&mut self, has_failed: bool) {
         let Some(path) = self.path.take().map(|path| format!("{path}?failed={has_failed}")) else { return };
         self.session.set_timeout(self.options.cluster.timeout.min(self.options.holding.ttl));
-        let answer = self.session.call_once(Method::DELETE, &path, None, &new_key()).await;
+        let answer = self.session.send_once::<Released>(Method::DELETE, &path, &(), &new_key()).await;
         if Self::unless_ended(answer).is_err() {
             eprintln!("The lock `{}` could not be released. It expires by itself.", self.name);
         }
     }
 
     /// Returns `None` for a claim that has ended.
-    fn unless_ended(answer: Result<Value, CallError>) -> Result<Option<Value>, CallError> {
+    fn unless_ended<T>(answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
         match answer {
             Err(CallError::Refused { code, .. }) if code == "claim-unknown" => Ok(None),
             answer => answer.map(Some),
@@ -229,14 +233,14 @@ impl Client<'_> {
     }
 }
 
-fn remaining(claim: &Value) -> Duration {
-    Duration::from_millis(claim["remaining-ms"].as_u64().unwrap_or(0))
+fn remaining(claim: &ClaimStatus) -> Duration {
+    Duration::from_millis(claim.remaining_ms)
 }
 
 fn check(cluster: &Cluster, sequencer: &Sequencer) -> Done {
     let path = format!("/v1/sequencers/{}", segment(&sequencer.to_string()));
-    let is_valid = match api::call(cluster, Method::GET, &path, None) {
-        Ok(_) => true,
+    let is_valid = match api::call(cluster, Method::GET, &path) {
+        Ok(ValidSequencer { .. }) => true,
         Err(CallError::Refused { code, .. }) if code == "sequencer-stale" => false,
         Err(error) => return Err(error.into()),
     };
@@ -256,9 +260,9 @@ fn list(cluster: &Cluster) -> Done {
     let mut locks = Vec::new();
     let mut after = Some(String::new());
     while let Some(name) = after {
-        let page = api::call(cluster, Method::GET, &format!("/v1/locks?after={}", segment(&name)), None)?;
-        locks.extend(page["locks"].as_array().into_iter().flatten().cloned());
-        after = page["next"].as_str().map(str::to_owned);
+        let page: LockPage = api::call(cluster, Method::GET, &format!("/v1/locks?after={}", segment(&name)))?;
+        locks.extend(page.locks);
+        after = page.next;
     }
     if cluster.json {
         println!("{}", json!({"locks": locks}));
@@ -268,21 +272,16 @@ fn list(cluster: &Cluster) -> Done {
         println!("No lock is held.");
     }
     for lock in &locks {
-        let [name, state, generation] = texts(lock, ["lock", "state", "generation"]);
-        println!("{name}: {state}, generation {generation}");
-        for (field, verb) in [("holders", "holds"), ("waiting", "waits")] {
-            for claim in lock[field].as_array().into_iter().flatten() {
-                let [mode, id, label] = texts(claim, ["mode", "claim", "label"]);
-                println!("  {verb}  {mode:9}  {id}  {label}");
+        let name = &lock.lock;
+        println!("{name}: {}, generation {}", lock.state, lock.generation.as_deref().unwrap_or_default());
+        for (claims, verb) in [(&lock.holders, "holds"), (&lock.waiting, "waits")] {
+            for claim in claims {
+                println!("  {verb}  {:9}  {}  {}", claim.mode, claim.id, claim.label);
             }
         }
-        if let Some(next) = lock["next"].as_str() {
+        if let Some(next) = &lock.next {
             println!("  More claims wait: GET /v1/locks/{}?after={next} lists them.", segment(name));
         }
     }
     Ok(())
-}
-
-fn texts<'a>(object: &'a Value, fields: [&str; 3]) -> [&'a str; 3] {
-    fields.map(|field| object[field].as_str().unwrap_or_default())
 }

@@ -1,7 +1,10 @@
 //! Syntax for operations at a participant, such as `add a -100 min 0; get b`, and its translation to the
 //! API's JSON.
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use synod_api::to_json;
+use synod_api::transactions::{Amount, Operation, Statement};
 
 /// Forms of an operation, for error messages.
 pub const FORMS: &str = "get KEY, put KEY VALUE, delete KEY, expect KEY VALUE|none, add KEY N [min N], \
@@ -33,34 +36,26 @@ pub fn parse(text: &str) -> Result<Vec<Value>, String> {
 
 /// Formats an operation of the API in the syntax that [`parse`] reads.
 pub fn shown(op: &Value) -> String {
-    if op.get("sql").is_some() {
-        return statement(op);
+    if let Ok(Statement { sql, parameters, rows }) = Statement::deserialize(op) {
+        let words = parameters.iter().map(value).chain(rows.map(|rows| format!("rows {rows}")));
+        return words.fold(format!("sql {}", value(&sql)), |text, word| text + " " + &word);
     }
-    let Some((verb, what)) = op.as_object().and_then(|op| op.iter().next()) else { return op.to_string() };
-    let key = || value(&what["key"]);
-    match verb.as_str() {
-        "get" | "delete" => format!("{verb} {}", key()),
-        "put" => format!("put {} {}", key(), value(&what["value"])),
-        "expect" => {
-            let wanted = if what["value"].is_null() { "none".into() } else { value(&what["value"]) };
-            format!("expect {} {wanted}", key())
+    match Operation::deserialize(op) {
+        Ok(Operation::Get { key }) => format!("get {}", value(&key)),
+        Ok(Operation::Delete { key }) => format!("delete {}", value(&key)),
+        Ok(Operation::Put { key, value: new }) => format!("put {} {}", value(&key), value(&new)),
+        Ok(Operation::Expect { key, value: old }) => format!("expect {} {}", value(&key), value(&old)),
+        Ok(Operation::Add { key, by, at_least }) => {
+            let min = at_least.map(|min| format!(" min {min}")).unwrap_or_default();
+            format!("add {} {}{min}", value(&key), value(&by))
         }
-        "add" if what["at-least"].is_null() => format!("add {} {}", key(), value(&what["by"])),
-        "add" => format!("add {} {} min {}", key(), value(&what["by"]), what["at-least"]),
         _ => op.to_string(),
     }
 }
 
-fn statement(op: &Value) -> String {
-    let parameters = op["parameters"].as_array().into_iter().flatten();
-    let rows = Some(&op["rows"]).filter(|rows| !rows.is_null()).map(|rows| format!("rows {rows}"));
-    let words = std::iter::once(&op["sql"]).chain(parameters).map(value).chain(rows);
-    format!("sql {}", words.collect::<Vec<_>>().join(" "))
-}
-
 /// Formats a value of the API, with quotes only if they are needed.
-pub fn value(value: &Value) -> String {
-    match value {
+pub fn value(value: &impl Serialize) -> String {
+    match &to_json(value) {
         Value::Null => "none".into(),
         Value::String(text)
             if !text.is_empty()
@@ -74,77 +69,84 @@ pub fn value(value: &Value) -> String {
 }
 
 fn operation(words: &[Word]) -> Result<Value, String> {
-    let said = || words.iter().map(|word| word.text.as_str()).collect::<Vec<_>>().join(" ");
+    let source = || words.iter().map(|word| word.text.as_str()).collect::<Vec<_>>().join(" ");
     let [verb, rest @ ..] = words else { return Err(format!("an operation is empty. Use {FORMS}")) };
-    let form = |form: &str| Err(format!("`{}` is not a valid operation. Use {form}", said()));
-    match (verb.text.as_str(), rest) {
-        ("get", [key]) => Ok(json!({"get": {"key": key.text}})),
-        ("get", _) => form("get KEY"),
-        ("put", [key, value]) => Ok(json!({"put": {"key": key.text, "value": value.text}})),
-        ("put", _) => form("put KEY VALUE, with quotes around a value of several words"),
-        ("delete", [key]) => Ok(json!({"delete": {"key": key.text}})),
-        ("delete", _) => form("delete KEY"),
-        ("expect", [key, value]) if value.is("none") => {
-            Ok(json!({"expect": {"key": key.text, "value": null}}))
+    let form = |form: &str| Err(format!("`{}` is not a valid operation. Use {form}", source()));
+    let operation = match (verb.text.as_str(), rest) {
+        ("get", [key]) => Operation::Get { key: key.text.clone() },
+        ("get", _) => return form("get KEY"),
+        ("put", [key, value]) => Operation::Put { key: key.text.clone(), value: value.text.as_str().into() },
+        ("put", _) => return form("put KEY VALUE, with quotes around a value of several words"),
+        ("delete", [key]) => Operation::Delete { key: key.text.clone() },
+        ("delete", _) => return form("delete KEY"),
+        ("expect", [key, value]) => Operation::Expect {
+            key: key.text.clone(),
+            value: (!value.is("none")).then(|| value.text.as_str().into()),
+        },
+        ("expect", _) => return form("expect KEY VALUE, or expect KEY none if the key must not exist"),
+        ("add", [key, by]) => {
+            Operation::Add { key: key.text.clone(), by: amount(by, &source())?, at_least: None }
         }
-        ("expect", [key, value]) => Ok(json!({"expect": {"key": key.text, "value": value.text}})),
-        ("expect", _) => form("expect KEY VALUE, or expect KEY none if the key must not exist"),
-        ("add", [key, by]) => Ok(json!({"add": {"key": key.text, "by": amount(by, &said())?}})),
-        ("add", [key, by, min, least]) if min.is("min") => Ok(json!({"add":
-            {"key": key.text, "by": amount(by, &said())?, "at-least": whole(least, &said())?}})),
-        ("add", _) => form("add KEY N [min N], for example add a -100 min 0"),
+        ("add", [key, by, min, least]) if min.is("min") => Operation::Add {
+            key: key.text.clone(),
+            by: amount(by, &source())?,
+            at_least: Some(unsigned(least, &source())?),
+        },
+        ("add", _) => return form("add KEY N [min N], for example add a -100 min 0"),
         ("scan", [prefix, options @ ..]) => {
-            let mut scan = json!({"prefix": prefix.text});
+            let mut after = None;
+            let mut limit = None;
             for option in options.chunks(2) {
                 match option {
-                    [name, key] if name.is("after") => scan["after"] = key.text.as_str().into(),
-                    [name, limit] if name.is("limit") => scan["limit"] = whole(limit, &said())?.into(),
+                    [name, key] if name.is("after") => after = Some(key.text.clone()),
+                    [name, count] if name.is("limit") => limit = Some(unsigned(count, &source())?),
                     _ => return form("scan PREFIX [after KEY] [limit N]"),
                 }
             }
-            Ok(json!({"scan": scan}))
+            Operation::Scan { prefix: prefix.text.clone(), after, limit }
         }
         ("unchanged", [key, since, version]) if since.is("since") => {
-            Ok(json!({"unchanged": {"key": key.text, "since": version.text}}))
+            Operation::Unchanged { key: Some(key.text.clone()), prefix: None, since: version.text.clone() }
         }
         ("unchanged", [word, prefix, since, version]) if word.is("prefix") && since.is("since") => {
-            Ok(json!({"unchanged": {"prefix": prefix.text, "since": version.text}}))
+            Operation::Unchanged { key: None, prefix: Some(prefix.text.clone()), since: version.text.clone() }
         }
-        ("sql", [statement, rest @ ..]) => sql(statement, rest, &said()),
-        ("sql", _) => form("sql \"STATEMENT\" [PARAMETER ...] [rows N]"),
-        _ => form(FORMS),
-    }
+        ("sql", [statement, rest @ ..]) => return sql(statement, rest, &source()),
+        ("sql", _) => return form("sql \"STATEMENT\" [PARAMETER ...] [rows N]"),
+        _ => return form(FORMS),
+    };
+    Ok(operation.into())
 }
 
-fn sql(statement: &Word, rest: &[Word], said: &str) -> Result<Value, String> {
+fn sql(statement: &Word, rest: &[Word], source: &str) -> Result<Value, String> {
     let (parameters, rows) = match rest {
-        [parameters @ .., rows, count] if rows.is("rows") => (parameters, Some(whole(count, said)?)),
+        [parameters @ .., rows, count] if rows.is("rows") => (parameters, Some(whole(count, source)?)),
         parameters => (parameters, None),
     };
     if rows.is_some_and(|rows| rows < 0) {
-        return Err(format!("`{said}`: a statement cannot change fewer than 0 rows"));
+        return Err(format!("`{source}`: a statement cannot change fewer than 0 rows"));
     }
-    let parameters: Vec<&str> = parameters.iter().map(|word| word.text.as_str()).collect();
-    let mut op = json!({"sql": statement.text, "parameters": parameters});
-    if let Some(rows) = rows {
-        op["rows"] = rows.into();
-    }
-    Ok(op)
+    let parameters = parameters.iter().map(|word| word.text.as_str().into()).collect();
+    Ok(Statement { sql: statement.text.clone(), parameters, rows: rows.map(i64::unsigned_abs) }.into())
 }
 
 /// Parses a whole number. Text with `${STEP}` or `{{PARAMETER}}` is kept, since a saga replaces it.
 /// The cluster refuses it elsewhere.
-fn amount(word: &Word, said: &str) -> Result<Value, String> {
+fn amount(word: &Word, source: &str) -> Result<Amount, String> {
     if word.text.contains("${") || word.text.contains("{{") {
-        Ok(word.text.clone().into())
+        Ok(Amount::Reference(word.text.clone()))
     } else {
-        Ok(whole(word, said)?.into())
+        Ok(whole(word, source)?.into())
     }
 }
 
-fn whole(word: &Word, said: &str) -> Result<i64, String> {
+fn unsigned(word: &Word, source: &str) -> Result<u64, String> {
+    word.text.parse().map_err(|_| format!("`{source}`: {:?} is not a whole number from 0 on", word.text))
+}
+
+fn whole(word: &Word, source: &str) -> Result<i64, String> {
     let wrong =
-        |_| format!("`{said}`: {:?} is not a whole number from {} to {}", word.text, i64::MIN, i64::MAX);
+        |_| format!("`{source}`: {:?} is not a whole number from {} to {}", word.text, i64::MIN, i64::MAX);
     word.text.parse().map_err(wrong)
 }
 
@@ -195,6 +197,7 @@ fn sentences(text: &str) -> Result<Vec<Vec<Word>>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn one(text: &str) -> Value {
         let mut ops = parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
@@ -265,7 +268,7 @@ mod tests {
     #[test]
     fn shown_operations_can_be_parsed_again() {
         let statement = "sql 'select $1' \"it's\" rows 1";
-        let said = [
+        let source = [
             "get a",
             "put a 'x y'",
             "delete a",
@@ -275,7 +278,7 @@ mod tests {
             "add a -${take/0} min 0",
             statement,
         ];
-        for text in said {
+        for text in source {
             let op = one(text);
             assert_eq!(one(&shown(&op)), op, "{text}");
         }

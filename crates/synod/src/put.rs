@@ -1,15 +1,15 @@
 //! `synod put`: stores a key, in the etcd store or in a keyspace.
 
-use crate::keys::{Asking, Fencing, InKeyspace, Kind};
+use crate::keys::{Asking, Fencing, InKeyspace, Kind, api_name};
 use crate::lease::parse_id;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::io::Read;
-use synod_cli::api::segment;
+use synod_api::Text;
+use synod_api::keyspaces::{Condition, Write, Written};
+use synod_cli::api::{print_json, segment};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
 use synod_cli::grpc;
@@ -104,43 +104,37 @@ fn put_in(options: &Put, keyspace: &str, value: &[u8]) -> Done {
     let body = written(options, value).map_err(Failure::Usage)?;
     let path = format!("/v1/keyspaces/{}/keys/{}", segment(keyspace), segment(&options.key));
     let mut asking = Asking::of(&options.place, &options.cluster)?.fenced(&options.fencing);
-    let answer = block_on(asking.ask(Method::PUT, &path, &[], Some(&body)))?;
+    let answer: Written = block_on(asking.ask(Method::PUT, &path, &[], &body))?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => println!("{keyspace}/{} is written", options.key),
     }
     Ok(())
 }
 
 /// Returns the body of the request.
-fn written(options: &Put, bytes: &[u8]) -> Result<Value, String> {
+fn written(options: &Put, bytes: &[u8]) -> Result<Write, String> {
     let kind = options.place.kind.unwrap_or(Kind::Register);
-    let value = match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({"base64": STANDARD.encode(bytes)}),
+    let condition = options.condition.as_deref().map(Text::from);
+    let common = Write {
+        kind: Some(api_name(&kind)),
+        context: options.place.context.clone(),
+        condition: (condition.is_some() || options.if_absent).then_some(Condition { value: condition }),
+        ..Write::default()
     };
-    let mut body = match kind {
-        Kind::Register => json!({"value": value}),
-        Kind::Siblings => json!({"kind": "siblings", "value": value}),
+    let body = match kind {
+        Kind::Register | Kind::Siblings => Write { value: Some(Some(bytes.into())), ..common },
         Kind::Counter => {
             let text = String::from_utf8_lossy(bytes);
             let add: Result<i64, _> = text.trim().parse();
             let add = add.map_err(|_| format!("`{text}` is not a whole number, which a counter needs."))?;
-            json!({"kind": "counter", "add": add})
+            Write { add: Some(add), ..common }
         }
-        Kind::Set if options.remove => json!({"kind": "set", "remove": [value]}),
-        Kind::Set => json!({"kind": "set", "insert": [value]}),
+        Kind::Set if options.remove => Write { remove: Some(vec![bytes.into()]), ..common },
+        Kind::Set => Write { insert: Some(vec![bytes.into()]), ..common },
     };
     if options.remove && kind != Kind::Set {
         return Err("--remove is for sets: add --kind set, or use `synod del` to delete the key.".into());
-    }
-    if let Some(context) = &options.place.context {
-        body["context"] = context.as_str().into();
-    }
-    match &options.condition {
-        Some(value) => body["if"] = json!({"value": value}),
-        None if options.if_absent => body["if"] = json!({"value": null}),
-        None => {}
     }
     Ok(body)
 }

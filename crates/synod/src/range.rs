@@ -1,9 +1,10 @@
 //! `synod range`: lists, splits, merges and moves the ranges of linearizable keyspaces.
 
-use crate::group::{follow, items, moving, report, usage};
+use crate::group::{follow, moving, report, usage};
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
+use synod_api::groups::{ChangeRange, Layout, RangeAction, Span};
+use synod_api::to_json;
 use synod_cli::api;
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
@@ -46,9 +47,9 @@ pub struct RangeKey {
 
 pub fn run(command: &RangeCommand) -> Done {
     let (cluster, layout) = match command {
-        RangeCommand::List(cluster) => (cluster, api::call(cluster, Method::GET, "/v1/groups", None)?),
-        RangeCommand::Split(range) => (&range.cluster, change(range, "split", None)?),
-        RangeCommand::Merge(range) => (&range.cluster, change(range, "merge", None)?),
+        RangeCommand::List(cluster) => (cluster, api::call(cluster, Method::GET, "/v1/groups")?),
+        RangeCommand::Split(range) => (&range.cluster, change(range, RangeAction::Split, None)?),
+        RangeCommand::Merge(range) => (&range.cluster, change(range, RangeAction::Merge, None)?),
         RangeCommand::Move { to, range } => (&range.cluster, move_range(range, *to)?),
     };
     report(cluster, &layout, &table(&layout))
@@ -56,40 +57,36 @@ pub fn run(command: &RangeCommand) -> Done {
 
 fn change(
     RangeKey { keyspace, key, cluster }: &RangeKey,
-    action: &str,
+    action: RangeAction,
     to: Option<u64>,
-) -> Result<Value, Failure> {
-    let form = json!({"action": action, "keyspace": keyspace, "key": key, "to": to});
-    Ok(api::call(cluster, Method::POST, "/v1/ranges", Some(&form))?)
+) -> Result<Layout, Failure> {
+    let form = ChangeRange { action, keyspace: keyspace.clone(), key: key.clone(), to };
+    Ok(api::send(cluster, Method::POST, "/v1/ranges", &form)?)
 }
 
-fn move_range(range: &RangeKey, to: u64) -> Result<Value, Failure> {
-    let has_key = |it: &Value| {
-        it["keyspace"] == range.keyspace
-            && it["start"].as_str() <= Some(&range.key)
-            && it["end"].as_str().is_none_or(|end| range.key.as_str() < end)
-    };
-    let pending = |layout: &Value| {
-        moving(layout).filter(|_| has_key(&layout["moving"]) && layout["moving"]["to"] == to)
-    };
-    let layout = follow(&range.cluster, change(range, "move", Some(to))?, pending)?;
+fn move_range(range: &RangeKey, to: u64) -> Result<Layout, Failure> {
+    let has_key = |span: &Span| span.contains(&range.keyspace, &range.key);
+    let pending =
+        |layout: &Layout| layout.moving.as_ref().filter(|it| has_key(&it.span) && it.to == to).map(moving);
+    let layout = follow(&range.cluster, change(range, RangeAction::Move, Some(to))?, pending)?;
     let why = "The move was undone. See `synod group list` for a group that is down or full, and `synod txn \
                list` at the source for a transaction in doubt.";
-    match items(&layout, "ranges").iter().any(|it| has_key(it) && it["group"] == to) {
+    match layout.ranges.iter().any(|it| has_key(&it.span) && it.group == to) {
         true => Ok(layout),
         false => Err(Failure::No(why.into())),
     }
 }
 
-fn table(layout: &Value) -> String {
+fn table(layout: &Layout) -> String {
     let mut lines =
         vec![format!("{:<20} {:<16} {:<16} group       size     load", "keyspace", "from", "before")];
-    for range in items(layout, "ranges") {
-        let [start, end, group] =
-            ["start", "end", "group"].map(|field| range.get(field).map_or("-".to_owned(), Value::to_string));
-        let keyspace = range["keyspace"].as_str().unwrap_or("?");
-        lines.push(format!("{keyspace:<20} {start:<16} {end:<16} {group:>5} {}", usage(range)));
+    for range in &layout.ranges {
+        let Span { keyspace, start, end } = &range.span;
+        let start = to_json(start).to_string();
+        let end = end.as_ref().map_or("-".to_owned(), |end| to_json(end).to_string());
+        let usage = usage(range.bytes, range.load);
+        lines.push(format!("{keyspace:<20} {start:<16} {end:<16} {:>5} {usage}", range.group));
     }
-    lines.extend(moving(layout));
+    lines.extend(layout.moving.as_ref().map(moving));
     lines.join("\n")
 }

@@ -4,12 +4,18 @@ use crate::keys::Fencing;
 use crate::ops;
 use clap::{Args, Subcommand, ValueEnum};
 use http::Method;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use synod_api::check_numbers;
-use synod_cli::api::{self, segment};
+use synod_api::transactions::{
+    Branch, BranchOutcome, BranchState, BranchStatus, Decision, Found, Operation, Resolution,
+    ResolveTransaction, ResolvedTransaction, Route as UsedRoute, RouteChoice, Transaction, TransactionList,
+    TransactionOutcome, TransactionRequest, TransactionRole, TransactionState,
+};
+use synod_cli::api::{self, print_json, segment};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
 
@@ -112,13 +118,12 @@ pub enum Route {
     TwoPhase,
 }
 
-impl Route {
-    /// Name of the route in the API.
-    pub fn name(self) -> &'static str {
-        match self {
-            Route::Auto => "auto",
-            Route::OneEntry => "one-entry",
-            Route::TwoPhase => "two-phase",
+impl From<Route> for RouteChoice {
+    fn from(route: Route) -> RouteChoice {
+        match route {
+            Route::Auto => RouteChoice::Auto,
+            Route::OneEntry => RouteChoice::OneEntry,
+            Route::TwoPhase => RouteChoice::TwoPhase,
         }
     }
 }
@@ -179,32 +184,35 @@ pub fn run(command: &TxnCommand) -> Done {
 fn execute(options: &TxnRun) -> Done {
     let mut request = match &options.file {
         Some(path) => from_file(path)?,
-        None => json!({"branches": branches(&options.at).map_err(Failure::Usage)?}),
+        None => TransactionRequest {
+            branches: branches(&options.at).map_err(Failure::Usage)?,
+            ..Default::default()
+        },
     };
     if let Some(route) = options.route {
-        request["route"] = route.name().into();
+        request.route = route.into();
     }
     if let Some(version) = options.snapshot {
-        request["at"] = version.to_string().into();
+        request.at = Some(version.to_string());
     }
-    if request["timeout-ms"].is_null() {
+    if request.timeout_ms.is_none() {
         let time = options.cluster.timeout.saturating_sub(ANSWER_MARGIN).max(options.cluster.timeout / 2);
-        request["timeout-ms"] = (time.as_millis() as u64).into();
+        request.timeout_ms = Some(time.as_millis() as u64);
     }
     let key = options.idempotency_key.as_deref();
     let answer = options.fencing.post(&options.cluster, "/v1/transactions", &request, key)?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => print!("{}", ended(&request, &answer)),
     }
-    match answer["decision"].as_str() {
-        Some("commit") => Ok(()),
+    match answer.decision {
+        Decision::Commit => Ok(()),
         // The reason has been printed already.
-        _ => Err(Failure::No(String::new())),
+        Decision::Abort => Err(Failure::No(String::new())),
     }
 }
 
-fn from_file(path: &Path) -> Result<Value, Failure> {
+fn from_file(path: &Path) -> Result<TransactionRequest, Failure> {
     let shown = path.display();
     let mut text = String::new();
     let opened: Result<Box<dyn Read>, _> = match path.as_os_str() == "-" {
@@ -220,17 +228,15 @@ fn from_file(path: &Path) -> Result<Value, Failure> {
     check_numbers(&text).map_err(|why| Failure::Usage(format!("{shown}: {why}.")))?;
     let request: Value = serde_json::from_str(&text)
         .map_err(|error| Failure::Usage(format!("{shown} is not JSON ({error}). {form}")))?;
-    match request["branches"].is_array() {
-        true => Ok(request),
-        false => Err(Failure::Usage(format!("{shown} has no list of branches. {form}"))),
-    }
+    serde_json::from_value(request)
+        .map_err(|error| Failure::Usage(format!("{shown} is not a transaction ({error}). {form}")))
 }
 
 /// Converts pairs of a participant and its operations to branches. Several pairs for one participant become
 /// one branch.
-fn branches(said: &[String]) -> Result<Vec<Value>, String> {
-    let mut branches: Vec<(String, Vec<Value>)> = Vec::new();
-    for pair in said.chunks(2) {
+fn branches(pairs: &[String]) -> Result<Vec<Branch>, String> {
+    let mut branches: Vec<Branch> = Vec::new();
+    for pair in pairs.chunks(2) {
         let [participant, text] = pair else {
             return Err("--at needs a participant and its operations.".into());
         };
@@ -239,13 +245,12 @@ fn branches(said: &[String]) -> Result<Vec<Value>, String> {
             false => ops::parse(text),
         };
         let work = work.map_err(|why| format!("--at {participant}: {why}"))?;
-        match branches.iter_mut().find(|(name, _)| name == participant) {
-            Some((_, already)) => already.extend(work),
-            None => branches.push((participant.clone(), work)),
+        match branches.iter_mut().find(|branch| branch.participant == *participant) {
+            Some(branch) => branch.work.extend(work),
+            None => branches.push(Branch::new(participant, work)),
         }
     }
-    let branch = |(participant, work)| json!({"participant": participant, "work": work});
-    Ok(branches.into_iter().map(branch).collect())
+    Ok(branches)
 }
 
 fn json_of(text: &str) -> Result<Value, String> {
@@ -260,65 +265,62 @@ pub(crate) fn idempotency_key(text: &str) -> Result<String, &'static str> {
 }
 
 /// Formats the outcome of a transaction and the values that it read.
-fn ended(request: &Value, answer: &Value) -> String {
-    let mut out = String::new();
-    let text = |field: &str| answer[field].as_str().unwrap_or("?");
-    let done = match text("decision") {
-        "commit" => "committed",
-        "abort" => "aborted: nothing was changed",
-        other => other,
+fn ended(request: &TransactionRequest, outcome: &TransactionOutcome) -> String {
+    let done = match outcome.decision {
+        Decision::Commit => "committed",
+        Decision::Abort => "aborted: nothing was changed",
     };
-    let route = match text("route") {
-        "one-entry" => "one log entry".to_owned(),
-        "two-phase" => "two-phase commit".to_owned(),
-        "snapshot" if answer["version"].is_string() => format!("snapshot at version {}", text("version")),
-        other => other.to_owned(),
+    let route = match (outcome.route, &outcome.version) {
+        (UsedRoute::OneEntry, _) => "one log entry".to_owned(),
+        (UsedRoute::TwoPhase, _) => "two-phase commit".to_owned(),
+        (UsedRoute::Snapshot, Some(version)) => format!("snapshot at version {version}"),
+        (UsedRoute::Snapshot, None) => "snapshot".to_owned(),
     };
-    let _ = writeln!(out, "{}  {done}  ({route})", text("transaction"));
-    if let Some(why) = answer["why"].as_str() {
+    let mut out = format!("{}  {done}  ({route})\n", outcome.transaction);
+    if let Some(why) = &outcome.why {
         let _ = writeln!(out, "  because {why}");
     }
-    if answer["retry"] == true {
-        let _ = writeln!(out, "  A new attempt may succeed ({}).", text("code"));
+    if let (Some(true), Some(code)) = (outcome.retry, &outcome.code) {
+        let _ = writeln!(out, "  A new attempt may succeed ({code}).");
     }
-    for branch in request["branches"].as_array().into_iter().flatten() {
-        let name = branch["participant"].as_str().unwrap_or("?");
-        let mut answers = answer["answers"][name].as_array().into_iter().flatten();
-        let reads = branch["work"].as_array().into_iter().flatten();
-        for op in reads.filter(|op| op.get("get").is_some() || op.get("scan").is_some()) {
-            let Some(found) = answers.next() else { break };
-            let pairs = match found["keys"].as_array() {
-                Some(pairs) => pairs.iter().map(|pair| (&pair["key"], &pair["value"])).collect(),
-                None => vec![(&op["get"]["key"], found)],
-            };
-            for (key, value) in pairs {
-                let _ = writeln!(out, "  {name:<12} {} = {}", key.as_str().unwrap_or("?"), ops::value(value));
-            }
-            if let Some(next) = found["next"].as_str() {
-                let next = next.replace('\\', r"\\").replace('"', r#"\""#);
-                let _ =
-                    writeln!(out, "  {name:<12} There are more keys: scan again with `after \"{next}\"`.");
-            }
-        }
-        for more in answers {
-            let _ = writeln!(out, "  {name:<12} {}", ops::value(more));
+
+    for Branch { participant, work } in &request.branches {
+        let operations = work.iter().filter_map(|op| Operation::deserialize(op).ok());
+        let mut reads = operations.filter(|op| matches!(op, Operation::Get { .. } | Operation::Scan { .. }));
+        let answers = outcome.answers.get(participant).into_iter().flatten();
+        for line in answers.flat_map(|found| read_lines(reads.next(), found.as_ref())) {
+            let _ = writeln!(out, "  {participant:<12} {line}");
         }
     }
     out
 }
 
+/// Formats the result of a read. That of a database or a service has no operation.
+fn read_lines(operation: Option<Operation>, found: Option<&Found>) -> Vec<String> {
+    match (operation, found) {
+        (_, Some(Found::Scan(page))) => {
+            let pairs = page.keys.iter().map(|pair| format!("{} = {}", pair.key, ops::value(&pair.value)));
+            let next = page.next.as_ref().map(|next| next.replace('\\', r"\\").replace('"', r#"\""#));
+            let advice = next.map(|next| format!("There are more keys: scan again with `after \"{next}\"`."));
+            pairs.chain(advice).collect()
+        }
+        (Some(Operation::Get { key }), _) => vec![format!("{key} = {}", ops::value(&found))],
+        _ => vec![ops::value(&found)],
+    }
+}
+
 fn list(options: &TxnList) -> Done {
     let path = if options.open { OPEN } else { "/v1/transactions" };
-    let answer = api::call(&options.cluster, Method::GET, path, None)?;
+    let answer = api::call(&options.cluster, Method::GET, path)?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => print!("{}", table(&answer)),
     }
     Ok(())
 }
 
-fn table(answer: &Value) -> String {
-    let all = answer["transactions"].as_array().map(Vec::as_slice).unwrap_or_default();
+fn table(answer: &TransactionList) -> String {
+    let all = &answer.transactions[..];
     let mut out = match all {
         [] => format!("{NONE_OPEN}\n"),
         _ => format!(
@@ -327,8 +329,7 @@ fn table(answer: &Value) -> String {
         ),
     };
     for one in all {
-        let text = |field: &str| one[field].as_str().unwrap_or("?");
-        let doubt = match (one["damage"] == true, one["in-doubt"] == true) {
+        let doubt = match (one.damage, one.in_doubt) {
             (true, _) => "DAMAGE",
             (false, true) => "IN DOUBT",
             (false, false) => "",
@@ -338,92 +339,91 @@ fn table(answer: &Value) -> String {
         let _ = writeln!(
             out,
             "{:<28} {:<12} {:<12} {:>9}  {doubt:<8} {}",
-            text("id"),
-            text("role"),
-            text("state"),
+            one.id,
+            one.role,
+            one.state,
             age(one),
             participants.join(", ")
         );
     }
-    for one in answer["not-asked"].as_array().into_iter().flatten() {
-        let text = |field: &str| one[field].as_str().unwrap_or("?");
-        let _ = writeln!(
-            out,
-            "{} could not be asked for transactions in doubt: {}",
-            text("participant"),
-            text("why")
-        );
+    for one in &answer.not_asked {
+        let _ =
+            writeln!(out, "{} could not be asked for transactions in doubt: {}", one.participant, one.why);
     }
     out
 }
 
-fn names(one: &Value) -> impl Iterator<Item = &str> {
-    one["participants"].as_array().into_iter().flatten().filter_map(Value::as_str)
+fn names(one: &Transaction) -> impl Iterator<Item = &str> {
+    one.participants.iter().map(String::as_str)
 }
 
 /// Returns the branches of a transaction at a participant.
-fn branches_at<'a>(one: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {
-    one["branches"].as_array().into_iter().flatten().filter(move |branch| branch["participant"] == name)
+fn branches_at<'a>(one: &'a Transaction, name: &str) -> impl Iterator<Item = &'a BranchStatus> {
+    one.branches.iter().filter(move |branch| branch.participant == name)
 }
 
 /// Returns the participants at which a transaction is in doubt.
-fn in_doubt_at(one: &Value) -> Vec<&str> {
-    names(one).filter(|name| branches_at(one, name).any(|branch| branch["state"] == "prepared")).collect()
+fn in_doubt_at(one: &Transaction) -> Vec<&str> {
+    names(one)
+        .filter(|name| branches_at(one, name).any(|branch| branch.state == BranchState::Prepared))
+        .collect()
 }
 
 /// Formats the state of a transaction at a participant in brackets, for a list. Omits it where it is merely
 /// prepared.
-fn noted(one: &Value, name: &str) -> String {
-    let is_noted = |branch: &&Value| one["in-doubt"] == true || branch["state"] != "prepared";
+fn noted(one: &Transaction, name: &str) -> String {
+    let is_noted = |branch: &&BranchStatus| one.in_doubt || branch.state != BranchState::Prepared;
     let words: Vec<String> =
         branches_at(one, name).filter(is_noted).map(|branch| branch_state(one, branch)).collect();
     if words.is_empty() { String::new() } else { format!(" ({})", words.join("; ")) }
 }
 
 /// Formats the state of a branch.
-fn branch_state(one: &Value, branch: &Value) -> String {
-    let here = match branch["here"].as_str() {
-        Some("commit") => "committed",
-        Some("abort") => "aborted",
-        _ => "lost",
+fn branch_state(one: &Transaction, branch: &BranchStatus) -> String {
+    let here = match branch.here {
+        Some(BranchOutcome::Commit) => "committed",
+        Some(BranchOutcome::Abort) => "aborted",
+        Some(BranchOutcome::Lost) | None => "lost",
     };
-    match branch["state"].as_str() {
-        Some("prepared") if one["in-doubt"] == true => format!("in doubt for {}", age(branch)),
-        Some("prepared") => format!("prepared for {}", age(branch)),
-        Some("by-hand") => format!("{here} manually, not confirmed"),
-        Some("damaged") => {
-            format!("DAMAGE: {here}, but the decision was {}", branch["decided"].as_str().unwrap_or("?"))
+    let age = duration(branch.age_ms.unwrap_or_default());
+    match branch.state {
+        BranchState::Prepared if one.in_doubt => format!("in doubt for {age}"),
+        BranchState::Prepared => format!("prepared for {age}"),
+        BranchState::ByHand => format!("{here} manually, not confirmed"),
+        BranchState::Damaged => {
+            format!("DAMAGE: {here}, but the decision was {}", branch.decided.map_or("?", Decision::name))
         }
-        other => other.unwrap_or("?").to_owned(),
     }
 }
 
-/// Formats the time that a transaction or a branch has been waiting. Empty if it does not wait.
-fn age(one: &Value) -> String {
-    match one["age-ms"].as_u64() {
-        _ if matches!(one["state"].as_str(), Some("by-hand" | "damaged")) => String::new(),
-        Some(ms @ ..10_000) => format!("{ms} ms"),
-        Some(ms @ ..600_000) => format!("{:.1} s", ms as f64 / 1e3),
-        Some(ms) => format!("{} min", ms / 60_000),
-        None => "?".into(),
+/// Formats the time that a transaction has been waiting. Empty if it does not wait.
+fn age(one: &Transaction) -> String {
+    match one.state {
+        TransactionState::ByHand | TransactionState::Damaged => String::new(),
+        _ => duration(one.age_ms),
     }
 }
 
-fn fetch(cluster: &Cluster, id: &str) -> Result<Value, Failure> {
+fn duration(ms: u64) -> String {
+    match ms {
+        ..10_000 => format!("{ms} ms"),
+        10_000..600_000 => format!("{:.1} s", ms as f64 / 1e3),
+        _ => format!("{} min", ms / 60_000),
+    }
+}
+
+fn fetch(cluster: &Cluster, id: &str) -> Result<Transaction, Failure> {
     let path = format!("/v1/transactions/{}", segment(id));
-    Ok(api::call(cluster, Method::GET, &path, None)?)
+    Ok(api::call(cluster, Method::GET, &path)?)
 }
 
 fn show(options: &TxnShow) -> Done {
     let all = match &options.id {
         Some(id) => vec![fetch(&options.cluster, id)?],
-        None => match &mut api::call(&options.cluster, Method::GET, OPEN, None)?["transactions"] {
-            Value::Array(all) => std::mem::take(all),
-            _ => Vec::new(),
-        },
+        None => api::call::<TransactionList>(&options.cluster, Method::GET, OPEN)?.transactions,
     };
     match options.cluster.json {
-        true => all.iter().for_each(|one| println!("{one}")),
+        true => all.iter().for_each(print_json),
         false if all.is_empty() => println!("{NONE_OPEN}"),
         false => all.iter().for_each(|one| print!("{}", drawn(one))),
     }
@@ -431,17 +431,15 @@ fn show(options: &TxnShow) -> Done {
 }
 
 /// Draws a transaction as a tree: its coordinator, its participants, and their locks.
-fn drawn(one: &Value) -> String {
-    let text = |field: &str| one[field].as_str().unwrap_or("?");
+fn drawn(one: &Transaction) -> String {
     let mut out = match age(one).as_str() {
-        "" => format!("{}   {}\n", text("id"), text("state")),
-        age => format!("{}   {}, for {age}\n", text("id"), text("state")),
+        "" => format!("{}   {}\n", one.id, one.state),
+        age => format!("{}   {}, for {age}\n", one.id, one.state),
     };
-    let at: Vec<&str> =
-        one["coordinator-at"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let _ = match (text("role"), at.is_empty()) {
-        ("participant", true) => writeln!(out, "  coordinator: another cluster"),
-        ("participant", false) => {
+    let at = &one.coordinator_at;
+    let _ = match (one.role, at.is_empty()) {
+        (TransactionRole::Participant, true) => writeln!(out, "  coordinator: another cluster"),
+        (TransactionRole::Participant, false) => {
             writeln!(out, "  coordinator: another cluster, last reached at {}", at.join(", "))
         }
         _ => writeln!(out, "  coordinator: this cluster"),
@@ -452,29 +450,29 @@ fn drawn(one: &Value) -> String {
         let known: Vec<String> = branches_at(one, name).map(|branch| branch_state(one, branch)).collect();
         let known = if known.is_empty() { String::new() } else { format!("  {}", known.join("; ")) };
         let _ = writeln!(out, "  {}─ {name}{known}", if is_last { '└' } else { '├' });
-        let locks = one["locks"].as_array().into_iter().flatten();
-        for lock in locks.filter(|lock| lock["participant"] == **name) {
-            let key = ops::value(&lock["key"]);
+        for lock in one.locks.iter().filter(|lock| lock.participant == *name) {
+            let key = ops::value(&lock.key);
             let _ = writeln!(out, "  {}    locks {key}", if is_last { ' ' } else { '│' });
         }
     }
-    let waits: Vec<&str> =
-        one["waits-for"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let waits = &one.waits_for;
     if !waits.is_empty() {
         let _ = writeln!(out, "  waits for {}", waits.join(", "));
     }
-    if one["damage"] == true {
+    if one.damage {
         out.push_str(
             "  DAMAGE: the outcome at a participant differs from the coordinator's decision.\n  \
              Compare the data of the participants, and repair them manually.\n",
         );
     }
-    out.push_str(match (one["in-doubt"] == true, text("state")) {
+    out.push_str(match (one.in_doubt, one.state) {
         (true, _) => {
             "  IN DOUBT: a participant has promised to commit, and waits for the coordinator's decision with \
              its locks.\n"
         }
-        (false, "by-hand") => "  resolved manually: the coordinator's decision is not known yet\n",
+        (false, TransactionState::ByHand) => {
+            "  resolved manually: the coordinator's decision is not known yet\n"
+        }
         (false, _) => "  not in doubt\n",
     });
     out
@@ -482,9 +480,9 @@ fn drawn(one: &Value) -> String {
 
 fn resolve(options: &TxnResolve) -> Done {
     let decision = match (options.commit, options.abort) {
-        (true, _) => "commit",
-        (_, true) => "abort",
-        _ => "forget",
+        (true, _) => Resolution::Commit,
+        (_, true) => Resolution::Abort,
+        _ => Resolution::Forget,
     };
     let one = fetch(&options.cluster, &options.id)?;
     if let Some(why) = not_to_be_resolved(&one, &options.participant).filter(|_| !options.forget) {
@@ -508,29 +506,32 @@ fn resolve(options: &TxnResolve) -> Done {
     if !options.yes {
         confirm(&options.id)?;
     }
-    let request = json!({"participant": options.participant, "decision": decision,
-        "i-know-that-this-can-break-atomicity": true});
+    let request = ResolveTransaction {
+        participant: participant.clone(),
+        decision,
+        i_know_that_this_can_break_atomicity: true,
+    };
     let path = format!("/v1/transactions/{}/resolve", segment(&options.id));
-    let answer = api::call(&options.cluster, Method::POST, &path, Some(&request))?;
+    let answer: ResolvedTransaction = api::send(&options.cluster, Method::POST, &path, &request)?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => {
             println!("{} at {}: {decision}, resolved manually", options.id, options.participant);
-            if let Some(warning) = answer["warning"].as_str() {
-                println!("  {warning}");
-            }
+            println!("  {}", answer.warning);
         }
     }
     Ok(())
 }
 
 /// Returns the reason why a transaction cannot be resolved manually at this participant, or `None` if it can.
-fn not_to_be_resolved(one: &Value, participant: &str) -> Option<String> {
+fn not_to_be_resolved(one: &Transaction, participant: &str) -> Option<String> {
     let doubtful = in_doubt_at(one);
-    match (one["in-doubt"] == true, one["state"].as_str().unwrap_or("over")) {
+    match (one.in_doubt, one.state) {
         (true, _) if doubtful.contains(&participant) => None,
         (true, _) => Some(format!("is in doubt at {}, and not at {participant}", doubtful.join(", "))),
-        (false, "by-hand" | "damaged") => Some("was resolved manually already".into()),
+        (false, TransactionState::ByHand | TransactionState::Damaged) => {
+            Some("was resolved manually already".into())
+        }
         (false, state) => Some(format!("is not in doubt but {state}, and ends automatically")),
     }
 }
@@ -545,9 +546,9 @@ pub fn confirm(id: &str) -> Result<(), Failure> {
     }
     eprint!("To proceed, type its name: ");
     let _ = std::io::stderr().flush();
-    let mut said = String::new();
-    let _ = std::io::stdin().read_line(&mut said);
-    match said.trim() == id {
+    let mut input = String::new();
+    let _ = std::io::stdin().read_line(&mut input);
+    match input.trim() == id {
         true => Ok(()),
         false => Err(Failure::No("That is not its name. Nothing was changed.".into())),
     }
@@ -556,23 +557,28 @@ pub fn confirm(id: &str) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
-    fn said(pairs: &[&str]) -> Vec<String> {
+    fn typed<T: serde::de::DeserializeOwned>(json: Value) -> T {
+        serde_json::from_value(json).expect("a body of the API")
+    }
+
+    fn arguments(pairs: &[&str]) -> Vec<String> {
         pairs.iter().map(|text| text.to_string()).collect()
     }
 
     #[test]
     fn operations_of_one_participant_are_one_branch() {
         let found =
-            branches(&said(&["bank1", "get a", "bank2", "add b 1", "bank1", "delete c"])).expect("well");
+            branches(&arguments(&["bank1", "get a", "bank2", "add b 1", "bank1", "delete c"])).expect("well");
         assert_eq!(
-            Value::from(found),
+            json!(found),
             json!([
                 {"participant": "bank1", "work": [{"get": {"key": "a"}}, {"delete": {"key": "c"}}]},
                 {"participant": "bank2", "work": [{"add": {"key": "b", "by": 1}}]},
             ])
         );
-        let error = branches(&said(&["bank1", "steal a"])).expect_err("no such verb");
+        let error = branches(&arguments(&["bank1", "steal a"])).expect_err("no such verb");
         assert!(error.starts_with("--at bank1: `steal a`"), "{error}");
     }
 
@@ -583,13 +589,13 @@ mod tests {
         let answer = json!({"transaction": "1.2.3", "decision": "commit", "route": "one-entry",
             "answers": {"bank1": ["7", null]}});
         assert_eq!(
-            ended(&request, &answer),
+            ended(&typed(request), &typed(answer)),
             "1.2.3  committed  (one log entry)\n  bank1        a = 7\n  bank1        b = none\n"
         );
         let aborted =
             json!({"transaction": "1.2.4", "decision": "abort", "route": "two-phase", "why": "a is locked"});
         assert_eq!(
-            ended(&json!({}), &aborted),
+            ended(&TransactionRequest::default(), &typed(aborted)),
             "1.2.4  aborted: nothing was changed  (two-phase commit)\n  because a is locked\n"
         );
     }
@@ -598,25 +604,30 @@ mod tests {
     fn a_truncated_scan_says_how_to_continue() {
         let request = json!({"branches": [{"participant": "bank", "work": [{"scan": {"limit": 1}}]}]});
         let page = json!({"keys": [{"key": "a b", "value": "7"}], "more": true, "next": "a b"});
-        let text = ended(&request, &json!({"answers": {"bank": [page]}}));
+        let outcome = json!({"transaction": "1", "decision": "commit", "route": "snapshot", "answers": {"bank": [page]}});
+        let text = ended(&typed(request), &typed(outcome));
         assert!(text.contains("a b = 7") && text.contains(r#"after "a b""#), "{text}");
     }
 
-    fn in_doubt() -> Value {
-        json!({"id": "n9.2.3", "state": "prepared", "role": "participant", "participants": ["bank1", "ledger"],
+    fn in_doubt() -> Transaction {
+        typed(
+            json!({"id": "n9.2.3", "state": "prepared", "role": "participant", "participants": ["bank1", "ledger"],
             "locks": [{"participant": "bank1", "key": "a"}, {"participant": "ledger", "key": "rows of \
              accounts"}],
             "waits-for": ["n9"], "coordinator-at": ["http://h:1"], "age-ms": 12_345, "in-doubt": true, "damage": false,
             "branches": [{"participant": "bank1", "state": "prepared", "age-ms": 12_345},
-                {"participant": "ledger", "state": "prepared", "age-ms": 700}]})
+                {"participant": "ledger", "state": "prepared", "age-ms": 700}]}),
+        )
     }
 
     /// A transaction that was committed manually at one of two participants, and aborted by its coordinator.
-    fn damaged() -> Value {
-        json!({"id": "n9.2.4", "state": "damaged", "role": "participant", "participants": ["bank1", "ledger"],
+    fn damaged() -> Transaction {
+        typed(
+            json!({"id": "n9.2.4", "state": "damaged", "role": "participant", "participants": ["bank1", "ledger"],
             "locks": [], "waits-for": [], "age-ms": 0, "in-doubt": false, "damage": true,
             "branches": [{"participant": "bank1", "state": "damaged", "here": "commit", "decided": "abort"},
-                {"participant": "ledger", "state": "by-hand", "here": "abort"}]})
+                {"participant": "ledger", "state": "by-hand", "here": "abort"}]}),
+        )
     }
 
     #[test]
@@ -643,8 +654,8 @@ mod tests {
 
     #[test]
     fn a_list_has_a_line_for_each_and_for_who_could_not_be_asked() {
-        let text = table(&json!({"transactions": [in_doubt(), damaged()],
-            "not-asked": [{"participant": "ledger", "why": "no answer"}]}));
+        let text = table(&typed(json!({"transactions": [in_doubt(), damaged()],
+            "not-asked": [{"participant": "ledger", "why": "no answer"}]})));
         assert_eq!(text.lines().count(), 4);
         assert!(
             text.contains("IN DOUBT bank1 (in doubt for 12.3 s), ledger (in doubt for 700 ms)\n"),
@@ -654,7 +665,7 @@ mod tests {
             manually, not confirmed)\n";
         assert!(text.contains(damage), "{text}");
         assert!(text.ends_with("ledger could not be asked for transactions in doubt: no answer\n"), "{text}");
-        assert_eq!(table(&json!({"transactions": []})), "No transaction is open.\n");
+        assert_eq!(table(&typed(json!({"transactions": []}))), "No transaction is open.\n");
     }
 
     #[test]
@@ -663,8 +674,7 @@ mod tests {
         let elsewhere = not_to_be_resolved(&in_doubt(), "bank2").expect("refused");
         assert_eq!(elsewhere, "is in doubt at bank1, ledger, and not at bank2");
         assert!(not_to_be_resolved(&damaged(), "bank1").is_some_and(|why| why.contains("manually already")));
-        let committing = json!({"state": "committing", "in-doubt": false, "participants": ["bank1"],
-            "branches": [{"participant": "bank1", "state": "prepared", "age-ms": 1}]});
+        let committing = Transaction { state: TransactionState::Committing, in_doubt: false, ..in_doubt() };
         assert!(
             not_to_be_resolved(&committing, "bank1").is_some_and(|why| why.contains("ends automatically"))
         );

@@ -2,12 +2,12 @@
 
 use clap::Args;
 use http::Method;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use synod_api::monitoring::{Checks, Integrity, Status};
 use synod_cli::api::{CallError, Session};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
@@ -52,47 +52,10 @@ pub struct Verify {
     pub cluster: Cluster,
 }
 
-/// The used fields of `GET /status`.
-#[derive(Clone, Deserialize)]
-struct Status {
-    name: String,
-    incarnation: u64,
-    leader: Option<String>,
-    readiness: String,
-    endpoints: Vec<String>,
-    peers: serde_json::Map<String, serde_json::Value>,
-    integrity: Integrity,
-}
-
-#[derive(Clone, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Integrity {
-    #[serde(flatten)]
-    counters: Counters,
-    repairing: bool,
-    blocked: bool,
-    repairs: u64,
-    cause: Option<String>,
-    pass_bytes: u64,
-    pass_bytes_done: u64,
-    has_digest: bool,
-    agrees: bool,
-    corrupt: bool,
-}
-
-/// Counters of a member's checks. `POST /verify` returns the values at their end.
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Counters {
-    state_passes: u64,
-    log_passes: u64,
-    compared: u64,
-}
-
 /// The checks of one member.
 struct Check {
     session: Session,
-    targets: Counters,
+    targets: Checks,
     first: Status,
     last: Status,
     /// Last time at which the member was still scrubbing.
@@ -209,7 +172,7 @@ async fn find_members(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, Str
 impl Check {
     async fn new(mut session: Session) -> Result<Check, CallError> {
         let first: Status = call(&mut session, Method::GET, "/status").await?;
-        let targets = first.integrity.counters;
+        let targets = first.integrity.checks;
         Ok(Check { session, targets, last: first.clone(), first, scrubbed_at: Instant::now(), verdict: None })
     }
 
@@ -262,13 +225,13 @@ impl Check {
     }
 
     fn is_scrubbing(&self) -> bool {
-        let counters = self.last.integrity.counters;
+        let counters = self.last.integrity.checks;
         let targets = self.targets;
         counters.state_passes < targets.state_passes || counters.log_passes < targets.log_passes
     }
 
     fn has_digest(&self) -> bool {
-        self.last.integrity.has_digest && self.last.integrity.counters.compared >= self.targets.compared
+        self.last.integrity.has_digest && self.last.integrity.checks.compared >= self.targets.compared
     }
 }
 

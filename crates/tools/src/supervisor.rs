@@ -16,6 +16,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use synod_api::monitoring::Faults;
 use synod_client::failure::Failure;
 use synod_client::grpc;
 use synod_client::http::HttpClient;
@@ -458,7 +459,8 @@ impl Supervisor {
         let supervisor = self.clone();
         tokio::spawn(async move {
             let member = &supervisor.shared.members[i];
-            if let Err(why) = post_fault(member.client, &json!({"flip-bit": true})).await {
+            if let Err(why) = post_fault(member.client, &Faults { flip_bit: true, ..Faults::default() }).await
+            {
                 let text = format!("{} has not confirmed the flipped bit: {why}", member.name);
                 supervisor.tell(json!({"k": "note", "text": text}));
             }
@@ -490,8 +492,12 @@ impl Supervisor {
     async fn tell_member(&self, at: usize, other: &str, cut: bool) {
         let member = &self.shared.members[at];
         let verb = if cut { "block" } else { "unblock" };
+        let faults = match cut {
+            true => Faults { block: vec![other.to_owned()], ..Faults::default() },
+            false => Faults { unblock: vec![other.to_owned()], ..Faults::default() },
+        };
         let mut attempts = 0;
-        while let Err(why) = post_fault(member.client, &json!({ verb: [other] })).await {
+        while let Err(why) = post_fault(member.client, &faults).await {
             attempts += 1;
             if attempts == LINK_ATTEMPTS_MAX || !member.can_answer() {
                 let text = format!("{} cannot {verb} the link to {other}: {why}", member.name);

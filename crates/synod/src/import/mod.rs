@@ -9,10 +9,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use source::{Source, Summary};
 use std::hash::{BuildHasher, DefaultHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
+use synod_api::zookeeper::{ExportPage, ExportRequest, ImportRequest, Imported};
 use synod_cli::api::{Session, insist};
 use synod_cli::arguments::{Cluster, PasswordSource};
 use synod_cli::failure::{Done, Failure};
@@ -187,16 +190,16 @@ impl Import<'_> {
 
     async fn read_copy(&mut self) -> Result<Checksum, Failure> {
         let mut checksum = Checksum::default();
-        let mut request = json!({});
+        let mut request = ExportRequest { after: None };
         loop {
-            let page = self.post("/v1/zookeeper/export", &request).await?;
-            let bytes = page["nodes"].as_str().and_then(|text| STANDARD.decode(text).ok());
+            let page: ExportPage = self.post("/v1/zookeeper/export", &request).await?;
+            let bytes = STANDARD.decode(page.nodes).ok();
             let nodes = bytes.and_then(|bytes| Vec::<Node>::from_bytes(bytes.into()).ok());
             let nodes = nodes.ok_or_else(|| {
                 Failure::No("Cannot decode the copy. Use the cluster's release of `synod`.".into())
             })?;
             let Some(last) = nodes.last() else { return Ok(checksum) };
-            request["after"] = last.path.as_str().into();
+            request.after = Some(last.path.clone());
             nodes
                 .iter()
                 .filter(|node| !source::is_system(&node.path))
@@ -206,13 +209,13 @@ impl Import<'_> {
     }
 
     async fn step(&mut self, step: ImportStep) -> Done {
-        let request = json!({"id": self.id, "step": STANDARD.encode(step.to_bytes())});
-        self.post("/v1/zookeeper/import", &request).await.map(drop)
+        let request = ImportRequest { id: self.id, step: STANDARD.encode(step.to_bytes()) };
+        self.post::<Imported>("/v1/zookeeper/import", &request).await.map(drop)
     }
 
-    async fn post(&mut self, path: &str, body: &Value) -> Result<Value, Failure> {
+    async fn post<T: DeserializeOwned>(&mut self, path: &str, body: &impl Serialize) -> Result<T, Failure> {
         let until = Instant::now() + self.retry;
-        Ok(insist(until, async || self.target.call(Method::POST, path, Some(body)).await).await?)
+        Ok(insist(until, async || self.target.send(Method::POST, path, body).await).await?)
     }
 }
 

@@ -4,9 +4,9 @@ mod test;
 
 use clap::{Args, Subcommand};
 use http::Method;
-use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use synod_cli::api::{self, segment};
+use synod_api::participants::{Participant, ParticipantKind, ParticipantList, Registration};
+use synod_cli::api::{self, print_json, segment};
 use synod_cli::arguments::{Cluster, PasswordSource};
 use synod_cli::failure::{Done, Failure};
 use synod_cli::http::authority;
@@ -143,77 +143,83 @@ pub fn run(command: &ParticipantCommand) -> Done {
 fn add(options: &ParticipantAdd) -> Done {
     let form = form(options).map_err(Failure::Usage)?;
     let path = format!("/v1/participants/{}", segment(&options.name));
-    let answer = api::call(&options.cluster, Method::PUT, &path, Some(&form))?;
+    let answer = api::send(&options.cluster, Method::PUT, &path, &form)?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => println!("{} is registered: {}", options.name, described(&answer)),
     }
     Ok(())
 }
 
 fn list(cluster: &Cluster) -> Done {
-    let answer = api::call(cluster, Method::GET, "/v1/participants", None)?;
+    let answer: ParticipantList = api::call(cluster, Method::GET, "/v1/participants")?;
     if cluster.json {
-        println!("{answer}");
+        print_json(&answer);
         return Ok(());
     }
-    let all = answer["participants"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let all = &answer.participants;
     if all.is_empty() {
         println!("There are no external participants. `synod participant add` registers one.");
     }
     for one in all {
-        println!("{:<16} {}", one["name"].as_str().unwrap_or("?"), described(one));
+        println!("{:<16} {}", one.name, described(one));
     }
     Ok(())
 }
 
 fn remove(options: &ParticipantRemove) -> Done {
     let path = format!("/v1/participants/{}?force={}", segment(&options.name), options.force);
-    let answer = api::call(&options.cluster, Method::DELETE, &path, None)?;
+    let answer: Participant = api::call(&options.cluster, Method::DELETE, &path)?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => println!("{} is removed", options.name),
     }
     Ok(())
 }
 
 /// Returns the API request for the options. The error is one line for the user.
-fn form(options: &ParticipantAdd) -> Result<Value, String> {
+fn form(options: &ParticipantAdd) -> Result<Registration, String> {
     let password = options.password.read().map_err(|error| error.to_string())?;
-    let mut form = if let Some(url) = &options.postgres {
-        json!({"kind": "postgres", "url": with_password(url, password.as_deref())?})
-    } else if let Some(url) = &options.http {
-        json!({"kind": "http", "url": with_password(url, password.as_deref())?})
-    } else if password.is_some() != options.cluster_user.is_some() {
+    let headers = options.service.headers()?;
+    let (certificate, private_key) = options.service.identity()?.unzip();
+    let member_certificate = options.member_certificate;
+    if let Some(url) = &options.http {
+        return Ok(Registration::Http {
+            url: with_password(url, password.as_deref())?,
+            two_phase: options.two_phase,
+            headers: headers.into_iter().collect(),
+            certificate,
+            private_key,
+            member_certificate,
+        });
+    }
+    if !headers.is_empty() || certificate.is_some() || options.two_phase {
+        return Err("--two-phase, --header-env and --service-cert need --http.".into());
+    }
+
+    if let Some(url) = &options.postgres {
+        let url = with_password(url, password.as_deref())?;
+        return Ok(Registration::Postgres { url, member_certificate, identity: String::new() });
+    }
+
+    if password.is_some() != options.cluster_user.is_some() {
         return Err(
             "A login at another cluster needs --cluster-user, and --password-env or --password-file.".into(),
         );
-    } else {
-        let endpoints = options.other.iter().map(|endpoint| match endpoint.contains("://") {
-            true => endpoint.clone(),
-            false => format!("http://{endpoint}"),
-        });
-        json!({"kind": "cluster", "endpoints": endpoints.collect::<Vec<_>>(), "keyspace": options.keyspace})
-    };
-    if let Some(user) = &options.cluster_user {
-        (form["user"], form["password"]) = (json!(user), json!(password));
     }
-    if options.member_certificate {
-        form["member-certificate"] = true.into();
-    }
-    let headers = options.service.headers()?;
-    let identity = options.service.identity()?;
-    if options.http.is_none() && (!headers.is_empty() || identity.is_some()) {
-        return Err("--header-env and --service-cert need --http.".into());
-    }
-    headers.into_iter().for_each(|(name, value)| form["headers"][name] = value.into());
-    if let Some((certificate, key)) = identity {
-        (form["certificate"], form["private-key"]) = (certificate.into(), key.into());
-    }
-    if options.two_phase {
-        form["two-phase"] = true.into();
-    }
-    Ok(form)
+    let endpoints = options.other.iter().map(|endpoint| match endpoint.contains("://") {
+        true => endpoint.clone(),
+        false => format!("http://{endpoint}"),
+    });
+    Ok(Registration::Cluster {
+        endpoints: endpoints.collect(),
+        keyspace: options.keyspace.clone().unwrap_or_default(),
+        found: None,
+        user: options.cluster_user.clone(),
+        password,
+        reply_token: String::new(),
+        member_certificate,
+    })
 }
 
 /// Inserts the password after the user in `scheme://user@host/...`. Errors never repeat the URL, which may
@@ -235,20 +241,18 @@ fn with_password(url: &str, password: Option<&str>) -> Result<String, String> {
 
 /// Describes a participant in one line, without passwords. The cluster omits them, but this does not rely on
 /// it.
-fn described(one: &Value) -> String {
-    let text = |field: &str| one[field].as_str().unwrap_or_default();
-    match text("kind") {
-        "cluster" => {
-            let endpoints = one["endpoints"].as_array().into_iter().flatten().filter_map(Value::as_str);
-            let endpoints: Vec<_> = endpoints.map(authority).collect();
-            format!("keyspace {} of the cluster at {}", text("keyspace"), endpoints.join(", "))
+fn described(one: &Participant) -> String {
+    let url = without_password(one.url.as_deref().unwrap_or_default());
+    match one.kind {
+        ParticipantKind::Cluster => {
+            let endpoints = Vec::from_iter(one.endpoints.iter().map(|endpoint| authority(endpoint)));
+            let keyspace = one.keyspace.as_deref().unwrap_or_default();
+            format!("keyspace {keyspace} of the cluster at {}", endpoints.join(", "))
         }
-        "postgres" => format!("PostgreSQL at {}", without_password(text("url"))),
-        "http" => {
-            let more = if one["two-phase"] == true { " and transactions" } else { "" };
-            format!("a service at {}, for sagas{more}", without_password(text("url")))
-        }
-        other => format!("unknown kind {other}"),
+        ParticipantKind::Postgres => format!("PostgreSQL at {url}"),
+        ParticipantKind::Http if one.two_phase => format!("a service at {url}, for sagas and transactions"),
+        ParticipantKind::Http => format!("a service at {url}, for sagas"),
+        ParticipantKind::Unknown => "unknown kind".to_owned(),
     }
 }
 
@@ -289,13 +293,18 @@ mod tests {
 
     #[test]
     fn no_password_is_ever_shown() {
-        let shown = described(
-            &json!({"kind": "postgres", "url": "postgres://synod:secret@h:5432/d?password=secret"}),
-        );
+        let shown = described(&Participant {
+            kind: ParticipantKind::Postgres,
+            url: Some("postgres://synod:secret@h:5432/d?password=secret".into()),
+            ..Participant::default()
+        });
         assert_eq!(shown, "PostgreSQL at postgres://synod@h:5432/d");
-        let shown = described(
-            &json!({"kind": "cluster", "endpoints": ["http://h:1", "http://h:2"], "keyspace": "b"}),
-        );
+        let shown = described(&Participant {
+            kind: ParticipantKind::Cluster,
+            endpoints: vec!["http://h:1".into(), "http://h:2".into()],
+            keyspace: Some("b".into()),
+            ..Participant::default()
+        });
         assert_eq!(shown, "keyspace b of the cluster at h:1, h:2");
     }
 }

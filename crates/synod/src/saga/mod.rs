@@ -7,12 +7,16 @@ use crate::keys::Fencing;
 use crate::{ops, txn};
 use clap::{Args, Subcommand};
 use http::Method;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use synod_cli::api::{self, segment};
+use synod_api::sagas::{
+    ResolveStep, Saga, SagaAccepted, SagaEvent, SagaPage, SagaRequest, SagaState, StepState, Work,
+};
+use synod_cli::api::{self, print_json, segment};
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
 use synod_keyspaces::transactions::SAGA_FILTERS;
@@ -41,7 +45,7 @@ Examples:
 /// Maximum number of sagas that one request lists.
 const PAGE_MAX: usize = 1_000;
 
-/// Polling interval of a saga.
+/// Interval at which a wait checks if the saga needs a person. The member reports its end at once.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Maximum time without contact to the cluster while waiting for a saga.
@@ -198,7 +202,7 @@ pub fn run(command: &SagaCommand) -> Done {
 }
 
 /// Reads a saga from a file. Errors name the file, the line and the problem.
-fn read(path: &Path, given: &[String]) -> Result<Value, Failure> {
+fn read(path: &Path, given: &[String]) -> Result<SagaRequest, Failure> {
     let shown = path.display();
     let mut text = String::new();
     let opened = std::fs::File::open(path);
@@ -215,91 +219,86 @@ fn read(path: &Path, given: &[String]) -> Result<Value, Failure> {
 fn check(options: &SagaCheck) -> Done {
     let request = read(&options.file, &options.set)?;
     if options.json {
-        println!("{request}");
+        print_json(&request);
         return Ok(());
     }
-    let steps = request["steps"].as_array().map(Vec::as_slice).unwrap_or_default();
-    println!("{}: the saga {} is valid", options.file.display(), request["name"].as_str().unwrap_or("?"));
-    for step in steps {
-        let text = |field: &str| step[field].as_str().unwrap_or("?");
-        println!("  {:<14} {:<12} {}", text("name"), text("service"), work(&step["action"]));
-        match &step["compensation"] {
-            Value::Null => println!("  {:<27} no compensation", ""),
-            compensation => println!("  {:<27} compensated by {}", "", work(compensation)),
+    println!("{}: the saga {} is valid", options.file.display(), request.name);
+    for step in &request.steps {
+        println!("  {:<14} {:<12} {}", step.name, step.service, work(&step.action));
+        match &step.compensation {
+            None => println!("  {:<27} no compensation", ""),
+            Some(compensation) => println!("  {:<27} compensated by {}", "", work(compensation)),
         }
-        let after: Vec<&str> = texts(&step["after"]).collect();
+        let after = &step.after;
         let order = match after.is_empty() {
             true => "begins immediately".to_owned(),
             false => format!("after {}", after.join(", ")),
         };
-        let pivot = if step["pivot"] == true { ", pivot: no compensation after this step" } else { "" };
-        let person = if step["waits-for-person"] == true { ", waits for a person" } else { "" };
+        let pivot = if step.pivot { ", pivot: no compensation after this step" } else { "" };
+        let person = if step.waits_for_person { ", waits for a person" } else { "" };
         println!("  {:<27} {order}{person}{pivot}", "");
     }
     Ok(())
 }
 
 fn work(work: &Value) -> String {
-    match work["ops"].as_array() {
-        Some(all) => all.iter().map(ops::shown).collect::<Vec<_>>().join("; "),
-        None => format!("POST {}", work["post"]["path"].as_str().unwrap_or("?")),
+    match Work::deserialize(work) {
+        Ok(Work::Ops(all)) => Vec::from_iter(all.into_iter().map(|op| ops::shown(&op.into()))).join("; "),
+        Ok(Work::Post(post)) => format!("POST {}", post.path),
+        Err(_) => work.to_string(),
     }
-}
-
-fn texts(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
 fn begin(options: &SagaRun) -> Done {
     let request = read(&options.file, &options.set)?;
     let cluster = &options.cluster;
-    let answer = options.fencing.post(cluster, "/v1/sagas", &request, options.idempotency_key.as_deref())?;
-    let id = answer["saga"].as_str().unwrap_or("?");
+    let answer: SagaAccepted =
+        options.fencing.post(cluster, "/v1/sagas", &request, options.idempotency_key.as_deref())?;
+    let id = &answer.saga;
     if !options.wait {
         match cluster.json {
-            true => println!("{answer}"),
+            true => print_json(&answer),
             false => println!("{id} has started. `synod saga show {id}` shows its progress."),
         }
         return Ok(());
     }
     let saga = wait_for(cluster, id)?;
     match cluster.json {
-        true => println!("{saga}"),
+        true => print_json(&saga),
         false => print!("{}", drawn(&saga)),
     }
-    match saga["state"].as_str() {
-        Some("done") => Ok(()),
-        Some("paused") => {
+    match saga.state {
+        SagaState::Done => Ok(()),
+        SagaState::Paused => {
             Err(Failure::No(format!("{id} waits for a person. Continue with `synod saga resume {id}`.")))
         }
-        Some("running" | "compensating") => {
+        SagaState::Running | SagaState::Compensating => {
             Err(Failure::No(format!("{id} is stuck, and is still retried. See `synod saga resolve --help`.")))
         }
-        _ => Err(Failure::No(format!("{id} failed. Its completed steps were compensated."))),
+        SagaState::Compensated => {
+            Err(Failure::No(format!("{id} failed. Its completed steps were compensated.")))
+        }
     }
 }
 
 /// Waits until a saga ends, or needs a person. The saga continues without its client, so failed reads,
 /// for example during an election, are repeated.
-fn wait_for(cluster: &Cluster, id: &str) -> Result<Value, Failure> {
+fn wait_for(cluster: &Cluster, id: &str) -> Result<Saga, Failure> {
     let mut seen = Instant::now();
+    let path = format!("/v1/sagas/{}?wait={}ms", segment(id), LOOK_EVERY.as_millis());
     loop {
-        match fetch(cluster, id) {
-            Ok(saga)
-                if saga["stuck"] != true
-                    && (saga["state"] == "running" || saga["state"] == "compensating") =>
-            {
-                seen = Instant::now();
+        match api::call(cluster, Method::GET, &path).map_err(Failure::from) {
+            Ok(Saga { stuck: false, state: SagaState::Running | SagaState::Compensating, .. }) => {
+                seen = Instant::now()
             }
-            Err(Failure::Unreachable(_)) if seen.elapsed() < UNSEEN_MAX => {}
+            Err(Failure::Unreachable(_)) if seen.elapsed() < UNSEEN_MAX => std::thread::sleep(LOOK_EVERY),
             found => return found,
         }
-        std::thread::sleep(LOOK_EVERY);
     }
 }
 
-fn fetch(cluster: &Cluster, id: &str) -> Result<Value, Failure> {
-    Ok(api::call(cluster, Method::GET, &format!("/v1/sagas/{}", segment(id)), None)?)
+fn fetch(cluster: &Cluster, id: &str) -> Result<Saga, Failure> {
+    Ok(api::call(cluster, Method::GET, &format!("/v1/sagas/{}", segment(id)))?)
 }
 
 fn list(options: &SagaList) -> Done {
@@ -314,9 +313,9 @@ fn list(options: &SagaList) -> Done {
             |(name, value): (&str, &Option<String>)| Some(format!("&{name}={}", segment(value.as_ref()?)));
         let query: String = filters.into_iter().filter_map(filter).collect();
         let path = format!("/v1/sagas?limit={}{query}", PAGE_MAX.min(limit - all.len()));
-        let page = api::call(cluster, Method::GET, &path, None)?;
-        all.extend(page["sagas"].as_array().into_iter().flatten().cloned());
-        after = page["next"].as_str().map(str::to_owned);
+        let page: SagaPage = api::call(cluster, Method::GET, &path)?;
+        all.extend(page.sagas);
+        after = page.next;
         if after.is_none() || all.len() >= limit {
             break;
         }
@@ -329,8 +328,13 @@ fn list(options: &SagaList) -> Done {
         println!("There are no such sagas. `synod saga run FILE` starts one.");
     }
     for saga in &all {
-        let text = |field: &str| saga[field].as_str().unwrap_or("");
-        println!("{:<8} {:<20} {:<13} {}", text("saga"), text("name"), text("state"), text("why"));
+        println!(
+            "{:<8} {:<20} {:<13} {}",
+            saga.saga,
+            saga.name,
+            saga.state,
+            saga.why.as_deref().unwrap_or_default()
+        );
     }
     after
         .into_iter()
@@ -341,87 +345,78 @@ fn list(options: &SagaList) -> Done {
 fn show(options: &SagaName) -> Done {
     let saga = fetch(&options.cluster, &options.id)?;
     match options.cluster.json {
-        true => println!("{saga}"),
+        true => print_json(&saga),
         false => print!("{}", drawn(&saga)),
     }
     Ok(())
 }
 
 /// Formats a saga with one line per step.
-fn drawn(saga: &Value) -> String {
-    let text = |field: &str| saga[field].as_str().unwrap_or("?");
-    let mut out = format!("{}  {}  {}", text("saga"), text("name"), text("state"));
-    if let Some(why) = saga["why"].as_str() {
+fn drawn(saga: &Saga) -> String {
+    let mut out = format!("{}  {}  {}", saga.saga, saga.name, saga.state);
+    if let Some(why) = &saga.why {
         let _ = write!(out, ": {why}");
     }
     out.push('\n');
-    for step in saga["steps"].as_array().into_iter().flatten() {
-        let text = |field: &str| step[field].as_str().unwrap_or("?");
-        let state = text("state");
-        let _ = write!(out, "  {} {:<16} {:<12} {state:<13}", mark(state), text("name"), text("service"));
-        let after: Vec<&str> = texts(&step["after"]).collect();
+    for step in &saga.steps {
+        let state = step.state;
+        let _ = write!(out, "  {} {:<16} {:<12} {state:<13}", mark(state), step.name, step.service);
+        let after = &step.after;
         if !after.is_empty() {
             let _ = write!(out, " after {}", after.join(", "));
         }
-        if let Some(attempts @ 2..) = step["attempts"].as_u64() {
+        if let attempts @ 2.. = step.attempts {
             let _ = write!(out, "  {attempts} attempts");
         }
-        if !step["output"].is_null() {
-            let _ = write!(out, "  output {}", ops::value(&step["output"]));
+        if let Some(output) = step.output.as_ref().filter(|output| !output.is_null()) {
+            let _ = write!(out, "  output {}", ops::value(output));
         }
         out.truncate(out.trim_end().len());
         out.push('\n');
     }
-    saga["history"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(drawn_event)
-        .for_each(|line| out.push_str(&line));
+    saga.history.iter().filter_map(drawn_event).for_each(|line| out.push_str(&line));
     out
 }
 
 /// Formats an event of a saga's history, unless the states of the steps show it.
-fn drawn_event(event: &Value) -> Option<String> {
-    let text = |field: &str| event[field].as_str().unwrap_or("?");
-    let what = match (text("event"), event["status"].as_u64()) {
-        ("failed", Some(status)) => {
-            format!("{}, attempt {}: status {status}: {}", text("step"), event["attempt"], text("why"))
-        }
-        ("failed", None) => format!("{}, attempt {}: {}", text("step"), event["attempt"], text("why")),
-        ("accepted", _) => {
-            format!("{}, attempt {}: status 202: the result follows", text("step"), event["attempt"])
-        }
-        ("output-dropped", _) => format!("{}: {}", text("step"), text("why")),
-        ("restored", _) => format!("restored: {}", text("why")),
-        ("overdue", _) => format!("{}: the deadline has passed", text("step")),
-        ("intervened", _) => format!("{} {}", event["user"].as_str().unwrap_or("an operator"), text("why")),
+fn drawn_event(event: &SagaEvent) -> Option<String> {
+    let step = event.step.as_deref().unwrap_or_default();
+    let why = event.why.as_deref().unwrap_or_default();
+    let attempt = event.attempt.unwrap_or_default();
+    let what = match (event.event.as_str(), event.status) {
+        ("failed", Some(status)) => format!("{step}, attempt {attempt}: status {status}: {why}"),
+        ("failed", None) => format!("{step}, attempt {attempt}: {why}"),
+        ("accepted", _) => format!("{step}, attempt {attempt}: status 202: the result follows"),
+        ("output-dropped", _) => format!("{step}: {why}"),
+        ("restored", _) => format!("restored: {why}"),
+        ("overdue", _) => format!("{step}: the deadline has passed"),
+        ("intervened", _) => format!("{} {why}", event.user.as_deref().unwrap_or("an operator")),
         _ => return None,
     };
-    let time = UNIX_EPOCH + Duration::from_millis(event["time-ms"].as_u64()?);
+    let time = UNIX_EPOCH + Duration::from_millis(event.time_ms);
     Some(format!("  {}  {what}\n", humantime::format_rfc3339_seconds(time)))
 }
 
 /// Returns a symbol for the state of a step.
-fn mark(state: &str) -> char {
+fn mark(state: StepState) -> char {
     match state {
-        "pending" => '·',
-        "done" => '●',
-        "undone" => '○',
-        "refused" => '×',
-        "paused" => '‖',
-        "undoing" => '◂',
-        _ => '▸',
+        StepState::Pending => '·',
+        StepState::Done => '●',
+        StepState::Undone => '○',
+        StepState::Refused => '×',
+        StepState::Paused => '‖',
+        StepState::Undoing => '◂',
+        StepState::Started => '▸',
     }
 }
 
 /// Asks for confirmation if the saga is paused after a restore, because its history may be incomplete.
-fn confirm_restored(saga: &Value, advice: &str, is_confirmed: bool) -> Done {
-    if saga["restored"] != true {
+fn confirm_restored(saga: &Saga, advice: &str, is_confirmed: bool) -> Done {
+    if !saga.restored {
         return Ok(());
     }
     eprintln!("{}\nWARNING: steps may have run or been compensated after the backup.\n{advice}", drawn(saga));
-    if is_confirmed { Ok(()) } else { txn::confirm(saga["saga"].as_str().unwrap_or("?")) }
+    if is_confirmed { Ok(()) } else { txn::confirm(&saga.saga) }
 }
 
 fn cancel(options: &SagaCancel) -> Done {
@@ -429,9 +424,9 @@ fn cancel(options: &SagaCancel) -> Done {
     confirm_restored(&fetch(&options.cluster, &options.id)?, advice, options.yes)?;
 
     let path = format!("/v1/sagas/{}/cancel", segment(&options.id));
-    let answer = api::call(&options.cluster, Method::POST, &path, Some(&json!({})))?;
+    let answer: SagaAccepted = api::call(&options.cluster, Method::POST, &path)?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => println!("{0} is being compensated. `synod saga show {0}` shows its progress.", options.id),
     }
     Ok(())
@@ -444,29 +439,29 @@ fn resume(options: &SagaResume) -> Done {
 
     let step = match &options.step {
         Some(step) => step.clone(),
-        None if saga["restored"] == true => return resume_restored(options, &saga),
+        None if saga.restored => return resume_restored(options, &saga),
         None => waiting(&saga).map_err(Failure::No)?,
     };
     let path = format!("/v1/sagas/{}/steps/{}/resume", segment(&options.id), segment(&step));
-    let answer = api::call(&options.cluster, Method::POST, &path, Some(&json!({})))?;
+    let answer: SagaAccepted = api::call(&options.cluster, Method::POST, &path)?;
     match options.cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => println!("{} continues with {step}", options.id),
     }
     Ok(())
 }
 
-fn resume_restored(SagaResume { id, cluster, .. }: &SagaResume, saga: &Value) -> Done {
-    let answer =
-        api::call(cluster, Method::POST, &format!("/v1/sagas/{}/resume", segment(id)), Some(&json!({})))?;
+fn resume_restored(SagaResume { id, cluster, .. }: &SagaResume, saga: &Saga) -> Done {
+    let answer: SagaAccepted =
+        api::call(cluster, Method::POST, &format!("/v1/sagas/{}/resume", segment(id)))?;
     if cluster.json {
-        println!("{answer}");
+        print_json(&answer);
         return Ok(());
     }
 
     println!("{id} is resumed.");
-    for step in saga["steps"].as_array().into_iter().flatten().filter(|step| step["state"] == "paused") {
-        let name = step["name"].as_str().unwrap_or("?");
+    for step in saga.steps.iter().filter(|step| step.state == StepState::Paused) {
+        let name = &step.name;
         println!(
             "{name} still waits for a person: `synod saga resume {id} --step {name}` continues with it."
         );
@@ -477,8 +472,8 @@ fn resume_restored(SagaResume { id, cluster, .. }: &SagaResume, saga: &Value) ->
 fn resolve(options: &SagaResolve) -> Done {
     let SagaResolve { id, step, cluster, .. } = options;
     let (request, result) = match options.done {
-        true => (json!({"as": "done", "output": options.output}), "done"),
-        false => (json!({"as": "undone"}), "undone"),
+        true => (ResolveStep::Done { output: options.output.clone().into() }, "done"),
+        false => (ResolveStep::Undone {}, "undone"),
     };
     eprint!("{}", drawn(&fetch(cluster, id)?));
     eprintln!(
@@ -489,26 +484,24 @@ fn resolve(options: &SagaResolve) -> Done {
         txn::confirm(id)?;
     }
     let path = format!("/v1/sagas/{}/steps/{}/resolve", segment(id), segment(step));
-    let answer = api::call(cluster, Method::POST, &path, Some(&request))?;
+    let answer: SagaAccepted = api::send(cluster, Method::POST, &path, &request)?;
     match cluster.json {
-        true => println!("{answer}"),
+        true => print_json(&answer),
         false => println!("{step} of {id} is resolved as {result}"),
     }
     Ok(())
 }
 
 /// Returns the only step that waits for a person. Fails if there is none, or more than one.
-fn waiting(saga: &Value) -> Result<String, String> {
-    let in_state = |states: &[&str]| -> Vec<&str> {
-        let steps = saga["steps"].as_array().into_iter().flatten();
-        let steps = steps.filter(|step| states.iter().any(|state| step["state"] == *state));
-        steps.filter_map(|step| step["name"].as_str()).collect()
+fn waiting(saga: &Saga) -> Result<String, String> {
+    let in_state = |states: &[StepState]| -> Vec<&str> {
+        saga.steps.iter().filter(|step| states.contains(&step.state)).map(|step| step.name.as_str()).collect()
     };
-    let mut names = in_state(&["paused"]);
-    if names.is_empty() && saga["stuck"] == true {
-        names = in_state(&["started", "undoing"]);
+    let mut names = in_state(&[StepState::Paused]);
+    if names.is_empty() && saga.stuck {
+        names = in_state(&[StepState::Started, StepState::Undoing]);
     }
-    let id = saga["saga"].as_str().unwrap_or("it");
+    let id = &saga.saga;
     match names[..] {
         [one] => Ok(one.to_owned()),
         [] => Err(format!("No step of {id} waits for a person. To retry a step now, name it with --step.")),
@@ -523,12 +516,16 @@ fn waiting(saga: &Value) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    fn saga() -> Value {
-        json!({"saga": "s1", "name": "transfer", "state": "paused", "why": "ship waits for a \
-            person", "steps": [
-            {"name": "take", "service": "bank1", "state": "done", "output": "900", "attempts": 3},
-            {"name": "ship", "service": "shop", "state": "paused", "after": ["take"]},
-        ]})
+    fn saga() -> Saga {
+        let saga = json!({
+            "saga": "s1", "name": "transfer", "state": "paused", "why": "ship waits for a person",
+            "stuck": false, "began-ms": 0, "steps": [
+                {"name": "take", "service": "bank1", "state": "done", "after": [], "attempts": 3,
+                    "output": "900"},
+                {"name": "ship", "service": "shop", "state": "paused", "after": ["take"], "attempts": 0},
+            ],
+        });
+        serde_json::from_value(saga).expect("a saga")
     }
 
     #[test]
@@ -545,9 +542,9 @@ mod tests {
     fn the_step_that_waits_need_not_be_named_if_there_is_one() {
         assert_eq!(waiting(&saga()).as_deref(), Ok("ship"));
         let mut both = saga();
-        both["steps"][0]["state"] = "paused".into();
+        both.steps[0].state = StepState::Paused;
         assert!(waiting(&both).expect_err("two").contains("take, ship"));
-        both["steps"] = json!([]);
+        both.steps.clear();
         assert!(waiting(&both).is_err());
     }
 }

@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
+use synod_api::sagas::{self as api, SagaRequest};
 use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
 use synod_protocols::saga::{Plan, PlanError, Retry, Step};
 use synod_protocols::types::NodeId;
@@ -62,9 +63,9 @@ struct StepForm {
     deadline: Option<Spanned<String>>,
 }
 
-/// Parses and checks a file's text, and returns the API's JSON. The error is the first problem, with its
+/// Parses and checks a file's text, and returns the request. The error is the first problem, with its
 /// line. `given` has the values of parameters, as `NAME=VALUE`.
-pub fn read(text: &str, given: &[String]) -> Result<Value, Problem> {
+pub fn read(text: &str, given: &[String]) -> Result<SagaRequest, Problem> {
     let form: SagaForm = toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| line_of(text, &span));
         Problem { line, text: format!("{}: {FORM}", error.message().trim().replace('\n', " ")) }
@@ -90,15 +91,22 @@ pub fn read(text: &str, given: &[String]) -> Result<Value, Problem> {
         };
         let action = work(&step.action, "action")?;
         let compensation = step.compensation.as_ref().map(|form| work(form, "compensation")).transpose()?;
-        let mut times = Vec::new();
-        for (field, time) in
-            TIMES.into_iter().zip([&step.timeout, &step.backoff, &step.backoff_max, &step.deadline])
-        {
-            let Some(time) = time else { continue };
-            let parsed = parse_duration(time.get_ref()).map_err(|why| at(time.span(), why.to_string()))?;
-            times.push((field, parsed));
-        }
-        steps.push(Read { form: step, span, action, compensation, times });
+        let time = |text: &Option<Spanned<String>>| {
+            let parse = |it: &Spanned<String>| {
+                parse_duration(it.get_ref()).map_err(|why| at(it.span(), why.to_string()))
+            };
+            text.as_ref().map(parse).transpose()
+        };
+        steps.push(Read {
+            form: step,
+            span,
+            action,
+            compensation,
+            timeout: time(&step.timeout)?,
+            backoff: time(&step.backoff)?,
+            backoff_max: time(&step.backoff_max)?,
+            deadline: time(&step.deadline)?,
+        });
     }
     plan(&steps).check().map_err(|error| {
         let (span, words) = taught(&error, &steps);
@@ -113,14 +121,11 @@ pub fn read(text: &str, given: &[String]) -> Result<Value, Problem> {
         };
         at(place, format!("the {what} of {:?}: {why}", steps[step].name()))
     })?;
-    Ok(json!({"name": form.name, "steps": steps.iter().map(Read::json).collect::<Vec<_>>()}))
+    Ok(SagaRequest { name: form.name.clone(), steps: steps.iter().map(Read::step).collect() })
 }
 
 const FORM: &str = "a saga has a name, and a [[step]] table for each step with the keys name, service, \
     action, compensation, after, pivot, waits-for-person, timeout, backoff, backoff-max and deadline";
-
-/// Fields of the API for the timeouts of a step.
-const TIMES: [&str; 4] = ["timeout-ms", "backoff-ms", "backoff-max-ms", "deadline-ms"];
 
 /// A step whose action and compensation were parsed.
 struct Read<'a> {
@@ -128,8 +133,10 @@ struct Read<'a> {
     span: Range<usize>,
     action: Value,
     compensation: Option<Value>,
-    /// The timeouts that the file sets, by their field in [`TIMES`].
-    times: Vec<(&'static str, Duration)>,
+    timeout: Option<Duration>,
+    backoff: Option<Duration>,
+    backoff_max: Option<Duration>,
+    deadline: Option<Duration>,
 }
 
 impl Read<'_> {
@@ -146,18 +153,25 @@ impl Read<'_> {
         }
     }
 
-    fn json(&self) -> Value {
-        let after: Vec<&str> = self.form.after.iter().map(|name| name.get_ref().as_str()).collect();
-        let mut step = json!({"name": self.name(), "service": self.form.service.get_ref(),
-            "action": self.action, "compensation": self.compensation, "after": after,
-            "pivot": self.form.pivot, "waits-for-person": self.form.waits_for_person});
-        self.times.iter().for_each(|(field, time)| step[field] = (time.as_millis() as u64).into());
-        step
+    fn step(&self) -> api::Step {
+        let millis = |time: Duration| time.as_millis() as u64;
+        api::Step {
+            name: self.name().to_owned(),
+            service: self.form.service.get_ref().clone(),
+            action: self.action.clone(),
+            compensation: self.compensation.clone(),
+            after: self.form.after.iter().map(|name| name.get_ref().clone()).collect(),
+            pivot: self.form.pivot,
+            waits_for_person: self.form.waits_for_person,
+            timeout_ms: self.timeout.map(millis),
+            backoff_ms: self.backoff.map(millis),
+            backoff_max_ms: self.backoff_max.map(millis),
+            deadline_ms: self.deadline.map(millis),
+        }
     }
 
     fn retry(&self) -> Retry {
-        let [timeout, backoff, backoff_max, deadline] =
-            TIMES.map(|field| self.times.iter().find(|(set, _)| *set == field).map(|(_, time)| *time));
+        let Read { timeout, backoff, backoff_max, deadline, .. } = self;
         let default = Retry::default();
         Retry {
             timeout: timeout.unwrap_or(default.timeout),
@@ -304,7 +318,7 @@ mod tests {
     }
 
     fn read(text: &str) -> Result<Value, Problem> {
-        super::read(text, &[])
+        super::read(text, &[]).map(|saga| json!(saga))
     }
 
     #[test]
@@ -319,7 +333,7 @@ mod tests {
             compensation = { post = { path = "/undo/{{to}}", body = { amount = "{{amount}}", note = "to {{to}}" } } }
             timeout = "2m"
         "#;
-        let read = |given: &str| super::read(text, &[given.to_owned()]).map(|saga| saga["steps"][0].clone());
+        let read = |given: &str| super::read(text, &[given.to_owned()]).map(|saga| json!(saga.steps[0]));
         let step = read("to=a; delete ${b}").expect("a saga");
         assert_eq!(step["action"], json!({"ops": [{"add": {"key": "a; delete $${b}", "by": -100}}]}));
         let body = json!({"amount": 100, "note": "to a; delete ${b}"});

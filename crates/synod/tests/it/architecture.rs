@@ -20,8 +20,11 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("zookeeper", &["protocols", "replica"]),
     ("locks", &["protocols", "replica"]),
     ("keyspaces", &["protocols", "replica"]),
-    ("consul", &["protocols", "replica", "auth", "auth"]),
-    ("service", &["protocols", "replica", "auth", "consul", "etcd", "zookeeper", "keyspaces", "locks"]),
+    ("consul", &["protocols", "replica", "auth"]),
+    (
+        "service",
+        &["api", "protocols", "replica", "auth", "consul", "etcd", "zookeeper", "keyspaces", "locks"],
+    ),
     ("storage", &["protocols", "replica"]),
     ("runtime", &["protocols", "replica", "keyspaces", "storage", "tls"]),
     ("tls", &["http"]),
@@ -33,6 +36,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "server",
         &[
+            "api",
             "protocols",
             "replica",
             "auth",
@@ -75,7 +79,19 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("cli", &["api", "client", "tls", "protocols", "zookeeper", "etcd", "http", "server"]),
     (
         "tools",
-        &["api", "protocols", "zookeeper", "replica", "etcd", "server", "check", "lab", "bench", "launcher", "cli"],
+        &[
+            "api",
+            "protocols",
+            "zookeeper",
+            "replica",
+            "etcd",
+            "server",
+            "check",
+            "lab",
+            "bench",
+            "launcher",
+            "cli",
+        ],
     ),
     ("codegen", &["service"]),
     ("skip", &[]),

@@ -1,8 +1,8 @@
 //! The temporary keyspace of `synod bench --level`.
 
 use http::Method;
-use serde_json::json;
 use std::time::{Duration, Instant};
+use synod_api::keyspaces::{CreateKeyspace, Keyspace, Write, Written};
 use synod_bench::Options;
 use synod_client::api::{Session, insist};
 use synod_client::failure::{Done, Failure};
@@ -21,14 +21,14 @@ pub fn create(options: &Options, level: &str) -> Result<Vec<String>, Failure> {
     let path = format!("/v1/keyspaces/{}", name(options));
     block_on(async {
         let mut session = Session::new(&options.endpoints, 0, TIMEOUT);
-        session.call(Method::PUT, &path, Some(&json!({"model": level}))).await?;
+        session.send::<Keyspace>(Method::PUT, &path, &CreateKeyspace { model: level.to_owned() }).await?;
 
         let probe = format!("{path}/keys/probe");
         let mut writers = Vec::new();
         for endpoint in &options.endpoints {
             let mut session = session.at(endpoint);
             // The member may not have started its replica of the keyspace yet.
-            let write = async || session.call(Method::PUT, &probe, Some(&json!({"value": ""}))).await;
+            let write = async || session.send::<Written>(Method::PUT, &probe, &Write::put("")).await;
             insist(Instant::now() + TIMEOUT, write).await?;
             writers.push(session.target().to_owned());
         }

@@ -4,9 +4,9 @@ use super::Demo;
 use crate::supervisor::{Supervisor, group_secret};
 use futures_util::future::try_join_all;
 use http::Method;
-use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
+use synod_api::groups::{AddGroup, GroupAdded};
 use synod_client::api::{Session, new_key};
 
 /// Maximum number of groups of a demo.
@@ -40,8 +40,14 @@ pub(super) async fn start(
     let mut session = Session::new(&first.endpoints(), 0, TIMEOUT);
     for group in &groups {
         let members: Vec<String> = group.endpoints().iter().map(|it| format!("http://{it}")).collect();
-        let form = json!({"members": members, "clock-error-max-us": CLOCK_ERROR_US, "secret": secret});
-        if let Err(error) = session.call_once(Method::POST, "/v1/groups", Some(&form), &new_key()).await {
+        let form = AddGroup {
+            members: members.clone(),
+            clock_error_max_us: Some(CLOCK_ERROR_US),
+            secret: Some(secret.clone()),
+        };
+        if let Err(error) =
+            session.send_once::<GroupAdded>(Method::POST, "/v1/groups", &form, &new_key()).await
+        {
             eprintln!("`synod group add {}` has failed: {error}", members.join(","));
             continue;
         }

@@ -1,12 +1,13 @@
 //! A member of a supervised cluster: its process, and requests to it.
 
 use http::{Method, StatusCode};
-use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+use synod_api::monitoring::Faults;
+use synod_api::to_json;
 use synod_client::http::{Answer, HttpClient, NoAnswer};
 use synod_launcher::{Signal, send_signal};
 
@@ -96,8 +97,8 @@ async fn ask(
     tokio::time::timeout(ANSWER_TIMEOUT, client.ask(method, path, &[], body)).await.ok()
 }
 
-pub(super) async fn post_fault(client: SocketAddr, body: &Value) -> Result<(), String> {
-    let answer = ask(client, &Method::POST, "/fault", body.to_string()).await;
+pub(super) async fn post_fault(client: SocketAddr, body: &Faults) -> Result<(), String> {
+    let answer = ask(client, &Method::POST, "/fault", to_json(body).to_string()).await;
     match answer.ok_or("it does not answer; it may be paused")? {
         Ok(answer) if answer.status.is_success() => Ok(()),
         Ok(answer) => {

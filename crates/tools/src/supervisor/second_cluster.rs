@@ -5,6 +5,9 @@ use http::Method;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_api::keyspaces::{Consistency, CreateKeyspace};
+use synod_api::participants::Registration;
+use synod_api::to_json;
 use synod_client::api::{CallError, Session, new_key};
 
 /// Name of the cluster that the page can add, of its folder and of its keyspace.
@@ -15,12 +18,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 impl Supervisor {
     /// Creates a linearizable keyspace, unless it exists.
     pub async fn create_keyspace(&self, name: &str) -> Result<(), CallError> {
-        self.put(&format!("/v1/keyspaces/{name}"), &json!({"model": "linearizable"})).await
+        self.put(&format!("/v1/keyspaces/{name}"), &to_json(&CreateKeyspace::from(Consistency::Linearizable)))
+            .await
     }
 
     /// Registers an external participant, or changes its description.
-    pub async fn register(&self, name: &str, description: &Value) -> Result<(), CallError> {
-        self.put(&format!("/v1/participants/{name}"), description).await
+    pub async fn register(&self, name: &str, registration: &Registration) -> Result<(), CallError> {
+        self.put(&format!("/v1/participants/{name}"), &to_json(registration)).await
     }
 
     /// Creates a keyspace in another cluster, and registers it here under the same name.
@@ -28,7 +32,16 @@ impl Supervisor {
         other.create_keyspace(name).await?;
         let endpoints: Vec<_> =
             other.endpoints().iter().map(|endpoint| format!("http://{endpoint}")).collect();
-        self.register(name, &json!({"kind": "cluster", "endpoints": endpoints, "keyspace": name})).await
+        let registration = Registration::Cluster {
+            endpoints,
+            keyspace: name.to_owned(),
+            found: None,
+            user: None,
+            password: None,
+            reply_token: String::new(),
+            member_certificate: false,
+        };
+        self.register(name, &registration).await
     }
 
     /// Starts the bank that the page has added in an earlier run, if there is one.

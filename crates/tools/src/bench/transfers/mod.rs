@@ -18,6 +18,8 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
+use synod_api::participants::Registration;
+use synod_api::transactions::{Branch, Decision, TransactionOutcome, TransactionRequest};
 use synod_bench::Histogram;
 use synod_client::api::{CallError, Session, insist};
 use synod_client::arguments::protocol;
@@ -99,7 +101,7 @@ struct Row {
 #[derive(Clone, Debug)]
 enum Step {
     /// A transaction through Synod.
-    Transaction(Value),
+    Transaction(TransactionRequest),
     /// A statement sent directly to a database.
     Update { database: Database, account: u32, by: i64 },
 }
@@ -167,7 +169,11 @@ async fn rows(options: &BenchTransfers, here: &Supervisor, there: &Supervisor) -
     here.add_keyspace_of(there, "bank3").await?;
     let mut databases = Vec::new();
     for (name, url) in ["db1", "db2"].into_iter().zip(&options.postgres) {
-        here.register(name, &json!({"kind": "postgres", "url": url})).await?;
+        here.register(
+            name,
+            &Registration::Postgres { url: url.clone(), member_certificate: false, identity: String::new() },
+        )
+        .await?;
         databases.push(Database { name: name.into(), url: url.clone() });
     }
     let outcome = table(options, here, &mut session, &planned(&databases)).await;
@@ -243,7 +249,8 @@ async fn fill(session: &mut Session, place: &Place, accounts: u32) -> Result<(),
     }
     for first in (0..accounts).step_by(FILL as usize) {
         let work = Place::first_balances(first..accounts.min(first + FILL));
-        let request = json!({"branches": [{"participant": place.name(), "work": work}]});
+        let request =
+            TransactionRequest { branches: vec![Branch::new(place.name(), work)], ..Default::default() };
         let filled = insist(Instant::now() + TIMEOUT, async || commit(session, &request).await).await;
         filled.map_err(|error| {
             Failure::No(format!("Cannot create the accounts of {}: {error}", place.name()))
@@ -253,12 +260,12 @@ async fn fill(session: &mut Session, place: &Place, accounts: u32) -> Result<(),
 }
 
 /// Runs a transaction. An abort is an error.
-async fn commit(session: &mut Session, request: &Value) -> Result<Value, CallError> {
-    let answer = session.call(Method::POST, "/v1/transactions", Some(request)).await?;
-    match answer["decision"].as_str() {
-        Some("commit") => Ok(answer),
-        _ => {
-            let message = answer["why"].as_str().unwrap_or("no reason was given").to_owned();
+async fn commit(session: &mut Session, request: &TransactionRequest) -> Result<(), CallError> {
+    let outcome: TransactionOutcome = session.send(Method::POST, "/v1/transactions", request).await?;
+    match outcome.decision {
+        Decision::Commit => Ok(()),
+        Decision::Abort => {
+            let message = outcome.why.unwrap_or_default();
             Err(CallError::Refused { status: 503, code: "aborted".into(), message })
         }
     }
@@ -332,7 +339,7 @@ impl Client {
         let (Database { name, url }, account, by) = match step {
             Step::Transaction(request) => {
                 let committed = commit(&mut self.session, request).await;
-                return committed.map(drop).map_err(|error| error.to_string());
+                return committed.map_err(|error| error.to_string());
             }
             Step::Update { database, account, by } => (database, *account, *by),
         };
@@ -356,8 +363,8 @@ fn steps(from: &Place, to: &Place, is_atomic: bool, rng: &mut Rng, accounts: u32
     let source = account();
     let target = account();
     let amount = 1 + i64::from(source % 100);
-    let branch = |place: &Place, work: Vec<Value>| json!({"participant": place.name(), "work": work});
-    let transaction = |branches: Vec<Value>| Step::Transaction(json!({"branches": branches}));
+    let branch = |place: &Place, work: Vec<Value>| Branch::new(place.name(), work);
+    let transaction = |branches| Step::Transaction(TransactionRequest { branches, ..Default::default() });
     if is_atomic {
         let take = from.add(source, -amount);
         let give = to.add(target, amount);
@@ -397,7 +404,7 @@ mod tests {
 
     fn branches(step: &Step) -> usize {
         let Step::Transaction(request) = step else { return 0 };
-        request["branches"].as_array().map_or(0, Vec::len)
+        request.branches.len()
     }
 
     #[test]
@@ -414,7 +421,7 @@ mod tests {
         assert_eq!(single.iter().map(branches).collect::<Vec<_>>(), [1]);
         let Step::Transaction(request) = &single[0] else { unreachable!("it has a branch") };
         let amount = |op: &Value| op["add"]["by"].as_i64().expect("an amount");
-        let work = &request["branches"][0]["work"];
+        let work = &request.branches[0].work;
         assert_eq!(amount(&work[0]) + amount(&work[1]), 0);
     }
 

@@ -1,7 +1,8 @@
 //! Accounts in keyspaces and in PostgreSQL databases.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
+use synod_api::transactions::{self as api, Operation};
 use synod_client::failure::Failure;
 use tokio_postgres::{Client, NoTls, Statement};
 
@@ -41,18 +42,21 @@ impl Place {
     /// Returns the operation that adds `by` to an account, as part of a transaction.
     pub fn add(&self, account: u32, by: i64) -> Value {
         match self {
-            Place::Keyspace(_) => json!({"add": {"key": format!("a{account}"), "by": by, "at-least": 0}}),
-            Place::Database(_) => json!({
-                "sql": update(),
-                "parameters": [by.to_string(), format!("a{account}")],
-                "rows": 1,
-            }),
+            Place::Keyspace(_) => {
+                Operation::Add { key: format!("a{account}"), by: by.into(), at_least: Some(0) }.into()
+            }
+            Place::Database(_) => api::Statement {
+                sql: update(),
+                parameters: vec![by.to_string().into(), format!("a{account}").into()],
+                rows: Some(1),
+            }
+            .into(),
         }
     }
 
     /// Returns the operations that set the initial balances of accounts in a keyspace.
-    pub fn first_balances(accounts: std::ops::Range<u32>) -> Vec<Value> {
-        let put = |account| json!({"put": {"key": format!("a{account}"), "value": BALANCE.to_string()}});
+    pub fn first_balances(accounts: std::ops::Range<u32>) -> Vec<Operation> {
+        let put = |account| Operation::Put { key: format!("a{account}"), value: BALANCE.to_string().into() };
         accounts.map(put).collect()
     }
 }

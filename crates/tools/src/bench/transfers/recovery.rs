@@ -7,8 +7,9 @@
 use super::places::Place;
 use super::{BenchTransfers, Client, Step, TIMEOUT, commit, steps};
 use crate::supervisor::Supervisor;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::{Duration, Instant};
+use synod_api::transactions::{Branch, Operation, RouteChoice, TransactionRequest};
 use synod_client::api::Session;
 use synod_client::failure::{Done, Failure};
 use synod_lab::LiveVerb;
@@ -65,7 +66,7 @@ async fn once(options: &BenchTransfers, cluster: &Supervisor, run: u64) -> Resul
             while !*stop.borrow() {
                 let mut steps = steps(&from, &to, true, &mut rng, accounts);
                 if let Step::Transaction(request) = &mut steps[0] {
-                    request["route"] = "two-phase".into();
+                    request.route = RouteChoice::TwoPhase;
                 }
                 tokio::select! {
                     _ = client.take(&steps[0]) => {}
@@ -99,9 +100,8 @@ async fn once(options: &BenchTransfers, cluster: &Supervisor, run: u64) -> Resul
 }
 
 /// Returns a transaction that reads every account at both banks.
-fn read(accounts: u32) -> Value {
-    let gets: Vec<Value> =
-        (0..accounts).map(|account| json!({"get": {"key": format!("a{account}")}})).collect();
-    let branch = |bank: &str| json!({"participant": bank, "work": gets});
-    json!({"branches": [branch("bank1"), branch("bank2")], "route": "two-phase", "timeout-ms": 1_000})
+fn read(accounts: u32) -> TransactionRequest {
+    let gets = || (0..accounts).map(|account| Operation::Get { key: format!("a{account}") });
+    let branches = vec![Branch::new("bank1", gets()), Branch::new("bank2", gets())];
+    TransactionRequest { branches, route: RouteChoice::TwoPhase, timeout_ms: Some(1_000), at: None }
 }

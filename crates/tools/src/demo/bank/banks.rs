@@ -1,8 +1,12 @@
 //! Two banks, each a keyspace: requests to them, and the meaning of the answers.
 
 use http::Method;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use synod_api::sagas::{SagaRequest, Step, Work};
+use synod_api::to_json;
+use synod_api::transactions::{Branch, Decision, Found, Operation, TransactionOutcome, TransactionRequest};
 use synod_check::history::{Call, Header, Outcome, Reply};
 use synod_client::api::{CallError, Session, insist};
 use synod_protocols::rng::Rng;
@@ -15,6 +19,9 @@ pub const BALANCE: i64 = 1_000;
 const AMOUNT_MAX: u64 = 200;
 /// Timeout of a transaction within the cluster.
 const TRY: Duration = Duration::from_secs(3);
+
+/// Data that a transaction has read, by bank.
+pub type Answers = BTreeMap<String, Vec<Option<Found>>>;
 
 /// The accounts of both banks.
 #[derive(Clone, Debug)]
@@ -34,7 +41,7 @@ pub struct Transfer {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ended {
     /// Carried out, with this answer.
-    Done(Value),
+    Done(Answers),
     /// Not carried out, because another transaction held a lock.
     InTheWay(String),
     /// Not carried out, for this reason.
@@ -74,12 +81,10 @@ impl Banks {
     pub async fn open(&self, session: &mut Session, timeout: Duration) -> Result<(), CallError> {
         let until = Instant::now() + timeout;
         for bank in BANKS {
-            let writes = self.names().map(|name| json!({"key": name, "value": BALANCE.to_string()}));
-            let work = writes.map(|put| json!({"put": put}));
+            let work = self.names().map(|key| Operation::Put { key, value: BALANCE.to_string().into() });
             let request = transaction([(bank, work.collect())]);
-            let put = async || {
-                session.call(Method::POST, "/v1/transactions", Some(&request)).await.and_then(committed)
-            };
+            let put =
+                async || session.send(Method::POST, "/v1/transactions", &request).await.and_then(committed);
             insist(until, put).await?;
         }
         Ok(())
@@ -95,22 +100,22 @@ impl Banks {
     }
 
     /// Returns the transaction that reads every account.
-    pub fn read(&self) -> Value {
-        let gets = |_| self.names().map(|name| json!({"get": {"key": name}})).collect();
+    pub fn read(&self) -> TransactionRequest {
+        let gets = |_| self.names().map(|key| Operation::Get { key }).collect();
         transaction(BANKS.map(|bank| (bank, gets(bank))))
     }
 
     /// Returns the balances in the answer to [`Banks::read`], in the format of a history, and their sum.
     /// Fails if a balance is missing.
-    pub fn balances(&self, answer: &Value) -> Result<(Value, i64), String> {
+    pub fn balances(&self, answers: &Answers) -> Result<(Value, i64), String> {
         let mut all = Map::new();
         let mut sum = 0;
         for bank in BANKS {
-            let found = answer["answers"][bank].as_array().map(Vec::as_slice).unwrap_or_default();
+            let found = answers.get(bank).map(Vec::as_slice).unwrap_or_default();
             if found.len() != usize::from(self.accounts) {
                 return Err(format!("{} of {} accounts of {bank} were read", found.len(), self.accounts));
             }
-            for (name, value) in self.names().zip(found) {
+            for (name, value) in self.names().zip(found.iter().map(to_json)) {
                 let balance: Option<i64> = value.as_str().and_then(|text| text.parse().ok());
                 let balance = balance
                     .ok_or_else(|| format!("the balance of {bank}/{name} is not a number: {value}"))?;
@@ -133,47 +138,46 @@ impl Transfer {
         call
     }
 
-    fn work(&self) -> (Value, Value) {
-        let from = account(self.from.1);
-        let to = account(self.to.1);
-        (
-            json!({"add": {"key": from, "by": -self.amount, "at-least": 0}}),
-            json!({"add": {"key": to, "by": self.amount}}),
-        )
+    fn work(&self) -> (Operation, Operation) {
+        let take = Operation::Add { key: account(self.from.1), by: (-self.amount).into(), at_least: Some(0) };
+        (take, add(self.to.1, self.amount))
     }
 
     /// Returns the transfer as one transaction.
-    pub fn transaction(&self) -> Value {
+    pub fn transaction(&self) -> TransactionRequest {
         let (take, give) = self.work();
         transaction([(BANKS[self.from.0], vec![take]), (BANKS[self.to.0], vec![give])])
     }
 
     /// Returns the transfer as a saga of two steps.
-    pub fn saga(&self) -> Value {
+    pub fn saga(&self) -> SagaRequest {
+        let step = |name: &str, bank: usize, action, compensation| Step {
+            name: name.to_owned(),
+            service: BANKS[bank].to_owned(),
+            action: Work::Ops(vec![action]).into(),
+            compensation: Some(Work::Ops(vec![compensation]).into()),
+            ..Step::default()
+        };
         let (take, give) = self.work();
-        let mut undo = take.clone();
-        undo["add"] = json!({"key": take["add"]["key"], "by": self.amount});
-        let mut back = give.clone();
-        back["add"]["by"] = (-self.amount).into();
-        json!({"name": "transfer", "steps": [
-            {"name": "take", "service": BANKS[self.from.0], "action": {"ops": [take]},
-                "compensation": {"ops": [undo]}, "after": [], "pivot": false, "waits-for-person": false},
-            {"name": "give", "service": BANKS[self.to.0], "action": {"ops": [give]},
-                "compensation": {"ops": [back]}, "after": ["take"], "pivot": false, "waits-for-person": false},
-        ]})
+        let take = step("take", self.from.0, take, add(self.from.1, self.amount));
+        let give = Step {
+            after: vec![take.name.clone()],
+            ..step("give", self.to.0, give, add(self.to.1, -self.amount))
+        };
+        SagaRequest { name: "transfer".to_owned(), steps: vec![take, give] }
     }
 }
 
 impl Ended {
     /// Interprets the result of a transaction request.
-    pub fn of(answer: Result<Value, CallError>) -> Ended {
+    pub fn of(answer: Result<TransactionOutcome, CallError>) -> Ended {
         match answer {
-            Ok(answer) if answer["decision"] == "commit" => Ended::Done(answer),
+            Ok(answer) if answer.decision == Decision::Commit => Ended::Done(answer.answers),
             Ok(answer) => {
-                let why = answer["why"].as_str().unwrap_or("no reason was given").into();
-                match answer["code"].as_str() {
+                let why = answer.why.unwrap_or_default();
+                match answer.code.as_deref() {
                     Some("locked" | "conflict") => Ended::InTheWay(why),
-                    _ if answer["retry"] == true => Ended::Unserved(why),
+                    _ if answer.retry == Some(true) => Ended::Unserved(why),
                     _ => Ended::Refused(why),
                 }
             }
@@ -204,18 +208,21 @@ impl Ended {
 }
 
 /// Turns an abort into an error that may be retried.
-fn committed(answer: Value) -> Result<Value, CallError> {
-    if answer["decision"] == "commit" {
-        Ok(answer)
-    } else {
-        Err(CallError::Unknown(answer["why"].to_string()))
+fn committed(outcome: TransactionOutcome) -> Result<(), CallError> {
+    match outcome.decision {
+        Decision::Commit => Ok(()),
+        Decision::Abort => Err(CallError::Unknown(outcome.why.unwrap_or_default())),
     }
 }
 
 /// Returns the API request for a transaction.
-fn transaction<const N: usize>(branches: [(&str, Vec<Value>); N]) -> Value {
-    let branches = branches.map(|(participant, work)| json!({"participant": participant, "work": work}));
-    json!({"branches": branches.to_vec(), "route": "auto", "timeout-ms": TRY.as_millis() as u64})
+fn transaction<const N: usize>(branches: [(&str, Vec<Operation>); N]) -> TransactionRequest {
+    let branches = branches.map(|(participant, work)| Branch::new(participant, work)).into();
+    TransactionRequest { branches, timeout_ms: Some(TRY.as_millis() as u64), ..Default::default() }
+}
+
+fn add(number: u16, by: i64) -> Operation {
+    Operation::Add { key: account(number), by: by.into(), at_least: None }
 }
 
 fn account(number: u16) -> String {
@@ -225,6 +232,14 @@ fn account(number: u16) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::from_value;
+    use serde_json::json;
+
+    fn decided(mut outcome: Value) -> Result<TransactionOutcome, CallError> {
+        outcome["transaction"] = "n1.0.1".into();
+        outcome["route"] = "one-entry".into();
+        Ok(from_value(outcome).expect("an outcome"))
+    }
 
     #[test]
     fn money_always_goes_to_the_other_bank() {
@@ -233,7 +248,7 @@ mod tests {
         for _ in 0..200 {
             let transfer = banks.draw(&mut rng);
             assert_ne!(transfer.from.0, transfer.to.0);
-            let request = transfer.transaction();
+            let request = json!(transfer.transaction());
             assert_eq!(request["branches"][0]["work"][0]["add"]["by"], -transfer.amount);
             assert_eq!(request["branches"][1]["work"][0]["add"]["by"], transfer.amount);
             assert!((1..=AMOUNT_MAX as i64).contains(&transfer.amount));
@@ -243,7 +258,7 @@ mod tests {
     #[test]
     fn a_sagas_compensations_take_back_what_its_actions_did() {
         let transfer = Banks::new(3).draw(&mut Rng::new(7));
-        for step in transfer.saga()["steps"].as_array().expect("steps") {
+        for step in json!(transfer.saga())["steps"].as_array().expect("steps") {
             let action = &step["action"]["ops"][0]["add"];
             let undo = &step["compensation"]["ops"][0]["add"];
             assert_eq!(action["key"], undo["key"]);
@@ -254,13 +269,13 @@ mod tests {
     #[test]
     fn balances_are_those_of_every_account_or_none() {
         let banks = Banks::new(2);
-        let answer = json!({"answers": {"bank1": ["900", "1000"], "bank2": ["1100", "1000"]}});
-        let (all, sum) = banks.balances(&answer).expect("all");
+        let answer = json!({"bank1": ["900", "1000"], "bank2": ["1100", "1000"]});
+        let (all, sum) = banks.balances(&from_value(answer).expect("answers")).expect("all");
         assert_eq!((sum, &all["bank2/a0"]), (4_000, &json!(1_100)));
         assert_eq!(banks.total(), 4_000);
         assert_eq!(banks.header().initial["bank1/a1"], 1_000);
-        for wrong in [json!({}), json!({"answers": {"bank1": ["1", "1"], "bank2": ["1", null]}})] {
-            assert!(banks.balances(&wrong).is_err(), "{wrong}");
+        for wrong in [json!({}), json!({"bank1": ["1", "1"], "bank2": ["1", null]})] {
+            assert!(banks.balances(&from_value(wrong.clone()).expect("answers")).is_err(), "{wrong}");
         }
     }
 
@@ -268,8 +283,8 @@ mod tests {
     fn only_transfers_without_effect_count_as_failed() {
         let refused = |status| CallError::Refused { status, code: String::new(), message: "no".into() };
         for (answer, outcome) in [
-            (Ok(json!({"decision": "commit"})), Outcome::Ok(Reply::value(true))),
-            (Ok(json!({"decision": "abort", "why": "a1 is locked"})), Outcome::fail("a1 is locked")),
+            (decided(json!({"decision": "commit"})), Outcome::Ok(Reply::value(true))),
+            (decided(json!({"decision": "abort", "why": "a1 is locked"})), Outcome::fail("a1 is locked")),
             (Err(refused(409)), Outcome::fail("no")),
             (Err(refused(500)), Outcome::unknown("no")),
             (Err(CallError::Unknown("silence".into())), Outcome::unknown("silence")),
@@ -277,6 +292,9 @@ mod tests {
         ] {
             assert_eq!(Ended::of(answer).outcome(None), outcome);
         }
-        assert!(matches!(Ended::of(Ok(json!({"decision": "abort", "code": "locked"}))), Ended::InTheWay(_)));
+        assert!(matches!(
+            Ended::of(decided(json!({"decision": "abort", "code": "locked"}))),
+            Ended::InTheWay(_)
+        ));
     }
 }

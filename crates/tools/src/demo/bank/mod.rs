@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 use summary::{Summary, thousands};
+use synod_api::sagas::SagaPage;
+use synod_api::to_json;
 use synod_check::answer::Answer;
 use synod_check::history::History;
 use synod_check::judge::{Consistency, judge};
@@ -281,10 +283,9 @@ async fn nothing_open(scene: &Scene, session: &mut Session, until: Instant) -> V
 
 /// Returns the transactions and sagas that are not finished.
 async fn still_open(scene: &Scene, session: &mut Session) -> Result<Vec<Value>, CallError> {
-    let mut all = open(&mut scene.monitors()).await?;
-    let sagas = session.read("/v1/sagas?state=open").await?;
-    all.extend(sagas["sagas"].as_array().into_iter().flatten().cloned());
-    Ok(all)
+    let transactions = open(&mut scene.monitors()).await?;
+    let page: SagaPage = session.get("/v1/sagas?state=open").await?;
+    Ok(transactions.iter().map(to_json).chain(page.sagas.iter().map(to_json)).collect())
 }
 
 /// Checks the history against a model. Returns `None` if it is undecided, and the reason unless the model

@@ -7,10 +7,11 @@ use super::summary::Summary;
 use crate::log::Log;
 use crate::supervisor::Supervisor;
 use http::Method;
-use serde_json::Value;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use synod_api::sagas::{Saga, SagaAccepted, SagaRequest, SagaState};
+use synod_api::transactions::{Transaction, TransactionList};
 use synod_check::history::{Call, Outcome, Reply};
 use synod_client::api::{CallError, Session, new_key, segment};
 use synod_lab::LiveVerb;
@@ -25,7 +26,7 @@ const COUNT_EVERY: Duration = Duration::from_millis(40);
 const COUNT_AGAIN: Duration = Duration::from_millis(5);
 /// Interval between queries for transactions in doubt.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Polling interval of a saga.
+/// Pause between two waits for a saga.
 const SAGA_EVERY: Duration = Duration::from_millis(20);
 /// Maximum downtime of a killed member.
 const AWAY_MAX: Duration = Duration::from_millis(1_500);
@@ -76,9 +77,7 @@ pub async fn pay(mut scene: Scene, number: usize, mut rng: Rng, pause: Duration,
         let ended = match by_saga {
             false => {
                 let request = transfer.transaction();
-                Ended::of(
-                    session.call_once(Method::POST, "/v1/transactions", Some(&request), &new_key()).await,
-                )
+                Ended::of(session.send_once(Method::POST, "/v1/transactions", &request, &new_key()).await)
             }
             true => carry_out(&mut session, &transfer.saga()).await,
         };
@@ -91,24 +90,20 @@ pub async fn pay(mut scene: Scene, number: usize, mut rng: Rng, pause: Duration,
 }
 
 /// Starts a saga and waits until it ends.
-async fn carry_out(session: &mut Session, request: &Value) -> Ended {
-    let begun = match session.call_once(Method::POST, "/v1/sagas", Some(request), &new_key()).await {
+async fn carry_out(session: &mut Session, request: &SagaRequest) -> Ended {
+    let begun: SagaAccepted = match session.send_once(Method::POST, "/v1/sagas", request, &new_key()).await {
         Ok(begun) => begun,
         Err(error) => return Ended::failed(error),
     };
-    let Some(path) = begun["saga"].as_str().map(|id| format!("/v1/sagas/{}", segment(id))) else {
-        return Ended::Unknown(format!("the answer names no saga: {begun}"));
-    };
+    let path = format!("/v1/sagas/{}?wait=1s", segment(&begun.saga));
     // The saga continues in the cluster, so the wait is longer than the timeout of a request.
     let until = Instant::now() + 6 * TIMEOUT;
     loop {
-        let why = match session.read(&path).await {
-            Ok(saga) => match saga["state"].as_str() {
-                Some("done") => return Ended::Done(saga),
-                Some("compensated") => {
-                    return Ended::Refused(saga["why"].as_str().unwrap_or("undone").into());
-                }
-                state => format!("it is {}", state.unwrap_or("in no known state")),
+        let why = match session.get::<Saga>(&path).await {
+            Ok(saga) => match saga.state {
+                SagaState::Done => return Ended::Done(Default::default()),
+                SagaState::Compensated => return Ended::Refused(saga.why.unwrap_or_default()),
+                state => format!("it is {state}"),
             },
             Err(error) => error.to_string(),
         };
@@ -132,7 +127,7 @@ pub async fn count(mut scene: Scene) {
 /// Reads the total in one transaction. Fails if the read was not served.
 pub async fn count_once(scene: &Scene, session: &mut Session) -> Result<i64, String> {
     let ticket = scene.log.borrow_mut().invoke("reader", session.target(), Call::new("read"));
-    let ended = Ended::of(session.call(Method::POST, "/v1/transactions", Some(&scene.banks.read())).await);
+    let ended = Ended::of(session.send(Method::POST, "/v1/transactions", &scene.banks.read()).await);
     let read = match &ended {
         Ended::Done(answer) => scene.banks.balances(answer),
         Ended::InTheWay(why) | Ended::Refused(why) | Ended::Unserved(why) | Ended::Unknown(why) => {
@@ -160,7 +155,7 @@ pub async fn look(mut scene: Scene) {
     let mut sessions = scene.monitors();
     while !scene.is_over() {
         if let Ok(open) = open(&mut sessions).await {
-            let count = open.iter().filter(|one| one["in-doubt"] == true).count();
+            let count = open.iter().filter(|one| one.in_doubt).count();
             scene.summary.borrow_mut().doubt(count as u64);
         }
         scene.until(Instant::now() + LOOK_EVERY).await;
@@ -168,14 +163,14 @@ pub async fn look(mut scene: Scene) {
 }
 
 /// Returns the open transactions of these clusters.
-pub async fn open(sessions: &mut [Session]) -> Result<Vec<Value>, CallError> {
+pub async fn open(sessions: &mut [Session]) -> Result<Vec<Transaction>, CallError> {
     let mut all = Vec::new();
     for session in sessions {
-        let answer = session.read("/v1/transactions?state=open").await?;
-        all.extend(answer["transactions"].as_array().into_iter().flatten().cloned());
+        let list: TransactionList = session.get("/v1/transactions?state=open").await?;
+        all.extend(list.transactions);
     }
-    all.sort_by_key(|one| (one["id"].to_string(), one["in-doubt"] != true));
-    all.dedup_by_key(|one| one["id"].clone());
+    all.sort_by_key(|one| (one.id.clone(), !one.in_doubt));
+    all.dedup_by_key(|one| one.id.clone());
     Ok(all)
 }
 
