@@ -1,14 +1,17 @@
 //! HTTP/1.1 server for clients: connections, bodies, and errors as JSON.
 
+use super::half_close::HalfClose;
 use super::limits::{ClientConnection, InProgress, too_many_incomplete};
 use super::origin;
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use futures_util::stream;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -57,7 +60,7 @@ pub(crate) async fn serve(
     let is_local =
         stream.socket().local_addr().map_or(true, |address| address.ip().to_canonical().is_loopback());
     let is_plain = matches!(stream, Stream::Plain(_));
-    let service = service_fn(|request: Request<Incoming>| async move {
+    let respond = |request: Request<Incoming>| async move {
         let sender = if is_local {
             policy.check_local(&request)
         } else if is_plain {
@@ -84,6 +87,13 @@ pub(crate) async fn serve(
         };
         client.hold(0);
         Ok(response.map(|content| Counted { content, request: None }))
+    };
+
+    let is_responding = &Cell::new(false);
+    let stream = HalfClose::new(stream, is_responding);
+    let service = service_fn(|request| {
+        is_responding.set(true);
+        respond(request).inspect(|_| is_responding.set(false))
     });
     let serving = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())

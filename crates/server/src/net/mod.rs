@@ -8,6 +8,7 @@ mod caller;
 mod counter;
 mod gateway_permits;
 pub(crate) mod grpc;
+mod half_close;
 pub(crate) mod http1;
 mod limit_counts;
 mod limits;
