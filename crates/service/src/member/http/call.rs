@@ -83,10 +83,13 @@ impl Call for HttpCall {
             };
         };
 
-        self.end_observation(cx, || Some(response.clone()));
-        self.count(cx, &response);
-        cx.audit(audit_result(&response));
+        self.report(cx, &response);
         Poll::Ready(Ok(member::Response::Http(response)))
+    }
+
+    fn on_rejected(&mut self, cx: &mut member::Context<'_>, rejection: &Rejection) {
+        let error = ApiError::rejected(rejection.clone(), &self.request);
+        self.report(cx, &Response::Failure(error));
     }
 
     fn close(&mut self, cx: &mut member::Context<'_>) -> Poll<()> {
@@ -184,8 +187,11 @@ impl HttpCall {
         }
     }
 
-    /// Counts a request for data that this member has executed.
-    fn count(&self, cx: &mut member::Context<'_>, response: &Response) {
+    /// Reports the result to subscribers, the audit log and the counters.
+    fn report(&mut self, cx: &mut member::Context<'_>, response: &Response) {
+        self.end_observation(cx, || Some(response.clone()));
+        cx.audit(audit_result(response));
+
         let route = self.request.route;
         let counts = &mut cx.services.http;
         match response {
