@@ -75,6 +75,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("site", &["lab"]),
     ("bench", &[]),
     ("launcher", &[]),
+    ("power-loss", &[]),
     ("client", &["api", "http", "tls"]),
     ("cli", &["api", "client", "tls", "protocols", "zookeeper", "etcd", "http", "server"]),
     (
@@ -90,6 +91,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "lab",
             "bench",
             "launcher",
+            "power-loss",
             "cli",
         ],
     ),

@@ -4,7 +4,7 @@
 //! simulator has neither files nor the state engine. This test follows ALICE (Pillai et al., OSDI 2014):
 //!
 //! 1. Three members run under `strace` while clients write, to the etcd store and to a causal keyspace.
-//! 2. The trace is replayed in a [model](files) of the file system, until just before the end of a sync.
+//! 2. The trace is replayed in a [model](Files) of the file system, until just before the end of a sync.
 //! 3. The model loses power. Members start on the files that are left.
 //! 4. Each must report no damage, and have all writes that were acknowledged by then.
 //!
@@ -12,15 +12,13 @@
 //! processes leave writes that look durable and are not. One member misses some rounds, and needs a snapshot.
 
 mod cluster;
-mod files;
-mod trace;
 
 use cluster::{Acknowledged, Cluster, MEMBERS};
-use files::Files;
 use std::collections::BTreeMap;
 use std::path::Path;
 use synod_protocols::Rng;
-use trace::Call;
+use std::process::Command;
+use synod_power_loss::{Event, Files, STRACE_OPTIONS, parse};
 
 /// `SYNOD_SEED=<first> SYNOD_SEEDS=<count>` selects longer runs. A seed does not determine the order of the
 /// members' threads, so a failed run keeps its files.
@@ -29,7 +27,9 @@ fn members_keep_acknowledged_writes_after_a_power_loss() {
     if !synod_skip::has("strace") {
         return;
     }
-    trace::assert_allowed();
+    let probe = Command::new("strace").args(STRACE_OPTIONS).arg("true").output().expect("strace starts");
+    assert!(probe.status.success(), "strace cannot trace: {}", String::from_utf8_lossy(&probe.stderr));
+
     let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().expect("a number"));
     let first = setting("SYNOD_SEED").unwrap_or(0);
     let seeds = setting("SYNOD_SEEDS");
@@ -45,33 +45,33 @@ fn run(seed: u64, rounds: usize, losses: usize) {
     let protocols = synod_server::PROTOCOLS;
     let cluster = Cluster::new(protocols[seed as usize % protocols.len()]);
     let mut rng = Rng::new(seed);
-    let mut files = Files::new();
+    let mut files = Files::new(&cluster.root(), &std::env::current_dir().expect("a working directory"));
     let mut known = Vec::new();
     for round in 0..rounds {
         eprintln!("round {round}");
         // All members must be there until the cluster is founded.
         let absent = (round % 3 == 1 && !known.is_empty()).then(|| rng.below(MEMBERS as u64) as usize);
-        files.write_to(&cluster.root());
+        files.write_to(&cluster.root()).expect("written");
         let mut running = cluster.start(absent, true);
         let mut acknowledged = running.check(&known);
         let ready_at = running.trace_len();
         acknowledged.extend(running.write(&mut rng));
-        let calls = trace::parse(&running.stop(), &cluster.root());
+        let calls = parse(running.stop().as_bytes(), &cluster.root()).expect("a valid trace");
         let at = |count: usize| {
             let mut files = files.clone();
-            calls[..count].iter().for_each(|(_, call)| files.apply(call));
-            let end = calls.get(count).map_or(usize::MAX, |(end, _)| *end);
+            calls[..count].iter().for_each(|call| files.apply(call));
+            let end = calls.get(count).map_or(u64::MAX, |call| call.position);
             let before = acknowledged.iter().filter(|(position, _)| *position < end).map(|(_, write)| write);
             (files, known.iter().chain(before).cloned().collect::<Vec<Acknowledged>>())
         };
-        at(calls.len()).0.assert_equals(&cluster.root());
+        at(calls.len()).0.verify(&[]).expect("the model has followed all calls");
 
-        let syncs = syncs_by_kind(&calls, ready_at);
+        let syncs = syncs_by_kind(&calls, &cluster.root(), ready_at);
         for _ in 0..losses {
             let (mut files, known) = at(choose(&syncs, "power loss", &mut rng));
-            files.lose_power(&mut rng);
-            files.write_to(&cluster.root());
-            files.write_to(&cluster.crashed());
+            lose_power(&mut files, &mut rng);
+            files.write_to(&cluster.root()).expect("written");
+            files.write_to(&cluster.crashed()).expect("written");
             let mut running = cluster.start(None, false);
             running.check(&known);
             running.stop();
@@ -83,24 +83,30 @@ fn run(seed: u64, rounds: usize, losses: usize) {
         if is_kill {
             files.kill()
         } else {
-            files.lose_power(&mut rng)
+            lose_power(&mut files, &mut rng)
         }
-        files.write_to(&cluster.crashed());
+        files.write_to(&cluster.crashed()).expect("written");
     }
+}
+
+/// Keeps none, half or most of the changes that are not durable.
+fn lose_power(files: &mut Files, rng: &mut Rng) {
+    let kept_of_eight = [0, 4, 7][rng.below(3) as usize];
+    files.lose_power(&mut || rng.chance(kept_of_eight, 8));
 }
 
 /// Numbers of the calls that end a sync. The key is true if clients were writing, and has the kind of file.
 type Syncs = BTreeMap<(bool, String), Vec<usize>>;
 
-fn syncs_by_kind(calls: &[(usize, Call)], ready_at: usize) -> Syncs {
+fn syncs_by_kind(calls: &[Event], root: &Path, ready_at: u64) -> Syncs {
     let kind = |path: &Path| {
         let path = path.to_string_lossy();
         path.split(".tmp").next().unwrap_or_default().replace(|c: char| c.is_ascii_digit(), "")
     };
     let mut syncs = Syncs::new();
-    for (number, (position, call)) in calls.iter().enumerate() {
-        if let Call::EndSync { path, .. } = call {
-            syncs.entry((*position > ready_at, kind(path))).or_default().push(number);
+    for (number, call) in calls.iter().enumerate() {
+        if let Some(path) = call.synced_path().and_then(|path| path.strip_prefix(root).ok()) {
+            syncs.entry((call.position > ready_at, kind(path))).or_default().push(number);
         }
     }
     syncs

@@ -1,6 +1,5 @@
 //! Members in processes of their own, and their clients.
 
-use super::trace;
 use crate::support::{TIMEOUT, exchange};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::Method;
@@ -90,7 +89,7 @@ impl Cluster {
         let mut command = Command::new(if is_traced { "strace" } else { "sh" });
         fs::write(self.file("trace"), "").expect("the trace is empty");
         if is_traced {
-            command.args(trace::OPTIONS).arg("--output").arg(self.file("trace")).arg("sh");
+            command.args(synod_power_loss::STRACE_OPTIONS).arg("--output").arg(self.file("trace")).arg("sh");
         }
         command.args(["-c", script, "sh", env!("CARGO_BIN_EXE_synod"), "serve", "--protocol", self.protocol]);
         command.args(["--segment-size", "64KiB", "--election-timeout", "300ms"]);
@@ -150,7 +149,7 @@ impl Drop for Cluster {
 impl Running<'_> {
     /// Reads all keys from each member, and checks that they are at least as new as the `known` writes.
     /// Returns the writes that were read, each with the length of the trace at that time.
-    pub(super) fn check(&self, known: &[Acknowledged]) -> Vec<(usize, Acknowledged)> {
+    pub(super) fn check(&self, known: &[Acknowledged]) -> Vec<(u64, Acknowledged)> {
         let mut read = Vec::new();
         for &member in &self.members {
             let everything = json!({"key": "AA==", "range_end": "AA=="});
@@ -182,7 +181,7 @@ impl Running<'_> {
     }
 
     /// Writes values and compacts the history. Returns each write with the length of the trace after it.
-    pub(super) fn write(&self, rng: &mut Rng) -> Vec<(usize, Acknowledged)> {
+    pub(super) fn write(&self, rng: &mut Rng) -> Vec<(u64, Acknowledged)> {
         thread::scope(|scope| {
             let start = |client: usize| {
                 let member = self.members[client % self.members.len()];
@@ -195,8 +194,8 @@ impl Running<'_> {
         })
     }
 
-    pub(super) fn trace_len(&self) -> usize {
-        fs::metadata(self.cluster.file("trace")).expect("there is a trace").len() as usize
+    pub(super) fn trace_len(&self) -> u64 {
+        fs::metadata(self.cluster.file("trace")).expect("there is a trace").len()
     }
 
     /// Stops the members in order, and returns the trace.
@@ -206,7 +205,7 @@ impl Running<'_> {
         fs::read_to_string(self.cluster.file("trace")).expect("there is a trace")
     }
 
-    fn put(&self, member: usize, rng: &mut Rng) -> (usize, Acknowledged) {
+    fn put(&self, member: usize, rng: &mut Rng) -> (u64, Acknowledged) {
         thread::sleep(PAUSE);
         // Some keys change often, and others rarely.
         let keys = 1 << rng.below(9);
@@ -233,7 +232,7 @@ impl Running<'_> {
         if answer["value"].is_null() { 0 } else { number(&answer["value"]) }
     }
 
-    fn count_up(&self, member: usize) -> Vec<(usize, Acknowledged)> {
+    fn count_up(&self, member: usize) -> Vec<(u64, Acknowledged)> {
         let path = format!("{KEYSPACE}/keys/n{member}");
         let put = |count: u64| {
             thread::sleep(PAUSE);

@@ -1,0 +1,152 @@
+//! The real directory: loading it into the model, comparing the two, and storing a power loss in it.
+
+use crate::contents::Contents;
+use crate::error::Error;
+use crate::replay::Files;
+use crate::tree::Node;
+use std::collections::{BTreeMap, HashMap};
+use std::fs::{self, File, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Maximum disk space of a directory. A larger one is refused, because the model is in memory.
+const DIRECTORY_BYTES_MAX: u64 = 2 << 30;
+/// Unit of [`MetadataExt::blocks`].
+const BLOCK_BYTES: u64 = 512;
+
+impl Files {
+    /// Same as [`Files::new`], with the present files of `root`. They count as durable.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`], [`Error::Outside`] for a symbolic link that leaves `root`, and [`Error::Io`].
+    pub fn load(root: &Path, working_directory: &Path) -> Result<Files, Error> {
+        let mut files = Files::new(root, working_directory);
+        let mut inodes = HashMap::new();
+        for (path, metadata) in list(root)? {
+            if metadata.is_dir() {
+                files.tree.create_directory(&path);
+            } else if let Some(inode) = inodes.get(&metadata.ino()) {
+                files.tree.set_names(&[(&path, *inode)]);
+            } else {
+                files.tree.create_file(&path, Contents::read(&File::open(&path)?)?);
+                inodes.insert(metadata.ino(), files.tree.find(&path));
+            }
+        }
+        files.sync_all();
+        Ok(files)
+    }
+
+    /// Checks that the replayed events explain the real directory, whose processes must have ended. The
+    /// `scratch` files and directories, relative to the root, are ignored.
+    ///
+    /// # Errors
+    /// The first reason why the model cannot be trusted.
+    pub fn verify(&self, scratch: &[PathBuf]) -> Result<(), Error> {
+        if let Some(method) = self.gaps.asynchronous_io {
+            return Err(Error::AsynchronousIo(method));
+        }
+        let is_checked = |path: &&PathBuf| !self.is_exempt(path, scratch);
+        if let Some(path) = self.gaps.synced_outside.iter().filter(is_checked).find(|path| path.is_file()) {
+            return Err(Error::Outside(path.clone()));
+        }
+
+        let real = list(&self.tree.root)?;
+        let model = self.tree.list();
+        let unknown = real.keys().filter(|path| !model.contains_key(*path));
+        for path in model.keys().chain(unknown).filter(is_checked) {
+            let is_explained = match model.get(path).zip(real.get(path)) {
+                Some((Node::Directory(_), metadata)) => metadata.is_dir(),
+                Some((Node::File(file), _)) => {
+                    if let Some(method) = &file.untraceable {
+                        return Err(Error::Untraceable { path: path.clone(), method: method.clone() });
+                    }
+                    file.current.explains(&Contents::read(&File::open(path)?)?, &file.uncertain)
+                }
+                None => false,
+            };
+            if !is_explained {
+                return Err(Error::Mismatch(path.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns each real file, except the `scratch` ones, to its contents at its last sync. Returns the paths
+    /// of those that have changed, relative to the root.
+    ///
+    /// # Errors
+    /// Those of [`Files::verify`], in which case no file is changed, and [`Error::Io`].
+    pub fn discard_unsynced(self, scratch: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
+        self.verify(scratch)?;
+
+        let mut changed = Vec::new();
+        for (path, node) in self.tree.list() {
+            let Node::File(file) = node else { continue };
+            let is_clean = Arc::ptr_eq(&file.current, &file.durable) && file.uncertain.is_empty();
+            if is_clean || self.is_exempt(&path, scratch) {
+                continue;
+            }
+            let real = Contents::read(&File::open(&path)?)?;
+            if !file.durable.explains(&real, &[]) {
+                file.durable.store(&File::options().write(true).open(&path)?, &real)?;
+                changed.extend(path.strip_prefix(&self.tree.root).map(Path::to_owned));
+            }
+        }
+        Ok(changed)
+    }
+
+    /// Replaces a directory by the files of the model, as processes would see them.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn write_to(&self, directory: &Path) -> Result<(), Error> {
+        if directory.exists() {
+            fs::remove_dir_all(directory)?;
+        }
+        for (path, node) in self.tree.list() {
+            let path = directory.join(path.strip_prefix(&self.tree.root).expect("it is in the tree"));
+            match node {
+                Node::Directory(_) => fs::create_dir(path)?,
+                Node::File(file) => file.current.store(&File::create(path)?, &Contents::default())?,
+            }
+        }
+        Ok(())
+    }
+
+    /// True if a path stays as it is. That is always safe, because the kernel may write back at any time.
+    fn is_exempt(&self, path: &Path, scratch: &[PathBuf]) -> bool {
+        scratch.iter().any(|scratch| path.starts_with(self.tree.root.join(scratch)))
+            || self.gaps.interrupted.iter().any(|interrupted| path.starts_with(interrupted))
+    }
+}
+
+/// Returns `root` and all directories and regular files below it.
+fn list(root: &Path) -> Result<BTreeMap<PathBuf, Metadata>, Error> {
+    let mut listed = BTreeMap::new();
+    let mut bytes = 0;
+    let mut pending = vec![root.to_owned()];
+    while let Some(path) = pending.pop() {
+        let metadata = path.symlink_metadata()?;
+        bytes += metadata.blocks() * BLOCK_BYTES;
+        if bytes > DIRECTORY_BYTES_MAX {
+            return Err(Error::TooLarge(DIRECTORY_BYTES_MAX));
+        }
+        if metadata.is_symlink()
+            && let Ok(target) = path.canonicalize()
+            && !target.starts_with(root)
+        {
+            return Err(Error::Outside(target));
+        }
+
+        if metadata.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                pending.push(entry?.path());
+            }
+        }
+        if metadata.is_dir() || metadata.is_file() {
+            listed.insert(path, metadata);
+        }
+    }
+    Ok(listed)
+}

@@ -1,0 +1,180 @@
+//! Power losses after real programs that write in many different ways.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use synod_power_loss::{Error, Files, STRACE_OPTIONS, parse};
+use tempfile::TempDir;
+
+const PRELUDE: &str = "
+from os import *
+def libc():
+    import ctypes
+    return ctypes.CDLL(None)
+def new(name, data=b'', flags=0):
+    f = open(name, O_RDWR | O_CREAT | flags)
+    write(f, data)
+    return f
+";
+
+/// A finished Python program, whose directory had the file `old` with the text `old`.
+struct Run {
+    root: PathBuf,
+    files: Files,
+    trace: String,
+    _directory: TempDir,
+}
+
+impl Run {
+    fn of(script: &str) -> Option<Run> {
+        if !synod_skip::has("strace") || !synod_skip::has("python3") {
+            return None;
+        }
+        let directory = tempfile::tempdir().expect("a directory");
+        let root = directory.path().canonicalize().expect("it exists").join("data");
+        fs::create_dir(&root).and_then(|()| fs::write(root.join("old"), "old")).expect("written");
+        let files = Files::load(&root, &root).expect("loaded");
+
+        let mut command = Command::new("strace");
+        command.args(STRACE_OPTIONS).args(["-o", "../trace", "python3", "-Sc", &[PRELUDE, script].concat()]);
+        let output = command.current_dir(&root).output().expect("it starts");
+        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+        let trace = fs::read_to_string(root.with_file_name("trace")).expect("a trace");
+        Some(Run { root, files, trace, _directory: directory })
+    }
+
+    fn lose_power(&self, scratch: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
+        let mut files = self.files.clone();
+        parse(self.trace.as_bytes(), &self.root)?.iter().for_each(|event| files.apply(event));
+        files.discard_unsynced(scratch)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.root.join(name)).expect(name)
+    }
+}
+
+/// Asserts the contents of the file `a` after each script and a power loss.
+fn assert_left(cases: &[(&str, &str)]) {
+    for (script, expected) in cases {
+        let Some(run) = Run::of(script) else { return };
+        run.lose_power(&[]).expect(script);
+        assert_eq!(run.read("a"), *expected, "{script}");
+    }
+}
+
+#[test]
+fn unsynced_changes_are_discarded() {
+    assert_left(&[
+        ("close(new('a', b'x'))", ""),
+        ("new('a', b'x'); fsync(new('b')); fsync(open('.', 0))", ""),
+        ("rename('old', 'a'); new('a', b'longer')", "old"),
+        ("rename('old', 'a'); new('a', b'x', O_TRUNC)", "old"),
+        ("new('b', b'x'); rename('b', 'a')", ""),
+        ("f = new('a', b'x'); fsync(f); pwrite(f, b'y' * 99999, 1 << 33)", "x"),
+    ]);
+}
+
+#[test]
+fn every_kind_of_sync_keeps_the_writes_before_it() {
+    for sync in [
+        "fsync(new('a', b'x'))",
+        "new('a', b'x'); fdatasync(open('a', O_RDONLY))",
+        "new('a', b'x', O_DSYNC)",
+        "write(dup(new('a', b'', O_SYNC)), b'x')",
+        "pwritev(new('a'), [b'x'], 0, RWF_DSYNC)",
+        "libc().syncfs(new('a', b'x'))",
+        "new('a', b'x'); system('sync a')",
+        "new('a', b'x'); link('a', 'b'); f = new('b'); unlink('b'); fsync(f)",
+        "new('a', b'x'); symlink('a', 'b'); fsync(new('b'))",
+        "import ctypes as c; l = libc(); l.mmap.restype = c.c_void_p\n\
+         l.msync(c.c_void_p(l.mmap(None, 1, 1, 1, new('a', b'x'), None)), 1, 4)",
+    ] {
+        assert_left(&[(&format!("{sync}; new('a', b'lost')"), "x")]);
+    }
+}
+
+#[test]
+fn synced_data_follows_its_file_through_renames() {
+    assert_left(&[
+        ("new('a', b'lost'); fsync(new('b', b'x')); rename('b', 'a')", "x"),
+        ("f = new('b', b'x'); rename('b', 'a'); new('b', b'y'); fsync(f)", "x"),
+        ("mkdir('d'); fsync(new('d/b', b'x')); rename('d', 'e'); chdir('e'); rename('b', '../a')", "x"),
+        ("new('a', b'lost'); libc().renameat2(-100, b'a', -100, b'old', 2)", "old"),
+        ("f = new('a'); rename('old', 'a'); write(f, b'deleted'); fsync(f)", "old"),
+    ]);
+}
+
+#[test]
+fn offsets_and_lengths_are_followed() {
+    for (script, expected) in [
+        ("lseek(f, 0, 0); read(f, 1); writev(f, [b'x', b'y'])", "1xy4"),
+        ("fork() or (write(f, b'x'), _exit(0)); wait(); write(f, b'y')", "1234xy"),
+        ("system('printf x >> a')", "1234x"),
+        ("posix_fallocate(f, 0, 6)", "1234\0\0"),
+        ("libc().fallocate(f, 1, 0, 99); libc().fallocate(f, 3, 1, 2)", "1\0\x004"),
+        ("truncate('a', 1); ftruncate(f, 2)", "1\0"),
+    ] {
+        assert_left(&[(&format!("f = new('a', b'1234'); {script}; fsync(f); new('a', b'lost')"), expected)]);
+    }
+}
+
+#[test]
+fn invisible_writes_are_an_error_even_if_they_were_overwritten() {
+    for script in [
+        "import mmap; mmap.mmap(f, 1)[0] = 65",
+        "import ctypes as c; l = libc(); l.mmap.restype = c.c_void_p\n\
+         l.mprotect(c.c_void_p(l.mmap(None, 1, 1, 1, f, None)), 1, 3)",
+        "copy_file_range(new('old'), f, 3)",
+        "sendfile(f, new('old'), 0, 3)",
+        "link('a', '../link')",
+    ] {
+        let Some(run) = Run::of(&format!("f = new('a', b'x'); {script}; fsync(f); new('a', b'kept')")) else {
+            return;
+        };
+        assert!(matches!(run.lose_power(&[]), Err(Error::Untraceable { .. })), "{script}");
+        run.lose_power(&["a".into()]).expect("a scratch file is ignored");
+        assert_eq!(run.read("a"), "kept");
+    }
+}
+
+#[test]
+fn io_uring_is_an_error() {
+    let Some(run) = Run::of("new('a', b'%d' % libc().syscall(425, 1, bytes(120)))") else { return };
+    if run.read("a") == "-1" {
+        return synod_skip::unavailable("io_uring is disabled. Set kernel.io_uring_disabled=0.");
+    }
+    assert!(matches!(run.lose_power(&[]), Err(Error::AsynchronousIo(_))));
+}
+
+#[test]
+fn a_write_of_another_process_is_an_error_and_nothing_is_discarded() {
+    for name in ["old", "other"] {
+        let Some(run) = Run::of("new('a', b'kept')") else { return };
+        fs::write(run.root.join(name), "new").expect("written");
+        assert!(matches!(run.lose_power(&[]), Err(Error::Mismatch(_))));
+        assert_eq!(run.read("a"), "kept");
+    }
+}
+
+#[test]
+fn data_outside_the_directory_is_an_error() {
+    for script in ["fsync(new('../b', b'x')); rename('../b', '../c')", "mkdir('../d'); symlink('../d', 'd')"] {
+        let Some(run) = Run::of(script) else { return };
+        assert!(matches!(run.lose_power(&[]), Err(Error::Outside(_))), "{script}");
+    }
+}
+
+#[test]
+fn a_call_whose_result_is_missing_may_have_taken_effect() {
+    for (script, call) in [
+        ("f = new('a', b'x'); fsync(f); pwrite(f, b'lost', 0)", " pwrite64("),
+        ("new('a', b'y'); fsync(new('b', b'x')); rename('b', 'a')", " rename"),
+    ] {
+        let Some(mut run) = Run::of(script) else { return };
+        let begin = run.trace.rfind(call).expect(call);
+        run.trace.truncate(begin + run.trace[begin..].find(')').expect("its end"));
+        run.lose_power(&[]).expect(script);
+        assert_eq!(run.read("a"), "x");
+    }
+}
