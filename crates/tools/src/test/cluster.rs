@@ -40,9 +40,9 @@ pub enum Problem {
 }
 
 impl Problem {
-    pub fn words(&self) -> &str {
-        let (Problem::Violation(words) | Problem::Inconclusive(words)) = self;
-        words
+    pub fn message(&self) -> &str {
+        let (Problem::Violation(message) | Problem::Inconclusive(message)) = self;
+        message
     }
 }
 
@@ -59,7 +59,7 @@ pub struct Node {
     pub client: SocketAddr,
     /// Address on which the node listens for peers.
     pub peer: SocketAddr,
-    /// A further address on which the node may listen, such as that of a second API.
+    /// An additional address on which the node may listen, such as that of a second API.
     pub extra: SocketAddr,
     /// Proxies at which this node reaches each node, including itself.
     pub peers: Vec<SocketAddr>,
@@ -100,14 +100,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Chooses the addresses and starts the proxies. The nodes' data will be below `folder/data`.
+    /// Chooses the addresses and starts the proxies. The nodes' data will be below `directory/data`.
     pub async fn new(
         target: Rc<dyn Target>,
         count: usize,
-        folder: &Path,
+        directory: &Path,
         arguments: &[String],
     ) -> io::Result<Cluster> {
-        fs::create_dir(folder.join("data"))?;
+        fs::create_dir(directory.join("data"))?;
         let addresses = local_addresses(3 * count)?;
         let nodes = addresses.chunks(3).zip(1..).map(|(own, number)| Node {
             name: format!("n{number}"),
@@ -115,8 +115,8 @@ impl Cluster {
             peer: own[1],
             extra: own[2],
             peers: Vec::new(),
-            data: folder.join(format!("data/n{number}")),
-            log: folder.join(format!("n{number}.log")),
+            data: directory.join(format!("data/n{number}")),
+            log: directory.join(format!("n{number}.log")),
             joining: Vec::new(),
             process: None,
         });
@@ -162,7 +162,7 @@ impl Cluster {
     }
 
     /// Creates the data directories, starts all nodes, and waits for them.
-    pub async fn found(&mut self) -> Result<(), Problem> {
+    pub async fn bootstrap(&mut self) -> Result<(), Problem> {
         for node in 0..self.nodes.len() {
             self.reset_data(node).await?;
         }

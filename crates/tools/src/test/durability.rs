@@ -10,17 +10,21 @@
 //!
 //! The models of the other objects include real time, and find lost writes themselves.
 
-use super::workload::generated::{steps, transfer};
+use super::workload::generated::{Transfer, steps, transfer};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 use synod_check::history::{History, Operation, Outcome};
 use synod_check::report::counted;
 
 /// Checks the final reads, which begin at this index of the operations. Returns a summary if the object has
-/// a rule, and a loss as the error.
+/// a rule.
+///
+/// # Errors
+/// A description of the lost writes.
 pub fn check(history: &History, finals_from: usize) -> Result<Option<String>, String> {
     let (earlier, finals) = history.operations.split_at(finals_from);
-    let finals: Vec<Read<'_>> = finals.iter().filter_map(|read| Some((read, answer(read)?))).collect();
+    let finals: Vec<Read<'_>> =
+        finals.iter().filter_map(|read| Some(Read { read, value: result(read)? })).collect();
     match &*history.header.object {
         "list-append" => lists(earlier, &finals).map(Some),
         "register" | "kv" => keys(earlier, &finals).map(Some),
@@ -38,12 +42,15 @@ pub fn keys_agree(history: &History, finals_from: usize) -> bool {
     let mut first_answers = HashMap::new();
     let finals = history.operations[finals_from..].iter();
     finals
-        .filter_map(|read| Some((&read.call.key, answer(read)?)))
+        .filter_map(|read| Some((&read.call.key, result(read)?)))
         .all(|(key, value)| *first_answers.entry(key).or_insert(value) == value)
 }
 
-/// A final read with its answer.
-type Read<'a> = (&'a Operation, &'a Value);
+/// A final read with its result.
+struct Read<'a> {
+    read: &'a Operation,
+    value: &'a Value,
+}
 
 fn lists(earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
     let mut appended: HashMap<&str, Vec<&Value>> = HashMap::new();
@@ -54,9 +61,9 @@ fn lists(earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
 
     let mut lost = HashSet::new();
     let mut example = None;
-    for (read, answer) in finals {
+    for Read { read, value } in finals {
         for (at, (list, _)) in steps(&read.call).enumerate() {
-            let found = answer[at][2].as_array().map_or(&[][..], Vec::as_slice);
+            let found = value[at][2].as_array().map_or(&[][..], Vec::as_slice);
             for element in appended.get(list).into_iter().flatten().filter(|it| !found.contains(it)) {
                 lost.insert(*element);
                 example.get_or_insert_with(|| format!("{} read {list} without {element}", read.client));
@@ -89,7 +96,7 @@ fn keys(earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
         }
     }
 
-    for (read, value) in finals {
+    for Read { read, value } in finals {
         if let Some(Some(write)) = successors.get(&(&read.call.key, *value)) {
             return Err(format!(
                 "the final reads lack an acknowledged write: {} read {value}, which is older than `{}` of {}",
@@ -105,13 +112,13 @@ fn balances(initial: &Value, earlier: &[Operation], finals: &[Read<'_>]) -> Resu
         let mut least = balance.as_i64().unwrap_or_default();
         let mut most = least;
         for operation in earlier.iter().filter(|it| &*it.call.op == "transfer" && may_have_effect(it)) {
-            let (from, to, amount) = transfer(&operation.call);
+            let Transfer { from, to, amount } = transfer(&operation.call);
             let change = amount * (i64::from(to == account) - i64::from(from == account));
             least += if is_acknowledged(operation) { change } else { change.min(0) };
             most += if is_acknowledged(operation) { change } else { change.max(0) };
         }
 
-        for (read, balances) in finals {
+        for Read { read, value: balances } in finals {
             let found = &balances[account];
             if found.as_i64().is_none_or(|found| !(least..=most).contains(&found)) {
                 let expected = if least == most { least.to_string() } else { format!("{least} to {most}") };
@@ -126,14 +133,14 @@ fn balances(initial: &Value, earlier: &[Operation], finals: &[Read<'_>]) -> Resu
     Ok("the final balances are within the bounds that the transfers allow".into())
 }
 
-fn answer(operation: &Operation) -> Option<&Value> {
+fn result(operation: &Operation) -> Option<&Value> {
     let Outcome::Ok(reply) = &operation.outcome else { return None };
     reply.value.as_ref()
 }
 
 /// True unless a write has failed, or its condition was false.
 fn may_have_effect(write: &Operation) -> bool {
-    !matches!(write.outcome, Outcome::Fail { .. }) && answer(write) != Some(&Value::Bool(false))
+    !matches!(write.outcome, Outcome::Fail { .. }) && result(write) != Some(&Value::Bool(false))
 }
 
 fn is_acknowledged(write: &Operation) -> bool {

@@ -64,8 +64,8 @@ pub async fn run(load: &Load<'_>, cluster: &mut Cluster, mut rng: Rng) -> Result
             Err(problem) => Err(problem),
         };
         settled.map_err(|mut problem| {
-            let (Problem::Violation(words) | Problem::Inconclusive(words)) = &mut problem;
-            *words = format!("after the fault `{fault} {names}`, {words}");
+            let (Problem::Violation(message) | Problem::Inconclusive(message)) = &mut problem;
+            *message = format!("after the fault `{fault} {names}`, {message}");
             problem
         })?;
     }

@@ -91,7 +91,7 @@ pub struct Test {
     /// --endpoints: etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,
-    /// Further arguments for each node's program
+    /// Additional arguments for each node's program
     #[arg(last = true)]
     arguments: Vec<String>,
     /// Operations of the clients; see below
@@ -141,7 +141,7 @@ pub struct Test {
     /// Timeout of a request, after which its outcome is unknown
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
     timeout: Duration,
-    /// New folder for the report, the history, and the nodes' logs and data [default: a temporary folder,
+    /// New directory for the report, the history, and the nodes' logs and data [default: a temporary directory,
     /// from which the data is deleted]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -186,7 +186,7 @@ fn test(options: &Test) -> Result<u8, String> {
     let has_failed = matches!(problem, Some(cluster::Problem::Violation(_)));
     if options.dir.is_none() && !has_failed {
         // Ignore the error: a running system has no data here.
-        let _ = fs::remove_dir_all(files.folder.join("data"));
+        let _ = fs::remove_dir_all(files.directory.join("data"));
     }
     let recording = recorded?;
     // The handlers of the signals stay installed, and the check must still be interruptible.
@@ -197,7 +197,7 @@ fn test(options: &Test) -> Result<u8, String> {
     let subject = check::Subject {
         shown: recording.history.header.source.clone().unwrap_or_default(),
         model: Some(plan.required),
-        inconclusive: problem.map(|problem| problem.words().to_owned()),
+        inconclusive: problem.map(|problem| problem.message().to_owned()),
         ..check::Subject::default()
     };
     let progress = Progress::spinner();
@@ -230,9 +230,9 @@ fn interruption() -> Flag {
     flag
 }
 
-/// Files of a run. The folder is always new, so nothing in it belongs to somebody else.
+/// Files of a run. The directory is always new, so nothing in it belongs to somebody else.
 struct Files {
-    folder: PathBuf,
+    directory: PathBuf,
     history: PathBuf,
     report: PathBuf,
 }
@@ -240,14 +240,14 @@ struct Files {
 impl Files {
     fn create(options: &Test, prefix: &str) -> Result<Files, String> {
         let temporary = || std::env::temp_dir().join(prefix.trim_end_matches('/').replace('/', "-"));
-        let folder = options.dir.clone().unwrap_or_else(temporary);
-        let folder =
-            fs::create_dir(&folder).and_then(|()| std::path::absolute(&folder)).map_err(|error| {
-                format!("Cannot create {}: {error}. Choose a new folder with --dir.", folder.display())
+        let directory = options.dir.clone().unwrap_or_else(temporary);
+        let directory =
+            fs::create_dir(&directory).and_then(|()| std::path::absolute(&directory)).map_err(|error| {
+                format!("Cannot create {}: {error}. Choose a new directory with --dir.", directory.display())
             })?;
-        let history = options.history.clone().unwrap_or_else(|| folder.join("history.jsonl"));
-        let report = options.judging.html.clone().unwrap_or_else(|| folder.join("report.html"));
-        let files = Files { folder, history, report };
+        let history = options.history.clone().unwrap_or_else(|| directory.join("history.jsonl"));
+        let report = options.judging.html.clone().unwrap_or_else(|| directory.join("report.html"));
+        let files = Files { directory, history, report };
         // A wrong path must not show only after the run.
         for path in options.judging.html.iter().chain(&options.judging.junit) {
             fs::write(path, "").map_err(|error| cannot_write(path, &error))?;
@@ -258,8 +258,8 @@ impl Files {
 
 impl Drop for Files {
     fn drop(&mut self) {
-        // Ignore the error: only an empty folder is removed.
-        let _ = fs::remove_dir(&self.folder);
+        // Ignore the error: only an empty directory is removed.
+        let _ = fs::remove_dir(&self.directory);
     }
 }
 

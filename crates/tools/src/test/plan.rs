@@ -39,6 +39,8 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// # Errors
+    /// The options are invalid, or this machine cannot inject a requested fault.
     pub fn of(options: &Test) -> Result<Plan, String> {
         let target = targets::of(options)?;
         let workload = workload(options, target.workloads())?;

@@ -110,12 +110,14 @@ impl Report<'_> {
     fn reason(&self) -> String {
         let model = self.plan.required;
         match (&self.recording.problem, self.judgement.of(model).map(|finding| &finding.answer)) {
-            (Some(Problem::Violation(words)), Some(Answer::No(_))) => {
-                format!("the required model, {model}, does not hold, and {words}")
+            (Some(Problem::Violation(message)), Some(Answer::No(_))) => {
+                format!("the required model, {model}, does not hold, and {message}")
             }
-            (Some(Problem::Violation(words)), _) => words.clone(),
+            (Some(Problem::Violation(message)), _) => message.clone(),
             (_, Some(Answer::No(_))) => format!("the required model, {model}, does not hold"),
-            (Some(Problem::Inconclusive(words)), _) | (_, Some(Answer::Unknown(words))) => words.clone(),
+            (Some(Problem::Inconclusive(message)), _) | (_, Some(Answer::Unknown(message))) => {
+                message.clone()
+            }
             (None, Some(Answer::Yes(_))) => format!("the required model, {model}, holds"),
             (None, None) => format!("{model} was not decided"),
         }

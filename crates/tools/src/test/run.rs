@@ -4,7 +4,7 @@ use super::cluster::{CALL_TIMEOUT, Cluster, Problem};
 use super::load::{Band, Load};
 use super::plan::Plan;
 use super::targets::Fault;
-use super::wait::{Flag, insist};
+use super::wait::{Flag, retry_for};
 use super::workload::{Actor, Client, Endpoint, Route, Shared};
 use super::{Files, Test, durability, faults, nemesis};
 use crate::log::Log;
@@ -46,20 +46,24 @@ pub(super) struct Run<'a> {
 
 impl Run<'_> {
     /// Runs the test. No process is left afterwards.
+    ///
+    /// # Errors
+    /// The system did not start or respond, or the history cannot be written.
     pub async fn record(self) -> Result<Recording, String> {
         let Run { options, plan, files, .. } = self;
         if !plan.running.is_empty() {
             return self.on(&plan.running, None).await;
         }
         self.progress.set_message("the nodes start");
-        let cluster = Cluster::new(plan.target.clone(), plan.nodes, &files.folder, &options.arguments).await;
+        let cluster =
+            Cluster::new(plan.target.clone(), plan.nodes, &files.directory, &options.arguments).await;
         let mut cluster = cluster.map_err(|error| format!("Cannot prepare the nodes: {error}."))?;
-        let recorded = match self.interrupt.unless(cluster.found()).await {
+        let recorded = match self.interrupt.unless(cluster.bootstrap()).await {
             Some(Ok(())) => self.on(&cluster.endpoints.clone(), Some(&mut cluster)).await,
             Some(Err(problem)) => Err(format!(
                 "The nodes did not start: {}.\nRead their logs in {}.",
-                problem.words(),
-                files.folder.display()
+                problem.message(),
+                files.directory.display()
             )),
             None => Err(INTERRUPTED.into()),
         };
@@ -73,10 +77,10 @@ impl Run<'_> {
         let unrecorded = Shared::new(self.prefix, Log::new(header.clone(), None)?);
         let mut first = self.client(0, endpoints, &unrecorded);
         let prepare = async || match first.prepare(&mut header).await {
-            Err(lost) if unrecorded.fatal.get().is_none() => Err(lost.words),
+            Err(error) if unrecorded.fatal.get().is_none() => Err(error.message),
             _ => Ok(()),
         };
-        let prepared = self.interrupt.unless(insist(self.plan.retry, prepare)).await.ok_or(INTERRUPTED)?;
+        let prepared = self.interrupt.unless(retry_for(self.plan.retry, prepare)).await.ok_or(INTERRUPTED)?;
         prepared.map_err(|why| {
             format!("No node accepted the first request ({why}). Check that the system runs at this address.")
         })?;
@@ -84,8 +88,8 @@ impl Run<'_> {
         let recorded = self.prepared(header, endpoints, cluster).await;
         if !self.plan.running.is_empty() {
             self.progress.set_message("the data of the test is deleted");
-            if let Err(lost) = insist(self.plan.retry, async || first.clean_up().await).await {
-                eprintln!("synod: The data of the test {} was not deleted: {}.", self.prefix, lost.words);
+            if let Err(error) = retry_for(self.plan.retry, async || first.clean_up().await).await {
+                eprintln!("synod: The data of the test {} was not deleted: {}.", self.prefix, error.message);
             }
         }
         recorded

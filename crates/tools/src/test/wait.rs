@@ -39,8 +39,14 @@ impl Flag {
     }
 }
 
-/// Repeats an attempt until it succeeds or the time is up. Then returns the last error.
-pub async fn insist<T, E>(timeout: Duration, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> Result<T, E> {
+/// Repeats an attempt until it succeeds or the time is up.
+///
+/// # Errors
+/// The error of the last attempt.
+pub async fn retry_for<T, E>(
+    timeout: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+) -> Result<T, E> {
     let begun = Instant::now();
     loop {
         match attempt().await {
@@ -52,5 +58,5 @@ pub async fn insist<T, E>(timeout: Duration, mut attempt: impl AsyncFnMut() -> R
 
 /// True if an attempt succeeds before the time is up.
 pub async fn eventually(timeout: Duration, mut attempt: impl AsyncFnMut() -> bool) -> bool {
-    insist(timeout, async || attempt().await.then_some(()).ok_or(())).await.is_ok()
+    retry_for(timeout, async || attempt().await.then_some(()).ok_or(())).await.is_ok()
 }

@@ -145,7 +145,7 @@ fn invalid_options_exit_with_3_and_leave_no_folder() {
         ("synod --workload keyspace-causal --faults lost-disk", "There is no fault"),
         ("synod --endpoints 127.0.0.1:1 --faults compact", "cannot be used with"),
         ("postgres --endpoints 127.0.0.1:1", "is a URL"),
-        ("synod --dir docs", "Choose a new folder"),
+        ("synod --dir docs", "Choose a new directory"),
         ("synod --html no/such/folder.html", "Cannot write"),
     ] {
         let ended = run(words, &[]);

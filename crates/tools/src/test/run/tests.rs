@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::test::wait::Boxed;
-use crate::test::workload::Lost;
+use crate::test::workload::RequestError;
 use crate::test::workload::generated::{self, Driver, Mix};
 use clap::{Args, FromArgMatches};
 use std::collections::HashMap;
@@ -30,17 +30,17 @@ impl Driver for Store {
         &mut self.route
     }
 
-    fn prepare<'a>(&'a mut self, _: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, _: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, Lost>> {
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>> {
         Box::pin(async move {
             let has_note = |text| self.shared.log.borrow().so_far().notes.iter().any(|it| it.text == text);
             let is_first_list = has_note("the load ends") && generated::lists(call) == ["l0"];
             match self.flaw {
                 Some(Flaw::ReadOnly) if has_note("nemesis ends") && !generated::is_read(call) => {
-                    return Err(Lost { certain: true, words: "read only".into() });
+                    return Err(RequestError { is_definite: true, message: "read only".into() });
                 }
                 Some(Flaw::Lag | Flaw::LosesFirstList) if is_first_list => {
                     self.flaw.take_if(|flaw| *flaw == Flaw::Lag);
@@ -56,7 +56,7 @@ impl Driver for Store {
         })
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(async { Ok(()) })
     }
 }
@@ -75,8 +75,8 @@ fn problem(flaw: Flaw, has_fault: bool, retry: Duration) -> Option<Problem> {
         Box::new(Store { flaw: Some(flaw), route, shared, lists: HashMap::new() })
     });
     let plan = Plan { workload, retry, time: Duration::ZERO, seed: 1, ..plan };
-    let folder = tempfile::tempdir().expect("a directory");
-    options.dir = Some(folder.path().join("run"));
+    let directory = tempfile::tempdir().expect("a directory");
+    options.dir = Some(directory.path().join("run"));
     options.nemesis = has_fault.then(|| "exec sleep 600".into());
     let files = Files::create(&options, "").expect("files");
     let recording = block_on(async {

@@ -13,6 +13,8 @@ use synod_client::http::HttpClient;
 /// No requests to other machines, and elections that end before a fault does.
 const SETTINGS: &str = "disable_update_check = true, performance { raft_multiplier = 1 }";
 
+/// # Errors
+/// The binary is not installed.
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     Ok(Rc::new(Consul { program: program(options, "consul".as_ref(), Vec::new())? }))
 }

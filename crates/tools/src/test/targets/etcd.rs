@@ -3,7 +3,7 @@
 use super::{Fault, Target, isolated, program};
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
-use crate::test::wait::{Boxed, insist};
+use crate::test::wait::{Boxed, retry_for};
 use crate::test::workload::{self, Workload};
 use prost::Message;
 use std::net::SocketAddr;
@@ -17,6 +17,8 @@ use synod_etcd::proto::etcdserverpb::{
 };
 use synod_protocols::rng::Rng;
 
+/// # Errors
+/// The binary is not installed.
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     Ok(Rc::new(Etcd { program: program(options, "etcd".as_ref(), Vec::new())? }))
 }
@@ -99,6 +101,9 @@ pub async fn compact(endpoint: &str) -> bool {
 }
 
 /// Returns the members, after all earlier changes.
+///
+/// # Errors
+/// The endpoint does not respond, or has no quorum.
 pub async fn members(endpoint: &str) -> Result<Vec<Member>, String> {
     let endpoint = [endpoint.to_owned()];
     // The list is a local read. A linearizable one lets the member catch up first.
@@ -129,7 +134,7 @@ async fn set_membership(others: &[String], url: &str, is_member: bool) -> Result
                 _ => Ok(()),
             }
         };
-        let changed = insist(SETTLE_TIMEOUT, attempt).await;
+        let changed = retry_for(SETTLE_TIMEOUT, attempt).await;
         changed.map_err(|why| Problem::Inconclusive(format!("the members cannot be changed: {why}")))?;
     }
     Ok(())
@@ -141,11 +146,11 @@ async fn revision(endpoints: &[String]) -> Result<i64, String> {
     Ok(answer.header.unwrap_or_default().revision)
 }
 
-async fn call<Answer: Message + Default>(
+async fn call<Response: Message + Default>(
     endpoints: &[String],
     method: &str,
     request: &impl Message,
-) -> Result<Answer, String> {
+) -> Result<Response, String> {
     let answer = grpc::call(endpoints, CALL_TIMEOUT, &format!("/etcdserverpb.{method}"), request).await;
     answer.map_err(|error| error.to_string())
 }

@@ -5,7 +5,7 @@ use crate::supervisor::group_secret;
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
 use crate::test::plan::TIME_DEFAULT;
-use crate::test::wait::{Boxed, eventually, insist};
+use crate::test::wait::{Boxed, eventually, retry_for};
 use crate::test::workload::{self, Workload};
 use http::Method;
 use serde_json::{Value, json};
@@ -35,6 +35,8 @@ const GROWN_PART: f64 = 0.7;
 /// Duration of [`Fault::CutGroup`].
 const CUT: Duration = Duration::from_secs(3);
 
+/// # Errors
+/// The binary is not installed, or the options do not suit this system.
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     if options.nodes.is_some_and(|nodes| usize::from(nodes) % GROUPS != 0) {
         return Err("Three groups need 3, 6 or 9 nodes. Correct --nodes.".into());
@@ -126,11 +128,11 @@ impl Target for Groups {
                 for member in &cluster.nodes[group_of(&cluster.nodes, node)] {
                     let mut session = Session::new(&[member.client.to_string()], 0, CALL_TIMEOUT);
                     let fault = json!({"cut-groups": is_cut});
-                    let told = insist(SETTLE_TIMEOUT, async || {
+                    let result = retry_for(SETTLE_TIMEOUT, async || {
                         session.call(Method::POST, "/fault", Some(&fault)).await
                     })
                     .await;
-                    told.map_err(|error| Problem::Inconclusive(error.to_string()))?;
+                    result.map_err(|error| Problem::Inconclusive(error.to_string()))?;
                 }
                 sleep(time).await;
             }

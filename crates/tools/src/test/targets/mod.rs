@@ -95,6 +95,9 @@ pub trait Target {
     fn version(&self) -> Option<Command>;
 
     /// Prepares a node's empty data directory. Returns the command that does the rest, if one is needed.
+    ///
+    /// # Errors
+    /// A file cannot be written.
     fn init(&self, _nodes: &[Node], _node: usize) -> io::Result<Option<Command>> {
         Ok(None)
     }
@@ -161,6 +164,9 @@ pub trait Target {
 }
 
 /// Returns the target of the command line.
+///
+/// # Errors
+/// The target is unknown or not installed, or an option belongs to another one.
 pub fn of(options: &Test) -> Result<Rc<dyn Target>, String> {
     let name = options.target();
     let own = [
@@ -180,17 +186,17 @@ pub fn of(options: &Test) -> Result<Rc<dyn Target>, String> {
     }
 }
 
-/// Finds the program of `--program`, or else `name`, in `PATH` and in further folders.
-fn program(options: &Test, name: &Path, folders: Vec<PathBuf>) -> Result<PathBuf, String> {
+/// Finds the program of `--program`, or else `name`, in `PATH` and in additional directories.
+fn program(options: &Test, name: &Path, directories: Vec<PathBuf>) -> Result<PathBuf, String> {
     let name = options.program.as_deref().unwrap_or(name);
     if !options.endpoints.is_empty() {
         return Ok(name.to_owned());
     }
-    let folders: Vec<PathBuf> = match name.components().count() {
-        1 => env::split_paths(&env::var_os("PATH").unwrap_or_default()).chain(folders).collect(),
+    let directories: Vec<PathBuf> = match name.components().count() {
+        1 => env::split_paths(&env::var_os("PATH").unwrap_or_default()).chain(directories).collect(),
         _ => vec![PathBuf::new()],
     };
-    let found = folders.iter().map(|folder| folder.join(name)).find(|file| file.is_file());
+    let found = directories.iter().map(|directory| directory.join(name)).find(|file| file.is_file());
     found.and_then(|file| std::path::absolute(file).ok()).ok_or_else(|| {
         format!("Cannot find the program `{}`. Install it, or name its file with --program.", name.display())
     })

@@ -19,7 +19,7 @@ use synod_launcher::Signal;
 
 /// Id of the user and the group `nobody`. PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
-/// Debian's folder of PostgreSQL's versions, whose programs are not in `PATH`.
+/// Debian's directory of PostgreSQL's versions, whose programs are not in `PATH`.
 const VERSIONS: &str = "/usr/lib/postgresql";
 /// Settings of the server. It keeps all files in its data directory, and ends the workloads' deadlocks soon.
 const SETTINGS: [&str; 6] = [
@@ -31,6 +31,8 @@ const SETTINGS: [&str; 6] = [
     "--log_min_error_statement=panic",
 ];
 
+/// # Errors
+/// The binary is not installed, or the options do not suit this system.
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     if options.nodes.is_some_and(|nodes| nodes != 1) {
         return Err(
@@ -43,9 +45,9 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
         return Err("An endpoint of PostgreSQL is a URL: postgres://USER@HOST:PORT/DATABASE.".into());
     }
     let versions = fs::read_dir(VERSIONS).into_iter().flatten().flatten();
-    let mut folders: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
-    folders.sort_by(|one, other| other.cmp(one));
-    let program = program(options, "postgres".as_ref(), folders)?;
+    let mut directories: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
+    directories.sort_by(|one, other| other.cmp(one));
+    let program = program(options, "postgres".as_ref(), directories)?;
     Ok(Rc::new(Postgres {
         program: program.canonicalize().unwrap_or(program),
         isolation: options.isolation.unwrap_or(Isolation::Serializable),

@@ -18,6 +18,8 @@ const RECIPE_BYTES_MAX: usize = 64 << 10;
 /// Placeholders in commands. The client's command has only the first.
 const PLACEHOLDERS: [&str; 7] = ["recipe", "name", "number", "data", "port", "peer_port", "peers"];
 
+/// # Errors
+/// The recipe cannot be read, or is invalid.
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let path = Path::new(options.target());
     if options.program.is_some() {
@@ -41,7 +43,7 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
             path.display()
         ));
     }
-    Ok(Rc::new(Recipe { folder: file.parent().unwrap_or(&file).display().to_string(), ..recipe }))
+    Ok(Rc::new(Recipe { directory: file.parent().unwrap_or(&file).display().to_string(), ..recipe }))
 }
 
 #[derive(Debug, serde::Deserialize)]
@@ -56,7 +58,7 @@ struct Recipe {
     require: Option<String>,
     faults: Option<Vec<Fault>>,
     #[serde(skip)]
-    folder: String,
+    directory: String,
 }
 
 fn parse(text: &str) -> Result<Recipe, String> {
@@ -100,7 +102,7 @@ fn check_command(key: &str, words: &[String], known: &[&str]) -> Result<(), Stri
 impl Target for Recipe {
     fn workloads(&self) -> Vec<Workload> {
         let words: Vec<String> =
-            self.client.iter().map(|word| word.replace("{recipe}", &self.folder)).collect();
+            self.client.iter().map(|word| word.replace("{recipe}", &self.directory)).collect();
         let required = self.require.as_deref().and_then(Consistency::named);
         let all = self.workloads.iter().map(|mix| program::workload(*mix, words.clone()));
         all.map(|workload| Workload { model: required.unwrap_or(workload.model), ..workload }).collect()
@@ -155,7 +157,7 @@ impl Recipe {
     fn filled(&self, words: &[String], nodes: &[Node], node: usize) -> Command {
         let Node { name, client, peer, peers, data, .. } = &nodes[node];
         let values = [
-            self.folder.clone(),
+            self.directory.clone(),
             name.clone(),
             (node + 1).to_string(),
             data.display().to_string(),

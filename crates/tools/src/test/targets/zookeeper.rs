@@ -20,6 +20,8 @@ const DEBIAN_JARS: [&str; 2] = ["/usr/share/java/slf4j-simple.jar", "/usr/share/
 const SETTINGS: &str = "tickTime=500\ninitLimit=20\nsyncLimit=4\nmaxClientCnxns=0\npreAllocSize=1024\n\
     admin.enableServer=false\n";
 
+/// # Errors
+/// The binary is not installed.
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let classes = env::var_os("CLASSPATH");
     if options.endpoints.is_empty() && classes.is_none() && !Path::new(DEBIAN_JARS[1]).exists() {
@@ -52,10 +54,11 @@ impl Target for ZooKeeper {
     /// Elections use the extra port, without a proxy: a server calls back at the address that its peer names.
     fn init(&self, nodes: &[Node], node: usize) -> io::Result<Option<Command>> {
         let Node { client, peer, peers, data, .. } = &nodes[node];
-        let folder = data.display();
+        let directory = data.display();
         let host = client.ip();
         let port = client.port();
-        let mut text = format!("{SETTINGS}dataDir={folder}\nclientPortAddress={host}\nclientPort={port}\n");
+        let mut text =
+            format!("{SETTINGS}dataDir={directory}\nclientPortAddress={host}\nclientPort={port}\n");
         for (other, proxy) in peers.iter().enumerate() {
             let address = if other == node { peer } else { proxy };
             text += &format!("server.{}={address}:{}\n", other + 1, nodes[other].extra.port());

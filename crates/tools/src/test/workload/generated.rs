@@ -2,7 +2,7 @@
 //!
 //! The operations are those of `docs/history-format.md`.
 
-use super::{Actor, Client, KEYS, Lost, Route, Shared, Workload, decoded};
+use super::{Actor, Client, KEYS, RequestError, Route, Shared, Workload, decoded};
 use crate::test::wait::{Boxed, eventually};
 use litemap::LiteMap;
 use serde_json::{Map, Value, json};
@@ -24,10 +24,10 @@ pub trait Driver {
     fn route(&mut self) -> &mut Route;
 
     /// Creates the run's data, with the header's `initial`. A late repetition must change nothing.
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>>;
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>>;
 
     /// Carries out an operation at most once, within the route's timeout for each request.
-    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, Lost>>;
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>>;
 
     /// True if the final reads may begin. A system with asynchronous replication must converge first.
     fn has_converged(&mut self) -> Boxed<'_, bool> {
@@ -35,7 +35,7 @@ pub trait Driver {
     }
 
     /// Deletes the run's data.
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>>;
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>>;
 }
 
 /// A mix of operations.
@@ -126,10 +126,17 @@ pub fn accounts() -> Vec<String> {
     (0..ACCOUNTS).map(|number| format!("a{number}")).collect()
 }
 
-/// Returns the source, the destination and the amount of a transfer.
-pub fn transfer(call: &Call) -> (&str, &str, i64) {
+/// The arguments of a transfer of [`Mix::Bank`].
+pub struct Transfer<'a> {
+    pub from: &'a str,
+    pub to: &'a str,
+    pub amount: i64,
+}
+
+pub fn transfer(call: &Call) -> Transfer<'_> {
     let account = |field: &str| call.more[field].as_str().expect("an account has a name");
-    (account("from"), account("to"), call.more["amount"].as_i64().expect("an amount is a number"))
+    let amount = call.more["amount"].as_i64().expect("an amount is a number");
+    Transfer { from: account("from"), to: account("to"), amount }
 }
 
 struct Generator {
@@ -145,7 +152,7 @@ impl Client for Generator {
         self.driver.route()
     }
 
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         if self.mix == Mix::Bank {
             header.initial = accounts().into_iter().map(|name| (name, BALANCE)).collect();
             header.more.insert("overdraft".into(), false.into());
@@ -181,7 +188,7 @@ impl Client for Generator {
         })
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         self.driver.clean_up()
     }
 }
@@ -191,7 +198,7 @@ impl Generator {
         let node = self.driver.route().node().name.clone();
         let work = async {
             let result = self.driver.execute(&call).await;
-            if is_read(&call) { result.map_err(Lost::harmless) } else { result }
+            if is_read(&call) { result.map_err(RequestError::into_definite) } else { result }
         };
         let recorded = if is_final { call.clone().into_final() } else { call.clone() };
         let Some(reply) = self.actor.shared.record(&self.actor.name, &node, recorded, work).await else {

@@ -1,7 +1,7 @@
 //! Synod's keyspaces and transactions, over HTTP.
 
 use super::generated::{self, Driver, Mix};
-use super::{Lost, Route, Workload, decoded};
+use super::{RequestError, Route, Workload, decoded};
 use crate::test::wait::Boxed;
 use http::Method;
 use litemap::LiteMap;
@@ -67,7 +67,7 @@ impl Driver for Keyspaces {
         &mut self.route
     }
 
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         Box::pin(async move {
             for name in self.names.clone() {
                 let model = json!({"model": self.level});
@@ -81,7 +81,7 @@ impl Driver for Keyspaces {
         })
     }
 
-    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, Lost>> {
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>> {
         Box::pin(async move {
             self.operations += 1;
             let reply = match &*call.op {
@@ -115,7 +115,7 @@ impl Driver for Keyspaces {
         })
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(async move {
             while let Some(name) = self.names.last() {
                 self.call(Method::DELETE, &format!("/v1/keyspaces/{name}?force=true"), None).await?;
@@ -127,7 +127,7 @@ impl Driver for Keyspaces {
 }
 
 impl Keyspaces {
-    async fn call(&mut self, method: Method, path: &str, body: Option<Value>) -> Result<Value, Lost> {
+    async fn call(&mut self, method: Method, path: &str, body: Option<Value>) -> Result<Value, RequestError> {
         let session = self.sessions[usize::from(method != Method::GET)].get_or_insert_with(|| {
             let timeout = self.route.timeout * if self.repeats { REPEAT_TIMEOUTS } else { 1 };
             Session::new(std::slice::from_ref(&self.route.node().address), 0, timeout)
@@ -137,7 +137,7 @@ impl Keyspaces {
             true => session.call_once(Method::POST, path, body.as_ref(), &new_key()).await,
             false => session.call(method.clone(), path, body.as_ref()).await,
         };
-        let (certain, why) = match result {
+        let (is_definite, why) = match result {
             Ok(answer) => return Ok(answer),
             // An earlier attempt has deleted it.
             Err(CallError::Refused { status: 404, .. }) if method == Method::DELETE => {
@@ -148,10 +148,10 @@ impl Keyspaces {
             Err(CallError::Unknown(why)) => (false, why),
         };
         self.sessions = [None, None];
-        Err(Lost { certain, ..self.route.leave(why) })
+        Err(RequestError { is_definite, ..self.route.fail_over(why) })
     }
 
-    async fn get_or_put(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn get_or_put(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let path =
             format!("/v1/keyspaces/{}/keys/{}", self.names[0], call.key.as_deref().unwrap_or_default());
         let body = call.value.as_ref().map(|value| json!({"value": value.to_string()}));
@@ -161,7 +161,7 @@ impl Keyspaces {
         Ok(if call.value.is_some() { Reply::none() } else { Reply::value(value(&answer["value"])) })
     }
 
-    async fn append(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn append(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let lists = generated::lists(call);
         let read = self.read_all(&lists).await?;
         let stored: Vec<_> = read.iter().map(|value| value.as_str().map(str::as_bytes)).collect();
@@ -174,22 +174,22 @@ impl Keyspaces {
         Ok(reply)
     }
 
-    async fn balances(&mut self) -> Result<Reply, Lost> {
+    async fn balances(&mut self) -> Result<Reply, RequestError> {
         let accounts = generated::accounts();
         let read = self.read_all(&accounts.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         Ok(Reply::value(accounts.into_iter().zip(read.iter().map(value)).collect::<Value>()))
     }
 
-    async fn transfer(&mut self, call: &Call) -> Result<Reply, Lost> {
-        let (from, to, amount) = generated::transfer(call);
+    async fn transfer(&mut self, call: &Call) -> Result<Reply, RequestError> {
+        let generated::Transfer { from, to, amount } = generated::transfer(call);
         let add = |key: &str, by: i64| ("add", json!({"key": key, "by": by, "at-least": 0}));
         let answer = self.transact(vec![add(from, -amount), add(to, amount)], Some("overdraft")).await?;
         Ok(Reply::value(answer["decision"] == "commit"))
     }
 
-    async fn read_all(&mut self, keys: &[&str]) -> Result<Vec<Value>, Lost> {
+    async fn read_all(&mut self, keys: &[&str]) -> Result<Vec<Value>, RequestError> {
         let gets = keys.iter().map(|key| ("get", json!({"key": key})));
-        let answer = self.transact(gets.collect(), None).await.map_err(Lost::harmless)?;
+        let answer = self.transact(gets.collect(), None).await.map_err(RequestError::into_definite)?;
         let found = keys.iter().enumerate().map(|(at, key)| {
             let keyspace = self.keyspace_of(key);
             let place = keys[..at].iter().filter(|other| self.keyspace_of(other) == keyspace).count();
@@ -199,7 +199,11 @@ impl Keyspaces {
     }
 
     /// Runs a transaction. An abort is an error, unless it has the `expected` code.
-    async fn transact(&mut self, work: Vec<(&str, Value)>, expected: Option<&str>) -> Result<Value, Lost> {
+    async fn transact(
+        &mut self,
+        work: Vec<(&str, Value)>,
+        expected: Option<&str>,
+    ) -> Result<Value, RequestError> {
         let mut branches: LiteMap<&str, Vec<Value>> = LiteMap::new();
         for (name, fields) in work {
             let keyspace = self.keyspace_of(fields["key"].as_str().unwrap_or_default());
@@ -211,7 +215,7 @@ impl Keyspaces {
         let answer = self.call(Method::POST, "/v1/transactions", Some(body)).await?;
         match answer["decision"] == "commit" || expected.is_some_and(|code| answer["code"] == code) {
             true => Ok(answer),
-            false => Err(Lost::without_effect(format!("aborted with the code {}", answer["code"]))),
+            false => Err(RequestError::definite(format!("aborted with the code {}", answer["code"]))),
         }
     }
 

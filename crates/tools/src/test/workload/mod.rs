@@ -73,7 +73,7 @@ pub trait Client {
     fn route(&mut self) -> &mut Route;
 
     /// Writes the initial data, and describes it in the header. It is repeated until it succeeds.
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>>;
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>>;
 
     /// Runs one operation. Returns true if it succeeded.
     fn step(&mut self) -> Boxed<'_, bool>;
@@ -82,7 +82,7 @@ pub trait Client {
     fn finish(&mut self, timeout: Duration) -> Boxed<'_, bool>;
 
     /// Deletes the data of the run from a system that keeps running.
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>>;
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>>;
 }
 
 /// State that all clients of a run share.
@@ -124,14 +124,14 @@ impl Shared {
         client: &str,
         node: &str,
         call: Call,
-        work: impl Future<Output = Result<Reply, Lost>>,
+        work: impl Future<Output = Result<Reply, RequestError>>,
     ) -> Option<Reply> {
         let ticket = self.log.borrow_mut().invoke(client, node, call);
         let result = work.await;
         let outcome = match &result {
             Ok(reply) => Outcome::Ok(reply.clone()),
-            Err(Lost { certain: true, words }) => Outcome::fail(words),
-            Err(Lost { certain: false, words }) => Outcome::unknown(words),
+            Err(RequestError { is_definite: true, message }) => Outcome::fail(message),
+            Err(RequestError { is_definite: false, message }) => Outcome::unknown(message),
         };
         self.log.borrow_mut().complete(ticket, outcome);
         result.ok()
@@ -184,30 +184,30 @@ impl Route {
     }
 
     /// Advances after a failure. Returns the error of a request whose outcome is unknown.
-    fn leave(&mut self, why: impl std::fmt::Display) -> Lost {
-        let words = format!("{}: {why}", self.node().name);
+    fn fail_over(&mut self, why: impl std::fmt::Display) -> RequestError {
+        let message = format!("{}: {why}", self.node().name);
         self.advance();
-        Lost { certain: false, words }
+        RequestError { is_definite: false, message }
     }
 }
 
 /// Error of a request.
 #[derive(Debug)]
-pub struct Lost {
+pub struct RequestError {
     /// True if the request certainly had no effect and never will.
-    pub certain: bool,
+    pub is_definite: bool,
     /// Reason, for people.
-    pub words: String,
+    pub message: String,
 }
 
-impl Lost {
-    fn without_effect(words: impl Into<String>) -> Lost {
-        Lost { certain: true, words: words.into() }
+impl RequestError {
+    fn definite(message: impl Into<String>) -> RequestError {
+        RequestError { is_definite: true, message: message.into() }
     }
 
-    /// Marks the error as certain, because the request was a read or was never sent.
-    fn harmless(self) -> Lost {
-        Lost { certain: true, ..self }
+    /// Marks the error as is_definite, because the request was a read or was never sent.
+    fn into_definite(self) -> RequestError {
+        RequestError { is_definite: true, ..self }
     }
 }
 
@@ -265,7 +265,7 @@ mod tests {
         let endpoints = ["a", "b"].map(|name| Endpoint { name: name.into(), address: String::new() });
         let after = [0, 1, 2, 3].map(|number| {
             let mut route = Route::new(&endpoints, number, Duration::ZERO);
-            route.leave("timeout");
+            route.fail_over("timeout");
             route.at
         });
         assert_eq!(after, [1, 0, 0, 1]);

@@ -1,7 +1,7 @@
 //! Lists and accounts in a table of PostgreSQL. Each operation is one transaction.
 
 use super::generated::{self, Driver, Mix};
-use super::{Lost, Route, Workload, decoded};
+use super::{RequestError, Route, Workload, decoded};
 use crate::test::wait::Boxed;
 use serde_json::{Value, json};
 use std::error::Error as _;
@@ -41,6 +41,9 @@ pub struct Connection {
 }
 
 /// Connects to a URL. `PGPASSWORD` has the password if the URL has none.
+///
+/// # Errors
+/// The URL is invalid, or the server is unreachable or refuses the login.
 pub async fn connect(url: &str) -> Result<Connection, Error> {
     let mut config: Config = url.parse()?;
     if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
@@ -65,7 +68,7 @@ impl Driver for Table {
         &mut self.route
     }
 
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         let table = &self.name;
         let mut sql = format!(
             "create table if not exists {table} (key text primary key, balance bigint, list bigint[]);"
@@ -76,28 +79,28 @@ impl Driver for Table {
         Box::pin(async move { self.query(&sql).await.map(drop) })
     }
 
-    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, Lost>> {
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>> {
         Box::pin(async move {
             // Without a commit, the server undoes everything.
-            let answer = self.statements(call).await.map_err(Lost::harmless)?;
+            let answer = self.statements(call).await.map_err(RequestError::into_definite)?;
             self.query("commit").await?;
             Ok(Reply::value(answer))
         })
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(async move { self.query(&format!("drop table if exists {}", self.name)).await.map(drop) })
     }
 }
 
 impl Table {
-    async fn statements(&mut self, call: &Call) -> Result<Value, Lost> {
+    async fn statements(&mut self, call: &Call) -> Result<Value, RequestError> {
         let table = self.name.clone();
         self.query(&format!("begin isolation level {}", self.level)).await?;
         match &*call.op {
             "read" => self.query(&format!("select json_object_agg(key, balance) from {table}")).await,
             "transfer" => {
-                let (from, to, amount) = generated::transfer(call);
+                let generated::Transfer { from, to, amount } = generated::transfer(call);
                 let add = |account: &str, by: i64| {
                     format!(
                         "update {table} set balance = balance + {by} \
@@ -120,7 +123,7 @@ impl Table {
         }
     }
 
-    async fn step(&mut self, list: &str, appended: Option<&Value>) -> Result<Value, Lost> {
+    async fn step(&mut self, list: &str, appended: Option<&Value>) -> Result<Value, RequestError> {
         let table = &self.name;
         let Some(value) = appended else {
             let found =
@@ -136,7 +139,7 @@ impl Table {
     }
 
     /// Returns the first value of a statement's result, or null. After an error, no transaction is open.
-    async fn query(&mut self, sql: &str) -> Result<Value, Lost> {
+    async fn query(&mut self, sql: &str) -> Result<Value, RequestError> {
         let answer = tokio::time::timeout(self.route.timeout, async {
             let connection = match self.connection.take() {
                 Some(connection) => connection,
@@ -153,9 +156,9 @@ impl Table {
         });
         match answer.await {
             Ok(Ok(messages)) => Ok(messages.iter().find_map(first_value).unwrap_or_default()),
-            Ok(Err(error)) if is_conflict(&error) => Err(Lost::without_effect(words(&error))),
-            Ok(Err(error)) => Err(self.route.leave(words(&error))),
-            Err(_) => Err(self.route.leave("no answer before the timeout")),
+            Ok(Err(error)) if is_conflict(&error) => Err(RequestError::definite(message(&error))),
+            Ok(Err(error)) => Err(self.route.fail_over(message(&error))),
+            Err(_) => Err(self.route.fail_over("no answer before the timeout")),
         }
     }
 }
@@ -171,7 +174,7 @@ fn is_conflict(error: &Error) -> bool {
     error.code().is_some_and(|code| conflicts.contains(code))
 }
 
-fn words(error: &Error) -> String {
+fn message(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
         (Some(refusal), _) => refusal.message().to_owned(),
         (None, Some(cause)) => format!("{error}: {cause}"),

@@ -1,7 +1,7 @@
 //! A recipe's client program. It gets a line of JSON for each operation, and answers with one.
 
 use super::generated::{Driver, Mix};
-use super::{Lost, Route, Shared, Workload};
+use super::{RequestError, Route, Shared, Workload};
 use crate::test::wait::Boxed;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -19,22 +19,22 @@ const ANSWER_BYTES_MAX: u64 = 1 << 20;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a workload whose clients are processes of this command.
-pub fn workload(mix: Mix, words: Vec<String>) -> Workload {
+pub fn workload(mix: Mix, command: Vec<String>) -> Workload {
     mix.workload(move |route, shared| {
-        Box::new(Program { route, shared, words: words.clone(), running: None })
+        Box::new(Program { route, shared, command: command.clone(), running: None })
     })
 }
 
 struct Program {
     route: Route,
     shared: Rc<Shared>,
-    words: Vec<String>,
+    command: Vec<String>,
     running: Option<(Process, Pipes)>,
 }
 
 #[derive(Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
-enum Answer {
+enum Response {
     Ok(Map<String, Value>),
     Fail { error: Option<String> },
     Unknown { error: Option<String> },
@@ -45,35 +45,41 @@ impl Driver for Program {
         &mut self.route
     }
 
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         let call = Call { value: Some(header.initial.clone()), ..Call::new("setup") };
         Box::pin(async move { self.execute(&call).await.map(drop) })
     }
 
-    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, Lost>> {
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>> {
         Box::pin(async move {
             let start = if self.running.is_none() { START_TIMEOUT } else { Duration::ZERO };
             let line = match tokio::time::timeout(self.route.timeout + start, self.exchange(call)).await {
                 Ok(Ok(line)) => line,
                 Ok(Err(error)) => return Err(self.abort(&format!("gave no answer to `{call}`: {error}"))),
-                Err(_) if start.is_zero() => return Err(self.route.leave("no answer before the timeout")),
-                Err(_) => return Err(self.route.leave("no first answer; does the client flush its output?")),
+                Err(_) if start.is_zero() => {
+                    return Err(self.route.fail_over("no answer before the timeout"));
+                }
+                Err(_) => {
+                    return Err(self.route.fail_over("no first answer; does the client flush its output?"));
+                }
             };
             let needs_value = !["write", "put", "delete", "setup", "teardown"].contains(&&*call.op);
             match serde_json::from_str(&line) {
-                Ok(Answer::Ok(_)) if !needs_value => Ok(Reply::none()),
-                Ok(Answer::Ok(mut fields)) => match fields.remove("value") {
+                Ok(Response::Ok(_)) if !needs_value => Ok(Reply::none()),
+                Ok(Response::Ok(mut fields)) => match fields.remove("value") {
                     Some(value) => Ok(Reply::value(value)),
                     None => Err(self.abort(&format!("answered `{call}` without a \"value\""))),
                 },
-                Ok(Answer::Fail { error }) => Err(self.route.leave(error.unwrap_or_default()).harmless()),
-                Ok(Answer::Unknown { error }) => Err(self.route.leave(error.unwrap_or_default())),
+                Ok(Response::Fail { error }) => {
+                    Err(self.route.fail_over(error.unwrap_or_default()).into_definite())
+                }
+                Ok(Response::Unknown { error }) => Err(self.route.fail_over(error.unwrap_or_default())),
                 Err(error) => Err(self.abort(&format!("answered `{:.100}`: {error}", line.trim()))),
             }
         })
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(async move { self.execute(&Call::new("teardown")).await.map(drop) })
     }
 }
@@ -84,7 +90,7 @@ impl Program {
     async fn exchange(&mut self, call: &Call) -> io::Result<String> {
         let (process, mut pipes) = match self.running.take() {
             Some(running) => running,
-            None => Process::start_piped(Command::new(&self.words[0]).args(&self.words[1..]))?,
+            None => Process::start_piped(Command::new(&self.command[0]).args(&self.command[1..]))?,
         };
         let fields = [
             ("op", Some(Value::from(&*call.op))),
@@ -106,14 +112,14 @@ impl Program {
     }
 
     /// Ends the run, because the program does not follow the protocol.
-    fn abort(&self, problem: &str) -> Lost {
-        let words = self.shared.fatal.get_or_init(|| {
+    fn abort(&self, problem: &str) -> RequestError {
+        let message = self.shared.fatal.get_or_init(|| {
             format!(
                 "The client program `{}` {problem}. It must answer each line with one such as \
                  {{\"event\":\"ok\",\"value\":1}}: see Recipes in docs/checking.md.",
-                self.words[0]
+                self.command[0]
             )
         });
-        Lost { certain: false, words: words.clone() }
+        RequestError { is_definite: false, message: message.clone() }
     }
 }

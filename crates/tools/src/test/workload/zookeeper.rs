@@ -4,7 +4,7 @@
 //! node is deleted, so a version never repeats. A node without data stands for a missing key.
 
 use super::generated::{self, Driver, Mix};
-use super::{KEYS, Lost, Route, Workload, decoded};
+use super::{KEYS, RequestError, Route, Workload, decoded};
 use crate::test::wait::Boxed;
 use bytes::Bytes;
 use litemap::LiteMap;
@@ -71,7 +71,7 @@ impl Driver for Nodes {
         &mut self.route
     }
 
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         let keys = (0..KEYS).map(generated::key).chain([REGISTER.into()]).map(|name| (name, None));
         let initial = header.initial.as_object().into_iter().flatten();
         let all = keys.chain(initial.map(|(name, value)| (name.clone(), Some(value.to_string().into()))));
@@ -80,7 +80,7 @@ impl Driver for Nodes {
         Box::pin(async move { self.require(&requests, ErrorCode::NODE_EXISTS).await.map(drop) })
     }
 
-    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, Lost>> {
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>> {
         match (self.mix, &*call.op) {
             (Mix::Append, _) => Box::pin(self.append(call)),
             (Mix::Bank, "read") => Box::pin(self.balances()),
@@ -89,7 +89,7 @@ impl Driver for Nodes {
         }
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(async move {
             let list = Request::GetChildren { path: self.root.clone(), watch: false, with_stat: false };
             let listed = self.require(&[list], ErrorCode::NO_NODE).await?;
@@ -103,7 +103,7 @@ impl Driver for Nodes {
 }
 
 impl Nodes {
-    async fn on_key(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn on_key(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let name = call.key.as_deref().unwrap_or(REGISTER);
         let Some(value) = call.value.as_ref().map(Value::to_string) else {
             return Ok(Reply::value(self.read(&[name]).await?[0].value()));
@@ -121,7 +121,7 @@ impl Nodes {
         Ok(Reply::value(is_equal))
     }
 
-    async fn append(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn append(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let read = self.read(&generated::lists(call)).await?;
         let (reply, changed) =
             generated::apply(call, &read.iter().map(|node| node.data.as_deref()).collect::<Vec<_>>());
@@ -131,14 +131,14 @@ impl Nodes {
         Ok(reply)
     }
 
-    async fn balances(&mut self) -> Result<Reply, Lost> {
+    async fn balances(&mut self) -> Result<Reply, RequestError> {
         let accounts = generated::accounts();
         let read = self.read(&accounts.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         Ok(Reply::value(read.iter().map(|node| (node.name, node.value())).collect::<Value>()))
     }
 
-    async fn transfer(&mut self, call: &Call) -> Result<Reply, Lost> {
-        let (from, to, amount) = generated::transfer(call);
+    async fn transfer(&mut self, call: &Call) -> Result<Reply, RequestError> {
+        let generated::Transfer { from, to, amount } = generated::transfer(call);
         let read = self.read(&[from, to]).await?;
         let [source, destination] = [0, 1].map(|at| read[at].value().as_i64().unwrap_or(0));
         if source >= amount {
@@ -150,21 +150,22 @@ impl Nodes {
     }
 
     /// Reads nodes from one state, behind the barrier.
-    async fn read<'a>(&mut self, names: &[&'a str]) -> Result<Vec<Read<'a>>, Lost> {
+    async fn read<'a>(&mut self, names: &[&'a str]) -> Result<Vec<Read<'a>>, RequestError> {
         let barrier = self.barrier.map(|barrier| match barrier {
             Barrier::Sync => Request::Sync { path: self.root.clone() },
             Barrier::Write => Request::SetData { path: self.root.clone(), data: None, version: ANY_VERSION },
         });
         let reads = names.iter().map(|name| Request::GetData { path: self.path(name), watch: false });
         let requests: Vec<_> = barrier.into_iter().chain([Request::MultiRead(reads.collect())]).collect();
-        let results = match self.require(&requests, ErrorCode::OK).await.map_err(Lost::harmless)? {
-            Some(Response::Multi(results)) if results.len() == names.len() => results,
-            _ => return Err(Lost::without_effect("a multiRead lacks results")),
-        };
+        let results =
+            match self.require(&requests, ErrorCode::OK).await.map_err(RequestError::into_definite)? {
+                Some(Response::Multi(results)) if results.len() == names.len() => results,
+                _ => return Err(RequestError::definite("a multiRead lacks results")),
+            };
         let read = names.iter().zip(results).map(|(name, result)| match result {
             Ok(Response::Data(data, stat)) => Ok(Read { name, data, version: Some(stat.version) }),
             Err(ErrorCode::NO_NODE) => Ok(Read { name, data: None, version: None }),
-            other => Err(Lost::without_effect(format!("{name} was read as {other:?}"))),
+            other => Err(RequestError::definite(format!("{name} was read as {other:?}"))),
         });
         read.collect()
     }
@@ -173,7 +174,7 @@ impl Nodes {
         &mut self,
         read: &[Read<'_>],
         writes: LiteMap<&str, String>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), RequestError> {
         let operations = read.iter().map(|node| {
             let path = self.path(node.name);
             let data = writes.get(node.name).cloned().map(Bytes::from);
@@ -185,7 +186,7 @@ impl Nodes {
         });
         match self.require(&[Request::Multi(operations.collect())], ErrorCode::OK).await? {
             Some(Response::Multi(results)) if results.iter().all(Result::is_ok) => Ok(()),
-            _ => Err(Lost::without_effect("a node has changed since it was read")),
+            _ => Err(RequestError::definite("a node has changed since it was read")),
         }
     }
 
@@ -194,35 +195,35 @@ impl Nodes {
         &mut self,
         requests: &[Request],
         tolerated: ErrorCode,
-    ) -> Result<Option<Response>, Lost> {
+    ) -> Result<Option<Response>, RequestError> {
         let mut replies = self.pipeline(requests).await?;
         if let Some(error) =
             replies.iter().filter_map(|reply| reply.as_ref().err()).find(|error| **error != tolerated)
         {
             self.session = None;
-            return Err(self.route.leave(error));
+            return Err(self.route.fail_over(error));
         }
         Ok(replies.pop().and_then(Result::ok))
     }
 
-    async fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<zookeeper::Reply>, Lost> {
+    async fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<zookeeper::Reply>, RequestError> {
         let mut session = match self.session.take() {
             Some(session) => session,
-            None => self.connect().await.map_err(Lost::harmless)?,
+            None => self.connect().await.map_err(RequestError::into_definite)?,
         };
         let replies = session.pipeline(requests).await;
         self.handshake = session.handshake();
         self.session = replies.is_ok().then_some(session);
-        replies.map_err(|why| self.route.leave(why))
+        replies.map_err(|why| self.route.fail_over(why))
     }
 
-    async fn connect(&mut self) -> Result<Session, Lost> {
+    async fn connect(&mut self) -> Result<Session, RequestError> {
         let connected =
             Session::connect(&self.route.node().address, self.route.timeout, &self.handshake).await;
-        connected.map_err(|why| self.route.leave(why))?.ok_or_else(|| {
+        connected.map_err(|why| self.route.fail_over(why))?.ok_or_else(|| {
             self.handshake =
                 ConnectRequest { last_zxid: self.handshake.last_zxid, ..ConnectRequest::default() };
-            Lost::without_effect("the session has expired")
+            RequestError::definite("the session has expired")
         })
     }
 

@@ -20,6 +20,8 @@ impl Cut {
     pub const ALL: [Cut; 3] = [Cut::Overwrite, Cut::Truncate, Cut::Delete];
 }
 
+/// # Errors
+/// A segment cannot be read or written.
 pub fn cut_log(log: &Path, cut: Cut, rng: &mut Rng) -> io::Result<()> {
     let mut segments: Vec<PathBuf> =
         fs::read_dir(log)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;

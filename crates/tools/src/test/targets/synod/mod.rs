@@ -6,7 +6,7 @@ mod writes;
 use super::{Fault, Target, etcd, isolated, program};
 use crate::test::Test;
 use crate::test::cluster::{Cluster, Node, Problem, SETTLE_TIMEOUT, spawn};
-use crate::test::wait::{Boxed, eventually, insist};
+use crate::test::wait::{Boxed, eventually, retry_for};
 use crate::test::workload::zookeeper::{self, Barrier};
 use crate::test::workload::{self, Endpoint, Workload};
 use log_cut::{Cut, cut_log};
@@ -30,6 +30,8 @@ const REFUSED: i32 = 4;
 /// APIs with a port of their own: the beginning of their workloads' names, and the variable of the port.
 const APIS: &[(&str, &str)] = &[("zookeeper-", "SYNOD_ZOOKEEPER_LISTEN"), ("consul-", "SYNOD_CONSUL_LISTEN")];
 
+/// # Errors
+/// The binary is not installed.
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let own = std::env::current_exe().unwrap_or_else(|_| "synod".into());
     let protocol = options.protocol.clone().unwrap_or_else(|| "raft".into());
@@ -174,13 +176,13 @@ impl Synod {
                 tokio::process::Command::from(self.synod(&["member", "replace", &name, "--json"]));
             command.args(["--timeout", "30s", "--endpoints", &others.join(",")]);
             let output = command.kill_on_drop(true).output().await?;
-            let said: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            said["token"].as_str().map(str::to_owned).zip(said["id"].as_u64()).ok_or_else(|| {
+            let response: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            response["token"].as_str().map(str::to_owned).zip(response["id"].as_u64()).ok_or_else(|| {
                 let why = String::from_utf8_lossy(&output.stderr);
                 Problem::Inconclusive(format!("{name} cannot be replaced: {}", why.trim()))
             })
         };
-        let (token, id) = insist(SETTLE_TIMEOUT, attempt).await?;
+        let (token, id) = retry_for(SETTLE_TIMEOUT, attempt).await?;
         cluster.lose_data(node, Fault::LostDisk).await?;
         cluster.nodes[node].joining = vec!["--token".into(), token];
         cluster.start(node)?;

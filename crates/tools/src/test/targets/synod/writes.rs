@@ -4,7 +4,7 @@
 //! Overwritten values and compactions of the history let the members collect garbage.
 
 use crate::test::cluster::{CALL_TIMEOUT, Node, Problem, SETTLE_TIMEOUT};
-use crate::test::wait::insist;
+use crate::test::wait::retry_for;
 use crate::test::workload::etcd::Session;
 use crate::test::workload::{Endpoint, Route};
 use bytes::Bytes;
@@ -65,16 +65,22 @@ impl Writers {
 }
 
 impl Acknowledged {
-    /// Describes a successful check. Fails if there was no write to lose.
+    /// Describes a successful check.
+    ///
+    /// # Errors
+    /// There was no write to lose.
     pub fn summary(&self) -> Result<String, Problem> {
         match self.keys.len() {
             0 => Err(Problem::Inconclusive("no write was acknowledged. Read the logs in the report".into())),
-            count => Ok(format!("every member has all of {count} further acknowledged writes")),
+            count => Ok(format!("every member has all of {count} additional acknowledged writes")),
         }
     }
 }
 
-/// Fails if a member lacks an acknowledged write, or has a value that nobody wrote.
+/// Compares a member's data with the acknowledged writes.
+///
+/// # Errors
+/// The member cannot be read, lacks a write, or has a value that nobody wrote.
 pub async fn check(Node { name, client, .. }: &Node, acknowledged: &Acknowledged) -> Result<(), Problem> {
     let pairs = read_all(&client.to_string()).await;
     let pairs = pairs.map_err(|error| Problem::Inconclusive(format!("{name} cannot be read: {error}")))?;
@@ -108,7 +114,7 @@ async fn read_all(endpoint: &str) -> Result<Vec<KeyValue>, grpc::CallError> {
     let mut pairs = Vec::new();
     loop {
         let read = async || grpc::call(&endpoint, SETTLE_TIMEOUT, "/etcdserverpb.KV/Range", &page).await;
-        let found: RangeResponse = insist(SETTLE_TIMEOUT, read).await?;
+        let found: RangeResponse = retry_for(SETTLE_TIMEOUT, read).await?;
         pairs.extend(found.kvs);
         match pairs.last() {
             Some(last) if found.more => page.key = [&last.key[..], &[0]].concat().into(),

@@ -4,7 +4,7 @@
 use super::Connection;
 use crate::test::wait::{Boxed, eventually};
 use crate::test::workload::generated::Driver;
-use crate::test::workload::{Actor, Client, Lost, Route, Workload};
+use crate::test::workload::{Actor, Client, RequestError, Route, Workload};
 use serde_json::{Value, json};
 use std::time::Duration;
 use synod_check::history::{Call, Header, Reply};
@@ -35,7 +35,7 @@ impl Client for Locker {
     }
 
     /// The sessions belong to a node of their own, because a fault may remove a server.
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         header.more.insert("expires".into(), false.into());
         let node = json!({"Node": self.api.shared.identifier(), "Address": "127.0.0.1"});
         Box::pin(async move { self.api.put("/v1/catalog/register", &node).await.map(drop) })
@@ -57,7 +57,7 @@ impl Client for Locker {
         Box::pin(eventually(timeout, async || self.step().await))
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(async move {
             self.api.put("/v1/catalog/deregister", &json!({"Node": self.api.shared.identifier()})).await?;
             self.api.clean_up().await
@@ -66,12 +66,13 @@ impl Client for Locker {
 }
 
 impl Locker {
-    async fn acquire(&mut self) -> Result<Reply, Lost> {
+    async fn acquire(&mut self) -> Result<Reply, RequestError> {
         let session = match self.session.take() {
             Some(session) => session,
             None => {
                 let body = json!({"Node": self.api.shared.identifier(), "Checks": [], "NodeChecks": []});
-                let created = self.api.put("/v1/session/create", &body).await.map_err(Lost::harmless)?;
+                let created =
+                    self.api.put("/v1/session/create", &body).await.map_err(RequestError::into_definite)?;
                 created.unwrap_or_default()["ID"].clone()
             }
         };
@@ -82,7 +83,7 @@ impl Locker {
         Ok(Reply::value(answer.map_or(false.into(), |done| done["Results"][0]["KV"]["ModifyIndex"].clone())))
     }
 
-    async fn release(&mut self) -> Result<Reply, Lost> {
+    async fn release(&mut self) -> Result<Reply, RequestError> {
         let lock = self.api.read(&[LOCK]).await?.remove(0);
         let is_released = match lock.session.filter(|_| lock.value.as_deref() == Some(self.name.as_bytes())) {
             Some(session) => self.on_lock("unlock", session.into()).await?.is_some(),
@@ -92,7 +93,7 @@ impl Locker {
         Ok(Reply::value(is_released))
     }
 
-    async fn on_lock(&mut self, verb: &str, session: Value) -> Result<Option<Value>, Lost> {
+    async fn on_lock(&mut self, verb: &str, session: Value) -> Result<Option<Value>, RequestError> {
         let mut op = self.api.op(verb, LOCK, &self.name, 0);
         op["KV"]["Session"] = session;
         self.api.txn(vec![op]).await

@@ -5,8 +5,8 @@
 
 mod lock;
 
-use super::generated::{Driver, Mix, accounts, apply, lists, transfer};
-use super::{Lost, Route, Shared, Workload, decoded};
+use super::generated::{Driver, Mix, Transfer, accounts, apply, lists, transfer};
+use super::{RequestError, Route, Shared, Workload, decoded};
 use crate::test::wait::Boxed;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -67,7 +67,7 @@ impl Driver for Connection {
         &mut self.route
     }
 
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         Box::pin(async move {
             self.read(&["ready"]).await?;
             for (name, value) in header.initial.as_object().into_iter().flatten() {
@@ -77,7 +77,7 @@ impl Driver for Connection {
         })
     }
 
-    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, Lost>> {
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>> {
         Box::pin(async move {
             match &*call.op {
                 "txn" => self.on_lists(call).await,
@@ -88,14 +88,14 @@ impl Driver for Connection {
         })
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(async move { self.txn(vec![self.op("delete-tree", "", "", 0)]).await.map(drop) })
     }
 }
 
 /// Operations.
 impl Connection {
-    async fn on_key(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn on_key(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let name = call.key.as_deref().unwrap_or("register");
         let value = json!(call.value).to_string();
         let (op, reply) = match &*call.op {
@@ -110,7 +110,7 @@ impl Connection {
         self.commit(vec![op]).await.map(|()| reply)
     }
 
-    async fn on_lists(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn on_lists(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let names = lists(call);
         let stored = self.read(&names).await?;
         let (reply, changed) = apply(call, &Vec::from_iter(stored.iter().map(|old| old.value.as_deref())));
@@ -125,11 +125,11 @@ impl Connection {
         Ok(reply)
     }
 
-    async fn on_transfer(&mut self, call: &Call) -> Result<Reply, Lost> {
-        let (from, to, amount) = transfer(call);
+    async fn on_transfer(&mut self, call: &Call) -> Result<Reply, RequestError> {
+        let Transfer { from, to, amount } = transfer(call);
         let mut ops = Vec::new();
         for (old, (name, by)) in self.read(&[from, to]).await?.iter().zip([(from, -amount), (to, amount)]) {
-            let balance = old.json().as_i64().ok_or_else(|| Lost::without_effect("no such account"))? + by;
+            let balance = old.json().as_i64().ok_or_else(|| RequestError::definite("no such account"))? + by;
             if balance < 0 {
                 return Ok(Reply::value(false));
             }
@@ -138,7 +138,7 @@ impl Connection {
         self.commit(ops).await.map(|()| Reply::value(true))
     }
 
-    async fn balances(&mut self) -> Result<Reply, Lost> {
+    async fn balances(&mut self) -> Result<Reply, RequestError> {
         let names = accounts();
         let stored = self.read(&Vec::from_iter(names.iter().map(String::as_str))).await?;
         Ok(Reply::value(names.into_iter().zip(stored.iter().map(Entry::json)).collect::<Value>()))
@@ -157,25 +157,25 @@ impl Connection {
     }
 
     /// Reads keys at one moment. The verb `get` would fail for a missing key.
-    async fn read(&mut self, names: &[&str]) -> Result<Vec<Entry>, Lost> {
+    async fn read(&mut self, names: &[&str]) -> Result<Vec<Entry>, RequestError> {
         let ops = names.iter().map(|name| self.op("get-tree", name, "", 0)).collect();
-        let answer = self.txn(ops).await.map_err(Lost::harmless)?;
-        let answer = answer.ok_or_else(|| Lost::without_effect("the read was refused"))?;
+        let answer = self.txn(ops).await.map_err(RequestError::into_definite)?;
+        let answer = answer.ok_or_else(|| RequestError::definite("the read was refused"))?;
         let found = answer["Results"].as_array().into_iter().flatten().map(|result| &result["KV"]);
         let entry = |name| found.clone().find(|kv| kv["Key"] == format!("{}{name}", self.shared.prefix));
         Ok(names.iter().map(|name| entry(name).map(Entry::of).unwrap_or_default()).collect())
     }
 
-    async fn commit(&mut self, ops: Vec<Value>) -> Result<(), Lost> {
-        self.txn(ops).await?.map(drop).ok_or_else(|| Lost::without_effect("a key has changed meanwhile"))
+    async fn commit(&mut self, ops: Vec<Value>) -> Result<(), RequestError> {
+        self.txn(ops).await?.map(drop).ok_or_else(|| RequestError::definite("a key has changed meanwhile"))
     }
 
     /// Returns `None` if the transaction was rolled back.
-    async fn txn(&mut self, ops: Vec<Value>) -> Result<Option<Value>, Lost> {
+    async fn txn(&mut self, ops: Vec<Value>) -> Result<Option<Value>, RequestError> {
         self.put("/v1/txn?consistent", &ops.into()).await
     }
 
-    async fn put(&mut self, path: &str, body: &Value) -> Result<Option<Value>, Lost> {
+    async fn put(&mut self, path: &str, body: &Value) -> Result<Option<Value>, RequestError> {
         let address = endpoint(&self.route.node().address);
         if self.http.address() != address {
             self.http = client_of(&address);
@@ -184,14 +184,14 @@ impl Connection {
             match timeout(self.route.timeout, self.http.ask(&Method::PUT, path, &[], body.to_string())).await
             {
                 Ok(Ok(answer)) => answer,
-                Ok(Err(NoAnswer::NotSent(why))) => return Err(self.route.leave(why).harmless()),
-                Ok(Err(NoAnswer::Lost(why))) => return Err(self.route.leave(why)),
-                Err(_) => return Err(self.route.leave("timeout")),
+                Ok(Err(NoAnswer::NotSent(why))) => return Err(self.route.fail_over(why).into_definite()),
+                Ok(Err(NoAnswer::Lost(why))) => return Err(self.route.fail_over(why)),
+                Err(_) => return Err(self.route.fail_over("timeout")),
             };
         match (answer.status, serde_json::from_slice(&answer.body)) {
             (StatusCode::OK, Ok(answer)) => Ok(Some(answer)),
             (StatusCode::CONFLICT, Ok(_)) => Ok(None),
-            _ => Err(self.route.leave(String::from_utf8_lossy(&answer.body))),
+            _ => Err(self.route.fail_over(String::from_utf8_lossy(&answer.body))),
         }
     }
 }

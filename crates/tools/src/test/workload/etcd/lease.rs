@@ -1,7 +1,7 @@
 //! Locks whose keys belong to leases. Clients renew their leases, release their locks, or abandon both. A
 //! lock's fencing token is the revision at which its key was created.
 
-use super::{Client, Is, Lost, Session, compare, delete, operation, revision};
+use super::{Client, Condition, RequestError, Session, compare, delete, operation, revision};
 use serde_json::Value;
 use synod_check::history::{Call, Reply};
 use synod_etcd::proto::etcdserverpb::request_op::Request;
@@ -96,7 +96,7 @@ impl Client {
         let reply = self.record(call, async |session| {
             let value = Value::from(lock.value.as_str()).to_string().into();
             let put = PutRequest { key: key.clone().into(), value, lease, ..PutRequest::default() };
-            change_if(session, &key, Is::Absent, Request::RequestPut(put)).await
+            change_if(session, &key, Condition::Absent, Request::RequestPut(put)).await
         });
         let Some(reply) = reply.await else { return false };
         let is_acquired = reply.value != Some(Value::Bool(false));
@@ -109,7 +109,7 @@ impl Client {
         (call.key, call.expect) = (Some(lock.name.as_str().into()), Some(lock.value.as_str().into()));
         let key = self.key(&lock.name);
         let reply = self.record(call, async |session| {
-            let expected = Is::Value(Value::from(lock.value.as_str()).to_string());
+            let expected = Condition::Value(Value::from(lock.value.as_str()).to_string());
             change_if(session, &key, expected, delete(&key)).await
         });
         let is_answered = reply.await.is_some();
@@ -121,10 +121,12 @@ impl Client {
     async fn leader(&mut self) -> bool {
         let reply = self.record(Call::new("leader"), async |session| {
             let request = StatusRequest::default();
-            let status: StatusResponse =
-                session.call("/etcdserverpb.Maintenance/Status", &request).await.map_err(Lost::harmless)?;
+            let status: StatusResponse = session
+                .call("/etcdserverpb.Maintenance/Status", &request)
+                .await
+                .map_err(RequestError::into_definite)?;
             match status.leader {
-                0 => Err(Lost::without_effect("the member knows no leader")),
+                0 => Err(RequestError::definite("the member knows no leader")),
                 _ => Ok(Reply::value(status.raft_term)),
             }
         });
@@ -133,7 +135,12 @@ impl Client {
 }
 
 /// Changes a key if the condition holds. The answer is the new revision, or false.
-async fn change_if(session: &mut Session, key: &str, is: Is, request: Request) -> Result<Reply, Lost> {
+async fn change_if(
+    session: &mut Session,
+    key: &str,
+    is: Condition,
+    request: Request,
+) -> Result<Reply, RequestError> {
     let request = TxnRequest {
         compare: vec![compare(key, is)],
         success: vec![operation(request)],

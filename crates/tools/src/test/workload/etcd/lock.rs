@@ -1,7 +1,7 @@
 //! A lock with fencing tokens. The lock is a key that holds its owner's name, and its create revision is the
 //! token. The guarded resource is a key that stores the largest token used.
 
-use super::{Client, Is, compare, decoded, delete, key, one, operation, put, responses, revision};
+use super::{Client, Condition, compare, decoded, delete, key, one, operation, put, responses, revision};
 use serde_json::Value;
 use synod_check::history::{Call, Header, Reply};
 use synod_etcd::proto::etcdserverpb::TxnRequest;
@@ -49,7 +49,7 @@ impl Client {
         let reply = self
             .record(Call::new("acquire"), async |session| {
                 let request = TxnRequest {
-                    compare: vec![compare(&key, Is::Absent)],
+                    compare: vec![compare(&key, Condition::Absent)],
                     success: vec![operation(put(&key, owner.to_string()))],
                     failure: vec![operation(Request::RequestRange(one(&key)))],
                 };
@@ -77,7 +77,7 @@ impl Client {
         let owner = Value::from(self.name.as_str()).to_string();
         let reply = self.record(Call::new("release"), async |session| {
             let request = TxnRequest {
-                compare: vec![compare(&key, Is::Value(owner))],
+                compare: vec![compare(&key, Condition::Value(owner))],
                 success: vec![operation(delete(&key))],
                 failure: Vec::new(),
             };
@@ -94,7 +94,7 @@ impl Client {
         call.more.insert("token".into(), token.into());
         let reply = self.record(call, async |session| {
             let request = TxnRequest {
-                compare: vec![compare(&key, Is::Below(padded(token + 1)))],
+                compare: vec![compare(&key, Condition::Below(padded(token + 1)))],
                 success: vec![operation(put(&key, padded(token)))],
                 failure: Vec::new(),
             };

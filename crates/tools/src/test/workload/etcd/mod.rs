@@ -8,7 +8,7 @@ mod store;
 mod watch;
 
 use super::generated::Mix;
-use super::{Actor, KEYS, Lost, Route, Shared, Workload, decoded};
+use super::{Actor, KEYS, RequestError, Route, Shared, Workload, decoded};
 use crate::test::wait::{Boxed, eventually};
 use serde_json::Value;
 pub use session::Session;
@@ -79,7 +79,7 @@ impl super::Client for Client {
         &mut self.session.route
     }
 
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         if self.kind == Kind::Lease {
             header.more.insert("grace".into(), GRACE_S.into());
         }
@@ -109,7 +109,7 @@ impl super::Client for Client {
         })
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(clean_up(&mut self.session, &self.shared.prefix))
     }
 }
@@ -134,7 +134,7 @@ impl Client {
     async fn record(
         &mut self,
         call: Call,
-        work: impl AsyncFnOnce(&mut Session) -> Result<Reply, Lost>,
+        work: impl AsyncFnOnce(&mut Session) -> Result<Reply, RequestError>,
     ) -> Option<Reply> {
         let node = self.session.route.node().name.clone();
         self.shared.record(&self.name, &node, call, work(&mut self.session)).await
@@ -151,9 +151,9 @@ async fn prepare(
     prefix: &str,
     initial: Vec<(String, String)>,
     header: &mut Header,
-) -> Result<(), Lost> {
+) -> Result<(), RequestError> {
     // Repeating this request is harmless: it writes only if the first key does not exist.
-    let absent = compare(&key(prefix, initial.first().map_or("", |(name, _)| name)), Is::Absent);
+    let absent = compare(&key(prefix, initial.first().map_or("", |(name, _)| name)), Condition::Absent);
     let puts = initial.into_iter().map(|(name, value)| put(&key(prefix, &name), value)).map(operation);
     let request = TxnRequest { compare: vec![absent], success: puts.collect(), failure: Vec::new() };
     let answer = session.txn(request).await?;
@@ -163,7 +163,7 @@ async fn prepare(
     Ok(())
 }
 
-async fn clean_up(session: &mut Session, prefix: &str) -> Result<(), Lost> {
+async fn clean_up(session: &mut Session, prefix: &str) -> Result<(), RequestError> {
     let key = prefix.to_owned().into();
     let range_end = prefix_end(prefix.as_bytes());
     let all = DeleteRangeRequest { key, range_end, prev_kv: false };
@@ -171,7 +171,7 @@ async fn clean_up(session: &mut Session, prefix: &str) -> Result<(), Lost> {
 }
 
 /// Condition on a key.
-enum Is {
+enum Condition {
     Absent,
     Value(String),
     /// The value is smaller than this, compared byte by byte.
@@ -180,12 +180,16 @@ enum Is {
     Changed(i64),
 }
 
-fn compare(key: &str, is: Is) -> Compare {
+fn compare(key: &str, is: Condition) -> Compare {
     let (target, result, union) = match is {
-        Is::Absent => (CompareTarget::Create, CompareResult::Equal, TargetUnion::CreateRevision(0)),
-        Is::Value(value) => (CompareTarget::Value, CompareResult::Equal, TargetUnion::Value(value.into())),
-        Is::Below(value) => (CompareTarget::Value, CompareResult::Less, TargetUnion::Value(value.into())),
-        Is::Changed(at) => (CompareTarget::Mod, CompareResult::Equal, TargetUnion::ModRevision(at)),
+        Condition::Absent => (CompareTarget::Create, CompareResult::Equal, TargetUnion::CreateRevision(0)),
+        Condition::Value(value) => {
+            (CompareTarget::Value, CompareResult::Equal, TargetUnion::Value(value.into()))
+        }
+        Condition::Below(value) => {
+            (CompareTarget::Value, CompareResult::Less, TargetUnion::Value(value.into()))
+        }
+        Condition::Changed(at) => (CompareTarget::Mod, CompareResult::Equal, TargetUnion::ModRevision(at)),
     };
     Compare {
         key: key.to_owned().into(),

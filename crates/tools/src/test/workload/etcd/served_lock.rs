@@ -4,7 +4,7 @@
 //! as the holder, so its attempt counts as failed. It revokes the lease before its next attempt.
 
 use super::{Client, one};
-use crate::test::workload::Lost;
+use crate::test::workload::RequestError;
 use bytes::Bytes;
 use synod_check::history::{Call, Reply};
 use synod_etcd::proto::etcdserverpb::{
@@ -55,7 +55,7 @@ impl Client {
                 attempt.held = Some((lock.key, token));
                 Ok(Reply::value(token))
             };
-            acquired.await.map_err(Lost::harmless)
+            acquired.await.map_err(RequestError::into_definite)
         });
         let is_held = reply.await.is_some();
         self.attempt = attempt;
@@ -68,14 +68,16 @@ impl Client {
             let reply = self.record(Call::new("release"), async |session| {
                 let answer = session.call("/v3lockpb.Lock/Unlock", &UnlockRequest { key }).await;
                 // After a refusal, the revocation releases the lock at some later time.
-                answer.map(|_: UnlockResponse| Reply::none()).map_err(|lost| Lost { certain: false, ..lost })
+                answer
+                    .map(|_: UnlockResponse| Reply::none())
+                    .map_err(|error| RequestError { is_definite: false, ..error })
             });
             reply.await;
         }
         let Some(id) = self.attempt.lease else { return true };
-        let answer: Result<LeaseRevokeResponse, Lost> =
+        let answer: Result<LeaseRevokeResponse, RequestError> =
             self.session.call("/etcdserverpb.Lease/LeaseRevoke", &LeaseRevokeRequest { id }).await;
-        if answer.err().is_none_or(|lost| lost.words.contains("lease not found")) {
+        if answer.err().is_none_or(|error| error.message.contains("lease not found")) {
             self.attempt.lease = None;
         }
         self.attempt.lease.is_none()

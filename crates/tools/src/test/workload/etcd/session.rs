@@ -1,6 +1,6 @@
 //! A client's session with the members: one connection, which moves to another member after a failure.
 
-use crate::test::workload::{Lost, Route};
+use crate::test::workload::{RequestError, Route};
 use prost::Message;
 use synod_client::grpc::{self, Connection, UNAVAILABLE, Watching};
 use synod_etcd::proto::etcdserverpb::request_op::Request;
@@ -25,56 +25,71 @@ impl Session {
         Session { route, connection: None }
     }
 
-    pub async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, Lost> {
-        self.call("/etcdserverpb.KV/Range", &request).await.map_err(Lost::harmless)
+    /// # Errors
+    /// As [`Session::call`].
+    pub async fn range(&mut self, request: RangeRequest) -> Result<RangeResponse, RequestError> {
+        self.call("/etcdserverpb.KV/Range", &request).await.map_err(RequestError::into_definite)
     }
 
     /// Runs one transaction.
-    pub async fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Lost> {
+    ///
+    /// # Errors
+    /// As [`Session::call`].
+    pub async fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, RequestError> {
         self.call("/etcdserverpb.KV/Txn", &request).await
     }
 
     /// Runs several reads or writes as one transaction without conditions.
-    pub async fn all(&mut self, requests: Vec<Request>) -> Result<TxnResponse, Lost> {
+    ///
+    /// # Errors
+    /// As [`Session::call`].
+    pub async fn all(&mut self, requests: Vec<Request>) -> Result<TxnResponse, RequestError> {
         let success = requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
         self.txn(TxnRequest { success, ..TxnRequest::default() }).await
     }
 
     /// Calls a method such as `/etcdserverpb.KV/Put`.
-    pub async fn call<Request: Message, Answer: Message + Default>(
+    ///
+    /// # Errors
+    /// The member has refused the request, or has not responded in time.
+    pub async fn call<Request: Message, Response: Message + Default>(
         &mut self,
         method: &str,
         request: &Request,
-    ) -> Result<Answer, Lost> {
+    ) -> Result<Response, RequestError> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => match timeout(self.route.timeout, grpc::connect(&self.route.node().address)).await {
                 Ok(Ok(connection)) => connection,
-                Ok(Err(error)) => return Err(self.leave(error).harmless()),
-                Err(_) => return Err(self.leave("no connection before the timeout").harmless()),
+                Ok(Err(error)) => return Err(self.fail_over(error).into_definite()),
+                Err(_) => return Err(self.fail_over("no connection before the timeout").into_definite()),
             },
         };
         let answer = timeout(self.route.timeout, connection.call(method, request)).await;
         self.connection = Some(connection);
         match answer {
             Ok(Ok(Ok(answer))) => Ok(answer),
-            Ok(Ok(Err((UNAVAILABLE, words)))) => Err(self.leave(words)),
-            Ok(Ok(Err((code, words)))) => {
-                Err(Lost { certain: REFUSED.contains(&code), words: format!("{words} (gRPC code {code})") })
-            }
-            Ok(Err(error)) => Err(self.leave(error)),
+            Ok(Ok(Err((UNAVAILABLE, message)))) => Err(self.fail_over(message)),
+            Ok(Ok(Err((code, message)))) => Err(RequestError {
+                is_definite: REFUSED.contains(&code),
+                message: format!("{message} (gRPC code {code})"),
+            }),
+            Ok(Err(error)) => Err(self.fail_over(error)),
             // The connection stays, so that a paused member finds the next request as soon as it resumes.
-            Err(_) if self.route.is_pinned => Err(self.route.leave("no answer before the timeout")),
-            Err(_) => Err(self.leave("no answer before the timeout")),
+            Err(_) if self.route.is_pinned => Err(self.route.fail_over("no answer before the timeout")),
+            Err(_) => Err(self.fail_over("no answer before the timeout")),
         }
     }
 
     /// Creates a watcher at the current member, on a connection of its own.
-    pub async fn watch(&mut self, request: &WatchCreateRequest) -> Result<Watching, Lost> {
+    ///
+    /// # Errors
+    /// As [`Session::call`].
+    pub async fn watch(&mut self, request: &WatchCreateRequest) -> Result<Watching, RequestError> {
         match timeout(self.route.timeout, Watching::open(&self.route.node().address, None, request)).await {
             Ok(Ok(watching)) => Ok(watching),
-            Ok(Err(error)) => Err(self.leave(error).harmless()),
-            Err(_) => Err(self.leave("no watch before the timeout").harmless()),
+            Ok(Err(error)) => Err(self.fail_over(error).into_definite()),
+            Err(_) => Err(self.fail_over("no watch before the timeout").into_definite()),
         }
     }
 
@@ -85,8 +100,8 @@ impl Session {
     }
 
     /// Reconnects after a failure, and returns its error.
-    pub fn leave(&mut self, why: impl std::fmt::Display) -> Lost {
+    pub fn fail_over(&mut self, why: impl std::fmt::Display) -> RequestError {
         self.connection = None;
-        self.route.leave(why)
+        self.route.fail_over(why)
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! A transaction on lists or accounts reads its keys, and then writes if none has changed since.
 
-use super::{Is, Session, compare, delete, key, one, operation, put, responses, revision};
+use super::{Condition, Session, compare, delete, key, one, operation, put, responses, revision};
 use crate::test::wait::Boxed;
 use crate::test::workload::generated::{self, Driver, Mix};
-use crate::test::workload::{Lost, Route, decoded};
+use crate::test::workload::{RequestError, Route, decoded};
 use serde_json::{Map, Value};
 use synod_check::history::{Call, Header, Reply};
 use synod_etcd::prefix_end;
@@ -25,13 +25,13 @@ impl Driver for Store {
         &mut self.session.route
     }
 
-    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), Lost>> {
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
         let initial = header.initial.as_object().into_iter().flatten();
         let initial = initial.map(|(name, value)| (name.clone(), value.to_string())).collect();
         Box::pin(super::prepare(&mut self.session, &self.prefix, initial, header))
     }
 
-    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, Lost>> {
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>> {
         Box::pin(async move {
             let mut reply = match (self.mix, &*call.op) {
                 (Mix::Append, _) => self.append(call).await,
@@ -48,7 +48,7 @@ impl Driver for Store {
         })
     }
 
-    fn clean_up(&mut self) -> Boxed<'_, Result<(), Lost>> {
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
         Box::pin(super::clean_up(&mut self.session, &self.prefix))
     }
 }
@@ -63,7 +63,7 @@ impl Store {
         name.strip_prefix(&self.prefix).unwrap_or(&name).to_owned()
     }
 
-    async fn read(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn read(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let end = call.more.get("end").and_then(Value::as_str).map(|end| key(&self.prefix, end));
         let range_end = end.clone().unwrap_or_default().into();
         let answer = self.session.range(RangeRequest { range_end, ..one(&self.key_of(call)) }).await?;
@@ -81,11 +81,11 @@ impl Store {
     }
 
     /// Runs a put, a delete or a compare-and-set.
-    async fn write(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn write(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let key = self.key_of(call);
         let compare = call.expect.iter().map(|expect| match expect {
-            Value::Null => compare(&key, Is::Absent),
-            expect => compare(&key, Is::Value(expect.to_string())),
+            Value::Null => compare(&key, Condition::Absent),
+            expect => compare(&key, Condition::Value(expect.to_string())),
         });
         let change = call.value.as_ref().map_or_else(|| delete(&key), |value| put(&key, value.to_string()));
         let compare = compare.collect();
@@ -100,10 +100,12 @@ impl Store {
     }
 
     /// Runs a transaction that writes if its comparison holds, and reads otherwise.
-    async fn conditional(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn conditional(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let key = |name: &Value| key(&self.prefix, name.as_str().unwrap_or_default());
         let list = |field: &str| call.more[field].as_array().into_iter().flatten();
-        let is = |step: &Value| if step[1] == "value" { Is::Value(step[3].to_string()) } else { Is::Absent };
+        let is = |step: &Value| {
+            if step[1] == "value" { Condition::Value(step[3].to_string()) } else { Condition::Absent }
+        };
         let request = TxnRequest {
             compare: list("compare").map(|step| compare(&key(&step[0]), is(step))).collect(),
             success: list("then").map(|step| operation(put(&key(&step[1]), step[2].to_string()))).collect(),
@@ -116,7 +118,7 @@ impl Store {
         Ok(super::at_revision(reply, revision(&answer)))
     }
 
-    async fn append(&mut self, call: &Call) -> Result<Reply, Lost> {
+    async fn append(&mut self, call: &Call) -> Result<Reply, RequestError> {
         let names = generated::lists(call);
         let read = self.read_all(&names).await?;
         let stored: Vec<_> = read.iter().map(|pair| pair.as_ref().map(|pair| &pair.value[..])).collect();
@@ -127,15 +129,15 @@ impl Store {
         Ok(reply)
     }
 
-    async fn balances(&mut self) -> Result<Reply, Lost> {
+    async fn balances(&mut self) -> Result<Reply, RequestError> {
         let all = RangeRequest { range_end: prefix_end(self.prefix.as_bytes()), ..one(&self.prefix) };
         let answer = self.session.range(all).await?;
         let balances = answer.kvs.iter().map(|pair| (self.name_of(pair), decoded(&pair.value)));
         Ok(Reply::value(balances.collect::<Value>()))
     }
 
-    async fn transfer(&mut self, call: &Call) -> Result<Reply, Lost> {
-        let (from, to, amount) = generated::transfer(call);
+    async fn transfer(&mut self, call: &Call) -> Result<Reply, RequestError> {
+        let generated::Transfer { from, to, amount } = generated::transfer(call);
         let read = self.read_all(&[from, to]).await?;
         // If an account is missing, the next read of all balances shows it.
         let balance = |at: usize| read[at].as_ref().and_then(|pair| decoded(&pair.value).as_i64());
@@ -149,9 +151,9 @@ impl Store {
     }
 
     /// Reads keys at one revision.
-    async fn read_all(&mut self, names: &[&str]) -> Result<Vec<Option<KeyValue>>, Lost> {
+    async fn read_all(&mut self, names: &[&str]) -> Result<Vec<Option<KeyValue>>, RequestError> {
         let reads = names.iter().map(|name| Request::RequestRange(one(&key(&self.prefix, name))));
-        let answer = self.session.all(reads.collect()).await.map_err(Lost::harmless)?;
+        let answer = self.session.all(reads.collect()).await.map_err(RequestError::into_definite)?;
         let mut responses = responses(&answer);
         Ok(names.iter().map(|_| responses.next().and_then(found).cloned()).collect())
     }
@@ -161,16 +163,19 @@ impl Store {
         names: &[&str],
         read: &[Option<KeyValue>],
         writes: Vec<(&str, String)>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), RequestError> {
         let unchanged = names.iter().zip(read).map(|(name, pair)| {
-            compare(&key(&self.prefix, name), Is::Changed(pair.as_ref().map_or(0, |pair| pair.mod_revision)))
+            compare(
+                &key(&self.prefix, name),
+                Condition::Changed(pair.as_ref().map_or(0, |pair| pair.mod_revision)),
+            )
         });
         let puts = writes.into_iter().map(|(name, value)| operation(put(&key(&self.prefix, name), value)));
         let request =
             TxnRequest { compare: unchanged.collect(), success: puts.collect(), failure: Vec::new() };
         match self.session.txn(request).await?.succeeded {
             true => Ok(()),
-            false => Err(Lost::without_effect("a key has changed since it was read")),
+            false => Err(RequestError::definite("a key has changed since it was read")),
         }
     }
 }

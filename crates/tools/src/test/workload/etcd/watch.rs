@@ -1,7 +1,7 @@
 //! Clients that watch all keys of a run. Every client receives the changes of all, and reconnects now and
 //! then. In the workload `progress`, clients also request progress notifications, and resume after them.
 
-use super::{Client, KEYS, Lost, Session, at_revision, decoded, delete, key, put, revision};
+use super::{Client, KEYS, RequestError, Session, at_revision, decoded, delete, key, put, revision};
 use crate::test::wait::BACKOFF;
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ impl Watch {
     }
 
     /// Connects if necessary, and returns the responses that arrive within a short time.
-    async fn receive(&mut self, session: &mut Session, prefix: &str) -> Result<Reply, Lost> {
+    async fn receive(&mut self, session: &mut Session, prefix: &str) -> Result<Reply, RequestError> {
         let mut open = match self.open.take() {
             Some(open) => open,
             None => session.watch(&self.request(prefix)).await?,
@@ -88,11 +88,11 @@ impl Watch {
                     continue;
                 }
                 Ok(Ok(None)) => "the member has ended the watch".to_owned(),
-                Ok(Err((code, words))) => format!("{words} (gRPC code {code})"),
+                Ok(Err((code, message))) => format!("{message} (gRPC code {code})"),
                 Err(error) => error.to_string(),
             };
-            let lost = session.leave(why).harmless();
-            return if responses.is_empty() { Err(lost) } else { Ok(Reply::value(responses)) };
+            let error = session.fail_over(why).into_definite();
+            return if responses.is_empty() { Err(error) } else { Ok(Reply::value(responses)) };
         }
         self.open = Some(open);
         Ok(Reply::value(responses))
