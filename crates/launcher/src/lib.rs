@@ -81,6 +81,11 @@ impl Process {
         self.child.id()
     }
 
+    /// Returns the ids of the process and its descendants, with parents before their children.
+    pub fn tree_ids(&self) -> Vec<u32> {
+        walk_tree(self.id(), |_| true)
+    }
+
     /// Sends a signal. Call it only before an exit status was returned: afterwards the id may be reused.
     ///
     /// # Errors
@@ -172,15 +177,22 @@ pub fn send_signal(id: u32, signal: Signal) -> io::Result<()> {
 /// Signals the descendants of a stopped process. Each parent is stopped before its children are listed. It
 /// can then neither start nor reap a child, so no id in the list passes to a foreign process.
 fn signal_descendants(id: u32, signal: Signal) {
+    let tree = walk_tree(id, |id| send_signal(*id, Signal::STOP).is_ok());
+    // Ignore errors: a descendant may have ended by itself.
+    tree[1..].iter().rev().for_each(|id| drop(send_signal(*id, signal)));
+}
+
+/// Lists a process and its descendants. `visit` is called for each descendant before its children are listed,
+/// and returns false to skip it.
+fn walk_tree(id: u32, visit: fn(&u32) -> bool) -> Vec<u32> {
     let mut tree = vec![id];
     let mut listed = 0;
     while listed < tree.len() {
         let children = children_of(&tree[listed..]);
         listed = tree.len();
-        tree.extend(children.into_iter().filter(|id| send_signal(*id, Signal::STOP).is_ok()));
+        tree.extend(children.into_iter().filter(visit));
     }
-    // Ignore errors: a descendant may have ended by itself.
-    tree[1..].iter().rev().for_each(|id| drop(send_signal(*id, signal)));
+    tree
 }
 
 fn children_of(parents: &[u32]) -> Vec<u32> {

@@ -15,8 +15,15 @@ const SEARCHES_MAX: usize = 16;
 pub(super) struct Members {
     pub(super) guard: Pid,
     pub(super) command: Option<Pid>,
-    /// Ids and start times from the last search. These processes stay members when their parents end.
-    known: HashSet<(Pid, u64)>,
+    /// Result of the last search. These processes stay members when their parents end.
+    known: HashSet<Identity>,
+}
+
+/// A process id with its start time, because ids are reused.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Identity {
+    id: Pid,
+    started: u64,
 }
 
 struct Entry {
@@ -25,6 +32,12 @@ struct Entry {
     group: Option<Pid>,
     started: u64,
     is_stopped: bool,
+}
+
+impl Entry {
+    fn identity(&self) -> Identity {
+        Identity { id: self.id, started: self.started }
+    }
 }
 
 impl Members {
@@ -90,14 +103,14 @@ impl Members {
             entry.group.is_some_and(|group| self.is_own(group)) || Some(entry.id) == self.command
         };
         let mut members: Vec<Entry> = others.extract_if(.., is_root).collect();
-        members.extend(others.extract_if(.., |entry| self.known.contains(&(entry.id, entry.started))));
+        members.extend(others.extract_if(.., |entry| self.known.contains(&entry.identity())));
 
         let mut visited = 0;
         while let Some(parent) = members.get(visited).map(|member| member.id) {
             members.extend(others.extract_if(.., |entry| entry.parent == Some(parent)));
             visited += 1;
         }
-        self.known = members.iter().map(|member| (member.id, member.started)).collect();
+        self.known = members.iter().map(Entry::identity).collect();
         members
     }
 }
@@ -106,7 +119,7 @@ impl Members {
 /// would continue it, as below `ssh -t` or `docker run -it`.
 pub(super) fn has_job_control() -> bool {
     let session = list().process(sysinfo::Pid::from_u32(std::process::id())).and_then(|own| own.session_id());
-    group_of(getpid()) != session.and_then(converted)
+    group_of(getpid()) != session.and_then(to_pid)
 }
 
 /// Returns the group of a process. `rustix` cannot represent the group 0, which Linux reports for its own
@@ -130,10 +143,10 @@ pub(super) fn parse_id(text: &str) -> Option<Pid> {
 /// Returns all processes except zombies, which nobody may ever reap in a container.
 fn processes() -> Vec<Entry> {
     let entry = |process: &sysinfo::Process| {
-        let id = converted(process.pid()).filter(|_| process.status() != ProcessStatus::Zombie)?;
+        let id = to_pid(process.pid()).filter(|_| process.status() != ProcessStatus::Zombie)?;
         Some(Entry {
             id,
-            parent: process.parent().and_then(converted),
+            parent: process.parent().and_then(to_pid),
             group: group_of(id),
             started: process.start_time(),
             is_stopped: process.status() == ProcessStatus::Stop,
@@ -150,6 +163,6 @@ pub(crate) fn list() -> System {
     system
 }
 
-fn converted(id: sysinfo::Pid) -> Option<Pid> {
+fn to_pid(id: sysinfo::Pid) -> Option<Pid> {
     i32::try_from(id.as_u32()).ok().and_then(Pid::from_raw)
 }
