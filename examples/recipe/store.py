@@ -10,7 +10,7 @@ import sqlite3
 import sys
 import threading
 
-number, data, port, peer_port, peers = sys.argv[1:6]
+number, data, host, port, peer_port, peers = sys.argv[1:7]
 primary = peers.split(",")[0].split(":")
 lock, cache = threading.Lock(), {}
 database = sqlite3.connect(data + "/store.db", check_same_thread=False)
@@ -57,6 +57,6 @@ class Server(socketserver.ThreadingTCPServer):
     allow_reuse_address, request_queue_size = True, 128
 
 
-threading.Thread(target=Server(("127.0.0.1", int(peer_port)), Handler).serve_forever).start()
+threading.Thread(target=Server((host, int(peer_port)), Handler).serve_forever).start()
 print("node", number, "starts", flush=True)
-Server(("127.0.0.1", int(port)), Handler).serve_forever()
+Server((host, int(port)), Handler).serve_forever()

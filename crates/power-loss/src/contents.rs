@@ -98,7 +98,8 @@ impl Contents {
     pub(crate) fn torn(&self, newer: &Contents, is_kept: &mut dyn FnMut() -> bool) -> Contents {
         let mut torn = self.clone();
         for page in self.differing_pages(newer) {
-            for (offset, sector) in (page..).step_by(SECTOR_BYTES).zip(newer.page(page).chunks(SECTOR_BYTES)) {
+            for (offset, sector) in (page..).step_by(SECTOR_BYTES).zip(newer.page(page).chunks(SECTOR_BYTES))
+            {
                 if is_kept() {
                     torn.write(offset, sector);
                 }

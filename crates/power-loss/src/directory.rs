@@ -41,7 +41,7 @@ impl Files {
     /// `scratch` files and directories, relative to the root, are ignored.
     ///
     /// # Errors
-    /// The first reason why the model cannot be trusted.
+    /// A reason why the model cannot be trusted. It is [`Error::ContentMismatch`] only if there is no other.
     pub fn verify(&self, scratch: &[PathBuf]) -> Result<(), Error> {
         if let Some(method) = self.gaps.asynchronous_io {
             return Err(Error::AsynchronousIo(method));
@@ -54,22 +54,22 @@ impl Files {
         let real = list(&self.tree.root)?;
         let model = self.tree.list();
         let unknown = real.keys().filter(|path| !model.contains_key(*path));
+        let mut result = Ok(());
         for path in model.keys().chain(unknown).filter(is_checked) {
-            let is_explained = match model.get(path).zip(real.get(path)) {
-                Some((Node::Directory(_), metadata)) => metadata.is_dir(),
-                Some((Node::File(file), _)) => {
+            match model.get(path).zip(real.get(path)) {
+                Some((Node::Directory(_), metadata)) if metadata.is_dir() => {}
+                Some((Node::File(file), metadata)) if metadata.is_file() => {
                     if let Some(method) = &file.untraceable {
                         return Err(Error::Untraceable { path: path.clone(), method: method.clone() });
                     }
-                    file.current.explains(&Contents::read(&File::open(path)?)?, &file.uncertain)
+                    if !file.current.explains(&Contents::read(&File::open(path)?)?, &file.uncertain) {
+                        result = Err(Error::ContentMismatch(path.clone()));
+                    }
                 }
-                None => false,
-            };
-            if !is_explained {
-                return Err(Error::Mismatch(path.clone()));
+                _ => return Err(Error::NameMismatch(path.clone())),
             }
         }
-        Ok(())
+        result
     }
 
     /// Returns each real file, except the `scratch` ones, to its contents at its last sync. Returns the paths

@@ -17,9 +17,13 @@ pub enum Error {
     /// The program submits I/O through a queue, which hides both writes and syncs.
     #[error("the program uses {0}, which cannot be followed. Turn its asynchronous I/O off")]
     AsynchronousIo(&'static str),
-    /// A real file differs from the model.
-    #[error("{0} has changed in a way that cannot be followed. Check that no other process writes to it")]
-    Mismatch(PathBuf),
+    /// A file exists only in the directory, or only in the model.
+    #[error("{0} was created or removed in a way that cannot be followed. Check that no other process does")]
+    NameMismatch(PathBuf),
+    /// A file's contents differ from the model. That can also happen by chance: databases keep appending to
+    /// a log buffer while it is written, so the kernel may copy newer bytes than `strace` did.
+    #[error("{0} has contents that the trace does not explain. Check that no other process writes to it")]
+    ContentMismatch(PathBuf),
     /// The program keeps data where the power loss does not reach it.
     #[error("the program keeps {0} outside its data directory. Move it there")]
     Outside(PathBuf),

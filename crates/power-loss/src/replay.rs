@@ -108,7 +108,9 @@ impl Files {
     fn on_completed(&mut self, thread: u64, call: &Call) -> Option<()> {
         match call {
             Call::Spawn { child, shares_files } => self.on_spawn(thread, *child, *shares_files),
-            Call::ChangeDirectory(path) => self.process(thread).working_directory = self.resolve(thread, path),
+            Call::ChangeDirectory(path) => {
+                self.process(thread).working_directory = self.resolve(thread, path)
+            }
             Call::Open { file, creates, truncates, mode } => {
                 let inode = self.on_open(thread, file, *creates, *mode)?;
                 if *truncates {
@@ -165,7 +167,11 @@ impl Files {
                 }
             }
             Call::SyncMappings => {
-                self.process(thread).mappings.clone().iter().for_each(|mapping| self.tree.sync(mapping.inode));
+                self.process(thread)
+                    .mappings
+                    .clone()
+                    .iter()
+                    .for_each(|mapping| self.tree.sync(mapping.inode));
             }
             Call::Unmap(range) => {
                 let mappings = &mut self.process(thread).mappings;
@@ -271,7 +277,8 @@ impl Files {
         }
 
         // These differ during a concurrent rename. In doubt, it is safe to sync too much.
-        let inodes: BTreeSet<Inode> = self.inode(thread, file).into_iter().chain(self.inode_by_path(file)).collect();
+        let inodes: BTreeSet<Inode> =
+            self.inode(thread, file).into_iter().chain(self.inode_by_path(file)).collect();
         if inodes.is_empty() && !file.is_deleted {
             self.tree.sync_all();
         }
@@ -313,7 +320,8 @@ impl Files {
     fn process(&mut self, thread: u64) -> &mut Process {
         let Kernel { threads, processes, .. } = &mut self.kernel;
         let index = *threads.entry(thread).or_insert_with(|| {
-            processes.push(Process { working_directory: self.working_directory.clone(), ..Process::default() });
+            processes
+                .push(Process { working_directory: self.working_directory.clone(), ..Process::default() });
             processes.len() - 1
         });
         &mut processes[index]

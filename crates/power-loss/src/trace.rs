@@ -159,7 +159,8 @@ impl Record {
 
         let is_interrupted = end.is_none();
         let end = end.unwrap_or(u64::MAX);
-        let mut push = |position, call| events.push(Event { position, thread: self.thread, call, is_interrupted });
+        let mut push =
+            |position, call| events.push(Event { position, thread: self.thread, call, is_interrupted });
         match call {
             None if !is_interrupted => return Err(Error::Syntax(format!("{:.60}", self.text))),
             None | Some(Call::Irrelevant) => {}
@@ -328,7 +329,10 @@ impl Syscall<'_> {
 
 /// Decodes the flags of `open` or `pwritev2`.
 fn write_mode(flags: &str) -> WriteMode {
-    WriteMode { appends: flags.contains("_APPEND"), syncs: flags.contains("_SYNC") || flags.contains("_DSYNC") }
+    WriteMode {
+        appends: flags.contains("_APPEND"),
+        syncs: flags.contains("_SYNC") || flags.contains("_DSYNC"),
+    }
 }
 
 fn number(text: &str) -> Option<u64> {

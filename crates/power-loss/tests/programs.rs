@@ -152,14 +152,15 @@ fn a_write_of_another_process_is_an_error_and_nothing_is_discarded() {
     for name in ["old", "other"] {
         let Some(run) = Run::of("new('a', b'kept')") else { return };
         fs::write(run.root.join(name), "new").expect("written");
-        assert!(matches!(run.lose_power(&[]), Err(Error::Mismatch(_))));
+        assert!(matches!(run.lose_power(&[]), Err(Error::ContentMismatch(_) | Error::NameMismatch(_))));
         assert_eq!(run.read("a"), "kept");
     }
 }
 
 #[test]
 fn data_outside_the_directory_is_an_error() {
-    for script in ["fsync(new('../b', b'x')); rename('../b', '../c')", "mkdir('../d'); symlink('../d', 'd')"] {
+    for script in ["fsync(new('../b', b'x')); rename('../b', '../c')", "mkdir('../d'); symlink('../d', 'd')"]
+    {
         let Some(run) = Run::of(script) else { return };
         assert!(matches!(run.lose_power(&[]), Err(Error::Outside(_))), "{script}");
     }

@@ -33,7 +33,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Grow a cluster", &["group", "range"]),
     ("Security", &["cert", "auth", "user", "role"]),
     #[cfg(feature = "tools")]
-    ("Test and measure", &["sim", "shrink", "check", "test", "bench", "failover"]),
+    ("Test and measure", &["sim", "shrink", "check", "test", "bench"]),
     ("Shell", &["completions", "man"]),
 ];
 

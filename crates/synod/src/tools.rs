@@ -6,7 +6,7 @@ use clap::Subcommand;
 use std::process::ExitCode;
 use std::time::Duration;
 use synod_cli::failure::Failure;
-use synod_tools::{bench, check, demo, failover, test};
+use synod_tools::{bench, check, demo, test};
 
 /// Time after which a simulation is long enough to recommend an optimised build.
 const LONG_SIMULATION: Duration = Duration::from_secs(2);
@@ -40,9 +40,6 @@ pub enum Tool {
     /// Measure throughput and latency of any server with the API of etcd or ZooKeeper
     #[command(after_help = bench::EXAMPLE)]
     Bench(bench::Bench),
-    /// Measure the pause of writes after a leader crashes, hangs or is partitioned
-    #[command(after_help = failover::EXAMPLE)]
-    Failover(failover::Failover),
 }
 
 /// Runs a tool, and returns its exit code.
@@ -60,7 +57,6 @@ pub fn run(tool: Tool) -> Result<ExitCode, Failure> {
         Tool::Flp(options) => flp::run(&options)?,
         Tool::Replay(options) => replay::run(&options)?,
         Tool::Bench(options) => bench::run(&options)?,
-        Tool::Failover(options) => failover::run(&options)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -79,7 +75,7 @@ pub fn maybe_exit_without_verdict(error: &clap::Error) {
 fn warn_if_slow(tool: &Tool, notice: &'static str) {
     let warn = move || eprintln!("synod: {notice}");
     match tool {
-        Tool::Bench(_) | Tool::Check(_) | Tool::Failover(_) => warn(),
+        Tool::Bench(_) | Tool::Check(_) => warn(),
         Tool::Sim(_) | Tool::Shrink(_) | Tool::Flp(_) => {
             std::thread::spawn(move || {
                 std::thread::sleep(LONG_SIMULATION);

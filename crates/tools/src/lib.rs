@@ -12,7 +12,6 @@ extern crate synod_client;
 pub mod bench;
 pub mod check;
 pub mod demo;
-pub mod failover;
 mod log;
 mod prefix;
 mod supervisor;

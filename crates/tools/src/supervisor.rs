@@ -88,32 +88,8 @@ struct Shared {
 }
 
 impl Supervisor {
-    /// Starts `count` members with their data below `folder`, waits until each accepts clients, and forwards
-    /// their events.
-    pub async fn start(
-        folder: &Path,
-        protocol: &str,
-        count: u64,
-        ports: Ports,
-    ) -> Result<Supervisor, String> {
-        Supervisor::start_named("demo", folder, protocol, count, ports).await
-    }
-
-    /// Like [`Supervisor::start`], with a name for the cluster. Needed if there are several clusters.
-    pub async fn start_named(
-        cluster: &str,
-        folder: &Path,
-        protocol: &str,
-        count: u64,
-        ports: Ports,
-    ) -> Result<Supervisor, String> {
-        let supervisor = Supervisor::start_unwatched(cluster, folder, protocol, count, ports).await?;
-        supervisor.watch_all();
-        Ok(supervisor)
-    }
-
-    /// Like [`Supervisor::start`], but a majority of the members is enough. Also returns the reasons why the
-    /// others did not start.
+    /// Starts `count` members with their data below `folder`, waits until a majority accepts clients, and
+    /// forwards their events. Also returns the reasons why the others did not start.
     pub async fn start_majority(
         folder: &Path,
         protocol: &str,
@@ -134,8 +110,8 @@ impl Supervisor {
         }
     }
 
-    /// Like [`Supervisor::start_named`], but does not forward events. Producing events costs the members
-    /// time, which would distort measurements.
+    /// Starts a named cluster, and waits for all members. Does not forward events, because producing them
+    /// costs the members time, which would distort measurements.
     pub async fn start_unwatched(
         cluster: &str,
         folder: &Path,

@@ -76,8 +76,8 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod test zookeeper", Not("needs ZooKeeper and a minute; `.ci/nightly` runs it")),
     ("synod test postgres", Not("needs PostgreSQL and half a minute, as above")),
     ("synod test examples/recipe/store.toml --faults", With("--for 2s", &[0, 1, 2])),
-    ("synod failover", Not("takes minutes; the next entry is a short run")),
-    ("synod failover --protocol zab", With("--runs 1", &[0])),
+    ("synod test examples/valkey", Not("needs Valkey and a minute; `.ci/nightly` runs it")),
+    ("synod test examples/mariadb", Not("needs MariaDB and a minute; `.ci/nightly` runs it")),
     ("synod flp", With("--seeds 2 --steps 200", &[0])),
     ("synod shrink --nodes 3 --swarm=majority-lies", With("--for 1s", &[0])),
     // Shorter runs are refused, because they cannot show progress.
@@ -448,7 +448,11 @@ fn run_all(desk: &Desk, commands: &[Found]) -> Vec<String> {
         let (command, expected, reason) = match treatment(text) {
             (beginning, With(options, codes)) => (shortened(text, beginning, options), codes, ""),
             // The help is printed if all options before it are valid.
-            (_, Not(reason)) => (format!("{} --help", words(text).trim_end_matches(" &")), &[0][..], reason),
+            (_, Not(reason)) => {
+                let words = words(text);
+                let own = words.split_once(" -- ").map_or(&*words, |(own, _)| own);
+                (format!("{} --help", own.trim_end_matches(" &")), &[0][..], reason)
+            }
         };
         let begun = std::time::Instant::now();
         let (mut code, mut output) = desk.run(&command);
@@ -468,7 +472,7 @@ fn run_all(desk: &Desk, commands: &[Found]) -> Vec<String> {
 
 /// True if a command neither uses nor changes the shared cluster.
 fn is_alone(command: &str) -> bool {
-    let alone = ["sim", "check", "shrink", "flp", "lab", "man", "completions", "failover"];
+    let alone = ["sim", "check", "shrink", "flp", "lab", "man", "completions"];
     let name = command.strip_prefix("synod ").and_then(|rest| rest.split_whitespace().next());
     let has_own_nodes = name == Some("test") && !command.contains("--endpoints");
     has_own_nodes || matches!(treatment(command).1, Not(_)) || name.is_some_and(|name| alone.contains(&name))
@@ -493,8 +497,7 @@ fn every_command_of_the_documents_works() {
     let mut seen = HashSet::new();
     let alone: Vec<Found> = alone.into_iter().filter(|found| seen.insert(words(&found.text))).collect();
     // These take long, and need no file of another command.
-    let is_long =
-        |found: &Found| found.text.starts_with("synod failover") || found.text.starts_with("synod flp");
+    let is_long = |found: &Found| found.text.starts_with("synod flp");
     let (long, alone): (Vec<Found>, Vec<Found>) = alone.into_iter().partition(is_long);
     let demo = Demo::steady("documents");
     let failed: Vec<String> = std::thread::scope(|scope| {

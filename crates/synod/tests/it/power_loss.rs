@@ -16,9 +16,9 @@ mod cluster;
 use cluster::{Acknowledged, Cluster, MEMBERS};
 use std::collections::BTreeMap;
 use std::path::Path;
-use synod_protocols::Rng;
 use std::process::Command;
 use synod_power_loss::{Event, Files, STRACE_OPTIONS, parse};
+use synod_protocols::Rng;
 
 /// `SYNOD_SEED=<first> SYNOD_SEEDS=<count>` selects longer runs. A seed does not determine the order of the
 /// members' threads, so a failed run keeps its files.

@@ -1,5 +1,6 @@
 //! Faults, throughput and latency on one axis of time, as SVG.
 
+use super::leader::LeaderChange;
 use super::load::Band;
 use super::targets::Fault;
 use synod_check::history::{History, Moment, Operation, OperationIndex, Outcome};
@@ -13,7 +14,7 @@ pub const STYLE: &str = "\
 .s0{stroke:#2b7fd0}.s1{stroke:#c98a00}.s2{stroke:#d6409f;stroke-dasharray:4 3}";
 
 /// Left and right end of the axis of time, in pixels.
-const LEFT: f64 = 110.0;
+const LEFT: f64 = 130.0;
 const RIGHT: f64 = 1080.0;
 const LANE_HEIGHT: f64 = 20.0;
 const PLOT_HEIGHT: f64 = 150.0;
@@ -34,13 +35,19 @@ pub fn series(outcome: &Outcome) -> usize {
 }
 
 /// Draws a run. A line marks the last of the `witnesses` of a violation.
-pub fn svg(history: &History, bands: &[Band], witnesses: &[OperationIndex]) -> String {
+pub fn svg(
+    history: &History,
+    bands: &[Band],
+    leaders: &[LeaderChange],
+    witnesses: &[OperationIndex],
+) -> String {
     let ends = history.operations.iter().map(ended);
     let end = ends.chain(bands.iter().filter_map(|band| Some(band.to?.as_secs_f64()))).fold(1.0, f64::max);
     let interval = rounded((end / POINTS_MAX).max(0.2));
     let intervals = intervals(history, interval, (end / interval) as usize + 1);
     let mut chart =
         Chart { bands, interval, end: intervals.len() as f64 * interval, top: 20.0, svg: String::new() };
+    chart.leaders(leaders);
     chart.lanes();
 
     let most = intervals.iter().flat_map(|found| found.counts).fold(1.0, f64::max) / interval;
@@ -103,6 +110,23 @@ struct Chart<'a> {
 }
 
 impl Chart<'_> {
+    /// Draws a lane with a mark for each change of leader.
+    fn leaders(&mut self, changes: &[LeaderChange]) {
+        if changes.is_empty() {
+            return;
+        }
+        self.rule(self.top + LANE_HEIGHT - 4.0);
+        self.text(LEFT - 8.0, self.top + 12.0, "end", "leader");
+        for (at, LeaderChange { at: time, node }) in changes.iter().enumerate() {
+            let x = self.x(time.as_secs_f64());
+            self.svg += &format!("<path class=s0 d=\"M{x:.1} {}v16\"><title>{node}</title></path>", self.top);
+            if changes.get(at + 1).is_none_or(|next| self.x(next.at.as_secs_f64()) > x + 20.0) {
+                self.text(x + 3.0, self.top + 12.0, "start", node);
+            }
+        }
+        self.top += LANE_HEIGHT;
+    }
+
     /// Draws a lane for each kind of fault.
     fn lanes(&mut self) {
         let mut faults: Vec<&str> = self.bands.iter().map(|band| &*band.fault).collect();
@@ -184,11 +208,12 @@ impl Chart<'_> {
     }
 }
 
-fn seconds(moment: Moment) -> f64 {
+pub fn seconds(moment: Moment) -> f64 {
     moment.time.unwrap_or_default().0 as f64 / 1e9
 }
 
-fn ended(operation: &Operation) -> f64 {
+/// Returns the second at which an operation returned, or was invoked if it never did.
+pub fn ended(operation: &Operation) -> f64 {
     seconds(operation.returned.unwrap_or(operation.invoked))
 }
 

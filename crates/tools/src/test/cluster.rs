@@ -1,20 +1,23 @@
 //! The nodes of a target: their addresses, files and processes.
 
-use super::proxy::{Network, Source};
+use super::clock::{self, Clock};
+use super::disk::{Disk, Loss};
+use super::network::Network;
+use super::plan::Plan;
+use super::sandbox::Sandbox;
 use super::targets::{Fault, Target};
-use super::wait::{BACKOFF, eventually};
+use super::wait::{backoff, eventually};
 use super::workload::Endpoint;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_launcher::{Process, Signal};
-use synod_server::local_addresses;
-use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 /// Time limit for a node to be ready, and for each step of its repair. After it, the run is inconclusive.
@@ -27,8 +30,10 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the nodes to stop at the end. After it, they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum length in bytes of the end of a log in a message.
-const QUOTE_BYTES_MAX: u64 = 400;
+/// Maximum number of characters that a message quotes from a log.
+const QUOTE_CHARS_MAX: usize = 400;
+/// Number of bytes at the end of a log that are searched for the cause of a crash.
+const CAUSE_BYTES_MAX: u64 = 16 << 10;
 
 /// Reason why a run cannot be valid, apart from its history.
 #[derive(Clone, Debug)]
@@ -52,6 +57,7 @@ impl From<io::Error> for Problem {
     }
 }
 
+#[derive(Clone)]
 pub struct Node {
     /// `n1`, `n2` and so on.
     pub name: String,
@@ -61,30 +67,18 @@ pub struct Node {
     pub peer: SocketAddr,
     /// An additional address on which the node may listen, such as that of a second API.
     pub extra: SocketAddr,
-    /// Proxies at which this node reaches each node, including itself.
+    /// Addresses at which this node reaches each node, including itself.
     pub peers: Vec<SocketAddr>,
     pub data: PathBuf,
     pub log: PathBuf,
     /// Arguments with which a replaced node joins the cluster.
     pub joining: Vec<String>,
-    process: Option<Process>,
 }
 
 impl Node {
     /// Returns this node's settings in a cluster of only these nodes.
     pub fn among(&self, nodes: std::ops::Range<usize>) -> Node {
-        let name = self.name.clone();
-        let data = self.data.clone();
-        let log = self.log.clone();
-        Node {
-            name,
-            data,
-            log,
-            peers: self.peers[nodes].to_vec(),
-            joining: Vec::new(),
-            process: None,
-            ..*self
-        }
+        Node { peers: self.peers[nodes].to_vec(), joining: Vec::new(), ..self.clone() }
     }
 }
 
@@ -95,73 +89,69 @@ pub struct Cluster {
     /// The nodes, as the workload's clients reach them.
     pub endpoints: Vec<Endpoint>,
     pub network: Network,
+    /// The latest incarnation of each node.
+    incarnations: Vec<Incarnation>,
+    sandbox: Option<Sandbox>,
+    faults: Vec<Fault>,
     /// The user's arguments for each node.
     arguments: Vec<String>,
 }
 
-impl Cluster {
-    /// Chooses the addresses and starts the proxies. The nodes' data will be below `directory/data`.
-    pub async fn new(
-        target: Rc<dyn Target>,
-        count: usize,
-        directory: &Path,
-        arguments: &[String],
-    ) -> io::Result<Cluster> {
-        fs::create_dir(directory.join("data"))?;
-        let addresses = local_addresses(3 * count)?;
-        let nodes = addresses.chunks(3).zip(1..).map(|(own, number)| Node {
-            name: format!("n{number}"),
-            client: own[0],
-            peer: own[1],
-            extra: own[2],
-            peers: Vec::new(),
-            data: directory.join(format!("data/n{number}")),
-            log: directory.join(format!("n{number}.log")),
-            joining: Vec::new(),
-            process: None,
-        });
-        let nodes = nodes.collect();
-        let arguments = arguments.to_vec();
-        let mut cluster =
-            Cluster { target, nodes, endpoints: Vec::new(), network: Network::default(), arguments };
-        cluster.connect().await?;
-        Ok(cluster)
-    }
+#[derive(Default)]
+struct Incarnation {
+    /// `None` after its end.
+    process: Option<Process>,
+    /// `None` unless the run has power losses. Then `process` is `strace`.
+    disk: Option<Disk>,
+}
 
-    async fn connect(&mut self) -> io::Result<()> {
-        let count = self.nodes.len();
-        let common = local_addresses(count)?;
-        let signature = |(node, proxy): (&Node, &SocketAddr)| self.target.signature(&node.name, *proxy);
-        let signatures: Option<Rc<[Vec<u8>]>> = self.nodes.iter().zip(&common).map(signature).collect();
-        for from in 0..count {
-            let (proxies, source) = match &signatures {
-                Some(signatures) => (common.clone(), Source::Signed(signatures.clone())),
-                None => (local_addresses(count)?, Source::Node(from)),
+impl Cluster {
+    /// Creates the network. The nodes' data will be below `directory/data`.
+    ///
+    /// # Errors
+    /// The directory or the network cannot be created.
+    pub async fn new(plan: &Plan, directory: &Path, arguments: &[String]) -> io::Result<Cluster> {
+        fs::create_dir(directory.join("data"))?;
+        let target = plan.target.clone();
+        let sandbox = plan.sandbox.filter(|_| !target.needs_loopback());
+        let mut network = Network::new(plan.nodes, sandbox, plan.faults.contains(&Fault::Delay)).await?;
+
+        let mut nodes = Vec::new();
+        let mut endpoints = Vec::new();
+        for (index, peers) in network.connect_peers(target.peering(plan.nodes)).await?.into_iter().enumerate()
+        {
+            let name = format!("n{}", index + 1);
+            let own = network.addresses[index];
+            let node = Node {
+                name: name.clone(),
+                client: own.client,
+                peer: own.peer,
+                extra: own.extra,
+                peers,
+                data: directory.join("data").join(&name),
+                log: directory.join(format!("{name}.log")),
+                joining: Vec::new(),
             };
-            for (to, proxy) in proxies.iter().enumerate().filter(|_| from == 0 || signatures.is_none()) {
-                self.network.forward(
-                    TcpListener::bind(proxy).await?,
-                    source.clone(),
-                    to,
-                    self.nodes[to].peer,
-                );
-            }
-            self.nodes[from].peers = proxies;
+            let address = network.connect_clients(target.workload_address(&node)).await?;
+            endpoints.push(Endpoint { name, address: target.endpoint(address) });
+            nodes.push(node);
         }
-        for node in &self.nodes {
-            let listener = self.target.workload_address(node);
-            let mut address = listener;
-            // A single node has no peers, so the faults of the network are between it and its clients.
-            if count == 1 {
-                address = local_addresses(1)?[0];
-                self.network.forward(TcpListener::bind(address).await?, Source::Clients, 0, listener);
-            }
-            self.endpoints.push(Endpoint { name: node.name.clone(), address: self.target.endpoint(address) });
-        }
-        Ok(())
+        Ok(Cluster {
+            incarnations: nodes.iter().map(|_| Incarnation::default()).collect(),
+            sandbox: plan.sandbox,
+            faults: plan.faults.clone(),
+            arguments: arguments.to_vec(),
+            target,
+            nodes,
+            endpoints,
+            network,
+        })
     }
 
     /// Creates the data directories, starts all nodes, and waits for them.
+    ///
+    /// # Errors
+    /// A node cannot be initialised, or does not become ready.
     pub async fn bootstrap(&mut self) -> Result<(), Problem> {
         for node in 0..self.nodes.len() {
             self.reset_data(node).await?;
@@ -171,16 +161,16 @@ impl Cluster {
     }
 
     /// Gives a stopped node a new data directory.
-    pub async fn reset_data(&self, node: usize) -> Result<(), Problem> {
-        let Node { name, data, log, .. } = &self.nodes[node];
+    async fn reset_data(&self, node: usize) -> Result<(), Problem> {
+        let Node { name, data, .. } = &self.nodes[node];
         if data.exists() {
             fs::remove_dir_all(data)?;
         }
         fs::DirBuilder::new().mode(0o700).create(data)?;
-        let Some(mut command) = self.target.init(&self.nodes, node)? else { return Ok(()) };
-        match timeout(INIT_TIMEOUT, spawn(&mut command, Some(log))?.ended()).await {
+        let Some(command) = self.target.init(&self.nodes, node)? else { return Ok(()) };
+        match timeout(INIT_TIMEOUT, self.launch(node, command)?.ended()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
-            _ => Err(Problem::Inconclusive(format!("{name} was not initialised: {}", self.last_line(node)))),
+            _ => Err(Problem::Inconclusive(format!("{name} was not initialised: {}", self.quote_log(node)))),
         }
     }
 
@@ -191,30 +181,111 @@ impl Cluster {
         command
     }
 
+    /// Starts a node, with the instrumentation that the run's faults need.
+    ///
+    /// # Errors
+    /// The binary cannot be started, or the data directory cannot be followed.
     pub fn start(&mut self, node: usize) -> Result<(), Problem> {
-        self.nodes[node].process = Some(spawn(&mut self.command(node), Some(&self.nodes[node].log))?);
+        self.incarnations[node] = Incarnation::default();
+        let data = &self.nodes[node].data;
+        let mut command = self.command(node);
+        if self.faults.contains(&Fault::Clock) {
+            command = Clock::of(data).attach(&command)?;
+        }
+        if self.faults.iter().any(|fault| fault.is_power_loss()) {
+            let disk = Disk::attach(data, &mut command, self.target.user());
+            self.incarnations[node].disk = Some(disk.map_err(|error| self.untraceable(node, &error))?);
+        }
+        self.incarnations[node].process = Some(self.launch(node, command)?);
         Ok(())
+    }
+
+    /// Starts a process with a node's network, user and log.
+    ///
+    /// # Errors
+    /// As [`spawn`].
+    pub fn launch(&self, node: usize, mut command: Command) -> Result<Process, Problem> {
+        if let Some(sandbox) = self.sandbox {
+            command = self.network.enter(node, sandbox.unprivileged(&command)?)?;
+        } else if let Some(user) = self.target.user() {
+            command.uid(user).gid(user);
+        }
+        spawn(&mut command, Some(&self.nodes[node].log))
     }
 
     /// Kills a node, and waits for its end. Does nothing if it does not run.
     pub fn kill(&mut self, node: usize) {
-        self.signal(node, Signal::KILL);
-        self.nodes[node].process = None;
+        let faked = if self.faults.contains(&Fault::Clock) { self.process_ids(node) } else { Vec::new() };
+        let Incarnation { process, disk } = &mut self.incarnations[node];
+        let Some(mut process) = process.take() else { return };
+        // Ignore errors: the process has ended, or `lose_power` reports that it has not.
+        let _ = match disk {
+            Some(disk) => disk.kill(&mut process),
+            None => process.signal_tree(Signal::KILL),
+        };
+        faked.into_iter().for_each(clock::clean_up);
     }
 
-    /// Sends `KILL`, `STOP` or `CONT` to all processes of a node.
+    /// Kills nodes so that none of them sees the end of another.
+    pub fn kill_together(&mut self, nodes: &[usize]) {
+        for process in nodes.iter().filter_map(|node| self.incarnations[*node].process.as_ref()) {
+            // Ignore the error: the process has ended.
+            let _ = process.signal(Signal::STOP);
+        }
+        nodes.iter().for_each(|node| self.kill(*node));
+    }
+
+    /// Sends `STOP` or `CONT` to all processes of a node.
     pub fn signal(&self, node: usize, signal: Signal) {
         // Ignore the error: the process has ended, which `check_alive` reports.
-        self.nodes[node].process.iter().for_each(|process| drop(process.signal_tree(signal)));
+        self.incarnations[node].process.iter().for_each(|process| drop(process.signal_tree(signal)));
     }
 
-    /// Fails if a node has ended by itself.
+    /// Returns the processes of a node, without its tracer.
+    pub fn process_ids(&self, node: usize) -> Vec<u32> {
+        let Incarnation { process, disk } = &self.incarnations[node];
+        process.iter().flat_map(Process::tree_ids).skip(usize::from(disk.is_some())).collect()
+    }
+
+    /// Treats everything that the nodes have written so far as durable.
+    ///
+    /// # Errors
+    /// As [`Disk::write_back`].
+    pub fn write_back(&mut self) -> io::Result<()> {
+        self.incarnations.iter_mut().filter_map(|it| it.disk.as_mut()).try_for_each(Disk::write_back)
+    }
+
+    /// Discards the unsynced writes of a killed node.
+    ///
+    /// # Errors
+    /// The node has written in a way that cannot be followed.
+    pub async fn lose_power(&mut self, node: usize) -> Result<Loss, Problem> {
+        let disk = self.incarnations[node].disk.take().expect("a run with power losses traces its nodes");
+        let scratch = self.target.scratch();
+        let loss = tokio::task::spawn_blocking(move || disk.lose_power(&scratch)).await;
+        loss.map_err(io::Error::from)?.map_err(|error| self.untraceable(node, &error))
+    }
+
+    /// Returns the names of nodes, in order and separated by spaces.
+    pub fn names(&self, nodes: &[usize]) -> String {
+        let selected = self.nodes.iter().enumerate().filter(|(index, _)| nodes.contains(index));
+        selected.map(|(_, node)| &*node.name).collect::<Vec<_>>().join(" ")
+    }
+
+    /// # Errors
+    /// A node has ended by itself, or its trace has grown too large.
     pub fn check_alive(&mut self) -> Result<(), Problem> {
+        for disk in self.incarnations.iter().filter_map(|it| it.disk.as_ref()) {
+            disk.trace_len()?;
+        }
         let ended = (0..self.nodes.len()).find_map(|node| Some((node, self.reap(node)?)));
         ended.map_or(Ok(()), |(node, status)| Err(self.crashed(node, status)))
     }
 
     /// Waits until all nodes are ready.
+    ///
+    /// # Errors
+    /// A node has ended, or is not ready in time.
     pub async fn settle(&mut self) -> Result<(), Problem> {
         for node in 0..self.nodes.len() {
             if let Some(status) = self.ready_or_ended(node).await? {
@@ -225,6 +296,9 @@ impl Cluster {
     }
 
     /// Waits until a node is ready. Returns its exit status if it ends instead.
+    ///
+    /// # Errors
+    /// Another node has ended, or this one is not ready in time.
     pub async fn ready_or_ended(&mut self, node: usize) -> Result<Option<ExitStatus>, Problem> {
         let begun = Instant::now();
         while begun.elapsed() < SETTLE_TIMEOUT {
@@ -233,21 +307,24 @@ impl Cluster {
                 Some((ended, status)) if ended == node => return Ok(Some(status)),
                 Some((ended, status)) => return Err(self.crashed(ended, status)),
                 None if is_ready => return Ok(None),
-                None => tokio::time::sleep(BACKOFF).await,
+                None => tokio::time::sleep(backoff(begun.elapsed())).await,
             }
         }
         let name = &self.nodes[node].name;
-        let last = self.last_line(node);
+        let last = self.quote_log(node);
         Err(Problem::Inconclusive(format!("{name} was not ready within {SETTLE_TIMEOUT:?}: {last}")))
     }
 
     /// Returns the violation of a node that has ended by itself.
     pub fn crashed(&self, node: usize, status: ExitStatus) -> Problem {
         let name = &self.nodes[node].name;
-        Problem::Violation(format!("{name} ended by itself with {status}: {}", self.last_line(node)))
+        Problem::Violation(format!("{name} ended by itself with {status}: {}", self.quote_log(node)))
     }
 
     /// Restarts a node, and returns a copy of its data from before the restart.
+    ///
+    /// # Errors
+    /// The data cannot be copied, or the node does not recover.
     pub async fn copy_data(&mut self, node: usize) -> Result<PathBuf, Problem> {
         self.kill(node);
         let copy = self.nodes[node].data.with_extension("copy");
@@ -258,6 +335,9 @@ impl Cluster {
     }
 
     /// Kills a node, and damages its data as [`Fault::LostDisk`] or [`Fault::OlderCopy`] says.
+    ///
+    /// # Errors
+    /// As [`Cluster::copy_data`].
     pub async fn lose_data(&mut self, node: usize, fault: Fault) -> Result<(), Problem> {
         if fault == Fault::LostDisk {
             self.kill(node);
@@ -280,26 +360,38 @@ impl Cluster {
     /// Ends all nodes, with the target's signal if it has one.
     pub async fn stop(mut self) {
         let Some(signal) = self.target.stop_signal() else { return };
-        for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
+        for process in self.incarnations.iter().filter_map(|it| it.process.as_ref()) {
             // Ignore errors: the process has ended.
             let _ = process.signal_tree(Signal::CONT).and_then(|()| process.signal(signal));
         }
         let have_ended = async || {
-            (0..self.nodes.len()).all(|node| self.nodes[node].process.is_none() || self.reap(node).is_some())
+            (0..self.nodes.len())
+                .all(|node| self.incarnations[node].process.is_none() || self.reap(node).is_some())
         };
         eventually(STOP_TIMEOUT, have_ended).await;
     }
 
     /// Returns the exit status of a node that has ended, and forgets its process id.
     fn reap(&mut self, node: usize) -> Option<ExitStatus> {
-        let status = self.nodes[node].process.as_mut()?.try_wait_group().ok()??;
-        self.nodes[node].process = None;
+        let status = self.incarnations[node].process.as_mut()?.try_wait_group().ok()??;
+        self.incarnations[node].process = None;
         Some(status)
     }
 
-    fn last_line(&self, node: usize) -> String {
-        let (text, _) = tail(&self.nodes[node].log, QUOTE_BYTES_MAX).unwrap_or_default();
-        text.trim_end().lines().last().unwrap_or("no output").trim_end_matches('.').to_owned()
+    fn untraceable(&self, node: usize, error: &synod_power_loss::Error) -> Problem {
+        let mut message = format!("a power loss of {} cannot be simulated: {error}", self.nodes[node].name);
+        if matches!(error, synod_power_loss::Error::Untraceable { .. }) {
+            message += ", or list it under `scratch` in the recipe if the node rebuilds it";
+        }
+        Problem::Inconclusive(message)
+    }
+
+    /// Returns the last line of a node's log, or that of a panic, which other lines usually follow.
+    fn quote_log(&self, node: usize) -> String {
+        let (text, _) = tail(&self.nodes[node].log, CAUSE_BYTES_MAX).unwrap_or_default();
+        let panic = text.lines().rfind(|line| line.to_lowercase().contains("panic: "));
+        let line = panic.or(text.trim_end().lines().next_back()).unwrap_or("no output");
+        line.trim_end_matches('.').chars().take(QUOTE_CHARS_MAX).collect()
     }
 }
 
@@ -310,6 +402,9 @@ impl Drop for Cluster {
 }
 
 /// Starts a process in a group of its own, which the terminal's Ctrl-C does not reach.
+///
+/// # Errors
+/// The log cannot be opened, or the binary cannot be started.
 pub fn spawn(command: &mut Command, log: Option<&Path>) -> Result<Process, Problem> {
     let started = Process::start_group(command, log);
     let program = command.get_program().display();
@@ -317,6 +412,9 @@ pub fn spawn(command: &mut Command, log: Option<&Path>) -> Result<Process, Probl
 }
 
 /// Returns the end of a file, and the number of bytes before it.
+///
+/// # Errors
+/// The file cannot be read.
 pub fn tail(path: &Path, bytes_max: u64) -> io::Result<(String, u64)> {
     let mut file = File::open(path)?;
     let mut bytes = Vec::new();

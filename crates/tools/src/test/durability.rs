@@ -10,9 +10,10 @@
 //!
 //! The models of the other objects include real time, and find lost writes themselves.
 
+use super::chart::ended;
 use super::workload::generated::{Transfer, steps, transfer};
 use serde_json::Value;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use synod_check::history::{History, Operation, Outcome};
 use synod_check::report::counted;
 
@@ -66,15 +67,40 @@ fn lists(earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
             let found = value[at][2].as_array().map_or(&[][..], Vec::as_slice);
             for element in appended.get(list).into_iter().flatten().filter(|it| !found.contains(it)) {
                 lost.insert(*element);
-                example.get_or_insert_with(|| format!("{} read {list} without {element}", read.client));
+                example.get_or_insert_with(|| format!("{} read {list} without {element}", origin(read)));
             }
         }
     }
     let all = counted(appended.values().map(|list| list.len() as u64).sum(), "acknowledged append");
     match example {
-        Some(example) => Err(format!("the final reads lack {} of {all}: {example}", lost.len())),
+        Some(example) => {
+            let verb = if lost.len() == 1 { "is" } else { "are" };
+            let sources = sources(earlier, &lost);
+            Err(format!("{} of {all} {verb} missing. {sources}. In the end, {example}", lost.len()))
+        }
         None => Ok(format!("the final reads have all of {all}")),
     }
+}
+
+/// Describes which nodes have acknowledged the lost elements, and when.
+fn sources(operations: &[Operation], lost: &HashSet<&Value>) -> String {
+    let mut times_s: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+    for txn in operations {
+        for _ in steps(&txn.call).filter_map(|(_, element)| lost.get(element?)) {
+            times_s.entry(txn.node.as_deref().unwrap_or_default()).or_default().push(ended(txn));
+        }
+    }
+    let describe = |(node, times_s): (&&str, &Vec<f64>)| {
+        let first = times_s.iter().copied().fold(f64::MAX, f64::min);
+        let last = times_s.iter().copied().fold(0.0, f64::max);
+        format!("{node} acknowledged {} of them between {first:.1} and {last:.1} s", times_s.len())
+    };
+    times_s.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+/// Names the client of an operation and its node.
+fn origin(operation: &Operation) -> String {
+    format!("{} at {}", operation.client, operation.node.as_deref().unwrap_or_default())
 }
 
 fn keys(earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
@@ -99,8 +125,11 @@ fn keys(earlier: &[Operation], finals: &[Read<'_>]) -> Result<String, String> {
     for Read { read, value } in finals {
         if let Some(Some(write)) = successors.get(&(&read.call.key, *value)) {
             return Err(format!(
-                "the final reads lack an acknowledged write: {} read {value}, which is older than `{}` of {}",
-                read.client, write.call, write.client
+                "an acknowledged write is lost: in the end, {} read {value}, which is older than `{}` \
+                 of {}",
+                origin(read),
+                write.call,
+                origin(write)
             ));
         }
     }
@@ -123,9 +152,9 @@ fn balances(initial: &Value, earlier: &[Operation], finals: &[Read<'_>]) -> Resu
             if found.as_i64().is_none_or(|found| !(least..=most).contains(&found)) {
                 let expected = if least == most { least.to_string() } else { format!("{least} to {most}") };
                 return Err(format!(
-                    "the final reads do not match the transfers: {} read {account} = {found} instead of \
+                    "the final balances do not match the transfers: {} read {account} = {found} instead of \
                      {expected}",
-                    read.client
+                    origin(read)
                 ));
             }
         }

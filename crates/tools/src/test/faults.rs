@@ -1,73 +1,63 @@
-//! The schedule of faults, and their injection.
+//! The schedule of faults.
 //!
 //! A *round* has each selected fault once, in random order. One fault follows the other, and all nodes must
 //! be ready in between. Only compactions run beside the other faults.
 
-use super::cluster::{CALL_TIMEOUT, Cluster, Problem};
+use super::cluster::{Cluster, Problem, SETTLE_TIMEOUT};
+use super::injection::{FAILOVER_TIMEOUT, Step, inject};
 use super::load::{Band, Effect, Load};
-use super::plan::Plan;
-use super::proxy::Condition;
+use super::plan::{Aim, Plan};
 use super::targets::Fault;
-use super::wait::eventually;
+use super::wait::{eventually, retry_for};
 use super::workload::Endpoint;
 use std::time::Duration;
-use synod_launcher::Signal;
 use synod_protocols::rng::Rng;
-use tokio::net::TcpStream;
 
-/// Time without a fault before each one.
-const QUIET: Duration = Duration::from_secs(1);
+/// Time limit of a compaction. After it, the next node is asked.
+const COMPACT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between the compactions of a burst.
 const COMPACT_EVERY: Duration = Duration::from_millis(250);
 /// Number of compactions in a burst.
 const COMPACTIONS: usize = 24;
 /// Time between two bursts, in which watchers can catch up.
 const COMPACT_PAUSE: Duration = Duration::from_secs(2);
-/// Maximum number of injections in a round that are drawn again because they had no effect, as the partition
-/// of an idle node has.
+/// Maximum number of times that an injection is retried on other nodes because it had no effect, as the
+/// partition of an idle node has.
 const RETRIES_MAX: usize = 2;
 
-/// One injection.
-#[derive(Debug, PartialEq)]
-struct Step {
-    fault: Fault,
-    nodes: Vec<usize>,
-    /// Seed of its duration and other details.
-    seed: u64,
-}
-
 /// Injects faults until the load is over.
+///
+/// # Errors
+/// A node has crashed or has not recovered, or a fault cannot be injected.
 pub async fn run(load: &Load<'_>, cluster: &mut Cluster, mut rng: Rng) -> Result<(), Problem> {
+    let plan = load.plan;
     let mut steps = Vec::new();
     let mut retries = 0;
-    while load.stop.sleep(QUIET).await {
+    let mut aims_at_leader = false;
+    while load.stop.sleep(plan.fault_interval).await {
         cluster.check_alive()?;
         if steps.is_empty() {
             load.begin_round();
-            retries = 0;
-            steps = round(&load.plan.faults, cluster.nodes.len(), &mut rng);
+            aims_at_leader = plan.aim == Aim::Leader || plan.aim == Aim::Both && !aims_at_leader;
+            steps = round(&plan.faults, cluster.nodes.len(), &mut rng);
         }
-        let Some(step) = steps.pop().filter(|_| !load.is_over()) else { continue };
-        let names: Vec<&str> = step.nodes.iter().map(|node| &*cluster.nodes[*node].name).collect();
-        let fault = step.fault.to_string();
-        let names = names.join(" ");
-        let band = load.begin_fault(&fault, &names);
-        let injected = inject(load, cluster, &step).await;
-        let effect = *injected.as_ref().unwrap_or(&Effect::Applied);
-        load.end_fault(band, effect);
-        if effect == Effect::Missed && retries < RETRIES_MAX {
-            retries += 1;
-            steps.extend(round(&[step.fault], cluster.nodes.len(), &mut Rng::new(step.seed)));
-        }
-        let settled = match injected {
-            Ok(_) => cluster.settle().await,
-            Err(problem) => Err(problem),
-        };
-        settled.map_err(|mut problem| {
+        let Some(mut step) = steps.pop().filter(|_| !load.is_over()) else { continue };
+        let Some(prepared) = load.stop.unless(prepare(load, &mut step, aims_at_leader)).await else { break };
+        prepared?;
+
+        let effect = inject_and_settle(load, cluster, &step).await.map_err(|mut problem| {
             let (Problem::Violation(message) | Problem::Inconclusive(message)) = &mut problem;
-            *message = format!("after the fault `{fault} {names}`, {message}");
+            *message =
+                format!("after the fault `{} {}`, {message}", step.fault, cluster.names(step.victims()));
             problem
         })?;
+        if effect == Effect::Missed && retries < RETRIES_MAX {
+            retries += 1;
+            step.order.rotate_left(1);
+            steps.push(step);
+        } else {
+            retries = 0;
+        }
     }
     Ok(())
 }
@@ -78,13 +68,24 @@ pub fn untested(plan: &Plan, bands: &[Band]) -> Option<String> {
     let mut missing = Vec::new();
     for fault in &plan.faults {
         let name = fault.to_string();
-        let mut own = bands.iter().filter(|band| band.fault == name).peekable();
-        if own.peek().is_none() {
-            missing.push(fault.to_string());
-        } else if own.all(|band| band.effect == Effect::Missed) {
+        let own: Vec<&Band> = bands.iter().filter(|band| band.fault == name).collect();
+        let has_failed_over = |band: &Band| {
+            band.has_failed_over == Some(true) && (band.fault == name || !plan.are_faults_named)
+        };
+        if own.is_empty() {
+            missing.push(name);
+        } else if own.iter().all(|band| band.effect == Effect::Missed) {
+            let why = match fault {
+                Fault::Clock => "no node read its wall clock. Remove the fault",
+                _ if fault.is_power_loss() => own[0].detail.as_str(),
+                _ => "it met no traffic. Check that the nodes use the addresses that they are given",
+            };
+            return Some(format!("the fault {fault} had no effect, because {why}, or use a longer --for"));
+        } else if own.iter().any(|band| band.has_failed_over.is_some()) && !bands.iter().any(has_failed_over)
+        {
             return Some(format!(
-                "the fault {fault} had no effect, because no traffic reached its proxies. Check that the \
-                 system uses the addresses that it is given, or use a longer --for"
+                "the fault {fault} never caused a failover. Use a longer --for, or a --fault-duration above \
+                 {FAILOVER_TIMEOUT:?}, or --aim random if the system does not fail over"
             ));
         }
     }
@@ -98,12 +99,15 @@ pub async fn compact(load: &Load<'_>, endpoints: &[Endpoint]) {
         let mut band = None;
         for endpoint in endpoints.iter().cycle().take(COMPACTIONS) {
             tokio::time::sleep(COMPACT_EVERY).await;
-            let compacted = tokio::time::timeout(QUIET, load.plan.target.compact(&endpoint.address)).await;
+            let compacted =
+                tokio::time::timeout(COMPACT_TIMEOUT, load.plan.target.compact(&endpoint.address)).await;
             if compacted == Ok(true) {
                 band.get_or_insert_with(|| load.begin_fault(&Fault::Compact.to_string(), ""));
             }
         }
-        band.into_iter().for_each(|band| load.end_fault(band, Effect::Applied));
+        if let Some(band) = band {
+            load.end_fault(band, Effect::Applied);
+        }
         tokio::time::sleep(COMPACT_PAUSE).await;
     }
 }
@@ -111,69 +115,64 @@ pub async fn compact(load: &Load<'_>, endpoints: &[Endpoint]) {
 /// Returns the steps of a round. They depend on nothing that happens in the run.
 fn round(faults: &[Fault], count: usize, rng: &mut Rng) -> Vec<Step> {
     let step = |fault: &Fault| {
-        let mut nodes: Vec<usize> = (0..count).collect();
-        nodes.sort_by_cached_key(|_| rng.next());
-        nodes.truncate(match fault {
-            Fault::KillAll => count,
-            Fault::Partition | Fault::Delay => 1 + rng.below((count as u64 / 2).max(1)) as usize,
+        let mut order: Vec<usize> = (0..count).collect();
+        order.sort_by_cached_key(|_| rng.next());
+        let victim_count = match fault {
+            Fault::KillAll | Fault::PowerLossAll => count,
+            Fault::Partition | Fault::OneWay | Fault::Delay => {
+                1 + rng.below((count as u64 / 2).max(1)) as usize
+            }
+            Fault::Bridge => minority(count),
             _ => 1,
-        });
-        nodes.sort_unstable();
-        Step { fault: *fault, nodes, seed: rng.next() }
+        };
+        Step { fault: *fault, order, victim_count, is_aimed: false, seed: rng.next() }
     };
     let mut steps: Vec<Step> = faults.iter().filter(|fault| **fault != Fault::Compact).map(step).collect();
     steps.sort_by_key(|step| step.seed);
     steps
 }
 
-/// Injects a fault and ends it.
-async fn inject(load: &Load<'_>, cluster: &mut Cluster, step: &Step) -> Result<Effect, Problem> {
-    let Step { fault, nodes, .. } = step;
-    let mut rng = Rng::new(step.seed);
-    let mut millis = |low, high| Duration::from_millis(rng.between(low, high));
-    // Longer than usual election timeouts, and than the leases of the workload `lease`.
-    let long = millis(2_200, 3_200);
-    match fault {
-        Fault::Kill | Fault::KillAll => {
-            nodes.iter().for_each(|node| cluster.signal(*node, Signal::KILL));
-            nodes.iter().for_each(|node| cluster.kill(*node));
-            // The children of a node need a moment to end, also if the load is over.
-            tokio::time::sleep(millis(500, 2_000)).await;
-            for node in nodes {
-                let is_closed = async || TcpStream::connect(cluster.nodes[*node].client).await.is_err();
-                if !eventually(CALL_TIMEOUT, is_closed).await {
-                    // A second server could not listen, and would look like a crash.
-                    return Err(Problem::Inconclusive(format!(
-                        "{} still accepts connections, so the fault had no effect. Run the server in the \
-                         foreground, and not through a daemon",
-                        cluster.nodes[*node].name
-                    )));
-                }
-            }
-            nodes.iter().try_for_each(|node| cluster.start(*node))?;
-        }
-        Fault::Pause => {
-            cluster.signal(nodes[0], Signal::STOP);
-            load.stop.sleep(long).await;
-            cluster.signal(nodes[0], Signal::CONT);
-        }
-        Fault::Partition | Fault::Delay => {
-            let delay = (*fault == Fault::Delay).then(|| millis(20, 200));
-            let before = cluster.network.affected_bytes();
-            cluster.network.set(Condition { nodes: nodes.clone(), delay });
-            load.stop.sleep(long).await;
-            cluster.network.set(Condition::default());
-            if cluster.network.affected_bytes() == before {
-                return Ok(Effect::Missed);
-            }
-        }
-        _ => {
-            if load.plan.target.inject(cluster, *fault, nodes[0], rng).await? {
-                return Ok(Effect::Refused);
-            }
-        }
+/// Waits until a step can show something, and chooses its victims.
+async fn prepare(load: &Load<'_>, step: &mut Step, aims_at_leader: bool) -> Result<(), Problem> {
+    // A restart makes earlier writes durable, so a power loss needs a new one that it could lose.
+    let first = load.shared.operations();
+    let has_change = async || load.has_change(first, Duration::ZERO);
+    if step.fault.is_power_loss() && !eventually(SETTLE_TIMEOUT, has_change).await {
+        return Err(Problem::Inconclusive(format!(
+            "no write succeeded for {SETTLE_TIMEOUT:?} before a power loss. Read the errors in the report"
+        )));
     }
-    Ok(Effect::Applied)
+    if aims_at_leader && step.victim_count < step.order.len() {
+        aim(load, step).await?;
+    }
+    Ok(())
+}
+
+/// Makes the leader the first victim of a step.
+async fn aim(load: &Load<'_>, step: &mut Step) -> Result<(), Problem> {
+    let leader =
+        retry_for(SETTLE_TIMEOUT, async || load.claims().undisputed().ok_or(())).await.map_err(|()| {
+            Problem::Inconclusive(format!(
+                "there was no single leader for {SETTLE_TIMEOUT:?}. Read the logs in the report, and check a \
+             recipe's command `leader`"
+            ))
+        })?;
+    step.order.sort_by_key(|node| *node != leader);
+    // The other nodes must be able to elect a successor.
+    step.victim_count = step.victim_count.min(minority(step.order.len()));
+    step.is_aimed = true;
+    Ok(())
+}
+
+/// Returns the size of the largest minority, but at least 1.
+fn minority(count: usize) -> usize {
+    ((count - 1) / 2).max(1)
+}
+
+async fn inject_and_settle(load: &Load<'_>, cluster: &mut Cluster, step: &Step) -> Result<Effect, Problem> {
+    let effect = inject(load, cluster, step).await?;
+    cluster.settle().await?;
+    Ok(effect)
 }
 
 #[cfg(test)]
@@ -188,7 +187,7 @@ mod tests {
         assert_ne!(of(1), of(2));
         for steps in (0..50).map(of) {
             assert!(faults.iter().all(|fault| steps.iter().filter(|step| step.fault == *fault).count() == 1));
-            assert!(steps.iter().all(|step| (1..=2).contains(&step.nodes.len())), "a minority: {steps:?}");
+            assert!(steps.iter().all(|step| (1..=2).contains(&step.victim_count)), "a minority: {steps:?}");
         }
     }
 }

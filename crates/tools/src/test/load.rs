@@ -1,10 +1,12 @@
 //! The phase of a run in which clients and faults are active.
 
+use super::cluster::{CALL_TIMEOUT, Node};
+use super::leader::{Claims, LeaderChange};
 use super::plan::Plan;
-use super::wait::{BACKOFF, Flag};
+use super::wait::{BACKOFF, Flag, backoff};
 use super::workload::{Client, SUCCESSES_MIN, Shared};
 use futures_util::future::join_all;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_check::history::Nanos;
@@ -15,8 +17,11 @@ use tokio::time::MissedTickBehavior;
 const OPERATIONS_MAX: usize = 1_000_000;
 /// Time up to which a load without `--for` goes on while it has few successes.
 const SLOW_LOAD_MAX: Duration = Duration::from_secs(60);
+/// Pause before a node is asked again whether it is the leader.
+const LEADER_POLL: Duration = Duration::from_millis(250);
 
 /// The period of a fault, in the time of the history.
+#[derive(Default)]
 pub struct Band {
     pub fault: String,
     pub nodes: String,
@@ -24,15 +29,20 @@ pub struct Band {
     /// `None` while the fault lasts.
     pub to: Option<Duration>,
     pub effect: Effect,
+    /// Particulars for the timeline, such as the length of a delay.
+    pub detail: String,
+    /// True if another node took over. `None` unless the fault has waited for that.
+    pub has_failed_over: Option<bool>,
 }
 
 /// Result of an injection.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Effect {
+    #[default]
     Applied,
     /// The fault was applied, and the system has refused the damaged node.
     Refused,
-    /// A partition or a delay has met no traffic.
+    /// The fault has met no traffic, no write or no reading of the clock.
     Missed,
 }
 
@@ -43,11 +53,23 @@ pub struct Load<'a> {
     pub stop: Flag,
     bands: RefCell<Vec<Band>>,
     rounds_begun: Cell<u64>,
+    healed_at: Cell<Duration>,
+    claims: RefCell<Claims>,
+    leaders: RefCell<Vec<LeaderChange>>,
 }
 
 impl<'a> Load<'a> {
     pub fn new(plan: &'a Plan, shared: Rc<Shared>) -> Load<'a> {
-        Load { plan, shared, stop: Flag::default(), bands: RefCell::default(), rounds_begun: Cell::new(0) }
+        Load {
+            plan,
+            shared,
+            stop: Flag::default(),
+            bands: RefCell::default(),
+            rounds_begun: Cell::new(0),
+            healed_at: Cell::default(),
+            claims: RefCell::default(),
+            leaders: RefCell::default(),
+        }
     }
 
     /// Runs a client until the end.
@@ -55,21 +77,17 @@ impl<'a> Load<'a> {
         self.repeat(&self.stop, rate, async || client.step().await).await;
     }
 
-    /// Runs the clients until a change that began at `since` or later has succeeded. Returns false if that
-    /// takes too long. They stop at the first one, because more could overwrite the traces of a loss.
+    /// Runs the clients until a change has succeeded that began after `since`, and after the last fault was
+    /// healed. Returns false if that takes too long. They stop at the first one, because more could overwrite
+    /// the traces of a loss.
     pub async fn drive_until_change(
         &self,
         clients: &mut [Box<dyn Client>],
         rate: u32,
         since: Duration,
     ) -> bool {
-        let has_change = |first: usize| {
-            let log = self.shared.log.borrow();
-            let since = Some(Nanos(since.as_nanos() as u64));
-            let mut recent =
-                log.so_far().operations[first..].iter().rev().take_while(|it| it.invoked.time >= since);
-            recent.any(|operation| self.plan.workload.is_change(operation))
-        };
+        let since = since.max(self.healed_at.get());
+        let has_change = |first| self.has_change(first, since);
         if has_change(0) {
             return true;
         }
@@ -90,13 +108,25 @@ impl<'a> Load<'a> {
         has_change(0)
     }
 
+    /// True if a change has succeeded among the operations from the index `first` and the time `since` on.
+    pub fn has_change(&self, first: usize, since: Duration) -> bool {
+        let log = self.shared.log.borrow();
+        let since = Some(Nanos(since.as_nanos() as u64));
+        let mut recent =
+            log.so_far().operations[first..].iter().rev().take_while(|it| it.invoked.time >= since);
+        recent.any(|operation| self.plan.workload.is_change(operation))
+    }
+
     /// Repeats a client's step. All clients begin their operations together, so that these overlap.
     async fn repeat(&self, stop: &Flag, rate: u32, mut step: impl AsyncFnMut() -> bool) {
         let mut ticks = tokio::time::interval(Duration::from_secs(self.plan.clients as u64) / rate);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut succeeded_at = self.now();
         while stop.unless(ticks.tick()).await.is_some() {
-            if !step().await {
-                stop.sleep(BACKOFF).await;
+            if step().await {
+                succeeded_at = self.now();
+            } else {
+                stop.sleep(backoff(self.now() - succeeded_at)).await;
             }
         }
     }
@@ -130,20 +160,54 @@ impl<'a> Load<'a> {
     pub fn begin_fault(&self, fault: &str, nodes: &str) -> usize {
         self.note(format!("{fault} {nodes}").trim_end());
         let mut bands = self.bands.borrow_mut();
-        bands.push(Band {
-            fault: fault.into(),
-            nodes: nodes.into(),
-            from: self.now(),
-            to: None,
-            effect: Effect::Applied,
-        });
+        bands.push(Band { fault: fault.into(), nodes: nodes.into(), from: self.now(), ..Band::default() });
         bands.len() - 1
     }
 
-    pub fn end_fault(&self, band: usize, effect: Effect) {
-        let band = &mut self.bands.borrow_mut()[band];
-        (band.to, band.effect) = (Some(self.now()), effect);
+    /// Notes the end of a fault, and returns its effect.
+    pub fn end_fault(&self, band: usize, effect: Effect) -> Effect {
+        let mut band = self.band(band);
+        band.to = Some(self.now());
+        band.effect = effect;
         self.note(&format!("{} ends", band.fault));
+        effect
+    }
+
+    /// Notes that a fault was healed only now, after the end of its band.
+    pub fn mark_healed(&self) {
+        self.healed_at.set(self.now());
+    }
+
+    pub fn band(&self, band: usize) -> RefMut<'_, Band> {
+        RefMut::map(self.bands.borrow_mut(), |bands| &mut bands[band])
+    }
+
+    /// Asks a node again and again whether it is the leader, and notes each change of leader. A node that
+    /// does not respond keeps its last role.
+    pub async fn watch_role(&self, nodes: &[Node], node: usize) {
+        loop {
+            let role = tokio::time::timeout(CALL_TIMEOUT, self.plan.target.is_leader(nodes, node)).await;
+            if let Ok(Some(is_leader)) = role {
+                self.claims.borrow_mut().observe(node, is_leader);
+                let name = &nodes[node].name;
+                let mut leaders = self.leaders.borrow_mut();
+                if self.claims().newest() == Some(node)
+                    && leaders.last().is_none_or(|last| last.node != *name)
+                {
+                    self.note(&format!("{name} is the leader"));
+                    leaders.push(LeaderChange { at: self.now(), node: name.clone() });
+                }
+            }
+            tokio::time::sleep(LEADER_POLL).await;
+        }
+    }
+
+    pub fn claims(&self) -> Ref<'_, Claims> {
+        self.claims.borrow()
+    }
+
+    pub fn take_leaders(&self) -> Vec<LeaderChange> {
+        self.leaders.take()
     }
 
     pub fn note(&self, text: &str) {

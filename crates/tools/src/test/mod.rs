@@ -1,32 +1,40 @@
 //! `synod test`: starts a system, runs a workload, injects faults, and checks the history.
 //!
 //! A `target` says how a system starts, and which faults and workloads it has. Everything else is the same
-//! for all systems: `cluster` has the processes, `proxy` the network, `faults` the schedule, and `run` the
-//! phases. A run without final reads, enough successes, its faults or a write after them is *inconclusive*:
-//! it can show a violation, but not that a model holds. `durability` finds lost writes under every model.
+//! for all systems: `sandbox` isolates the run, `cluster` has the processes, `network`, `disk` and `clock`
+//! what can fail around them, `faults` the schedule, and `run` the phases. A run without final reads, enough
+//! successes, its faults or a write after them is *inconclusive*: it can show a violation, but not that a
+//! model holds. `durability` finds lost writes under every model.
 
 mod chart;
+mod clock;
 mod cluster;
+mod disk;
 mod durability;
 mod faults;
+mod injection;
+mod leader;
 mod load;
 mod nemesis;
+mod network;
 mod plan;
-mod proxy;
+mod programs;
 mod report;
 mod run;
+mod sandbox;
 mod targets;
+mod timeline;
 mod wait;
 mod workload;
 
 use crate::check::{self, INVALID, Judging, UNKNOWN, UNUSABLE};
 use crate::prefix::random_prefix;
 use clap::{Args, value_parser};
-use plan::Plan;
+use plan::{Aim, Plan};
 use report::Report;
 use run::Run;
+use sandbox::Sandbox;
 use std::fs;
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -34,7 +42,6 @@ use synod_client::arguments::{TlsOptions, protocol};
 use synod_client::progress::Progress;
 use synod_client::runtime::{asked_to_stop, block_on};
 use synod_server::parse_duration;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::{LocalSet, spawn_local};
 use wait::Flag;
 use workload::postgres::Isolation;
@@ -44,7 +51,10 @@ Examples, of up to a minute each:
   synod test etcd
   synod test zookeeper
   synod test postgres --isolation repeatable-read --require serializable
-  synod test synod --workload txn-bank --faults kill,partition --protocol zab
+  synod test synod --workload txn-bank --faults kill,delay --protocol zab
+  synod test postgres --faults power-loss -- --fsync=off
+  # The pause of writes during a failover
+  synod test synod --workload kv --faults kill,pause --aim leader
   # Any other system
   synod test examples/recipe/store.toml
   # A running system gets only the faults of your own command
@@ -65,12 +75,11 @@ Workloads; the first is the default:
              consul-lock. synod has them too
 
 Faults:
-  postgres:  kill, pause, partition, delay
-  zookeeper: also kill-all
+  all:       kill, kill-all, pause, partition, one-way, bridge, delay
   etcd:      also compact, member
-  synod:     also lost-disk, older-copy, log-cut, two-processes
-  groups:    those of postgres, kill-all, cut-group
-  consul:    only kill, kill-all, pause
+  synod:     also compact, member, lost-disk, older-copy, log-cut, two-processes
+  groups:    also cut-group
+  only with --faults: power-loss, power-loss-all, clock
 
 docs/checking.md describes them, and recipes.
 
@@ -97,9 +106,22 @@ pub struct Test {
     /// Operations of the clients; see below
     #[arg(long, value_name = "NAME")]
     workload: Option<String>,
-    /// Faults, separated by commas, or none [default: all that the target has]
+    /// Faults, separated by commas, or none [default: see below]
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     faults: Vec<String>,
+    /// Duration of each fault. One that disables the leader lasts at least until a failover, for up to 60s
+    /// [default: about 3s, and 1s for kills]
+    #[arg(long, value_name = "TIME", value_parser = fault_time)]
+    fault_duration: Option<Duration>,
+    /// Time between the recovery from one fault and the next fault
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = fault_time)]
+    fault_interval: Duration,
+    /// Nodes that the faults hit [default: both in alternate rounds, if the target has a leader]
+    #[arg(long, value_name = "NODES", value_enum)]
+    aim: Option<Aim>,
+    /// Run on this machine's own network. Most systems then cannot be partitioned
+    #[arg(long)]
+    no_namespaces: bool,
     /// Duration of the load [default: 30s, and until each fault was injected]
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
     span: Option<Duration>,
@@ -125,7 +147,8 @@ pub struct Test {
     /// Addresses of a running system, separated by commas; URLs for postgres. Nothing is started, and nothing
     /// is injected or compacted
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',',
-          conflicts_with_all = ["faults", "rounds", "nodes", "program", "protocol", "arguments"])]
+          conflicts_with_all = ["faults", "rounds", "nodes", "program", "protocol", "arguments",
+                                "fault_duration", "fault_interval", "aim"])]
     endpoints: Vec<String>,
     /// Shell command that injects faults, with the nodes in SYNOD_ENDPOINTS. It starts after a quarter of the
     /// time, and its output becomes notes in the history
@@ -161,6 +184,12 @@ impl Test {
     }
 }
 
+fn fault_time(text: &str) -> Result<Duration, String> {
+    let time = parse_duration(text).map_err(|error| error.to_string())?;
+    let allowed = Duration::from_millis(10)..=Duration::from_secs(3_600);
+    if allowed.contains(&time) { Ok(time) } else { Err("use a time from 10ms to 1h".into()) }
+}
+
 /// Runs the test, and returns the exit code.
 pub fn run(options: &Test) -> ExitCode {
     ExitCode::from(test(options).unwrap_or_else(|problem| {
@@ -170,7 +199,19 @@ pub fn run(options: &Test) -> ExitCode {
 }
 
 fn test(options: &Test) -> Result<u8, String> {
-    let plan = Plan::of(options)?;
+    let cannot_isolate = |error| format!("Cannot run in namespaces: {error}. Try --no-namespaces.");
+    let sandbox = if let Some(sandbox) = Sandbox::current() {
+        sandbox.prepare().map_err(cannot_isolate)?;
+        Ok(sandbox)
+    } else if options.no_namespaces || !options.endpoints.is_empty() {
+        Err("--no-namespaces is set. Remove it".to_owned())
+    } else if let Err(why) = sandbox::probe() {
+        Err(why.to_string())
+    } else {
+        return block_on(sandbox::run_inside()).map_err(cannot_isolate);
+    };
+
+    let plan = Plan::of(options, sandbox)?;
     let prefix = random_prefix("synod-test/");
     let files = Files::create(options, &prefix)?;
     if !options.judging.json {
@@ -216,17 +257,12 @@ fn test(options: &Test) -> Result<u8, String> {
 /// Returns a flag that Ctrl-C, SIGTERM and the loss of the terminal set from now on.
 fn interruption() -> Flag {
     let flag = Flag::default();
-    // A test under `nohup` has no terminal, and must go on.
-    let has_terminal = std::io::stdout().is_terminal() || std::io::stderr().is_terminal();
-    let hangup = has_terminal.then(SignalKind::hangup);
-    for kind in [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup) {
-        let mut signals = signal(kind).expect("these signals can be handled");
-        let flag = flag.clone();
-        spawn_local(async move {
-            signals.recv().await;
-            flag.set();
-        });
-    }
+    let mut interruptions = sandbox::interruptions();
+    let shared = flag.clone();
+    spawn_local(async move {
+        interruptions.recv().await;
+        shared.set();
+    });
     flag
 }
 
@@ -242,7 +278,7 @@ impl Files {
         let temporary = || std::env::temp_dir().join(prefix.trim_end_matches('/').replace('/', "-"));
         let directory = options.dir.clone().unwrap_or_else(temporary);
         let directory =
-            fs::create_dir(&directory).and_then(|()| std::path::absolute(&directory)).map_err(|error| {
+            fs::create_dir(&directory).and_then(|()| directory.canonicalize()).map_err(|error| {
                 format!("Cannot create {}: {error}. Choose a new directory with --dir.", directory.display())
             })?;
         let history = options.history.clone().unwrap_or_else(|| directory.join("history.jsonl"));

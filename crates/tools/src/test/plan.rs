@@ -1,8 +1,10 @@
 //! The options of a run, validated and with their defaults.
 
-use super::Test;
+use super::network::Peering;
+use super::sandbox::Sandbox;
 use super::targets::{self, Fault, Target};
 use super::workload::{Endpoint, Workload};
+use super::{Test, clock, disk};
 use crate::check;
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
@@ -18,6 +20,14 @@ const RETRY_RUNNING: Duration = Duration::from_secs(10);
 /// The same for nodes that the test has started. These are known to be ready.
 const RETRY_STARTED: Duration = Duration::from_secs(30);
 
+/// Choice of the nodes that faults hit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Aim {
+    Leader,
+    Random,
+    Both,
+}
+
 pub struct Plan {
     pub target: Rc<dyn Target>,
     pub workload: Workload,
@@ -27,6 +37,12 @@ pub struct Plan {
     pub nodes: usize,
     pub clients: usize,
     pub faults: Vec<Fault>,
+    /// Default faults that this machine cannot inject, with the reason.
+    pub left_out: Option<String>,
+    pub fault_duration: Option<Duration>,
+    pub fault_interval: Duration,
+    pub aim: Aim,
+    pub sandbox: Option<Sandbox>,
     /// True if the user has named the faults, so that the run needs each of them.
     pub are_faults_named: bool,
     /// Time for which each step before and after the load is retried.
@@ -39,20 +55,45 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// `sandbox` is that of this process, or the reason why it has none.
+    ///
     /// # Errors
     /// The options are invalid, or this machine cannot inject a requested fault.
-    pub fn of(options: &Test) -> Result<Plan, String> {
+    pub fn of(options: &Test, sandbox: Result<Sandbox, String>) -> Result<Plan, String> {
         let target = targets::of(options)?;
         let workload = workload(options, target.workloads())?;
         let endpoint =
             |address: &String| Endpoint { name: without_secrets(address), address: address.clone() };
         let running: Vec<Endpoint> = options.endpoints.iter().map(endpoint).collect();
-        let (nodes, faults) = match running.len() {
-            0 => {
-                let nodes = options.nodes.map_or(target.nodes(), usize::from);
-                (nodes, faults(&options.faults, target.faults(&workload, nodes))?)
+
+        let mut nodes = running.len();
+        let mut faults = Vec::new();
+        if running.is_empty() {
+            nodes = options.nodes.map_or(target.nodes(), usize::from);
+            faults = select_faults(options, &*target, &workload, nodes)?;
+        }
+        let are_faults_named = !options.faults.is_empty() || target.named_faults().is_some();
+        let left_out = remove_unavailable(&mut faults, &*target, nodes, &sandbox);
+        if let Some(left_out) = left_out.as_ref().filter(|_| are_faults_named) {
+            return Err(format!("Cannot inject {left_out}."));
+        }
+        if faults.iter().any(|fault| fault.is_power_loss()) {
+            disk::probe().map_err(|why| format!("Cannot inject power-loss: {why}."))?;
+        }
+        if faults.contains(&Fault::Clock) {
+            clock::library().map_err(|why| format!("Cannot inject clock: {why}."))?;
+        }
+
+        let aim = match options.aim {
+            aim if target.has_leader(nodes) => aim.unwrap_or(Aim::Both),
+            None | Some(Aim::Random) => Aim::Random,
+            Some(_) => {
+                return Err(
+                    "There is no leader to aim at. Use three nodes of a target that has one, or add \
+                    `leader` to the recipe."
+                        .into(),
+                );
             }
-            nodes => (nodes, Vec::new()),
         };
         let (time, rounds) = match (options.span, options.rounds) {
             (Some(time), _) => (time, 0),
@@ -63,7 +104,12 @@ impl Plan {
             required: check::required(&options.judging)?.unwrap_or(workload.model),
             clients: options.clients.map_or(CLIENTS_DEFAULT.max(2 * nodes), usize::from),
             seed: options.seed.unwrap_or_else(|| RandomState::new().hash_one(()) % 1_000_000),
-            are_faults_named: !options.faults.is_empty() || target.names_faults(),
+            are_faults_named,
+            left_out,
+            fault_duration: options.fault_duration,
+            fault_interval: options.fault_interval,
+            aim,
+            sandbox: sandbox.ok(),
             retry: if running.is_empty() { RETRY_STARTED } else { RETRY_RUNNING },
             target,
             workload,
@@ -84,7 +130,20 @@ fn workload(options: &Test, all: Vec<Workload>) -> Result<Workload, String> {
     })
 }
 
-fn faults(asked: &[String], mut possible: Vec<Fault>) -> Result<Vec<Fault>, String> {
+fn select_faults(
+    options: &Test,
+    target: &dyn Target,
+    workload: &Workload,
+    nodes: usize,
+) -> Result<Vec<Fault>, String> {
+    let asked = match target.named_faults().filter(|_| options.faults.is_empty()) {
+        Some([]) => return Ok(Vec::new()),
+        Some(named) => named.iter().map(Fault::to_string).collect(),
+        None => options.faults.clone(),
+    };
+    let mut possible = target.faults(workload, nodes);
+    possible.retain(|fault| nodes >= fault.nodes_min());
+
     let names: Vec<String> = possible.iter().map(Fault::to_string).chain(["none".into()]).collect();
     if let Some(name) = asked.iter().find(|name| !names.contains(name)) {
         return Err(format!(
@@ -92,8 +151,32 @@ fn faults(asked: &[String], mut possible: Vec<Fault>) -> Result<Vec<Fault>, Stri
             names.join(", ")
         ));
     }
-    possible.retain(|fault| asked.is_empty() || asked.contains(&fault.to_string()));
+    possible.retain(|fault| asked.is_empty() && fault.is_default() || asked.contains(&fault.to_string()));
     Ok(possible)
+}
+
+/// Removes the faults that need namespaces if the nodes have none. Returns their names with the reason.
+fn remove_unavailable(
+    faults: &mut Vec<Fault>,
+    target: &dyn Target,
+    nodes: usize,
+    sandbox: &Result<Sandbox, String>,
+) -> Option<String> {
+    let why = match sandbox {
+        _ if target.needs_loopback() => {
+            "the recipe does not use {host}. Let each node listen on that address"
+        }
+        Ok(_) => return None,
+        Err(why) => why,
+    };
+    let needs_namespaces = |fault: &mut Fault| match fault {
+        _ if nodes == 1 => false,
+        Fault::Partition | Fault::OneWay | Fault::Bridge => target.peering(nodes) != Peering::PerNode,
+        Fault::Delay => target.peering(nodes) == Peering::Advertised,
+        _ => false,
+    };
+    let names: Vec<String> = faults.extract_if(.., needs_namespaces).map(|fault| fault.to_string()).collect();
+    (!names.is_empty()).then(|| format!("{}: that needs network namespaces, but {why}", names.join(", ")))
 }
 
 /// Removes the user, the password and the parameters from a URL.

@@ -1,14 +1,15 @@
 //! The result of a run as text, as JSON, and as one HTML file.
 
-use super::cluster::{Problem, tail};
+use super::cluster::{Node, Problem, tail};
+use super::leader::LeaderChange;
 use super::load::{Band, Effect};
 use super::plan::Plan;
 use super::run::Recording;
-use super::{Files, Test, chart};
+use super::{Files, Test, chart, timeline};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use synod_check::answer::Answer;
-use synod_check::history::Outcome;
+use synod_check::answer::{Answer, Reason};
+use synod_check::history::{OperationIndex, Outcome};
 use synod_check::judge::Judgement;
 use synod_check::picture;
 use synod_check::report::{self, counted, escaped};
@@ -17,8 +18,10 @@ use synod_check::report::{self, counted, escaped};
 const LOG_BYTES_MAX: u64 = 512 << 10;
 /// Maximum number of different errors in the page. The most frequent ones are shown.
 const ERRORS_MAX: usize = 20;
-/// Verdicts by exit code, with their classes in the page.
-const VERDICTS: [(&str, &str); 3] = [("valid", "yes"), ("violation", "no"), ("inconclusive", "unknown")];
+/// Verdicts by exit code.
+const VERDICTS: [&str; 3] = ["valid", "violation", "inconclusive"];
+/// Classes of the verdicts in the page.
+const VERDICT_CLASSES: [&str; 3] = ["yes", "no", "unknown"];
 
 const STYLE: &str = "\
 .verdict{font-size:1.25rem;border-left:.3rem solid;padding-left:.8rem}.verdict.unknown{color:inherit}
@@ -48,10 +51,17 @@ pub(super) struct Report<'a> {
 
 impl Report<'_> {
     pub fn text(&self) -> String {
-        let rows = self.rows().into_iter().chain([("report", self.files.report.display().to_string())]);
+        let last =
+            [("report", self.files.report.display().to_string()), ("verdict", self.verdict().to_owned())];
+        let rows = self.rows().into_iter().chain(last);
         let rows: Vec<String> = rows.map(|(name, value)| format!("{name:<11}{value}")).collect();
-        let evidence = report::text(self.judgement);
-        format!("{}\n\n{}\n\n{}: {}", evidence.trim_end(), rows.join("\n"), self.verdict().0, self.reason())
+        let parts = [
+            format!("\n{}: {}", self.verdict(), self.reason()),
+            timeline::lines(self.recording, self.witnesses()).join("\n"),
+            report::text(self.judgement).trim_end().to_owned(),
+            rows.join("\n"),
+        ];
+        parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n\n")
     }
 
     pub fn json(&self) -> Value {
@@ -63,10 +73,13 @@ impl Report<'_> {
                 "to": band.to.unwrap_or_default().as_secs_f64(),
                 "refused": band.effect == Effect::Refused,
                 "missed": band.effect == Effect::Missed,
+                "detail": band.detail,
+                "failover": band.has_failed_over,
             })
         };
+        let leader = |change: &LeaderChange| json!({"node": change.node, "from": change.at.as_secs_f64()});
         let mut json = report::json(&self.recording.history, self.judgement);
-        json["verdict"] = self.verdict().0.into();
+        json["verdict"] = self.verdict().into();
         json["reason"] = self.reason().into();
         json["exit"] = self.code.into();
         json["required"] = self.plan.required.name().into();
@@ -74,6 +87,9 @@ impl Report<'_> {
         json["workload"] = self.plan.workload.name.into();
         json["seed"] = self.plan.seed.into();
         json["faults"] = self.recording.bands.iter().map(band).collect();
+        json["left-out"] = self.plan.left_out.clone().into();
+        json["leaders"] = self.recording.leaders.iter().map(leader).collect();
+        json["failover-ms"] = json!(timeline::failover_pauses_ms(self.recording, &self.plan.workload));
         json["durability"] = self.recording.audit.clone().into();
         json["history"] = self.files.history.display().to_string().into();
         json["report"] = self.files.report.display().to_string().into();
@@ -81,40 +97,53 @@ impl Report<'_> {
     }
 
     pub fn html(&self) -> String {
-        let Recording { history, bands, .. } = self.recording;
+        let Recording { history, bands, leaders, .. } = self.recording;
         let judgement = self.judgement;
-        let (verdict, class) = self.verdict();
+        let verdict = self.verdict();
+        let class = VERDICT_CLASSES[usize::from(self.code)];
         let rows = [("test", introduction(self.options, self.plan))].into_iter().chain(self.rows());
         let rows: Vec<String> =
             rows.map(|(name, value)| format!("<tr><th>{name}<td>{}", escaped(&value))).collect();
-        let witnesses = match judgement.of(self.plan.required).map(|finding| &finding.answer) {
-            Some(Answer::No(reason)) => &reason.operations[..],
-            _ => &[],
-        };
+        let witnesses = self.witnesses();
+        let timeline = escaped(&timeline::lines(self.recording, witnesses).join("\n"));
         let parts = [
             format!("<style>{STYLE}{}</style>", chart::STYLE),
             format!("<p class=\"verdict {class}\"><b>{verdict}</b>: {}</p>", escaped(&self.reason())),
             format!("<table>{}</table>", rows.join("\n")),
             format!("<h2>Evidence</h2>{}", picture::evidence(history, judgement)),
-            format!("<h2>Faults, throughput and latency</h2>{}", chart::svg(history, bands, witnesses)),
+            format!(
+                "<h2>Faults, throughput and latency</h2>{}",
+                chart::svg(history, bands, leaders, witnesses)
+            ),
+            format!("<h2>Timeline</h2><pre class=log tabindex=0>{timeline}</pre>"),
             self.errors(),
             self.logs(),
         ];
         picture::page(&format!("synod test {}", self.options.target()), &parts.join("\n"))
     }
 
-    fn verdict(&self) -> (&'static str, &'static str) {
+    fn verdict(&self) -> &'static str {
         VERDICTS[usize::from(self.code)]
     }
 
+    fn witnesses(&self) -> &[OperationIndex] {
+        match self.judgement.of(self.plan.required).map(|finding| &finding.answer) {
+            Some(Answer::No(reason)) => &reason.operations,
+            _ => &[],
+        }
+    }
+
+    /// Explains the verdict, beginning with the harm.
     fn reason(&self) -> String {
         let model = self.plan.required;
         match (&self.recording.problem, self.judgement.of(model).map(|finding| &finding.answer)) {
             (Some(Problem::Violation(message)), Some(Answer::No(_))) => {
-                format!("the required model, {model}, does not hold, and {message}")
+                format!("{message}. The required model, {model}, does not hold")
             }
             (Some(Problem::Violation(message)), _) => message.clone(),
-            (_, Some(Answer::No(_))) => format!("the required model, {model}, does not hold"),
+            (_, Some(Answer::No(reason))) => {
+                format!("{}. The required model, {model}, does not hold", harm(reason))
+            }
             (Some(Problem::Inconclusive(message)), _) | (_, Some(Answer::Unknown(message))) => {
                 message.clone()
             }
@@ -133,6 +162,18 @@ impl Report<'_> {
             ("operations", format!("{succeeded} succeeded, {failed} failed, {unknown} of unknown outcome")),
             ("faults", self.faults()),
         ];
+        rows.extend(self.plan.left_out.clone().map(|left_out| ("left out", left_out)));
+        if self.plan.nodes > 1 && !self.plan.faults.is_empty() && self.recording.leaders.is_empty() {
+            rows.push(("leader", "unknown, so the faults may have ended before any failover".into()));
+        }
+        for (fault, pauses) in timeline::failover_pauses_ms(self.recording, &self.plan.workload) {
+            let mut text =
+                format!("{fault} of the leader paused writes for {:.0} ms", pauses[pauses.len() / 2]);
+            if let [least, .., most] = pauses[..] {
+                text += &format!(" (median of {}, from {least:.0} to {most:.0})", pauses.len());
+            }
+            rows.push(("failover", text));
+        }
         rows.extend(audit.clone().map(|audit| ("durability", audit)));
         let seed = self.plan.seed;
         rows.push(("seed", format!("--seed {seed} repeats the workload and the faults, but not the run")));
@@ -175,7 +216,7 @@ impl Report<'_> {
     }
 
     fn logs(&self) -> String {
-        let logs = self.recording.logs.iter().map(|(name, path)| {
+        let logs = self.recording.nodes.iter().map(|Node { name, log: path, .. }| {
             let (text, skipped) = tail(path, LOG_BYTES_MAX).unwrap_or_else(|error| (error.to_string(), 0));
             let mut title = format!("{name}: {}", counted(text.lines().count() as u64, "line"));
             if skipped > 0 {
@@ -189,5 +230,19 @@ impl Report<'_> {
             logs if logs.is_empty() => logs,
             logs => format!("<h2>Logs</h2><p>The load began at {}.</p>{logs}", self.recording.began),
         }
+    }
+}
+
+/// Describes a contradiction for a reader who has not seen its operations yet.
+fn harm(reason: &Reason) -> String {
+    match reason.anomaly {
+        // The checker's words for a class of cycles refer to its diagram.
+        Some(class) if class.starts_with('G') => {
+            format!(
+                "{} transactions have results that no order of them explains ({class})",
+                reason.operations.len()
+            )
+        }
+        _ => reason.words.trim_end_matches('.').to_owned(),
     }
 }

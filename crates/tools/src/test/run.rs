@@ -1,15 +1,15 @@
 //! The phases of a run: start, preparation, load, recovery, final reads, and cleanup.
 
-use super::cluster::{CALL_TIMEOUT, Cluster, Problem};
+use super::cluster::{CALL_TIMEOUT, Cluster, Node, Problem};
+use super::leader::LeaderChange;
 use super::load::{Band, Load};
 use super::plan::Plan;
 use super::targets::Fault;
 use super::wait::{Flag, retry_for};
-use super::workload::{Actor, Client, Endpoint, Route, Shared};
+use super::workload::{self, Actor, Client, Endpoint, Route, Shared};
 use super::{Files, Test, durability, faults, nemesis};
 use crate::log::Log;
 use futures_util::future::join_all;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 use synod_check::history::{Header, History};
@@ -27,11 +27,12 @@ pub struct Recording {
     /// Time of day at the beginning of the history.
     pub began: String,
     pub bands: Vec<Band>,
+    pub leaders: Vec<LeaderChange>,
     pub problem: Option<Problem>,
     /// Summary of the check of durability, and of the target's own checks.
     pub audit: Option<String>,
-    /// Name and log file of each node that the test has started.
-    pub logs: Vec<(String, PathBuf)>,
+    /// Nodes that the test has started.
+    pub nodes: Vec<Node>,
 }
 
 pub(super) struct Run<'a> {
@@ -55,8 +56,7 @@ impl Run<'_> {
             return self.on(&plan.running, None).await;
         }
         self.progress.set_message("the nodes start");
-        let cluster =
-            Cluster::new(plan.target.clone(), plan.nodes, &files.directory, &options.arguments).await;
+        let cluster = Cluster::new(plan, &files.directory, &options.arguments).await;
         let mut cluster = cluster.map_err(|error| format!("Cannot prepare the nodes: {error}."))?;
         let recorded = match self.interrupt.unless(cluster.bootstrap()).await {
             Some(Ok(())) => self.on(&cluster.endpoints.clone(), Some(&mut cluster)).await,
@@ -85,6 +85,7 @@ impl Run<'_> {
             format!("No node accepted the first request ({why}). Check that the system runs at this address.")
         })?;
         unrecorded.fatal.get().cloned().map_or(Ok(()), Err)?;
+        workload::etcd::extend_grace(&mut header, self.plan.fault_duration.unwrap_or_default());
         let recorded = self.prepared(header, endpoints, cluster).await;
         if !self.plan.running.is_empty() {
             self.progress.set_message("the data of the test is deleted");
@@ -106,13 +107,15 @@ impl Run<'_> {
         let load = Load::new(self.plan, shared.clone());
         let mut clients: Vec<_> =
             (0..self.plan.clients).map(|at| self.client(at, endpoints, &shared)).collect();
-        let nodes = cluster.iter().flat_map(|cluster| &cluster.nodes);
-        let logs = nodes.map(|node| (node.name.clone(), node.log.clone())).collect();
+        let nodes = cluster.as_ref().map(|cluster| cluster.nodes.clone()).unwrap_or_default();
+        let roles = (0..nodes.len()).filter(|_| self.plan.target.has_leader(nodes.len()));
+        let roles = join_all(roles.map(|node| load.watch_role(&nodes, node)));
         // The nemesis is not dropped by an interruption: it gets the time to end its faults.
-        let (loaded, nemesis, ()) = tokio::join!(
+        let (loaded, nemesis, (), _) = tokio::join!(
             self.interrupt.unless(self.load(&load, &mut clients, endpoints, cluster.as_deref_mut())),
             nemesis::run(self.options.nemesis.as_deref(), endpoints, &load),
             load.supervise(&self.progress, &self.interrupt),
+            load.stop.unless(roles),
         );
         shared.fatal.get().cloned().map_or(Ok(()), Err)?;
         let bands = load.take_bands();
@@ -135,7 +138,7 @@ impl Run<'_> {
         log.problem().cloned().map_or(Ok(()), Err)?;
         let mut history = log.so_far().clone();
         history.number_lines();
-        Ok(Recording { history, began, bands, problem, audit, logs })
+        Ok(Recording { history, began, bands, problem, audit, leaders: load.take_leaders(), nodes })
     }
 
     async fn load(
@@ -147,6 +150,8 @@ impl Run<'_> {
     ) -> Result<(), Problem> {
         let faults = async {
             let Some(cluster) = cluster else { return Ok(()) };
+            // Otherwise a system that never syncs would lose its tables, and no final read could show the harm.
+            cluster.write_back().inspect_err(|_| load.stop.set())?;
             self.plan.target.begin_audit(cluster, &self.plan.workload);
             faults::run(load, cluster, Rng::new(self.plan.seed)).await.inspect_err(|_| load.stop.set())
         };

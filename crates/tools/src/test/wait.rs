@@ -6,6 +6,14 @@ use tokio::sync::watch;
 
 /// Pause after an attempt without success.
 pub const BACKOFF: Duration = Duration::from_millis(50);
+/// Longest result of [`backoff`].
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the pause after attempts have failed for some time. It grows, so that they do not slow down a
+/// recovery, but adds at most a tenth to the measured length of a long outage.
+pub fn backoff(outage: Duration) -> Duration {
+    (outage / 10).clamp(BACKOFF, BACKOFF_MAX)
+}
 
 /// Result of an asynchronous method of a trait object.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;

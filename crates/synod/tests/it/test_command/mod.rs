@@ -1,5 +1,6 @@
 //! `synod test`. `.ci/nightly` has the long runs, and those with default options.
 
+mod faults;
 mod recipes;
 mod running;
 mod started;
@@ -61,6 +62,17 @@ fn run_until(first_s: u64, words: &str, more: &[&str], enough: impl Fn(&Ended) -
     }
 }
 
+/// True if `synod test` can use namespaces here. Otherwise reports that the test is skipped.
+fn has_namespaces() -> bool {
+    // The directory exists, so nothing starts.
+    let errors = run("synod --faults partition --dir docs", &[]).errors;
+    let is_missing = errors.contains("needs network namespaces");
+    if is_missing {
+        synod_skip::missing(errors.trim());
+    }
+    !is_missing
+}
+
 /// Returns a file in the only folder of a run.
 fn file(temporary: &TempDir, name: &str) -> Option<PathBuf> {
     Some(fs::read_dir(temporary).ok()?.next()?.ok()?.path().join(name))
@@ -69,14 +81,18 @@ fn file(temporary: &TempDir, name: &str) -> Option<PathBuf> {
 impl Running {
     /// Sends Ctrl-C as soon as the history contains all these texts.
     fn interrupt_after(self, texts: &[&str]) -> Ended {
+        self.wait_for(texts);
+        kill_process(Pid::from_child(&self.process), Signal::INT).expect("it runs");
+        self.end()
+    }
+
+    fn wait_for(&self, texts: &[&str]) {
         let history = || fs::read_to_string(file(&self.temporary, "history.jsonl")?).ok();
         let has_all = || history().is_some_and(|history| texts.iter().all(|text| history.contains(text)));
         let begun = Instant::now();
         while !has_all() && begun.elapsed() < TIMEOUT {
             std::thread::sleep(Duration::from_millis(50));
         }
-        kill_process(Pid::from_child(&self.process), Signal::INT).expect("it runs");
-        self.end()
     }
 
     fn end(self) -> Ended {
@@ -140,6 +156,8 @@ fn invalid_options_exit_with_3_and_leave_no_folder() {
         ("etcd --program no-such-program", "Cannot find the program `no-such-program`"),
         ("synod --workload chess", "register, kv, revisions"),
         ("synod --clients 0", "--clients"),
+        ("synod --fault-interval 0s", "--fault-interval"),
+        ("synod --nodes 1 --aim leader", "no leader"),
         ("synod --require fast", "There is no model"),
         ("synod --isolation serializable", "an option of `synod test postgres`"),
         ("synod --workload keyspace-causal --faults lost-disk", "There is no fault"),

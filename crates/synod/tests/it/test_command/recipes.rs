@@ -5,14 +5,17 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
 
-const EXAMPLE: &str = "examples/recipe/store.toml";
+pub(super) const EXAMPLE: &str = "examples/recipe/store.toml";
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/recipe");
 
 /// Writes a recipe of one node from two shell scripts. `STORE` and `CLIENT` are the example's programs.
 /// Also returns the arguments that test it.
-fn recipe(node: &str, client: &str, more: &str) -> (NamedTempFile, String) {
+pub(super) fn recipe(node: &str, client: &str, more: &str) -> (NamedTempFile, String) {
     let text = format!("start = ['sh', '-c', '{node}']\nclient = ['sh', '-c', '{client}']\n{more}")
-        .replace("STORE", &format!("python3 \"{FOLDER}/store.py\" 1 . {{port}} {{peer_port}} {{peers}}"))
+        .replace(
+            "STORE",
+            &format!("python3 \"{FOLDER}/store.py\" 1 . {{host}} {{port}} {{peer_port}} {{peers}}"),
+        )
         .replace("CLIENT", &format!("python3 \"{FOLDER}/client.py\""));
     let file = NamedTempFile::with_suffix(".toml").expect("a file");
     std::fs::write(&file, format!("workloads = ['get-put']\n{text}")).expect("written");
@@ -38,7 +41,7 @@ fn a_partition_reveals_the_stale_reads_of_a_cache_and_the_report_shows_them() {
     let page = ended.text("report.html");
     let parts =
         ["<b>violation</b>", "Why it is not linearizable", "<title>partition n", "Latency", "node 3 starts"];
-    for part in parts.into_iter().chain(["but not the run"]) {
+    for part in parts.into_iter().chain(["but not the run", " sends `get` to n"]) {
         assert!(page.contains(part), "{part}");
     }
 }
@@ -64,10 +67,10 @@ fn a_node_that_does_not_restart_is_a_violation_and_its_log_is_escaped() {
 }
 
 #[test]
-fn a_partition_of_nodes_that_bypass_the_proxies_is_never_valid() {
+fn a_partition_of_nodes_that_exchange_no_traffic_is_never_valid() {
     let more = "nodes = 2\nfaults = ['partition']";
     let (_file, words) = recipe("true", "CLIENT", more);
-    run(&words, &[]).expect(3, "would have no effect");
+    run(&words, &[]).expect(3, "does not use {host}");
     if synod_skip::has("python3") {
         // Each node is a store of its own, and the only client stays with the first.
         let (file, _) = recipe("STORE", "CLIENT", more);
@@ -99,7 +102,8 @@ fn ctrl_c_during_a_pause_leaves_a_report_and_no_process_or_data() {
     }
     let (_file, words) = recipe("echo {port}; STORE; true", "CLIENT", "");
     let nemesis = "trap 'echo healed' TERM; echo broken; sleep 600 & wait";
-    let running = start(&format!("{words} --faults pause --rounds 100 --nemesis"), &[nemesis]);
+    let running =
+        start(&format!("{words} --no-namespaces --faults pause --rounds 100 --nemesis"), &[nemesis]);
     let ended = running.interrupt_after(&["broken", "pause n1"]);
     ended.expect(2, "interrupted");
     assert!(

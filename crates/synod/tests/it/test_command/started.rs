@@ -1,6 +1,6 @@
 //! Synod, etcd and PostgreSQL, under the faults of the test, and the known findings.
 
-use super::{Ended, run, run_until};
+use super::{Ended, has_namespaces, run, run_until};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::process::Command;
@@ -64,14 +64,20 @@ fn assert_cut_off(ended: &Ended, fault: &str, op: &str) {
 
 #[test]
 fn locks_leases_and_watches_keep_their_guarantees_under_kills_pauses_and_partitions() {
-    let ended = run("synod --workload lease --rounds 1 --seed 52 --faults kill,pause,partition,delay", &[]);
+    if !has_namespaces() {
+        return;
+    }
+    let ended = run(
+        "synod --workload lease --rounds 1 --seed 52 --faults kill,pause,partition,one-way,bridge,delay",
+        &[],
+    );
     ended.expect(0, "coordination, holds");
     assert_cut_off(&ended, "partition", "write");
 }
 
 #[test]
 fn a_member_of_etcd_is_partitioned_and_replaced() {
-    if !synod_skip::has("etcd") {
+    if !synod_skip::has("etcd") || !has_namespaces() {
         return;
     }
     let ended = run("etcd --workload lock --rounds 1 --rate 60 --faults partition,member", &[]);

@@ -64,7 +64,7 @@ impl Driver for Store {
 fn plan(words: &str) -> (Test, Plan) {
     let matches = Test::augment_args(clap::Command::new("test")).get_matches_from(words.split(' '));
     let options = Test::from_arg_matches(&matches).expect("options");
-    let plan = Plan::of(&options).expect("a plan");
+    let plan = Plan::of(&options, Err("this is a unit test".into())).expect("a plan");
     (options, plan)
 }
 
@@ -109,18 +109,21 @@ fn a_store_that_stays_read_only_after_a_fault_is_inconclusive() {
 fn every_named_fault_and_every_attempted_one_must_have_an_effect() {
     use crate::test::load::Effect;
     let is_tested = |words, bands: &[(&str, Effect)]| {
-        let band = |&(fault, effect): &(&str, Effect)| Band {
-            fault: fault.into(),
-            nodes: String::new(),
-            from: Duration::ZERO,
-            to: None,
-            effect,
-        };
+        let band =
+            |&(fault, effect): &(&str, Effect)| Band { fault: fault.into(), effect, ..Band::default() };
         faults::untested(&plan(words).1, &Vec::from_iter(bands.iter().map(band))).is_none()
     };
-    let bands = [("kill", Effect::Applied), ("partition", Effect::Missed), ("partition", Effect::Applied)];
+    let bands = [("kill", Effect::Applied), ("delay", Effect::Missed), ("delay", Effect::Applied)];
     let verdicts = |words| [0, 1, 2, 3].map(|count| is_tested(words, &bands[..count]));
     assert_eq!(verdicts("test synod"), [false, true, false, true]);
-    assert_eq!(verdicts("test synod --faults kill,partition"), [false, false, false, true]);
+    assert_eq!(verdicts("test synod --faults kill,delay"), [false, false, false, true]);
     assert!(is_tested("test synod --faults none", &[]));
+}
+
+#[test]
+fn faults_of_the_leader_must_cause_a_failover() {
+    let (_, plan) = plan("test synod --faults pause");
+    let band = |has_failed_over| Band { fault: "pause".into(), has_failed_over, ..Band::default() };
+    assert!(faults::untested(&plan, &[band(Some(false)), band(None)]).is_some());
+    assert!(faults::untested(&plan, &[band(Some(false)), band(Some(true))]).is_none());
 }

@@ -3,6 +3,7 @@
 use super::{Fault, Target, isolated, program};
 use crate::test::Test;
 use crate::test::cluster::Node;
+use crate::test::network::Peering;
 use crate::test::wait::Boxed;
 use crate::test::workload::{self, Workload};
 use std::path::PathBuf;
@@ -28,9 +29,12 @@ impl Target for Consul {
         workload::consul::workloads()
     }
 
-    /// A server tells its peers the port on which it listens, so no proxy can be between them.
     fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
-        vec![Fault::Kill, Fault::KillAll, Fault::Pause]
+        Fault::COMMON.into()
+    }
+
+    fn peering(&self, _: usize) -> Peering {
+        Peering::Advertised
     }
 
     fn version(&self) -> Option<Command> {
@@ -52,6 +56,15 @@ impl Target for Consul {
         let others = nodes.iter().filter(|other| other.name != *name);
         command.args(others.map(|other| format!("-retry-join={}", other.extra)));
         command
+    }
+
+    fn is_leader<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, Option<bool>> {
+        Box::pin(async move {
+            let mut client = HttpClient::new(&nodes[node].client.to_string());
+            let response =
+                client.ask(&http::Method::GET, "/v1/status/leader", &[], String::new()).await.ok()?;
+            Some(serde_json::from_slice::<String>(&response.body).ok()? == nodes[node].peer.to_string())
+        })
     }
 
     fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool> {

@@ -3,6 +3,7 @@
 use super::{Fault, Target, isolated, program};
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
+use crate::test::load::Effect;
 use crate::test::wait::{Boxed, retry_for};
 use crate::test::workload::{self, Workload};
 use prost::Message;
@@ -13,7 +14,7 @@ use std::rc::Rc;
 use synod_client::grpc;
 use synod_etcd::proto::etcdserverpb::{
     CompactionRequest, Member, MemberAddRequest, MemberListRequest, MemberListResponse, MemberRemoveRequest,
-    RangeRequest, RangeResponse,
+    RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
 use synod_protocols::rng::Rng;
 
@@ -47,7 +48,8 @@ impl Target for Etcd {
 
     fn command(&self, nodes: &[Node], node: usize) -> Command {
         let Node { name, client, peer, peers, data, .. } = &nodes[node];
-        let members = nodes.iter().zip(peers).map(|(node, proxy)| format!("{}=http://{proxy}", node.name));
+        let members =
+            nodes.iter().zip(peers).map(|(node, address)| format!("{}=http://{address}", node.name));
         let mut command = isolated(&self.program, "ETCD_", &["--name", name, "--data-dir"]);
         command.arg(data).args([
             format!("--listen-client-urls=http://{client}"),
@@ -65,9 +67,8 @@ impl Target for Etcd {
         Box::pin(async move { revision(&[nodes[node].client.to_string()]).await.is_ok() })
     }
 
-    /// The value of the header `X-PeerURLs`.
-    fn signature(&self, _: &str, proxy: SocketAddr) -> Option<Vec<u8>> {
-        Some(format!("http://{proxy}\r\n").into())
+    fn is_leader<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, Option<bool>> {
+        Box::pin(is_leader(nodes[node].client))
     }
 
     fn compact<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, bool> {
@@ -80,7 +81,7 @@ impl Target for Etcd {
         _: Fault,
         node: usize,
         _: Rng,
-    ) -> Boxed<'a, Result<bool, Problem>> {
+    ) -> Boxed<'a, Result<Effect, Problem>> {
         Box::pin(async move {
             let others = cluster.others(node);
             let url = format!("http://{}", cluster.nodes[node].peers[node]);
@@ -88,7 +89,7 @@ impl Target for Etcd {
             cluster.lose_data(node, Fault::LostDisk).await?;
             set_membership(&others, &url, true).await?;
             cluster.nodes[node].joining = vec!["--initial-cluster-state=existing".into()];
-            cluster.start(node).map(|()| false)
+            cluster.start(node).map(|()| Effect::Applied)
         })
     }
 }
@@ -98,6 +99,13 @@ pub async fn compact(endpoint: &str) -> bool {
     let endpoint = [endpoint.to_owned()];
     let Ok(revision) = revision(&endpoint).await else { return false };
     call::<()>(&endpoint, "KV/Compact", &CompactionRequest { revision, physical: true }).await.is_ok()
+}
+
+/// True if a member claims to be the leader. `None` if it does not respond.
+pub async fn is_leader(endpoint: SocketAddr) -> Option<bool> {
+    let status: StatusResponse =
+        call(&[endpoint.to_string()], "Maintenance/Status", &StatusRequest::default()).await.ok()?;
+    Some(status.leader != 0 && status.leader == status.header?.member_id)
 }
 
 /// Returns the members, after all earlier changes.

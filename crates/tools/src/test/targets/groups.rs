@@ -4,13 +4,15 @@ use super::{Fault, Target, synod};
 use crate::supervisor::group_secret;
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
+use crate::test::load::Effect;
+use crate::test::network::Peering;
 use crate::test::plan::TIME_DEFAULT;
 use crate::test::wait::{Boxed, eventually, retry_for};
 use crate::test::workload::{self, Workload};
 use http::Method;
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
+use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
@@ -83,10 +85,9 @@ impl Target for Groups {
         workload::keyspaces::workloads_with(true).into_iter().rev().filter(is_divided).collect()
     }
 
-    /// The proxies are only between the members of a group.
-    fn faults(&self, _: &Workload, nodes: usize) -> Vec<Fault> {
-        let common = Fault::COMMON.into_iter().filter(|fault| nodes > GROUPS || !fault.needs_proxies());
-        common.chain([Fault::CutGroup]).collect()
+    /// Clocks do not jump, because groups rely on the declared clock error.
+    fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
+        Fault::COMMON.into_iter().chain([Fault::CutGroup]).collect()
     }
 
     fn nodes(&self) -> usize {
@@ -95,6 +96,10 @@ impl Target for Groups {
 
     fn version(&self) -> Option<Command> {
         self.synod.version()
+    }
+
+    fn init(&self, nodes: &[Node], node: usize) -> io::Result<Option<Command>> {
+        self.synod.init(nodes, node)
     }
 
     fn command(&self, nodes: &[Node], node: usize) -> Command {
@@ -112,8 +117,14 @@ impl Target for Groups {
         self.synod.is_ready(nodes, node)
     }
 
-    fn signature(&self, name: &str, proxy: SocketAddr) -> Option<Vec<u8>> {
-        self.synod.signature(name, proxy)
+    /// Without namespaces, relays are only between the members of a group.
+    fn peering(&self, nodes: usize) -> Peering {
+        if nodes > GROUPS { Peering::Shared } else { Peering::Advertised }
+    }
+
+    /// Each group has a leader of its own.
+    fn has_leader(&self, _: usize) -> bool {
+        false
     }
 
     fn inject<'a>(
@@ -122,7 +133,7 @@ impl Target for Groups {
         _: Fault,
         node: usize,
         _: Rng,
-    ) -> Boxed<'a, Result<bool, Problem>> {
+    ) -> Boxed<'a, Result<Effect, Problem>> {
         Box::pin(async move {
             for (is_cut, time) in [(true, CUT), (false, Duration::ZERO)] {
                 for member in &cluster.nodes[group_of(&cluster.nodes, node)] {
@@ -136,7 +147,7 @@ impl Target for Groups {
                 }
                 sleep(time).await;
             }
-            Ok(false)
+            Ok(Effect::Applied)
         })
     }
 

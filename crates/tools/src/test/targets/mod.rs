@@ -11,10 +11,12 @@ mod recipe;
 mod synod;
 mod zookeeper;
 
-use super::Test;
 use super::cluster::{Cluster, Node, Problem};
+use super::load::Effect;
+use super::network::Peering;
 use super::wait::Boxed;
 use super::workload::Workload;
+use super::{Test, programs};
 use clap::ValueEnum;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -47,7 +49,12 @@ pub enum Fault {
     KillAll,
     Pause,
     Partition,
+    OneWay,
+    Bridge,
     Delay,
+    PowerLoss,
+    PowerLossAll,
+    Clock,
     Compact,
     Member,
     LostDisk,
@@ -59,11 +66,38 @@ pub enum Fault {
 
 impl Fault {
     /// Faults that need no help from a target.
-    const COMMON: [Fault; 5] = [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Partition, Fault::Delay];
+    const COMMON: [Fault; 9] = [
+        Fault::Kill,
+        Fault::KillAll,
+        Fault::Pause,
+        Fault::Partition,
+        Fault::OneWay,
+        Fault::Bridge,
+        Fault::Delay,
+        Fault::PowerLoss,
+        Fault::PowerLossAll,
+    ];
 
-    /// True if the fault affects only traffic that passes the proxies.
-    fn needs_proxies(self) -> bool {
-        matches!(self, Fault::Partition | Fault::Delay)
+    /// False for faults that must be requested, because they instrument the nodes and slow them down.
+    pub fn is_default(self) -> bool {
+        !self.is_power_loss() && self != Fault::Clock
+    }
+
+    pub fn is_power_loss(self) -> bool {
+        matches!(self, Fault::PowerLoss | Fault::PowerLossAll)
+    }
+
+    /// True if a leader with this fault cannot work, so that another node must take over.
+    pub fn forces_failover(self) -> bool {
+        matches!(self, Fault::Kill | Fault::Pause | Fault::Partition | Fault::OneWay | Fault::PowerLoss)
+    }
+
+    pub fn nodes_min(self) -> usize {
+        match self {
+            Fault::Bridge => 3,
+            Fault::OneWay => 2,
+            _ => 1,
+        }
     }
 }
 
@@ -81,9 +115,9 @@ pub trait Target {
     /// Returns the faults under which the system promises the workload's model.
     fn faults(&self, workload: &Workload, nodes: usize) -> Vec<Fault>;
 
-    /// True if [`Target::faults`] are the user's own choice.
-    fn names_faults(&self) -> bool {
-        false
+    /// Returns the faults that the user has chosen in a recipe.
+    fn named_faults(&self) -> Option<&[Fault]> {
+        None
     }
 
     /// Returns the default number of nodes.
@@ -118,10 +152,33 @@ pub trait Target {
         address.to_string()
     }
 
-    /// Returns bytes that identify a node at the beginning of its connections to peers. They are needed if
-    /// all nodes must know a peer by the same address, its `proxy`.
-    fn signature(&self, _name: &str, _proxy: SocketAddr) -> Option<Vec<u8>> {
+    fn peering(&self, _nodes: usize) -> Peering {
+        Peering::Shared
+    }
+
+    /// True if the nodes listen on 127.0.0.1, so that they cannot have a namespace each.
+    fn needs_loopback(&self) -> bool {
+        false
+    }
+
+    /// True if a cluster of this size has one leader and can replace it. It then needs [`Target::is_leader`].
+    fn has_leader(&self, nodes: usize) -> bool {
+        nodes >= 3
+    }
+
+    /// True if a node claims to be the leader. `None` if it does not respond.
+    fn is_leader<'a>(&'a self, _nodes: &'a [Node], _node: usize) -> Boxed<'a, Option<bool>> {
+        Box::pin(async { None })
+    }
+
+    /// Returns the user who runs the nodes outside a sandbox, if that is not the current one.
+    fn user(&self) -> Option<u32> {
         None
+    }
+
+    /// Returns the paths in a data directory that a node rebuilds when it starts. A power loss ignores them.
+    fn scratch(&self) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     /// Returns the signal that ends the nodes after a run, if a kill would leave something behind.
@@ -134,18 +191,17 @@ pub trait Target {
         Box::pin(async { false })
     }
 
-    /// Injects a change of members or a fault of the disk, and starts the node again. Returns true if the
-    /// system has refused the damaged node.
+    /// Injects a change of members or a fault of the disk, and starts the node again.
     fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         fault: Fault,
         node: usize,
         _rng: Rng,
-    ) -> Boxed<'a, Result<bool, Problem>> {
+    ) -> Boxed<'a, Result<Effect, Problem>> {
         Box::pin(async move {
             cluster.lose_data(node, fault).await?;
-            cluster.start(node).map(|()| false)
+            cluster.start(node).map(|()| Effect::Applied)
         })
     }
 
@@ -192,12 +248,7 @@ fn program(options: &Test, name: &Path, directories: Vec<PathBuf>) -> Result<Pat
     if !options.endpoints.is_empty() {
         return Ok(name.to_owned());
     }
-    let directories: Vec<PathBuf> = match name.components().count() {
-        1 => env::split_paths(&env::var_os("PATH").unwrap_or_default()).chain(directories).collect(),
-        _ => vec![PathBuf::new()],
-    };
-    let found = directories.iter().map(|directory| directory.join(name)).find(|file| file.is_file());
-    found.and_then(|file| std::path::absolute(file).ok()).ok_or_else(|| {
+    programs::find(name, directories).ok_or_else(|| {
         format!("Cannot find the program `{}`. Install it, or name its file with --program.", name.display())
     })
 }

@@ -3,6 +3,7 @@
 use super::{Fault, Target, isolated, program};
 use crate::test::Test;
 use crate::test::cluster::Node;
+use crate::test::sandbox::{NOBODY, Sandbox};
 use crate::test::wait::Boxed;
 use crate::test::workload::Workload;
 use crate::test::workload::postgres::{self, Isolation};
@@ -10,20 +11,16 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::{OpenOptionsExt, chown};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
 use synod_client::api::new_key;
 use synod_launcher::Signal;
 
-/// Id of the user and the group `nobody`. PostgreSQL refuses to run as root.
-const NOBODY: u32 = 65_534;
 /// Debian's directory of PostgreSQL's versions, whose programs are not in `PATH`.
 const VERSIONS: &str = "/usr/lib/postgresql";
 /// Settings of the server. It keeps all files in its data directory, and ends the workloads' deadlocks soon.
-const SETTINGS: [&str; 6] = [
-    "--listen_addresses=127.0.0.1",
+const SETTINGS: [&str; 5] = [
     "--unix_socket_directories=",
     "--dynamic_shared_memory_type=mmap",
     "--deadlock_timeout=20ms",
@@ -52,7 +49,8 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
         program: program.canonicalize().unwrap_or(program),
         isolation: options.isolation.unwrap_or(Isolation::Serializable),
         password: new_key(),
-        user: rustix::process::geteuid().is_root().then_some(NOBODY),
+        // PostgreSQL refuses to run as root.
+        user: (rustix::process::geteuid().is_root() && Sandbox::current().is_none()).then_some(NOBODY),
     }))
 }
 
@@ -71,7 +69,7 @@ impl Target for Postgres {
     }
 
     fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
-        vec![Fault::Kill, Fault::Pause, Fault::Partition, Fault::Delay]
+        vec![Fault::Kill, Fault::Pause, Fault::Partition, Fault::Delay, Fault::PowerLoss, Fault::Clock]
     }
 
     fn nodes(&self) -> usize {
@@ -79,7 +77,7 @@ impl Target for Postgres {
     }
 
     fn version(&self) -> Option<Command> {
-        Some(self.unprivileged(&self.program, &["--version"]))
+        Some(binary(&self.program, &["--version"]))
     }
 
     fn init(&self, nodes: &[Node], node: usize) -> io::Result<Option<Command>> {
@@ -88,15 +86,18 @@ impl Target for Postgres {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&password)?;
         file.write_all(self.password.as_bytes())?;
         [data, &password].into_iter().try_for_each(|path| chown(path, self.user, self.user))?;
+        fs::write(data.with_extension("hba"), "host all all samenet password\n")?;
         let fixed = ["--no-sync", "--encoding=UTF8", "--locale=C", "--auth=password", "--username=postgres"];
-        let mut command = self.unprivileged(&self.program.with_file_name("initdb"), &fixed);
+        let mut command = binary(&self.program.with_file_name("initdb"), &fixed);
         command.arg("--pwfile").arg(password).arg("--pgdata").arg(data);
         Ok(Some(command))
     }
 
     fn command(&self, nodes: &[Node], node: usize) -> Command {
-        let mut command = self.unprivileged(&self.program, &["-p", &nodes[node].client.port().to_string()]);
+        let mut command = binary(&self.program, &["-p", &nodes[node].client.port().to_string()]);
         command.arg("-D").arg(&nodes[node].data).args(SETTINGS);
+        command.arg(format!("--listen_addresses={}", nodes[node].client.ip()));
+        command.arg(format!("--hba_file={}", nodes[node].data.with_extension("hba").display()));
         command
     }
 
@@ -108,18 +109,23 @@ impl Target for Postgres {
         format!("postgres://postgres:{}@{address}/postgres", self.password)
     }
 
+    fn user(&self) -> Option<u32> {
+        self.user
+    }
+
+    fn scratch(&self) -> Vec<PathBuf> {
+        vec!["pg_dynshmem".into(), "postmaster.pid".into()]
+    }
+
     /// The immediate shutdown, which frees the shared memory.
     fn stop_signal(&self) -> Option<Signal> {
         Some(Signal::QUIT)
     }
 }
 
-impl Postgres {
-    fn unprivileged(&self, program: &Path, arguments: &[&str]) -> Command {
-        let mut command = isolated(program, "PG", arguments);
-        if let Some(user) = self.user {
-            command.uid(user).gid(user).current_dir("/");
-        }
-        command
-    }
+/// Returns a command whose working directory every user can enter.
+fn binary(program: &Path, arguments: &[&str]) -> Command {
+    let mut command = isolated(program, "PG", arguments);
+    command.current_dir("/");
+    command
 }

@@ -3,12 +3,13 @@
 use super::{Fault, NODES_MAX, Target};
 use crate::test::Test;
 use crate::test::cluster::{Node, spawn};
+use crate::test::network::Peering;
 use crate::test::wait::Boxed;
 use crate::test::workload::generated::Mix;
 use crate::test::workload::{Workload, program};
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
 use synod_check::judge::Consistency;
@@ -16,7 +17,8 @@ use synod_check::judge::Consistency;
 /// Maximum size of a recipe in bytes. A larger file is refused.
 const RECIPE_BYTES_MAX: usize = 64 << 10;
 /// Placeholders in commands. The client's command has only the first.
-const PLACEHOLDERS: [&str; 7] = ["recipe", "name", "number", "data", "port", "peer_port", "peers"];
+const PLACEHOLDERS: [&str; 10] =
+    ["recipe", "name", "number", "data", "port", "peer_port", "peers", "host", "extra_port", "endpoints"];
 
 /// # Errors
 /// The recipe cannot be read, or is invalid.
@@ -32,17 +34,6 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let (text, file) = read().map_err(|error| format!("Cannot read {}: {error}.", path.display()))?;
     let recipe = parse(&text)
         .map_err(|why| format!("{}: {}\nSee Recipes in docs/checking.md.", path.display(), why.trim_end()))?;
-    if options.endpoints.is_empty()
-        && options.faults.is_empty()
-        && !recipe.uses_proxies(options.nodes.map_or(recipe.nodes(), usize::from))
-        && let Some(fault) = recipe.faults.iter().flatten().find(|fault| fault.needs_proxies())
-    {
-        return Err(format!(
-            "{}: the fault {fault} would have no effect, because the nodes do not use the proxies. Pass \
-             {{peers}} to `start` or `init`, or remove the fault.",
-            path.display()
-        ));
-    }
     Ok(Rc::new(Recipe { directory: file.parent().unwrap_or(&file).display().to_string(), ..recipe }))
 }
 
@@ -53,10 +44,13 @@ struct Recipe {
     init: Option<Vec<String>>,
     start: Vec<String>,
     ready: Option<Vec<String>>,
+    leader: Option<Vec<String>>,
     client: Vec<String>,
     workloads: Vec<Mix>,
     require: Option<String>,
     faults: Option<Vec<Fault>>,
+    #[serde(default)]
+    scratch: Vec<PathBuf>,
     #[serde(skip)]
     directory: String,
 }
@@ -68,15 +62,19 @@ fn parse(text: &str) -> Result<Recipe, String> {
     let recipe: Recipe = toml::from_str(text).map_err(|error| error.to_string())?;
     check_command("start", &recipe.start, &PLACEHOLDERS)?;
     check_command("client", &recipe.client, &PLACEHOLDERS[..1])?;
-    for (key, words) in [("init", &recipe.init), ("ready", &recipe.ready)] {
+    for (key, words) in [("init", &recipe.init), ("ready", &recipe.ready), ("leader", &recipe.leader)] {
         words.iter().try_for_each(|words| check_command(key, words, &PLACEHOLDERS))?;
     }
-    let possible = [&Fault::COMMON[..], &[Fault::LostDisk, Fault::OlderCopy]].concat();
+    let possible = [&Fault::COMMON[..], &[Fault::Clock, Fault::LostDisk, Fault::OlderCopy]].concat();
     if let Some(fault) = recipe.faults.iter().flatten().find(|fault| !possible.contains(fault)) {
         return Err(format!("a recipe cannot have the fault {fault}."));
     }
     if let Some(model) = recipe.require.as_ref().filter(|model| Consistency::named(model).is_none()) {
         return Err(format!("there is no model {model:?}."));
+    }
+    if !recipe.scratch.iter().all(|path| matches!(path.components().next_back(), Some(Component::Normal(_))))
+    {
+        return Err("each path in `scratch` must name a file or a subdirectory.".into());
     }
     if !(1..=NODES_MAX).contains(&recipe.nodes()) {
         return Err(format!("`nodes` must be from 1 to {NODES_MAX}."));
@@ -108,14 +106,36 @@ impl Target for Recipe {
         all.map(|workload| Workload { model: required.unwrap_or(workload.model), ..workload }).collect()
     }
 
-    fn faults(&self, _: &Workload, nodes: usize) -> Vec<Fault> {
-        let mut faults = self.faults.clone().unwrap_or(Fault::COMMON.into());
-        faults.retain(|fault| self.uses_proxies(nodes) || !fault.needs_proxies());
+    fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
+        let mut faults =
+            [&Fault::COMMON[..], &[Fault::Clock], self.named_faults().unwrap_or_default()].concat();
+        faults.sort_unstable();
+        faults.dedup();
         faults
     }
 
-    fn names_faults(&self) -> bool {
-        self.faults.is_some()
+    fn named_faults(&self) -> Option<&[Fault]> {
+        self.faults.as_deref()
+    }
+
+    fn peering(&self, _: usize) -> Peering {
+        if self.uses("{peers}") { Peering::PerNode } else { Peering::Advertised }
+    }
+
+    fn needs_loopback(&self) -> bool {
+        !self.uses("{host}")
+    }
+
+    fn scratch(&self) -> Vec<PathBuf> {
+        self.scratch.clone()
+    }
+
+    fn has_leader(&self, nodes: usize) -> bool {
+        self.leader.is_some() && nodes > 1
+    }
+
+    fn is_leader<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, Option<bool>> {
+        Box::pin(async move { Some(self.succeeds(self.leader.as_ref()?, nodes, node).await) })
     }
 
     fn nodes(&self) -> usize {
@@ -138,24 +158,29 @@ impl Target for Recipe {
         Box::pin(async move {
             let is_listening = tokio::net::TcpStream::connect(nodes[node].client).await.is_ok();
             let Some(words) = self.ready.as_ref().filter(|_| is_listening) else { return is_listening };
-            // If the program is missing, the shell says so in the node's log.
-            let words = [&["sh", "-c", "exec \"$@\"", "ready"].map(String::from)[..], words].concat();
-            match spawn(&mut self.filled(&words, nodes, node), Some(&nodes[node].log)) {
-                Ok(mut process) => process.ended().await.is_ok_and(|status| status.success()),
-                Err(_) => false,
-            }
+            self.succeeds(words, nodes, node).await
         })
     }
 }
 
 impl Recipe {
-    fn uses_proxies(&self, nodes: usize) -> bool {
-        nodes == 1 || self.start.iter().chain(self.init.iter().flatten()).any(|word| word.contains("{peers}"))
+    fn uses(&self, placeholder: &str) -> bool {
+        self.start.iter().chain(self.init.iter().flatten()).any(|word| word.contains(placeholder))
+    }
+
+    /// Runs a check of a node from the clients' network. True if it exits with 0.
+    async fn succeeds(&self, words: &[String], nodes: &[Node], node: usize) -> bool {
+        // If the program is missing, the shell says so in the node's log.
+        let words = [&["sh", "-c", "exec \"$@\"", "check"].map(String::from)[..], words].concat();
+        match spawn(&mut self.filled(&words, nodes, node), Some(&nodes[node].log)) {
+            Ok(mut process) => process.ended().await.is_ok_and(|status| status.success()),
+            Err(_) => false,
+        }
     }
 
     /// Returns a command with its placeholders replaced. It runs in the node's data directory.
     fn filled(&self, words: &[String], nodes: &[Node], node: usize) -> Command {
-        let Node { name, client, peer, peers, data, .. } = &nodes[node];
+        let Node { name, client, peer, extra, peers, data, .. } = &nodes[node];
         let values = [
             self.directory.clone(),
             name.clone(),
@@ -164,6 +189,9 @@ impl Recipe {
             client.port().to_string(),
             peer.port().to_string(),
             peers.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
+            client.ip().to_string(),
+            extra.port().to_string(),
+            nodes.iter().map(|node| node.client.to_string()).collect::<Vec<_>>().join(","),
         ];
         let fill = |word: &String| {
             let pairs = PLACEHOLDERS.iter().zip(&values);
@@ -186,6 +214,8 @@ mod tests {
         for (line, expected) in [
             ("init = []", "`init` is empty"),
             ("ready = ['a', '{prot}']", "no placeholder {prot}"),
+            ("leader = []", "`leader` is empty"),
+            ("scratch = ['.']", "a file or a subdirectory"),
             ("nodes = 0", "from 1 to 9"),
             ("faults = ['member']", "the fault member"),
             ("require = 'fast'", "no model"),
@@ -194,12 +224,5 @@ mod tests {
             let error = parse(&format!("{VALID}{line}")).expect_err(line);
             assert!(error.contains(expected), "{error}");
         }
-    }
-
-    #[test]
-    fn nodes_that_bypass_the_proxies_get_no_partitions() {
-        let recipe = parse(VALID).expect("it is valid");
-        let is_partitioned = |nodes| recipe.faults(&recipe.workloads()[0], nodes).contains(&Fault::Partition);
-        assert!(is_partitioned(1) && !is_partitioned(3));
     }
 }

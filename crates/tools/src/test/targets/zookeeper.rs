@@ -3,6 +3,7 @@
 use super::{Fault, Target, program};
 use crate::test::Test;
 use crate::test::cluster::{CALL_TIMEOUT, Node};
+use crate::test::network::Peering;
 use crate::test::wait::Boxed;
 use crate::test::workload::Workload;
 use crate::test::workload::zookeeper::{self, Barrier};
@@ -12,9 +13,14 @@ use std::process::Command;
 use std::rc::Rc;
 use std::{env, fs, io};
 use synod_client::zookeeper::Session;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 /// The server in Debian's package, and a logger for it.
 const DEBIAN_JARS: [&str; 2] = ["/usr/share/java/slf4j-simple.jar", "/usr/share/java/zookeeper.jar"];
+
+/// Maximum length of the response to `srvr`. The rest is not read.
+const STATUS_BYTES_MAX: u64 = 4096;
 
 /// With these, the followers give up a silent leader after two seconds, so before a fault ends.
 const SETTINGS: &str = "tickTime=500\ninitLimit=20\nsyncLimit=4\nmaxClientCnxns=0\npreAllocSize=1024\n\
@@ -44,14 +50,14 @@ impl Target for ZooKeeper {
     }
 
     fn faults(&self, _: &Workload, _: usize) -> Vec<Fault> {
-        Fault::COMMON.into()
+        Fault::COMMON.into_iter().chain([Fault::Clock]).collect()
     }
 
     fn version(&self) -> Option<Command> {
         Some(self.java("org.apache.zookeeper.version.VersionInfoMain"))
     }
 
-    /// Elections use the extra port, without a proxy: a server calls back at the address that its peer names.
+    /// Elections use the extra port, without a relay: a server calls back at the address that its peer names.
     fn init(&self, nodes: &[Node], node: usize) -> io::Result<Option<Command>> {
         let Node { client, peer, peers, data, .. } = &nodes[node];
         let directory = data.display();
@@ -59,8 +65,8 @@ impl Target for ZooKeeper {
         let port = client.port();
         let mut text =
             format!("{SETTINGS}dataDir={directory}\nclientPortAddress={host}\nclientPort={port}\n");
-        for (other, proxy) in peers.iter().enumerate() {
-            let address = if other == node { peer } else { proxy };
+        for (other, remote) in peers.iter().enumerate() {
+            let address = if other == node { peer } else { remote };
             text += &format!("server.{}={address}:{}\n", other + 1, nodes[other].extra.port());
         }
         fs::write(data.join("myid"), (node + 1).to_string())?;
@@ -73,6 +79,20 @@ impl Target for ZooKeeper {
         command
     }
 
+    fn peering(&self, _: usize) -> Peering {
+        Peering::PerNode
+    }
+
+    fn is_leader<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, Option<bool>> {
+        Box::pin(async move {
+            let mut stream = TcpStream::connect(nodes[node].client).await.ok()?;
+            stream.write_all(b"srvr").await.ok()?;
+            let mut status = String::new();
+            stream.take(STATUS_BYTES_MAX).read_to_string(&mut status).await.ok()?;
+            Some(status.contains("Mode: leader"))
+        })
+    }
+
     fn is_ready<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, bool> {
         Box::pin(async move { Session::open(&nodes[node].client.to_string(), CALL_TIMEOUT).await.is_ok() })
     }
@@ -82,7 +102,10 @@ impl ZooKeeper {
     fn java(&self, class: &str) -> Command {
         let mut command = Command::new(&self.java);
         // These options shorten the start, which every kill repeats.
-        command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]).arg(&self.classes).arg(class);
+        command
+            .args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp"])
+            .arg(&self.classes)
+            .arg(class);
         command
     }
 }

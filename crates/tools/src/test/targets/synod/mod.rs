@@ -4,14 +4,17 @@ mod log_cut;
 mod writes;
 
 use super::{Fault, Target, etcd, isolated, program};
+use crate::supervisor::group_secret;
 use crate::test::Test;
-use crate::test::cluster::{Cluster, Node, Problem, SETTLE_TIMEOUT, spawn};
+use crate::test::cluster::{Cluster, Node, Problem, SETTLE_TIMEOUT};
+use crate::test::load::Effect;
 use crate::test::wait::{Boxed, eventually, retry_for};
 use crate::test::workload::zookeeper::{self, Barrier};
 use crate::test::workload::{self, Endpoint, Workload};
 use log_cut::{Cut, cut_log};
 use serde_json::Value;
 use std::cell::RefCell;
+use std::io;
 use std::mem::replace;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -25,6 +28,8 @@ use writes::Writers;
 /// With small segments, a member often stores its state and truncates its log, and a new member needs a
 /// snapshot.
 const SEGMENT_SIZE: &str = "128KiB";
+/// File beside the data directories with the secret that peers need if they are not on loopback.
+const PEER_SECRET: &str = "peer.secret";
 /// Exit code of a member whose data directory is refused.
 const REFUSED: i32 = 4;
 /// APIs with a port of their own: the beginning of their workloads' names, and the variable of the port.
@@ -67,21 +72,27 @@ impl Target for Synod {
         let losses: &[Fault] =
             if nodes < 3 || is_weak { &[] } else { &[Member, LostDisk, OlderCopy, LogCut, TwoProcesses] };
         let compactions: &[Fault] = if self.api_variable.is_some() { &[] } else { &[Compact] };
-        [&Fault::COMMON[..], compactions, losses].concat()
+        [&Fault::COMMON[..], &[Clock], compactions, losses].concat()
     }
 
     fn version(&self) -> Option<Command> {
         Some(self.synod(&["--version"]))
     }
 
+    fn init(&self, nodes: &[Node], node: usize) -> io::Result<Option<Command>> {
+        group_secret::read_or_create(&nodes[node].data.with_file_name(PEER_SECRET)).map(|_| None)
+    }
+
     fn command(&self, nodes: &[Node], node: usize) -> Command {
         let Node { name, client, peer, peers, data, .. } = &nodes[node];
-        let member = |(node, proxy): (&Node, _)| format!("--member={}={proxy},{}", node.name, node.client);
+        let member =
+            |(node, address): (&Node, _)| format!("--member={}={address},{}", node.name, node.client);
         let mut command = self.synod(&["serve", "--until-stdin-closes", "--protocol", &self.protocol]);
         command.args(["--name", name, "--data-dir"]).arg(data).args(nodes.iter().zip(peers).map(member));
         // These are variables, so that options can override them.
         command.env("SYNOD_SEGMENT_SIZE", SEGMENT_SIZE);
         command.env("SYNOD_LISTEN_PEERS", peer.to_string()).env("SYNOD_LISTEN_CLIENTS", client.to_string());
+        command.env("SYNOD_PEER_SECRET_FILE", data.with_file_name(PEER_SECRET));
         command.envs(self.api_variable.map(|variable| (variable, nodes[node].extra.to_string())));
         command
     }
@@ -98,9 +109,8 @@ impl Target for Synod {
         })
     }
 
-    /// The sender's name in a hello, after its length.
-    fn signature(&self, name: &str, _: SocketAddr) -> Option<Vec<u8>> {
-        Some([&[name.len() as u8], name.as_bytes()].concat())
+    fn is_leader<'a>(&'a self, nodes: &'a [Node], node: usize) -> Boxed<'a, Option<bool>> {
+        Box::pin(etcd::is_leader(nodes[node].client))
     }
 
     fn compact<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, bool> {
@@ -113,14 +123,14 @@ impl Target for Synod {
         fault: Fault,
         node: usize,
         mut rng: Rng,
-    ) -> Boxed<'a, Result<bool, Problem>> {
+    ) -> Boxed<'a, Result<Effect, Problem>> {
         Box::pin(async move {
             // A new data directory would hide an earlier loss.
             let acknowledged = self.writers.borrow().as_ref().map(Writers::acknowledged);
             writes::check(&cluster.nodes[node], &acknowledged.unwrap_or_default()).await?;
             match fault {
-                Fault::Member => return self.replace(cluster, node).await.map(|()| false),
-                Fault::TwoProcesses => return start_twin(cluster, node).await.map(|()| true),
+                Fault::Member => return self.replace(cluster, node).await.map(|()| Effect::Applied),
+                Fault::TwoProcesses => return start_twin(cluster, node).await.map(|()| Effect::Refused),
                 Fault::LogCut => {
                     cluster.kill(node);
                     let cut = Cut::ALL[rng.below(Cut::ALL.len() as u64) as usize];
@@ -131,10 +141,10 @@ impl Target for Synod {
             cluster.start(node)?;
             match cluster.ready_or_ended(node).await? {
                 // If the lost records were never acknowledged, the member may start.
-                None if fault == Fault::LogCut => Ok(false),
+                None if fault == Fault::LogCut => Ok(Effect::Applied),
                 None => Err(Problem::Violation("the member took part although it had lost data".into())),
                 Some(status) if status.code() == Some(REFUSED) => {
-                    self.replace(cluster, node).await.map(|()| true)
+                    self.replace(cluster, node).await.map(|()| Effect::Refused)
                 }
                 Some(status) => Err(cluster.crashed(node, status)),
             }
@@ -213,7 +223,7 @@ async fn start_twin(cluster: &mut Cluster, node: usize) -> Result<(), Problem> {
     for (_, variable) in APIS {
         command.env_remove(variable);
     }
-    let mut twin = spawn(&mut command, Some(&cluster.nodes[node].log))?;
+    let mut twin = cluster.launch(node, command)?;
     match tokio::time::timeout(SETTLE_TIMEOUT, twin.ended()).await {
         Ok(Ok(status)) if status.code() == Some(REFUSED) => Ok(std::fs::remove_dir_all(copy)?),
         Ok(status) => Err(Problem::Violation(format!("the second process failed with {}", status?))),

@@ -28,6 +28,13 @@ use synod_protocols::rng::Rng;
 /// Time in seconds that a request or the end of a lease may take. A renewal can wait for a whole fault.
 const GRACE_S: u64 = 10;
 
+/// Adapts a history with leases to longer faults. TCP's backoff can delay a renewal for twice their duration.
+pub fn extend_grace(header: &mut Header, fault_duration: Duration) {
+    if let Some(grace) = header.more.get_mut("grace") {
+        *grace = (GRACE_S + 2 * fault_duration.as_secs()).into();
+    }
+}
+
 pub fn workloads() -> Vec<Workload> {
     let own = [
         ("watch", Kind::Watch, &["write"]),

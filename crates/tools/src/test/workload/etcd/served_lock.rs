@@ -19,8 +19,13 @@ const TTL: i64 = 3_600;
 #[derive(Default)]
 pub struct Attempt {
     lease: Option<i64>,
-    /// Key and fencing token, if the client holds the lock.
-    held: Option<(Bytes, i64)>,
+    held: Option<HeldLock>,
+}
+
+struct HeldLock {
+    key: Bytes,
+    /// Fencing token.
+    token: i64,
 }
 
 impl Client {
@@ -28,7 +33,7 @@ impl Client {
     pub(super) async fn served_lock(&mut self) -> bool {
         match self.attempt.held {
             None => self.give_up().await && self.wait_for_lock().await,
-            Some((_, token)) if self.rng.chance(1, 2) => self.use_resource(token).await,
+            Some(HeldLock { token, .. }) if self.rng.chance(1, 2) => self.use_resource(token).await,
             Some(_) => self.give_up().await,
         }
     }
@@ -52,7 +57,7 @@ impl Client {
                 let found = session.range(one(&String::from_utf8_lossy(&lock.key))).await?;
                 // A lock without its key gets a token that went back, which the checker reports.
                 let token = found.kvs.first().map_or(0, |pair| pair.create_revision);
-                attempt.held = Some((lock.key, token));
+                attempt.held = Some(HeldLock { key: lock.key, token });
                 Ok(Reply::value(token))
             };
             acquired.await.map_err(RequestError::into_definite)
@@ -64,7 +69,7 @@ impl Client {
 
     /// Releases the lock and revokes the lease. Returns true if both are gone.
     async fn give_up(&mut self) -> bool {
-        if let Some((key, _)) = self.attempt.held.take() {
+        if let Some(HeldLock { key, .. }) = self.attempt.held.take() {
             let reply = self.record(Call::new("release"), async |session| {
                 let answer = session.call("/v3lockpb.Lock/Unlock", &UnlockRequest { key }).await;
                 // After a refusal, the revocation releases the lock at some later time.

@@ -1,0 +1,118 @@
+//! Namespaces, power losses, clocks, and faults of the leader.
+
+use super::recipes::{EXAMPLE, recipe};
+use super::{has_namespaces, run, run_until, start};
+use std::fs;
+use std::time::{Duration, Instant};
+
+#[test]
+fn each_node_has_its_own_address_no_route_out_and_no_root() {
+    if !has_namespaces() {
+        return;
+    }
+    let node = "echo {host} $(test $(id -u) != 0 && echo user) $(cut -f2 /proc/net/route | sort)";
+    let (_file, words) = recipe(node, "CLIENT", "");
+    run(&words, &[]).expect(3, "10.77.1.2 user 00004D0A 00014D0A Destination");
+}
+
+#[test]
+fn without_namespaces_a_default_partition_is_left_out_and_a_requested_one_is_an_error() {
+    run("synod --no-namespaces --faults partition", &[]).expect(3, "needs network namespaces");
+    let ended = run("synod --no-namespaces --for 1ms", &[]);
+    let left_out = ended.json["left-out"].as_str();
+    assert!(left_out.is_some_and(|it| it.starts_with("partition, one-way, bridge:")), "{}", ended.summary());
+}
+
+#[test]
+fn without_namespaces_relays_partition_nodes_that_accept_an_address_for_each_peer() {
+    if synod_skip::has("python3") {
+        let words = format!("{EXAMPLE} --no-namespaces --faults partition -- --cache");
+        run_until(4, &words, &[], |ended| ended.code == 1);
+    }
+}
+
+#[test]
+fn a_fault_of_the_leader_lasts_until_another_node_takes_over() {
+    let ended = run("synod --workload kv --faults pause --fault-duration 10ms --rounds 1 --rate 60", &[]);
+    ended.expect(0, "holds");
+    let pause = &ended.faults()[0];
+    let leaders = ended.json["leaders"].as_array().expect("a list");
+    let leader_at = |end: &str| {
+        &leaders.iter().rfind(|leader| leader["from"].as_f64() < pause[end].as_f64()).expect("a leader")["node"]
+    };
+    assert_eq!(*leader_at("from"), pause["nodes"][0]);
+    assert_ne!(*leader_at("to"), pause["nodes"][0]);
+    assert!(ended.json["failover-ms"]["pause"][0].is_number());
+}
+
+#[test]
+fn a_power_loss_reveals_that_postgres_does_not_sync() {
+    if !synod_skip::has("strace") || crate::database::binaries().is_none() {
+        return;
+    }
+    let words = "postgres --faults power-loss --rate 60";
+    run(&format!("{words} --rounds 1"), &[]).expect(0, "holds");
+
+    // There is time for only one power loss, because the server does not start after a second one.
+    let unsafe_run = |seconds| {
+        run(&format!("{words} --fault-interval {seconds}s --for {}s -- --fsync=off", 2 * seconds), &[])
+    };
+    let ended = [2, 8, 32].into_iter().map(unsafe_run).find(|ended| ended.code != 2);
+    ended.expect("a verdict").expect(1, "missing. n1 acknowledged");
+}
+
+#[test]
+fn a_mapped_file_makes_a_power_loss_inconclusive_unless_it_is_scratch() {
+    if !synod_skip::has("strace") || !synod_skip::has("python3") {
+        return;
+    }
+    for (more, code, expected) in [("", 2, "store.db-shm"), ("scratch = ['store.db-shm']", 0, "holds")] {
+        let (_file, words) = recipe("STORE", "CLIENT", more);
+        run(&format!("{words} --faults power-loss --rounds 1"), &[]).expect(code, expected);
+    }
+}
+
+#[test]
+fn a_clock_jump_counts_only_if_the_node_sees_it() {
+    if !cfg!(target_os = "linux") || !synod_skip::has("faketime") || !synod_skip::has("python3") {
+        return;
+    }
+    let (_file, words) = recipe("while sleep 0.2; do date +%s; done & STORE", "CLIENT", "faults = ['clock']");
+    run_until(8, &words, &[], |ended| {
+        let times: Vec<u64> = ended.text("n1.log").lines().filter_map(|line| line.parse().ok()).collect();
+        ended.code == 0 && !times.is_sorted()
+    });
+
+    let (_file, words) = recipe("env -u LD_PRELOAD STORE", "CLIENT", "faults = ['clock']");
+    run(&words, &[]).expect(2, "libfaketime has no effect");
+}
+
+#[test]
+fn even_a_daemon_ends_with_an_interrupted_or_killed_test() {
+    if !has_namespaces() || !synod_skip::has("python3") {
+        return;
+    }
+    let seconds = format!("900.{}", std::process::id());
+    let is_running = || {
+        let mut processes = fs::read_dir("/proc").expect("it is Linux").flatten();
+        processes
+            .any(|it| fs::read_to_string(it.path().join("cmdline")).is_ok_and(|it| it.contains(&seconds)))
+    };
+    let (_file, words) = recipe(&format!("(setsid sleep {seconds} &); STORE"), "CLIENT", "");
+    for is_killed in [false, true] {
+        let mut running = start(&format!("{words} --faults partition --rounds 100"), &[]);
+        running.wait_for(&["partition n1"]);
+        assert!(is_running());
+        if is_killed {
+            running.process.kill().and_then(|()| running.process.wait()).expect("it ends");
+        } else {
+            running.interrupt_after(&[]).expect(2, "interrupted");
+        }
+
+        let begun = Instant::now();
+        while is_running() {
+            assert!(begun.elapsed() < crate::support::TIMEOUT, "the daemon still runs");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
