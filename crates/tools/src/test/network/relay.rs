@@ -3,10 +3,10 @@
 //! A partition holds bytes back until it ends, as TCP's retransmissions do. No byte is lost or reordered.
 
 use super::{Condition, Link, Party, namespaces};
-use crate::test::wait::BACKOFF;
+use crate::test::wait::{BACKOFF, retry_for};
 use std::cell::Cell;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,6 +20,9 @@ use tokio::time::Instant;
 const CHUNK_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of reads that wait in one direction. After that, the sender's socket fills.
 const CHUNKS_MAX: usize = 256;
+/// Time for which a relay retries a node's refused connection. The node cannot do so itself, because the
+/// relay has accepted it, and ZooKeeper would fail each election whose leader opens its port a moment late.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Source of the connections to a relay.
 #[derive(Clone, Copy)]
@@ -78,16 +81,20 @@ impl State {
         to: Party,
         address: SocketAddr,
     ) -> io::Result<()> {
-        let socket = TcpSocket::new_v4()?;
-        let from = match source {
-            Source::Fixed(party) => party,
+        let (from, host) = match source {
+            Source::Fixed(party) => (party, Ipv4Addr::UNSPECIFIED),
             Source::Namespace => {
                 let node = namespaces::node_at(near.peer_addr()?.ip()).ok_or(io::ErrorKind::NotFound)?;
-                socket.bind((namespaces::gateway(node), 0).into())?;
-                Party::Node(node)
+                (Party::Node(node), namespaces::gateway(node))
             }
         };
-        let mut far = socket.connect(address).await?;
+        let connect = async || {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind((host, 0).into())?;
+            socket.connect(address).await
+        };
+        let timeout = if from == Party::Unidentified { Duration::ZERO } else { CONNECT_TIMEOUT };
+        let mut far = retry_for(timeout, connect).await?;
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
 
