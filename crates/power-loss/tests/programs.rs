@@ -179,3 +179,19 @@ fn a_call_whose_result_is_missing_may_have_taken_effect() {
         assert_eq!(run.read("a"), "x");
     }
 }
+
+#[test]
+fn the_strict_model_also_undoes_names_and_tears_writes() {
+    let script = "f = new('a', b'x' * 1024); fsync(f); fsync(open('.', 0)); pwrite(f, b'y' * 1024, 0)\n\
+                  fsync(new('b', b'z')); rename('b', 'old')";
+    let Some(run) = Run::of(script) else { return };
+    let mut files = run.files.clone();
+    parse(run.trace.as_bytes(), &run.root).expect("a trace").iter().for_each(|event| files.apply(event));
+
+    // The first decision loses the creation of `b`, and the second one keeps a sector.
+    let mut decisions = [false, true].into_iter();
+    files.lose_power(&mut || decisions.next().unwrap_or(false));
+    files.write_to(&run.root).expect("written");
+    assert_eq!(run.read("old"), "old");
+    assert_eq!(run.read("a"), "y".repeat(512) + &"x".repeat(512));
+}
