@@ -20,8 +20,8 @@ def run_statements(cursor, operation):
     results = []
     for kind, name, value in operation.get("ops", []):
         if kind == "append":
-            update = "elements = concat(elements, ' ', values(elements))"
-            cursor.execute(f"insert into {table} values (%s, %s) on duplicate key update {update}", [name, value])
+            update = "on duplicate key update elements = concat(elements, ' ', values(elements))"
+            cursor.execute(f"insert into {table} values (%s, %s) {update}", [name, value])
         else:
             cursor.execute(f"select elements from {table} where name = %s", [name])
             value = [int(element) for (elements,) in cursor for element in elements.split()]

@@ -164,7 +164,7 @@ pub struct Test {
     /// Timeout of a request, after which its outcome is unknown
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_duration)]
     timeout: Duration,
-    /// New directory for the report, the history, and the nodes' logs and data [default: a temporary directory,
+    /// New directory for the report, the history, and the nodes' logs and data [default: a temporary one,
     /// from which the data is deleted]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,

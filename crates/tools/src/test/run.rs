@@ -150,7 +150,7 @@ impl Run<'_> {
     ) -> Result<(), Problem> {
         let faults = async {
             let Some(cluster) = cluster else { return Ok(()) };
-            // Otherwise a system that never syncs would lose its tables, and no final read could show the harm.
+            // Otherwise a system that never syncs would lose its tables, and no read could show the harm.
             cluster.write_back().inspect_err(|_| load.stop.set())?;
             self.plan.target.begin_audit(cluster, &self.plan.workload);
             faults::run(load, cluster, Rng::new(self.plan.seed)).await.inspect_err(|_| load.stop.set())

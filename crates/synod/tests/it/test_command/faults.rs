@@ -38,7 +38,8 @@ fn a_fault_of_the_leader_lasts_until_another_node_takes_over() {
     let pause = &ended.faults()[0];
     let leaders = ended.json["leaders"].as_array().expect("a list");
     let leader_at = |end: &str| {
-        &leaders.iter().rfind(|leader| leader["from"].as_f64() < pause[end].as_f64()).expect("a leader")["node"]
+        let leader = leaders.iter().rfind(|leader| leader["from"].as_f64() < pause[end].as_f64());
+        &leader.expect("a leader")["node"]
     };
     assert_eq!(*leader_at("from"), pause["nodes"][0]);
     assert_ne!(*leader_at("to"), pause["nodes"][0]);
