@@ -77,7 +77,7 @@ routes!(
             let status = status.ok_or(Refusal::Unknown)?;
             // The lease of a retry has begun before this request.
             let remaining = match status.claim.key {
-                Some(_) => lease_time(cx, status.id, true)?,
+                Some(_) => renew_new_claim(cx, status.id)?,
                 None => done(Duration::from_millis(status.claim.ttl_ms))?,
             };
             remaining.map(|_, remaining| Ok(describe_status(status, remaining)))
@@ -251,6 +251,19 @@ fn lease_time(cx: &mut Context<'_, '_>, id: Owner, renews: bool) -> Handled<Dura
             _ => unreachable!("an outcome has the kind of its request"),
         }
     })
+}
+
+/// Renews a claim that this request may have made, so an error must not say that nothing was done.
+fn renew_new_claim(cx: &mut Context<'_, '_>, id: Owner) -> Handled<Duration> {
+    let mut renewal = lease_time(cx, id, true)?;
+    Ok(Wait::new(move |cx| {
+        renewal.poll(cx).map_err(|halt| match halt {
+            Halt::Failed(error) if error.code != "claim-unknown" => {
+                ApiError::unknown_outcome("the leader has not confirmed the claim").into()
+            }
+            expired => expired,
+        })
+    }))
 }
 
 fn describe_claim(id: Owner, claim: Claim) -> api::Claim {
