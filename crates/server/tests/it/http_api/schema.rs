@@ -4,9 +4,6 @@ use serde_json::Value;
 
 /// Validates `value` against `schema`, and returns the first error. References point into `document`.
 pub(crate) fn complaint(document: &Value, schema: &Value, value: &Value) -> Option<String> {
-    if schema == true {
-        return None;
-    }
     let words = schema.as_object().unwrap_or_else(|| panic!("no schema: {schema}"));
     let number = |word: &Value| word.as_i64().expect("a number");
     for (word, says) in words {

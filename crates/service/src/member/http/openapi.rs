@@ -8,7 +8,7 @@ use super::response::IntoResponse;
 use super::route::{Format, Location, Parameter, Route};
 use crate::member::Needs;
 use schemars::generate::SchemaSettings;
-use schemars::transform::{RecursiveTransform, Transform};
+use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas, Transform};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 use synod_api::error::{CODES, ErrorResponse};
@@ -32,7 +32,10 @@ const ERRORS: &str = "The request failed. Nothing was done, unless the code is `
 pub fn document() -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into());
-    let mut generator = settings.into_generator();
+    // Many generators of clients cannot read `true` as a schema.
+    let mut objects_only = ReplaceBoolSchemas::default();
+    objects_only.skip_additional_properties = true;
+    let mut generator = settings.with_transform(objects_only).into_generator();
     let mut paths = json!({});
     for route in Route::all() {
         paths[route.path][route.method.to_lowercase()] = operation(route, &mut generator);
@@ -165,6 +168,10 @@ fn definitions(mut generator: SchemaGenerator) -> Value {
     for schema in all.values_mut().filter_map(|value| <&mut Schema>::try_from(value).ok()) {
         RecursiveTransform(merge_variants).transform(schema);
     }
+
+    // These may be null, but not missing.
+    all["Condition"]["required"] = json!(["value"]);
+    all["Operation"]["properties"]["expect"]["required"] = json!(["key", "value"]);
 
     // These fields are strings in Rust, so that a client accepts the values of later releases.
     let meanings = Vec::from_iter(CODES.iter().map(|(code, meaning)| format!("`{code}`: {meaning}")));
