@@ -169,6 +169,10 @@ pub struct Page {
 impl Page {
     /// Sends a DevTools command and returns its result.
     pub fn call(&mut self, method: &str, params: Value) -> Value {
+        self.try_call(method, params).unwrap_or_else(|error| panic!("{method}: {error}"))
+    }
+
+    fn try_call(&mut self, method: &str, params: Value) -> Result<Value, Value> {
         self.next += 1;
         let id = self.next;
         let mut command = json!({ "id": id, "method": method, "params": params });
@@ -182,8 +186,8 @@ impl Page {
             let Message::Text(text) = message else { continue };
             let mut message: Value = serde_json::from_str(&text).expect("JSON");
             if message["id"] == json!(id) {
-                assert!(message["error"].is_null(), "{method}: {}", message["error"]);
-                return message["result"].take();
+                let error = message["error"].take();
+                return if error.is_null() { Ok(message["result"].take()) } else { Err(error) };
             }
             self.note(&message);
         }
@@ -244,10 +248,14 @@ impl Page {
 
     /// Evaluates a JavaScript expression and returns its value. A promise is awaited.
     pub fn evaluate(&mut self, expression: &str) -> Value {
+        self.try_evaluate(expression).unwrap_or_else(|error| panic!("{expression}: {error}"))
+    }
+
+    fn try_evaluate(&mut self, expression: &str) -> Result<Value, Value> {
         let params = json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
-        let mut answer = self.call("Runtime.evaluate", params);
+        let mut answer = self.try_call("Runtime.evaluate", params)?;
         assert!(answer["exceptionDetails"].is_null(), "{expression}: {}", answer["exceptionDetails"]);
-        answer["result"]["value"].take()
+        Ok(answer["result"]["value"].take())
     }
 
     /// Waits until an expression is truthy, and returns its value. `what` describes it in the error.
@@ -257,7 +265,8 @@ impl Page {
         loop {
             // While the page loads, the expression may refer to missing elements.
             let guarded = format!("(() => {{ try {{ return {expression} }} catch {{ return null }} }})()");
-            let value = self.evaluate(&guarded);
+            // A navigation interrupts the evaluation.
+            let value = self.try_evaluate(&guarded).unwrap_or_default();
             if !(value.is_null() || value == json!(false) || value == json!("") || value == json!(0)) {
                 return value;
             }
