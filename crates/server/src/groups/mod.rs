@@ -10,6 +10,7 @@ use crate::net::ClientConnection;
 use link::{Incoming, RESPONSE_BYTES_MAX, Route, STRANGER_BYTES_MAX};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 use synod_keyspaces::transactions::PARTICIPANTS_MAX;
 use synod_keyspaces::{GroupKey, LIST_BYTES_MAX};
 use synod_protocols::Wire;
@@ -17,6 +18,10 @@ use synod_protocols::commit::READ_BYTES_MAX;
 use synod_service::member::groups::{LinkCall, LinkRequest, LinkResponse, Request, Response};
 use synod_service::member::{self, Caller, Completion, Rejection};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Time for the only request on a link with an unknown key, and for its response. The link is closed then.
+const STRANGER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Executes the member's call to another member.
 pub(crate) async fn call(dialler: Rc<Dialler>, call: LinkCall) -> Completion {
@@ -42,24 +47,30 @@ pub(crate) async fn serve(
         _ => (None, synod_runtime::keys::random().ok()?),
     };
     let mut link = Incoming::accept(socket, &private).await.ok()?;
-    let sender = link.sender;
-    // With an open stream, the connection is not closed to make room for a client.
-    let _stream = request_bytes_max(handle, sender).await.map(|_| connection.begin_stream());
 
-    loop {
-        let fits = async |bytes| {
-            bytes <= STRANGER_BYTES_MAX
-                || request_bytes_max(handle, sender).await.is_some_and(|max| bytes <= max)
-        };
-        let received = LinkRequest::from_bytes(link.request(fits).await.ok()?).ok()?;
-        let response = match request(handle, Request::Message { sender, recipient, request: received }).await
-        {
-            Ok(Response::Message(response)) => response,
-            Ok(other) => unreachable!("a message gets a message in response: {other:?}"),
-            Err(why) => LinkResponse::Refused { why: why.to_string() },
-        };
-        link.respond(&response.to_bytes()).await.ok()?;
+    if request_bytes_max(handle, link.sender).await.is_none() {
+        return timeout(STRANGER_TIMEOUT, exchange(handle, &mut link, recipient)).await.ok()?;
     }
+    // With an open stream, the connection is not closed to make room for a client.
+    let _stream = connection.begin_stream();
+    loop {
+        exchange(handle, &mut link, recipient).await?;
+    }
+}
+
+/// Serves one request. Returns `None` if the link has failed.
+async fn exchange(handle: &Handle, link: &mut Incoming, recipient: Option<GroupKey>) -> Option<()> {
+    let sender = link.sender;
+    let fits = async |bytes| {
+        bytes <= STRANGER_BYTES_MAX || request_bytes_max(handle, sender).await.is_some_and(|max| bytes <= max)
+    };
+    let received = LinkRequest::from_bytes(link.request(fits).await.ok()?).ok()?;
+    let response = match request(handle, Request::Message { sender, recipient, request: received }).await {
+        Ok(Response::Message(response)) => response,
+        Ok(other) => unreachable!("a message gets a message in response: {other:?}"),
+        Err(why) => LinkResponse::Refused { why: why.to_string() },
+    };
+    link.respond(&response.to_bytes()).await.ok()
 }
 
 /// Makes a request to this member's service for groups.
