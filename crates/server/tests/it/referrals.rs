@@ -94,6 +94,15 @@ fn clients_of_consul_are_referred_to_the_first_group() {
 }
 
 #[test]
+fn a_member_of_another_group_leaves_by_itself() {
+    let (_first, second) = groups();
+    until("it has stopped", || {
+        exchange(address(&second.configs[0]), "PUT", "/v1/agent/leave", &[], "");
+        second.servers[0].as_ref().filter(|server| !server.is_running())
+    });
+}
+
+#[test]
 fn clients_of_zookeeper_get_sessions_only_at_the_first_group() {
     let (first, second) = groups();
     // A timeout on a busy machine closes a connection too.
