@@ -38,7 +38,7 @@ pub use verdicts::{Clock, HISTORY_BYTES_MAX, OPERATIONS_DRAWN_MAX};
 pub use export::{EXPORT_BYTES_MAX, ExportError, export};
 #[cfg(feature = "server")]
 pub use server::{
-    BoundLab, LIVE_BYTES_MAX, LIVE_EVENTS_MAX, LIVE_LAG_MAX, Lab, LabError, LiveAction, LiveCluster,
-    LiveDescription, LiveHistory, LiveNode, LiveVerb, OPERATIONS_KEPT_MAX, RUNS_AT_ONCE_MAX,
+    ActionError, BoundLab, LIVE_BYTES_MAX, LIVE_EVENTS_MAX, LIVE_LAG_MAX, Lab, LabError, LiveAction,
+    LiveCluster, LiveDescription, LiveHistory, LiveNode, LiveVerb, OPERATIONS_KEPT_MAX, RUNS_AT_ONCE_MAX,
     SCRIPT_BYTES_MAX,
 };

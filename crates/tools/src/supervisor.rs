@@ -22,7 +22,7 @@ use synod_client::grpc;
 use synod_client::http::HttpClient;
 use synod_etcd::proto::etcdserverpb::{StatusRequest, StatusResponse};
 use synod_lab::{
-    HISTORY_BYTES_MAX, LiveAction, LiveCluster, LiveDescription, LiveHistory, LiveNode, LiveVerb,
+    ActionError, HISTORY_BYTES_MAX, LiveAction, LiveCluster, LiveDescription, LiveHistory, LiveNode, LiveVerb,
 };
 use synod_launcher::{Process, Signal};
 use synod_server::clock;
@@ -45,13 +45,21 @@ const CLIENT_PORT: u16 = 23791;
 /// First port of the first block of peer ports.
 const PEER_PORT: u16 = 23891;
 /// Ports of the other APIs: the name, the flag of `synod serve`, and the first port of the first block.
-const FURTHER_PORTS: &[(&str, &str, u16)] = &[
-    ("zookeeper", "--zookeeper-listen", 21811),
-    ("consul", "--consul-listen", 8500),
-    ("dns", "--consul-dns-listen", 8600),
+const FURTHER_PORTS: &[ApiPort] = &[
+    ApiPort { name: "zookeeper", flag: "--zookeeper-listen", first: 21811 },
+    ApiPort { name: "consul", flag: "--consul-listen", first: 8500 },
+    ApiPort { name: "dns", flag: "--consul-dns-listen", first: 8600 },
 ];
 /// Number of client ports, and of peer ports, among which a demo looks for a free block.
 const PORTS: u16 = 90;
+
+struct ApiPort {
+    name: &'static str,
+    /// Flag of `synod serve` that opens it.
+    flag: &'static str,
+    /// Usual port of the first member.
+    first: u16,
+}
 
 /// Choice of the members' ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,7 +174,7 @@ impl Supervisor {
             arguments.extend(list.iter().chain(options).cloned());
             let further: Vec<SocketAddr> = blocks[2..].iter().map(|block| block[members.len()]).collect();
             let flags = FURTHER_PORTS.iter().zip(&further);
-            arguments.extend(flags.map(|((_, flag, _), address)| format!("{flag}={address}")));
+            arguments.extend(flags.map(|(ApiPort { flag, .. }, address)| format!("{flag}={address}")));
             members.push(Member { name, client, peer, further, data, arguments, process: Mutex::default() });
         }
         let shared = Shared {
@@ -209,7 +217,7 @@ impl Supervisor {
     /// Names of the other APIs, each with the addresses of all members, separated by commas.
     pub fn further_endpoints(&self) -> Vec<(&'static str, String)> {
         let all = |i: usize| self.shared.members.iter().map(|m| m.further[i].to_string()).collect::<Vec<_>>();
-        FURTHER_PORTS.iter().enumerate().map(|(i, (name, ..))| (*name, all(i).join(","))).collect()
+        FURTHER_PORTS.iter().enumerate().map(|(i, port)| (port.name, all(i).join(","))).collect()
     }
 
     /// Names of the members, in the order of [`Supervisor::endpoints`].
@@ -256,7 +264,73 @@ impl Supervisor {
 
     /// Applies an action, such as a fault, to one member.
     pub fn act_on(&self, name: &str, verb: LiveVerb) -> Result<(), String> {
-        self.act(&LiveAction { verb, node: Some(name.into()), peer: None })
+        self.apply(&LiveAction { verb, node: Some(name.into()), peer: None })
+    }
+
+    fn apply(&self, action: &LiveAction) -> Result<(), String> {
+        use rustix::process::Signal;
+        if action.verb == LiveVerb::Heal && action.node.is_none() {
+            // Each link is there in both directions.
+            let cuts: Vec<_> = lock(&self.shared.cuts).keys().filter(|(a, b)| a < b).cloned().collect();
+            for (a, b) in cuts {
+                self.set_link(self.position(Some(&a))?, self.position(Some(&b))?, false);
+            }
+            return Ok(());
+        }
+        match action.verb {
+            LiveVerb::Ask => return self.ask(),
+            LiveVerb::AddBank => {
+                self.add_bank();
+                return Ok(());
+            }
+            _ => {}
+        }
+        let i = self.position(action.node.as_ref())?;
+        let member = &self.shared.members[i];
+        match action.verb {
+            LiveVerb::Ask | LiveVerb::AddBank => unreachable!("these have no target member"),
+            LiveVerb::FlipBit => self.flip_bit(i),
+            LiveVerb::Kill => {
+                member.signal(Signal::KILL)?;
+                member.process().killed = true;
+                self.tell_fault("crash", &member.name, None);
+                Ok(())
+            }
+            LiveVerb::Start => {
+                // A killed process takes a moment to end. It is restarted after that.
+                let mut process = member.process();
+                if process.killed && process.pid.is_some() {
+                    process.again = true;
+                } else {
+                    drop(process);
+                    self.spawn(i)?;
+                }
+                self.tell_fault("restart", &member.name, None);
+                Ok(())
+            }
+            LiveVerb::Stop => {
+                member.signal(Signal::STOP)?;
+                member.process().stopped = true;
+                self.tell_process(member);
+                self.tell_fault("pause", &member.name, None);
+                Ok(())
+            }
+            LiveVerb::Cont => {
+                member.signal(Signal::CONT)?;
+                member.process().stopped = false;
+                self.tell_process(member);
+                self.tell_fault("resume", &member.name, None);
+                Ok(())
+            }
+            LiveVerb::Cut | LiveVerb::Heal => {
+                let other = self.position(action.peer.as_ref())?;
+                if other == i {
+                    return Err("A link connects two different members.".into());
+                }
+                self.set_link(i, other, action.verb == LiveVerb::Cut);
+                Ok(())
+            }
+        }
     }
 
     /// Stops all members: first with SIGTERM, after 3 s with SIGKILL.
@@ -535,70 +609,8 @@ impl LiveCluster for Supervisor {
         self.shared.events.subscribe()
     }
 
-    fn act(&self, action: &LiveAction) -> Result<(), String> {
-        use rustix::process::Signal;
-        if action.verb == LiveVerb::Heal && action.node.is_none() {
-            // Each link is there in both directions.
-            let cuts: Vec<_> = lock(&self.shared.cuts).keys().filter(|(a, b)| a < b).cloned().collect();
-            for (a, b) in cuts {
-                self.set_link(self.position(Some(&a))?, self.position(Some(&b))?, false);
-            }
-            return Ok(());
-        }
-        match action.verb {
-            LiveVerb::Ask => return self.ask(),
-            LiveVerb::AddBank => {
-                self.add_bank();
-                return Ok(());
-            }
-            _ => {}
-        }
-        let i = self.position(action.node.as_ref())?;
-        let member = &self.shared.members[i];
-        match action.verb {
-            LiveVerb::Ask | LiveVerb::AddBank => unreachable!("these have no target member"),
-            LiveVerb::FlipBit => self.flip_bit(i),
-            LiveVerb::Kill => {
-                member.signal(Signal::KILL)?;
-                member.process().killed = true;
-                self.tell_fault("crash", &member.name, None);
-                Ok(())
-            }
-            LiveVerb::Start => {
-                // A killed process takes a moment to end. It is restarted after that.
-                let mut process = member.process();
-                if process.killed && process.pid.is_some() {
-                    process.again = true;
-                } else {
-                    drop(process);
-                    self.spawn(i)?;
-                }
-                self.tell_fault("restart", &member.name, None);
-                Ok(())
-            }
-            LiveVerb::Stop => {
-                member.signal(Signal::STOP)?;
-                member.process().stopped = true;
-                self.tell_process(member);
-                self.tell_fault("pause", &member.name, None);
-                Ok(())
-            }
-            LiveVerb::Cont => {
-                member.signal(Signal::CONT)?;
-                member.process().stopped = false;
-                self.tell_process(member);
-                self.tell_fault("resume", &member.name, None);
-                Ok(())
-            }
-            LiveVerb::Cut | LiveVerb::Heal => {
-                let other = self.position(action.peer.as_ref())?;
-                if other == i {
-                    return Err("A link connects two different members.".into());
-                }
-                self.set_link(i, other, action.verb == LiveVerb::Cut);
-                Ok(())
-            }
-        }
+    fn act(&self, action: &LiveAction) -> Result<(), ActionError> {
+        self.apply(action).map_err(ActionError)
     }
 
     fn history(&self) -> Option<LiveHistory> {
@@ -633,7 +645,7 @@ fn free_ports(first: u16, count: u64) -> Result<Vec<SocketAddr>, String> {
 
 /// Returns the members' addresses for clients, for peers, and for each of [`FURTHER_PORTS`].
 fn choose_ports(ports: Ports, count: u64) -> Result<Vec<Vec<SocketAddr>>, String> {
-    let firsts = [CLIENT_PORT, PEER_PORT].into_iter().chain(FURTHER_PORTS.iter().map(|(.., first)| *first));
+    let firsts = [CLIENT_PORT, PEER_PORT].into_iter().chain(FURTHER_PORTS.iter().map(|port| port.first));
     if ports == Ports::Usual {
         return firsts.map(|first| free_ports(first, count)).collect();
     }

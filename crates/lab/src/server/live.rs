@@ -37,8 +37,8 @@ pub trait LiveCluster: Send + Sync + 'static {
     /// Executes an action.
     ///
     /// # Errors
-    /// A message for the user: what was not done, why, and what to do instead.
-    fn act(&self, action: &LiveAction) -> Result<(), String>;
+    /// Fails if the action names no member, or is impossible in the current state.
+    fn act(&self, action: &LiveAction) -> Result<(), ActionError>;
 
     /// Returns the history of the clients that [`LiveVerb::Ask`] started, in a format that the checker reads.
     /// It may still be growing. Returns `None` if no clients were started.
@@ -111,6 +111,18 @@ pub enum LiveVerb {
     /// Starts a second cluster, and registers its keyspace `bank3` as a participant. Has no target member.
     AddBank,
 }
+
+/// A failed action. The text is for the user: what was not done, why, and what to do instead.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ActionError(pub String);
+
+impl std::fmt::Display for ActionError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for ActionError {}
 
 /// A request to act on a live cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ mod operations;
 mod running;
 
 pub use live::{
-    LIVE_BYTES_MAX, LIVE_EVENTS_MAX, LIVE_LAG_MAX, LiveAction, LiveCluster, LiveDescription, LiveHistory,
-    LiveNode, LiveVerb,
+    ActionError, LIVE_BYTES_MAX, LIVE_EVENTS_MAX, LIVE_LAG_MAX, LiveAction, LiveCluster, LiveDescription,
+    LiveHistory, LiveNode, LiveVerb,
 };
 pub use operations::OPERATIONS_KEPT_MAX;
 
@@ -396,7 +396,7 @@ async fn act(State(shared): App, body: Bytes) -> Response {
     }
     match cluster.act(&action) {
         Ok(()) => Json(json!({ "done": true })).into_response(),
-        Err(why) => refuse(StatusCode::CONFLICT, why),
+        Err(ActionError(why)) => refuse(StatusCode::CONFLICT, why),
     }
 }
 

@@ -7,8 +7,8 @@ use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_lab::{
-    Lab, LabError, LiveAction, LiveCluster, LiveDescription, LiveNode, LiveVerb, SCRIPT_BYTES_MAX, Trace,
-    TraceError,
+    ActionError, Lab, LabError, LiveAction, LiveCluster, LiveDescription, LiveNode, LiveVerb,
+    SCRIPT_BYTES_MAX, Trace, TraceError,
 };
 use tokio::sync::broadcast;
 
@@ -234,9 +234,9 @@ impl LiveCluster for Puppet {
         self.events.subscribe()
     }
 
-    fn act(&self, action: &LiveAction) -> Result<(), String> {
+    fn act(&self, action: &LiveAction) -> Result<(), ActionError> {
         if action.node.as_deref() == Some("n9") {
-            return Err("there is no n9".into());
+            return Err(ActionError("there is no n9".into()));
         }
         self.done.lock().expect("no panic").push(action.clone());
         Ok(())

@@ -4,7 +4,7 @@ use crate::host::Served;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use synod_browser::{Browser, Page};
-use synod_lab::{LiveAction, LiveCluster, LiveDescription, LiveNode, LiveVerb};
+use synod_lab::{ActionError, LiveAction, LiveCluster, LiveDescription, LiveNode, LiveVerb};
 use tokio::sync::broadcast;
 
 pub(crate) const READY: &str =
@@ -283,7 +283,7 @@ impl LiveCluster for Puppet {
         self.events.subscribe()
     }
 
-    fn act(&self, action: &LiveAction) -> Result<(), String> {
+    fn act(&self, action: &LiveAction) -> Result<(), ActionError> {
         self.done.lock().expect("no panic").push(action.clone());
         let node = action.node.clone().unwrap_or_default();
         self.say(json!({"t": 3_000_000_000u64, "k": "process", "n": node, "pid": null, "running": false, "stopped": false}));

@@ -140,6 +140,8 @@ pub enum BenchCommand {
     Transfers(transfers::BenchTransfers),
 }
 
+/// # Errors
+/// Fails if an option is invalid, the endpoints are unreachable, or a measurement has no successful request.
 pub fn run(options: &Bench) -> Done {
     match &options.command {
         Some(BenchCommand::Kubernetes(options)) => kubernetes::run(options),

@@ -66,6 +66,9 @@ pub enum DemoCommand {
     Bank(bank::DemoBank),
 }
 
+/// # Errors
+/// Fails if a port or the data directory cannot be used, the cluster does not start, or the bank's totals are
+/// wrong.
 pub fn run(options: &Demo) -> Done {
     match &options.command {
         Some(DemoCommand::Bank(options)) => bank::run(options),

@@ -123,6 +123,13 @@ pub fn run(options: &DemoBank) -> Done {
     block_on(async { LocalSet::new().run_until(play(options)).await })
 }
 
+/// Results of a run, for its summary.
+struct Finished {
+    scene: Scene,
+    end: End,
+    span: Duration,
+}
+
 /// State of the banks after all clients have stopped.
 struct End {
     /// Transactions and sagas that are still open.
@@ -153,17 +160,13 @@ async fn play(options: &DemoBank) -> Done {
     if options.data_dir.is_none() {
         let _ = std::fs::remove_dir_all(&temporary);
     }
-    let (scene, end, span) = outcome?;
+    let Finished { scene, end, span } = outcome?;
     let history = scene.log.borrow().history().map_err(Failure::No)?;
     tell(options, seed, &scene.summary.borrow(), &end, &history, span)
 }
 
 /// Runs the demo, from creating the accounts to the final read of the total.
-async fn scene(
-    options: &DemoBank,
-    seed: u64,
-    clusters: &[Supervisor],
-) -> Result<(Scene, End, Duration), Failure> {
+async fn scene(options: &DemoBank, seed: u64, clusters: &[Supervisor]) -> Result<Finished, Failure> {
     let banks = Banks::new(options.accounts);
     let mut header = banks.header();
     header.source = Some("synod demo bank".into());
@@ -211,7 +214,7 @@ async fn scene(
         cluster.names().iter().for_each(|name| drop(cluster.act_on(name, LiveVerb::Start)));
     }
     let end = end(options, &scene, &mut session).await;
-    Ok((scene, end, span))
+    Ok(Finished { scene, end, span })
 }
 
 /// Starts all tasks of the demo.
