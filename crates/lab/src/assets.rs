@@ -166,12 +166,12 @@ mod tests {
     fn every_file_of_the_page_is_served() {
         let web = Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
         let mut on_disk = BTreeSet::new();
-        let mut folders = vec![web.clone()];
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder).expect("a folder of the page") {
+        let mut directories = vec![web.clone()];
+        while let Some(directory) = directories.pop() {
+            for entry in std::fs::read_dir(directory).expect("a folder of the page") {
                 let path = entry.expect("an entry").path();
                 if path.is_dir() {
-                    folders.push(path);
+                    directories.push(path);
                 } else {
                     let name = path.strip_prefix(&web).expect("it is below");
                     on_disk.insert(name.to_string_lossy().into_owned());

@@ -121,8 +121,8 @@ mod tests {
             (asked(3, 5_000, 0), "1 to 20 ms"),
             (asked(3, 5_000, 21), "1 to 20 ms"),
         ] {
-            let said = refused.expect_err("out of bounds");
-            assert!(said.contains(why), "{said}");
+            let message = refused.expect_err("out of bounds");
+            assert!(message.contains(why), "{message}");
         }
     }
 }

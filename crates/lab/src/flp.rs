@@ -24,7 +24,7 @@ pub(crate) struct Schedule {
 #[derive(Serialize)]
 pub(crate) struct View {
     #[serde(flatten)]
-    outlook: Outlook,
+    outlook: Valency,
     members: Vec<Member>,
     enabled: Vec<Choice>,
     turn: Option<Turn>,
@@ -32,7 +32,7 @@ pub(crate) struct View {
 
 /// Result of the search for the decisions that a configuration can reach.
 #[derive(Serialize)]
-struct Outlook {
+struct Valency {
     decided: Option<u8>,
     mark: Mark,
     /// Decisions for which a schedule was found.
@@ -68,7 +68,7 @@ struct Choice {
     step: String,
     what: String,
     #[serde(flatten)]
-    outlook: Outlook,
+    outlook: Valency,
 }
 
 /// The step that is due next in a fair schedule, and the response of the adversary in the proof.
@@ -126,7 +126,7 @@ fn choice(now: &Configuration<Paxos>, step: Step) -> Choice {
     Choice { step: step.to_string(), what: now.describe(step), outlook: outlook(&next) }
 }
 
-fn outlook(configuration: &Configuration<Paxos>) -> Outlook {
+fn outlook(configuration: &Configuration<Paxos>) -> Valency {
     let (mark, found, searched) = match configuration.classify(PROOF_CONFIGURATIONS_MAX) {
         Valence::Bivalent => (Mark::Bivalent, vec![0, 1], None),
         Valence::Univalent { outcome: Some(value), configurations } => {
@@ -137,7 +137,7 @@ fn outlook(configuration: &Configuration<Paxos>) -> Outlook {
             (Mark::Unknown, Vec::from_iter(timely_decision(configuration)), Some(configurations))
         }
     };
-    Outlook { decided: configuration.decided().map(u8::from), mark, found, searched }
+    Valency { decided: configuration.decided().map(u8::from), mark, found, searched }
 }
 
 /// Returns the decision if messages arrive in their order, and timers fire only while none is in flight.

@@ -56,7 +56,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Options of `synod cert`.
 #[derive(Args, Debug)]
 pub struct Cert {
-    /// Folder for the files
+    /// Directory for the files
     #[arg(long, value_name = "DIR", default_value = "certs")]
     pub out: PathBuf,
     /// Host name or IP address at which others reach a member; repeat it for each
@@ -185,14 +185,14 @@ fn failed(error: rcgen::Error) -> Failure {
 }
 
 /// Writes a certificate, and its key so that only its owner can read it. Never overwrites a file.
-fn save(folder: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> io::Result<()> {
+fn save(directory: &Path, name: &str, certificate: &Certificate, key: &KeyPair) -> io::Result<()> {
     for (extension, mode, text) in [("key", 0o600, key.serialize_pem()), ("pem", 0o644, certificate.pem())] {
-        let path = folder.join(format!("{name}.{extension}"));
+        let path = directory.join(format!("{name}.{extension}"));
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
     }
-    fs::File::open(folder)?.sync_all()
+    fs::File::open(directory)?.sync_all()
 }
 
 fn check_host(host: &str) -> Result<(), Failure> {

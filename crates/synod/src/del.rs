@@ -1,6 +1,6 @@
 //! `synod del`: deletes a key, or all keys with a prefix, in the etcd store or in a keyspace.
 
-use crate::keys::{Asking, Fencing, InKeyspace, api_name};
+use crate::keys::{Fencing, InKeyspace, KeyspaceClient, api_name};
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
@@ -86,8 +86,8 @@ fn del_from(options: &Del, keyspace: &str) -> Done {
     let mut query: Vec<(&str, String)> = Vec::new();
     query.extend(options.place.kind.map(|kind| ("kind", api_name(&kind))));
     query.extend(options.place.context.clone().map(|context| ("context", context)));
-    let mut asking = Asking::of(&options.place, &options.cluster)?.fenced(&options.fencing);
-    let answer: Written = block_on(asking.ask(Method::DELETE, &path, &query, &()))?;
+    let mut client = KeyspaceClient::of(&options.place, &options.cluster)?.fenced(&options.fencing);
+    let answer: Written = block_on(client.ask(Method::DELETE, &path, &query, &()))?;
     match options.cluster.json {
         true => print_json(&answer),
         false => println!("{keyspace}/{} is deleted", options.key),

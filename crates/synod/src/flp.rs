@@ -50,17 +50,17 @@ const ROUNDS_SHOWN_MAX: u64 = 20;
 pub fn run(options: &Flp) -> Done {
     let progress = Progress::spinner();
     let found =
-        Findings::of(options.steps, options.seeds, options.wakes, &|doing| progress.set_message(doing));
+        Findings::of(options.steps, options.seeds, options.wakes, &|activity| progress.set_message(activity));
     drop(progress);
     if options.json {
         println!("{}", report(options, &found));
     } else {
-        tell(options, &found);
+        print_findings(options, &found);
     }
     Ok(())
 }
 
-fn tell(options: &Flp, found: &Findings) {
+fn print_findings(options: &Flp, found: &Findings) {
     println!(
         "Three processes without clocks: n1 proposes 0, n2 proposes 1. A slow process cannot be told from a \
          crashed one."

@@ -1,6 +1,6 @@
 //! `synod get`: reads a key, or all keys with a prefix, from the etcd store or a keyspace.
 
-use crate::keys::{Asking, InKeyspace, api_name};
+use crate::keys::{InKeyspace, KeyspaceClient, api_name};
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
@@ -107,13 +107,13 @@ fn get(options: &Get) -> Done {
 }
 
 fn get_from(options: &Get, keyspace: &str) -> Done {
-    let mut asking = Asking::of(&options.place, &options.cluster)?;
+    let mut client = KeyspaceClient::of(&options.place, &options.cluster)?;
     let kind = options.place.kind.map(|kind| ("kind", api_name(&kind)));
     if options.prefix {
-        return block_on(list(options, keyspace, &mut asking, kind));
+        return block_on(list(options, keyspace, &mut client, kind));
     }
     let path = format!("/v1/keyspaces/{}/keys/{}", segment(keyspace), segment(&options.key));
-    let answer: KeyRead = block_on(asking.ask(Method::GET, &path, kind.as_slice(), &()))?;
+    let answer: KeyRead = block_on(client.ask(Method::GET, &path, kind.as_slice(), &()))?;
     if options.cluster.json {
         print_json(&answer);
     } else {
@@ -129,7 +129,7 @@ fn get_from(options: &Get, keyspace: &str) -> Done {
 async fn list(
     options: &Get,
     keyspace: &str,
-    asking: &mut Asking,
+    client: &mut KeyspaceClient,
     kind: Option<(&'static str, String)>,
 ) -> Done {
     let path = format!("/v1/keyspaces/{}/keys", segment(keyspace));
@@ -139,7 +139,7 @@ async fn list(
         let mut query = vec![("prefix", options.key.clone()), ("limit", left.min(PAGE).to_string())];
         query.extend(kind.clone());
         query.extend(next.take().map(|next| ("after", next)));
-        let answer: KeyPage = asking.ask(Method::GET, &path, &query, &()).await?;
+        let answer: KeyPage = client.ask(Method::GET, &path, &query, &()).await?;
         let keys = &answer.keys;
         for entry in keys {
             match options.cluster.json {

@@ -91,22 +91,22 @@ pub fn api_name(value: &impl ValueEnum) -> String {
 }
 
 /// Requests of one command, with its session if it has one.
-pub struct Asking {
+pub struct KeyspaceClient {
     session: Session,
     place: Option<Place>,
     consistency: Option<String>,
 }
 
-impl Asking {
-    pub fn of(place: &InKeyspace, cluster: &Cluster) -> Result<Asking, Failure> {
+impl KeyspaceClient {
+    pub fn of(place: &InKeyspace, cluster: &Cluster) -> Result<KeyspaceClient, Failure> {
         let opened = place.session.as_deref().map(session_file::open).transpose()?;
         let (kept, token) = opened.map_or((None, None), |(kept, token)| (Some(kept), token));
         let mut session = Session::of(cluster)?;
         session.show(token);
-        Ok(Asking { session, place: kept, consistency: place.consistency.as_ref().map(api_name) })
+        Ok(KeyspaceClient { session, place: kept, consistency: place.consistency.as_ref().map(api_name) })
     }
 
-    pub fn fenced(mut self, fencing: &Fencing) -> Asking {
+    pub fn fenced(mut self, fencing: &Fencing) -> KeyspaceClient {
         self.session.set_sequencer(fencing.sequencer());
         self
     }

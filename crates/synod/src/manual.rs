@@ -32,9 +32,9 @@ pub struct Completions {
 /// Options of `synod man`.
 #[derive(Args, Debug)]
 pub struct Man {
-    /// Folder for the pages, one for each command; created if it does not exist
+    /// Directory for the pages, one for each command; created if it does not exist
     #[arg(value_name = "DIR")]
-    pub folder: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// Prints the completions of `command` for a shell.
@@ -48,7 +48,8 @@ pub fn completions(options: &Completions, mut command: Command) -> Done {
 
 /// Writes the manual pages of `command` and its subcommands.
 pub fn man(options: &Man, command: Command) -> Done {
-    let folder = &options.folder;
-    let written = std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(command, folder));
-    written.map_err(|error| Failure::Usage(format!("Cannot write to {}: {error}.", folder.display())))
+    let directory = &options.directory;
+    let written =
+        std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command, directory));
+    written.map_err(|error| Failure::Usage(format!("Cannot write to {}: {error}.", directory.display())))
 }

@@ -120,7 +120,7 @@ fn add(options: &MemberAdd) -> Done {
         replaces: false,
     };
     let added = add_one(&options.cluster, &new)?;
-    tell(&options.cluster, &new, &added, "added")
+    print_added(&options.cluster, &new, &added, "added")
 }
 
 fn replace(options: &MemberRemoval) -> Done {
@@ -153,7 +153,7 @@ fn replace(options: &MemberRemoval) -> Done {
             failure.with(&format!("{} was not replaced. Run the same command again.", new.name))
         })?;
     }
-    tell(cluster, &new, &Added { members, ..added }, "replaced")
+    print_added(cluster, &new, &Added { members, ..added }, "replaced")
 }
 
 /// Returns the ids of the members that the added one replaces. These are the old member and unused successors
@@ -208,15 +208,15 @@ fn add_one(cluster: &Cluster, new: &New) -> Result<Added, Failure> {
 }
 
 /// Prints the command that starts a new member.
-fn tell(cluster: &Cluster, new: &New, added: &Added, verb: &'static str) -> Done {
+fn print_added(cluster: &Cluster, new: &New, added: &Added, verb: &'static str) -> Done {
     let Added { id, token, members } = added;
     let status: StatusResponse =
         change(cluster, "/etcdserverpb.Maintenance/Status", &StatusRequest::default())?;
     let command = command(new, *id, token, members, &status);
     if cluster.json {
-        let mut said = json!({"id": id, "token": token, "command": command, "members": rows(members)});
-        said[verb] = new.name.as_str().into();
-        println!("{said}");
+        let mut output = json!({"id": id, "token": token, "command": command, "members": rows(members)});
+        output[verb] = new.name.as_str().into();
+        println!("{output}");
         return Ok(());
     }
     println!("{verb} {} [{id}]", new.name);
@@ -352,11 +352,11 @@ fn rows(members: &[Member]) -> Vec<Value> {
 
 fn print_members(cluster: &Cluster, members: &[Member], done: Option<(&str, &str)>) {
     if cluster.json {
-        let mut said = json!({"members": rows(members)});
+        let mut output = json!({"members": rows(members)});
         if let Some((verb, name)) = done {
-            said[verb] = name.into();
+            output[verb] = name.into();
         }
-        println!("{said}");
+        println!("{output}");
         return;
     }
     if let Some((verb, name)) = done {

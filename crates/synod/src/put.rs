@@ -1,6 +1,6 @@
 //! `synod put`: stores a key, in the etcd store or in a keyspace.
 
-use crate::keys::{Asking, Fencing, InKeyspace, Kind, api_name};
+use crate::keys::{Fencing, InKeyspace, KeyspaceClient, Kind, api_name};
 use crate::lease::parse_id;
 use bytes::Bytes;
 use clap::Args;
@@ -103,8 +103,8 @@ fn put(options: &Put, value: Bytes) -> Done {
 fn put_in(options: &Put, keyspace: &str, value: &[u8]) -> Done {
     let body = written(options, value).map_err(Failure::Usage)?;
     let path = format!("/v1/keyspaces/{}/keys/{}", segment(keyspace), segment(&options.key));
-    let mut asking = Asking::of(&options.place, &options.cluster)?.fenced(&options.fencing);
-    let answer: Written = block_on(asking.ask(Method::PUT, &path, &[], &body))?;
+    let mut client = KeyspaceClient::of(&options.place, &options.cluster)?.fenced(&options.fencing);
+    let answer: Written = block_on(client.ask(Method::PUT, &path, &[], &body))?;
     match options.cluster.json {
         true => print_json(&answer),
         false => println!("{keyspace}/{} is written", options.key),

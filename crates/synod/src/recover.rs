@@ -81,7 +81,7 @@ pub fn run(options: &Recover) -> Done {
     let done =
         synod_server::recover(&options.from, &options.to, options.revisions.bump_revision, |remains| {
             if !options.json {
-                println!("{}", told(remains));
+                println!("{}", describe(remains));
             }
             let name = found.insert(remains.clone()).cluster.as_str();
             options.yes || confirmed(name)
@@ -115,7 +115,7 @@ pub fn run(options: &Recover) -> Done {
     Ok(())
 }
 
-fn told(remains: &Remains) -> String {
+fn describe(remains: &Remains) -> String {
     let Remains { cluster, member, last: (last, Epoch(epoch)), committed, losses, .. } = remains;
     let mut text =
         format!("{member} of the cluster {cluster} has the log up to entry {last}, of epoch {epoch}.\n");

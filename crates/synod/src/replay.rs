@@ -9,9 +9,9 @@ use synod_lab::Lab;
 
 pub const EXAMPLE: &str = "\
 Examples:
-  synod serve --flight-recorder n1.tape
-  synod replay n1.tape
-  synod replay n1.tape --text";
+  synod serve --flight-recorder n1.encoded
+  synod replay n1.encoded
+  synod replay n1.encoded --text";
 
 /// Options of `synod replay`.
 #[derive(Args, Debug)]
@@ -33,11 +33,11 @@ pub fn run(options: &Replay) -> Done {
     let mut recording =
         bytes::Bytes::from(bytes.map_err(|e| Failure::Usage(format!("Cannot read {path}: {e}.")))?);
     // The first line is the member's configuration in readable form. The recorded inputs follow.
-    let tape = recording.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-    let tape = recording.split_off(tape);
+    let encoded = recording.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+    let encoded = recording.split_off(encoded);
     let mut events = synod_sim::Trace::new();
     let replayed =
-        synod_sim::replay(tape, &mut events).map_err(|e| Failure::Usage(format!("{path}: {e}")))?;
+        synod_sim::replay(encoded, &mut events).map_err(|e| Failure::Usage(format!("{path}: {e}")))?;
     if options.text {
         println!("{}", replayed.header);
         print!("{}", events.lines());

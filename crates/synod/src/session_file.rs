@@ -1,5 +1,5 @@
 //! Sessions across several commands of a shell: the session token is kept in a file. A session with a plain
-//! name has its file in the user's state folder.
+//! name has its file in the user's state directory.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -53,10 +53,10 @@ fn file(text: &str) -> Result<PathBuf, Failure> {
     if text.is_empty() || text.contains('/') {
         return Ok(text.into());
     }
-    let folder = state_folder::path().ok_or_else(|| {
+    let directory = state_folder::path().ok_or_else(|| {
         Failure::Usage(format!("Cannot save the session {text}: set HOME, or name a file, such as ./{text}."))
     })?;
-    Ok(folder.join("sessions").join(text))
+    Ok(directory.join("sessions").join(text))
 }
 
 /// Stores the next token of a session. If the command is killed meanwhile, the file keeps the previous token.
@@ -70,8 +70,8 @@ pub fn keep(place: &Place, token: &str) -> Result<(), Failure> {
         name.push(format!(".{}", std::process::id()));
         path.with_file_name(name)
     };
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let written = folder.map_or(Ok(()), fs::create_dir_all);
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    let written = directory.map_or(Ok(()), fs::create_dir_all);
     let written = written
         .and_then(|()| fs::File::create(&beside))
         .and_then(|mut file| file.write_all(format!("{token}\n").as_bytes()))
@@ -100,9 +100,9 @@ mod tests {
 
     #[test]
     fn a_file_is_read_and_written_and_a_token_is_one() {
-        let folder = std::env::temp_dir().join(format!("synod-session-{}", std::process::id()));
-        fs::create_dir_all(&folder).expect("a folder");
-        let path = folder.join("me");
+        let directory = std::env::temp_dir().join(format!("synod-session-{}", std::process::id()));
+        fs::create_dir_all(&directory).expect("a folder");
+        let path = directory.join("me");
         let name = path.to_str().expect("text");
         let (place, token) = open(name).expect("there is none yet");
         assert_eq!((&place, token), (&Place::File(path.clone()), None));
@@ -111,9 +111,9 @@ mod tests {
         fs::write(&path, "dear diary").expect("written");
         assert!(matches!(open(name), Err(Failure::Usage(why)) if why.contains("was not changed")));
         assert_eq!(fs::read_to_string(&path).expect("read"), "dear diary");
-        assert!(open(folder.to_str().expect("text")).is_err(), "a folder is no file");
+        assert!(open(directory.to_str().expect("text")).is_err(), "a folder is no file");
         assert_eq!(open(TOKEN).expect("a token"), (Place::Given, Some(TOKEN.to_owned())));
-        assert_eq!(fs::read_dir(&folder).expect("there").count(), 1, "nothing is left behind");
-        fs::remove_dir_all(&folder).expect("removed");
+        assert_eq!(fs::read_dir(&directory).expect("there").count(), 1, "nothing is left behind");
+        fs::remove_dir_all(&directory).expect("removed");
     }
 }

@@ -139,8 +139,8 @@ fn save(options: &SnapshotSave) -> Done {
     let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&part.0);
     let mut file = file.map_err(unwritten)?;
     let info = block_on(fetch(&options.cluster, &mut file, &part.0, unwritten))?;
-    let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let renamed = fs::rename(&part.0, path).and_then(|()| File::open(folder)?.sync_all());
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let renamed = fs::rename(&part.0, path).and_then(|()| File::open(directory)?.sync_all());
     renamed.map_err(unwritten)?;
     show(path, &info, options.cluster.json);
     Ok(())

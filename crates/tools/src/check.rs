@@ -188,7 +188,7 @@ fn check(options: &Check) -> Result<u8, String> {
             let decision = conclude(&history, judgement, &subject, judging, started)?;
             // The program ends now. Freeing a long history piece by piece would only delay that.
             std::mem::forget(history);
-            Ok(decision.tell(judging))
+            Ok(decision.print(judging))
         }
     }
 }
@@ -229,12 +229,15 @@ fn undecided(shown: &str, why: &str, judging: &Judging, required: Option<Consist
     })?;
     write(judging.junit.as_deref(), || report::junit_undecided(shown, why))?;
     if judging.json {
-        say(&format!("{}\n", serde_json::json!({"unknown": format!("{shown}: {why}"), "exit": UNKNOWN})));
+        print_text(&format!(
+            "{}\n",
+            serde_json::json!({"unknown": format!("{shown}: {why}"), "exit": UNKNOWN})
+        ));
         return Ok(UNKNOWN);
     }
-    say(&format!("{shown}: {why}\n"));
+    print_text(&format!("{shown}: {why}\n"));
     if let Some(required) = required {
-        say(&format!("unknown: {required} was required\n"));
+        print_text(&format!("unknown: {required} was required\n"));
     }
     Ok(UNKNOWN)
 }
@@ -272,8 +275,8 @@ pub struct Decision {
 
 impl Decision {
     /// Prints the report, and returns the exit code.
-    fn tell(self, judging: &Judging) -> u8 {
-        say(&if judging.json { format!("{}\n", self.json) } else { self.text });
+    fn print(self, judging: &Judging) -> u8 {
+        print_text(&if judging.json { format!("{}\n", self.json) } else { self.text });
         self.code
     }
 }
@@ -292,7 +295,7 @@ fn judged(
     began: Instant,
     progress: &mut dyn FnMut(Judgement),
 ) -> Result<Judgement, String> {
-    let question = Criteria { object: asked.object, model: asked.model, required: required(judging)? };
+    let criteria = Criteria { object: asked.object, model: asked.model, required: required(judging)? };
     if history.operations.is_empty() {
         return Err(nothing(&asked.shown, history.events() as u64));
     }
@@ -314,7 +317,7 @@ fn judged(
         count(&mut judgement, progress);
         progress(judgement);
     };
-    let judgement = judge::decide(history, question, &limits, &mut until(judging.time), Some(&mut step));
+    let judgement = judge::decide(history, criteria, &limits, &mut until(judging.time), Some(&mut step));
     let mut judgement = judgement.map_err(|error| format!("{}: {error}", asked.shown))?;
     count(&mut judgement, progress);
     Ok(judgement)
@@ -369,7 +372,7 @@ fn nothing(shown: &str, events: u64) -> String {
 }
 
 /// Prints, and ignores errors: a closed pipe (`| head`) does not change the verdict.
-fn say(text: &str) {
+fn print_text(text: &str) {
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
@@ -404,7 +407,7 @@ fn follow(options: &Check) -> Result<u8, String> {
     let mut follower = Follower::new(FollowLimits::default());
     let mut partial = Vec::new();
     let mut quiet_since = Instant::now();
-    let mut told = Instant::now();
+    let mut last_report = Instant::now();
     let stdin = options.file.as_os_str() == "-";
     while follower.standing() == Standing::Yes {
         let bound = ReadLimits::default().line_bytes_max;
@@ -424,8 +427,8 @@ fn follow(options: &Check) -> Result<u8, String> {
         if stdin || options.idle.is_some_and(|idle| quiet_since.elapsed() >= idle) {
             break;
         }
-        if told.elapsed() >= Duration::from_secs(5) {
-            told = Instant::now();
+        if last_report.elapsed() >= Duration::from_secs(5) {
+            last_report = Instant::now();
             let operations = counted(follower.operations(), "operation");
             match follower.waits_at() {
                 None => eprintln!("{shown}: {operations}, linearizable so far"),
@@ -446,19 +449,19 @@ fn follow(options: &Check) -> Result<u8, String> {
     }
     Ok(match follower.standing() {
         Standing::Yes if follower.succeeded() == 0 => {
-            say(&format!("{shown}: {operations}, unknown: {NOTHING_SUCCEEDED}\n"));
+            print_text(&format!("{shown}: {operations}, unknown: {NOTHING_SUCCEEDED}\n"));
             UNKNOWN
         }
         Standing::Yes => {
-            say(&format!("{shown}: {operations}, linearizable\n"));
+            print_text(&format!("{shown}: {operations}, linearizable\n"));
             VALID
         }
         Standing::No { line, words } => {
-            say(&format!("{shown}: line {line}: not linearizable: {words}\n"));
+            print_text(&format!("{shown}: line {line}: not linearizable: {words}\n"));
             INVALID
         }
         Standing::Unknown { line, words } => {
-            say(&format!("{shown}: line {line}: unknown: {words}; linearizable until there\n"));
+            print_text(&format!("{shown}: line {line}: unknown: {words}; linearizable until there\n"));
             UNKNOWN
         }
     })

@@ -28,9 +28,10 @@ impl Log {
     /// Starts a recording. If there is a path, each line is written to that file at once.
     pub fn new(header: Header, path: Option<&Path>) -> Result<Log, String> {
         let file = path.map(|path| {
-            let told = |error: &dyn std::fmt::Display| format!("Cannot write {}: {error}.", path.display());
-            let file = File::create(path).map_err(|error| told(&error))?;
-            HistoryWriter::new(LineWriter::new(file), &header).map_err(|error| told(&error))
+            let write_error =
+                |error: &dyn std::fmt::Display| format!("Cannot write {}: {error}.", path.display());
+            let file = File::create(path).map_err(|error| write_error(&error))?;
+            HistoryWriter::new(LineWriter::new(file), &header).map_err(|error| write_error(&error))
         });
         Ok(Log {
             file: file.transpose()?,

@@ -45,7 +45,7 @@ const CLIENT_PORT: u16 = 23791;
 /// First port of the first block of peer ports.
 const PEER_PORT: u16 = 23891;
 /// Ports of the other APIs: the name, the flag of `synod serve`, and the first port of the first block.
-const FURTHER_PORTS: &[ApiPort] = &[
+const API_PORTS: &[ApiPort] = &[
     ApiPort { name: "zookeeper", flag: "--zookeeper-listen", first: 21811 },
     ApiPort { name: "consul", flag: "--consul-listen", first: 8500 },
     ApiPort { name: "dns", flag: "--consul-dns-listen", first: 8600 },
@@ -81,14 +81,14 @@ struct Shared {
     /// Links to block, as pairs of sender and receiver.
     cuts: Mutex<LiteMap<(String, String), ()>>,
     /// The same for links whose members were told about it. The page shows these.
-    told_cuts: Mutex<LiteMap<(String, String), ()>>,
+    reported_cuts: Mutex<LiteMap<(String, String), ()>>,
     /// Held while members are told about a link, so that the last message has the current state.
     telling: tokio::sync::Mutex<()>,
     events: broadcast::Sender<Arc<str>>,
     /// Boot clock at the start of the cluster, which is time 0 on the page.
     origin: u64,
     protocol: String,
-    folder: PathBuf,
+    directory: PathBuf,
     /// The second cluster, once the page has added it.
     bank: tokio::sync::OnceCell<Supervisor>,
     /// True while the clients that the page started are running.
@@ -96,15 +96,15 @@ struct Shared {
 }
 
 impl Supervisor {
-    /// Starts `count` members with their data below `folder`, waits until a majority accepts clients, and
+    /// Starts `count` members with their data below `directory`, waits until a majority accepts clients, and
     /// forwards their events. Also returns the reasons why the others did not start.
     pub async fn start_majority(
-        folder: &Path,
+        directory: &Path,
         protocol: &str,
         count: u64,
         ports: Ports,
     ) -> Result<(Supervisor, Vec<String>), String> {
-        let (supervisor, absent) = Supervisor::launch("demo", folder, protocol, count, ports, &[]).await?;
+        let (supervisor, absent) = Supervisor::launch("demo", directory, protocol, count, ports, &[]).await?;
         if absent.len() * 2 >= supervisor.shared.members.len() {
             return Err(absent.join("\n"));
         }
@@ -122,33 +122,34 @@ impl Supervisor {
     /// costs the members time, which would distort measurements.
     pub async fn start_unwatched(
         cluster: &str,
-        folder: &Path,
+        directory: &Path,
         protocol: &str,
         count: u64,
         ports: Ports,
     ) -> Result<Supervisor, String> {
-        let (supervisor, absent) = Supervisor::launch(cluster, folder, protocol, count, ports, &[]).await?;
+        let (supervisor, absent) =
+            Supervisor::launch(cluster, directory, protocol, count, ports, &[]).await?;
         absent.into_iter().next().map_or(Ok(supervisor), Err)
     }
 
     /// Like [`Supervisor::start_unwatched`], for a further group with the secret in this file.
     pub async fn start_group(
         cluster: &str,
-        folder: &Path,
+        directory: &Path,
         protocol: &str,
         count: u64,
         secret: &Path,
     ) -> Result<Supervisor, String> {
         let options = [format!("--group-secret-file={}", secret.display())];
         let (group, absent) =
-            Supervisor::launch(cluster, folder, protocol, count, Ports::Any, &options).await?;
+            Supervisor::launch(cluster, directory, protocol, count, Ports::Any, &options).await?;
         absent.into_iter().next().map_or(Ok(group), Err)
     }
 
     /// Starts the members, and waits for them. Also returns the reasons why some did not start.
     async fn launch(
         cluster: &str,
-        folder: &Path,
+        directory: &Path,
         protocol: &str,
         count: u64,
         ports: Ports,
@@ -164,28 +165,37 @@ impl Supervisor {
         let mut members = Vec::new();
         for ((i, client), peer) in (1..=count).zip(clients).zip(peers) {
             let name = format!("n{i}");
-            let data = folder.join(&name);
+            let data = directory.join(&name);
             fs::create_dir_all(&data).map_err(|e| format!("Cannot create {}: {e}.", data.display()))?;
-            let folder = data.display().to_string();
+            let directory = data.display().to_string();
             let fixed = ["serve", "--cluster", cluster, "--fault-injection", "--until-stdin-closes"];
             let mut arguments: Vec<String> = fixed.map(String::from).into();
             arguments.extend(["--protocol".into(), protocol.into()]);
-            arguments.extend(["--name".into(), name.clone(), "--data-dir".into(), folder]);
+            arguments.extend(["--name".into(), name.clone(), "--data-dir".into(), directory]);
             arguments.extend(list.iter().chain(options).cloned());
-            let further: Vec<SocketAddr> = blocks[2..].iter().map(|block| block[members.len()]).collect();
-            let flags = FURTHER_PORTS.iter().zip(&further);
+            let api_addresses: Vec<SocketAddr> =
+                blocks[2..].iter().map(|block| block[members.len()]).collect();
+            let flags = API_PORTS.iter().zip(&api_addresses);
             arguments.extend(flags.map(|(ApiPort { flag, .. }, address)| format!("{flag}={address}")));
-            members.push(Member { name, client, peer, further, data, arguments, process: Mutex::default() });
+            members.push(Member {
+                name,
+                client,
+                peer,
+                api_addresses,
+                data,
+                arguments,
+                process: Mutex::default(),
+            });
         }
         let shared = Shared {
             members,
             cuts: Mutex::default(),
-            told_cuts: Mutex::default(),
+            reported_cuts: Mutex::default(),
             telling: tokio::sync::Mutex::default(),
             events: broadcast::channel(EVENTS_MAX).0,
             origin: clock::now().0,
             protocol: protocol.into(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             bank: tokio::sync::OnceCell::new(),
             asking: AtomicBool::new(false),
         };
@@ -215,9 +225,10 @@ impl Supervisor {
     }
 
     /// Names of the other APIs, each with the addresses of all members, separated by commas.
-    pub fn further_endpoints(&self) -> Vec<(&'static str, String)> {
-        let all = |i: usize| self.shared.members.iter().map(|m| m.further[i].to_string()).collect::<Vec<_>>();
-        FURTHER_PORTS.iter().enumerate().map(|(i, port)| (port.name, all(i).join(","))).collect()
+    pub fn api_endpoints(&self) -> Vec<(&'static str, String)> {
+        let all =
+            |i: usize| self.shared.members.iter().map(|m| m.api_addresses[i].to_string()).collect::<Vec<_>>();
+        API_PORTS.iter().enumerate().map(|(i, port)| (port.name, all(i).join(","))).collect()
     }
 
     /// Names of the members, in the order of [`Supervisor::endpoints`].
@@ -293,7 +304,7 @@ impl Supervisor {
             LiveVerb::Kill => {
                 member.signal(Signal::KILL)?;
                 member.process().killed = true;
-                self.tell_fault("crash", &member.name, None);
+                self.emit_fault("crash", &member.name, None);
                 Ok(())
             }
             LiveVerb::Start => {
@@ -305,21 +316,21 @@ impl Supervisor {
                     drop(process);
                     self.spawn(i)?;
                 }
-                self.tell_fault("restart", &member.name, None);
+                self.emit_fault("restart", &member.name, None);
                 Ok(())
             }
             LiveVerb::Stop => {
                 member.signal(Signal::STOP)?;
                 member.process().stopped = true;
-                self.tell_process(member);
-                self.tell_fault("pause", &member.name, None);
+                self.emit_process(member);
+                self.emit_fault("pause", &member.name, None);
                 Ok(())
             }
             LiveVerb::Cont => {
                 member.signal(Signal::CONT)?;
                 member.process().stopped = false;
-                self.tell_process(member);
-                self.tell_fault("resume", &member.name, None);
+                self.emit_process(member);
+                self.emit_fault("resume", &member.name, None);
                 Ok(())
             }
             LiveVerb::Cut | LiveVerb::Heal => {
@@ -368,7 +379,7 @@ impl Supervisor {
 
     /// Returns the history file of the clients that the page starts.
     fn history_file(&self) -> PathBuf {
-        self.shared.folder.join("asked.jsonl")
+        self.shared.directory.join("asked.jsonl")
     }
 
     fn start_asking(&self) -> Result<(), String> {
@@ -380,12 +391,12 @@ impl Supervisor {
         command.arg("--html").arg(self.history_file().with_extension("html"));
         let mut child = Process::start(command.arg("--history").arg(self.history_file()), None)
             .map_err(|e| format!("Cannot start the clients: {e}."))?;
-        self.tell(json!({"k": "note", "text": "the clients start"}));
+        self.emit(json!({"k": "note", "text": "the clients start"}));
         let supervisor = self.clone();
         tokio::spawn(async move {
             let _ = child.ended().await;
             supervisor.shared.asking.store(false, Ordering::SeqCst);
-            supervisor.tell(json!({"k": "note", "text": "the clients have finished"}));
+            supervisor.emit(json!({"k": "note", "text": "the clients have finished"}));
         });
         Ok(())
     }
@@ -408,7 +419,7 @@ impl Supervisor {
             .map_err(|e| format!("Cannot start {}: {e}.", member.name))?;
         *process = State { pid: Some(child.id()), ..State::default() };
         drop(process);
-        self.tell_process(member);
+        self.emit_process(member);
         tokio::spawn(self.clone().reap(i, child));
         Ok(())
     }
@@ -418,14 +429,14 @@ impl Supervisor {
         let status = child.ended().await;
         let member = &self.shared.members[i];
         let again = std::mem::take(&mut *member.process()).again;
-        self.tell_process(member);
+        self.emit_process(member);
         if let Ok(status) = status {
-            self.tell(
+            self.emit(
                 json!({"k": "note", "n": member.name, "text": format!("{} ended: {status}", member.name)}),
             );
         }
         if again && let Err(why) = self.spawn(i) {
-            self.tell(json!({"k": "note", "n": member.name, "text": why}));
+            self.emit(json!({"k": "note", "n": member.name, "text": why}));
         }
     }
 
@@ -443,7 +454,7 @@ impl Supervisor {
             HttpClient::new(&member.client.to_string()).lines("/events").await.map_err(|e| e.to_string())?;
         if lines.status == http::StatusCode::UNAUTHORIZED {
             let text = "authentication is enabled, and the page has no login: see `synod auth disable`";
-            self.tell(json!({"k": "note", "n": member.name, "text": text}));
+            self.emit(json!({"k": "note", "n": member.name, "text": text}));
             // Each attempt is a line in the member's audit log.
             tokio::time::sleep(Duration::from_secs(10)).await;
         }
@@ -468,26 +479,26 @@ impl Supervisor {
         Ok(())
     }
 
-    fn tell(&self, mut event: Value) {
+    fn emit(&self, mut event: Value) {
         event["t"] = self.now().into();
         // Without a page there is no receiver, which is not an error.
         let _ = self.shared.events.send(event.to_string().into());
     }
 
-    fn tell_process(&self, member: &Member) {
+    fn emit_process(&self, member: &Member) {
         let process = member.process();
         let event = json!({"k": "process", "n": member.name, "pid": process.pid,
             "running": process.pid.is_some(), "stopped": process.stopped});
         drop(process);
-        self.tell(event);
+        self.emit(event);
     }
 
-    fn tell_fault(&self, what: &str, a: &str, b: Option<&str>) {
+    fn emit_fault(&self, what: &str, a: &str, b: Option<&str>) {
         // Sent under the lock, so that the last event of two concurrent actions has the cuts of both.
-        let told = lock(&self.shared.told_cuts);
-        let cuts: Vec<_> = told.keys().cloned().collect();
+        let reported = lock(&self.shared.reported_cuts);
+        let cuts: Vec<_> = reported.keys().cloned().collect();
         let text = [what, a, b.unwrap_or_default()].join(" ");
-        self.tell(json!({"k": "fault", "what": what, "a": a, "b": b, "text": text.trim_end(), "cuts": cuts}));
+        self.emit(json!({"k": "fault", "what": what, "a": a, "b": b, "text": text.trim_end(), "cuts": cuts}));
     }
 
     fn now(&self) -> u64 {
@@ -512,7 +523,7 @@ impl Supervisor {
             if let Err(why) = post_fault(member.client, &Faults { flip_bit: true, ..Faults::default() }).await
             {
                 let text = format!("{} has not confirmed the flipped bit: {why}", member.name);
-                supervisor.tell(json!({"k": "note", "text": text}));
+                supervisor.emit(json!({"k": "note", "text": text}));
             }
         });
         Ok(())
@@ -532,9 +543,9 @@ impl Supervisor {
             for (at, pair) in [a, b].into_iter().zip(pairs) {
                 let cut = lock(&supervisor.shared.cuts).contains_key(&pair);
                 supervisor.tell_member(at, &pair.1, cut).await;
-                set(&supervisor.shared.told_cuts, pair, cut);
+                set(&supervisor.shared.reported_cuts, pair, cut);
             }
-            supervisor.tell_fault(if cut { "cut" } else { "heal" }, &one, Some(&other));
+            supervisor.emit_fault(if cut { "cut" } else { "heal" }, &one, Some(&other));
         });
     }
 
@@ -551,7 +562,7 @@ impl Supervisor {
             attempts += 1;
             if attempts == LINK_ATTEMPTS_MAX || !member.can_answer() {
                 let text = format!("{} cannot {verb} the link to {other}: {why}", member.name);
-                return self.tell(json!({"k": "note", "n": member.name, "text": text}));
+                return self.emit(json!({"k": "note", "n": member.name, "text": text}));
             }
         }
     }
@@ -643,9 +654,9 @@ fn free_ports(first: u16, count: u64) -> Result<Vec<SocketAddr>, String> {
     })
 }
 
-/// Returns the members' addresses for clients, for peers, and for each of [`FURTHER_PORTS`].
+/// Returns the members' addresses for clients, for peers, and for each of [`API_PORTS`].
 fn choose_ports(ports: Ports, count: u64) -> Result<Vec<Vec<SocketAddr>>, String> {
-    let firsts = [CLIENT_PORT, PEER_PORT].into_iter().chain(FURTHER_PORTS.iter().map(|port| port.first));
+    let firsts = [CLIENT_PORT, PEER_PORT].into_iter().chain(API_PORTS.iter().map(|port| port.first));
     if ports == Ports::Usual {
         return firsts.map(|first| free_ports(first, count)).collect();
     }

@@ -141,13 +141,13 @@ pub struct LiveAction {
 
 /// Buffers recent events of a live cluster and forwards new ones to all pages.
 pub(crate) struct LiveFeed {
-    past: Mutex<Past>,
+    backlog: Mutex<Backlog>,
     operations: Mutex<Operations>,
     onward: broadcast::Sender<Arc<str>>,
 }
 
 #[derive(Default)]
-struct Past {
+struct Backlog {
     events: VecDeque<Arc<str>>,
     bytes: usize,
     /// Last state of each node according to the events that were dropped from `events`.
@@ -157,7 +157,7 @@ struct Past {
     current_cuts: Vec<Value>,
 }
 
-impl Past {
+impl Backlog {
     fn push(&mut self, event: Arc<str>) {
         if event.contains(r#""cuts":"#)
             && let Ok(fault) = serde_json::from_str::<Value>(&event)
@@ -196,7 +196,7 @@ impl LiveFeed {
     /// Starts a task that receives the events of `cluster` until the runtime stops.
     pub(crate) fn start(cluster: &Arc<dyn LiveCluster>) -> Arc<LiveFeed> {
         let (onward, _) = broadcast::channel(LIVE_LAG_MAX);
-        let feed = Arc::new(LiveFeed { past: Mutex::default(), operations: Mutex::default(), onward });
+        let feed = Arc::new(LiveFeed { backlog: Mutex::default(), operations: Mutex::default(), onward });
         let mut events = cluster.subscribe();
         let listener = Arc::clone(&feed);
         tokio::spawn(async move {
@@ -221,13 +221,13 @@ impl LiveFeed {
 
     /// Returns the links that are cut, as pairs of sender and receiver.
     pub(crate) fn cuts(&self) -> Vec<Value> {
-        self.past.lock().unwrap_or_else(PoisonError::into_inner).current_cuts.clone()
+        self.backlog.lock().unwrap_or_else(PoisonError::into_inner).current_cuts.clone()
     }
 
     fn take(&self, event: Arc<str>) {
         self.operations().take(&event);
-        let mut past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
-        past.push(Arc::clone(&event));
+        let mut backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        backlog.push(Arc::clone(&event));
         // Send while holding the lock, so that a page that joins now gets each event once. An error means
         // that no page is listening.
         let _ = self.onward.send(event);
@@ -235,13 +235,13 @@ impl LiveFeed {
 
     /// Returns the buffered events for a new page, and a receiver for the following ones.
     pub(crate) fn join(&self) -> (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>) {
-        let past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
+        let backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
         let keyframe = serde_json::json!({
-            "k": "keyframe", "states": past.states, "cuts": past.cuts,
+            "k": "keyframe", "states": backlog.states, "cuts": backlog.cuts,
         });
-        let mut messages = Vec::with_capacity(past.events.len() + 1);
+        let mut messages = Vec::with_capacity(backlog.events.len() + 1);
         messages.push(Arc::from(keyframe.to_string()));
-        messages.extend(past.events.iter().cloned());
+        messages.extend(backlog.events.iter().cloned());
         (messages, self.onward.subscribe())
     }
 }

@@ -1,6 +1,6 @@
 //! Verdicts on the histories of a live cluster.
 
-use super::operations::Kept;
+use super::operations::KeyspaceHistory;
 use crate::verdicts::{Clock, Refused, judged, judged_text, judgement};
 use serde_json::{Value, json};
 use synod_check::judge::Consistency;
@@ -23,7 +23,7 @@ pub(super) fn judged_growing(text: &[u8], clock: Clock) -> Result<Value, Refused
 ///
 /// # Errors
 /// A message for the page if the checker does not support an operation.
-pub(super) fn judged_keyspace(kept: &Kept, clock: Clock) -> Result<Value, Refused> {
+pub(super) fn judged_keyspace(kept: &KeyspaceHistory, clock: Clock) -> Result<Value, Refused> {
     let mut view = judged(&kept.history, clock)?;
     let own = || view["judgement"]["models"].as_array()?.iter().find(|model| model["model"] == *kept.model);
     let verdict = match kept.weaker.is_empty() {
@@ -39,7 +39,7 @@ pub(super) fn judged_keyspace(kept: &Kept, clock: Clock) -> Result<Value, Refuse
         }
     };
     view["keyspace"] = json!({
-        "name": kept.name, "model": kept.model, "version": kept.version, "anew": kept.anew,
+        "name": kept.name, "model": kept.model, "version": kept.version, "anew": kept.restart_reason,
         "blind": kept.is_blind, "verdict": verdict, "weaker": kept.weaker.len(),
     });
     Ok(view)

@@ -300,7 +300,7 @@ async fn live_keyspaces(State(shared): App) -> Response {
 /// Selects a history of the live cluster.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WhoseHistory {
+struct HistoryQuery {
     /// Name of a keyspace. If missing, the history of the clients started by the page.
     keyspace: Option<String>,
     /// Version that the page already has; it is not checked again.
@@ -308,14 +308,14 @@ struct WhoseHistory {
 }
 
 /// Checks a history of the live cluster up to now.
-async fn live_history(State(shared): App, Query(whose): Query<WhoseHistory>) -> Response {
+async fn live_history(State(shared): App, Query(query): Query<HistoryQuery>) -> Response {
     let Some((cluster, feed)) = shared.live.clone() else { return no_live() };
-    if let Some(name) = whose.keyspace {
+    if let Some(name) = query.keyspace {
         let Some(kept) = feed.operations().kept(&name) else {
             // Not an error: the page waits for the first operation.
             return Json(json!({"none": true})).into_response();
         };
-        if whose.seen == Some(kept.version) {
+        if query.seen == Some(kept.version) {
             return Json(json!({"same": true})).into_response();
         }
         return apart(move || live_verdicts::judged_keyspace(&kept, clock).map(Json)).await;
@@ -347,9 +347,9 @@ fn no_live() -> Response {
 
 async fn live(State(shared): App) -> Response {
     let Some((cluster, feed)) = &shared.live else { return no_live() };
-    let (past, onward) = feed.join();
+    let (backlog, onward) = feed.join();
     let hello = Event::default().event("hello").json_data(cluster.describe());
-    let stream = live_stream(hello.ok(), past.into(), onward, Arc::clone(cluster));
+    let stream = live_stream(hello.ok(), backlog.into(), onward, Arc::clone(cluster));
     Sse::new(stream).keep_alive(KeepAlive::new().interval(LIVE_KEEP_ALIVE)).into_response()
 }
 
@@ -357,23 +357,23 @@ async fn live(State(shared): App) -> Response {
 /// sent again, because the missed events may include the start or end of a process.
 fn live_stream(
     hello: Option<Event>,
-    past: VecDeque<Arc<str>>,
+    backlog: VecDeque<Arc<str>>,
     onward: broadcast::Receiver<Arc<str>>,
     cluster: Arc<dyn LiveCluster>,
 ) -> impl Stream<Item = Result<Event, Infallible>> {
-    stream::unfold((hello, past, onward, cluster), |(hello, mut past, mut onward, cluster)| async {
+    stream::unfold((hello, backlog, onward, cluster), |(hello, mut backlog, mut onward, cluster)| async {
         if let Some(hello) = hello {
-            return Some((Ok(hello), (None, past, onward, cluster)));
+            return Some((Ok(hello), (None, backlog, onward, cluster)));
         }
-        if let Some(event) = past.pop_front() {
-            return Some((Ok(Event::default().data(&*event)), (None, past, onward, cluster)));
+        if let Some(event) = backlog.pop_front() {
+            return Some((Ok(Event::default().data(&*event)), (None, backlog, onward, cluster)));
         }
         match onward.recv().await {
-            Ok(event) => Some((Ok(Event::default().data(&*event)), (None, past, onward, cluster))),
+            Ok(event) => Some((Ok(Event::default().data(&*event)), (None, backlog, onward, cluster))),
             Err(RecvError::Lagged(missed)) => {
                 let hello = Event::default().event("hello").json_data(cluster.describe()).ok();
                 let event = Event::default().data(&*gap(missed));
-                Some((Ok(event), (hello, past, onward, cluster)))
+                Some((Ok(event), (hello, backlog, onward, cluster)))
             }
             Err(RecvError::Closed) => None,
         }

@@ -54,7 +54,7 @@ struct Keyspace {
     /// True if transactions have changed the keyspace, so that it cannot be checked.
     is_blind: bool,
     /// Reason why the history does not start with the keyspace; `None` if it does.
-    anew: Option<String>,
+    restart_reason: Option<String>,
 }
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ struct Operation {
 
 /// An `op` event of a member, with the fields used here.
 #[derive(Debug, Deserialize)]
-struct Told {
+struct OperationEvent {
     t: u64,
     phase: String,
     node: String,
@@ -101,12 +101,12 @@ fn even_null<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<Value>
 
 /// History of a keyspace, with its consistency model.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct KeyspaceHistory {
     pub(crate) name: String,
     pub(crate) model: String,
     pub(crate) version: u64,
     /// Reason why the history does not start with the keyspace; `None` if it does.
-    pub(crate) anew: Option<String>,
+    pub(crate) restart_reason: Option<String>,
     /// True if transactions have changed the keyspace, so that it cannot be checked.
     pub(crate) is_blind: bool,
     pub(crate) history: History,
@@ -119,8 +119,8 @@ impl Operations {
     pub(crate) fn take(&mut self, event: &str) {
         if event.contains("\"k\":\"op\"") {
             // `op` events in another format come from other sources, such as simulated clients.
-            if let Ok(told) = serde_json::from_str::<Told>(event) {
-                self.told(told);
+            if let Ok(report) = serde_json::from_str::<OperationEvent>(event) {
+                self.on_operation(report);
             }
         } else if event.contains("\"k\":\"hole\"") {
             let event: Value = serde_json::from_str(event).unwrap_or_default();
@@ -133,22 +133,23 @@ impl Operations {
 
     /// Restarts all histories, because events are missing.
     pub(crate) fn hole(&mut self, why: &str) {
-        self.spaces.iter_mut().for_each(|(_, space)| space.begin_anew(why));
+        self.spaces.iter_mut().for_each(|(_, space)| space.restart(why));
     }
 
-    fn told(&mut self, told: Told) {
-        if told.phase != "invoke" {
-            let key = (told.node.clone(), told.o);
+    fn on_operation(&mut self, report: OperationEvent) {
+        if report.phase != "invoke" {
+            let key = (report.node.clone(), report.o);
             if let Some((_, space)) = self.spaces.iter_mut().find(|(_, space)| space.open.contains_key(&key))
             {
-                space.ends(&key, told);
+                space.ends(&key, report);
             }
             return;
         }
-        let (Some(id), Some(name), Some(model)) = (told.id, told.space.clone(), told.model.clone()) else {
+        let (Some(id), Some(name), Some(model)) = (report.id, report.space.clone(), report.model.clone())
+        else {
             return;
         };
-        let key = (told.node.clone(), told.o);
+        let key = (report.node.clone(), report.o);
         // A restarted member numbers its operations from the start. The outcome of the earlier operation will
         // never be known.
         for (_, space) in &mut self.spaces {
@@ -156,7 +157,7 @@ impl Operations {
         }
         let space = self.spaces.entry(id).or_default();
         (space.name, space.model) = (name, model);
-        space.begins(key, &told);
+        space.begins(key, &report);
         if self.spaces.len() > KEYSPACES_MAX
             && let Some(oldest) = self.spaces.keys().next().copied()
         {
@@ -172,38 +173,38 @@ impl Operations {
     }
 
     /// Returns the history of the latest keyspace with this name.
-    pub(crate) fn kept(&self, name: &str) -> Option<Kept> {
+    pub(crate) fn kept(&self, name: &str) -> Option<KeyspaceHistory> {
         self.spaces.values().rev().find(|space| space.name == name).map(Keyspace::kept)
     }
 }
 
 impl Keyspace {
-    fn begin_anew(&mut self, why: &str) {
+    fn restart(&mut self, why: &str) {
         self.first += self.operations.len() as u64;
         self.operations.clear();
         self.open.clear();
         self.sessions.clear();
         self.version += 1;
-        self.anew = Some(why.to_owned());
+        self.restart_reason = Some(why.to_owned());
     }
 
     fn go_blind(&mut self) {
-        self.begin_anew("a transaction");
+        self.restart("a transaction");
         self.is_blind = true;
     }
 
-    fn begins(&mut self, key: (String, u64), told: &Told) {
+    fn begins(&mut self, key: (String, u64), report: &OperationEvent) {
         self.version += 1;
-        if self.is_blind || told.kind.as_deref() != Some("register") {
+        if self.is_blind || report.kind.as_deref() != Some("register") {
             return;
         }
-        let Some(call) = call(told) else { return };
-        let level = told.level.as_deref().unwrap_or(&self.model);
+        let Some(call) = call(report) else { return };
+        let level = report.level.as_deref().unwrap_or(&self.model);
         let place = |level: &str| LEVELS.iter().position(|known| *known == level);
         let is_weaker = &*call.op == "get" && place(level) > place(&self.model);
         // The first request that uses a token continues its session.
-        let continues = told.session.as_ref().and_then(|token| self.sessions.remove(token));
-        let session = if level == "eventual" || told.session.is_none() && self.model == "eventual" {
+        let continues = report.session.as_ref().and_then(|token| self.sessions.remove(token));
+        let session = if level == "eventual" || report.session.is_none() && self.model == "eventual" {
             None
         } else {
             Some(continues.unwrap_or_else(|| self.new_session()))
@@ -214,28 +215,28 @@ impl Keyspace {
             call,
             is_weaker,
             session,
-            shows: told.session.clone(),
+            shows: report.session.clone(),
             continues: session.or(continues),
-            begun: told.t,
+            begun: report.t,
             ended: None,
         });
         while self.operations.len() > OPERATIONS_KEPT_MAX {
             self.operations.pop_front();
             self.first += 1;
-            self.anew = Some(format!("only the last {OPERATIONS_KEPT_MAX} operations are stored"));
+            self.restart_reason = Some(format!("only the last {OPERATIONS_KEPT_MAX} operations are stored"));
         }
         let first = self.first;
         self.open.retain(|_, number| *number >= first);
     }
 
-    fn ends(&mut self, key: &(String, u64), told: Told) {
+    fn ends(&mut self, key: &(String, u64), report: OperationEvent) {
         self.version += 1;
         let Some(number) = self.open.remove(key) else { return };
         let Some(operation) = self.operations.get_mut((number - self.first) as usize) else { return };
         let is_read = &*operation.call.op == "get";
-        let error = told.error.unwrap_or_default();
-        let outcome = match told.phase.as_str() {
-            "ok" if is_read => Outcome::Ok(Reply::value(told.value)),
+        let error = report.error.unwrap_or_default();
+        let outcome = match report.phase.as_str() {
+            "ok" if is_read => Outcome::Ok(Reply::value(report.value)),
             "ok" if &*operation.call.op == "cas" => Outcome::Ok(Reply::value(true)),
             "ok" => Outcome::Ok(Reply::none()),
             "fail" if &*operation.call.op == "cas" && error == "precondition" => {
@@ -248,8 +249,8 @@ impl Keyspace {
         // because the session has not seen the operation's possible effect. A later request with the old
         // token starts a new session.
         let has_failed = matches!(outcome, Outcome::Fail { .. });
-        let token = told.session.or_else(|| operation.shows.clone().filter(|_| has_failed));
-        operation.ended = Some((told.t, outcome));
+        let token = report.session.or_else(|| operation.shows.clone().filter(|_| has_failed));
+        operation.ended = Some((report.t, outcome));
         let continues = operation.continues;
         let Some(token) = token else { return };
         let session = continues.unwrap_or_else(|| self.new_session());
@@ -264,7 +265,7 @@ impl Keyspace {
         self.sessions_begun
     }
 
-    fn kept(&self) -> Kept {
+    fn kept(&self) -> KeyspaceHistory {
         let mut recorder = Recorder::new(Header {
             source: Some("synod lab".into()),
             about: Some(format!("keyspace {}, {}", self.name, self.model)),
@@ -318,11 +319,11 @@ impl Keyspace {
         for (operation, name) in history.operations.iter_mut().zip(names) {
             operation.session = Some(name.into());
         }
-        Kept {
+        KeyspaceHistory {
             name: self.name.clone(),
             model: self.model.clone(),
             version: self.version,
-            anew: self.anew.clone(),
+            restart_reason: self.restart_reason.clone(),
             is_blind: self.is_blind,
             history,
             weaker,
@@ -355,13 +356,13 @@ impl Keyspace {
 }
 
 /// Converts an invocation to the checker's format. `None` for other operations.
-fn call(told: &Told) -> Option<Call> {
+fn call(report: &OperationEvent) -> Option<Call> {
     // A key that is not text is used in its JSON form.
-    let key = told.key.as_ref().map(|key| key.as_str().map_or_else(|| key.to_string(), str::to_owned))?;
-    match (told.f.as_deref()?, &told.condition) {
+    let key = report.key.as_ref().map(|key| key.as_str().map_or_else(|| key.to_string(), str::to_owned))?;
+    match (report.f.as_deref()?, &report.condition) {
         ("get", _) => Some(Call::get(&key)),
-        ("put", None) => Some(Call::put(&key, told.value.clone())),
-        ("put", Some(expected)) => Some(Call::cas(&key, expected.clone(), told.value.clone())),
+        ("put", None) => Some(Call::put(&key, report.value.clone())),
+        ("put", Some(expected)) => Some(Call::cas(&key, expected.clone(), report.value.clone())),
         ("delete", _) => Some(Call::delete(&key)),
         _ => None,
     }
@@ -397,15 +398,15 @@ mod tests {
             self.number
         }
 
-        fn end(&mut self, node: &str, number: u64, phase: &str, mut says: Value) {
+        fn end(&mut self, node: &str, number: u64, phase: &str, mut fields: Value) {
             self.t += 10;
             for (field, value) in
                 [("k", json!("op")), ("phase", json!(phase)), ("t", json!(self.t)), ("o", json!(number))]
             {
-                says[field] = value;
+                fields[field] = value;
             }
-            says["node"] = node.into();
-            self.operations.take(&says.to_string());
+            fields["node"] = node.into();
+            self.operations.take(&fields.to_string());
         }
 
         /// Writes with one token and receives another.
@@ -509,8 +510,8 @@ mod tests {
         assert_eq!(script.verdict("linearizable"), "yes");
         let refused = script.begin("n1", json!({"f": "put", "key": "x", "value": "2"}));
         script.end("n1", refused, "fail", json!({"error": "no-leader"}));
-        let told = script.begin("n1", json!({"f": "put", "key": "x", "value": "3", "if": null}));
-        script.end("n1", told, "fail", json!({"error": "precondition"}));
+        let report = script.begin("n1", json!({"f": "put", "key": "x", "value": "3", "if": null}));
+        script.end("n1", report, "fail", json!({"error": "precondition"}));
         script.get("n2", Some("1"), None, None);
         assert_eq!(script.verdict("linearizable"), "yes");
         let wrong = script.begin("n1", json!({"f": "put", "key": "x", "value": "4", "if": null}));
@@ -541,7 +542,7 @@ mod tests {
         script.operations.take(r#"{"k":"hole","n":"n1","id":null,"text":"too many"}"#);
         script.get("n2", None, None, None);
         assert_eq!(script.verdict("linearizable"), "yes");
-        assert_eq!(script.operations.kept("feed").expect("kept").anew.as_deref(), Some("too many"));
+        assert_eq!(script.operations.kept("feed").expect("kept").restart_reason.as_deref(), Some("too many"));
         script.operations.take(r#"{"k":"hole","n":"n1","id":7,"text":"transactions"}"#);
         script.put("n1", "1", None, None);
         let kept = script.operations.kept("feed").expect("kept");

@@ -114,7 +114,7 @@ fn listen_for_clients(given: &mut Given, config: &mut Config) -> Result<Option<S
     let advertised = advertised.into_iter().next();
     let mut listen = listen_urls(given, "listen-client-urls", CLIENT_URL)?;
     // Clients are told the scheme of the first.
-    listen.sort_by_key(|url| advertised.as_ref().is_some_and(|told| told.has_tls != url.has_tls));
+    listen.sort_by_key(|url| advertised.as_ref().is_some_and(|first| first.has_tls != url.has_tls));
     listen.extend(listen_urls(given, "listen-client-http-urls", "")?);
     if config.client_transport_security.cert_file.is_some() {
         for url in listen.iter().filter(|url| !url.has_tls) {

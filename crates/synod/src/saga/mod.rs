@@ -46,7 +46,7 @@ Examples:
 const PAGE_MAX: usize = 1_000;
 
 /// Interval at which a wait checks if the saga needs a person. The member reports its end at once.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum time without contact to the cluster while waiting for a saga.
 const UNSEEN_MAX: Duration = Duration::from_secs(30);
@@ -285,13 +285,13 @@ fn begin(options: &SagaRun) -> Done {
 /// for example during an election, are repeated.
 fn wait_for(cluster: &Cluster, id: &str) -> Result<Saga, Failure> {
     let mut seen = Instant::now();
-    let path = format!("/v1/sagas/{}?wait={}ms", segment(id), LOOK_EVERY.as_millis());
+    let path = format!("/v1/sagas/{}?wait={}ms", segment(id), POLL_INTERVAL.as_millis());
     loop {
         match api::call(cluster, Method::GET, &path).map_err(Failure::from) {
             Ok(Saga { stuck: false, state: SagaState::Running | SagaState::Compensating, .. }) => {
                 seen = Instant::now()
             }
-            Err(Failure::Unreachable(_)) if seen.elapsed() < UNSEEN_MAX => std::thread::sleep(LOOK_EVERY),
+            Err(Failure::Unreachable(_)) if seen.elapsed() < UNSEEN_MAX => std::thread::sleep(POLL_INTERVAL),
             found => return found,
         }
     }

@@ -97,9 +97,9 @@ mod tests {
         drop(reader);
     }
 
-    struct Told(Sender<Vec<u8>>);
+    struct Capture(Sender<Vec<u8>>);
 
-    impl Write for Told {
+    impl Write for Capture {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.send(bytes.to_vec()).map_err(|_| ErrorKind::BrokenPipe)?;
             Ok(bytes.len())
@@ -112,12 +112,12 @@ mod tests {
 
     #[test]
     fn everything_is_written_at_the_end() {
-        let (tell, told) = mpsc::channel();
-        let output = Background::start(Told(tell));
+        let (sender, receiver) = mpsc::channel();
+        let output = Background::start(Capture(sender));
         for line in ["one", "two"] {
             output.send(line.into()).expect("there is room");
         }
         output.finish();
-        assert_eq!(told.try_iter().collect::<Vec<_>>(), [b"one", b"two"]);
+        assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [b"one", b"two"]);
     }
 }

@@ -47,7 +47,7 @@ pub struct Weak {
     /// Print every message, fault and operation
     #[arg(long, conflicts_with_all = ["seeds", "separate"])]
     pub story: bool,
-    /// File for the clients' history, which `synod check` reads; with --separate, a folder
+    /// File for the clients' history, which `synod check` reads; with --separate, a directory
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
     /// For each level, find a small history that satisfies it but violates the next stronger level
@@ -193,8 +193,8 @@ fn separations(options: &Weak) -> Done {
         for operation in &found.history.operations {
             println!("    {:<8} {}", operation.client, operation.call);
         }
-        if let Some(folder) = &options.history {
-            let path = folder.join(format!("{level}-and-not-{stronger}.jsonl"));
+        if let Some(directory) = &options.history {
+            let path = directory.join(format!("{level}-and-not-{stronger}.jsonl"));
             let mut history = found.history.clone();
             history.header.about = Some(format!("{level} and not {stronger}: reduced from a simulated run"));
             save(&path, |file| history.write(file).map_err(std::io::Error::other))?;

@@ -62,7 +62,7 @@ pub struct BenchKubernetes {
     /// Keep the keys at the end
     #[arg(long)]
     pub keep: bool,
-    /// Process ids of the servers, whose processor time is reported
+    /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
     /// Print JSON

@@ -66,7 +66,7 @@ pub struct BenchLeases {
     /// Warm-up time before the measurement, after all leases were granted
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Process ids of the servers, whose processor time is reported
+    /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
     /// Print JSON

@@ -115,7 +115,7 @@ pub struct Bench {
     /// Read from the state of the contacted member, which may be stale
     #[arg(long, requires = "reads")]
     pub local: bool,
-    /// Process ids of the servers, whose processor time per request is reported
+    /// Process ids of the servers, whose CPU time per request is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
     /// Print JSON

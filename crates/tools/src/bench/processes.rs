@@ -1,4 +1,4 @@
-//! Processor time and memory of the servers and of the load generator during a measurement.
+//! CPU time and memory of the servers and of the load generator during a measurement.
 
 use serde::Serialize;
 use std::fmt;
@@ -10,7 +10,7 @@ use synod_client::failure::Failure;
 #[derive(Debug, Serialize)]
 pub struct Process {
     pub pid: u32,
-    /// Processor time per second: 1 is a whole processor. `None` if the process has ended.
+    /// CPU time per second: 1 is a whole processor. `None` if the process has ended.
     pub processor_share: Option<f64>,
     /// Resident memory at the end, in bytes. `None` if the process has ended.
     pub resident_bytes: Option<u64>,
@@ -95,7 +95,7 @@ mod tests {
     fn a_busy_process_uses_a_share_of_a_processor() {
         let own = std::process::id();
         let meter = Meter::start(&[own, u32::MAX]);
-        // Reading the usage costs processor time, too.
+        // Reading the usage costs CPU time, too.
         while meter.read().generator.processor_share == Some(0.0) {
             assert!(meter.began.elapsed() < Duration::from_secs(10), "the processor time does not grow");
         }

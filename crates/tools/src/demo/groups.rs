@@ -21,20 +21,20 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Starts and adds the groups. Those of an earlier run start in any case, because they may have ranges.
 pub(super) async fn start(
     options: &Demo,
-    folder: &Path,
+    directory: &Path,
     first: &Supervisor,
 ) -> Result<Vec<Supervisor>, String> {
     let names = (2..=GROUPS_MAX).map(|number| (number, format!("group{number}")));
-    let wanted = names.filter(|(number, name)| *number <= options.groups || folder.join(name).exists());
+    let wanted = names.filter(|(number, name)| *number <= options.groups || directory.join(name).exists());
     let wanted = Vec::from_iter(wanted);
-    let file = &folder.join("group.secret");
+    let file = &directory.join("group.secret");
     if wanted.is_empty() {
         return Ok(Vec::new());
     }
     let secret =
         group_secret::read_or_create(file).map_err(|e| format!("Cannot use {}: {e}.", file.display()))?;
     let groups = try_join_all(wanted.iter().map(|(_, name)| async move {
-        Supervisor::start_group(name, &folder.join(name), &options.protocol, options.nodes, file).await
+        Supervisor::start_group(name, &directory.join(name), &options.protocol, options.nodes, file).await
     }))
     .await?;
     let mut session = Session::new(&first.endpoints(), 0, TIMEOUT);

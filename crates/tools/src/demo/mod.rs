@@ -33,7 +33,7 @@ const PAGE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8411);
 pub struct Demo {
     #[command(subcommand)]
     pub command: Option<DemoCommand>,
-    /// Folder for the members' data, which is kept between runs
+    /// Directory for the members' data, which is kept between runs
     #[arg(long, value_name = "DIR", env = "SYNOD_DEMO_DATA_DIR", default_value = "synod-data")]
     pub data_dir: PathBuf,
     /// Address of the page; if the default port is in use, another one is chosen
@@ -47,7 +47,7 @@ pub struct Demo {
     #[arg(long, value_name = "NUMBER", default_value_t = 1,
           value_parser = clap::value_parser!(u64).range(1..=groups::GROUPS_MAX))]
     pub groups: u64,
-    /// Consensus protocol: raft, multi-paxos, zab or viewstamped. Each needs a data folder of its own
+    /// Consensus protocol: raft, multi-paxos, zab or viewstamped. Each needs a data directory of its own
     #[arg(long, value_name = "NAME", default_value = "raft", value_parser = protocol)]
     pub protocol: String,
     /// Let the members listen on any free ports, for tests
@@ -78,18 +78,18 @@ pub fn run(options: &Demo) -> Done {
 
 async fn start(options: &Demo) -> Done {
     std::fs::create_dir_all(&options.data_dir).map_err(|e| {
-        let folder = options.data_dir.display();
-        Failure::Storage(format!("Cannot create {folder}: {e}. Choose another folder with --data-dir."))
+        let directory = options.data_dir.display();
+        Failure::Storage(format!("Cannot create {directory}: {e}. Choose another folder with --data-dir."))
     })?;
-    let folder = options.data_dir.canonicalize().unwrap_or_else(|_| options.data_dir.clone());
+    let directory = options.data_dir.canonicalize().unwrap_or_else(|_| options.data_dir.clone());
     let ports = if options.any_ports { Ports::Any } else { Ports::Usual };
-    let started = Supervisor::start_majority(&folder, &options.protocol, options.nodes, ports).await;
+    let started = Supervisor::start_majority(&directory, &options.protocol, options.nodes, ports).await;
     let (supervisor, absent) = started.map_err(Failure::Storage)?;
     for why in absent {
         eprintln!("{why}\nThe others run without it.");
     }
     supervisor.resume_bank();
-    let groups = groups::start(options, &folder, &supervisor).await.map_err(Failure::Storage)?;
+    let groups = groups::start(options, &directory, &supervisor).await.map_err(Failure::Storage)?;
     let page = match bind(options.page, &supervisor).await {
         Ok(page) => page,
         Err(why) => {
@@ -101,9 +101,9 @@ async fn start(options: &Demo) -> Done {
     let stop = tokio::spawn(asked_to_stop());
     tokio::task::yield_now().await;
     let earlier = running_demos::latest().map(|demo| demo.endpoints);
-    let folder = folder.display().to_string();
-    let saved = running_demos::save(&describe(&page.url(), &supervisor, &folder));
-    announce(options, &page.url(), &supervisor, &folder);
+    let directory = directory.display().to_string();
+    let saved = running_demos::save(&describe(&page.url(), &supervisor, &directory));
+    announce(options, &page.url(), &supervisor, &directory);
     match (&saved, earlier) {
         (Err(why), _) => eprintln!(
             "The endpoints cannot be saved for the client commands ({why}). Set them: export \
@@ -133,23 +133,23 @@ async fn bind(wanted: SocketAddr, supervisor: &Supervisor) -> Result<BoundLab, S
 }
 
 /// Returns the description that the client commands read.
-fn describe(page: &str, supervisor: &Supervisor, folder: &str) -> RunningDemo {
+fn describe(page: &str, supervisor: &Supervisor, directory: &str) -> RunningDemo {
     let endpoints = supervisor.endpoints().join(",");
     let mut rows =
         vec![("page", page.to_owned()), ("console", format!("{page}ui/")), ("etcd", endpoints.clone())];
-    rows.extend(supervisor.further_endpoints());
-    rows.push(("data", folder.to_owned()));
+    rows.extend(supervisor.api_endpoints());
+    rows.push(("data", directory.to_owned()));
 
     let lines: Vec<String> = rows.iter().map(|(name, value)| format!("{name:<10} {value}")).collect();
     RunningDemo { endpoints, details: lines.join("\n") }
 }
 
 /// Prints the next steps for a person, or all addresses for a program.
-fn announce(options: &Demo, page: &str, supervisor: &Supervisor, folder: &str) {
+fn announce(options: &Demo, page: &str, supervisor: &Supervisor, directory: &str) {
     if options.json {
         let endpoints = supervisor.endpoints().join(",");
-        let mut line = serde_json::json!({"page": page, "endpoints": endpoints, "data-dir": folder});
-        for (name, addresses) in supervisor.further_endpoints() {
+        let mut line = serde_json::json!({"page": page, "endpoints": endpoints, "data-dir": directory});
+        for (name, addresses) in supervisor.api_endpoints() {
             line[name] = addresses.into();
         }
         println!("{line}");

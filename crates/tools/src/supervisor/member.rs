@@ -21,7 +21,7 @@ pub(super) struct Member {
     pub(super) client: SocketAddr,
     pub(super) peer: SocketAddr,
     /// Addresses of the other APIs.
-    pub(super) further: Vec<SocketAddr>,
+    pub(super) api_addresses: Vec<SocketAddr>,
     pub(super) data: PathBuf,
     pub(super) arguments: Vec<String>,
     pub(super) process: Mutex<State>,

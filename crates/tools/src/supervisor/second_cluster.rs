@@ -10,7 +10,7 @@ use synod_api::participants::Registration;
 use synod_api::to_json;
 use synod_client::api::{CallError, Session, new_key};
 
-/// Name of the cluster that the page can add, of its folder and of its keyspace.
+/// Name of the cluster that the page can add, of its directory and of its keyspace.
 const BANK: &str = "bank3";
 /// Time limit of a request, with its repetitions.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ impl Supervisor {
 
     /// Starts the bank that the page has added in an earlier run, if there is one.
     pub fn resume_bank(&self) {
-        if self.bank_folder().exists() {
+        if self.bank_directory().exists() {
             self.add_bank();
         }
     }
@@ -59,20 +59,20 @@ impl Supervisor {
                 Ok(()) => format!("{BANK} runs in a second cluster"),
                 Err(why) => format!("{BANK} was not added: {why}"),
             };
-            supervisor.tell(json!({"k": "note", "text": text}));
+            supervisor.emit(json!({"k": "note", "text": text}));
         });
     }
 
     async fn start_bank(&self) -> Result<(), String> {
-        let folder = self.bank_folder();
+        let directory = self.bank_directory();
         let protocol = &self.shared.protocol;
-        let start = || Supervisor::start_unwatched(BANK, &folder, protocol, 1, Ports::Any);
+        let start = || Supervisor::start_unwatched(BANK, &directory, protocol, 1, Ports::Any);
         let bank = self.shared.bank.get_or_try_init(start).await?;
         self.add_keyspace_of(bank, BANK).await.map_err(|error| error.to_string())
     }
 
-    fn bank_folder(&self) -> PathBuf {
-        self.shared.folder.join(BANK)
+    fn bank_directory(&self) -> PathBuf {
+        self.shared.directory.join(BANK)
     }
 
     async fn put(&self, path: &str, body: &Value) -> Result<(), CallError> {

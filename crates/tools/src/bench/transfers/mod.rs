@@ -12,7 +12,7 @@ use crate::supervisor::{Ports, Supervisor};
 use clap::Args;
 use http::Method;
 use litemap::LiteMap;
-use places::{Database, Direct, Place, told, unusable};
+use places::{Database, Direct, Place, describe_error, unusable};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -80,7 +80,7 @@ pub struct BenchTransfers {
         value_delimiter = ','
     )]
     pub postgres: Vec<String>,
-    /// Folder for the clusters' data, on the disk to measure [default: a temporary folder]
+    /// Directory for the clusters' data, on the disk to measure [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Print JSON
@@ -125,8 +125,8 @@ pub fn run(options: &BenchTransfers) -> Done {
 
 async fn measure(options: &BenchTransfers) -> Done {
     let temporary = std::env::temp_dir().join(format!("synod-transfers-{}", std::process::id()));
-    let folder = options.data_dir.clone().unwrap_or_else(|| temporary.clone());
-    let outcome = clusters(options, &folder).await;
+    let directory = options.data_dir.clone().unwrap_or_else(|| temporary.clone());
+    let outcome = clusters(options, &directory).await;
     if options.data_dir.is_none() {
         let _ = std::fs::remove_dir_all(&temporary);
     }
@@ -134,15 +134,15 @@ async fn measure(options: &BenchTransfers) -> Done {
 }
 
 /// Starts two clusters and measures. Stops the clusters after errors, too.
-async fn clusters(options: &BenchTransfers, folder: &Path) -> Done {
+async fn clusters(options: &BenchTransfers, directory: &Path) -> Done {
     // Databases identify a coordinator by the name of its cluster. A new name per run keeps it apart from
     // earlier ones.
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
     let start = |name: &'static str| {
-        let folder = folder.join(name);
+        let directory = directory.join(name);
         let name = format!("{name}-{since_1970:x}");
         let protocol = &options.protocol;
-        async move { Supervisor::start_unwatched(&name, &folder, protocol, 3, Ports::Any).await }
+        async move { Supervisor::start_unwatched(&name, &directory, protocol, 3, Ports::Any).await }
     };
     let here = start("bench-1").await.map_err(Failure::Storage)?;
     let outcome = match start("bench-2").await {
@@ -344,7 +344,7 @@ impl Client {
             Step::Update { database, account, by } => (database, *account, *by),
         };
         if !self.databases.contains_key(name) {
-            let direct = Direct::connect(url).await.map_err(|error| told(&error))?;
+            let direct = Direct::connect(url).await.map_err(|error| describe_error(&error))?;
             self.databases.insert(name.clone(), direct);
         }
         let direct = self.databases.get_mut(name).expect("it is there now");

@@ -101,7 +101,8 @@ impl Direct {
         let statement = match &self.update {
             Some(statement) => statement.clone(),
             None => {
-                let prepared = self.client.prepare(&update()).await.map_err(|error| told(&error))?;
+                let prepared =
+                    self.client.prepare(&update()).await.map_err(|error| describe_error(&error))?;
                 self.update.insert(prepared).clone()
             }
         };
@@ -110,20 +111,20 @@ impl Direct {
         match self.client.execute(&statement, &[&by, &name]).await {
             Ok(1) => Ok(()),
             Ok(rows) => Err(format!("{rows} rows were changed, not one")),
-            Err(error) => Err(told(&error)),
+            Err(error) => Err(describe_error(&error)),
         }
     }
 }
 
 /// Formats an error with the database's own message, which `Display` omits.
-pub fn told(error: &tokio_postgres::Error) -> String {
+pub fn describe_error(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
-        Some(said) => format!("{}: {}", said.severity(), said.message()),
+        Some(error) => format!("{}: {}", error.severity(), error.message()),
         None => error.to_string(),
     }
 }
 
 /// Returns the failure that ends the measurement after a database error.
 pub fn unusable(name: &str, error: &tokio_postgres::Error) -> Failure {
-    Failure::No(format!("Cannot use the database {name}: {}.", told(error)))
+    Failure::No(format!("Cannot use the database {name}: {}.", describe_error(error)))
 }

@@ -74,7 +74,7 @@ pub struct BenchWatchers {
     /// Length of a value in bytes, at least 8
     #[arg(long, value_name = "NUMBER", default_value_t = 256)]
     pub value_bytes: usize,
-    /// Process ids of the servers, whose processor time is reported
+    /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
     /// Print JSON

@@ -8,14 +8,13 @@
 //! money missing, and the demo shows for how long.
 
 mod banks;
-mod people;
 mod summary;
+mod tasks;
 
 use crate::log::Log;
 use crate::supervisor::{Ports, Supervisor};
 use banks::{BANKS, Banks};
 use clap::{Args, ValueEnum};
-use people::{Scene, open};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -36,6 +35,7 @@ use synod_client::runtime::{asked_to_stop, block_on};
 use synod_lab::LiveVerb;
 use synod_protocols::rng::Rng;
 use synod_server::parse_duration;
+use tasks::{Context, open};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, LocalSet};
 
@@ -98,7 +98,7 @@ pub struct DemoBank {
     /// File for the clients' history, which `synod check` reads
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
-    /// Folder for the cluster's data [default: a temporary folder]
+    /// Directory for the cluster's data [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Print the outcome as one line of JSON
@@ -125,7 +125,7 @@ pub fn run(options: &DemoBank) -> Done {
 
 /// Results of a run, for its summary.
 struct Finished {
-    scene: Scene,
+    context: Context,
     end: End,
     span: Duration,
 }
@@ -143,15 +143,15 @@ async fn play(options: &DemoBank) -> Done {
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
     });
     let temporary = std::env::temp_dir().join(format!("synod-bank-{}", std::process::id()));
-    let folder = options.data_dir.clone().unwrap_or_else(|| temporary.clone());
+    let directory = options.data_dir.clone().unwrap_or_else(|| temporary.clone());
     let mut clusters = Vec::new();
     let outcome = async {
         for bank in &BANKS[..if options.saga { 1 } else { 2 }] {
-            let folder = folder.join(bank);
-            let started = Supervisor::start_unwatched(bank, &folder, &options.protocol, 3, Ports::Any);
+            let directory = directory.join(bank);
+            let started = Supervisor::start_unwatched(bank, &directory, &options.protocol, 3, Ports::Any);
             clusters.push(started.await.map_err(Failure::Storage)?);
         }
-        scene(options, seed, &clusters).await
+        context(options, seed, &clusters).await
     }
     .await;
     for cluster in clusters {
@@ -160,19 +160,19 @@ async fn play(options: &DemoBank) -> Done {
     if options.data_dir.is_none() {
         let _ = std::fs::remove_dir_all(&temporary);
     }
-    let Finished { scene, end, span } = outcome?;
-    let history = scene.log.borrow().history().map_err(Failure::No)?;
-    tell(options, seed, &scene.summary.borrow(), &end, &history, span)
+    let Finished { context, end, span } = outcome?;
+    let history = context.log.borrow().history().map_err(Failure::No)?;
+    print_summary(options, seed, &context.summary.borrow(), &end, &history, span)
 }
 
 /// Runs the demo, from creating the accounts to the final read of the total.
-async fn scene(options: &DemoBank, seed: u64, clusters: &[Supervisor]) -> Result<Finished, Failure> {
+async fn context(options: &DemoBank, seed: u64, clusters: &[Supervisor]) -> Result<Finished, Failure> {
     let banks = Banks::new(options.accounts);
     let mut header = banks.header();
     header.source = Some("synod demo bank".into());
     header.about = Some(format!("{}, {:?}, seed {seed}", options.protocol, options.span));
     let (tell_stop, stop) = watch::channel(false);
-    let scene = Scene {
+    let context = Context {
         clusters: clusters.to_vec(),
         summary: Rc::new(RefCell::new(Summary::new(banks.total()))),
         banks,
@@ -185,94 +185,94 @@ async fn scene(options: &DemoBank, seed: u64, clusters: &[Supervisor]) -> Result
         [first, second] => first.add_keyspace_of(second, BANKS[1]).await?,
         _ => clusters[0].create_keyspace(BANKS[1]).await?,
     }
-    let mut session = scene.session(0);
-    scene.banks.open(&mut session, BEGIN_TIMEOUT).await?;
-    let scene = Scene { started: Instant::now(), ..scene };
+    let mut session = context.session(0);
+    context.banks.open(&mut session, BEGIN_TIMEOUT).await?;
+    let context = Context { started: Instant::now(), ..context };
     if !options.json {
         println!(
             "{} at {} and {}, {} each, on {} of three processes with {} (seed {seed})",
-            thousands(scene.banks.total()),
+            thousands(context.banks.total()),
             BANKS[0],
             BANKS[1],
-            thousands(scene.banks.total() / BANKS.len() as i64),
+            thousands(context.banks.total() / BANKS.len() as i64),
             if options.saga { "one cluster" } else { "two clusters" },
             options.protocol
         );
     }
-    let crowd = crowd(options, seed, &scene);
+    let spawn_tasks = spawn_tasks(options, seed, &context);
     tokio::select! {
-        () = progress(options, &scene) => {}
+        () = progress(options, &context) => {}
         () = asked_to_stop() => {}
     }
-    let span = scene.started.elapsed();
+    let span = context.started.elapsed();
     tell_stop.send_replace(true);
-    for person in crowd {
+    for person in spawn_tasks {
         person.await.map_err(|error| Failure::No(format!("A task of the demo failed: {error}.")))?;
     }
     for cluster in clusters {
         // Members that are running return an error, which does not matter.
         cluster.names().iter().for_each(|name| drop(cluster.act_on(name, LiveVerb::Start)));
     }
-    let end = end(options, &scene, &mut session).await;
-    Ok(Finished { scene, end, span })
+    let end = end(options, &context, &mut session).await;
+    Ok(Finished { context, end, span })
 }
 
 /// Starts all tasks of the demo.
-fn crowd(options: &DemoBank, seed: u64, scene: &Scene) -> Vec<JoinHandle<()>> {
+fn spawn_tasks(options: &DemoBank, seed: u64, context: &Context) -> Vec<JoinHandle<()>> {
     let mut seeds = Rng::new(seed);
     let pause = Duration::from_secs_f64(f64::from(options.clients) / f64::from(options.transfers_per_second));
     let killer = Rng::new(seeds.next());
-    let mut crowd = vec![
-        tokio::task::spawn_local(people::count(scene.clone())),
-        tokio::task::spawn_local(people::look(scene.clone())),
+    let mut spawn_tasks = vec![
+        tokio::task::spawn_local(tasks::count(context.clone())),
+        tokio::task::spawn_local(tasks::monitor(context.clone())),
     ];
     if options.kill != Kill::Nobody {
-        let kill = people::kill(scene.clone(), killer, options.kill, options.kill_every);
-        crowd.push(tokio::task::spawn_local(kill));
+        let kill = tasks::kill(context.clone(), killer, options.kill, options.kill_every);
+        spawn_tasks.push(tokio::task::spawn_local(kill));
     }
-    crowd.extend((0..usize::from(options.clients)).map(|number| {
+    spawn_tasks.extend((0..usize::from(options.clients)).map(|number| {
         let rng = Rng::new(seeds.next());
-        tokio::task::spawn_local(people::pay(scene.clone(), number, rng, pause, options.saga))
+        tokio::task::spawn_local(tasks::pay(context.clone(), number, rng, pause, options.saga))
     }));
-    crowd
+    spawn_tasks
 }
 
 /// Shows the progress until the time is up.
-async fn progress(options: &DemoBank, scene: &Scene) {
+async fn progress(options: &DemoBank, context: &Context) {
     let bar = Progress::new(100, "%");
     loop {
-        let now = scene.started.elapsed();
+        let now = context.started.elapsed();
         if now >= options.span {
             return;
         }
         bar.set_position((now.as_secs_f64() / options.span.as_secs_f64() * 100.0) as u64);
-        bar.set_message(scene.summary.borrow().line(now));
+        bar.set_message(context.summary.borrow().line(now));
         tokio::time::sleep(UPDATE_EVERY.min(options.span - now)).await;
     }
 }
 
 /// Reads the total a last time, then waits until no transaction is open. The order matters: a successful read
 /// has reached every account, so earlier transactions there are finished or known to the leader.
-async fn end(options: &DemoBank, scene: &Scene, session: &mut Session) -> End {
+async fn end(options: &DemoBank, context: &Context, session: &mut Session) -> End {
     let until = Instant::now() + END_TIMEOUT;
     if options.saga {
         // Money may be missing while sagas are in progress.
-        nothing_open(scene, session, until).await;
+        nothing_open(context, session, until).await;
     }
     let total = loop {
-        match people::count_once(scene, session).await {
+        match tasks::count_once(context, session).await {
             Ok(sum) => break Ok(sum),
             Err(why) if Instant::now() >= until => break Err(why),
             Err(_) => tokio::time::sleep(AGAIN).await,
         }
     };
-    End { open: nothing_open(scene, session, until).await, total }
+    End { open: nothing_open(context, session, until).await, total }
 }
 
 /// Waits until no transaction is open. Returns those that are open when the time is up.
-async fn nothing_open(scene: &Scene, session: &mut Session, until: Instant) -> Vec<Value> {
+async fn nothing_open(context: &Context, session: &mut Session, until: Instant) -> Vec<Value> {
     loop {
-        let open = match still_open(scene, session).await {
+        let open = match still_open(context, session).await {
             Ok(open) if open.is_empty() => return open,
             Ok(open) => open,
             Err(error) => vec![json!({"unreachable": error.to_string()})],
@@ -285,8 +285,8 @@ async fn nothing_open(scene: &Scene, session: &mut Session, until: Instant) -> V
 }
 
 /// Returns the transactions and sagas that are not finished.
-async fn still_open(scene: &Scene, session: &mut Session) -> Result<Vec<Value>, CallError> {
-    let transactions = open(&mut scene.monitors()).await?;
+async fn still_open(context: &Context, session: &mut Session) -> Result<Vec<Value>, CallError> {
+    let transactions = open(&mut context.monitors()).await?;
     let page: SagaPage = session.get("/v1/sagas?state=open").await?;
     Ok(transactions.iter().map(to_json).chain(page.sagas.iter().map(to_json)).collect())
 }
@@ -308,7 +308,7 @@ fn verdict(history: &History, model: Consistency) -> (Option<bool>, String) {
 }
 
 /// Prints the results. Fails if a guarantee was violated.
-fn tell(
+fn print_summary(
     options: &DemoBank,
     seed: u64,
     summary: &Summary,
@@ -320,15 +320,15 @@ fn tell(
     let (holds, why) = verdict(history, model);
     let wrong = complaints(options, summary, end, holds, &why);
     if options.json {
-        let mut said = summary.json(span);
-        said["protocol"] = options.protocol.as_str().into();
-        said["by"] = if options.saga { "saga" } else { "transaction" }.into();
-        said["seed"] = seed.into();
-        said["left-open"] = end.open.clone().into();
-        said["total"] = end.total.clone().ok().into();
-        said[model.name()] = holds.into();
-        said["wrong"] = wrong.clone().into();
-        println!("{said}");
+        let mut output = summary.json(span);
+        output["protocol"] = options.protocol.as_str().into();
+        output["by"] = if options.saga { "saga" } else { "transaction" }.into();
+        output["seed"] = seed.into();
+        output["left-open"] = end.open.clone().into();
+        output["total"] = end.total.clone().ok().into();
+        output[model.name()] = holds.into();
+        output["wrong"] = wrong.clone().into();
+        println!("{output}");
     } else {
         print_end(options, summary, end, holds, span);
     }

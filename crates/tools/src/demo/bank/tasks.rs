@@ -25,7 +25,7 @@ const COUNT_EVERY: Duration = Duration::from_millis(40);
 /// Pause after a failed read of the total.
 const COUNT_AGAIN: Duration = Duration::from_millis(5);
 /// Interval between queries for transactions in doubt.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause between two waits for a saga.
 const SAGA_EVERY: Duration = Duration::from_millis(20);
 /// Maximum downtime of a killed member.
@@ -33,7 +33,7 @@ const AWAY_MAX: Duration = Duration::from_millis(1_500);
 
 /// State that all tasks share.
 #[derive(Clone)]
-pub struct Scene {
+pub struct Context {
     /// The cluster of the coordinator, and that of the second bank if it has one.
     pub clusters: Vec<Supervisor>,
     pub banks: Banks,
@@ -44,7 +44,7 @@ pub struct Scene {
     pub stop: watch::Receiver<bool>,
 }
 
-impl Scene {
+impl Context {
     /// Creates a session. `number` selects its first member.
     pub fn session(&self, number: usize) -> Session {
         Session::new(&self.clusters[0].endpoints(), number, TIMEOUT)
@@ -66,13 +66,14 @@ impl Scene {
 }
 
 /// Client task: transfers money, one transfer at a time, every `pause`.
-pub async fn pay(mut scene: Scene, number: usize, mut rng: Rng, pause: Duration, by_saga: bool) {
-    let mut session = scene.session(number);
+pub async fn pay(mut context: Context, number: usize, mut rng: Rng, pause: Duration, by_saga: bool) {
+    let mut session = context.session(number);
     let mut next = Instant::now() + pause.mul_f64(rng.below(1_000) as f64 / 1e3);
-    scene.until(next).await;
-    while !scene.is_over() {
-        let transfer = scene.banks.draw(&mut rng);
-        let ticket = scene.log.borrow_mut().invoke(&format!("c{number}"), session.target(), transfer.call());
+    context.until(next).await;
+    while !context.is_over() {
+        let transfer = context.banks.draw(&mut rng);
+        let ticket =
+            context.log.borrow_mut().invoke(&format!("c{number}"), session.target(), transfer.call());
         let begun = Instant::now();
         let ended = match by_saga {
             false => {
@@ -81,11 +82,11 @@ pub async fn pay(mut scene: Scene, number: usize, mut rng: Rng, pause: Duration,
             }
             true => carry_out(&mut session, &transfer.saga()).await,
         };
-        scene.log.borrow_mut().complete(ticket, ended.outcome(None));
-        scene.summary.borrow_mut().count(&ended, begun.elapsed());
+        context.log.borrow_mut().complete(ticket, ended.outcome(None));
+        context.summary.borrow_mut().count(&ended, begun.elapsed());
         // A client that is late does not catch up on missed transfers.
         next = (next + pause).max(Instant::now());
-        scene.until(next).await;
+        context.until(next).await;
     }
 }
 
@@ -115,29 +116,29 @@ async fn carry_out(session: &mut Session, request: &SagaRequest) -> Ended {
 }
 
 /// Task: reads the total repeatedly.
-pub async fn count(mut scene: Scene) {
-    let mut session = scene.session(0);
-    while !scene.is_over() {
-        let served = count_once(&scene, &mut session).await.is_ok();
+pub async fn count(mut context: Context) {
+    let mut session = context.session(0);
+    while !context.is_over() {
+        let served = count_once(&context, &mut session).await.is_ok();
         let pause = if served { COUNT_EVERY } else { COUNT_AGAIN };
-        scene.until(Instant::now() + pause).await;
+        context.until(Instant::now() + pause).await;
     }
 }
 
 /// Reads the total in one transaction. Fails if the read was not served.
-pub async fn count_once(scene: &Scene, session: &mut Session) -> Result<i64, String> {
-    let ticket = scene.log.borrow_mut().invoke("reader", session.target(), Call::new("read"));
-    let ended = Ended::of(session.send(Method::POST, "/v1/transactions", &scene.banks.read()).await);
+pub async fn count_once(context: &Context, session: &mut Session) -> Result<i64, String> {
+    let ticket = context.log.borrow_mut().invoke("reader", session.target(), Call::new("read"));
+    let ended = Ended::of(session.send(Method::POST, "/v1/transactions", &context.banks.read()).await);
     let read = match &ended {
-        Ended::Done(answer) => scene.banks.balances(answer),
+        Ended::Done(answer) => context.banks.balances(answer),
         Ended::InTheWay(why) | Ended::Refused(why) | Ended::Unserved(why) | Ended::Unknown(why) => {
             Err(why.clone())
         }
     };
-    let money = &mut scene.summary.borrow_mut().money;
+    let money = &mut context.summary.borrow_mut().money;
     let (outcome, sum) = match read {
         Ok((all, sum)) => {
-            money.seen(scene.started.elapsed(), sum);
+            money.seen(context.started.elapsed(), sum);
             (Outcome::Ok(Reply::value(all)), Ok(sum))
         }
         Err(why) => {
@@ -146,19 +147,19 @@ pub async fn count_once(scene: &Scene, session: &mut Session) -> Result<i64, Str
             (Outcome::fail(&why), Err(why))
         }
     };
-    scene.log.borrow_mut().complete(ticket, outcome);
+    context.log.borrow_mut().complete(ticket, outcome);
     sum
 }
 
 /// Task: counts the transactions in doubt repeatedly.
-pub async fn look(mut scene: Scene) {
-    let mut sessions = scene.monitors();
-    while !scene.is_over() {
+pub async fn monitor(mut context: Context) {
+    let mut sessions = context.monitors();
+    while !context.is_over() {
         if let Ok(open) = open(&mut sessions).await {
             let count = open.iter().filter(|one| one.in_doubt).count();
-            scene.summary.borrow_mut().doubt(count as u64);
+            context.summary.borrow_mut().doubt(count as u64);
         }
-        scene.until(Instant::now() + LOOK_EVERY).await;
+        context.until(Instant::now() + POLL_INTERVAL).await;
     }
 }
 
@@ -175,17 +176,17 @@ pub async fn open(sessions: &mut [Session]) -> Result<Vec<Transaction>, CallErro
 }
 
 /// Task: kills a member at every interval, and restarts it.
-pub async fn kill(mut scene: Scene, mut rng: Rng, whom: Kill, every: Duration) {
+pub async fn kill(mut context: Context, mut rng: Rng, whom: Kill, every: Duration) {
     let away = AWAY_MAX.min(every / 2);
     let mut turn = 0;
     loop {
-        scene.until(Instant::now() + every).await;
-        if scene.is_over() || whom == Kill::Nobody {
+        context.until(Instant::now() + every).await;
+        if context.is_over() || whom == Kill::Nobody {
             return;
         }
         let is_aimed = whom == Kill::Coordinator || whom == Kill::Any && turn % 2 == 0;
-        let cluster = if is_aimed { 0 } else { rng.below(scene.clusters.len() as u64) as usize };
-        let supervisor = scene.clusters[cluster].clone();
+        let cluster = if is_aimed { 0 } else { rng.below(context.clusters.len() as u64) as usize };
+        let supervisor = context.clusters[cluster].clone();
         let leader = supervisor.leader().await.ok();
         let names = supervisor.names();
         let drawn = names[rng.below(names.len() as u64) as usize].clone();
@@ -197,15 +198,15 @@ pub async fn kill(mut scene: Scene, mut rng: Rng, whom: Kill, every: Duration) {
             continue;
         }
         {
-            let mut summary = scene.summary.borrow_mut();
+            let mut summary = context.summary.borrow_mut();
             summary.kills += 1;
             summary.coordinators_killed += u64::from(led);
         }
         let what = if led { ", the coordinator" } else { "" };
-        scene.log.borrow_mut().note(&format!("kill -9 {victim} of {bank}{what}"));
-        scene.until(Instant::now() + away).await;
+        context.log.borrow_mut().note(&format!("kill -9 {victim} of {bank}{what}"));
+        context.until(Instant::now() + away).await;
         // If the member cannot start now, the end of the demo tries again.
         let _ = supervisor.act_on(&victim, LiveVerb::Start);
-        scene.log.borrow_mut().note(&format!("{victim} of {bank} starts again"));
+        context.log.borrow_mut().note(&format!("{victim} of {bank} starts again"));
     }
 }
