@@ -32,7 +32,8 @@ pub enum Execution<R> {
 pub enum ApplicationError {
     /// The program is too old.
     #[error(
-        "the cluster uses version {cluster} of the program, but this member runs version {program}: upgrade it"
+        "the cluster uses version {cluster} of the program, but this member runs version {program}: \
+         upgrade it"
     )]
     Outdated {
         /// Version of the cluster.
@@ -126,7 +127,7 @@ impl<M: StateMachine> Application<M> {
         self.versions.cluster == Some(self.program)
     }
 
-    /// Returns the digest for a comparison. Its highest bit is clear, because the replica reserves such values.
+    /// Returns the digest for a comparison. Its highest bit is clear, because the replica reserves it.
     ///
     /// # Errors
     /// As [`StateMachine::digest`].
@@ -171,6 +172,9 @@ impl<M: StateMachine> Application<M> {
         command: &[u8],
     ) -> Result<Execution<M::Response>, ApplicationError> {
         match id.map_or(Lookup::New, |id| self.responses.look_up(index, id)) {
+            Lookup::Found(response) if response.is_empty() => {
+                return Ok(Execution::Repeated(Err(EncodingError::of("it is no longer stored"))));
+            }
             Lookup::Found(response) => return Ok(Execution::Repeated(decode(&response))),
             Lookup::Expired => return Ok(Execution::Expired),
             Lookup::New if Some(required) > self.versions.cluster => {

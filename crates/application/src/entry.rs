@@ -33,8 +33,8 @@ wire_format!(enum Entry {
 /// Encodes a command for the log. `program` is the version that this member runs.
 ///
 /// # Errors
-/// The command cannot be serialized, or not be deserialized again. In the log, such a command would stop every
-/// replica.
+/// The command cannot be serialized, or not be deserialized again. In the log, such a command would stop
+/// every replica.
 pub fn entry<M: StateMachine>(
     program: Version,
     id: Option<RequestId>,

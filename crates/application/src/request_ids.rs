@@ -19,9 +19,11 @@ use synod_protocols::wire::put_varint;
 use synod_protocols::{DecodeError, Reader, Wire};
 
 /// Maximum number of request ids whose responses a cluster remembers. Beyond it, the oldest id expires.
-// Both limits decide about commands, so they must be equal on all replicas. They are part of the format.
+// This limit decides about commands, so it must be equal on all replicas. It is part of the format.
 pub const REQUESTS_REMEMBERED_MAX: usize = 100_000;
-/// Maximum size of these responses, in bytes. Beyond it, the oldest ids expire, but never the newest one.
+/// Maximum size of these responses, in bytes. Beyond it, the oldest responses are dropped, but never the
+/// newest one. Their ids stay.
+// Sizes differ between versions of a program, so this limit must not decide about commands.
 pub const RESPONSE_BYTES_REMEMBERED_MAX: usize = 32 << 20;
 
 /// Identity of a command. A cluster applies at most one command with each id.
@@ -112,7 +114,9 @@ pub(crate) struct Responses {
     /// The same ids with the indexes of their commands, oldest first.
     order: VecDeque<(Index, RequestId)>,
     bytes: usize,
-    /// Index of the newest command whose response was removed.
+    /// Number of the oldest ids whose responses are known to be dropped, which leaves them empty.
+    dropped: usize,
+    /// Index of the newest command whose id was removed.
     forgotten: Index,
 }
 
@@ -136,12 +140,16 @@ impl Responses {
         self.bytes += response.len();
         self.by_id.insert(id, response);
         self.order.push_back((index, id));
-        while self.len() > REQUESTS_REMEMBERED_MAX
-            || self.bytes > RESPONSE_BYTES_REMEMBERED_MAX && self.len() > 1
-        {
+        while self.len() > REQUESTS_REMEMBERED_MAX {
             let (index, oldest) = self.order.pop_front().expect("there are several");
             self.bytes -= self.by_id.remove(&oldest).expect("both have the same ids").len();
             self.forgotten = index;
+            self.dropped = self.dropped.saturating_sub(1);
+        }
+        while self.bytes > RESPONSE_BYTES_REMEMBERED_MAX && self.dropped + 1 < self.len() {
+            let (_, oldest) = self.order[self.dropped];
+            self.bytes -= self.by_id.insert(oldest, Bytes::new()).expect("both have the same ids").len();
+            self.dropped += 1;
         }
     }
 }
@@ -183,14 +191,14 @@ mod tests {
     }
 
     #[test]
-    fn large_responses_expire_older_ids_but_not_the_newest() {
+    fn large_responses_displace_older_ones_but_expire_no_id() {
         let mut responses = Responses::default();
         let large = Bytes::from(vec![0; RESPONSE_BYTES_REMEMBERED_MAX + 1]);
         responses.insert(Index(5), id(4, 1), "small".into());
         responses.insert(Index(6), id(4, 2), large.clone());
         assert!(responses.look_up(Index(7), id(4, 2)) == Lookup::Found(large));
-        assert_eq!(responses.look_up(Index(7), id(4, 1)), Lookup::Expired);
-        assert_eq!(responses.look_up(Index(7), id(4, 3)), Lookup::Expired, "it might have been the one at 5");
+        assert_eq!(responses.look_up(Index(7), id(4, 1)), Lookup::Found(Bytes::new()));
+        assert_eq!(responses.look_up(Index(7), id(4, 3)), Lookup::New);
         assert_eq!(responses.look_up(Index(7), id(5, 3)), Lookup::New);
     }
 

@@ -49,7 +49,7 @@ fn restored(program: Version, from: &Application<Sum>) -> Application<Sum> {
     Application::restore(program, &mut &snapshot(from)[..]).expect("restored")
 }
 
-/// Returns an upgraded member of a cluster of the old version, after these members have announced the new one.
+/// Returns an upgraded member of an old cluster, after these members have announced the new one.
 fn upgrading(announced: &[NodeId]) -> Application<Sum> {
     let mut sum = Application::new(NEW, Sum::default());
     sum.apply(Index(1), add(None, 5)).expect("applied");

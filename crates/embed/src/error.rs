@@ -87,8 +87,8 @@ pub enum RequestError {
         "the request id has expired: an earlier attempt may have taken effect. Read the state to find out"
     )]
     Expired,
-    /// **An earlier attempt was executed**, but this version of the program cannot decode its response.
-    #[error("the command was applied earlier, but its response cannot be decoded: {0}. Do not repeat it")]
+    /// **An earlier attempt was executed**, but its response is no longer stored, or cannot be decoded.
+    #[error("the command was applied earlier, but its response is not available: {0}. Do not repeat it")]
     ResponseEncoding(EncodingError),
 }
 

@@ -77,8 +77,9 @@ impl<M: StateMachine> Handle<M> {
     /// same id, at any member.
     ///
     /// The cluster remembers the latest [`REQUESTS_REMEMBERED_MAX`](crate::REQUESTS_REMEMBERED_MAX) ids,
-    /// within [`RESPONSE_BYTES_REMEMBERED_MAX`](crate::RESPONSE_BYTES_REMEMBERED_MAX), also across restarts
-    /// and snapshots. An older id fails with [`RequestError::Expired`], and is never applied a second time.
+    /// even across restarts and snapshots. An older id fails with [`RequestError::Expired`], and is never
+    /// applied a second time. Responses are kept within
+    /// [`RESPONSE_BYTES_REMEMBERED_MAX`](crate::RESPONSE_BYTES_REMEMBERED_MAX).
     pub fn propose_once(&self, id: RequestId, command: &M::Command) -> Pending<M::Response> {
         self.propose_entry(Some(id), command)
     }

@@ -64,14 +64,14 @@ impl StateMachine for Filler {
 }
 
 #[test]
-fn an_expired_id_is_refused_and_a_new_one_is_accepted() {
+fn a_command_whose_response_was_dropped_is_not_applied_again() {
     let cluster = Cluster::<Filler>::with(1, |_| {});
     let handle = cluster.handle(cluster.leader());
     let id = handle.request_id().wait().expect("an id");
     assert_eq!(handle.propose_once(id, &Length { length: 1 }).wait().as_deref(), Ok("x"));
     execute(&handle, &Length { length: RESPONSE_BYTES_REMEMBERED_MAX as u64 });
     let error = handle.propose_once(id, &Length { length: 1 }).wait().expect_err("it is forgotten");
-    assert!(error == RequestError::Expired && !error.is_surely_not_done(), "{error}");
+    assert!(matches!(error, RequestError::ResponseEncoding(_)) && !error.is_surely_not_done(), "{error}");
     assert_eq!(execute(&handle, &Length { length: 2 }), "xx");
     assert_eq!(handle.read(()).wait(), Ok(3));
 }
