@@ -97,6 +97,15 @@ class Sqlite(unittest.TestCase):
             db.rollback()
             self.assertEqual([balance(db), self.act(db), balance(db)], [1000, 200, 999])
 
+    def test_an_asynchronous_callback_does_not_count_as_done(self):
+        async def reserve(work):
+            pass
+
+        with self.transaction() as db:
+            barrier = synod.Barrier(db)
+            self.assertRaises(TypeError, barrier.prepare, {"transaction": "t", "work": []}, reserve)
+            self.assertEqual(barrier.prepared().body, {"prepared": []})
+
     def test_no_work_runs_without_a_transaction(self):
         with contextlib.closing(self.connect(autocommit=True)) as db:
             self.assertRaisesRegex(Exception, "transaction", self.act, db)

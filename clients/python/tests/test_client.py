@@ -223,6 +223,12 @@ class Keyspaces(Case):
         self.assertRaises(synod.OutcomeUnknown, self.through(serve(respond)).keyspace("likes").increment, "a")
         self.assertEqual(space.counter("a"), 1)
 
+    def test_a_write_to_a_locked_key_is_retried(self):
+        responses = [error(409, "locked")]
+        proxy = serve(lambda request: responses.pop() if responses else request.forward(self.address))
+        self.through(proxy).keyspace("bank").put("a", 1)
+        self.assertEqual(self.bank.get("a"), "1")
+
     def test_calls_reuse_their_connection(self):
         with mock.patch("urllib3.util.connection.create_connection", side_effect=AssertionError):
             self.assertEqual(self.db.transact(increment), 1)

@@ -1,6 +1,6 @@
 //! Reads and writes of single keys.
 
-use crate::client::after;
+use crate::client::{after, back_off};
 use crate::request::Effect;
 use crate::{Client, Request, Result, new_key, segment};
 use http::Method;
@@ -9,6 +9,7 @@ use synod_api::keyspaces::{
     Consistency, CreateKeyspace, Entry, KeyPage, KeyRead, Kind, Scalar, Write, Written,
 };
 use synod_api::{Text, header};
+use tokio::time::Instant;
 
 /// Keyspaces.
 impl Client {
@@ -155,12 +156,21 @@ impl Keyspace {
 
     async fn write(&mut self, key: &str, write: Write) -> Result<()> {
         let deadline = after(self.client.timeout);
+        let mut conflicts = 0;
         let written: Written = loop {
             let request = self.request(Method::PUT, &format!("keys/{}", segment(key))).json(&write);
             let request = if self.is_weak { request } else { request.idempotency_key(&new_key()) };
             match self.client.call_until(&request, deadline).await {
                 Err(error) if !self.is_weak && error.code() == Some("idempotency-not-here") => {
                     self.is_weak = true
+                }
+                // The refusal is the outcome of that idempotency key, so the retry gets a new one.
+                Err(error) if error.code() == Some("locked") => {
+                    conflicts += 1;
+                    back_off(conflicts, deadline).await;
+                    if Instant::now() >= deadline {
+                        return Err(error);
+                    }
                 }
                 result => break result?,
             }

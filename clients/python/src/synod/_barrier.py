@@ -10,6 +10,8 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Protocol
 
+from synod._callbacks import completed
+
 # Length above which a key or the name of a transaction is refused. Synod's own are much shorter.
 NAME_LENGTH_MAX = 1024
 
@@ -130,7 +132,7 @@ class Barrier:
 
         def work() -> object:
             if callback:
-                callback(json.loads(json.dumps(data)))
+                completed(callback(json.loads(json.dumps(data))))
             return data
 
         try:
@@ -143,7 +145,7 @@ class Barrier:
         """Runs the work and stores its result with the new state, or does neither."""
         self._sql("SAVEPOINT synod_barrier")
         try:
-            result = work()
+            result = completed(work())
             self._store(name, state, result)
         except BaseException:
             self._sql("ROLLBACK TO SAVEPOINT synod_barrier")

@@ -1,6 +1,5 @@
 """The entry point."""
 
-import inspect
 import math
 import os
 import socket
@@ -102,8 +101,6 @@ class Client:
         At most one transaction with the same `order_id` commits, even across crashes. Later calls get its
         result, which must therefore be JSON. With a `sequencer`, it writes only while that lock is held.
         """
-        if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-            raise TypeError("The function would run after its transaction. Remove `async` and `yield`.")
         deadline = now() + (self._transport.timeout if timeout is None else timeout)
         return transact(self._transport, function, order_id, sequencer, deadline)
 

@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from ._errors import Refused, Unavailable
 from ._text import Value, decode, encode, segment
-from ._transport import Effect, Transport, now
+from ._transport import Effect, Transport, back_off, now
 
 Consistency = Literal["linearizable", "sequential", "causal", "eventual"]
 
@@ -111,14 +111,22 @@ class Keyspace:
     def _write(self, key: str, body: dict[str, object]) -> None:
         path = f"keys/{segment(key)}"
         deadline = now() + self._transport.timeout
-        if not self._is_weak:
+        conflicts = 0
+        while not self._is_weak:
             try:
                 self._call("PUT", path, body, Effect.IDEMPOTENT, deadline)
                 return
             except Refused as refusal:
-                if refusal.code != "idempotency-not-here":
+                if refusal.code == "idempotency-not-here":
+                    self._is_weak = True
+                elif refusal.code == "locked":
+                    # The refusal is the outcome of that idempotency key, so the retry gets a new one.
+                    conflicts += 1
+                    back_off(conflicts, deadline)
+                    if now() >= deadline:
+                        raise
+                else:
                     raise
-                self._is_weak = True
         self._call("PUT", path, body, Effect.EACH_TIME, deadline)
 
     def _call(self, method: str, path: str, body: object, effect: Effect, deadline: float) -> Any:

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 
+from ._callbacks import completed
 from ._errors import Aborted, Refused
 from ._text import Value, decode, encode, to_text
 from ._transport import Effect, Transport, back_off, now
@@ -153,7 +154,7 @@ def transact(
         try:
             if order_id is not None:
                 return attempt_order(tx, function, order_id, sequencer)
-            result = function(tx)
+            result = completed(function(tx))
             tx._commit(sequencer)
             return result
         except Conflict as conflict:
@@ -174,7 +175,7 @@ def attempt_order(
             raise Aborted(outcome["aborted"]["code"], outcome["aborted"]["message"])
         return cast(T, outcome["result"])
 
-    result = function(tx)
+    result = completed(function(tx))
     marker = json.dumps({"result": result}, allow_nan=False)
     if json.loads(marker)["result"] != result:
         raise TypeError(

@@ -53,7 +53,7 @@ fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
         source = source.replacen(old, new, 1);
     }
     let address = synod_server::local_addresses(1).expect("a free port")[0];
-    let mut python = Command::new("python3");
+    let mut python = clients::python();
     python.args(["-c", &source, &address.port().to_string(), ":memory:", "test=1000"]).env("BANK_TOKEN", "t");
     let mut service = Service(python.stderr(Stdio::null()).spawn().expect("python3 runs"));
     while TcpStream::connect(address).is_err() {

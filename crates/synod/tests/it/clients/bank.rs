@@ -1,7 +1,7 @@
 //! A bank on the Rust client under kills, partitions and pauses, judged by the checker. `SYNOD_FAULTS` sets
 //! the number of faults.
 
-use super::{Cluster, SYNOD, TIMEOUT};
+use super::{Cluster, SYNOD};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -86,13 +86,13 @@ async fn work(number: usize, client: Client, history: Arc<File>) {
             if is_read { read(tx).await } else { transfer(tx, from, to, amount).await }
         };
         let result = if number == 0 {
-            // A second call, as after a crash.
-            let _ = client.transact_once(&id.to_string(), function).await;
-            Ok(client
-                .with_timeout(TIMEOUT)
-                .transact_once(&id.to_string(), function)
-                .await
-                .expect("an outcome"))
+            // Calls again after every error, as a client does after a crash.
+            loop {
+                match client.transact_once(&id.to_string(), function).await {
+                    Err(error) => assert_eq!(error.code(), None, "{error}"),
+                    outcome => break outcome,
+                }
+            }
         } else {
             client.transact(function).await
         };
