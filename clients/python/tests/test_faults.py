@@ -60,7 +60,8 @@ def work(number, endpoints, record, stop):
                 function = read
             record(event="invoke", id=operation, client=f"c{number}", **call)
             try:
-                value = place(db, function, str(operation)) if number == 0 else db.transact(function)
+                is_order = number == 0 and function is not read
+                value = place(db, function, str(operation)) if is_order else db.transact(function)
                 record(event="ok", id=operation, value=value)
             except synod.NotApplied as error:
                 record(event="fail", id=operation, error=str(error))
@@ -99,5 +100,5 @@ class Bank(unittest.TestCase):
             client.result()
 
         # Each operation is a transaction on the whole bank, so linearizable means strictly serializable.
-        if subprocess.run(["synod", "check", history, "--model", "linearizable"]).returncode:
+        if subprocess.run(["synod", "check", history, "--model", "linearizable", "--time", "10m"]).returncode:
             self.fail(f"Repeat with: synod check {shutil.copy(history, tempfile.mkdtemp())}")

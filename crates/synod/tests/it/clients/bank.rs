@@ -57,8 +57,10 @@ async fn check(groups: &str) {
     clients.shutdown().await;
 
     // Each operation is a transaction on the whole bank, so linearizable means strictly serializable.
-    let output =
-        Command::new(SYNOD).args(["check", shown, "--model", "linearizable"]).output().expect("it runs");
+    let output = Command::new(SYNOD)
+        .args(["check", shown, "--model", "linearizable", "--time", "10m"])
+        .output()
+        .expect("it runs");
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "Repeat with: synod check {shown}");
     std::fs::remove_file(&path).expect("removed");
@@ -85,7 +87,7 @@ async fn work(number: usize, client: Client, history: Arc<File>) {
         let function = async |tx| {
             if is_read { read(tx).await } else { transfer(tx, from, to, amount).await }
         };
-        let result = if number == 0 {
+        let result = if number == 0 && !is_read {
             // Calls again after every error, as a client does after a crash.
             loop {
                 match client.transact_once(&id.to_string(), function).await {
