@@ -177,8 +177,8 @@ impl Runner {
                 () = self.wake.notified() => {}
                 () = &mut timer => {}
             }
-            // Workers may always have another batch, and the replica must get its turns.
-            if !batches.is_empty() {
+            // Workers and effects may always have more, and the replica must get its turns.
+            if !batches.is_empty() || !self.inputs.borrow().is_empty() {
                 yield_now().await;
             }
         }

@@ -32,6 +32,8 @@ pub struct StorageStatus {
 pub(super) struct Sweep {
     sweeper: Sweeper,
     due: Time,
+    /// Time from the end of the last step to the next one.
+    pause: Duration,
     pending: Option<Ticket>,
 }
 
@@ -52,6 +54,7 @@ impl Job for Sweep {
                 self.sweeper.on_flushed();
             }
             report(cx, status);
+            self.due = cx.now + self.pause;
         }
     }
 
@@ -65,13 +68,13 @@ impl Sweep {
     fn step(&mut self, cx: &mut Context<'_>) -> bool {
         let maintenance = &cx.services.maintenance;
         if !maintenance.disk.can_store() || !cx.is_trusted() {
-            self.due = cx.now + Sweeper::INTERVAL;
+            self.pause = Sweeper::INTERVAL;
             return false;
         }
 
         let state = cx.replica.machine_mut();
         let step = self.sweeper.step(state.store(), state.is_sweeping(), maintenance.storage.is_behind);
-        self.due = cx.now + step.pause;
+        self.pause = step.pause;
         if step.sweeps
             && let Err(error) = state.sweep_if_idle()
         {
