@@ -140,9 +140,16 @@ pub(super) struct PasswordCheck {
     /// The hash that the host compares the password with, or that did not match.
     hash: Option<String>,
     has_failed: bool,
+    /// True if even a known password is compared first.
+    needs_hash: bool,
 }
 
 impl PasswordCheck {
+    /// Creates a check that always costs a hash, so that a full queue does not make guessing cheap.
+    pub(super) fn uncached() -> PasswordCheck {
+        PasswordCheck { needs_hash: true, ..PasswordCheck::default() }
+    }
+
     /// Returns the user if authentication is enabled, and the password is right.
     pub(super) fn poll(
         &mut self,
@@ -155,8 +162,8 @@ impl PasswordCheck {
             if self.hashing.pending.is_none() {
                 let users = cx.state().users();
                 let hash = users.password_hash(user);
-                let is_right =
-                    hash.is_some_and(|hash| cx.services.logins.passwords.contains(user, password, hash));
+                let is_right = !self.needs_hash
+                    && hash.is_some_and(|hash| cx.services.logins.passwords.contains(user, password, hash));
                 let is_wrong = self.has_failed && hash == self.hash.as_deref();
                 if is_right || is_wrong || !users.is_enabled() {
                     let revision = users.checked().filter(|_| is_right);
@@ -172,7 +179,8 @@ impl PasswordCheck {
             let verify = || Effect::VerifyPassword { password: password.clone(), hash: self.hash.clone() };
             match (ready!(self.hashing.poll(cx, verify))?, &self.hash) {
                 (Completion::Verified(true), Some(hash)) => {
-                    cx.services.logins.passwords.insert(user, password, hash)
+                    cx.services.logins.passwords.insert(user, password, hash);
+                    self.needs_hash = false;
                 }
                 _ => self.has_failed = true,
             }

@@ -53,7 +53,7 @@ impl Administration {
             users,
             request: None,
             effect: None,
-            password: PasswordCheck::default(),
+            password: PasswordCheck::uncached(),
             verified: None,
         }
     }
