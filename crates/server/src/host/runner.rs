@@ -141,11 +141,15 @@ impl Runner {
         let mut front_ends = self.front_ends.borrow_mut();
         let mut reserved = self.charges.borrow_mut();
         for (call, output) in outputs {
-            let charges = if reserved.is_empty() { None } else { reserved.remove(&call) };
-            let delivery = Delivery { call, output, charges: charges.unwrap_or_default() };
+            let delivery = Delivery { call, output, charges: Vec::new() };
             front_ends[Handle::number_of(call)].batch.push(delivery);
         }
         for FrontEnd { batch, sender } in front_ends.iter_mut().filter(|it| !it.batch.is_empty()) {
+            if !reserved.is_empty() {
+                for delivery in batch.iter_mut().rev() {
+                    delivery.charges = reserved.remove(&delivery.call).unwrap_or_default();
+                }
+            }
             // Ignore send errors: the thread has ended, because the member stops.
             let _ = sender.send(mem::take(batch));
         }

@@ -340,7 +340,7 @@ pub trait Environment {
     /// True if a connection may have more unread responses.
     fn has_room(&self, connection: ConnectionId, room: Room) -> bool;
 
-    /// Counts `bytes` as unread until the front end has taken the call's first output of this run.
+    /// Counts `bytes` as unread until the front end has taken the call's last output of this run.
     fn reserve(&mut self, connection: ConnectionId, call: TaskId, bytes: usize);
 
     /// Returns the disk space now, given the last measurement. The member asks before each write while the
