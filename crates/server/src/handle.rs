@@ -1,8 +1,9 @@
 //! The front ends' only way to the member: batches of messages in both directions.
 //!
 //! Each thread with front ends has one [`Handle`]. It collects the inputs of all tasks that are ready, and
-//! sends them as one batch. The host returns one batch for each run of the member. The channels need no
-//! bound of their own, because [`Clients`] limits the calls, and each stream waits for credit.
+//! sends them as one batch. The host returns one batch for each run of the member. [`Clients`] limits the open
+//! calls, and each stream waits for credit. While the member is busy, inputs wait here, where a cancellation
+//! removes them. So clients that give up and retry cannot grow a queue.
 
 use crate::config::Config;
 use crate::net::{Charge, Clients};
@@ -18,10 +19,12 @@ use synod_runtime::config::Settings;
 use synod_runtime::task::{describe_panic, spawn_local};
 use synod_service::member::{Caller, Input, Message, Output, Rejection, Request, Response, TaskId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
 /// Number of bits of a call's id that count the calls of its handle. The bits above are the handle's number.
 const CALL_BITS: u32 = 54;
+/// Maximum number of a handle's batches that the member has not taken. The next one grows meanwhile.
+const BATCHES_MAX: usize = 2;
 
 /// A thread's connection to the member.
 #[derive(Clone)]
@@ -33,7 +36,7 @@ pub(crate) struct Channel {
     pub config: Arc<Settings<Config>>,
     pub clients: Arc<Clients>,
     pub phase: watch::Receiver<Phase>,
-    pub inputs: UnboundedSender<Vec<Input>>,
+    pub inputs: UnboundedSender<Batch>,
     pub outputs: UnboundedReceiver<Vec<Delivery>>,
 }
 
@@ -44,6 +47,12 @@ pub(crate) enum Phase {
     Starting(Rejection),
     Serving,
     Stopping,
+}
+
+/// Inputs on their way to the member.
+pub(crate) struct Batch {
+    pub inputs: Vec<Input>,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// An output on its way to a front end.
@@ -69,8 +78,16 @@ struct Shared {
     phase: watch::Receiver<Phase>,
     last_call: Cell<u64>,
     calls: RefCell<HashMap<TaskId, Receiver>>,
-    batch: RefCell<Vec<Input>>,
+    unsent: RefCell<Unsent>,
     has_batch: Notify,
+}
+
+/// The next batch.
+#[derive(Default)]
+struct Unsent {
+    /// New calls, ascending by id.
+    calls: VecDeque<Input>,
+    others: Vec<Input>,
 }
 
 enum Receiver {
@@ -79,7 +96,7 @@ enum Receiver {
 }
 
 impl Handle {
-    /// Creates the handle of this thread, and starts the task that exchanges its batches.
+    /// Creates the handle of this thread, and starts the tasks that exchange its batches.
     pub(crate) fn start(channel: Channel) -> Handle {
         let Channel { number, config, clients, phase, inputs, mut outputs } = channel;
         let handle = Handle(Rc::new(Shared {
@@ -88,18 +105,15 @@ impl Handle {
             phase,
             last_call: Cell::new((number as u64) << CALL_BITS),
             calls: RefCell::default(),
-            batch: RefCell::default(),
+            unsent: RefCell::default(),
             has_batch: Notify::new(),
         }));
 
+        spawn_local(handle.clone().send_batches(inputs));
         let own = handle.clone();
         spawn_local(async move {
-            loop {
-                tokio::select! {
-                    // Ignore send errors: the member has stopped, and this thread is about to.
-                    () = own.0.has_batch.notified() => drop(inputs.send(own.0.batch.take())),
-                    Some(batch) = outputs.recv() => batch.into_iter().for_each(|it| own.deliver(it)),
-                }
+            while let Some(batch) = outputs.recv().await {
+                batch.into_iter().for_each(|delivery| own.deliver(delivery));
             }
         });
         handle
@@ -164,11 +178,20 @@ impl Handle {
     }
 
     fn push(&self, input: Input) {
-        let mut batch = self.0.batch.borrow_mut();
-        if batch.is_empty() {
+        let mut unsent = self.0.unsent.borrow_mut();
+        if unsent.calls.is_empty() && unsent.others.is_empty() {
             self.0.has_batch.notify_one();
         }
-        batch.push(input);
+        unsent.push(input);
+    }
+
+    async fn send_batches(self, member: UnboundedSender<Batch>) {
+        let permits = Arc::new(Semaphore::new(BATCHES_MAX));
+        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+            self.0.has_batch.notified().await;
+            // Ignore send errors: the member has stopped, and this thread is about to.
+            let _ = member.send(Batch { inputs: self.0.unsent.take().into_inputs(), _permit: permit });
+        }
     }
 
     fn deliver(&self, delivery: Delivery) {
@@ -235,5 +258,56 @@ impl Drop for Call {
         if !self.has_ended.get() {
             self.handle.push(Input::Cancel(self.id));
         }
+    }
+}
+
+impl Unsent {
+    fn push(&mut self, input: Input) {
+        match input {
+            Input::Call { .. } => self.calls.push_back(input),
+            Input::Cancel(id) => match self.calls.binary_search_by_key(&Some(id), call_of) {
+                Ok(at) => {
+                    self.calls.remove(at);
+                    self.others.retain(|other| call_of(other) != Some(id));
+                }
+                Err(_) => self.others.push(input),
+            },
+            _ => self.others.push(input),
+        }
+    }
+
+    fn into_inputs(self) -> Vec<Input> {
+        let mut inputs = Vec::from(self.calls);
+        inputs.extend(self.others);
+        inputs
+    }
+}
+
+fn call_of(input: &Input) -> Option<TaskId> {
+    match input {
+        Input::Call { id, .. } | Input::Message(id, _) | Input::Credit(id) | Input::Cancel(id) => Some(*id),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_service::member::zookeeper;
+
+    #[test]
+    fn a_call_that_is_cancelled_before_it_is_sent_leaves_nothing() {
+        let mut unsent = Unsent::default();
+        for id in [2, 3].map(TaskId) {
+            let request = Request::ZooKeeper(zookeeper::Request::Connect { subject: None });
+            unsent.push(Input::Call { id, caller: Caller::default(), request });
+            unsent.push(Input::Message(id, Message::End));
+        }
+        unsent.push(Input::Cancel(TaskId(1)));
+        unsent.push(Input::Cancel(TaskId(2)));
+        assert!(matches!(
+            unsent.into_inputs()[..],
+            [Input::Call { id: TaskId(3), .. }, Input::Message(TaskId(3), _), Input::Cancel(TaskId(1))]
+        ));
     }
 }

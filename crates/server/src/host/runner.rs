@@ -7,7 +7,7 @@ use super::completer::{Completer, RunningEffects};
 use super::environment::HostEnvironment;
 use super::{Runtime, effects};
 use crate::audit;
-use crate::handle::{Channel, Delivery, Handle, Phase};
+use crate::handle::{Batch, Channel, Delivery, Handle, Phase};
 use crate::net::Charge;
 use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::collections::HashMap;
@@ -32,9 +32,9 @@ const IDLE: Duration = Duration::from_secs(60);
 pub(super) struct Runner {
     /// Inputs from this thread. Queueing them lets their senders borrow the member.
     inputs: RefCell<Vec<Input>>,
-    batches: UnboundedSender<Vec<Input>>,
+    batches: UnboundedSender<Batch>,
     /// Taken by the task.
-    receiver: Cell<Option<UnboundedReceiver<Vec<Input>>>>,
+    receiver: Cell<Option<UnboundedReceiver<Batch>>>,
     /// Empty between runs. It is kept for its memory.
     outbox: Cell<Outbox>,
     /// By the numbers of their handles.
@@ -156,11 +156,13 @@ impl Runner {
         reserved.clear();
     }
 
-    async fn serve(self: Rc<Self>, member: Rc<Runtime>, mut batches: UnboundedReceiver<Vec<Input>>) {
+    async fn serve(self: Rc<Self>, member: Rc<Runtime>, mut batches: UnboundedReceiver<Batch>) {
         let mut timer = pin!(sleep(Duration::ZERO));
         loop {
             for _ in 0..batches.len() {
-                self.step(member.service_mut().member_mut(), batches.try_recv().unwrap_or_default());
+                if let Ok(batch) = batches.try_recv() {
+                    self.step(member.service_mut().member_mut(), batch.inputs);
+                }
             }
             let deadline = self.run(&member);
 
@@ -177,7 +179,7 @@ impl Runner {
             }
             tokio::select! {
                 biased;
-                Some(batch) = batches.recv() => self.step(member.service_mut().member_mut(), batch),
+                Some(batch) = batches.recv() => self.step(member.service_mut().member_mut(), batch.inputs),
                 () = self.wake.notified() => {}
                 () = &mut timer => {}
             }
