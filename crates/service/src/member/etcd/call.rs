@@ -18,6 +18,9 @@ use synod_protocols::log::{Index, Ticket};
 
 /// Keyspace id of the etcd store in the tokens of sessions. No other keyspace has it.
 pub const ETCD_STORE: KeyspaceId = KeyspaceId(0);
+const TXN: &str = "/etcdserverpb.KV/Txn";
+/// Size above which decoding a transaction may take milliseconds, in bytes.
+const LONG_TXN_BYTES: usize = 64 << 10;
 
 pub(super) struct EtcdCall {
     rpc: Rpc,
@@ -43,7 +46,7 @@ impl EtcdCall {
         let Request { rpc, session, sequencer, needs_leader, .. } = request;
         // The policy depends on the content. But a stranger's message must not cost much memory while it
         // waits for admission, and a decoded transaction is much larger than its message.
-        let is_cheap = message.len() <= SMALL_MESSAGE_BYTES_MAX && rpc.route.name != "/etcdserverpb.KV/Txn";
+        let is_cheap = message.len() <= SMALL_MESSAGE_BYTES_MAX && rpc.route.name != TXN;
         EtcdCall {
             rpc,
             driver: is_cheap.then(|| decode(state, rpc, mem::take(&mut message))),
@@ -60,9 +63,12 @@ impl EtcdCall {
             Some(driver) => driver,
             None => {
                 policy_for_large(self.rpc.route)?;
+                if self.rpc.route.name == TXN && self.message.len() > LONG_TXN_BYTES {
+                    ready!(cx.long_step());
+                }
                 let message = mem::take(&mut self.message);
                 let driver = self.driver.insert(decode(&mut cx.services.etcd.state, self.rpc, message));
-                if driver.call.is_administrative() || driver.call.is_read() {
+                if driver.call.is_administrative() {
                     return cx.readmit();
                 }
                 driver
