@@ -134,9 +134,9 @@ fn messages_of_causal_keyspaces_are_events_at_sender_and_receiver() {
     assert_eq!(pair["lost"], json!(null));
     // The two members number their messages separately, but no event confuses one message with another:
     // sender and receiver match.
+    let sends = watcher.all("send");
     for received in watcher.all("recv") {
-        let of: Vec<Value> =
-            watcher.all("send").into_iter().filter(|sent| sent["m"] == received["m"]).collect();
+        let of: Vec<&Value> = sends.iter().filter(|sent| sent["m"] == received["m"]).collect();
         assert!(
             of.iter().all(|sent| sent["to"] == received["to"] && sent["from"] == received["from"]),
             "{received} {of:?}"
