@@ -604,17 +604,20 @@ mod tests {
     fn a_truncated_scan_says_how_to_continue() {
         let request = json!({"branches": [{"participant": "bank", "work": [{"scan": {"limit": 1}}]}]});
         let page = json!({"keys": [{"key": "a b", "value": "7"}], "more": true, "next": "a b"});
-        let outcome = json!({"transaction": "1", "decision": "commit", "route": "snapshot", "answers": {"bank": [page]}});
+        let outcome = json!({"transaction": "1", "decision": "commit", "route": "snapshot",
+            "answers": {"bank": [page]}});
         let text = ended(&typed(request), &typed(outcome));
         assert!(text.contains("a b = 7") && text.contains(r#"after "a b""#), "{text}");
     }
 
     fn in_doubt() -> Transaction {
         typed(
-            json!({"id": "n9.2.3", "state": "prepared", "role": "participant", "participants": ["bank1", "ledger"],
+            json!({"id": "n9.2.3", "state": "prepared", "role": "participant",
+            "participants": ["bank1", "ledger"],
             "locks": [{"participant": "bank1", "key": "a"}, {"participant": "ledger", "key": "rows of \
              accounts"}],
-            "waits-for": ["n9"], "coordinator-at": ["http://h:1"], "age-ms": 12_345, "in-doubt": true, "damage": false,
+            "waits-for": ["n9"], "coordinator-at": ["http://h:1"],
+            "age-ms": 12_345, "in-doubt": true, "damage": false,
             "branches": [{"participant": "bank1", "state": "prepared", "age-ms": 12_345},
                 {"participant": "ledger", "state": "prepared", "age-ms": 700}]}),
         )
@@ -623,7 +626,8 @@ mod tests {
     /// A transaction that was committed manually at one of two participants, and aborted by its coordinator.
     fn damaged() -> Transaction {
         typed(
-            json!({"id": "n9.2.4", "state": "damaged", "role": "participant", "participants": ["bank1", "ledger"],
+            json!({"id": "n9.2.4", "state": "damaged", "role": "participant",
+            "participants": ["bank1", "ledger"],
             "locks": [], "waits-for": [], "age-ms": 0, "in-doubt": false, "damage": true,
             "branches": [{"participant": "bank1", "state": "damaged", "here": "commit", "decided": "abort"},
                 {"participant": "ledger", "state": "by-hand", "here": "abort"}]}),

@@ -19,7 +19,8 @@ use synod_locks::Sequencer;
 use synod_protocols::Time;
 use synod_replica::{ClientError, Outcome};
 
-/// Timeout of requests to the coordinator and the orchestrator, except for transactions, which have their own.
+/// Timeout of requests to the coordinator and the orchestrator, except for transactions, which have their
+/// own.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request with the member that executes it.

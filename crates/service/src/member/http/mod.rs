@@ -1,8 +1,8 @@
 //! Synod's own HTTP API: keyspaces, transactions, sagas, locks, groups and monitoring.
 //!
-//! A front end turns bytes into a [`Request`], and a [`Response`] into bytes. Everything in between is decided
-//! here. Each route is one handler in `routes/`, whose declaration has its method, path, permission and
-//! documentation. `call.rs` makes the checks that all routes share, and then runs the handler.
+//! A front end turns bytes into a [`Request`], and a [`Response`] into bytes. Everything in between is
+//! decided here. Each route is one handler in `routes/`, whose declaration has its method, path, permission
+//! and documentation. `call.rs` makes the checks that all routes share, and then runs the handler.
 //!
 //! A handler first checks its request, and then returns a `Wait` for its result. If a check needs a newer
 //! state, the member catches up and runs the handler again from its beginning. So a handler must make all

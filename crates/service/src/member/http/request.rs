@@ -121,7 +121,8 @@ impl Request {
     /// Decodes the body. An error is kept for the response, because a missing permission precedes it.
     ///
     /// JSON can take a hundred times its size in memory. So a front end first sends a large request without
-    /// decoding it, and the member responds with [`BodyNeeded`](super::Response::BodyNeeded) if it is permitted.
+    /// decoding it, and the member responds with [`BodyNeeded`](super::Response::BodyNeeded) if it is
+    /// permitted.
     #[must_use]
     pub fn decode(mut self, json_values_max: usize) -> Request {
         let format = &self.route.body;
@@ -189,8 +190,8 @@ impl Request {
         self.headers.traceparent.as_deref().filter(is_valid).unwrap_or_default()
     }
 
-    /// Two requests are the same if they have the same method, path and JSON. The order of fields, white space
-    /// and a transaction's timeout do not matter.
+    /// Two requests are the same if they have the same method, path and JSON. The order of fields, white
+    /// space and a transaction's timeout do not matter.
     fn compute_fingerprint(&self) -> Bytes {
         let mut body: Value = serde_json::from_slice(&self.raw_body).unwrap_or_default();
         body.as_object_mut().and_then(|fields| fields.remove("timeout-ms"));

@@ -21,7 +21,8 @@ pub enum Response {
     Failure(ApiError),
     /// Text, a part of a stream, or the response of another member.
     Encoded(Encoded),
-    /// The client is permitted, so the front end [decodes](super::Request::decode) the request and sends it again.
+    /// The client is permitted, so the front end [decodes](super::Request::decode) the request and sends it
+    /// again.
     BodyNeeded,
 }
 

@@ -19,8 +19,8 @@ macro_rules! routes {
     ($(
         $(#[doc = $doc:literal])+
         #[route($name:literal, $access:expr $(, $option:ident $(($($argument:expr),* $(,)?))?)* $(,)?)]
-        fn $handler:ident($cx:ident: $context:ty $(, $body:ident: &$request:ty)? $(,)?) -> Handled<$response:ty>
-        $code:block
+        fn $handler:ident($cx:ident: $context:ty $(, $body:ident: &$request:ty)? $(,)?)
+            -> Handled<$response:ty> $code:block
     )+) => {
         pub(super) fn routes() -> Vec<$crate::member::http::Route> {
             use $crate::member::http::{Route, response::IntoResponse};
@@ -98,8 +98,8 @@ pub(super) struct Documentation {
 }
 
 impl Route {
-    /// Creates a route with strict defaults. Below `/v1`, only the first group serves it. A change runs on the
-    /// leader after that has caught up, and only a deletion is accepted without free space.
+    /// Creates a route with strict defaults. Below `/v1`, only the first group serves it. A change runs on
+    /// the leader after that has caught up, and only a deletion is accepted without free space.
     pub(super) fn new(name: &'static str, access: Access, text: &'static str, handler: Handler) -> Route {
         let (method, path) = name.split_once(' ').expect("a method and a path");
         let uses_state = path.starts_with("/v1/");

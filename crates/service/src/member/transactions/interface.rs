@@ -8,7 +8,8 @@ use synod_keyspaces::transactions::{DatabaseState, ServiceCall};
 use synod_protocols::commit::{Decision, Message, TxnId};
 use synod_protocols::{NodeId, saga};
 
-/// Work for the adapters, whose results are [`ParticipantEvent`]s. It may be lost, because the protocols retry.
+/// Work for the adapters, whose results are [`ParticipantEvent`]s. It may be lost, because the protocols
+/// retry.
 #[derive(Debug)]
 pub enum ParticipantEffect {
     /// Sends a message of two-phase commit to a registered database.
@@ -69,8 +70,8 @@ pub enum ParticipantQuery {
     ListPrepared(NodeId, Registration),
     /// Reads the transactions of all databases. Yields [`QueryResult::Databases`].
     InspectDatabases,
-    /// Ends a branch in doubt, even if the client leaves. Yields [`QueryResult::Done`], [`QueryResult::Invalid`]
-    /// or [`QueryResult::TimedOut`].
+    /// Ends a branch in doubt, even if the client leaves. Yields [`QueryResult::Done`],
+    /// [`QueryResult::Invalid`] or [`QueryResult::TimedOut`].
     Resolve {
         /// A database, or a service with two-phase commit.
         participant: NodeId,

@@ -160,7 +160,8 @@ fn install(cx: &mut Context<'_, '_>, id: NodeId, new: Registration) -> Handled<P
     })
 }
 
-/// Describes an open transaction or saga of a participant. It would never learn the outcome after its removal.
+/// Describes an open transaction or saga of a participant. It would never learn the outcome after its
+/// removal.
 fn unfinished_work(
     cx: &mut Context<'_, '_>,
     external: ExternalParticipant,

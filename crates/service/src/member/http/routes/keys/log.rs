@@ -183,8 +183,8 @@ fn entry(key: Bytes, value: Option<Bytes>) -> Entry {
     Entry { key: key.into(), value: Some(value.map(|value| Scalar::Text(value.into()))), ..Entry::default() }
 }
 
-/// An eventual read has no version, because it does not wait for transactions in doubt. These may still commit
-/// below its version, and a condition on that version would miss them.
+/// An eventual read has no version, because it does not wait for transactions in doubt. These may still
+/// commit below its version, and a condition on that version would miss them.
 fn public_version(level: Model, version: Version) -> Option<String> {
     (level != Model::Eventual).then(|| version.to_string())
 }
