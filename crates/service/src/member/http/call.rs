@@ -219,12 +219,12 @@ fn run(cx: &mut Context<'_, '_>) -> Handled<Response> {
         let why = "only writes, transactions and new sagas can depend on a sequencer: omit Synod-Sequencer";
         return Err(bad_request("sequencer-not-here", why).into());
     }
-    body.as_ref().map_err(ApiError::clone)?;
 
     // Admission cannot check this, because only the user and a fresh state tell if the request is a retry.
     if route.checks.needs_space {
         cx.require_space()?;
     }
+    body.as_ref().map_err(ApiError::clone)?;
     (route.handler)(cx)
 }
 
