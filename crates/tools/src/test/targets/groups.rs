@@ -10,7 +10,6 @@ use crate::test::plan::TIME_DEFAULT;
 use crate::test::wait::{Boxed, eventually, retry_for};
 use crate::test::workload::{self, Workload};
 use http::Method;
-use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::ops::Range;
@@ -18,6 +17,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::rc::Rc;
 use std::time::Duration;
+use synod_api::groups::{AddGroup, ChangeRange, GroupAdded, GroupState, Layout, RangeAction};
+use synod_api::monitoring::{Faults, FaultsInjected};
 use synod_client::api::{CallError, Session};
 use synod_protocols::rng::Rng;
 use tokio::task::{JoinHandle, spawn_local};
@@ -138,9 +139,9 @@ impl Target for Groups {
             for (is_cut, time) in [(true, CUT), (false, Duration::ZERO)] {
                 for member in &cluster.nodes[group_of(&cluster.nodes, node)] {
                     let mut session = Session::new(&[member.client.to_string()], 0, CALL_TIMEOUT);
-                    let fault = json!({"cut-groups": is_cut});
+                    let fault = Faults { cut_groups: Some(is_cut), ..Faults::default() };
                     let result = retry_for(SETTLE_TIMEOUT, async || {
-                        session.call(Method::POST, "/fault", Some(&fault)).await
+                        session.send::<FaultsInjected>(Method::POST, "/fault", &fault).await
                     })
                     .await;
                     result.map_err(|error| Problem::Inconclusive(error.to_string()))?;
@@ -208,8 +209,12 @@ async fn operate(
     let mut groups = urls.chunks(urls.len() / GROUPS);
     let mut session = Session::new(groups.next().unwrap_or_default(), 0, CALL_TIMEOUT);
     for members in groups {
-        let form = json!({"members": members, "clock-error-max-us": CLOCK_ERROR_US, "secret": secret});
-        while session.call(Method::POST, "/v1/groups", Some(&form)).await.is_err() {
+        let form = AddGroup {
+            members: members.to_vec(),
+            clock_error_max_us: Some(CLOCK_ERROR_US),
+            secret: Some(secret.to_owned()),
+        };
+        while session.send::<GroupAdded>(Method::POST, "/v1/groups", &form).await.is_err() {
             sleep(CHANGE_EVERY).await;
         }
     }
@@ -227,33 +232,33 @@ async fn operate(
 
 /// Begins the removal of all groups but the first. True if they are gone.
 async fn shrink(session: &mut Session) -> Result<bool, CallError> {
-    let groups = session.read("/v1/groups").await?["groups"].as_array().cloned().unwrap_or_default();
-    for group in groups.iter().skip(1).filter(|group| group["state"] == "active") {
-        session.call(Method::DELETE, &format!("/v1/groups/{}", group["id"]), None).await?;
+    let Layout { groups, .. } = session.get("/v1/groups").await?;
+    for group in groups.iter().skip(1).filter(|group| group.state == GroupState::Active) {
+        session.call(Method::DELETE, &format!("/v1/groups/{}", group.id), None).await?;
     }
     Ok(groups.len() == 1)
 }
 
 /// Makes a random change. True if a range has moved.
 async fn change(session: &mut Session, letter: char, rng: &mut Rng) -> Result<bool, CallError> {
-    let ranges = |layout: &Value| layout["ranges"].as_array().cloned().unwrap_or_default();
-    let all = ranges(&session.read("/v1/groups").await?);
+    let all = session.get::<Layout>("/v1/groups").await?.ranges;
     let Some(range) = all.get(rng.below(all.len().max(1) as u64) as usize) else { return Ok(false) };
-    let other = 1 + (range["group"].as_u64().unwrap_or(1) + rng.below(GROUPS as u64 - 1)) % GROUPS as u64;
+    let other = 1 + (range.group + rng.below(GROUPS as u64 - 1)) % GROUPS as u64;
     let (action, key, to) = match rng.below(6) {
-        0 => ("split", json!(format!("{letter}{}", 1 + rng.below(5))), None),
-        1 => ("merge", range["start"].clone(), None),
-        _ => ("move", range["start"].clone(), Some(other)),
+        0 => (RangeAction::Split, format!("{letter}{}", 1 + rng.below(5)), None),
+        1 => (RangeAction::Merge, range.span.start.clone(), None),
+        _ => (RangeAction::Move, range.span.start.clone(), Some(other)),
     };
-    let form = json!({"action": action, "keyspace": range["keyspace"], "key": key, "to": to});
-    let mut layout = session.call(Method::POST, "/v1/ranges", Some(&form)).await?;
-    while layout["moving"].is_object() {
+    let form = ChangeRange { action, keyspace: range.span.keyspace.clone(), key, to };
+    let mut layout: Layout = session.send(Method::POST, "/v1/ranges", &form).await?;
+    while layout.moving.is_some() {
         sleep(CHANGE_EVERY).await;
-        layout = session.read("/v1/groups").await?;
+        layout = session.get("/v1/groups").await?;
     }
-    Ok(ranges(&layout)
+    Ok(layout
+        .ranges
         .iter()
-        .any(|it| it["keyspace"] == range["keyspace"] && it["start"] == key && it["group"].as_u64() == to))
+        .any(|it| it.span.keyspace == form.keyspace && it.span.start == form.key && Some(it.group) == to))
 }
 
 #[cfg(test)]
