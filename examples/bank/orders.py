@@ -51,6 +51,9 @@ def place_orders(system, count, draw):
         kills[kind] += 1
         time.sleep(0.3)
         system.start(name)
+        if name in BANKS:
+            # A transaction needs both banks, and on a busy machine a start can outlast the next kill.
+            system.balances(name)
 
 
 def problems(system, outcomes):
