@@ -48,6 +48,8 @@ struct Served<V> {
     is_new: bool,
     /// True from a request that found the view unready until the first part is sent.
     is_awaited: bool,
+    /// True if the latest part that was sent is its last one. It then only waits for retries.
+    is_sent: bool,
 }
 
 pub(super) struct Serving<V> {
@@ -75,6 +77,16 @@ impl<V> Serving<V> {
     pub(super) fn expire(&mut self, now: Time) {
         self.after_opening(now);
         self.views.retain(|view| view.used + VIEW_IDLE > now);
+    }
+
+    /// Closes a view that was sent completely if there is no room for another one. False if all are in use.
+    fn make_room(&mut self) -> bool {
+        if self.views.len() == VIEWS_MAX
+            && let Some(at) = self.views.iter().position(|view| view.is_sent)
+        {
+            self.views.remove(at);
+        }
+        self.views.len() < VIEWS_MAX
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -185,6 +197,7 @@ impl<S: StateMachine> Replica<S> {
         let before = if id.is_none() { 0 } else { checksum };
         match self.state.machine.read(&served.view, &from, self.config.limits.snapshot_part_bytes) {
             Ok(Part { bytes, next }) => {
+                served.is_sent = next.is_none();
                 let mut part = SnapshotPart { id: served.id, manifest, from, bytes, next, checksum: 0 };
                 part.checksum = part.checksum_after(before);
                 out.send(to, PeerMessage::SnapshotPart(Box::new(part)));
@@ -209,7 +222,7 @@ impl<S: StateMachine> Replica<S> {
         if self.stopped
             || self.is_quarantined()
             || self.state.committed.applied < index
-            || self.snapshots.serving.views.len() == VIEWS_MAX
+            || !self.snapshots.serving.make_room()
         {
             return None;
         }
@@ -235,6 +248,7 @@ impl<S: StateMachine> Replica<S> {
             used: now,
             is_new: true,
             is_awaited: false,
+            is_sent: false,
         });
         Some(self.snapshots.serving.views.len() - 1)
     }
