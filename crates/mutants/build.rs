@@ -19,7 +19,7 @@ const PROTOCOLS: [&str; 7] = ["commit", "multi_paxos", "raft", "saga", "viewstam
 
 /// The simulator's example banks, by protocol. A copy of the protocol needs a bank with its own types.
 const BANKS: [(&str, &str); 2] =
-    [("commit", "../sim/src/worlds/bank/resource.rs"), ("saga", "../sim/src/worlds/bank/service.rs")];
+    [("commit", "../sim/src/worlds/bank/resource.rs"), ("saga", "../sim/src/workloads/bank_service.rs")];
 
 /// Protocol and bug of each lesson.
 const LESSONS: [(&str, &str); 4] = [

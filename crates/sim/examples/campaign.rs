@@ -1,66 +1,103 @@
-//! Runs a named campaign up to its first failure: `campaign NAME FIRST_SEED SEEDS`.
+//! Runs a named campaign up to its first failure: `campaign NAME FIRST_SEED SEEDS`. The protocols take turns.
+//!
+//! | name | scripts |
+//! |---|---|
+//! | `service` | a random topology and random workloads |
+//! | the name of an API | the same, always with this API |
+//! | `logins` | ZooKeeper's clients, with users |
+//! | `joining` | several groups, with users and without other APIs |
+//! | `cluster`, `leases` | one group with etcd's clients; the same with more leases |
+//! | `weak` | a causal and an eventual keyspace |
+//! | a file that ends with `.synod` | that script |
+//!
+//! A name may end with a colon and the only kind of fault, or with `:none` for an API without faults and
+//! without most other clients. `SYNOD_TRACE=1` prints all events.
 //!
 //! The search for planted bugs builds this program in a copy of the workspace, see
 //! `crates/mutants/examples/service_bugs.rs`. It reads the first line of a failure: `seed N: REASON`.
 
-use std::panic::catch_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
+use synod_sim::script::Action;
 use synod_sim::{
-    Api, Failure, Fault, Faults, NoTrace, PROTOCOLS, Span, Swarm, groups, keyspaces, swarm, weak,
+    Api, Failure, Faults, Lines, NoTrace, PROTOCOLS, Script, Sink, Situations, Span, Swarm, service_swarm,
+    swarm, weak,
 };
 
-/// Runs one seed of a campaign. Returns the violation, with a summary in its first line.
-type Run = Box<dyn Fn(u64) -> Option<String> + std::panic::RefUnwindSafe>;
+type Error = Box<dyn std::error::Error>;
 
-/// Returns the campaign with this name. A name may end with a colon and the only kind of fault.
-fn campaign(name: &str) -> Option<Run> {
-    let (world, fault) = name.split_once(':').map_or((name, None), |(world, fault)| (world, Some(fault)));
-    match world {
-        "cluster" | "leases" => {
-            let only = fault.map(str::parse).transpose().ok()?;
-            let leases = if world == "leases" { 4 } else { 0 };
-            Some(Box::new(move |seed| cluster(seed, only, leases, None)))
-        }
-        "keyspaces" => {
-            let faults = Faults::parse(fault.unwrap_or("all"), &keyspaces::FAULTS).ok()?;
-            Some(Box::new(move |seed| transactions(seed, faults)))
-        }
-        "groups" => {
-            let faults = Faults::parse(fault.unwrap_or("all"), &groups::FAULTS).ok()?;
-            Some(Box::new(move |seed| {
-                let outcome =
-                    groups::run(&groups::Scenario { faults, ..groups::Scenario::new(seed) }, &mut NoTrace);
-                Some(format!("{}\n{outcome}", outcome.violations.first()?))
-            }))
-        }
-        "weak" => {
-            let faults = Faults::parse(fault.unwrap_or("all"), &weak::FAULTS).ok()?;
-            Some(Box::new(move |seed| weak_keyspace(seed, faults)))
-        }
-        api => {
-            let api = api.parse().ok()?;
-            let only = fault.map(str::parse).transpose().ok()?;
-            Some(Box::new(move |seed| cluster(seed, only, 0, Some(api))))
+fn main() -> Result<ExitCode, Error> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [name, first, count] = &arguments[..] else {
+        return Err("Usage: campaign NAME FIRST_SEED SEEDS".into());
+    };
+    let (name, faults) = name.split_once(':').unwrap_or((name, "all"));
+    let mut situations = Situations::default();
+    for seed in (first.parse::<u64>()?..).take(count.parse()?) {
+        let failure = catch_unwind(AssertUnwindSafe(|| run(name, faults, seed, &mut situations)))
+            .unwrap_or_else(|panic| {
+                let text = panic.downcast_ref::<String>().map(String::as_str);
+                Ok(Some(format!(
+                    "panic: {}",
+                    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default()
+                )))
+            })?;
+        if let Some(why) = failure {
+            println!("seed {seed}: {why}");
+            return Ok(ExitCode::FAILURE);
         }
     }
+    print!("{situations}");
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Runs a cluster of three members. The protocols take turns. `leases` is a number of additional clients.
-fn cluster(seed: u64, only: Option<Fault>, leases: u16, api: Option<Api>) -> Option<String> {
-    let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned();
-    let common = Swarm { protocol, nodes: 3, until: Span::secs(4), only };
-    let mut script = swarm(seed, &common).with_api(api);
-    script.leases += leases;
-    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
-    let Failure { violation, script, .. } = Failure::of(&common, &outcome)?;
-    Some(format!("{}: {}\n{outcome}\n{script}", violation.promise, violation.detail))
+/// Runs one seed. Returns the violation, with a summary in its first line.
+fn run(name: &str, faults: &str, seed: u64, situations: &mut Situations) -> Result<Option<String>, Error> {
+    if name == "weak" {
+        return Ok(weak_keyspace(seed, Faults::parse(faults, &weak::FAULTS)?));
+    }
+    let common = Swarm {
+        protocol: PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned(),
+        nodes: 3,
+        until: Span::secs(if matches!(name, "service" | "keyspaces" | "ranges" | "joining") {
+            10
+        } else {
+            4
+        }),
+        only: if matches!(faults, "all" | "none") { None } else { Some(faults.parse()?) },
+    };
+    let mut script = script(name, seed, &common)?;
+    if faults == "none" {
+        script.actions.retain(|timed| timed.action == Action::Recover);
+        script.apis.retain(|api| api.name() == name);
+        script =
+            Script { clients: None, mvcc: 0, leases: 0, watchers: 0, readers: 0, drills: None, ..script };
+    }
+
+    let mut lines = Lines::default();
+    let sink: &mut dyn Sink =
+        if std::env::var_os("SYNOD_TRACE").is_some() { &mut lines } else { &mut NoTrace };
+    let outcome = synod_sim::run(&script, sink)?;
+    eprint!("{}", lines.0);
+    situations.add(&outcome.situations);
+    Ok(Failure::of(&common, &outcome)
+        .map(|it| format!("{}: {}\n{outcome}\n{script}", it.violation.promise, it.violation.detail)))
 }
 
-/// Runs reads beside transactions and sagas on two clusters. The protocols take turns.
-fn transactions(seed: u64, faults: Faults) -> Option<String> {
-    let outcome =
-        keyspaces::run(&keyspaces::Scenario { faults, ..keyspaces::Scenario::new(seed) }, &mut NoTrace);
-    Some(format!("{}\n{outcome}", outcome.violations.first()?))
+fn script(name: &str, seed: u64, common: &Swarm) -> Result<Script, Error> {
+    let with = |apis: &[Api]| service_swarm(seed, common, apis).script;
+    Ok(match name {
+        "cluster" => swarm(seed, common),
+        "leases" => {
+            let script = swarm(seed, common);
+            Script { leases: script.leases + 4, ..script }
+        }
+        "service" => with(&[]),
+        "logins" => Script { users: 1, ..with(&[Api::ZooKeeper]) },
+        "joining" => Script { users: 1, apis: [].into(), ..with(&[Api::Ranges]) },
+        file if file.ends_with(".synod") => Script { seed, ..std::fs::read_to_string(file)?.parse()? },
+        api => with(&[api.parse()?]),
+    })
 }
 
 /// Runs a causal and an eventual keyspace.
@@ -69,27 +106,4 @@ fn weak_keyspace(seed: u64, faults: Faults) -> Option<String> {
         let outcome = weak::run(&weak::Matrix::scenario(level, faults, seed), &mut NoTrace);
         Some(format!("{}\n{}", outcome.violations.first()?, outcome.scenario.command()))
     })
-}
-
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let parse = || {
-        let [name, first, count] = &arguments[..] else { return None };
-        Some((campaign(name)?, first.parse::<u64>().ok()?, count.parse::<u64>().ok()?))
-    };
-    let Some((run, first, count)) = parse() else {
-        eprintln!("Usage: campaign NAME FIRST_SEED SEEDS, with a name that the function `campaign` knows.");
-        return ExitCode::from(2);
-    };
-    for seed in first..first + count {
-        let failure = catch_unwind(|| run(seed)).unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            Some(format!("panic: {}", text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default()))
-        });
-        if let Some(why) = failure {
-            println!("seed {seed}: {why}");
-            return ExitCode::FAILURE;
-        }
-    }
-    ExitCode::SUCCESS
 }

@@ -188,6 +188,12 @@ impl Member {
         self.tasks.deadline()
     }
 
+    /// Returns the time until which only a change of the state or another task can wake a call, or `None` if
+    /// it has work or waits for its host. The simulator finds lost wake-ups with it.
+    pub fn sleeps_until(&self, call: TaskId) -> Option<Time> {
+        self.tasks.sleeps_until(call)
+    }
+
     /// Returns the state of the services.
     pub fn services(&self) -> &Services {
         &self.services

@@ -220,6 +220,15 @@ impl Tasks {
         if is_idle { self.timers.first().map(|(time, _)| *time) } else { Some(Time::ZERO) }
     }
 
+    pub(super) fn sleeps_until(&self, id: TaskId) -> Option<Time> {
+        let entry = self.entries.get(&id).filter(|entry| !entry.is_ready && !entry.is_deferred)?;
+        let state = &entry.task.as_ref()?.state;
+        let is_busy = state.unread > 0
+            || matches!(state.long_step, LongStep::Queued)
+            || self.tickets.values().any(|task| *task == id);
+        (!is_busy).then(|| state.timer.unwrap_or(Time(u64::MAX)))
+    }
+
     pub(super) fn tickets_open(&self) -> usize {
         self.tickets.len()
     }

@@ -3,16 +3,20 @@
 
 pub mod costs;
 pub mod failover;
+pub mod group_costs;
 pub(crate) mod matrix;
+pub(crate) mod pairs;
 
 use crate::Invalid;
 use crate::report::event::NoTrace;
 use crate::report::outcome::{Counts, Linearizable, Outcome, Violation};
 use crate::report::situations::{Situation, Situations};
 use crate::script::Api;
-use crate::script::swarm::{Swarm, swarm};
-use crate::worlds::cluster::{apis, run_world, situations};
+use crate::script::dice::{Purpose, dice, pick};
+use crate::script::swarm::{Drawn, Swarm, service_swarm};
+use crate::workloads::{self, run_script};
 use crate::worlds::{UnknownProtocol, protocol_named};
+use pairs::Pairs;
 use serde::Serialize;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -53,8 +57,10 @@ impl std::str::FromStr for Shard {
 pub struct Campaign {
     /// Settings that all scripts share.
     pub swarm: Swarm,
-    /// A further API whose clients run in all scripts.
-    pub api: Option<Api>,
+    /// APIs whose clients run in all scripts.
+    pub apis: Vec<Api>,
+    /// True if each seed draws the number of members, instead of using that of `swarm`.
+    pub draws_nodes: bool,
     /// Seeds of all shards.
     pub seeds: Range<u64>,
     /// Part of the seeds to run.
@@ -70,7 +76,8 @@ impl Campaign {
     pub fn new(swarm: Swarm, seeds: Range<u64>) -> Campaign {
         Campaign {
             swarm,
-            api: None,
+            apis: Vec::new(),
+            draws_nodes: false,
             seeds,
             shard: Shard { index: 1, count: 1 },
             threads: 1,
@@ -81,10 +88,16 @@ impl Campaign {
     /// Returns the situations that a long campaign with these settings must reach. They need a cluster of at
     /// least three members, and some hundred seeds.
     pub fn situations(&self) -> Vec<Situation> {
-        match (self.api, self.swarm.only) {
-            (Some(api), None) => apis::situations(api),
-            (_, only) => situations::listed(only),
+        workloads::situations(&self.apis, self.swarm.only)
+    }
+
+    /// Generates the script of a seed.
+    pub fn draw(&self, seed: u64) -> Drawn {
+        let mut swarm = self.swarm.clone();
+        if self.draws_nodes {
+            swarm.nodes = pick(&mut dice(seed, Purpose::Swarm, 6, 0, 0), &[1, 2, 3, 3, 3, 3, 4, 5, 5, 5]);
         }
+        service_swarm(seed, &swarm, &self.apis)
     }
 
     /// Returns the seeds of this shard: every `count`-th one.
@@ -119,12 +132,13 @@ impl Campaign {
         let work = || {
             while !stop.load(Ordering::Relaxed) {
                 let Some(seed) = next.lock().expect("no thread panics holding it").next() else { return };
-                let script = swarm(seed, &self.swarm).with_api(self.api);
-                let outcome = run_world(protocol, &script, &mut NoTrace);
+                let drawn = self.draw(seed);
+                let outcome = run_script(protocol, &drawn.script, &mut NoTrace);
                 let failures = if outcome.passed() { 0 } else { 1 };
                 let failures = failed.fetch_add(failures, Ordering::Relaxed) + failures;
                 let mut report = report.lock().expect("no thread panics holding it");
-                report.add(&self.swarm, &outcome);
+                report.add(self, &outcome);
+                report.pairs.add(&drawn);
                 let progress = Progress { done: report.runs, total, failures, steps: report.counts.steps };
                 drop(report);
                 if !watch(progress) || (self.stop_at_first && failures > 0) {
@@ -183,13 +197,13 @@ impl Failure {
             promise: "linearizability",
             detail: outcome.verdict.detail.clone(),
         };
-        let api = outcome.script.api.map_or(String::new(), |api| format!(" --api {}", api.name()));
+        let swarm = Swarm { nodes: outcome.script.nodes, ..swarm.clone() };
         Some(Failure {
             seed: outcome.script.seed,
             violation: outcome.verdict.violations.first().cloned().unwrap_or_else(contradiction),
             script: outcome.script.to_string(),
             hash: outcome.hash_text(),
-            replay: replay_command(swarm, outcome.script.seed) + &api,
+            replay: replay_command(&swarm, outcome.script.seed),
         })
     }
 }
@@ -220,6 +234,9 @@ pub struct CampaignReport {
     pub counts: Counts,
     /// Situations that the runs have reached.
     pub situations: Situations,
+    /// Workloads and faults that have met.
+    #[serde(skip)]
+    pub pairs: Pairs,
     /// Number of histories whose linearizability check exceeded its limits.
     pub unknown: u64,
     /// Number of runs that violated a safety property.
@@ -231,7 +248,7 @@ pub struct CampaignReport {
 }
 
 impl CampaignReport {
-    fn add(&mut self, swarm: &Swarm, outcome: &Outcome) {
+    fn add(&mut self, campaign: &Campaign, outcome: &Outcome) {
         self.runs += 1;
         self.virtual_nanos += u128::from(outcome.script.until.0);
         self.counts.add(&outcome.counts);
@@ -239,8 +256,11 @@ impl CampaignReport {
         self.unknown += u64::from(outcome.verdict.linearizable == Linearizable::Unknown);
         self.unsafe_runs += u64::from(!outcome.verdict.safe);
         self.stalled_runs += u64::from(outcome.verdict.safe && !outcome.passed());
-        if self.failures.len() < FAILURES_MAX {
-            self.failures.extend(Failure::of(swarm, outcome));
+        if self.failures.len() < FAILURES_MAX
+            && let Some(mut failure) = Failure::of(&campaign.swarm, outcome)
+        {
+            failure.replay.extend(campaign.apis.iter().flat_map(|api| [" --api ", api.name()]));
+            self.failures.push(failure);
         }
     }
 }

@@ -106,11 +106,6 @@ impl<'a, M: Machine + ?Sized, A> Hosts<'a, M, A> {
         &mut self.nodes[usize::from(index)].state
     }
 
-    /// Returns the reading of a machine's monotonic clock.
-    pub(crate) fn local_time(&self, id: NodeId) -> Time {
-        self.machine_state(index(id)).clock.at(self.now().0)
-    }
-
     pub(crate) fn now(&self) -> Time {
         Time(self.run.now)
     }
@@ -157,10 +152,6 @@ pub(crate) trait World<'a>: Sized {
     fn on_change(&mut self, change: OperatorChange) {
         let text = format!("`{change}` is not supported by this simulation");
         self.hosts_mut().run.show(&Event::Note { text });
-    }
-    /// Starts a second process of a member, or returns to the first. False if that is not possible.
-    fn on_twin(&mut self, _id: NodeId, _is_start: bool) -> bool {
-        false
     }
 
     /// Schedules the actions of the script and starts all machines.
@@ -233,12 +224,12 @@ pub(crate) trait World<'a>: Sized {
             | Due::ClientTimeout { .. }
             | Due::Operator { .. }
             | Due::Seek { .. }
-            | Due::Lease { .. }
-            | Due::Actor { .. }
-            | Due::ApiRequests { .. }
-            | Due::Task { .. }
-            | Due::Mvcc { .. }
-            | Due::Drill
+            | Due::Member { .. }
+            | Due::Input { .. }
+            | Due::Credit { .. }
+            | Due::Clocks
+            | Due::Power { .. }
+            | Due::Wake { .. }
             | Due::Probe => {}
         }
     }
@@ -459,14 +450,6 @@ impl<'a, W: World<'a>> Machines<'a> for W {
 
     fn report_violation(&mut self, promise: &'static str, detail: String) {
         self.report(promise, detail);
-    }
-
-    fn start_twin(&mut self, index: u8) -> bool {
-        self.on_twin(id(index), true)
-    }
-
-    fn swap_twins(&mut self, index: u8) -> bool {
-        self.on_twin(id(index), false)
     }
 
     fn begin_change(&mut self, change: OperatorChange) {

@@ -30,21 +30,22 @@ pub(crate) enum Due {
     Operator { attempt: u32 },
     /// A machine with a blank data directory asks the members again for its identity.
     Seek { member: u8 },
-    /// A client with a lease sends its next request.
-    Lease { client: u16 },
-    /// A client of the multi-version store sends its next request.
-    Mvcc { client: u16 },
-    /// The operator takes a backup, restores it, or recovers a copy of a member.
-    Drill,
-    /// A client of watches, locks, long reads or users has its turn.
-    Actor { slot: u16 },
-    /// A call or a stream makes its next step, or notices that its client has left.
-    Task { task: u32, is_left: bool },
+    /// A member's services have a deadline.
+    Member { member: u8 },
+    /// A member's services get the input with this number.
+    Input { number: u32 },
+    /// The client of a call has read one response.
+    Credit { call: u64 },
+    /// The members of each group compare their wall clocks.
+    Clocks,
+    /// A workload crashes a machine, or starts it again.
+    Power { member: u8, is_on: bool },
+    /// An alarm of a workload.
+    Wake { workload: u8, token: u32 },
     /// The liveness probe sends its next request.
     Probe,
-    /// A member receives the requests of a further API.
-    ApiRequests { member: u8 },
-    /// An event that a world of bare processes or the workload of an API scheduled.
+
+    /// An event that a world of bare processes has scheduled.
     Alarm { slot: u32 },
 }
 

@@ -25,7 +25,9 @@
 use crate::report::outcome::Violation;
 use litemap::LiteMap;
 use std::hash::{Hash, Hasher};
+use std::ops::Range;
 use synod_protocols::Fingerprint;
+use synod_protocols::NodeId;
 use synod_protocols::log::{Committed, Index, LogStatus, Member, MemberPart, Payload, Role};
 use synod_replica::{AnyLog, LogProtocol};
 
@@ -48,6 +50,7 @@ pub(crate) struct Checkers {
     /// All entries ever seen at each index, from index 1.
     known: Vec<Known>,
     members: Vec<Shadow>,
+    founders: Range<u8>,
     founding: Vec<(u8, MemberPart)>,
     /// Digest of the state after each index, or 0 if no member was seen there.
     states: Vec<u64>,
@@ -115,11 +118,13 @@ struct Shadow {
 }
 
 impl Checkers {
-    /// Creates the checkers for a cluster with `nodes` founding members and `size` members in total.
-    pub(crate) fn new(protocol: LogProtocol, nodes: u8, size: u8, alpha: u32) -> Checkers {
-        let founding = (0..nodes).map(|index| (index, MemberPart::Voter)).collect();
+    /// Creates the checkers for one group. `founders` are the indexes of its initial members among `size`
+    /// machines.
+    pub(crate) fn new(protocol: LogProtocol, founders: Range<u8>, size: u8, alpha: u32) -> Checkers {
+        let founding = founders.clone().map(|index| (index, MemberPart::Voter)).collect();
         Checkers {
             founding,
+            founders,
             by_position: !protocol.has_log_matching(),
             alpha: alpha.into(),
             leaders: LiteMap::new(),
@@ -131,6 +136,13 @@ impl Checkers {
             elections: 0,
             fresh: Vec::new(),
         }
+    }
+
+    /// Returns the index of a member's machine. Each group numbers its initial members from 1, and later ones
+    /// have the number of their machine.
+    pub(crate) fn machine_of(&self, id: NodeId) -> u8 {
+        let index = (id.0 - 1) as u8;
+        self.founders.clone().nth(index.into()).unwrap_or(index)
     }
 
     /// Returns the number of committed entries.
@@ -179,8 +191,8 @@ impl Checkers {
     /// Handles a change of the membership in a member's log.
     pub(crate) fn on_members(&mut self, member: u8, members: &[Member]) {
         let settled = self.settled(member);
+        let parts = members.iter().map(|member| (self.machine_of(member.id), member.part)).collect();
         let shadow = &mut self.members[usize::from(member)];
-        let parts = members.iter().map(|member| ((member.id.0 - 1) as u8, member.part)).collect();
         shadow.members_before = std::mem::replace(&mut shadow.members, parts);
         shadow.settled = settled;
     }

@@ -196,6 +196,11 @@ impl Search<'_> {
     }
 
     fn calm_clients(&mut self) {
+        self.attempt(|script| script.settle = None);
+        for api in self.best.apis.clone() {
+            self.attempt_reseeded(|script| _ = script.apis.remove(&api));
+        }
+        self.attempt(|script| script.wall_clocks = None);
         self.attempt_reseeded(|script| script.clients = None);
         self.attempt_reseeded(|script| script.mvcc = 0);
         self.attempt(|script| script.drills = None);

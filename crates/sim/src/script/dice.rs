@@ -28,11 +28,17 @@ pub(crate) enum Purpose {
     Actor,
     Task,
     Api,
+    Service,
 }
 
 /// Creates the generator for the `count`-th use for a purpose. `a` and `b` are members or clients.
 pub(crate) fn dice(seed: u64, purpose: Purpose, a: u64, b: u64, count: u64) -> Rng {
     Rng::new(keyed(seed, (purpose as u64) << 48 | a << 24 | b, count))
+}
+
+/// Returns one of the items at random.
+pub(crate) fn pick<T: Clone>(rng: &mut Rng, items: &[T]) -> T {
+    items[rng.below(items.len() as u64) as usize].clone()
 }
 
 /// Draws a random delay, in nanoseconds.

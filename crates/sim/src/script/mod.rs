@@ -9,10 +9,14 @@ pub(crate) mod dice;
 pub(crate) mod parse;
 mod print;
 pub(crate) mod swarm;
+mod topology;
 pub(crate) mod units;
+mod wall_clocks;
 
 use crate::script::units::{Factor, Share, Span};
 pub use api::Api;
+use std::collections::BTreeSet;
+pub use wall_clocks::WallClocks;
 
 /// Maximum number of members of a cluster, including those that join later.
 pub const NODES_MAX: u8 = 15;
@@ -39,6 +43,14 @@ pub struct Script {
     pub protocol: String,
     /// Number of founding members, from 1 to [`NODES_MAX`]. They are named `n1`, `n2` and so on.
     pub nodes: u8,
+    /// Number of groups. Each additional one has `nodes` members, but at most three, and an operator adds it
+    /// to the cluster during the run.
+    pub groups: u8,
+    /// True if there is a second cluster, of the size of an additional group, whose keyspaces take part in
+    /// transactions.
+    pub has_remote_cluster: bool,
+    /// Fault of the wall clocks.
+    pub wall_clocks: Option<WallClocks>,
     /// Seed of all random choices. Each choice depends on the seed, its place and a counter, so that an
     /// additional line in a script does not change the others.
     pub seed: u64,
@@ -85,8 +97,8 @@ pub struct Script {
     pub readers: u16,
     /// Number of users whose permissions an administrator changes, up to [`CLIENTS_MAX`].
     pub users: u16,
-    /// A further API whose clients run too.
-    pub api: Option<Api>,
+    /// The APIs besides etcd's whose clients run too.
+    pub apis: BTreeSet<Api>,
     /// Period whose history the automatic compaction keeps, if there is one.
     pub auto_compaction: Option<Span>,
     /// Pause between two comparisons of the replicas, and between two passes that scrub a log. Default
@@ -99,6 +111,9 @@ pub struct Script {
     pub drills: Option<Span>,
     /// Liveness requirement, checked after the last fault or repair.
     pub progress: Option<Progress>,
+    /// Maximum time for which the run continues after `until`, without faults and load. Within it, a write
+    /// must succeed, and all repairs and all work in progress must finish.
+    pub settle: Option<Span>,
     /// Timed actions, in order of time.
     pub actions: Vec<Timed>,
 }
@@ -108,6 +123,9 @@ impl Default for Script {
         Script {
             protocol: "raft".into(),
             nodes: 5,
+            groups: 1,
+            has_remote_cluster: false,
+            wall_clocks: None,
             seed: 1,
             until: Span::secs(10),
             transport: Transport::Streams,
@@ -129,12 +147,13 @@ impl Default for Script {
             watchers: 0,
             readers: 0,
             users: 0,
-            api: None,
+            apis: BTreeSet::new(),
             auto_compaction: None,
             verify: None,
             mvcc: 0,
             drills: None,
             progress: None,
+            settle: None,
             actions: Vec::new(),
         }
     }
@@ -447,6 +466,8 @@ pub enum OperatorChange {
         member: Member,
         /// True if the member stays a learner until it is promoted.
         learner: bool,
+        /// Its group, counted from 0. The remote cluster follows the last group.
+        group: u8,
     },
     /// Makes a learner a voter once it has caught up.
     Promote(Member),
@@ -477,21 +498,36 @@ impl Script {
         Some((from, Span(from.0.saturating_add(u64::from(elections) * self.election.0))))
     }
 
-    /// Returns the members that join later, in order of time.
-    pub fn joining(&self) -> impl Iterator<Item = Member> {
-        self.actions.iter().filter_map(|timed| match timed.action {
-            Action::Operator(OperatorChange::Add { member, .. }) => Some(member),
-            _ => None,
-        })
+    /// Returns the time of the last `recover`, or else the end of the run.
+    pub(crate) fn faults_end(&self) -> Span {
+        self.actions
+            .iter()
+            .rfind(|timed| timed.action == Action::Recover)
+            .map_or(self.until, |timed| timed.at)
     }
 
-    /// Returns the number of all members, including those that join later.
-    pub fn size(&self) -> u8 {
-        self.joining().fold(self.nodes, |size, member| size.max(member.0))
+    /// Returns the time by which the operator has usually set up groups and keyspaces.
+    pub(crate) fn setup_end(&self) -> Span {
+        Span(self.until.0 / 5).min(Span::secs(2))
     }
 
-    /// Returns all members, including those that join later.
-    pub fn members(&self) -> impl Iterator<Item = Member> {
-        (1..=self.size()).map(Member)
+    /// True if the members compare their wall clocks.
+    pub(crate) fn checks_wall_clocks(&self) -> bool {
+        self.has_keyspaces() || self.wall_clocks.is_some()
+    }
+
+    /// True if the checks need every change of the etcd store.
+    pub(crate) fn needs_all_changes(&self) -> bool {
+        [self.watchers, self.leases, self.readers, self.users] != [0; 4]
+    }
+
+    /// True if a workload may crash members at moments of its choice, because the script crashes some too.
+    pub(crate) fn has_crashes(&self) -> bool {
+        self.actions.iter().any(|timed| matches!(timed.action, Action::Crash(_)))
+    }
+
+    /// True if clients use keyspaces.
+    pub(crate) fn has_keyspaces(&self) -> bool {
+        self.groups > 1 || self.apis.contains(&Api::Keyspaces)
     }
 }

@@ -10,7 +10,7 @@ mod setting;
 use crate::Invalid;
 use crate::script::units::{Share, Span};
 use crate::script::{
-    ACTIONS_MAX, Action, Member, NODES_MAX, NetworkChange, SCRIPT_BYTES_MAX, Script, Timed, Transport,
+    ACTIONS_MAX, Action, Api, Member, NODES_MAX, NetworkChange, SCRIPT_BYTES_MAX, Script, Timed, Transport,
 };
 use line::Line;
 pub use line::WORD_BYTES_MAX;
@@ -79,7 +79,7 @@ impl FromStr for Script {
             } else if script.actions.len() == ACTIONS_MAX {
                 return Err(at(number)(format!("a script can have at most {ACTIONS_MAX} `at` lines")));
             }
-            let mut line = Line::after_keyword(&words, script.nodes.max(joining));
+            let mut line = Line::after_keyword(&words, script.initial_size().max(joining));
             line.read_into(&mut script, keyword).map_err(at(number))?;
         }
         if seen.is_empty() {
@@ -128,8 +128,11 @@ fn joins(line: &str) -> Option<u8> {
 
 /// Checks rules that involve several lines.
 fn check(script: &Script) -> Parsed<()> {
-    if let Some((expected, found)) =
-        (script.nodes + 1..).map(Member).zip(script.joining()).find(|(expected, found)| expected != found)
+    check_topology(script)?;
+    if let Some((expected, found)) = (script.initial_size() + 1..)
+        .map(Member)
+        .zip(script.joining())
+        .find(|(expected, found)| expected != found)
     {
         return Err(format!(
             "{found} is added where {expected} is next: new members are numbered in the order of time, and \
@@ -174,6 +177,22 @@ fn check(script: &Script) -> Parsed<()> {
             Err(format!("`{}`: {NEED_DATAGRAMS}", timed.action))
         }
         _ => Ok(()),
+    }
+}
+
+fn check_topology(script: &Script) -> Parsed<()> {
+    let size = script.initial_size();
+    if size > NODES_MAX {
+        return Err(format!("the groups have {size} members in total; use at most {NODES_MAX}"));
+    }
+    if script.apis.contains(&Api::Ranges) && script.groups == 1 {
+        return Err("`api ranges` needs several groups; for example: `groups 3`".into());
+    }
+    match script.additions().find(|(_, group)| *group >= script.logs()) {
+        Some((member, group)) => {
+            Err(format!("{member} is added to group {}, which does not exist", group + 1))
+        }
+        None => Ok(()),
     }
 }
 

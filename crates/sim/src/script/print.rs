@@ -129,8 +129,10 @@ impl fmt::Display for DiskAction {
 impl fmt::Display for OperatorChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OperatorChange::Add { member, learner: false } => write!(f, "add {member}"),
-            OperatorChange::Add { member, learner: true } => write!(f, "add {member} learner"),
+            OperatorChange::Add { member, learner, group } => {
+                write!(f, "add {member}{}", if *learner { " learner" } else { "" })?;
+                if *group > 0 { write!(f, " to {}", group + 1) } else { Ok(()) }
+            }
             OperatorChange::Promote(member) => write!(f, "promote {member}"),
             OperatorChange::Remove(member) => write!(f, "remove {member}"),
             OperatorChange::TransferLeadership(None) => f.write_str("transfer"),
@@ -158,6 +160,12 @@ impl fmt::Display for Script {
         writeln!(f, "synod-script 1")?;
         writeln!(f, "protocol {}", self.protocol)?;
         writeln!(f, "nodes {}", self.nodes)?;
+        if self.groups > 1 {
+            writeln!(f, "groups {}", self.groups)?;
+        }
+        if self.has_remote_cluster {
+            writeln!(f, "remote-cluster")?;
+        }
         writeln!(f, "seed {}", self.seed)?;
         writeln!(f, "for {}", self.until)?;
         if self.transport == Transport::Datagrams {
@@ -229,8 +237,12 @@ impl fmt::Display for Script {
         if self.users != default.users {
             writeln!(f, "users {}", self.users)?;
         }
-        if let Some(api) = self.api {
-            writeln!(f, "api {}", api.name())?;
+        if !self.apis.is_empty() {
+            let names: Vec<_> = self.apis.iter().map(|api| api.name()).collect();
+            writeln!(f, "api {}", names.join(" "))?;
+        }
+        if let Some(clocks) = self.wall_clocks {
+            writeln!(f, "wall-clocks {}", clocks.name())?;
         }
         if let Some(pause) = self.verify {
             writeln!(f, "verify {pause}")?;
@@ -246,6 +258,9 @@ impl fmt::Display for Script {
         }
         if let Some(Progress { elections }) = self.progress {
             writeln!(f, "expect progress within {elections} elections")?;
+        }
+        if let Some(span) = self.settle {
+            writeln!(f, "settle {span}")?;
         }
         self.actions.iter().try_for_each(|timed| writeln!(f, "at {} {}", timed.at, timed.action))
     }

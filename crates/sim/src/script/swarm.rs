@@ -8,6 +8,7 @@
 //! lost or corrupted only on a minority of members, and no disk lies about a sync.
 
 mod fault;
+mod service;
 mod state_faults;
 mod stories;
 
@@ -18,6 +19,7 @@ use crate::script::{
     Progress, Script, Target, Timed, Topology, Transport, Workload,
 };
 pub use fault::{Expected, Fault, Faults};
+pub use service::{Drawn, service_swarm};
 use synod_protocols::Rng;
 
 /// Settings that all scripts of a swarm share.
@@ -48,8 +50,27 @@ const SETTLE_ELECTIONS: u64 = 25;
 /// falls behind.
 const BEHIND_ELECTIONS: u64 = 4;
 
-/// Generates the script of a seed.
+/// Time after the end of the load within which all work must finish. It exceeds the longest timeout of the
+/// service.
+const SETTLE: Span = Span::secs(180);
+/// The same if entries are sent one by one, so that the load leaves a long backlog.
+const SETTLE_SLOWLY: Span = Span::secs(1_800);
+
+/// Generates a script that tests a protocol: one group, etcd's clients, and faults that need no service. See
+/// [`service_swarm`] for scripts that test the whole service.
 pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
+    protocol_swarm(seed, swarm).script
+}
+
+fn protocol_swarm(seed: u64, swarm: &Swarm) -> Drawn {
+    let (script, rng, only) = settings(seed, swarm);
+    let mut faults = Draft::new(rng, &script, faults_end(&script), only);
+    faults.draw_only(only);
+    faults.complete(script, only)
+}
+
+/// Draws everything but the faults. Also returns the generator for those, and their only kind, if any.
+fn settings(seed: u64, swarm: &Swarm) -> (Script, Rng, Option<Fault>) {
     let mut rng = dice(seed, Purpose::Swarm, 0, 0, 0);
     // Short runs need short timeouts; otherwise no time is left to observe progress after the faults.
     let drawn = [50, 100, 100, 150, 200, 300][rng.below(6) as usize];
@@ -95,31 +116,12 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
         add_service_clients(&mut script);
         state_faults::configure(&mut script, fault);
     }
-    script.progress = Some(Progress { elections: PROGRESS_ELECTIONS });
-    let settle = SETTLE_ELECTIONS * election.0;
-    let end = swarm.until.0.saturating_sub(settle).max(swarm.until.0 / 4);
-    let mut faults = Draft::new(rng, &script, end, only);
-    match only {
-        Some(fault) if fault.is_story() => faults.repeat(fault),
-        Some(fault) => {
-            faults.kinds = fault.company();
-            faults.draw();
-        }
-        None => faults.draw(),
-    }
-    let lasting = only.map_or(Vec::new(), |fault| faults.lasting(fault));
-    let mut actions = faults.actions;
-    actions.push(Timed { at: Span(end), action: Action::Recover });
-    // Faults that last to the end begin after recovery, when the cluster works again.
-    actions.extend(lasting);
-    Timed::sort(&mut actions);
-    script.actions = actions;
-    // If entries are sent one by one, clearing a backlog takes too long for a useful liveness bound.
-    let slow = script.limits.message_bytes < 100 || script.limits.window < 3;
-    if slow || script.progress_window().is_some_and(|(_, due)| due > script.until) {
-        script.progress = None;
-    }
-    script
+    (script, rng, only)
+}
+
+/// Returns the time at which the faults of a script end.
+fn faults_end(script: &Script) -> u64 {
+    script.until.0.saturating_sub(SETTLE_ELECTIONS * script.election.0).max(script.until.0 / 4)
 }
 
 /// Generates faults of these kinds for a world of bare processes. They all begin before `end`, when the world
@@ -221,8 +223,14 @@ struct Draft {
     election: u64,
     datagrams: bool,
     fair: Delay,
+    begin: u64,
     end: u64,
     kinds: Vec<Fault>,
+    /// Kinds that have added an action.
+    used: Vec<Fault>,
+    /// The group whose members change or lose data, and its initial size.
+    group: u8,
+    group_size: u8,
     /// Members whose disks may be lost or corrupted; never a majority.
     victims: Vec<Member>,
     /// Maximum difference between clock rates in millionths, if leases limit it.
@@ -242,8 +250,11 @@ impl Draft {
             let share = rng.between(1, 4);
             kinds.extend(Fault::DRAWN.into_iter().filter(|_| rng.chance(1, share)));
         }
-        let mut victims: Vec<Member> = script.members().collect();
-        let count = rng.below(u64::from(script.nodes.div_ceil(2))) as usize;
+        let group = dice(script.seed, Purpose::Swarm, 5, 0, 0).below(script.logs().into()) as u8;
+        let roster: Vec<Member> = script.founders(group).map(|index| Member(index + 1)).collect();
+        let group_size = roster.len() as u8;
+        let mut victims = roster.clone();
+        let count = rng.below(u64::from(group_size.div_ceil(2))) as usize;
         // These faults need a victim. There is one if the cluster has more than two members.
         let needs_victim = matches!(
             only,
@@ -256,31 +267,73 @@ impl Draft {
         }
         Draft {
             rng,
-            nodes: script.nodes,
+            nodes: script.initial_size(),
             election: script.election.0,
             datagrams: script.transport == Transport::Datagrams,
             fair: script.latency,
+            begin: 2 * script.election.0,
             end,
             kinds,
+            used: Vec::new(),
+            group,
+            group_size,
             victims,
             drift: script.lease.map(|drift| drift.0.into()),
-            roster: script.members().collect(),
-            named: script.nodes,
+            roster,
+            named: script.initial_size(),
             actions: Vec::new(),
         }
+    }
+
+    /// Adds faults of one kind and those that it needs, or else of the kinds that were chosen before.
+    fn draw_only(&mut self, only: Option<Fault>) {
+        match only {
+            Some(fault) if fault.is_story() => self.repeat(fault),
+            Some(fault) => {
+                self.kinds = fault.company();
+                self.draw();
+            }
+            None => self.draw(),
+        }
+        self.used.extend(only);
+    }
+
+    /// Puts the faults into a script, with their end and the requirements after it.
+    fn complete(mut self, mut script: Script, only: Option<Fault>) -> Drawn {
+        // A lasting partition is tolerated only if all members are in one group.
+        let lasting = only.filter(|_| script.logs() == 1).map_or(Vec::new(), |fault| self.lasting(fault));
+        script.actions = self.actions;
+        script.actions.push(Timed { at: Span(self.end), action: Action::Recover });
+        // Faults that last to the end begin after recovery, when the cluster works again.
+        script.actions.extend(lasting);
+        Timed::sort(&mut script.actions);
+
+        script.progress = Some(Progress { elections: PROGRESS_ELECTIONS });
+        // If entries are sent one by one, a backlog clears only when the load has stopped.
+        let is_slow = script.limits.message_bytes < 100 || script.limits.window < 3;
+        let settle = if is_slow { SETTLE_SLOWLY } else { SETTLE };
+        script.settle = only.is_none_or(|fault| fault.expected() == Expected::Kept).then_some(settle);
+        if is_slow || script.progress_window().is_some_and(|(_, due)| due > script.until) {
+            script.progress = None;
+        }
+
+        let faults = Fault::ALL.into_iter().filter(|fault| self.used.contains(fault));
+        Drawn { faults: faults.chain(script.wall_clocks.map(|_| Fault::WallClock)).collect(), script }
     }
 
     /// Adds random faults until `end`.
     fn draw(&mut self) {
         let pace = self.election * [1, 2, 4, 8, 12][self.rng.below(5) as usize] / 2;
-        let mut at = self.election * 2;
+        let mut at = self.begin;
         loop {
             at += self.rng.between(pace / 4, pace * 2);
             if at >= self.end {
                 return;
             }
             let kind = self.kinds[self.rng.below(self.kinds.len() as u64) as usize];
+            let before = self.actions.len();
             self.add(at, kind);
+            self.used.extend((self.actions.len() > before).then_some(kind));
         }
     }
 
@@ -411,7 +464,7 @@ impl Draft {
 
     /// Adds or removes a member, or transfers leadership.
     fn change_members(&mut self, at: u64) {
-        let founded = usize::from(self.nodes);
+        let founded = usize::from(self.group_size);
         match self.rng.below(5) {
             0 | 1 if self.roster.len() <= founded + 1 => self.add_member(at),
             2 | 3 if self.roster.len() > 3.max(founded.saturating_sub(1)) => {
@@ -438,7 +491,7 @@ impl Draft {
         let member = Member(self.named);
         self.roster.push(member);
         let learner = self.rng.chance(1, 4);
-        self.push(at, Action::Operator(OperatorChange::Add { member, learner }));
+        self.push(at, Action::Operator(OperatorChange::Add { member, learner, group: self.group }));
         if learner {
             let later = at + self.span(8);
             self.push(later, Action::Operator(OperatorChange::Promote(member)));

@@ -1,21 +1,19 @@
-//! Simulated worlds: clusters of whole members, and worlds of bare processes.
+//! The small worlds that the course draws or that run your own code, and the choice of a script's world.
 
 pub mod bank;
-pub(crate) mod cluster;
 pub mod flp;
-pub mod groups;
-pub mod keyspaces;
+pub(crate) mod log_machine;
 pub(crate) mod packet;
 pub mod paused_holder;
 pub(crate) mod processes;
 pub(crate) mod replay;
-pub(crate) mod replica_host;
 pub(crate) mod system;
 pub mod weak;
 
 use crate::report::event::Sink;
 use crate::report::outcome::Outcome;
 use crate::script::Script;
+use crate::workloads::run_script;
 use std::fmt;
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::log::ReplicatedLog;
@@ -51,23 +49,16 @@ pub fn run(script: &Script, sink: &mut dyn Sink) -> Result<Outcome, UnknownProto
     if name == processes::EVENTUAL {
         return Ok(processes::run_eventual(script, sink));
     }
-    Ok(cluster::run_world(protocol_named(name)?, script, sink))
+    Ok(run_script(protocol_named(name)?, script, sink))
 }
 
 /// Runs a script with the protocol `P` instead of the one that the script names. Use it for your own
 /// protocols, and for copies with a planted bug.
 pub fn run_with<P: ReplicatedLog>(script: &Script, sink: &mut dyn Sink) -> Outcome {
-    cluster::run_world(LogProtocol::of::<P>(), script, sink)
+    run_script(LogProtocol::of::<P>(), script, sink)
 }
 
 /// Returns the replicated log of this name.
 pub(crate) fn protocol_named(name: &str) -> Result<LogProtocol, UnknownProtocol> {
     LogProtocol::named(name).ok_or_else(|| UnknownProtocol(name.into()))
-}
-
-/// Returns the wall clock of a member whose monotonic clock shows `now`. The members differ by whole seconds,
-/// so that a new leader's clock can be behind the time of the log.
-fn wall_clock(now: synod_protocols::Time, member: u64) -> synod_replica::WallTime {
-    const START_MS: u64 = 1_700_000_000_000;
-    synod_replica::WallTime(START_MS + now.0 / 1_000_000 + member % 4 * 1_000)
 }

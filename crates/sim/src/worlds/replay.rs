@@ -3,9 +3,9 @@
 //! The recording contains all inputs of the member's protocol. Replaying them reproduces exactly what the
 //! member did. Of its peers, only the messages from and to this member are known.
 
+use crate::cluster::show;
 use crate::report::event::{Event, Mark, NodeState, Sink};
 use crate::script::Member;
-use crate::worlds::cluster::show;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::hash::Hasher;

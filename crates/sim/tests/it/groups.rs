@@ -1,21 +1,23 @@
-//! A simulated cluster of three groups.
+//! A simulated cluster of several groups.
 
-use synod_sim::groups::{CAMPAIGN_SEEDS_MIN, Cost, SITUATIONS, Scenario, contention, cost, run};
-use synod_sim::{NoTrace, Situations};
+use synod_sim::Api;
+use synod_sim::group_costs::{Cost, contention, cost};
 
-/// `SYNOD_SEEDS=200 cargo test --workspace --test it groups` runs more seeds.
 #[test]
 fn transactions_stay_serializable_while_ranges_move_under_all_faults() {
-    let seeds = std::env::var("SYNOD_SEEDS").map_or(12, |text| text.parse().expect("a number"));
-    let mut situations = Situations::default();
-    for seed in 0..seeds {
-        let outcome = run(&Scenario::new(seed), &mut NoTrace);
-        assert!(outcome.violations.is_empty(), "{outcome}");
-        situations.add(&outcome.situations);
-    }
-    println!("{situations}");
-    let required = if seeds >= CAMPAIGN_SEEDS_MIN { SITUATIONS } else { &SITUATIONS[..9] };
-    assert_eq!(situations.missing(required), []);
+    let required = [
+        "transaction committed across groups",
+        "condition failed across groups",
+        "earlier snapshot read",
+        "request repeated after a move",
+        "saga done among several groups",
+        "transaction with a sequencer committed",
+        "lock lost during a transaction",
+        "range moved",
+        "range moved during a backup",
+        "group served a client after it had joined",
+    ];
+    crate::swarm::with_api(Api::Ranges, 8, &required);
 }
 
 #[test]

@@ -1,25 +1,22 @@
-//! Reads beside transactions and sagas, on the keyspaces of two simulated clusters.
+//! Reads beside transactions and sagas, also on the keyspaces of two clusters.
 
-use synod_sim::keyspaces::{CAMPAIGN_SEEDS_MIN, SITUATIONS, Scenario, run};
-use synod_sim::{Lines, NoTrace, Situations};
+use synod_sim::{Api, Campaign, Lines, NoTrace, Script, Swarm, run};
 
-/// `SYNOD_SEEDS=200 cargo test --workspace --test it keyspaces` runs more seeds.
 #[test]
 fn random_faults_violate_no_invariant_and_reach_every_situation() {
-    let seeds = std::env::var("SYNOD_SEEDS").ok().and_then(|count| count.parse().ok());
-    let mut situations = Situations::default();
-    for seed in 0..CAMPAIGN_SEEDS_MIN.max(seeds.unwrap_or(0)) {
-        let outcome = run(&Scenario::new(seed), &mut NoTrace);
-        assert!(outcome.violations.is_empty(), "{outcome}");
-        situations.add(&outcome.situations);
-    }
-    assert_eq!(situations.missing(SITUATIONS), [], "\n{situations}");
+    let listed =
+        Campaign { apis: vec![Api::Keyspaces], ..Campaign::new(Swarm::default(), 0..0) }.situations();
+    crate::swarm::with_api(Api::Keyspaces, 20, &listed.iter().map(|it| it.0).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_run_depends_only_on_its_seed() {
-    let scenario = Scenario::new(7);
+fn a_run_depends_only_on_its_script() {
+    let script: Script = "synod-script 1\nnodes 3\ngroups 2\nremote-cluster\nfor 2s\napi keyspaces ranges"
+        .parse()
+        .expect("it parses");
     let mut lines = Lines::default();
-    assert_eq!(run(&scenario, &mut NoTrace).to_string(), run(&scenario, &mut lines).to_string());
-    assert!(lines.0.contains("client 0 gets"));
+    let [plain, traced] =
+        [run(&script, &mut NoTrace), run(&script, &mut lines)].map(|it| it.expect("it is known").to_string());
+    assert_eq!(plain, traced);
+    assert!(lines.0.contains("POST /v1/transactions"));
 }

@@ -8,7 +8,7 @@ fn campaign(api: Api, expected: &[&'static str]) {
     for seed in 0..12 {
         let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()];
         let swarm = Swarm { protocol: protocol.to_owned(), nodes: 3, until: Span::secs(5), only: None };
-        let script = synod_sim::swarm(seed, &swarm).with_api(Some(api));
+        let script = synod_sim::service_swarm(seed, &swarm, &[api]).script;
         let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
         assert!(outcome.passed(), "{outcome}\nreplay this script with `synod sim`:\n{script}");
         situations.add(&outcome.situations);
@@ -40,7 +40,7 @@ fn a_paused_holder_overwrites_a_deposit_unless_tokens_are_checked() {
 fn a_swarm_with_slow_disks_has_the_bandwidth_for_the_clients_of_an_api() {
     let swarm = Swarm { protocol: "viewstamped".to_owned(), nodes: 5, until: Span::secs(10), only: None };
     for (seed, api) in [(910_022, Api::Locks), (910_033, Api::Consul)] {
-        let script = synod_sim::swarm(seed, &swarm).with_api(Some(api));
+        let script = synod_sim::service_swarm(seed, &swarm, &[api]).script;
         let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
         assert!(outcome.passed(), "{outcome}\nreplay this script with `synod sim`:\n{script}");
     }

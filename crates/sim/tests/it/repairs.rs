@@ -103,3 +103,14 @@ fn damaged_members_take_turns_to_lead_and_raise_the_alarm_if_no_log_reaches_the_
         assert!(outcome.counts.elections > 4, "{protocol}: {outcome}");
     }
 }
+
+#[test]
+fn snapshots_that_were_sent_completely_do_not_delay_the_next_repair() {
+    let mut script =
+        "synod-script 1\nnodes 3\nfor 7s\nelection 50ms\nheartbeat 15ms\nverify 100ms\n".to_owned();
+    script += "clients 1 every 50ms keys 1\nexpect progress within 15 elections\n";
+    script.extend((1..=12).map(|fault| format!("at {}ms disk n2 diverge-state\n", 500 * fault)));
+    let outcome =
+        synod_sim::run(&script.parse().expect("it parses"), &mut synod_sim::NoTrace).expect("it is known");
+    assert!(outcome.passed(), "{outcome}");
+}

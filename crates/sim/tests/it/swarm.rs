@@ -1,9 +1,26 @@
 //! Random faults from seeds. Safety must always hold, and progress must return when the faults end.
 
-use synod_sim::{Campaign, CampaignReport, Fault, Span, Swarm};
+use synod_sim::{
+    Api, Campaign, CampaignReport, Fault, NoTrace, PROTOCOLS, Situation, Situations, Span, Swarm,
+};
 
 fn campaign(nodes: u8, seeds: std::ops::Range<u64>) -> CampaignReport {
     run(&settings(nodes, None, seeds))
+}
+
+/// Runs scripts with the clients of `api`, and requires situations. The protocols take turns.
+///
+/// `SYNOD_SEEDS=200` runs more seeds. `.ci/nightly` runs a long campaign, which requires all situations.
+pub(crate) fn with_api(api: Api, seeds: u64, required: &[&'static str]) {
+    let mut situations = Situations::default();
+    for seed in 0..std::env::var("SYNOD_SEEDS").map_or(seeds, |text| text.parse().expect("a number")) {
+        let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned();
+        let swarm = Swarm { protocol, nodes: 3, ..Swarm::default() };
+        situations
+            .add(&run(&Campaign { apis: vec![api], ..Campaign::new(swarm, seed..seed + 1) }).situations);
+    }
+    let required: Vec<_> = required.iter().copied().map(Situation).collect();
+    assert_eq!(situations.missing(&required), [], "\n{situations}");
 }
 
 fn settings(nodes: u8, only: Option<Fault>, seeds: std::ops::Range<u64>) -> Campaign {
@@ -56,4 +73,18 @@ fn one_two_four_and_seven_members_keep_their_promises() {
     for (nodes, seeds) in [(1, 2000..2008), (2, 2100..2108), (4, 2200..2208), (7, 2300..2306)] {
         campaign(nodes, seeds);
     }
+}
+
+#[test]
+fn a_run_fails_if_its_work_does_not_finish_after_the_faults() {
+    let run = |fault| {
+        let script =
+            format!("synod-script 1\nnodes 3\nfor 2s\nsettle 10s\nat 1s {fault}\nat 1s disk n2 wipe");
+        synod_sim::run(&script.parse().expect("it parses"), &mut NoTrace)
+            .expect("the protocol is known")
+            .verdict
+            .live
+    };
+    assert_eq!(run("crash n1"), Some(true));
+    assert_eq!(run("disk n1 wipe"), Some(false));
 }

@@ -4,7 +4,6 @@ mod bank;
 mod cap;
 mod costs;
 mod failover;
-mod keyspaces;
 mod matrix;
 mod weak;
 
@@ -22,7 +21,7 @@ use synod_server::parse_duration;
 use synod_sim::script::{Mix, Progress as Expected, Workload};
 use synod_sim::{
     Api, Campaign, CampaignReport, Counts, Fault, Faults, NoTrace, Outcome, PROTOCOLS, Script, Shard, Sink,
-    Situation, Span, Swarm, Trace, swarm,
+    Situation, Span, Swarm, Trace, Unmet,
 };
 
 pub const EXAMPLE: &str = "\
@@ -32,6 +31,9 @@ Examples:
   # One run under random faults, and 10,000 of them
   synod sim --protocol raft --nodes 5 --seed 7 --swarm
   synod sim --protocol raft --nodes 5 --seeds 10000
+  # Transactions across groups in every run, beside other clients at random
+  synod sim --api ranges --seeds 4
+
   # The script of a run, which you can change: see docs/scripts.md
   synod sim --nodes 5 --seed 7 --swarm --print-script > run.synod
   synod sim --script run.synod --json";
@@ -112,12 +114,6 @@ pub enum SimCommand {
     /// Run four consistency levels under faults, and check each against its model
     #[command(after_help = weak::EXAMPLE)]
     Weak(weak::Weak),
-    /// Run reads beside transactions and sagas on two clusters, under faults
-    #[command(after_help = keyspaces::EXAMPLE)]
-    Keyspaces(keyspaces::Keyspaces),
-    /// Check transactions across three groups, with moving ranges and wrong clocks
-    #[command(after_help = keyspaces::GROUPS_EXAMPLE, mut_arg("faults", keyspaces::faults_of_groups))]
-    Groups(keyspaces::Keyspaces),
     /// Measure what each consistency level costs in one partition (CAP)
     #[command(after_help = cap::EXAMPLE)]
     Cap(cap::CapOptions),
@@ -129,10 +125,10 @@ pub struct Run {
     /// Consensus protocol: raft, multi-paxos, zab or viewstamped
     #[arg(long, value_name = "NAME", default_value = "raft", value_parser = protocol)]
     pub protocol: String,
-    /// Number of nodes, from 1 to 15
-    #[arg(long, value_name = "NUMBER", default_value_t = 5,
+    /// Number of nodes, from 1 to 15 [default: 5, or a random number under all kinds of faults]
+    #[arg(long, value_name = "NUMBER",
           value_parser = clap::value_parser!(u64).range(1..=15))]
-    pub nodes: u64,
+    pub nodes: Option<u64>,
     /// Seed of all random choices
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     pub seed: u64,
@@ -142,9 +138,9 @@ pub struct Run {
     /// Inject random faults of all kinds, or of one kind only, as in --swarm=crash-leader
     #[arg(long, value_name = "FAULT", num_args = 0..=1, require_equals = true)]
     pub swarm: Option<Option<Fault>>,
-    /// Run and check the clients of a further API: zookeeper, consul or locks
-    #[arg(long, value_name = "NAME")]
-    pub api: Option<Api>,
+    /// APIs whose clients are in every run: zookeeper, consul, locks, keyspaces or ranges
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub api: Vec<Api>,
     /// Script to run instead of the options above: see docs/scripts.md
     #[arg(long, value_name = "FILE")]
     pub script: Option<PathBuf>,
@@ -157,8 +153,6 @@ pub fn run(options: &Sim) -> Done {
         Some(SimCommand::Costs(costs)) => return costs::run(costs),
         Some(SimCommand::Failover(options)) => return failover::run(options),
         Some(SimCommand::Weak(weak)) => return weak::run(weak),
-        Some(SimCommand::Keyspaces(options)) => return keyspaces::run(&keyspaces::CLUSTERS, options),
-        Some(SimCommand::Groups(options)) => return keyspaces::run(&keyspaces::GROUPS, options),
         Some(SimCommand::Cap(cap)) => return cap::run(cap),
         None => {}
     }
@@ -185,17 +179,23 @@ fn span(options: &Run, usual: Duration) -> Span {
     Span(u64::try_from(options.span.unwrap_or(usual).as_nanos()).unwrap_or(u64::MAX))
 }
 
-fn swarm_of(options: &Run) -> Swarm {
-    Swarm {
+fn campaign_of(options: &Run, seeds: u64) -> Campaign {
+    let only = options.swarm.flatten();
+    let swarm = Swarm {
         protocol: options.protocol.clone(),
         nodes: nodes(options),
         until: span(options, UNDER_FAULTS),
-        only: options.swarm.flatten(),
+        only,
+    };
+    Campaign {
+        apis: options.api.clone(),
+        draws_nodes: options.nodes.is_none() && only.is_none(),
+        ..Campaign::new(swarm, options.seed..options.seed.saturating_add(seeds))
     }
 }
 
 fn nodes(options: &Run) -> u8 {
-    u8::try_from(options.nodes).expect("the command line allows no more than the simulator does")
+    u8::try_from(options.nodes.unwrap_or(5)).expect("the command line allows no more than the simulator does")
 }
 
 /// Returns the script that the options describe.
@@ -206,7 +206,7 @@ pub fn script(options: &Run) -> Result<Script, Failure> {
         return text.parse().map_err(|e| Failure::Usage(format!("{}: {e}", path.display())));
     }
     if options.swarm.is_some() {
-        return Ok(swarm(options.seed, &swarm_of(options)).with_api(options.api));
+        return Ok(campaign_of(options, 1).draw(options.seed).script);
     }
     let mut quiet = Script {
         protocol: options.protocol.clone(),
@@ -214,7 +214,10 @@ pub fn script(options: &Run) -> Result<Script, Failure> {
         seed: options.seed,
         until: span(options, ALONE),
         clients: Some(Workload { clients: CLIENTS, every: EVERY, keys: KEYS, mix: Mix::default() }),
-        api: options.api,
+        apis: options.api.iter().copied().collect(),
+        groups: if options.api.contains(&Api::Ranges) { 3 } else { 1 },
+        has_remote_cluster: options.api.contains(&Api::Keyspaces),
+        settle: (!options.api.is_empty()).then_some(Span::secs(180)),
         progress: Some(Expected { elections: PROGRESS_ELECTIONS }),
         ..Script::default()
     };
@@ -295,11 +298,10 @@ pub fn save(path: &Path, write: impl FnOnce(&mut BufWriter<File>) -> std::io::Re
 
 fn campaign(options: &Sim, count: u64) -> Done {
     let campaign = Campaign {
-        api: options.run.api,
         shard: options.shard,
         threads: threads(options.threads),
         stop_at_first: !options.keep_going,
-        ..Campaign::new(swarm_of(&options.run), options.run.seed..options.run.seed.saturating_add(count))
+        ..campaign_of(&options.run, count)
     };
     let bar = Progress::new(count, "seeds");
     let start = Instant::now();
@@ -314,13 +316,17 @@ fn campaign(options: &Sim, count: u64) -> Done {
     let report = report.map_err(|e| Failure::Usage(e.to_string()))?;
     let seconds = start.elapsed().as_secs_f64();
     let missing = report.situations.missing(&campaign.situations());
+    let unmet = report.pairs.unmet(campaign.swarm.only);
     if options.json {
         println!(
             "{}",
-            json!({"report": report, "missing": missing, "seconds": seconds, "threads": campaign.threads})
+            json!({
+                "report": report, "missing": missing, "unmet": unmet,
+                "seconds": seconds, "threads": campaign.threads,
+            })
         );
     } else {
-        print_campaign(&report, &missing);
+        print_campaign(&report, &missing, &unmet);
         let runs = report.runs as f64 / seconds;
         let steps = report.counts.steps as f64 / seconds;
         println!(
@@ -340,7 +346,7 @@ fn campaign(options: &Sim, count: u64) -> Done {
     }
 }
 
-fn print_campaign(report: &CampaignReport, missing: &[Situation]) {
+fn print_campaign(report: &CampaignReport, missing: &[Situation], unmet: &[Unmet]) {
     let Counts { elections, commits, crashes, faults, operations, steps, .. } = report.counts;
     println!("{} seeds, {:.0} s of virtual time", report.runs, report.virtual_nanos as f64 / 1e9);
     println!(
@@ -349,6 +355,7 @@ fn print_campaign(report: &CampaignReport, missing: &[Situation]) {
     );
     print!("{}", report.situations);
     missing.iter().for_each(|situation| println!("  never      {situation}"));
+    unmet.iter().for_each(|pairs| println!("  never met  {pairs}"));
     println!("  undecided  {} histories, whose check exceeded its limits", report.unknown);
     match report.failures.as_slice() {
         [] => println!("  verdict    all guarantees held"),

@@ -58,6 +58,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "sim",
         &[
             "protocols",
+            "api",
             "application",
             "replica",
             "auth",

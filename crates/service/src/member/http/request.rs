@@ -174,7 +174,10 @@ impl Request {
     }
 
     /// Returns the idempotency key, if there is one. Each user has their own keys.
-    pub(super) fn idempotency_key(&self, user: &str) -> Result<Option<IdempotencyKey>, ApiError> {
+    ///
+    /// # Errors
+    /// If the key is empty or too long.
+    pub fn idempotency_key(&self, user: &str) -> Result<Option<IdempotencyKey>, ApiError> {
         let Some(key) = &self.headers.idempotency_key else { return Ok(None) };
         if !(1..=KEY_BYTES_MAX).contains(&key.chars().count()) {
             return Err(invalid_key());

@@ -33,7 +33,7 @@ fn status(role: Role, epoch: u64) -> LogStatus {
 
 /// Creates three members that hold and have synced two entries of epoch 1.
 fn checkers() -> Checkers {
-    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 3, 3, 16);
+    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 0..3, 3, 16);
     for member in 0..3 {
         checkers.members[usize::from(member)].log = vec![1, 1];
         checkers.on_synced(member, 2, true);
@@ -68,7 +68,7 @@ fn a_leader_without_a_committed_entry_is_found_but_an_old_one_may_lack_it() {
 
 #[test]
 fn a_commit_without_a_majority_of_disks_is_found() {
-    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 3, 3, 16);
+    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 0..3, 3, 16);
     for member in 0..3 {
         checkers.members[usize::from(member)].log = vec![1];
         checkers.on_synced(member, 1, member == 0);
@@ -94,9 +94,9 @@ fn only_multi_paxos_counts_equal_entries_of_different_epochs_as_one() {
         promises(&checkers)
     };
     let same = payload_digest(&Payload::Command("a".into()));
-    assert_eq!(with(Checkers::new(LogProtocol::of::<MultiPaxos>(), 3, 3, 16), same), [""; 0]);
-    assert_eq!(with(Checkers::new(LogProtocol::of::<MultiPaxos>(), 3, 3, 16), same + 1), ["durability"]);
-    assert_eq!(with(Checkers::new(LogProtocol::of::<Raft>(), 3, 3, 16), same), ["durability"]);
+    assert_eq!(with(Checkers::new(LogProtocol::of::<MultiPaxos>(), 0..3, 3, 16), same), [""; 0]);
+    assert_eq!(with(Checkers::new(LogProtocol::of::<MultiPaxos>(), 0..3, 3, 16), same + 1), ["durability"]);
+    assert_eq!(with(Checkers::new(LogProtocol::of::<Raft>(), 0..3, 3, 16), same), ["durability"]);
 }
 
 /// Commits entries during a membership change, and returns the violations.
@@ -104,7 +104,7 @@ fn only_multi_paxos_counts_equal_entries_of_different_epochs_as_one() {
 /// members whose disks hold them when the first member learns of the change. After the change, the members
 /// are the first, fourth and fifth. Later the entries reach the second member's disk.
 fn commit_across_a_change(on_disk: &[u8]) -> Vec<&'static str> {
-    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 3, 5, 16);
+    let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 0..3, 5, 16);
     for member in 0..3 {
         checkers.members[usize::from(member)].log = vec![1, 1];
         checkers.on_synced(member, 2, on_disk.contains(&member));

@@ -4,7 +4,7 @@ use super::Parsed;
 use super::line::{Line, unknown};
 use crate::script::units::{Factor, Span};
 use crate::script::{
-    Action, ClockFault, DELAY_MAX, DURATION_MAX, DiskAction, HandOperation, MANUAL_KEY, Member,
+    Action, ClockFault, DELAY_MAX, DURATION_MAX, DiskAction, HandOperation, MANUAL_KEY, Member, NODES_MAX,
     NetworkChange, OneWay, OperatorChange, StateFault, Topology,
 };
 
@@ -88,7 +88,12 @@ impl Line<'_> {
         Ok(match verb {
             "add" => {
                 let member = self.member("at 3s add n6")?;
-                OperatorChange::Add { member, learner: self.accept("learner") }
+                let learner = self.accept("learner");
+                let group = match self.accept("to") {
+                    true => self.number("a group", 1, NODES_MAX.into(), "at 3s add n7 to 2")? as u8 - 1,
+                    false => 0,
+                };
+                OperatorChange::Add { member, learner, group }
             }
             "promote" => OperatorChange::Promote(self.member("at 4s promote n6")?),
             "remove" => OperatorChange::Remove(self.member("at 3s remove n2")?),

@@ -7,7 +7,7 @@ use crate::Invalid;
 use crate::script::units::Span;
 use crate::script::{
     CLIENTS_MAX, DELAY_MAX, DURATION_MAX, KEYS_MAX, Mix, NODES_MAX, Progress, Script, Timed, Transport,
-    Workload,
+    WallClocks, Workload,
 };
 use synod_protocols::catalogue::replicated_log;
 
@@ -18,10 +18,14 @@ impl Line<'_> {
                 let name = self.word("a protocol", "protocol raft")?;
                 script.protocol = replicated_log(name).unwrap_or(name).to_owned();
             }
+            "nodes" | "groups" | "remote-cluster" if !script.actions.is_empty() => {
+                return Err(format!("`{keyword}` must come before the first `at` line"));
+            }
+            "groups" => {
+                script.groups = self.number("the number of groups", 1, NODES_MAX.into(), "groups 3")? as u8
+            }
+            "remote-cluster" => script.has_remote_cluster = true,
             "nodes" => {
-                if !script.actions.is_empty() {
-                    return Err("`nodes` must come before the first `at` line".into());
-                }
                 script.nodes = self.number("the number of members", 1, NODES_MAX.into(), "nodes 5")? as u8;
             }
             "seed" => script.seed = self.number("a seed", 0, u64::MAX, "seed 7")?,
@@ -91,8 +95,13 @@ impl Line<'_> {
                 script.users = self.number("a number of users", 0, CLIENTS_MAX.into(), "users 2")? as u16;
             }
             "api" => {
-                script.api = Some(self.word("an API", "api zookeeper")?.parse().map_err(|Invalid(why)| why)?)
+                while script.apis.is_empty() || self.peek().is_some() {
+                    let name = self.word("an API", "api zookeeper consul")?;
+                    script.apis.insert(name.parse().map_err(|Invalid(why)| why)?);
+                }
             }
+            "wall-clocks" => script.wall_clocks = Some(self.wall_clocks()?),
+            "settle" => script.settle = Some(self.span("a time", Span(1), DURATION_MAX, "settle 2m")?),
             "verify" => {
                 script.verify = Some(self.span("a pause", Span::millis(1), DURATION_MAX, "verify 1s")?)
             }
@@ -121,12 +130,20 @@ impl Line<'_> {
                      `duplicate`, `reorder`, `late`, `election`, `heartbeat`, `disk`, `segment`, \
                      `message-bytes`, `window`, `tail-bytes`, `alpha`, `part-bytes`, `identity`, `lease`, \
                      `clients`, `mvcc`, `drills`, `leases`, `watchers`, `readers`, `users`, `api`, \
-                     `auto-compaction`, `verify`, `expect` or `at`",
+                     `auto-compaction`, `verify`, `groups`, `remote-cluster`, `wall-clocks`, `settle`, \
+                     `expect` or `at`",
                     "at 3s crash leader",
                 ));
             }
         }
         self.end()
+    }
+
+    fn wall_clocks(&mut self) -> Parsed<WallClocks> {
+        let example = "wall-clocks one-jumps";
+        let what = format!("one of {}", WallClocks::ALL.map(WallClocks::name).join(", "));
+        let word = self.word(&what, example)?;
+        WallClocks::ALL.into_iter().find(|it| it.name() == word).ok_or_else(|| unknown(word, &what, example))
     }
 
     fn workload(&mut self) -> Parsed<Workload> {

@@ -109,7 +109,7 @@ pub enum Fault {
     CrashCoordinator,
     /// A bank crashes after a number of steps that the seed determines. Only in the bank world.
     CrashBank,
-    /// Wall clocks jump, by seconds or by years. Only in the weak-consistency world.
+    /// Wall clocks jump, by seconds or by years. Scripts have the setting `wall-clocks` for it.
     WallClock,
     /// Wall clocks differ from the start, in some runs by more than allowed. Only in the weak-consistency
     /// world.
@@ -182,7 +182,7 @@ impl Fault {
     /// Scenarios of several steps that depend on exact timing.
     pub(super) const STORIES: [Fault; 4] = [Fault::Duel, Fault::Relay, Fault::Figure8, Fault::Deposed];
 
-    /// Faults that swarms draw from. Every protocol must tolerate all of them.
+    /// Faults that the swarms of bare protocols draw from. Every protocol must tolerate all of them.
     pub(super) const DRAWN: [Fault; 32] = {
         let mut drawn = [Fault::Crash; 32];
         let mut at = 0;
@@ -217,6 +217,31 @@ impl Fault {
             }
             DivergedState => vec![self, self, Crash, CrashLeader, Isolate, Loss],
             alone => vec![alone],
+        }
+    }
+
+    /// Returns all faults under which a cluster must keep all of its guarantees.
+    pub(crate) fn tolerated() -> impl Iterator<Item = Fault> {
+        Fault::ALL.into_iter().filter(|fault| fault.expected() == Expected::Kept)
+    }
+
+    /// True if a cluster must tolerate both faults in one run.
+    pub(super) fn combines_with(self, other: Fault) -> bool {
+        self == other || !(self.excludes(other) || other.excludes(self))
+    }
+
+    fn excludes(self, other: Fault) -> bool {
+        use Fault::*;
+        match self {
+            // Only a peer can prove that files are outdated, so the peers must stay reachable.
+            OldCopy | CutLog | Twin => !self.company().contains(&other),
+            // These move a clock by more than any lease allows.
+            LeaseDrift => other.is_story() || matches!(other, ClockJump | Timeout | Storm),
+            // Each of these may take a whole minority, or change which members are one.
+            Churn | Replaced | DamagedState | DivergedState => {
+                matches!(other, Churn | Replaced | DamagedState | DivergedState | Rot | Wipe)
+            }
+            _ => false,
         }
     }
 

@@ -18,7 +18,7 @@ impl Draft {
     /// members instead, often at all of them at once.
     pub(super) fn damage_state(&mut self, at: u64) {
         let (target, fault) = match self.victims.len() as u64 {
-            _ if self.nodes == 1 => return,
+            _ if self.group_size == 1 => return,
             0 if self.rng.chance(1, 2) => (Target::All, StateFault::Damage),
             0 => (Target::Node(self.member()), StateFault::Damage),
             count => {

@@ -6,8 +6,8 @@
 use super::actor::{Actor, Balances, BankRequest, Told};
 use super::parts::{open_sagas, plan, resume};
 use super::{BALANCE, BankOp, account};
-use crate::worlds::cluster::machine::SimMap;
-use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service, ServiceInput};
+use crate::host::map::SimMap;
+use crate::worlds::log_machine::{Context, LogMachine, MemberSettings, Service, ServiceInput};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(super) enum Work {
 }
 
 /// A member, with its disk.
-pub(super) type LogMember = ReplicaHost<Processes>;
+pub(super) type LogMember = LogMachine<Processes>;
 
 /// The processes on the log of one member.
 pub(super) struct Processes {
@@ -90,7 +90,7 @@ pub(super) fn log_member(
     };
     let cluster = ClusterId(1);
     let timing = Timing::default();
-    ReplicaHost::new(MemberSettings { protocol, cluster, id, members, seed, timing }, processes)
+    LogMachine::new(MemberSettings { protocol, cluster, id, members, seed, timing }, processes)
 }
 
 impl Service for Processes {

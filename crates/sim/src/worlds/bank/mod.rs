@@ -23,7 +23,7 @@ mod outcome;
 mod parts;
 mod recording;
 mod resource;
-mod service;
+
 mod world;
 
 pub use faults::{Expected, FAULTS, expected};
@@ -42,6 +42,7 @@ use crate::Invalid;
 use crate::script::swarm::Faults;
 use crate::script::units::Span;
 use crate::script::{Delay, Script, Transport};
+use crate::workloads::bank_service as service;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::world::Bench;
 use super::{Simulated, Simulation};
-use crate::worlds::replica_host::{Context, MemberSettings, ReplicaHost, Service, ServiceInput};
+use crate::worlds::log_machine::{Context, LogMachine, MemberSettings, Service, ServiceInput};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -175,8 +175,8 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
                     last: None,
                     log: PhantomData,
                 };
-                let mut host = ReplicaHost::new(settings, program);
-                host.options.compare_interval = Some(election * COMPARED_EVERY);
+                let mut host = LogMachine::new(settings, program);
+                host.compare_interval = Some(election * COMPARED_EVERY);
                 host
             };
             let machines = members.iter().copied().map(machine).collect();

@@ -1,22 +1,52 @@
 //! Members of a linearizable or sequential keyspace, behind the interface of the weaker levels.
 //!
-//! They are the members of the world of [keyspaces](crate::keyspaces), on Raft. Their membership is fixed.
+//! They run the server's member on Raft, and sessions use its HTTP API. Their membership is fixed.
 
 use super::Level;
 use super::member::{Member, Output, Start};
-use crate::worlds::keyspaces::member::{
-    Answer, ClientRequest, KeyspaceMember, MemberEvent, Setup, keyspace_member,
-};
-use crate::worlds::replica_host::MemberSettings;
+use crate::cluster::settings::{RETENTION, address};
+use crate::host::map::SimMap;
+use crate::workloads::http::{self, Answer};
+use crate::workloads::setup;
+use crate::worlds::log_machine::{Context, LogMachine, MemberSettings, Service, ServiceInput};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use synod_api::keyspaces as api;
 use synod_keyspaces::reads::Keys;
-use synod_keyspaces::writes::Put;
 use synod_protocols::log::{Role, Ticket};
 use synod_protocols::raft::Raft;
 use synod_protocols::weak::{Content, Event, Request, Write};
+use synod_protocols::{NodeId, Rng, Time};
+use synod_replica::clock::Clock;
+use synod_replica::identity::MemberRecord;
+use synod_replica::map::AnyMap;
 use synod_replica::{ClusterId, LogProtocol, Replica};
+use synod_replica::{Reply, StateMachine};
+use synod_service::Machine;
+use synod_service::member::{self, Config, ConnectionId, Environment, Input, Notice, Room, TaskId};
 
 /// Name of the keyspace.
 const KEYSPACE: &str = "keys";
+
+pub(super) type KeyspaceMember = LogMachine<Keyspace>;
+
+/// The services of one machine.
+pub(super) struct Keyspace {
+    level: Level,
+    config: Config,
+    map: SimMap,
+    member: member::Member,
+    facts: Facts,
+    /// The member's tickets, by those of the replica.
+    tickets: BTreeMap<Ticket, Ticket>,
+    /// The open calls, each with the ticket of its session, or `None` if it creates the keyspace.
+    calls: BTreeMap<TaskId, Option<Ticket>>,
+    last_call: TaskId,
+}
+
+struct Facts {
+    rng: Rng,
+}
 
 impl Member for KeyspaceMember {
     fn create(start: Start, joins: bool) -> KeyspaceMember {
@@ -24,53 +54,41 @@ impl Member for KeyspaceMember {
         let Start { level, id, peers: members, seed, timing, .. } = start;
         let protocol = LogProtocol::of::<Raft>();
         let cluster = ClusterId(1);
-        let setup = Setup { keyspaces: vec![(KEYSPACE, level)], counters: &["unused"], ..Setup::default() };
-        keyspace_member(MemberSettings { protocol, cluster, id, members, seed, timing }, setup)
+        let mut config = Config::new(cluster, id);
+        config.election_timeout = timing.election;
+        config.transactions.retention = RETENTION;
+        let service = Keyspace {
+            level,
+            member: member::Member::new(config.clone()),
+            config,
+            map: SimMap::new(),
+            facts: Facts { rng: Rng::new(seed ^ id.0 << 32) },
+            tickets: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            last_call: TaskId(0),
+        };
+        LogMachine::new(MemberSettings { protocol, cluster, id, members, seed, timing }, service)
     }
 
     /// Supports reads of one register, and puts. The log does not use the wall clock.
-    fn request(level: Level, request: Request) -> Option<(Ticket, ClientRequest)> {
-        let text = |token: Option<bytes::Bytes>| String::from_utf8(token?.into()).ok();
-        match request {
+    fn request(_: Level, request: Request) -> Option<(Ticket, http::Request)> {
+        let (ticket, token, mut request) = match request {
             Request::Read { ticket, token, mut names } => {
-                let keys = Keys::One(names.pop()?.key);
-                Some((
-                    ticket,
-                    ClientRequest::Read { keyspace: KEYSPACE, level, keys, at: None, token: text(token) },
-                ))
+                (ticket, token, http::Request::read(KEYSPACE, &Keys::One(names.pop()?.key), None))
             }
             Request::Write { ticket, token, mut writes } => {
                 let Write::Put { key, value } = writes.pop()? else { return None };
-                let puts = vec![Put { key, value: Some(value), condition: None }];
-                Some((
-                    ticket,
-                    ClientRequest::Write { keyspace: KEYSPACE, puts, key: None, token: text(token) },
-                ))
+                let put = api::Write { key: Some(key.into()), ..api::Write::put(value) };
+                (ticket, token, http::Request::write(KEYSPACE, vec![put]))
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        request.headers.session = token.and_then(|token| String::from_utf8(token.into()).ok());
+        Some((ticket, request))
     }
 
-    fn output(event: MemberEvent) -> Option<Output> {
-        let (ticket, answer) = match event {
-            MemberEvent::Answer(ticket, answer) => (ticket, answer),
-            MemberEvent::Broken(why) => return Some(Output::Broken(why)),
-            MemberEvent::Saga(_) | MemberEvent::Call(..) | MemberEvent::Reached(_) | MemberEvent::Held(_) => {
-                return None;
-            }
-        };
-        Some(match answer {
-            Answer::Read { mut pairs, token } => {
-                let contents = vec![Content::Value(pairs.pop().map(|(_, value)| value))];
-                Output::Event(Event::Read { ticket, contents, token: Some(token.into()) })
-            }
-            Answer::Written { token } => Output::Event(Event::Written { ticket, token: Some(token.into()) }),
-            Answer::Redirect(leader) => Output::Redirect { ticket, leader },
-            Answer::Refused(why) => Output::Refused { ticket, why },
-            Answer::Aborted => Output::Refused { ticket, why: "the write has aborted".into() },
-            Answer::Unknown => Output::Unknown { ticket },
-            Answer::Host(_) => unreachable!("sessions only read and write"),
-        })
+    fn output(event: Output) -> Option<Output> {
+        Some(event)
     }
 
     /// A member that may have lost a vote abstains for good, or does not start.
@@ -85,5 +103,138 @@ impl Member for KeyspaceMember {
 
     fn unexplained_failure(&self) -> Option<&str> {
         self.failure().filter(|_| !self.has_lost_data())
+    }
+}
+
+impl Service for Keyspace {
+    type State = Machine;
+    type Request = (Ticket, http::Request);
+    type Event = Output;
+
+    fn start(&mut self) -> Result<Machine, <Machine as StateMachine>::Error> {
+        Machine::open(AnyMap::new(self.map.clone()))
+    }
+
+    fn crash(&mut self, rng: &mut Rng) {
+        self.map.crash(rng);
+        self.member = member::Member::new(self.config.clone());
+        self.tickets.clear();
+        self.calls.clear();
+    }
+
+    fn wipe(&mut self) {
+        self.map = SimMap::new();
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.member.deadline()
+    }
+
+    fn handle(&mut self, input: ServiceInput<Self>, _: &mut Context<'_, Self>) {
+        match input {
+            ServiceInput::Request((ticket, request)) => self.call(Some(ticket), &request),
+            ServiceInput::Reply(reply) => {
+                let ticket = self.tickets.remove(&reply.ticket).expect("a request has one reply");
+                self.member.step(Input::Reply(Reply { ticket, ..reply }));
+            }
+            ServiceInput::Packet { .. } | ServiceInput::Role { .. } => {}
+        }
+    }
+
+    /// Creates the keyspace if this member leads.
+    fn prepare(&mut self, context: &mut Context<'_, Self>) {
+        if context.replica.log_status().role == Role::Leader
+            && self.calls.values().all(Option::is_some)
+            && let Some(request) =
+                setup::next_request(context.replica.machine(), KEYSPACE, self.level, &["unused"])
+        {
+            self.call(None, &request);
+        }
+    }
+
+    fn flush(&mut self, context: &mut Context<'_, Self>) {
+        let mut out = member::Outbox::default();
+        self.member.run(context.now, context.replica, &mut self.facts, &mut out);
+        for (ticket, request) in out.requests {
+            self.tickets.insert(context.submit(request), ticket);
+        }
+        for notice in out.notices {
+            if let Notice::StateError(what, error) = notice {
+                context.out.events.push(Output::Broken(format!("{what}: {error}")));
+            }
+        }
+        for (call, output) in out.outputs {
+            if let member::Output::End(result) = output
+                && let Some(Some(ticket)) = self.calls.remove(&call)
+            {
+                context.out.events.push(output_of(
+                    ticket,
+                    &Answer::of(result),
+                    context.replica.log_status().leader,
+                ));
+            }
+        }
+    }
+}
+
+impl Keyspace {
+    fn call(&mut self, ticket: Option<Ticket>, request: &http::Request) {
+        self.last_call.0 += 1;
+        self.calls.insert(self.last_call, ticket);
+        let request = member::Request::Http(Box::new(request.decoded()));
+        self.member.step(Input::Call { id: self.last_call, caller: Default::default(), request });
+    }
+}
+
+impl Environment for Facts {
+    fn random(&mut self) -> u64 {
+        self.rng.next()
+    }
+
+    fn wall_clock(&self) -> Clock {
+        Clock::default()
+    }
+
+    fn unchecked_clocks(&self) -> (Time, Duration) {
+        unreachable!("only the members of several groups compare their clocks")
+    }
+
+    fn record(&self, member: &synod_protocols::log::Member) -> Option<MemberRecord> {
+        Some(crate::cluster::node::record(member.id, synod_replica::identity::Admission::Address))
+    }
+
+    fn client_address(&self, member: NodeId) -> Option<String> {
+        Some(address(crate::engine::hosts::index(member)))
+    }
+
+    fn is_connected(&self, _: NodeId) -> bool {
+        true
+    }
+
+    fn redact_database_url(&self, url: &str) -> String {
+        url.to_owned()
+    }
+
+    fn has_room(&self, _: ConnectionId, _: Room) -> bool {
+        true
+    }
+
+    fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}
+}
+
+fn output_of(ticket: Ticket, answer: &Answer, leader: Option<NodeId>) -> Output {
+    if let Some(mut page) = answer.page() {
+        let contents = vec![Content::Value(page.pairs.pop().map(|(_, value)| value))];
+        return Output::Event(Event::Read { ticket, contents, token: page.session.map(Into::into) });
+    }
+    match (answer, leader) {
+        (Answer::Success(success), _) => {
+            Output::Event(Event::Written { ticket, token: success.session.clone().map(Into::into) })
+        }
+        (Answer::Refused(error), Some(leader)) if error.code == "not-leader" => {
+            Output::Redirect { ticket, leader }
+        }
+        (Answer::Refused(error), _) => Output::Refused { ticket, why: error.message.clone() },
+        (Answer::Unknown, _) => Output::Unknown { ticket },
     }
 }

@@ -3,6 +3,7 @@
 use super::faults::{clocks, replacement};
 use super::kinds::{self, Fate, Ledger};
 use super::member::{Member, Output, Start, TODAY};
+use super::on_log::KeyspaceMember;
 use super::operator::Operator;
 use super::outcome::{Outcome, broken};
 use super::weak_host::WeakHost;
@@ -11,7 +12,6 @@ use crate::engine::hosts::index;
 use crate::engine::{Hosts, MachineInput, Machines as _, Run, World, member};
 use crate::report::event::{Event, Sink};
 use crate::script::{self, OperatorChange, Script, Timed};
-use crate::worlds::keyspaces::member::KeyspaceMember;
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::BTreeMap;

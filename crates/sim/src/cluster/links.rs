@@ -1,0 +1,227 @@
+//! Requests between members of different groups or clusters. They share the network and its faults with the
+//! messages of the replicas.
+
+use super::member::Owner;
+use super::settings::machine_at;
+use super::{Cluster, Output, root};
+use crate::script::units::Span;
+use std::rc::Rc;
+use synod_api::participants::{Registration, RemoteIds};
+use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
+use synod_protocols::commit::Message;
+use synod_protocols::log::Ticket;
+use synod_protocols::{Describe, Wire};
+use synod_replica::PeerMessage;
+use synod_service::member::groups::{self, LinkCall, LinkRequest, LinkResponse};
+use synod_service::member::transactions::{
+    Envelope, MESSAGES_PATH, ParticipantEffect, ParticipantEvent, ParticipantQuery, QueryResult, Remote,
+};
+use synod_service::member::{Caller, Completion, Input, Request, Response, http};
+
+/// Time in which a machine refuses a connection to a process that is down.
+const REFUSAL: Span = Span::millis(2);
+
+/// A message on the network.
+#[derive(Clone)]
+pub(super) enum Packet {
+    Peer(PeerMessage),
+    Request(Rc<Exchange>),
+    Response(Rc<Exchange>, Rc<Answer>),
+}
+
+/// A request, and the process that waits for its response.
+pub(super) struct Exchange {
+    machine: u8,
+    incarnation: u32,
+    request: RemoteRequest,
+}
+
+enum RemoteRequest {
+    Group(Ticket, Box<LinkCall>),
+    Cluster(Box<Remote>, ProcessMessage),
+}
+
+pub(super) enum Answer {
+    Group(LinkResponse),
+    Cluster(Vec<Message>),
+}
+
+impl Packet {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Packet::Peer(message) => message.encode(out),
+            Packet::Request(exchange) => match &exchange.request {
+                RemoteRequest::Group(_, call) => call.request.encode(out),
+                RemoteRequest::Cluster(_, sent) => sent.message.encode(out),
+            },
+            Packet::Response(_, answer) => match &**answer {
+                Answer::Group(response) => response.encode(out),
+                Answer::Cluster(messages) => messages.encode(out),
+            },
+        }
+    }
+}
+
+impl Describe for Packet {
+    fn name(&self) -> &'static str {
+        match self {
+            Packet::Peer(message) => message.name(),
+            Packet::Request(_) => "RemoteRequest",
+            Packet::Response(..) => "RemoteResponse",
+        }
+    }
+
+    fn detail(&self) -> String {
+        match self {
+            Packet::Peer(message) => message.detail(),
+            Packet::Request(exchange) => match &exchange.request {
+                RemoteRequest::Group(_, call) => format!("{:?}", call.request),
+                RemoteRequest::Cluster(_, sent) => format!("{:?}", sent.message),
+            },
+            Packet::Response(_, answer) => match &**answer {
+                Answer::Group(response) => format!("{response:?}"),
+                Answer::Cluster(messages) => format!("{messages:?}"),
+            },
+        }
+    }
+}
+
+impl Cluster<'_> {
+    pub(super) fn call_group(&mut self, from: u8, ticket: Ticket, call: LinkCall) {
+        let to = machine_at(&call.endpoint);
+        if !self.node(to).is_up() && !self.run.network.is_cut(from, to) {
+            let refused = Completion::Link(Err("connection refused".to_owned()));
+            return self.tell_later(from, REFUSAL.0, Input::Completed(ticket, refused));
+        }
+        if let LinkRequest::Deliver { envelopes, .. } = &call.request {
+            self.envelopes += envelopes.len() as u64;
+        }
+        self.send_request(from, to, RemoteRequest::Group(ticket, Box::new(call)));
+    }
+
+    pub(super) fn call_participant(&mut self, from: u8, effect: ParticipantEffect) {
+        match effect {
+            ParticipantEffect::SendToCluster(remote, sent) => {
+                // The server's client tries the endpoints in turn, so it may reach any member that claims to
+                // lead.
+                let group = self.node(machine_at(&remote.endpoints[0])).group;
+                let leaders: Vec<u8> = self.machines_of(group).filter(|index| self.leads(*index)).collect();
+                for to in leaders {
+                    self.send_request(
+                        from,
+                        to,
+                        RemoteRequest::Cluster(Box::new(remote.clone()), sent.clone()),
+                    );
+                }
+            }
+            ParticipantEffect::Call(call) => {
+                self.each_workload(|workload, cluster| workload.on_service_call(cluster, from, &call))
+            }
+            ParticipantEffect::Sweep | ParticipantEffect::Disconnect => {}
+            ParticipantEffect::SendToDatabase(_) | ParticipantEffect::SendToService(_) => {
+                unreachable!("no workload registers such a participant")
+            }
+        }
+    }
+
+    /// Answers what the server would ask a participant before it registers it.
+    pub(super) fn query_participant(&self, query: ParticipantQuery) -> QueryResult {
+        match query {
+            ParticipantQuery::Identify(mut registration) => {
+                if let Registration::Cluster { endpoints, keyspace, found, .. } = &mut registration {
+                    *found = self.identify(self.node(machine_at(&endpoints[0])).group, keyspace);
+                    if found.is_none() {
+                        return QueryResult::Failed("the keyspace is unavailable".to_owned());
+                    }
+                }
+                QueryResult::Identified(registration)
+            }
+            ParticipantQuery::InspectDatabases => QueryResult::Databases(Vec::new()),
+            ParticipantQuery::ListPrepared(..) => QueryResult::Prepared(Vec::new()),
+            ParticipantQuery::Install(..) | ParticipantQuery::Resolve { .. } => QueryResult::Done,
+        }
+    }
+
+    pub(super) fn on_remote_request(&mut self, at: u8, exchange: Rc<Exchange>) {
+        let (caller, request) = match &exchange.request {
+            RemoteRequest::Group(_, call) => {
+                let message = groups::Request::Message {
+                    sender: call.sender,
+                    recipient: call.recipient,
+                    request: call.request.clone(),
+                };
+                (Caller::default(), Request::Link(message))
+            }
+            RemoteRequest::Cluster(remote, sent) => {
+                let body =
+                    Envelope { messages: vec![sent.message.clone()], ..remote.header.clone() }.encode();
+                // No registration has a password, so this can only be the token for replies.
+                let reply_token = remote.credentials.authorization.clone();
+                let caller = if reply_token.is_some() { Caller::default() } else { root() };
+                let request = http::Request::parse(
+                    "POST",
+                    MESSAGES_PATH,
+                    http::Headers { reply_token, ..Default::default() },
+                    body,
+                )
+                .expect("the route exists");
+                (caller, Request::Http(Box::new(request.decode(usize::MAX))))
+            }
+        };
+        self.open_call(at, Owner::Remote(exchange), caller, request);
+    }
+
+    /// Sends the response to a request. Without one, the other member times out or retries.
+    pub(super) fn respond(&mut self, from: u8, exchange: Rc<Exchange>, output: Output) {
+        let answer = match (&exchange.request, output) {
+            (_, Output::End(Ok(Response::Link(groups::Response::Message(response))))) => {
+                Answer::Group(response)
+            }
+            (RemoteRequest::Group(..), Output::End(Err(rejection))) => {
+                Answer::Group(LinkResponse::Refused { why: rejection.to_string() })
+            }
+            (_, Output::End(Ok(Response::Http(response)))) => match Envelope::decode(&response.encode().body)
+            {
+                Ok(envelope) => Answer::Cluster(envelope.messages),
+                Err(_) => return,
+            },
+            _ => return,
+        };
+        self.run.send(
+            &mut self.flight,
+            from,
+            exchange.machine,
+            Packet::Response(exchange, Rc::new(answer)),
+            false,
+        );
+    }
+
+    pub(super) fn on_remote_response(&mut self, exchange: &Exchange, answer: &Answer) {
+        let input = match (&exchange.request, answer) {
+            (RemoteRequest::Group(ticket, _), Answer::Group(response)) => {
+                Input::Completed(*ticket, Completion::Link(Ok(response.clone())))
+            }
+            (RemoteRequest::Cluster(_, sent), Answer::Cluster(messages)) => {
+                Input::Participant(Box::new(ParticipantEvent::ClusterResponded {
+                    sent: sent.clone(),
+                    result: Ok(messages.clone()),
+                }))
+            }
+            _ => unreachable!("a request is answered in kind"),
+        };
+        if self.node(exchange.machine).state.incarnation == exchange.incarnation {
+            self.tell(exchange.machine, input);
+        }
+    }
+
+    fn send_request(&mut self, machine: u8, to: u8, request: RemoteRequest) {
+        let exchange = Exchange { machine, incarnation: self.node(machine).state.incarnation, request };
+        self.run.send(&mut self.flight, machine, to, Packet::Request(Rc::new(exchange)), false);
+    }
+
+    fn identify(&self, group: u8, keyspace: &str) -> Option<RemoteIds> {
+        let cluster = self.node(self.newest(group)?).identity.as_ref()?.charter.cluster;
+        let id = self.state_of(group)?.registry().keyspace(keyspace)?.id;
+        Some(RemoteIds { cluster: coordinator_of(cluster).0.to_string(), id: id.0.to_string() })
+    }
+}

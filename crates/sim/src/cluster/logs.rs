@@ -1,0 +1,111 @@
+//! The groups of a run: their members, their leaders, and the checks of their logs.
+
+use super::Cluster;
+use super::node::{Membership, Node};
+use crate::invariants::log::Checkers;
+use crate::script::Script;
+use crate::script::dice::pick;
+use std::ops::{Index, IndexMut};
+use synod_protocols::Rng;
+use synod_protocols::log::Role;
+use synod_replica::LogProtocol;
+use synod_service::Machine;
+
+/// The checks of all logs. The index of any machine selects those of its group.
+pub(crate) struct Logs {
+    checkers: Vec<Checkers>,
+    groups: Vec<usize>,
+}
+
+impl Logs {
+    pub(super) fn new(protocol: LogProtocol, script: &Script) -> Logs {
+        let checkers =
+            |group| Checkers::new(protocol, script.founders(group), script.size(), script.limits.alpha);
+        Logs {
+            checkers: (0..script.logs()).map(checkers).collect(),
+            groups: (0..script.size()).map(|index| script.group_of(index).into()).collect(),
+        }
+    }
+
+    pub(super) fn elections(&self) -> u64 {
+        self.checkers.iter().map(|log| log.elections).sum()
+    }
+
+    /// Returns the number of committed entries in each group.
+    pub(super) fn committed(&self) -> Vec<u64> {
+        self.checkers.iter().map(Checkers::committed).collect()
+    }
+}
+
+impl Index<u8> for Logs {
+    type Output = Checkers;
+
+    fn index(&self, machine: u8) -> &Checkers {
+        &self.checkers[self.groups[usize::from(machine)]]
+    }
+}
+
+impl IndexMut<u8> for Logs {
+    fn index_mut(&mut self, machine: u8) -> &mut Checkers {
+        &mut self.checkers[self.groups[usize::from(machine)]]
+    }
+}
+
+impl Cluster<'_> {
+    pub(crate) fn node(&self, index: u8) -> &Node {
+        &self.nodes[usize::from(index)]
+    }
+
+    /// Returns the number of committed entries in the first group.
+    pub(crate) fn committed(&self) -> u64 {
+        self.logs[0].committed()
+    }
+
+    /// Returns all machines of a group, including those that are removed or not added yet.
+    pub(crate) fn machines_of(&self, group: u8) -> impl Iterator<Item = u8> + Clone {
+        (0..).zip(&self.nodes).filter(move |(_, node)| node.group == group).map(|(index, _)| index)
+    }
+
+    pub(super) fn are_peers(&self, one: u8, other: u8) -> bool {
+        self.node(one).group == self.node(other).group
+    }
+
+    /// True if a machine believes that it leads its group.
+    pub(crate) fn leads(&self, index: u8) -> bool {
+        self.node(index).replica().is_some_and(|replica| replica.log_status().role == Role::Leader)
+    }
+
+    /// Returns the leader of a group in the highest epoch.
+    pub(crate) fn leader_of(&self, group: u8) -> Option<u8> {
+        let epoch = |index: &u8| self.node(*index).replica().map(|replica| replica.log_status().epoch);
+        self.machines_of(group).filter(|index| self.leads(*index)).max_by_key(epoch)
+    }
+
+    /// Returns a random member of a group that accepts connections. It may be paused or in quarantine.
+    pub(crate) fn any_member(&self, group: u8, rng: &mut Rng) -> Option<u8> {
+        let accepts =
+            |index: &u8| self.node(*index).is_up() && self.node(*index).membership != Membership::Removed;
+        let members: Vec<u8> = self.machines_of(group).filter(accepts).collect();
+        (!members.is_empty()).then(|| pick(rng, &members))
+    }
+
+    /// Returns the machine of a group that has applied the most, among those that trust their states.
+    pub(crate) fn newest(&self, group: u8) -> Option<u8> {
+        let applied =
+            self.machines_of(group).filter_map(|index| Some((self.node(index).trusted()?.applied(), index)));
+        applied.max().map(|(_, index)| index)
+    }
+
+    /// Returns the state of [`Cluster::newest`].
+    pub(crate) fn state_of(&self, group: u8) -> Option<&Machine> {
+        Some(self.node(self.newest(group)?).replica()?.machine())
+    }
+
+    /// Returns all members of a group, including learners and those being removed. The leader's membership
+    /// counts, or without a leader, that of the member that has applied most.
+    pub(crate) fn known_members(&self, group: u8) -> Vec<u8> {
+        let Some(best) = self.leader_of(group).or_else(|| self.newest(group)) else { return Vec::new() };
+        let members = self.node(best).replica().expect("it runs").process().members();
+        members.iter().map(|member| self.logs[best].machine_of(member.id)).collect()
+    }
+}

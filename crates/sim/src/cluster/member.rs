@@ -1,0 +1,441 @@
+//! Drives the [`Member`] of each machine, and connects it to its replica and its clients.
+//!
+//! Clients read their responses after random times, and a member that yields continues after a random time.
+//! So commands, compactions and faults happen between any two steps of a call.
+
+use super::clocks::WallClock;
+use super::links::Exchange;
+use super::{Cluster, settings};
+use crate::engine::NEVER;
+use crate::engine::queue::Due;
+use crate::invariants::log::Checkers;
+use crate::script::Api;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+use synod_protocols::log::{Member as LogMember, Ticket};
+use synod_protocols::{NodeId, Rng, Time};
+use synod_replica::clock::Clock;
+use synod_replica::identity::{Admission, MemberRecord};
+use synod_replica::{ClientError, Outcome, Reply};
+use synod_service::member::{
+    self, Caller, Completion, Config, ConnectionId, Effect, Environment, Input, Member, Message, Notice,
+    Outbox, Rejection, Request, Response, Room, TaskId,
+};
+use synod_service::{Machine, Query};
+
+/// Maximum number of turns at one virtual time. More count as a busy loop.
+const TURNS_MAX: u32 = 10_000;
+/// A call that sleeps for this long waits only for changes.
+const IDLE: Duration = Duration::from_secs(60);
+/// First ticket of [`Cluster::submit`], between those of the operator and those of a member.
+pub(super) const SUBMITTED_FROM: u64 = 1 << 40;
+
+/// The services of a running machine.
+pub(super) struct Services {
+    member: Member,
+    rng: Rng,
+    /// True if the member has inputs that no run has seen.
+    has_inputs: bool,
+    /// Virtual time of the next [`Due::Member`].
+    pub(super) runs_at: u64,
+    /// Virtual time of each request that the replica has not answered.
+    pub(super) tickets: BTreeMap<Ticket, u64>,
+}
+
+/// An event of a call, for its client.
+#[derive(Debug)]
+pub(crate) enum Output {
+    /// A response that is not the last.
+    Part(Response),
+    End(Result<Response, Rejection>),
+    /// The member has crashed, or its connections were closed.
+    Lost,
+}
+
+/// The receiver of a call's outputs.
+#[derive(Clone)]
+pub(super) enum Owner {
+    /// An operation of the plain clients, by its number.
+    Operation(u32),
+    Workload(u8),
+    /// A member of another group or cluster.
+    Remote(Rc<Exchange>),
+}
+
+/// The open calls at all members. Each has a connection of its own, with the same number.
+#[derive(Default)]
+pub(super) struct Calls {
+    open: BTreeMap<TaskId, OpenCall>,
+    delayed: BTreeMap<u32, Delayed>,
+    /// Last number of a call, a delayed input or a submitted request.
+    count: u32,
+    /// Machines that have new inputs.
+    woken: VecDeque<u8>,
+}
+
+struct OpenCall {
+    machine: u8,
+    owner: Owner,
+    /// Virtual time until which the client reads nothing.
+    stalled_until: u64,
+}
+
+struct Delayed {
+    machine: u8,
+    incarnation: u32,
+    input: Input,
+}
+
+impl Services {
+    pub(super) fn new(config: Config, rng: Rng) -> Services {
+        Services {
+            member: Member::new(config),
+            rng,
+            has_inputs: false,
+            runs_at: NEVER,
+            tickets: BTreeMap::new(),
+        }
+    }
+
+    /// Draws the duration of other work. It is mostly short, but sometimes long.
+    fn delay(&mut self, election: u64) -> u64 {
+        let longest = if self.rng.chance(1, 32) { election / 2 } else { election / 200 };
+        1 + self.rng.below(longest + 1)
+    }
+}
+
+/// Returns a client with the certificate of a user.
+pub(crate) fn caller(user: &str) -> Caller {
+    Caller { certificate: Some(user.into()), ..Caller::default() }
+}
+
+/// Returns a client that may do everything.
+pub(crate) fn root() -> Caller {
+    caller(synod_auth::ROOT)
+}
+
+/// The interface for workloads.
+impl Cluster<'_> {
+    /// Begins a call at a running member.
+    pub(crate) fn call(&mut self, machine: u8, caller: Caller, request: Request) -> TaskId {
+        let workload = self.workloads.running.expect("the caller is a workload");
+        self.open_call(machine, Owner::Workload(workload), caller, request)
+    }
+
+    /// Sends more on a call, unless that has ended.
+    pub(crate) fn send_message(&mut self, call: TaskId, message: Message) {
+        if let Some(open) = self.calls.open.get(&call) {
+            self.tell(open.machine, Input::Message(call, message));
+        }
+    }
+
+    /// Leaves a call. Its member notices that after `delay`, in nanoseconds.
+    pub(crate) fn cancel(&mut self, call: TaskId, delay: u64) {
+        if let Some(open) = self.calls.open.remove(&call) {
+            self.tell_later(open.machine, delay, Input::Cancel(call));
+        }
+    }
+
+    /// Lets the client of a call read nothing until a virtual time.
+    pub(crate) fn stall(&mut self, call: TaskId, until: u64) {
+        self.calls.open.entry(call).and_modify(|open| open.stalled_until = until);
+    }
+
+    /// Passes a request to a replica, as the server's own tasks do. Returns the ticket of its reply.
+    pub(crate) fn submit(&mut self, machine: u8, request: synod_replica::Request<Query>) -> Ticket {
+        self.calls.count += 1;
+        let ticket = Ticket(SUBMITTED_FROM + u64::from(self.calls.count));
+        if self.node(machine).is_up() {
+            self.enqueue(machine, synod_replica::Input::Client { ticket, request });
+        }
+        ticket
+    }
+
+    /// Passes an input to a member's next run, unless it is down.
+    pub(crate) fn tell(&mut self, machine: u8, input: Input) {
+        if let Some(services) = &mut self.nodes[usize::from(machine)].services {
+            services.member.step(input);
+            services.has_inputs = true;
+            self.calls.woken.push_back(machine);
+        }
+    }
+
+    /// Returns the member of a running machine.
+    pub(crate) fn member(&self, machine: u8) -> Option<&Member> {
+        Some(&self.node(machine).services.as_ref()?.member)
+    }
+
+    /// Returns the machine of a call if that waits only for new changes.
+    pub(crate) fn idle_at(&self, call: TaskId) -> Option<u8> {
+        let machine = self.calls.open.get(&call)?.machine;
+        let member = self.member(machine).filter(|_| self.node(machine).trusted().is_some())?;
+        let now = self.local_time(machine);
+        let has_work = member.deadline().is_some_and(|deadline| deadline <= now);
+        (!has_work && member.sleeps_until(call)? > now + IDLE).then_some(machine)
+    }
+}
+
+impl Cluster<'_> {
+    pub(super) fn open_call(
+        &mut self,
+        machine: u8,
+        owner: Owner,
+        caller: Caller,
+        request: Request,
+    ) -> TaskId {
+        assert!(self.node(machine).is_up(), "clients connect to running members");
+        self.calls.count += 1;
+        let id = TaskId(self.calls.count.into());
+        self.calls.open.insert(id, OpenCall { machine, owner, stalled_until: 0 });
+        self.tell(
+            machine,
+            Input::Call { id, caller: Caller { connection: ConnectionId(id.0), ..caller }, request },
+        );
+        id
+    }
+
+    pub(super) fn tell_later(&mut self, machine: u8, delay: u64, input: Input) {
+        self.calls.count += 1;
+        let number = self.calls.count;
+        let incarnation = self.node(machine).state.incarnation;
+        self.calls.delayed.insert(number, Delayed { machine, incarnation, input });
+        self.run.queue.push(self.run.now + delay, Due::Input { number });
+    }
+
+    pub(super) fn on_delayed_input(&mut self, number: u32) {
+        let Delayed { machine, incarnation, input } =
+            self.calls.delayed.remove(&number).expect("it is due once");
+        if self.node(machine).state.incarnation == incarnation {
+            self.tell(machine, input);
+        } else if let Some((_, twin)) =
+            self.twin.as_mut().filter(|(at, it)| *at == machine && it.state.incarnation == incarnation)
+            && let Some(services) = &mut twin.services
+        {
+            services.member.step(input);
+        }
+    }
+
+    pub(super) fn on_credit(&mut self, call: TaskId) {
+        match self.calls.open.get(&call) {
+            Some(open) if open.stalled_until > self.run.now => {
+                self.run.queue.push(open.stalled_until, Due::Credit { call: call.0 })
+            }
+            Some(open) => self.tell(open.machine, Input::Credit(call)),
+            None => {}
+        }
+    }
+
+    pub(super) fn on_member_timer(&mut self, machine: u8) {
+        if let Some(services) = &mut self.nodes[usize::from(machine)].services
+            && services.runs_at == self.run.now
+        {
+            services.runs_at = NEVER;
+            self.run_member(machine);
+        }
+    }
+
+    pub(super) fn on_member_reply(&mut self, machine: u8, reply: Reply<Machine>) {
+        let services = self.nodes[usize::from(machine)].services.as_mut().expect("it has just made a step");
+        match services.tickets.remove(&reply.ticket) {
+            Some(_) => services.member.step(Input::Reply(reply)),
+            None => self.violation("exactly once", format!("n{} answered a request twice", machine + 1)),
+        }
+    }
+
+    /// Ends the calls of a machine that has crashed, or has lost its connections.
+    pub(super) fn lose_calls(&mut self, machine: u8) {
+        let lost: Vec<TaskId> =
+            self.calls.open.iter().filter(|(_, open)| open.machine == machine).map(|(id, _)| *id).collect();
+        for call in lost {
+            self.tell(machine, Input::Cancel(call));
+            self.deliver(machine, call, Output::Lost);
+        }
+    }
+
+    /// Gives turns to the machines with new inputs, until none has any.
+    pub(super) fn flush_members(&mut self) {
+        for _ in 0..TURNS_MAX {
+            let Some(machine) = self.calls.woken.pop_front() else { return };
+            if self.node(machine).services.as_ref().is_some_and(|services| services.has_inputs) {
+                self.run_member(machine);
+            }
+            if self.node(machine).is_awake() && !self.node(machine).inbox.is_empty() {
+                self.feed_inbox(machine);
+            }
+        }
+        self.violation("requests are bounded", format!("the members had {TURNS_MAX} turns at one time"));
+        self.run.halted = true;
+    }
+
+    /// Runs a member unless it is down or paused, and executes its outbox.
+    pub(super) fn run_member(&mut self, machine: u8) {
+        let now = self.run.now;
+        let node = &mut self.nodes[usize::from(machine)];
+        let (Some(services), Some(replica), false) =
+            (&mut node.services, &mut node.host.replica, node.state.paused)
+        else {
+            return;
+        };
+        let local = node.state.clock.at(now);
+        let mut facts = Facts {
+            now,
+            local,
+            wall: &node.wall,
+            rng: &mut services.rng,
+            log: &self.logs[machine],
+            calls: &self.calls,
+        };
+        let mut out = Outbox::default();
+        services.has_inputs = false;
+        services.member.run(local, replica, &mut facts, &mut out);
+
+        if let Some(deadline) = services.member.deadline() {
+            let at = if deadline <= local {
+                now + services.delay(self.run.script.election.0)
+            } else {
+                node.state.clock.when(deadline)
+            };
+            if at < services.runs_at {
+                services.runs_at = at;
+                self.run.queue.push(at, Due::Member { member: machine });
+            }
+        }
+
+        out.notices.into_iter().for_each(|notice| self.on_notice(machine, notice));
+        out.requests.into_iter().for_each(|(ticket, request)| self.on_request(machine, ticket, request));
+        out.effects.into_iter().for_each(|(_, ticket, effect)| self.execute(machine, ticket, effect));
+        for (call, output) in out.outputs {
+            match output {
+                member::Output::Part(part) => {
+                    let at = now + self.delay(machine);
+                    self.run.queue.push(at, Due::Credit { call: call.0 });
+                    self.deliver(machine, call, Output::Part(part));
+                }
+                member::Output::End(result) => self.deliver(machine, call, Output::End(result)),
+            }
+        }
+        self.each_workload(|workload, cluster| workload.on_served(cluster, machine));
+    }
+
+    fn on_notice(&mut self, machine: u8, notice: Notice) {
+        self.each_workload(|workload, cluster| workload.on_notice(cluster, machine, &notice));
+        match notice {
+            Notice::StateError(what, error) => {
+                // The replica finds the damage in its next turn.
+                self.enqueue(machine, synod_replica::Input::Timeout);
+                if !self.node(machine).has_state_fault {
+                    self.violation("members keep running", format!("n{}: {what}: {error}", machine + 1));
+                }
+            }
+            Notice::Warning(text) | Notice::RepeatedWarning(text) => {
+                self.note(|| format!("n{}: {text}", machine + 1))
+            }
+            _ => {}
+        }
+    }
+
+    fn on_request(&mut self, machine: u8, ticket: Ticket, request: synod_replica::Request<Query>) {
+        // ZooKeeper's pipelines must keep their order when a replica has no room, but no load here fills one.
+        let may_be_busy = self.has_faults() && self.run.script.apis.contains(&Api::ZooKeeper);
+        let services = self.nodes[usize::from(machine)].services.as_mut().expect("it has just run");
+        if may_be_busy && services.rng.chance(1, 100) {
+            return self
+                .tell(machine, Input::Reply(Reply { ticket, outcome: Outcome::Failed(ClientError::Busy) }));
+        }
+        services.tickets.insert(ticket, self.run.now);
+        self.enqueue(machine, synod_replica::Input::Client { ticket, request });
+    }
+
+    fn enqueue(&mut self, machine: u8, input: synod_replica::Input<Machine>) {
+        self.nodes[usize::from(machine)].inbox.push_back(input);
+        self.calls.woken.push_back(machine);
+    }
+
+    fn execute(&mut self, machine: u8, ticket: Ticket, effect: Effect) {
+        let hash_of = |password: synod_auth::Password| format!("hash of {}", password.0);
+        let completion = match effect {
+            Effect::HashPassword(password) => Completion::Hashed(hash_of(password)),
+            Effect::VerifyPassword { password, hash } => {
+                Completion::Verified(hash == Some(hash_of(password)))
+            }
+            Effect::Link(call) => return self.call_group(machine, ticket, call),
+            Effect::Participant(effect) => return self.call_participant(machine, *effect),
+            Effect::QueryParticipant(query) => {
+                Completion::Participant(Box::new(self.query_participant(*query)))
+            }
+            other => unreachable!("no simulated client or setting causes {other:?}"),
+        };
+        let delay = self.delay(machine);
+        self.tell_later(machine, delay, Input::Completed(ticket, completion));
+    }
+
+    fn delay(&mut self, machine: u8) -> u64 {
+        self.nodes[usize::from(machine)]
+            .services
+            .as_mut()
+            .expect("it has just run")
+            .delay(self.run.script.election.0)
+    }
+
+    fn deliver(&mut self, machine: u8, call: TaskId, output: Output) {
+        let owner = match output {
+            Output::Part(_) => self.calls.open.get(&call).map(|open| open.owner.clone()),
+            Output::End(_) | Output::Lost => self.calls.open.remove(&call).map(|open| open.owner),
+        };
+        match owner {
+            Some(Owner::Operation(number)) => self.on_operation_output(number, output),
+            Some(Owner::Workload(slot)) => self
+                .with_workload(slot, |workload, cluster| workload.on_output(cluster, machine, call, output)),
+            Some(Owner::Remote(exchange)) => self.respond(machine, exchange, output),
+            None => {}
+        }
+    }
+}
+
+/// The environment of one run of a member.
+struct Facts<'a> {
+    now: u64,
+    local: Time,
+    wall: &'a WallClock,
+    rng: &'a mut Rng,
+    log: &'a Checkers,
+    calls: &'a Calls,
+}
+
+impl Environment for Facts<'_> {
+    fn random(&mut self) -> u64 {
+        self.rng.next()
+    }
+
+    fn wall_clock(&self) -> Clock {
+        let mut wall = *self.wall;
+        wall.read(self.local, self.now)
+    }
+
+    fn unchecked_clocks(&self) -> (Time, Duration) {
+        (self.local, self.wall.shown(self.now))
+    }
+
+    fn record(&self, member: &LogMember) -> Option<MemberRecord> {
+        Some(super::node::record(member.id, Admission::Address))
+    }
+
+    fn client_address(&self, member: NodeId) -> Option<String> {
+        Some(settings::address(self.log.machine_of(member)))
+    }
+
+    fn is_connected(&self, _: NodeId) -> bool {
+        true
+    }
+
+    fn redact_database_url(&self, url: &str) -> String {
+        url.to_owned()
+    }
+
+    fn has_room(&self, connection: ConnectionId, _: Room) -> bool {
+        self.calls.open.get(&TaskId(connection.0)).is_none_or(|open| open.stalled_until <= self.now)
+    }
+
+    fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}
+}

@@ -1,0 +1,110 @@
+//! Faults of stored states, and the checks of their repair.
+
+use super::node::Node;
+use super::{Cluster, situations};
+use crate::report::event::Event;
+use crate::script::StateFault;
+use crate::script::dice::{Purpose, dice};
+use std::collections::BTreeSet;
+use synod_replica::{IntegrityEvent, RepairSource};
+
+impl Cluster<'_> {
+    pub(super) fn inject_state_fault(&mut self, index: u8, fault: StateFault) -> bool {
+        let mut rng = dice(self.run.script.seed, Purpose::Rot, index.into(), 2, self.run.now);
+        let peers: Vec<u8> = self.machines_of(self.node(index).group).collect();
+        let position = peers.partition_point(|peer| *peer < index);
+        self.has_state_faults = true;
+        let member = &mut self.nodes[usize::from(index)];
+        member.has_state_fault = true;
+        self.has_divergence |= matches!(fault, StateFault::Divergence | StateFault::Miswrite);
+        member.map.inject(fault, position as u8, peers.len() as u8, &mut rng)
+    }
+
+    pub(super) fn on_integrity(&mut self, index: u8, event: &IntegrityEvent) {
+        let n = index + 1;
+        let member = &self.nodes[usize::from(index)];
+        self.run.show(&Event::Note { text: format!("n{n}: {event}") });
+        let is_explained = match event {
+            IntegrityEvent::Damaged(_) => {
+                let replica = member.replica().expect("it has just made a step");
+                let has_diverged = replica.comparison().has_diverged(member.id);
+                let is_explained = if has_diverged {
+                    self.has_divergence
+                } else {
+                    member.has_state_fault || member.has_lost_data
+                };
+                self.nodes[usize::from(index)].damaged_at = replica.applied().0;
+                self.run.reach(if has_diverged {
+                    situations::DIVERGENCE_FOUND
+                } else {
+                    situations::DAMAGE_FOUND
+                });
+                self.run.mark("fault", || format!("n{n} finds damage"));
+                is_explained
+            }
+            IntegrityEvent::AlarmRaised => {
+                self.run.mark("fault", || format!("n{n} raises the alarm CORRUPT"));
+                self.has_divergence
+            }
+            IntegrityEvent::Repaired(source) => {
+                self.run.mark("snapshot", || format!("n{n} has repaired its state"));
+                self.reach_in_groups(situations::GROUP_STATE_REPAIRED);
+                match source {
+                    RepairSource::Peer(_) => self.run.reach(situations::REPAIRED_FROM_PEER),
+                    RepairSource::Ranges => self.run.reach(situations::REPAIRED_FROM_RANGES),
+                    RepairSource::Log => {}
+                }
+                true
+            }
+            IntegrityEvent::Interrupted(_)
+            | IntegrityEvent::Blocked
+            | IntegrityEvent::LogBlocked
+            | IntegrityEvent::AlarmCleared => true,
+        };
+        if !is_explained {
+            self.violation("repair", format!("n{n} reports without a fault: {event}"));
+        }
+    }
+
+    /// True if no source of a repair is left: all current members have a damaged state and a compacted log,
+    /// and no two have found their damage at the same index, where their ranges could be combined.
+    pub(super) fn is_beyond_repair(&self, group: u8) -> bool {
+        let mut indexes = BTreeSet::new();
+        self.current_members(group).all(|(_, member)| {
+            let Some(replica) = &member.host.replica else { return false };
+            member.map.is_damaged()
+                && replica.repair_status().is_running
+                && replica.log_status().base.0 > 0
+                && (member.map.is_lost() || indexes.insert(member.damaged_at))
+        })
+    }
+
+    /// Returns the members with their indexes, except those that lag too far to catch up from any log.
+    fn current_members(&self, group: u8) -> impl Iterator<Item = (usize, &Node)> {
+        let log_of = |member: &Node| member.replica().map(|replica| replica.log_status());
+        let logs = self.nodes.iter().filter(|node| node.group == group).filter_map(log_of);
+        let base_max = logs.clone().map(|log| log.base).max().unwrap_or_default();
+        let base_min =
+            logs.filter(|log| log.committed >= base_max).map(|log| log.base).min().unwrap_or_default();
+        let members = self.nodes.iter().enumerate().filter(move |(_, node)| node.group == group);
+        members.filter(move |(_, member)| log_of(member).is_none_or(|log| log.committed >= base_min))
+    }
+
+    /// Judges a cluster that is beyond repair. Instead of progress, its members must have raised the alarm.
+    pub(super) fn require_alarms(&mut self, group: u8) -> Option<bool> {
+        let (silent, _) = self.current_members(group).find(|(_, member)| {
+            member.replica().is_some_and(|replica| !replica.readiness().is_repair_blocked())
+        })?;
+        let why = format!("n{} cannot repair its state, but has not raised the alarm CORRUPT", silent + 1);
+        self.violation("progress", why);
+        Some(false)
+    }
+
+    /// Looks for states that were not repaired, at the end of a run with progress and comparisons.
+    pub(super) fn check_repairs(&mut self) {
+        let damaged = self.nodes.iter().position(|node| node.is_up() && node.map.needs_repair());
+        if let Some(index) = damaged.filter(|_| self.run.script.verify.is_some()) {
+            self.violation("repair", format!("n{} has not repaired its state", index + 1));
+        }
+    }
+}

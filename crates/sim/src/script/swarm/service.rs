@@ -1,0 +1,180 @@
+//! Random scripts for the whole service. As in FoundationDB, each seed draws a topology, several workloads,
+//! and faults whose combination the service must tolerate.
+
+use super::{Draft, Expected, Fault, Swarm, faults_end, protocol_swarm, set_leases, settings, state_faults};
+use crate::script::dice::{Purpose, dice, pick};
+use crate::script::parse::SEGMENT_BYTES_MIN;
+use crate::script::units::Span;
+use crate::script::{Action, Api, Delay, Limits, NODES_MAX, Script, Target, Timed, Transport, WallClocks};
+use synod_protocols::Rng;
+
+/// Minimum size of the entries in a message, in bytes. The clients of other APIs write much. With smaller
+/// messages and a slow disk, a correct cluster catches up too late for the check of its progress.
+const MESSAGE_BYTES_MIN: u32 = 1_500;
+
+/// A random script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Drawn {
+    /// The script.
+    pub script: Script,
+    /// Kinds of its faults.
+    pub faults: Vec<Fault>,
+}
+
+/// Generates the script of a seed. It has the clients of the `required` APIs, and others at random.
+///
+/// With only one kind of fault and no required API, it is the script of [`swarm`](super::swarm).
+pub fn service_swarm(seed: u64, swarm: &Swarm, required: &[Api]) -> Drawn {
+    let (mut script, fault_rng, story) = settings(seed, swarm);
+    let rng = &mut dice(seed, Purpose::Swarm, 4, 0, 0);
+    // Stories depend on exact timing, which other clients and faults would disturb.
+    if required.is_empty() && (swarm.only.is_some() || story.is_some() && rng.chance(1, 2)) {
+        return protocol_swarm(seed, swarm);
+    }
+
+    script.apis.extend(required);
+    if swarm.only.is_none_or(|fault| fault.expected() == Expected::Kept) {
+        draw_workloads(&mut script, rng);
+    }
+    draw_topology(&mut script, rng);
+    draw_wall_clocks(&mut script, rng);
+    fit_to_load(&mut script);
+
+    let kinds = swarm.only.map_or_else(|| draw_faults(&mut script, rng), |fault| vec![fault]);
+    let mut faults = Draft::new(fault_rng, &script, faults_end(&script), Some(kinds[0]));
+    // Faults during the setup test joining, but leave little time for the clients.
+    if script.has_keyspaces() && rng.chance(2, 3) {
+        faults.begin = script.setup_end().0;
+    }
+    faults.used.extend(kinds.iter().filter(|kind| kind.has_leases()));
+    faults.kinds = kinds;
+    faults.draw_only(swarm.only);
+    let mut drawn = faults.complete(script, swarm.only);
+
+    // With these seeds, ZooKeeper's connections outlast a partition. Comparisons need long segments.
+    let script = &mut drawn.script;
+    if script.apis.contains(&Api::ZooKeeper) && seed % 9 == 2 && script.nodes > 2 && script.verify.is_none() {
+        begin_with_snapshot(script);
+    }
+    drawn
+}
+
+fn draw_workloads(script: &mut Script, rng: &mut Rng) {
+    // A campaign for certain APIs spends less of its time on the others.
+    let rarity = if script.apis.is_empty() { 1 } else { 2 };
+    for api in Api::ALL {
+        let one_in = match api {
+            Api::Locks | Api::Consul | Api::ZooKeeper => 3,
+            Api::Keyspaces => 5,
+            Api::Ranges => 7,
+        };
+        script.apis.extend(rng.chance(1, rarity * one_in).then_some(api));
+    }
+    if rng.chance(1, 4) {
+        script.users = 2;
+    }
+}
+
+fn draw_topology(script: &mut Script, rng: &mut Rng) {
+    if script.apis.contains(&Api::Ranges) || rng.chance(1, 10) {
+        script.groups = pick(rng, &[2, 3, 3, 3]);
+    }
+    script.has_remote_cluster = script.apis.contains(&Api::Keyspaces) && rng.chance(3, 4);
+
+    script.has_remote_cluster &= script.initial_size() <= NODES_MAX;
+    while script.initial_size() > NODES_MAX {
+        script.groups -= 1;
+    }
+    if script.groups == 1 {
+        script.apis.remove(&Api::Ranges);
+    }
+}
+
+fn draw_wall_clocks(script: &mut Script, rng: &mut Rng) {
+    use WallClocks::*;
+    script.wall_clocks = match (script.groups, script.apis.contains(&Api::Keyspaces)) {
+        (1, true) => rng.chance(1, 2).then_some(Arbitrary),
+        (1, false) => rng.chance(1, 6).then_some(Arbitrary),
+        // One member or group would have half of the votes.
+        _ if script.nodes < 3 => Some(AtLimit),
+        // These clients expect fresh reads, which several groups promise only if most clocks are right.
+        (_, true) => Some(pick(rng, &[AtLimit, OneJumps, GroupJumps])),
+        (_, false) => {
+            Some(pick(rng, &[AtLimit, AtLimit, OneJumps, Unnoticed, Unnoticed, GroupJumps, WrongFromStart]))
+        }
+    };
+}
+
+/// Gives the cluster the capacity that its clients need.
+fn fit_to_load(script: &mut Script) {
+    if !script.apis.is_empty() {
+        script.limits.message_bytes = script.limits.message_bytes.max(MESSAGE_BYTES_MIN);
+    }
+    // The timeouts of transactions do not depend on the election timeout. On slow machines all would abort.
+    if script.has_keyspaces() {
+        script.election = script.election.min(Span::millis(120));
+        script.heartbeat = Span(script.election.0 / 3);
+        script.latency = Delay::Uniform(Span::millis(1), Span::millis(6));
+        script.disk = Delay::Uniform(Span::millis(1), Span::millis(3));
+        script.limits = Limits { tail_bytes: script.limits.tail_bytes, ..Limits::default() };
+        script.segment = script.segment.min(16 << 10);
+    }
+}
+
+/// Draws kinds of faults that are tolerated together, and makes the settings that they need. The first kind
+/// is the most frequent one, and decides which others are possible.
+fn draw_faults(script: &mut Script, rng: &mut Rng) -> Vec<Fault> {
+    let all: Vec<Fault> = Fault::tolerated().collect();
+    // Faults that exclude many others would be rare if they were not often drawn first.
+    let exclusive: Vec<Fault> = Fault::tolerated().filter(|fault| fault.company() != [*fault]).collect();
+    let candidates = if rng.chance(1, 3) { &exclusive } else { &all };
+    let first = pick(rng, candidates);
+    let mut kinds = vec![first];
+    for _ in 0..pick(rng, &[1, 2, 4, 12, 40]) {
+        let other = pick(rng, &all);
+        if kinds.iter().all(|kind| kind.combines_with(other)) {
+            kinds.push(other);
+        }
+    }
+    kinds.extend(vec![first; kinds.len() / 3]);
+
+    for kind in kinds.clone() {
+        match kind {
+            Fault::LeaseDrift => {
+                set_leases(script, rng, kind);
+                kinds.extend(kind.company());
+            }
+            Fault::DamagedState | Fault::DivergedState => state_faults::configure(script, kind),
+            Fault::Duplicate | Fault::Reorder | Fault::Late => script.transport = Transport::Datagrams,
+            _ => {}
+        }
+    }
+    kinds
+}
+
+/// Isolates a follower until it needs a snapshot, before all other faults. Random faults rarely do that
+/// to a member that keeps its clients.
+fn begin_with_snapshot(script: &mut Script) {
+    let [isolated, healed, end] = [5, 14, 17].map(|elections| Span(elections * script.election.0));
+    script.actions.iter_mut().for_each(|timed| timed.at.0 += end.0);
+    script.actions.push(Timed { at: isolated, action: Action::Isolate(Target::Follower) });
+    script.actions.push(Timed { at: healed, action: Action::HealAll });
+    Timed::sort(&mut script.actions);
+    script.until.0 += end.0;
+    script.segment = SEGMENT_BYTES_MIN;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generated_scripts_can_be_parsed_and_require_that_all_work_finishes() {
+        for seed in 0..1000 {
+            let swarm = Swarm { nodes: (seed % 15) as u8 + 1, ..Swarm::default() };
+            let script = service_swarm(seed, &swarm, &[]).script;
+            assert_eq!(script.to_string().parse().as_ref(), Ok(&script), "{script}");
+            assert!(script.settle.is_some(), "{script}");
+        }
+    }
+}

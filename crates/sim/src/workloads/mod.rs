@@ -1,0 +1,85 @@
+//! The clients of the simulated [cluster](crate::cluster), and the checks of what they receive.
+//!
+//! A script selects any number of workloads, which then share the members and the faults. To add one,
+//! implement [`Workload`], give it a name in [`Api`], and list it in this file.
+
+pub(crate) mod bank_service;
+mod clocks;
+mod consul;
+mod etcd;
+mod holders;
+pub(crate) mod http;
+pub(crate) mod joining;
+mod keyspaces;
+mod locks;
+mod ranges;
+pub(crate) mod setup;
+mod zookeeper;
+
+use crate::cluster::{Cluster, Workload, situations};
+use crate::report::event::Sink;
+use crate::report::outcome::Outcome;
+use crate::report::situations::Situation;
+use crate::script::dice::{Purpose, dice};
+use crate::script::swarm::Fault;
+use crate::script::{Api, Script};
+use synod_protocols::Rng;
+use synod_replica::LogProtocol;
+
+/// One millisecond of virtual time.
+const MS: u64 = 1_000_000;
+
+/// The name of an invariant, and the details of its violation.
+type Violation = (&'static str, String);
+
+/// Runs a script with `protocol`.
+pub(crate) fn run_script(protocol: LogProtocol, script: &Script, sink: &mut dyn Sink) -> Outcome {
+    let mut workloads: Vec<Box<dyn Workload>> = vec![Box::new(etcd::Etcd::new(script))];
+    workloads.extend(script.apis.iter().map(|api| workload(*api, script)));
+    if script.groups > 1 {
+        workloads.push(Box::new(joining::Joining::new(script, clocks::declared_error(script))));
+    }
+    if script.checks_wall_clocks() {
+        workloads.push(Box::new(clocks::Clocks::new(script)));
+    }
+    Cluster::new(protocol, script, workloads, sink).finish()
+}
+
+/// Returns the situations that a long campaign must reach, if all of its runs have these APIs.
+pub(crate) fn situations(apis: &[Api], only: Option<Fault>) -> Vec<Situation> {
+    let of_api = |api: &Api| match api {
+        Api::Locks => [holders::ALL, locks::ALL].concat(),
+        Api::Consul => [holders::ALL, consul::ALL].concat(),
+        Api::ZooKeeper => zookeeper::ALL.to_vec(),
+        Api::Keyspaces => [keyspaces::ALL, clocks::ALL].concat(),
+        Api::Ranges => [ranges::ALL, joining::ALL, situations::IN_GROUPS].concat(),
+    };
+    match (only, apis) {
+        (Some(fault), _) => situations::of_fault(fault),
+        (None, []) => {
+            [situations::REPLICATION, situations::MVCC, situations::DRILLS, etcd::situations::ALL].concat()
+        }
+        (None, apis) => apis.iter().flat_map(of_api).collect(),
+    }
+}
+
+fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
+    match api {
+        Api::Locks => Box::new(locks::LockWorkload::new(script)),
+        Api::Consul => Box::new(consul::ConsulWorkload::new(script)),
+        Api::ZooKeeper => Box::new(zookeeper::ZooKeeper::new(script)),
+        Api::Keyspaces => Box::new(keyspaces::Transactions::new(script)),
+        Api::Ranges => Box::new(ranges::Ranges::new(script)),
+    }
+}
+
+/// Returns the random numbers of one actor of a workload.
+fn rng_of(script: &Script, api: Api, actor: u64) -> Rng {
+    dice(script.seed, Purpose::Api, actor, api as u64, 0)
+}
+
+fn report(cluster: &mut Cluster<'_>, checked: Result<(), Violation>) {
+    if let Err((promise, why)) = checked {
+        cluster.violation(promise, why);
+    }
+}

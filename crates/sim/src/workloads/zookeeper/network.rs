@@ -1,0 +1,125 @@
+//! The connections between clients and members.
+//!
+//! A connection keeps the order of its frames, and sometimes delays them for long. So the requests of a
+//! connection can arrive after its client has moved to another member.
+
+use super::{CLOSED_BY_SNAPSHOT, CLOSED_WITHOUT_LEADER, Cluster};
+use bytes::{Bytes, BytesMut};
+use std::collections::{BTreeMap, VecDeque};
+use synod_protocols::Rng;
+
+use crate::cluster::{Alarms, Output, root};
+use synod_service::member::{Message, Request, Response, TaskId, zookeeper};
+use synod_zookeeper::protocol::{Zxid, split_frame};
+
+/// Number of a connection.
+pub(super) type LinkId = TaskId;
+
+/// A frame for a client, and the zxid of the member that sent it.
+pub(super) type Frame = (Bytes, Zxid);
+
+pub(super) enum Alarm {
+    /// The client with this number acts.
+    Client(usize),
+    /// The next frame of a connection arrives at its client.
+    AtClient(LinkId),
+    /// The next frames of a connection arrive at its member.
+    AtMember(LinkId),
+    /// The clients with passwords, and their administrator, act.
+    Logins,
+}
+
+pub(super) struct Network {
+    links: BTreeMap<LinkId, Link>,
+    pub(super) alarms: Alarms<Alarm>,
+    rng: Rng,
+}
+
+/// A connection. In both directions, `None` is its end.
+#[derive(Default)]
+struct Link {
+    to_member: VecDeque<Option<Vec<u8>>>,
+    to_client: VecDeque<Option<Frame>>,
+}
+
+impl Network {
+    pub(super) fn new(rng: Rng) -> Network {
+        Network { links: BTreeMap::new(), alarms: Alarms::new(), rng }
+    }
+
+    /// Connects to a member. If the script has users, the client has the certificate of `root`.
+    pub(super) fn open(&mut self, cluster: &mut Cluster<'_>, member: u8) -> LinkId {
+        let subject = (cluster.run.script.users > 0).then(|| "CN=root".to_owned());
+        let caller = if subject.is_some() { root() } else { Default::default() };
+        let link = cluster.call(member, caller, Request::ZooKeeper(zookeeper::Request::Connect { subject }));
+        self.links.insert(link, Link::default());
+        link
+    }
+
+    pub(super) fn has(&self, link: LinkId) -> bool {
+        self.links.contains_key(&link)
+    }
+
+    /// Sends a client's frames, or the end of its connection.
+    pub(super) fn send(&mut self, cluster: &mut Cluster<'_>, link: LinkId, bytes: Option<Vec<u8>>) {
+        self.link(link).to_member.push_back(bytes);
+        self.deliver_later(cluster, Alarm::AtMember(link));
+    }
+
+    pub(super) fn receive(&mut self, link: LinkId) -> Option<Frame> {
+        self.link(link).to_client.pop_front().expect("each frame has one alarm")
+    }
+
+    pub(super) fn on_arrival(&mut self, cluster: &mut Cluster<'_>, link: LinkId) {
+        match self.link(link).to_member.pop_front().expect("each write has one alarm") {
+            Some(bytes) => cluster.send_message(link, Message::Frames(frames(&bytes).collect())),
+            None => cluster.cancel(link, 0),
+        }
+    }
+
+    pub(super) fn on_output(&mut self, cluster: &mut Cluster<'_>, member: u8, link: LinkId, output: Output) {
+        match output {
+            Output::Part(Response::ZooKeeper(zookeeper::Response::Frames { bytes, .. })) => {
+                let zxid = cluster
+                    .node(member)
+                    .replica()
+                    .expect("it has responded")
+                    .machine()
+                    .models()
+                    .zookeeper
+                    .zxid();
+                return frames(&bytes).for_each(|frame| self.respond(cluster, link, Some((frame, zxid))));
+            }
+            Output::End(Ok(Response::ZooKeeper(zookeeper::Response::Closed(why)))) => {
+                if why.contains("no quorum") {
+                    cluster.run.reach(CLOSED_WITHOUT_LEADER);
+                } else if why.contains("lagged") {
+                    cluster.run.reach(CLOSED_BY_SNAPSHOT);
+                }
+            }
+            _ => {}
+        }
+        self.respond(cluster, link, None);
+    }
+
+    fn respond(&mut self, cluster: &mut Cluster<'_>, link: LinkId, frame: Option<Frame>) {
+        self.link(link).to_client.push_back(frame);
+        self.deliver_later(cluster, Alarm::AtClient(link));
+    }
+
+    fn link(&mut self, link: LinkId) -> &mut Link {
+        self.links.get_mut(&link).expect("it was opened")
+    }
+
+    fn deliver_later(&mut self, cluster: &mut Cluster<'_>, alarm: Alarm) {
+        let election = cluster.run.script.election.0;
+        let longest = if self.rng.chance(1, 32) { election } else { election / 50 };
+        let delay = self.rng.below(longest + 1);
+        self.alarms.set(cluster, delay, alarm);
+    }
+}
+
+pub(super) fn frames(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
+    let mut rest = BytesMut::from(bytes);
+    std::iter::from_fn(move || split_frame(&mut rest, usize::MAX).expect("the frames are whole"))
+}
