@@ -255,6 +255,14 @@ impl Cluster {
         self.incarnations.iter_mut().filter_map(|it| it.disk.as_mut()).try_for_each(Disk::write_back)
     }
 
+    /// Records that all restarted nodes are ready.
+    ///
+    /// # Errors
+    /// As [`Disk::on_ready`].
+    pub fn on_ready(&mut self) -> io::Result<()> {
+        self.incarnations.iter_mut().filter_map(|it| it.disk.as_mut()).try_for_each(Disk::on_ready)
+    }
+
     /// Discards the unsynced writes of a killed node.
     ///
     /// # Errors

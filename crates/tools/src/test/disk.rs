@@ -35,6 +35,9 @@ pub struct Disk {
     files: Files,
     /// Length of the trace up to which all writes count as durable.
     written_back: u64,
+    /// Length of the trace when the node was ready. Earlier writes, such as a PID file, are no evidence that
+    /// the clients' data is in the directory.
+    ready_at: Option<u64>,
     /// Length of the trace when the node was killed. `None` until all its processes have ended.
     killed_at: Option<u64>,
 }
@@ -43,7 +46,7 @@ pub struct Disk {
 pub enum Loss {
     /// These files have lost unsynced changes.
     Discarded(Vec<PathBuf>),
-    /// The node has written nothing to its data directory.
+    /// The node has written nothing to its data directory since its startup.
     Idle,
     /// Nothing was discarded because of this error, but another attempt may succeed.
     Skipped(Error),
@@ -66,7 +69,7 @@ impl Disk {
         let mut strace = STRACE.command(&STRACE_OPTIONS)?;
         strace.arg("--output").arg(&trace).arg("--");
         *command = wrap(strace, command);
-        Ok(Disk { data: data.to_owned(), trace, files, written_back: 0, killed_at: None })
+        Ok(Disk { data: data.to_owned(), trace, files, written_back: 0, ready_at: None, killed_at: None })
     }
 
     /// Treats all writes so far as durable.
@@ -75,6 +78,15 @@ impl Disk {
     /// As [`Disk::trace_len`].
     pub fn write_back(&mut self) -> io::Result<()> {
         self.written_back = self.trace_len()?;
+        self.on_ready()
+    }
+
+    /// Records the end of the node's startup, unless that is known already.
+    ///
+    /// # Errors
+    /// As [`Disk::trace_len`].
+    pub fn on_ready(&mut self) -> io::Result<()> {
+        self.ready_at.get_or_insert(self.trace_len()?);
         Ok(())
     }
 
@@ -123,15 +135,17 @@ impl Disk {
         let len = self.killed_at.ok_or_else(|| io::Error::other("its processes have not ended"))?;
         let events = parse(BufReader::new(File::open(&self.trace)?.take(len)), &self.data)?;
         let (early, late) = events.split_at(events.partition_point(|it| it.position <= self.written_back));
+        let (startup, late) = late.split_at(late.partition_point(|it| Some(it.position) <= self.ready_at));
 
         let mut files = self.files.clone();
         early.iter().for_each(|event| files.apply(event));
         files.sync_all();
+        startup.iter().for_each(|event| files.apply(event));
         let writes = files.writes();
         late.iter().for_each(|event| files.apply(event));
         let has_written = files.writes() > writes;
         match files.discard_unsynced(scratch) {
-            Ok(files) if files.is_empty() && !has_written => Ok(Loss::Idle),
+            Ok(_) if !has_written => Ok(Loss::Idle),
             Err(error @ Error::ContentMismatch(_)) => Ok(Loss::Skipped(error)),
             discarded => discarded.map(Loss::Discarded),
         }

@@ -51,9 +51,11 @@ pub async fn run(load: &Load<'_>, cluster: &mut Cluster, mut rng: Rng) -> Result
                 format!("after the fault `{} {}`, {message}", step.fault, cluster.names(step.victims()));
             problem
         })?;
-        if effect == Effect::Missed && retries < RETRIES_MAX {
+        if effect.is_void() && retries < RETRIES_MAX {
             retries += 1;
-            step.order.rotate_left(1);
+            if effect == Effect::Missed {
+                step.order.rotate_left(1);
+            }
             steps.push(step);
         } else {
             retries = 0;
@@ -74,7 +76,9 @@ pub fn untested(plan: &Plan, bands: &[Band]) -> Option<String> {
         };
         if own.is_empty() {
             missing.push(name);
-        } else if own.iter().all(|band| band.effect == Effect::Missed) {
+        } else if let Some(Band { nodes, detail, .. }) = untraceable(&own) {
+            return Some(format!("the fault {fault} had no effect on {nodes}, because {detail}"));
+        } else if own.iter().all(|band| band.effect.is_void()) {
             let why = match fault {
                 Fault::Clock => "no node read its wall clock. Remove the fault",
                 _ if fault.is_power_loss() => own[0].detail.as_str(),
@@ -91,6 +95,17 @@ pub fn untested(plan: &Plan, bands: &[Band]) -> Option<String> {
     }
     let is_needed = !missing.is_empty() && (plan.are_faults_named || missing.len() == plan.faults.len());
     is_needed.then(|| format!("these faults were not injected: {}. Use a longer --for", missing.join(", ")))
+}
+
+/// Returns a skipped power loss that neither a retry nor another one on the same nodes has made up for.
+/// Success elsewhere is not enough, since a leader may write in other ways than its followers.
+fn untraceable<'a>(bands: &[&'a Band]) -> Option<&'a Band> {
+    let is_applied = |band: &&Band| band.effect == Effect::Applied;
+    let attempts = bands.split_inclusive(is_applied).flat_map(|bands| bands.chunks(RETRIES_MAX + 1));
+    let mut failed = attempts.filter(|attempts| !attempts.iter().any(is_applied)).flatten().copied();
+    failed.find(|band| {
+        band.effect == Effect::Skipped && !bands.iter().any(|it| is_applied(it) && it.nodes == band.nodes)
+    })
 }
 
 /// Compacts in bursts, without end.
@@ -172,12 +187,22 @@ fn minority(count: usize) -> usize {
 async fn inject_and_settle(load: &Load<'_>, cluster: &mut Cluster, step: &Step) -> Result<Effect, Problem> {
     let effect = inject(load, cluster, step).await?;
     cluster.settle().await?;
+    cluster.on_ready()?;
     Ok(effect)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_power_loss_on_another_node_does_not_make_up_for_skipped_ones() {
+        let skipped = Band { nodes: "n1".into(), effect: Effect::Skipped, ..Band::default() };
+        let applied = Band { nodes: "n2".into(), ..Band::default() };
+        assert!(untraceable(&[&applied, &skipped]).is_some());
+        assert!(untraceable(&[&skipped, &skipped, &skipped, &applied]).is_some());
+        assert!(untraceable(&[&skipped, &applied]).is_none(), "the retry has hit the new leader");
+    }
 
     #[test]
     fn a_seed_determines_a_round_with_each_fault_once() {

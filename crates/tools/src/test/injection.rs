@@ -130,7 +130,7 @@ impl Injection<'_> {
                 Loss::Idle => {}
                 Loss::Skipped(error) => {
                     self.load.band(band).detail = error.to_string();
-                    return Ok(Effect::Missed);
+                    return Ok(Effect::Skipped);
                 }
             }
         }

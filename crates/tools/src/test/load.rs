@@ -44,6 +44,15 @@ pub enum Effect {
     Refused,
     /// The fault has met no traffic, no write or no reading of the clock.
     Missed,
+    /// A power loss has discarded nothing, because the node's writes could not be followed.
+    Skipped,
+}
+
+impl Effect {
+    /// True if the injection has tested nothing.
+    pub fn is_void(self) -> bool {
+        matches!(self, Effect::Missed | Effect::Skipped)
+    }
 }
 
 pub struct Load<'a> {

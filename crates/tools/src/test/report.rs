@@ -72,7 +72,7 @@ impl Report<'_> {
                 "from": band.from.as_secs_f64(),
                 "to": band.to.unwrap_or_default().as_secs_f64(),
                 "refused": band.effect == Effect::Refused,
-                "missed": band.effect == Effect::Missed,
+                "missed": band.effect.is_void(),
                 "detail": band.detail,
                 "failover": band.has_failed_over,
             })
@@ -187,7 +187,7 @@ impl Report<'_> {
         let counts = self.plan.faults.iter().map(ToString::to_string).chain(nemesis).map(|fault| {
             let bands = self.recording.bands.iter().filter(|band| band.fault == fault);
             let count = |effect| bands.clone().filter(|band| band.effect == effect).count();
-            match (count(Effect::Refused), count(Effect::Missed)) {
+            match (count(Effect::Refused), count(Effect::Missed) + count(Effect::Skipped)) {
                 (0, 0) => format!("{} {fault}", bands.count()),
                 (0, missed) => format!("{} {fault} ({missed} without effect)", bands.count()),
                 (refused, _) => format!("{} {fault} ({refused} refused)", bands.count()),

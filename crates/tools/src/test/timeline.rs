@@ -1,7 +1,7 @@
 //! Faults, changes of leader and evidence in the time of a run, for its report.
 
 use super::chart::{ended, seconds};
-use super::load::{Band, Effect};
+use super::load::Band;
 use super::run::Recording;
 use super::workload::Workload;
 use std::collections::BTreeMap;
@@ -79,7 +79,7 @@ fn describe(band: &Band) -> String {
     let mut parts = vec![format!("{} for {:.1} s", name.trim_end(), length.as_secs_f64())];
     parts.extend(Some(band.detail.clone()).filter(|detail| !detail.is_empty()));
     parts.extend((band.has_failed_over == Some(false)).then(|| "the leader did not change".into()));
-    parts.extend((band.effect == Effect::Missed).then(|| "without effect".into()));
+    parts.extend(band.effect.is_void().then(|| "without effect".into()));
     parts.join(", ")
 }
 
