@@ -94,6 +94,9 @@ impl Session {
     }
 
     /// Creates a session with the endpoints, the timeout and the user of a command.
+    ///
+    /// # Errors
+    /// The user's password is missing.
     pub fn of(cluster: &Cluster) -> Result<Session, CallError> {
         let user = cluster.login.name_and_password().map_err(|error| Error::Invalid(error.to_string()))?;
         let login = user.map(|(name, password)| Login::new(name, password));
@@ -137,12 +140,18 @@ impl Session {
     }
 
     /// Sends a GET request.
+    ///
+    /// # Errors
+    /// See [`CallError`], which tells if the request may have been applied.
     pub async fn read(&mut self, path: &str) -> Result<Value, CallError> {
         self.call(Method::GET, path, None).await
     }
 
     /// Sends a request and retries it until it is answered or the timeout expires. After an unknown outcome,
     /// only GET requests are retried.
+    ///
+    /// # Errors
+    /// See [`CallError`], which tells if the request may have been applied.
     pub async fn call(
         &mut self,
         method: Method,
@@ -154,6 +163,9 @@ impl Session {
 
     /// Sends a change with an idempotency key, and retries it after unknown outcomes too. It takes effect at
     /// most once. See [`new_key`].
+    ///
+    /// # Errors
+    /// See [`CallError`], which tells if the request may have been applied.
     pub async fn call_once(
         &mut self,
         method: Method,
@@ -196,11 +208,17 @@ pub fn client_of(endpoint: &str) -> HttpClient {
 /// Requests with the bodies of [`synod_api`]. The body `()` stands for none.
 impl Session {
     /// Same as [`Session::read`], with a typed response.
+    ///
+    /// # Errors
+    /// See [`CallError`], which tells if the request may have been applied.
     pub async fn get<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, CallError> {
         decode(self.read(path).await?)
     }
 
     /// Same as [`Session::call`], with typed bodies.
+    ///
+    /// # Errors
+    /// See [`CallError`], which tells if the request may have been applied.
     pub async fn send<T: DeserializeOwned>(
         &mut self,
         method: Method,
@@ -211,6 +229,9 @@ impl Session {
     }
 
     /// Same as [`Session::call_once`], with typed bodies.
+    ///
+    /// # Errors
+    /// See [`CallError`], which tells if the request may have been applied.
     pub async fn send_once<T: DeserializeOwned>(
         &mut self,
         method: Method,
@@ -233,11 +254,17 @@ fn decode<T: DeserializeOwned>(response: Value) -> Result<T, CallError> {
 }
 
 /// Sends one request of a command, without a body. `path` is, for example, `/v1/sagas`.
+///
+/// # Errors
+/// See [`CallError`], which tells if the request may have been applied.
 pub fn call<T: DeserializeOwned>(cluster: &Cluster, method: Method, path: &str) -> Result<T, CallError> {
     send(cluster, method, path, &())
 }
 
 /// Sends one request of a command.
+///
+/// # Errors
+/// See [`CallError`], which tells if the request may have been applied.
 pub fn send<T: DeserializeOwned>(
     cluster: &Cluster,
     method: Method,
@@ -254,6 +281,9 @@ pub fn print_json(body: &impl Serialize) {
 
 /// Repeats an idempotent request until it succeeds, is refused with a status from 400 to 499, or the time is
 /// up.
+///
+/// # Errors
+/// The error of the last attempt.
 pub async fn insist<T>(
     until: Instant,
     mut attempt: impl AsyncFnMut() -> Result<T, CallError>,

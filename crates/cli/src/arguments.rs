@@ -40,11 +40,17 @@ pub struct Login {
 impl Login {
     /// Returns the header `Authorization` with the user's password, if there is a user. A member verifies it
     /// without a quorum.
+    ///
+    /// # Errors
+    /// [`PasswordError::Missing`] if there is a user without a password.
     pub fn basic(&self) -> Result<Option<String>, PasswordError> {
         Ok(self.name_and_password()?.map(|(name, password)| basic_authorization(name, password)))
     }
 
     /// Returns the user's name and password, if there is a user.
+    ///
+    /// # Errors
+    /// [`PasswordError::Missing`] if there is a user without a password.
     pub fn name_and_password(&self) -> Result<Option<(&str, &str)>, PasswordError> {
         let Some(User { name, password }) = &self.user else { return Ok(None) };
         let password = password.as_deref().ok_or(PasswordError::Missing)?;
@@ -65,6 +71,9 @@ pub struct PasswordSource {
 
 impl PasswordSource {
     /// Returns the password, or `None` without a source.
+    ///
+    /// # Errors
+    /// The source cannot be read, or the password is empty or too long.
     pub fn read(&self) -> Result<Option<String>, PasswordError> {
         let (text, from) = match (&self.password_env, &self.password_file) {
             (Some(name), _) => {
@@ -198,6 +207,9 @@ fn demo_endpoints() -> &'static str {
 }
 
 /// Returns the full name of a replicated log, given any of its names.
+///
+/// # Errors
+/// The name is unknown, or that of single-decree Paxos.
 pub fn protocol(text: &str) -> Result<String, ProtocolError> {
     if text == "paxos" {
         return Err(ProtocolError::SingleDecree);

@@ -12,6 +12,9 @@ use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, R
 pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 
 /// Deletes a range in ascending batches of keys. Returns the number of deleted keys.
+///
+/// # Errors
+/// The failure of a batch. Earlier batches stay deleted.
 pub async fn in_batches(
     login: &Login,
     endpoints: &[String],

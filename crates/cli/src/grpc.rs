@@ -129,6 +129,9 @@ impl Targets {
 }
 
 /// Makes a call with the endpoints, the timeout and the user of a command, see [`call`].
+///
+/// # Errors
+/// See [`CallError`], which tells if the call may have been applied.
 pub fn call_from<Request: Message, Answer: Message + Default>(
     cluster: &Cluster,
     method: &str,
@@ -138,6 +141,9 @@ pub fn call_from<Request: Message, Answer: Message + Default>(
 }
 
 /// Same as [`call`], as the user of a command.
+///
+/// # Errors
+/// See [`CallError`], which tells if the call may have been applied.
 pub async fn call_by<Request: Message, Answer: Message + Default>(
     login: &Login,
     endpoints: &[String],
@@ -150,6 +156,9 @@ pub async fn call_by<Request: Message, Answer: Message + Default>(
 }
 
 /// Same as [`call_by`], for a call that must work without a quorum, which a login needs.
+///
+/// # Errors
+/// See [`CallError`], which tells if the call may have been applied.
 pub async fn call_without_quorum<Request: Message, Answer: Message + Default>(
     login: &Login,
     endpoints: &[String],
@@ -172,6 +181,9 @@ fn invalid_login(error: PasswordError) -> CallError {
 }
 
 /// Returns a token for the user of a command. `None`: it has no user, or permissions are not checked.
+///
+/// # Errors
+/// The password is missing or wrong, or no endpoint has responded.
 pub async fn authenticate(
     login: &Login,
     endpoints: &[String],
@@ -190,6 +202,9 @@ pub async fn authenticate(
 
 /// Calls `method`, such as `/etcdserverpb.KV/Put`, on the first endpoint that can serve it. `timeout` limits
 /// each attempt. A write goes to the next endpoint only if it certainly had no effect.
+///
+/// # Errors
+/// See [`CallError`], which tells if the call may have been applied.
 pub async fn call<Request: Message, Answer: Message + Default>(
     endpoints: &[String],
     timeout: Duration,
@@ -200,6 +215,9 @@ pub async fn call<Request: Message, Answer: Message + Default>(
 }
 
 /// Same as [`call`], with the token of a user.
+///
+/// # Errors
+/// See [`CallError`], which tells if the call may have been applied.
 pub async fn call_as<Request: Message, Answer: Message + Default>(
     token: Option<&HeaderValue>,
     endpoints: &[String],
@@ -211,6 +229,9 @@ pub async fn call_as<Request: Message, Answer: Message + Default>(
 }
 
 /// Same as [`call_from`], for a write that may depend on a sequencer.
+///
+/// # Errors
+/// See [`CallError`], which tells if the call may have been applied.
 pub fn write_from<Request: Message, Answer: Message + Default>(
     cluster: &Cluster,
     sequencer: Option<String>,
@@ -291,6 +312,9 @@ async fn call_with<Request: Message, Answer: Message + Default>(
 /// Connects to an endpoint without sending a call, and waits until the server has answered.
 ///
 /// A member that has not started closes the connection instead, and certainly receives no call then.
+///
+/// # Errors
+/// The endpoint cannot be reached, or the handshake has failed.
 pub async fn connect(endpoint: &str) -> Result<Connection, NoAnswer> {
     let stream = tls::connect(endpoint, Protocol::Http2).await?;
     let scheme = if is_secure(endpoint) { "https" } else { "http" };
@@ -314,6 +338,9 @@ pub struct Watching {
 
 impl Watching {
     /// Connects to a member, as the user of this token, and creates the watcher.
+    ///
+    /// # Errors
+    /// The endpoint cannot be reached, or has refused the request.
     pub async fn open(
         endpoint: &str,
         token: Option<HeaderValue>,
@@ -327,6 +354,9 @@ impl Watching {
     }
 
     /// Requests a response without events, whose revision says how far the watcher has come.
+    ///
+    /// # Errors
+    /// The stream has been closed.
     pub fn request_progress(&mut self) -> Result<(), NoAnswer> {
         let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest::default()));
         self.requests.send(&WatchRequest { request_union })

@@ -38,6 +38,9 @@ impl HttpClient {
     }
 
     /// Connects unless there is a connection.
+    ///
+    /// # Errors
+    /// The endpoint cannot be reached, or the handshake has failed.
     pub async fn connect(&mut self) -> io::Result<()> {
         if self.connection.is_none() {
             let tls = match &self.tls {
@@ -56,6 +59,9 @@ impl HttpClient {
 
     /// Sends a request with a JSON body or an empty one, and reads the whole answer. Dropping the future
     /// closes the connection.
+    ///
+    /// # Errors
+    /// The connection has failed, or the response is malformed or too large.
     pub async fn ask(
         &mut self,
         method: &Method,
@@ -70,6 +76,9 @@ impl HttpClient {
     }
 
     /// Requests a streaming answer and returns its lines.
+    ///
+    /// # Errors
+    /// The connection has failed, or the response is malformed or too large.
     pub async fn lines(mut self, path: &str) -> Result<Lines, NoAnswer> {
         let request = Request { method: &Method::GET, path, headers: &[], body: &Bytes::new() };
         self.connected().await?.lines(&request, ANSWER_BYTES_MAX).await

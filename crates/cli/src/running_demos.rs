@@ -32,6 +32,9 @@ impl Drop for Entry {
 }
 
 /// Saves the description of this process's demo.
+///
+/// # Errors
+/// There is no state directory, or it cannot be written.
 pub fn save(demo: &RunningDemo) -> io::Result<Entry> {
     let folder =
         state_folder::path().ok_or_else(|| io::Error::other("neither HOME nor XDG_STATE_HOME is set"))?;

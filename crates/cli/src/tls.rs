@@ -47,6 +47,9 @@ pub(crate) fn files() -> ClientFiles {
 }
 
 /// Connects to an endpoint: `host:port`, with or without `http://`, or `https://host:port`.
+///
+/// # Errors
+/// The endpoint cannot be reached, or the handshake has failed.
 pub async fn connect(endpoint: &str, protocol: Protocol) -> io::Result<Stream> {
     let tls = is_secure(endpoint).then(client).transpose().map_err(io::Error::other)?;
     dial(authority(endpoint), tls.as_ref(), protocol).await

@@ -42,12 +42,18 @@ struct Input {
 
 impl Session {
     /// Opens a new session at `host:port`, or with TLS at `https://host:port`. `timeout` limits each wait.
+    ///
+    /// # Errors
+    /// The endpoint cannot be reached, or has refused the request.
     pub async fn open(endpoint: &str, timeout: Duration) -> io::Result<Session> {
         let session = Session::connect(endpoint, timeout, &ConnectRequest::default()).await?;
         session.ok_or_else(|| io::Error::other("the server has refused a new session"))
     }
 
     /// Opens or continues a session. Returns `None` if it has ended.
+    ///
+    /// # Errors
+    /// The endpoint cannot be reached, or the handshake has failed.
     pub async fn connect(
         endpoint: &str,
         timeout: Duration,
@@ -62,6 +68,9 @@ impl Session {
     }
 
     /// Same as [`Session::connect`], on a connection that is open.
+    ///
+    /// # Errors
+    /// The connection has failed or timed out, or a reply is malformed.
     pub async fn over(
         stream: Stream,
         timeout: Duration,
@@ -99,6 +108,9 @@ impl Session {
     }
 
     /// Sends all requests without waiting, and returns one reply for each.
+    ///
+    /// # Errors
+    /// The connection has failed or timed out, or a reply is malformed.
     pub async fn pipeline(&mut self, requests: &[Request]) -> io::Result<Vec<Reply>> {
         let mut frames = Vec::new();
         let mut xids = Vec::new();
