@@ -7,7 +7,7 @@
 #![allow(missing_docs, unreachable_pub, reason = "only the command line uses these items")]
 
 #[macro_use]
-extern crate synod_client;
+extern crate synod_cli;
 
 pub mod bench;
 pub mod check;

@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_api::monitoring::Faults;
-use synod_client::failure::Failure;
-use synod_client::grpc;
-use synod_client::http::HttpClient;
+use synod_cli::failure::Failure;
+use synod_cli::grpc;
+use synod_cli::http::HttpClient;
 use synod_etcd::proto::etcdserverpb::{StatusRequest, StatusResponse};
 use synod_lab::{
     ActionError, HISTORY_BYTES_MAX, LiveAction, LiveCluster, LiveDescription, LiveHistory, LiveNode, LiveVerb,

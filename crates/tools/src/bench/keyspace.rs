@@ -4,9 +4,9 @@ use http::Method;
 use std::time::{Duration, Instant};
 use synod_api::keyspaces::{CreateKeyspace, Keyspace, Write, Written};
 use synod_bench::Options;
-use synod_client::api::{Session, insist};
-use synod_client::failure::{Done, Failure};
-use synod_client::runtime::block_on;
+use synod_cli::api::{Session, insist};
+use synod_cli::failure::{Done, Failure};
+use synod_cli::runtime::block_on;
 
 /// Timeout of each request, including its retries.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -13,11 +13,11 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_bench::{Histogram, Latency};
-use synod_client::arguments::Endpoints;
-use synod_client::failure::{Done, Failure};
-use synod_client::grpc::{self, Connection, NoAnswer};
-use synod_client::progress::Progress;
-use synod_client::runtime::block_on;
+use synod_cli::arguments::Endpoints;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::grpc::{self, Connection, NoAnswer};
+use synod_cli::progress::Progress;
+use synod_cli::runtime::block_on;
 use synod_etcd::Code;
 use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,

@@ -15,13 +15,13 @@ use prost::Message;
 use std::num::NonZeroU32;
 use std::time::Duration;
 use synod_bench::{Api, Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
-use synod_client::arguments::{Endpoints, Login};
-use synod_client::failure::{Done, Failure};
-use synod_client::grpc::{CallError, Connection, NoAnswer, Status};
-use synod_client::http::is_secure;
-use synod_client::progress::Progress;
-use synod_client::runtime::{asked_to_stop, block_on};
-use synod_client::{delete, tls};
+use synod_cli::arguments::{Endpoints, Login};
+use synod_cli::failure::{Done, Failure};
+use synod_cli::grpc::{CallError, Connection, NoAnswer, Status};
+use synod_cli::http::is_secure;
+use synod_cli::progress::Progress;
+use synod_cli::runtime::{asked_to_stop, block_on};
+use synod_cli::{delete, tls};
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::DeleteRangeRequest;
 use synod_server::parse_duration;
@@ -265,7 +265,7 @@ fn delete_keys(options: &Options) {
 }
 
 fn delete_consul_prefix(options: &Options) -> Done {
-    let mut client = synod_client::http::HttpClient::new(&options.endpoints[0]);
+    let mut client = synod_cli::http::HttpClient::new(&options.endpoints[0]);
     let path = format!("/v1/kv/{}?recurse", options.key_prefix);
     let deletion = client.ask(&http::Method::DELETE, &path, &[], String::new());
     let why = match block_on(async { tokio::time::timeout(DELETE_TIMEOUT, deletion).await }) {

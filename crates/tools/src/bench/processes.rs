@@ -4,7 +4,7 @@ use serde::Serialize;
 use std::fmt;
 use std::time::Instant;
 use synod_bench::{Error, Usage};
-use synod_client::failure::Failure;
+use synod_cli::failure::Failure;
 
 /// Resource usage of a process during a measurement.
 #[derive(Debug, Serialize)]

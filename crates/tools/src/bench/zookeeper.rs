@@ -4,10 +4,10 @@ use bytes::Bytes;
 use std::io;
 use std::time::Duration;
 use synod_bench::Options;
-use synod_client::failure::{Done, Failure};
-use synod_client::progress::Progress;
-use synod_client::runtime::block_on;
-use synod_client::zookeeper::Session;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::progress::Progress;
+use synod_cli::runtime::block_on;
+use synod_cli::zookeeper::Session;
 use synod_protocols::rng::Rng;
 use synod_zookeeper::protocol::{ANY_VERSION, Create, ErrorCode, Request, Response};
 

@@ -7,7 +7,7 @@ use http::Method;
 use std::path::Path;
 use std::time::Duration;
 use synod_api::groups::{AddGroup, GroupAdded};
-use synod_client::api::{Session, new_key};
+use synod_cli::api::{Session, new_key};
 
 /// Maximum number of groups of a demo.
 pub(super) const GROUPS_MAX: u64 = 4;

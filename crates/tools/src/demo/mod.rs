@@ -9,10 +9,10 @@ use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use synod_client::arguments::protocol;
-use synod_client::failure::{Done, Failure};
-use synod_client::running_demos::{self, RunningDemo};
-use synod_client::runtime::{asked_to_stop, block_on};
+use synod_cli::arguments::protocol;
+use synod_cli::failure::{Done, Failure};
+use synod_cli::running_demos::{self, RunningDemo};
+use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_lab::{BoundLab, Lab};
 
 pub const EXAMPLE: &str = "\

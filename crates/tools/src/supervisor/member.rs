@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use synod_api::monitoring::Faults;
 use synod_api::to_json;
-use synod_client::http::{Answer, HttpClient, NoAnswer};
+use synod_cli::http::{Answer, HttpClient, NoAnswer};
 use synod_launcher::{Signal, send_signal};
 
 /// Timeout for the start of a member.

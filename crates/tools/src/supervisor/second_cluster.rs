@@ -8,7 +8,7 @@ use std::time::Duration;
 use synod_api::keyspaces::{Consistency, CreateKeyspace};
 use synod_api::participants::Registration;
 use synod_api::to_json;
-use synod_client::api::{CallError, Session, new_key};
+use synod_cli::api::{CallError, Session, new_key};
 
 /// Name of the cluster that the page can add, of its directory and of its keyspace.
 const BANK: &str = "bank3";

@@ -7,7 +7,7 @@ use std::os::unix::fs::{OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use synod_client::runtime::block_on;
+use synod_cli::runtime::block_on;
 use synod_launcher::{Process, Signal, send_signal};
 use synod_power_loss::{Error, Files, STRACE_OPTIONS, parse};
 

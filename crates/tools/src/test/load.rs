@@ -10,7 +10,7 @@ use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_check::history::Nanos;
-use synod_client::progress::Progress;
+use synod_cli::progress::Progress;
 use tokio::time::MissedTickBehavior;
 
 /// Maximum number of operations, which are all in memory. The load ends there.

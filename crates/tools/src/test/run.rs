@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 use synod_check::history::{Header, History};
 use synod_check::judge::Consistency;
-use synod_client::progress::Progress;
+use synod_cli::progress::Progress;
 use synod_protocols::rng::{Rng, keyed};
 
 /// First pause before final reads that lack a write are repeated. It doubles each time.

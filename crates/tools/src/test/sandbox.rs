@@ -14,7 +14,7 @@ use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{env, fs};
-use synod_client::runtime::block_on;
+use synod_cli::runtime::block_on;
 use tokio::io::AsyncWriteExt;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;

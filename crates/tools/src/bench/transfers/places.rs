@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::time::Duration;
 use synod_api::transactions::{self as api, Operation};
-use synod_client::failure::Failure;
+use synod_cli::failure::Failure;
 use tokio_postgres::{Client, NoTls, Statement};
 
 /// Initial balance of every account: more than any run can move.

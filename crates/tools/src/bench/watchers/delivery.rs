@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use synod_bench::Histogram;
-use synod_client::grpc::{self, NoAnswer};
+use synod_cli::grpc::{self, NoAnswer};
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use synod_etcd::proto::etcdserverpb::{

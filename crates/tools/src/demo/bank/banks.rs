@@ -8,7 +8,7 @@ use synod_api::sagas::{SagaRequest, Step, Work};
 use synod_api::to_json;
 use synod_api::transactions::{Branch, Decision, Found, Operation, TransactionOutcome, TransactionRequest};
 use synod_check::history::{Call, Header, Outcome, Reply};
-use synod_client::api::{CallError, Session, insist};
+use synod_cli::api::{CallError, Session, insist};
 use synod_protocols::rng::Rng;
 
 /// Keyspaces of the banks.

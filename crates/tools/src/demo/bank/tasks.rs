@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use synod_api::sagas::{Saga, SagaAccepted, SagaRequest, SagaState};
 use synod_api::transactions::{Transaction, TransactionList};
 use synod_check::history::{Call, Outcome, Reply};
-use synod_client::api::{CallError, Session, new_key, segment};
+use synod_cli::api::{CallError, Session, new_key, segment};
 use synod_lab::LiveVerb;
 use synod_protocols::rng::Rng;
 use tokio::sync::watch;

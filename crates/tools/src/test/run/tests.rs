@@ -7,7 +7,7 @@ use crate::test::workload::generated::{self, Driver, Mix};
 use clap::{Args, FromArgMatches};
 use std::collections::HashMap;
 use synod_check::history::{Call, Reply};
-use synod_client::runtime::block_on;
+use synod_cli::runtime::block_on;
 
 /// Behaviour of the store after the load.
 #[derive(Clone, Copy, PartialEq)]

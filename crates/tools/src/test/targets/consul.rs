@@ -9,7 +9,7 @@ use crate::test::workload::{self, Workload};
 use std::path::PathBuf;
 use std::process::Command;
 use std::rc::Rc;
-use synod_client::http::HttpClient;
+use synod_cli::http::HttpClient;
 
 /// No requests to other machines, and elections that end before a fault does.
 const SETTINGS: &str = "disable_update_check = true, performance { raft_multiplier = 1 }";

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::rc::Rc;
-use synod_client::grpc;
+use synod_cli::grpc;
 use synod_etcd::proto::etcdserverpb::{
     CompactionRequest, Member, MemberAddRequest, MemberListRequest, MemberListResponse, MemberRemoveRequest,
     RangeRequest, RangeResponse, StatusRequest, StatusResponse,

@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_api::groups::{AddGroup, ChangeRange, GroupAdded, GroupState, Layout, RangeAction};
 use synod_api::monitoring::{Faults, FaultsInjected};
-use synod_client::api::{CallError, Session};
+use synod_cli::api::{CallError, Session};
 use synod_protocols::rng::Rng;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};

@@ -14,7 +14,7 @@ use std::os::unix::fs::{OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
-use synod_client::api::new_key;
+use synod_cli::api::new_key;
 use synod_launcher::Signal;
 
 /// Debian's directory of PostgreSQL's versions, whose programs are not in `PATH`.

@@ -8,7 +8,7 @@ use litemap::LiteMap;
 use serde_json::{Value, json};
 use synod_check::history::{Call, Header, Reply};
 use synod_check::judge::Consistency;
-use synod_client::api::{CallError, Session, new_key};
+use synod_cli::api::{CallError, Session, new_key};
 
 /// Number of operations after which a client takes its session to the next member.
 const MOVE_EVERY: u64 = 25;

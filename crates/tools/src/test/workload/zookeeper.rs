@@ -11,7 +11,7 @@ use litemap::LiteMap;
 use serde_json::Value;
 use synod_check::history::{Call, Header, Reply};
 use synod_check::judge::Consistency;
-use synod_client::zookeeper::{self, Session};
+use synod_cli::zookeeper::{self, Session};
 use synod_zookeeper::protocol::{ANY_VERSION, ConnectRequest, Create, ErrorCode, Request, Response};
 
 const REGISTER: &str = "register";

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::rc::Rc;
 use synod_check::judge::Consistency;
-use synod_client::http::HttpClient;
+use synod_cli::http::HttpClient;
 use synod_protocols::rng::Rng;
 use writes::Writers;
 

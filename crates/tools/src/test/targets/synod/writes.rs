@@ -11,7 +11,7 @@ use bytes::Bytes;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_client::grpc;
+use synod_cli::grpc;
 use synod_etcd::LARGE_VALUE_BYTES_MIN;
 use synod_etcd::proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use synod_etcd::proto::mvccpb::KeyValue;

@@ -14,8 +14,8 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::rc::Rc;
 use synod_check::history::{Call, Header, Reply};
-use synod_client::api::client_of;
-use synod_client::http::{HttpClient, NoAnswer, endpoint};
+use synod_cli::api::client_of;
+use synod_cli::http::{HttpClient, NoAnswer, endpoint};
 use tokio::time::timeout;
 
 pub fn workloads() -> Vec<Workload> {

@@ -2,7 +2,7 @@
 
 use crate::test::workload::{RequestError, Route};
 use prost::Message;
-use synod_client::grpc::{self, Connection, UNAVAILABLE, Watching};
+use synod_cli::grpc::{self, Connection, UNAVAILABLE, Watching};
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,

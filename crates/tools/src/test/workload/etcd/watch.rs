@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 use synod_check::history::{Call, Reply};
-use synod_client::grpc::Watching;
+use synod_cli::grpc::Watching;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use synod_etcd::proto::mvccpb::Event;
