@@ -103,6 +103,10 @@ impl Session {
         std::mem::take(&mut self.input.events)
     }
 
+    /// Sends a request, and returns its reply.
+    ///
+    /// # Errors
+    /// As [`Session::pipeline`].
     pub async fn call(&mut self, request: Request) -> io::Result<Reply> {
         Ok(self.pipeline(&[request]).await?.remove(0))
     }
