@@ -74,7 +74,6 @@ pub const CODES: &[(&str, &str)] = &[
     ("name-taken", "Another participant already has this name."),
     ("no-leader", "No leader is known. Nothing was done."),
     ("no-leader-address", "Another member is the leader, but its address for clients is unknown."),
-    ("no-randomness", "The operating system did not provide random numbers."),
     ("no-sessions", "Eventual keyspaces do not support sessions."),
     ("no-such-path", "The path does not exist."),
     (
