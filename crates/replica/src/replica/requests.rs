@@ -96,6 +96,8 @@ pub(super) struct Proposals {
     inbox: Vec<Forwarded>,
     /// Latest proposals, oldest first.
     sent: VecDeque<Proposal>,
+    /// True if an older proposal than these may have been refused since the resend timer last expired.
+    has_unknown_refusal: bool,
     /// For each sender, the first command that is refused because an earlier one was. Proposed after a gap,
     /// such commands would fill the log without effect.
     refused: LiteMap<NodeId, (Incarnation, u64)>,
@@ -395,7 +397,15 @@ impl<S: StateMachine> Replica<S> {
         elapsed(&mut self.clients.read_at);
         elapsed(&mut self.proposals.slow_until);
         if elapsed(&mut self.clients.resend_at) {
-            self.clients.outgoing.rewind();
+            // A leader's commands are in its log unless they were refused. Copies would only lengthen the
+            // backlog that delays them, which would then grow forever, even without clients.
+            let LogStatus { leader, committed, last, .. } = self.log_status;
+            let may_be_refused = std::mem::take(&mut self.proposals.has_unknown_refusal);
+            if leader == Some(self.config.id) && committed < last && !may_be_refused {
+                self.clients.resend_at = Some(now + self.clients.resend_after);
+            } else {
+                self.clients.outgoing.rewind();
+            }
         }
     }
 
@@ -528,6 +538,7 @@ impl<S: StateMachine> Replica<S> {
             }
             return;
         }
+        self.proposals.has_unknown_refusal |= self.proposals.sent.front().is_none_or(|it| ticket < it.ticket);
         if self.on_change_refused(now, ticket, why, out) {
             return;
         }
