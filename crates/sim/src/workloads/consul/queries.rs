@@ -105,12 +105,12 @@ impl Queries {
             return;
         }
 
-        let is_stale = rng.chance(2, 3);
+        let is_stale = rng.chance(1, 2);
         let wait = if rng.chance(1, 8) { Duration::from_millis(100) } else { Duration::from_secs(600) };
         let read = Read {
             query: watcher.query.clone(),
             is_stale,
-            blocking: Some(Blocking { seen: watcher.seen.index, wait }),
+            blocking: (is_stale || rng.chance(1, 3)).then_some(Blocking { seen: watcher.seen.index, wait }),
         };
         let call = cluster.call(member, root(), request(Operation::Read(read)));
         let fresh = Index(if is_stale { 0 } else { cluster.committed() });
