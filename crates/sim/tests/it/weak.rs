@@ -214,6 +214,7 @@ fn the_slices_of_a_recording_add_up_to_its_sums_and_the_past_grows_while_the_cut
     assert_eq!(others, (majority.asked, majority.refused, majority.stale));
     // On the isolated side, the values become more and more outdated.
     let early = recording.slices[24].alone.behind_ms;
-    let late = recording.slices[39].alone.behind_ms;
+    // A slice has no reads while both sessions wait for a leader.
+    let late = recording.slices[36..].iter().map(|slice| slice.alone.behind_ms).fold(0.0, f64::max);
     assert!(early > 500.0 && late > early + 3_000.0 && late <= 5_000.0, "{early} {late}");
 }
