@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::OnceLock;
 use std::time::Duration;
+use synod_auth::basic_authorization;
 use synod_protocols::catalogue::{REPLICATED_LOGS, replicated_log};
-use synod_server::{basic_authorization, parse_duration};
+use synod_runtime::config::units::parse_duration;
 
 /// Maximum length of a password in bytes.
 const PASSWORD_BYTES_MAX: usize = 1024;

@@ -5,7 +5,6 @@ mod declaration;
 mod options;
 mod retention;
 mod tls;
-mod units;
 mod url;
 mod value;
 mod zookeeper;
@@ -19,7 +18,7 @@ pub use url::Url;
 pub use value::Arity;
 
 use std::sync::LazyLock;
-use synod_runtime::config::{Config as RuntimeConfig, MemberAddress, check_listen, is_wildcard};
+use synod_runtime::config::{Config as RuntimeConfig, MemberAddress, check_listen, is_wildcard, units};
 use synod_storage::state::StateOptions;
 
 /// Maximum size of a gRPC call's headers. A call with more is refused.

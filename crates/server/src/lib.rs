@@ -27,6 +27,7 @@ pub use config::{
 };
 pub use groups::bootstrap::{SecretFileError, read_group_secret};
 pub use server::Server;
+pub use synod_auth::basic_authorization;
 pub use synod_etcd::service::{Access, PERMISSIONS};
 pub use synod_protocols::NodeId;
 pub use synod_protocols::log::{Epoch, Index, MemberPart, Role};
@@ -43,7 +44,6 @@ pub use synod_runtime::tls;
 pub use synod_service::backup::{InvalidBump, RevisionBump};
 pub use synod_service::member::etcd::VERSION as ETCD_VERSION;
 pub use synod_service::member::groups::GroupSecret;
-pub use synod_service::member::transactions::registration::basic_authorization;
 pub use synod_storage::has_etcd_data;
 pub use synod_storage::state::Verified;
 pub use verify::verify_directory;

@@ -611,27 +611,23 @@ mod tests {
     }
 
     fn in_doubt() -> Transaction {
-        typed(
-            json!({"id": "n9.2.3", "state": "prepared", "role": "participant",
+        typed(json!({"id": "n9.2.3", "state": "prepared", "role": "participant",
             "participants": ["bank1", "ledger"],
             "locks": [{"participant": "bank1", "key": "a"}, {"participant": "ledger", "key": "rows of \
              accounts"}],
             "waits-for": ["n9"], "coordinator-at": ["http://h:1"],
             "age-ms": 12_345, "in-doubt": true, "damage": false,
             "branches": [{"participant": "bank1", "state": "prepared", "age-ms": 12_345},
-                {"participant": "ledger", "state": "prepared", "age-ms": 700}]}),
-        )
+                {"participant": "ledger", "state": "prepared", "age-ms": 700}]}))
     }
 
     /// A transaction that was committed manually at one of two participants, and aborted by its coordinator.
     fn damaged() -> Transaction {
-        typed(
-            json!({"id": "n9.2.4", "state": "damaged", "role": "participant",
+        typed(json!({"id": "n9.2.4", "state": "damaged", "role": "participant",
             "participants": ["bank1", "ledger"],
             "locks": [], "waits-for": [], "age-ms": 0, "in-doubt": false, "damage": true,
             "branches": [{"participant": "bank1", "state": "damaged", "here": "commit", "decided": "abort"},
-                {"participant": "ledger", "state": "by-hand", "here": "abort"}]}),
-        )
+                {"participant": "ledger", "state": "by-hand", "here": "abort"}]}))
     }
 
     #[test]

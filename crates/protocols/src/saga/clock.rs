@@ -2,8 +2,8 @@
 //!
 //! The clock is the sum of the times that all incarnations have measured on their monotonic clocks. While a
 //! deadline counts, the orchestrator records the clock at each *tick*. A step that sees a tick records once
-//! at which reading its deadline began. So short steps cost nothing, and the cost of a tick does not grow with
-//! the number of waiting steps.
+//! at which reading its deadline began. So short steps cost nothing, and the cost of a tick does not grow
+//! with the number of waiting steps.
 //!
 //! The time from the last recorded tick to the next start is lost. Therefore a deadline can pass late, but
 //! never early, whatever the wall clocks say.

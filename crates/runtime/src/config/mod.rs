@@ -2,6 +2,7 @@
 
 mod address;
 mod settings;
+pub mod units;
 
 pub use address::{MemberAddress, check_advertised, check_form, is_wildcard};
 pub use settings::Settings;

@@ -78,7 +78,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("launcher", &[]),
     ("power-loss", &[]),
     ("client", &["api", "http", "tls"]),
-    ("cli", &["api", "client", "tls", "protocols", "zookeeper", "etcd", "http", "server"]),
+    ("cli", &["api", "client", "tls", "protocols", "zookeeper", "etcd", "http", "auth", "runtime"]),
     (
         "tools",
         &[

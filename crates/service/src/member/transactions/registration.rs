@@ -1,9 +1,8 @@
 //! Registrations of external participants. The registry stores them as JSON, including their secrets.
 
 use super::{Credentials, RemoteKeyspace};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use synod_api::participants::Registration;
+use synod_auth::basic_authorization;
 use synod_keyspaces::{ExternalParticipant, Registry};
 use synod_protocols::NodeId;
 
@@ -65,9 +64,4 @@ pub fn remote_keyspace(registration: &Registration) -> Option<(RemoteKeyspace, &
     let cluster = NodeId(found.cluster.parse().ok()?);
     let id = NodeId(found.id.parse().ok()?);
     Some((RemoteKeyspace { cluster, id, name: keyspace.clone() }, endpoints))
-}
-
-/// Returns the value of the header `Authorization` for a name and password, in the scheme `Basic`.
-pub fn basic_authorization(user: &str, password: &str) -> String {
-    format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
 }

@@ -1,8 +1,8 @@
 //! Durations and sizes with units, as in flags and configuration files.
 
+use super::InvalidValue;
 use std::time::Duration;
 use synod_replica::disk_space::Reserve;
-use synod_runtime::config::InvalidValue;
 
 /// Parses a duration: a number and `ns`, `us`, `ms`, `s`, `m` or `h`, as in `200ms` or `1.5s`.
 ///
@@ -53,7 +53,10 @@ pub fn parse_size(text: &str) -> Result<u64, InvalidValue> {
 }
 
 /// Parses a reserve: a size, as in `2GiB`, or a percentage of at most 50, as in `5%`.
-pub(super) fn parse_reserve(text: &str) -> Result<Reserve, InvalidValue> {
+///
+/// # Errors
+/// A message with the expected syntax.
+pub fn parse_reserve(text: &str) -> Result<Reserve, InvalidValue> {
     let Some(percent) = text.trim().strip_suffix('%') else { return parse_size(text).map(Reserve::Bytes) };
     let percent = percent.trim().parse::<u8>().ok().filter(|percent| *percent <= 50);
     percent.map(Reserve::Percent).ok_or_else(|| {
@@ -68,7 +71,7 @@ fn split_unit(text: &str) -> (Option<f64>, &str) {
 }
 
 /// Formats a duration in the largest unit that keeps it exact.
-pub(super) fn format_duration(time: Duration) -> String {
+pub fn format_duration(time: Duration) -> String {
     let nanos = time.as_nanos();
     let units = [("h", 3_600_000_000_000), ("m", 60_000_000_000), ("s", 1_000_000_000), ("ms", 1_000_000)];
     match units.into_iter().find(|(_, unit)| nanos >= *unit && nanos.is_multiple_of(*unit)) {
@@ -78,7 +81,7 @@ pub(super) fn format_duration(time: Duration) -> String {
 }
 
 /// Formats a size in the largest unit that keeps it exact, allowing halves as in `1.5MiB`.
-pub(super) fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     let units = [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match units.into_iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(unit / 2)) {
         Some((name, unit)) => format!("{}{name}", bytes as f64 / unit as f64),
