@@ -111,8 +111,8 @@ impl Processes {
         let begun = Instant::now();
         loop {
             let answer = self.ask(i, line)?;
-            if let Some(said) = answer.strip_prefix("ok ") {
-                return Ok(said.to_owned());
+            if let Some(text) = answer.strip_prefix("ok ") {
+                return Ok(text.to_owned());
             }
             if begun.elapsed() > TIMEOUT {
                 return Err(format!("{} does not do {line:?}: {answer}", name(i)).into());
@@ -132,7 +132,7 @@ impl Processes {
                 }
             }
             let leader =
-                (0..3).find(|i| self.running[*i].is_some() && known.iter().all(|said| *said == name(*i)));
+                (0..3).find(|i| self.running[*i].is_some() && known.iter().all(|text| *text == name(*i)));
             match leader {
                 Some(leader) => return Ok(leader),
                 None => sleep(Duration::from_millis(20)),

@@ -50,8 +50,8 @@ impl Answer {
         if (200..300).contains(&self.status) {
             return Ok(self.body);
         }
-        let said = |field: &str| self.body["error"][field].as_str().unwrap_or_default().to_owned();
-        Err(Error::Refused { status: self.status, code: said("code"), message: said("message") })
+        let output = |field: &str| self.body["error"][field].as_str().unwrap_or_default().to_owned();
+        Err(Error::Refused { status: self.status, code: output("code"), message: output("message") })
     }
 }
 

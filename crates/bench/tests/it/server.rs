@@ -314,12 +314,12 @@ fn a_closed_port_and_a_port_without_http2_have_different_errors() {
     });
     // Each run tries to connect for five seconds.
     std::thread::scope(|scope| {
-        for (endpoint, said) in [(nobody, "refused"), (http1_endpoint, "HTTP/1")] {
+        for (endpoint, text) in [(nobody, "refused"), (http1_endpoint, "HTTP/1")] {
             scope.spawn(move || {
                 let options = Options { endpoints: vec![endpoint], ..options(&[]) };
                 let error = run(&options, &mut |_| {}).unwrap_err();
                 assert!(matches!(error, Error::NoEndpoint { .. }), "{error}");
-                assert!(error.to_string().contains(said), "{error} does not say {said:?}");
+                assert!(error.to_string().contains(text), "{error} does not say {text:?}");
             });
         }
     });

@@ -111,8 +111,8 @@ impl Store {
                 Reply::value(self.state.keys.range(.."k7".to_owned()).map(item).collect::<Vec<Value>>())
             }
             "txn" => {
-                let (_, said) = self.model.decode(call, Some(&Reply::value(true))).expect("an answer");
-                let held = self.model.allows(&self.state, &op, said.as_ref());
+                let (_, message) = self.model.decode(call, Some(&Reply::value(true))).expect("an answer");
+                let held = self.model.allows(&self.state, &op, message.as_ref());
                 let branch = call.more[if held { "then" } else { "else" }].as_array().expect("a branch");
                 let mut now = self.state.keys.clone();
                 let results =

@@ -55,16 +55,16 @@ fn a_replica_far_behind_installs_a_snapshot_and_keeps_it(protocol: Protocol) {
     let leader = cluster.leader();
     let away = (leader + 1) % 3;
     cluster.down(away);
-    let (long, said) = cluster.truncate_logs((leader + 2) % 3);
+    let (long, message) = cluster.truncate_logs((leader + 2) % 3);
     cluster.up(away);
     until("it has all", || {
-        (cluster.handle(away).read_local(long.clone()).wait().ok()? == said).then_some(())
+        (cluster.handle(away).read_local(long.clone()).wait().ok()? == message).then_some(())
     });
     assert!(cluster.log().contains("fetched the state from"), "{}", cluster.log());
     cluster.down(away);
     cluster.up(away);
-    assert_eq!(count(&cluster.handle(away), &long), said);
-    assert_eq!(say(&cluster.handle(away), &long), said + 1);
+    assert_eq!(count(&cluster.handle(away), &long), message);
+    assert_eq!(say(&cluster.handle(away), &long), message + 1);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_replica_with_a_truncated_segment_is_refused() {
 fn a_replica_without_its_snapshot_is_refused_until_the_snapshot_is_back() {
     let mut cluster = Cluster::start(Protocol::Raft, 1);
     let data = cluster.configs[0].data_dir.clone();
-    let (long, said) = cluster.truncate_logs(0);
+    let (long, message) = cluster.truncate_logs(0);
     cluster.down(0);
     let snapshot = data.join("state/snapshot");
     let aside = cluster.directory.path().join("aside");
@@ -93,7 +93,7 @@ fn a_replica_without_its_snapshot_is_refused_until_the_snapshot_is_back() {
     assert!(error.contains("but the log begins"), "{error}");
     std::fs::rename(&aside, &snapshot).expect("moved back");
     cluster.up(0);
-    assert_eq!(count(&cluster.handle(0), &long), said);
+    assert_eq!(count(&cluster.handle(0), &long), message);
 }
 
 #[test]
@@ -173,8 +173,8 @@ fn members_are_added_and_removed_during_operation() {
         });
         assert_eq!(rest.len(), 3);
         assert!(rest.iter().all(|member| member.part == MemberPart::Voter), "{rest:?}");
-        let said = cluster.replicas[gone].take().expect("it ran").wait().expect_err("it ends by itself");
-        assert!(matches!(said, Error::Removed { .. }), "{said}");
+        let message = cluster.replicas[gone].take().expect("it ran").wait().expect_err("it ends by itself");
+        assert!(matches!(message, Error::Removed { .. }), "{message}");
         assert_eq!(say(&cluster.handle(3), "word"), 2);
     }
 }
@@ -191,8 +191,8 @@ fn the_set_of_voters_is_replaced_in_one_step() {
         let ids: Vec<NodeId> = members.iter().map(|member| member.id).collect();
         (ids == voters && members.iter().all(|member| member.part == MemberPart::Voter)).then_some(())
     });
-    let said = cluster.replicas[gone].take().expect("it ran").wait().expect_err("it ends by itself");
-    assert!(matches!(said, Error::Removed { .. }), "{said}");
+    let message = cluster.replicas[gone].take().expect("it ran").wait().expect_err("it ends by itself");
+    assert!(matches!(message, Error::Removed { .. }), "{message}");
     assert_eq!(say(&cluster.handle(leader), "word"), 1);
 }
 
@@ -223,8 +223,9 @@ fn a_panic_of_the_state_machine_stops_the_replica_with_an_error() {
     cluster.leader();
     let error = cluster.handle(0).propose(&"panic".to_owned()).wait().expect_err("it panics");
     assert_eq!(error, RequestError::Stopped);
-    let said = cluster.replicas[0].take().expect("it ran").wait().expect_err("it ends by itself").to_string();
-    assert!(said.contains("an internal error"), "{said}");
+    let message =
+        cluster.replicas[0].take().expect("it ran").wait().expect_err("it ends by itself").to_string();
+    assert!(message.contains("an internal error"), "{message}");
 }
 
 #[test]

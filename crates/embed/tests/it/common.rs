@@ -45,7 +45,7 @@ const LONG_STEP: Duration = Duration::from_millis(1_200);
 /// State machine that counts words. It also stores the log index of the last command.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Words {
-    said: HashMap<String, u64>,
+    counts: HashMap<String, u64>,
     last: u64,
 }
 
@@ -62,13 +62,13 @@ impl StateMachine for Words {
         while word == "compute" && begun.elapsed() < LONG_STEP {}
         assert!(index.0 > self.last, "indexes only increase, also across restarts");
         self.last = index.0;
-        let count = self.said.entry(word).or_default();
+        let count = self.counts.entry(word).or_default();
         *count += 1;
         (*count, index.0)
     }
 
     fn query(&self, word: &String) -> u64 {
-        self.said.get(word).copied().unwrap_or(0)
+        self.counts.get(word).copied().unwrap_or(0)
     }
 }
 

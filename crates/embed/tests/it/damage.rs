@@ -67,9 +67,9 @@ fn verification_names_each_damaged_file_and_leaves_it_unchanged() {
         for damage in DAMAGES {
             damage(&path);
             let damaged = fs::read(&path).ok();
-            let said =
+            let message =
                 verify_logs(data).map_or_else(|error| error.to_string(), |found| found.problems.concat());
-            assert!(said.contains(name), "{name}: {said}");
+            assert!(message.contains(name), "{name}: {message}");
             assert!(fs::read(&path).ok() == damaged);
             fs::write(&path, &intact).expect("written");
         }

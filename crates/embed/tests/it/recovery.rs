@@ -19,7 +19,7 @@ fn alone(cluster: &Cluster, i: usize, directory: &str) -> Config {
 
 fn a_survivor_becomes_a_cluster_that_others_can_join(protocol: Protocol) {
     let mut cluster = Cluster::start(protocol, 3);
-    let (long, said) = cluster.truncate_logs(2);
+    let (long, message) = cluster.truncate_logs(2);
     say(&cluster.handle(2), "word");
     let old = cluster.configs[2].data_dir.clone();
     let config = alone(&cluster, 2, "recovered");
@@ -38,7 +38,7 @@ fn a_survivor_becomes_a_cluster_that_others_can_join(protocol: Protocol) {
     cluster.configs[3].members = config.members;
     cluster.configs[3].join = vec![Member::new(&added.id.to_string(), address)];
     cluster.up(3);
-    assert_eq!(count(&cluster.handle(3), &long), said);
+    assert_eq!(count(&cluster.handle(3), &long), message);
     assert_eq!(say(&cluster.handle(3), "word"), 3);
     assert_eq!(cluster.handle(3).status().role, Role::Learner);
 }

@@ -9,7 +9,7 @@ use synod_embed::{Index, Protocol, Replica, RequestError, StateMachine, Version}
 /// The next version of [`Words`], with an additional field and an additional command.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Clearable {
-    said: HashMap<String, u64>,
+    counts: HashMap<String, u64>,
     last: u64,
     #[serde(default)]
     clears: u64,
@@ -35,10 +35,10 @@ impl StateMachine for Clearable {
     fn apply(&mut self, index: Index, command: Command) -> (u64, u64) {
         self.last = index.0;
         let count = match command {
-            Command::Say(word) => *self.said.entry(word).and_modify(|count| *count += 1).or_insert(1),
+            Command::Say(word) => *self.counts.entry(word).and_modify(|count| *count += 1).or_insert(1),
             Command::Clear { word } => {
                 self.clears += 1;
-                self.said.remove(&word).unwrap_or(0)
+                self.counts.remove(&word).unwrap_or(0)
             }
         };
         (count, index.0)

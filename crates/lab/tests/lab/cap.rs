@@ -57,11 +57,11 @@ fn the_cut_stops_the_strong_levels_where_it_leaves_them_alone_and_the_page_says_
     let strong = says(&mut page, "linearizable");
     assert!(strong.contains(&format!("n1 refuses all {} requests", linearizable.1)), "{strong}");
     // It also refuses the read of a session that has seen a write which the cut keeps from n1.
-    let said = says(&mut page, "sequential");
+    let message = says(&mut page, "sequential");
     let (count, all) = sequential;
     let expected =
         [format!("n1 refuses all {count} writes"), format!("n1 refuses {count} of {all} requests")];
-    assert!(expected.iter().any(|text| said.contains(text)), "{said}");
+    assert!(expected.iter().any(|text| message.contains(text)), "{message}");
     assert!(says(&mut page, "causal").contains(&format!("n1 answers all {} requests", causal.1)));
     assert!(says(&mut page, "eventual").contains("have the same data"));
     // Only a linearizable read never misses a write. At the weak levels, both sides miss writes.

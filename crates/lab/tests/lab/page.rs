@@ -17,7 +17,7 @@ pub(crate) fn open(browser: &Browser, lab: &Served, fragment: &str) -> Page {
     page
 }
 
-pub(crate) fn said(page: &mut Page, what: &str) -> String {
+pub(crate) fn text_of(page: &mut Page, what: &str) -> String {
     let value = page.evaluate(&format!("document.getElementById('lab').dataset.{what}"));
     value.as_str().unwrap_or_default().to_owned()
 }
@@ -70,7 +70,7 @@ fn a_click_on_the_leader_forks_history_and_the_address_brings_it_back() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
-    let first = said(&mut page, "hash");
+    let first = text_of(&mut page, "hash");
     page.press(" ");
     page.wait_for("the pause", "document.getElementById('lab').dataset.playing === 'false'");
     let old = page.wait_for("a leader", "document.getElementById('lab').dataset.leader");
@@ -88,7 +88,7 @@ fn a_click_on_the_leader_forks_history_and_the_address_brings_it_back() {
     // The address alone restores the same run.
     page.reload();
     page.wait_for("the page again", READY);
-    assert_eq!(said(&mut page, "hash"), forked);
+    assert_eq!(text_of(&mut page, "hash"), forked);
     assert!(page.evaluate("document.querySelector('.warning[role=alert]:not([hidden])')").is_null());
 
     // The browser's Back button returns to the first run.
@@ -102,7 +102,7 @@ fn the_keyboard_alone_crashes_restarts_and_undoes() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
-    let first = said(&mut page, "hash");
+    let first = text_of(&mut page, "hash");
     page.press(" ");
     page.press("3");
     page.wait_for("the focus", "document.activeElement?.dataset?.node === 'n3'");
@@ -127,7 +127,7 @@ fn a_link_cut_by_a_click_shows_its_gap_and_heals() {
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
-    let first = said(&mut page, "hash");
+    let first = text_of(&mut page, "hash");
     page.press(" ");
     page.evaluate(
         "document.querySelector('.link .hit').dispatchEvent(new MouseEvent('click', { bubbles: true }))",
@@ -148,14 +148,14 @@ fn a_cancelled_run_is_not_shown() {
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     page.press(" ");
-    let before = said(&mut page, "hash");
+    let before = text_of(&mut page, "hash");
     // The new run has ended on the server, and its events are on their way.
     hold(&mut page, "/api/events");
     page.evaluate("document.querySelector('[data-line^=\"cut \"]').click()");
     page.wait_for("the next run", &format!("held.some((url) => !url.includes('{before}'))"));
     page.evaluate("document.querySelector('.waiting-run button').click(); release()");
     page.wait_for("the end of the simulation", READY);
-    assert_eq!(said(&mut page, "hash"), before);
+    assert_eq!(text_of(&mut page, "hash"), before);
     page.assert_clean();
 }
 

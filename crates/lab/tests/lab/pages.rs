@@ -1,7 +1,7 @@
 //! Other pages: protocols in lockstep, the fault matrix, the lesson, and the exported file.
 
 use crate::host::Served;
-use crate::page::{READY, open, other_run, said};
+use crate::page::{READY, open, other_run, text_of};
 use synod_browser::Browser;
 use synod_lab::{export, simulate};
 
@@ -23,7 +23,7 @@ fn four_protocols_move_in_lockstep_and_a_click_injects_a_fault_into_all() {
     for words in ["ballot", "term", "epoch", "view", "Chubby, Spanner", "StartViewChange, DoViewChange"] {
         assert!(text.contains(words), "{words}: {text}");
     }
-    let before = said(&mut page, "hash");
+    let before = text_of(&mut page, "hash");
     page.click("[data-line='crash leader']");
     page.wait_for(
         "other runs",
@@ -50,7 +50,7 @@ fn a_cell_of_the_matrix_opens_its_run_at_the_violation() {
     let script = page.evaluate("document.getElementById('script').value");
     let header = lab.post("/api/run", script.as_str().expect("a script")).json();
     let violation = header["verdict"]["violations"][0]["t"].as_u64().expect("a time");
-    assert_eq!(said(&mut page, "t"), violation.next_multiple_of(1_000_000).to_string());
+    assert_eq!(text_of(&mut page, "t"), violation.next_multiple_of(1_000_000).to_string());
     let story = page.text("#story");
     assert!(story.contains("All disks report syncs that they did not do"), "{story}");
     assert!(story.contains("of view 1 counts as committed"), "the protocol's own word: {story}");
@@ -99,7 +99,7 @@ fn an_exported_page_shows_its_run_from_a_file_without_a_server() {
     let mut page = browser.page(1440, 900);
     page.open(&format!("file://{}", file.display()));
     page.wait_for("the page", READY);
-    assert_eq!(said(&mut page, "hash"), trace.hash());
+    assert_eq!(text_of(&mut page, "hash"), trace.hash());
     let leader = page.wait_for("a leader", "document.getElementById('lab').dataset.leader");
     page.press("End");
     page.wait_for("the crash", &format!("document.querySelector('[data-node={leader}].crashed') !== null"));
@@ -129,7 +129,7 @@ fn a_node_is_added_by_a_click_counts_once_it_has_caught_up_and_is_removed_again(
     let Some(browser) = Browser::start() else { return };
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim&v=1&s=synod-script+1~nodes+3~for+6s&t=2000");
-    let first = said(&mut page, "hash");
+    let first = text_of(&mut page, "hash");
     page.press(" ");
     page.click("[data-line='add n4']");
     let added = other_run(&mut page, &first);

@@ -1,7 +1,7 @@
 //! Defects that the page had once.
 
 use crate::host::Served;
-use crate::page::{READY, open, other_run, said};
+use crate::page::{READY, open, other_run, text_of};
 use serde_json::{Value, json};
 use synod_browser::{Browser, Page};
 
@@ -27,7 +27,7 @@ fn links_that_a_chat_program_has_changed_still_open_and_damaged_ones_say_so() {
     let mut runs = links.map(|link| {
         let mut page = open(&browser, &lab, &link);
         assert!(page.evaluate("document.querySelector('#story .warning')").is_null(), "{link}");
-        (said(&mut page, "hash"), said(&mut page, "t"))
+        (text_of(&mut page, "hash"), text_of(&mut page, "t"))
     });
     assert_eq!(runs[0].1, "2200000000");
     runs.sort();
@@ -115,7 +115,7 @@ fn the_text_names_the_current_leader_and_no_click_or_focus_is_lost() {
         "a crashed node keeps its name"
     );
 
-    let before = said(&mut page, "hash");
+    let before = text_of(&mut page, "hash");
     page.evaluate("for (let i = 0; i < 15; i++) document.querySelector('[data-line^=\"cut \"]').click()");
     other_run(&mut page, &before);
     let cuts = "document.getElementById('script').value.match(/ cut /g)?.length ?? 0";
@@ -127,7 +127,7 @@ fn the_text_names_the_current_leader_and_no_click_or_focus_is_lost() {
     assert_eq!(page.evaluate("document.getElementById('undo').ariaDisabled"), "true");
     page.click("#undo");
     page.evaluate("new Promise((later) => setTimeout(later, 200))");
-    assert_eq!(said(&mut page, "hash"), before, "nothing is left to undo");
+    assert_eq!(text_of(&mut page, "hash"), before, "nothing is left to undo");
     page.assert_clean();
 }
 

@@ -110,11 +110,11 @@ fn a_start_is_announced_only_after_its_sync() {
     let mut host = Host::start(MemoryDisk::default(), List::default()).expect("blank");
     assert_eq!(host.node.introduction(), None);
     host.settle();
-    let said = host.node.introduction().expect("it is synced");
-    assert_eq!((said.start.incarnation, said.recovered), (Incarnation(1), 0));
+    let text = host.node.introduction().expect("it is synced");
+    assert_eq!((text.start.incarnation, text.recovered), (Incarnation(1), 0));
     let mut again = Host::start(host.disk, List::default()).expect("it is whole");
     again.settle();
     let next = again.node.introduction().expect("it is synced");
-    assert_eq!((next.start.incarnation, next.earlier), (Incarnation(2), vec![(said.start, 0)]));
+    assert_eq!((next.start.incarnation, next.earlier), (Incarnation(2), vec![(text.start, 0)]));
     assert!(next.recovered > 0);
 }

@@ -194,7 +194,9 @@ fn members_of_the_old_cluster_refuse_a_restored_one() {
     cluster.up(0);
     put_surely(&one, "a", "new");
     put_surely(&two, "a", "old");
-    until("the old members refuse the new one", || cluster.said("belongs to the cluster").then_some(()));
+    until("the old members refuse the new one", || {
+        cluster.has_logged("belongs to the cluster").then_some(())
+    });
     assert_eq!(get_surely(&one, "a"), Some("new".into()));
     assert_eq!(get_surely(&two, "a"), Some("old".into()));
 }

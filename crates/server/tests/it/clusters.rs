@@ -183,10 +183,10 @@ fn errors_of_the_other_cluster_are_passed_on() {
             (Some((307, Some("ftp://h/".into()), String::new())), false, "neither with http://"),
             (None, false, "http://127.0.0.1"),
         ];
-        for (said, is_refused, reason) in cases {
+        for (text, is_refused, reason) in cases {
             let web = Web::start(move |_| {
-                let said = said.clone();
-                async { said }
+                let text = text.clone();
+                async { text }
             });
             let error = peer(&[web.url()]).send(vec![decide()]).await.expect_err(reason);
             assert_eq!(matches!(error, PeerError::Refused(_)), is_refused, "{error}");

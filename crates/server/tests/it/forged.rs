@@ -89,7 +89,9 @@ fn forged_hellos_and_messages_change_nothing_also_after_restarts() {
     for (from, to) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         forge(&cluster, cluster_id, from, to);
     }
-    until("the reason is logged", || cluster.said("does not have the key of this member").then_some(()));
+    until("the reason is logged", || {
+        cluster.has_logged("does not have the key of this member").then_some(())
+    });
     for i in 0..3 {
         put_surely(&cluster.endpoint(i), "before", &i.to_string());
     }
@@ -99,5 +101,9 @@ fn forged_hellos_and_messages_change_nothing_also_after_restarts() {
         put_surely(&cluster.endpoint(i), "after", &i.to_string());
     }
     assert_eq!(get_surely(&cluster.endpoint(0), "forged"), None);
-    assert!(!cluster.said("data was lost") && !cluster.said("its disk was lost"), "{:?}", cluster.lines);
+    assert!(
+        !cluster.has_logged("data was lost") && !cluster.has_logged("its disk was lost"),
+        "{:?}",
+        cluster.lines
+    );
 }

@@ -109,7 +109,7 @@ fn a_member_with_a_full_disk_catches_up_after_space_is_freed() {
     let written_while_full = write(&cluster, 1, 80);
     until("the member says that its disk is full, or stops for it", || {
         let stopped = !cluster.servers[0].as_ref().expect("it was started").is_running();
-        (stopped || cluster.said("n1: the disk is full, so writes are refused")).then_some(())
+        (stopped || cluster.has_logged("n1: the disk is full, so writes are refused")).then_some(())
     });
     let leader = until("another leads", || leader_name(&cluster.endpoint(1)).filter(|name| name != "n1"));
     assert_ne!(leader, "n1", "who cannot write does not lead");
@@ -149,9 +149,9 @@ fn a_single_member_with_a_full_disk_keeps_acknowledged_writes() {
     // Its connections can end a moment before it has stopped.
     let stops = refusals.iter().any(|refused| refused.message.starts_with("unreachable"));
     let goes_on = until("it says so, or has stopped for it", || {
-        let said = cluster.said("the disk is almost full");
+        let text = cluster.has_logged("the disk is almost full");
         let stopped = !cluster.servers[0].as_ref().expect("it was started").is_running();
-        (said && !stops || stopped).then_some(!stopped)
+        (text && !stops || stopped).then_some(!stopped)
     });
     if goes_on {
         let full =
@@ -247,8 +247,8 @@ fn stop(cluster: &mut Cluster, i: usize) {
     if let Some(server) = cluster.servers[i].take()
         && let Err(error) = server.stop()
     {
-        let said = error.to_string();
-        assert!(said.contains("this member stopped") && said.contains("No space left"), "{said}");
+        let text = error.to_string();
+        assert!(text.contains("this member stopped") && text.contains("No space left"), "{text}");
     }
 }
 

@@ -65,10 +65,10 @@ fn a_lost_disk_is_refused_and_the_member_is_replaced_at_the_same_address(protoco
     cluster.down(2);
     let directory = cluster.configs[2].data_dir.clone();
     fs::remove_dir_all(&directory).expect("removed");
-    let said = refused(&mut cluster, 2).to_string();
+    let message = refused(&mut cluster, 2).to_string();
     assert!(
-        said.contains("the cluster already exists") && said.contains("`synod member replace n3`"),
-        "{said}"
+        message.contains("the cluster already exists") && message.contains("`synod member replace n3`"),
+        "{message}"
     );
 
     assert_eq!(replace(&mut cluster, 2, 3), 4, "ids are never used twice");
@@ -79,8 +79,8 @@ fn a_lost_disk_is_refused_and_the_member_is_replaced_at_the_same_address(protoco
     assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("1".into()));
     cluster.down(2);
     fs::remove_dir_all(&directory).expect("removed");
-    let said = refused(&mut cluster, 2).to_string();
-    assert!(said.contains("the token is invalid"), "{said}");
+    let message = refused(&mut cluster, 2).to_string();
+    assert!(message.contains("the token is invalid"), "{message}");
 }
 
 /// Replaces a member whose data directory is gone, and waits until its successor votes. Returns the new id.
@@ -137,11 +137,11 @@ fn an_older_copy_of_a_directory_is_refused(protocol: &str) {
     let newer = cluster.directory.path().join("newer");
     fs::rename(&directory, &newer).expect("moved");
     fs::rename(&aside, &directory).expect("moved");
-    let said = refused(&mut cluster, 2);
-    assert!(matches!(said, Error::Distrusted { .. }), "{said}");
-    assert!(said.to_string().contains("run `synod member replace n3`"), "{said}");
-    let said = refused(&mut cluster, 2);
-    assert!(matches!(said, Error::Refused { .. }), "{said}");
+    let message = refused(&mut cluster, 2);
+    assert!(matches!(message, Error::Distrusted { .. }), "{message}");
+    assert!(message.to_string().contains("run `synod member replace n3`"), "{message}");
+    let message = refused(&mut cluster, 2);
+    assert!(matches!(message, Error::Refused { .. }), "{message}");
     fs::remove_dir_all(&directory).expect("removed");
     fs::rename(&newer, &directory).expect("moved");
     cluster.up(2);
@@ -171,9 +171,9 @@ fn a_truncated_log_is_refused() {
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("something is written");
     bytes[end - 60..=end].fill(0);
     fs::write(&segment, bytes).expect("written");
-    let said = refused(&mut cluster, 2);
-    assert!(matches!(said, Error::Distrusted { .. }), "{said}");
-    assert!(said.to_string().contains("data was lost"), "{said}");
+    let message = refused(&mut cluster, 2);
+    assert!(matches!(message, Error::Distrusted { .. }), "{message}");
+    assert!(message.to_string().contains("data was lost"), "{message}");
 }
 
 #[test]
@@ -189,8 +189,8 @@ fn a_second_process_on_a_copy_is_refused() {
         Config { data_dir: twin, listen_clients: free(), listen_peers: free(), ..cluster.configs[2].clone() };
     cluster.configs.push(config);
     cluster.servers.push(None);
-    let said = refused(&mut cluster, 3);
-    assert!(said.to_string().contains("by another process, or with another copy"), "{said}");
+    let message = refused(&mut cluster, 3);
+    assert!(message.to_string().contains("by another process, or with another copy"), "{message}");
     assert_eq!(get_surely(&cluster.endpoint(2), "a"), Some("2".into()), "the first one goes on");
 }
 
@@ -204,7 +204,7 @@ fn a_cluster_is_founded_only_by_all_of_its_members() {
     cluster.up(0);
     cluster.up(1);
     until("they wait", || {
-        cluster.said("waits for all founding members: the n3 sea cannot be reached").then_some(())
+        cluster.has_logged("waits for all founding members: the n3 sea cannot be reached").then_some(())
     });
     let (code, text) = page(&cluster.endpoint(0), "/readyz").expect("an answer");
     assert!(code == 503 && text.contains("the n3 sea cannot be reached"), "{code} {text}");
@@ -221,8 +221,9 @@ fn a_cluster_is_founded_only_by_all_of_its_members() {
     }
     cluster.up(2);
     for i in [0, 1] {
-        let said = cluster.servers[i].take().expect("it was started").wait().expect_err("it must not go on");
-        assert!(matches!(said, Error::NotAdmitted { .. }), "{said}");
+        let message =
+            cluster.servers[i].take().expect("it was started").wait().expect_err("it must not go on");
+        assert!(matches!(message, Error::NotAdmitted { .. }), "{message}");
     }
     cluster.down(2);
 
@@ -230,8 +231,8 @@ fn a_cluster_is_founded_only_by_all_of_its_members() {
     for i in 0..3 {
         let _ = fs::remove_dir_all(&cluster.configs[i].data_dir);
         cluster.configs[i].start = Start::Existing;
-        let said = refused(&mut cluster, i).to_string();
-        assert!(said.contains("its disk was lost"), "{said}");
+        let message = refused(&mut cluster, i).to_string();
+        assert!(message.contains("its disk was lost"), "{message}");
     }
     for i in 0..3 {
         cluster.configs[i].start = Start::New;
@@ -261,9 +262,9 @@ fn a_founder_without_its_disk_founds_no_second_cluster() {
     put_surely(&cluster.endpoint(1), "a", "1");
     cluster.down(0);
     fs::remove_dir_all(&cluster.configs[0].data_dir).expect("removed");
-    let said = refused(&mut cluster, 0).to_string();
-    assert!(said.contains("expects its member n1 at this address"), "{said}");
-    assert!(said.contains("run `synod member replace n1`"), "{said}");
+    let message = refused(&mut cluster, 0).to_string();
+    assert!(message.contains("expects its member n1 at this address"), "{message}");
+    assert!(message.contains("run `synod member replace n1`"), "{message}");
 }
 
 fn a_removed_member_cannot_start_with_its_old_directory(protocol: &str) {
@@ -272,8 +273,8 @@ fn a_removed_member_cannot_start_with_its_old_directory(protocol: &str) {
         cluster.down(gone);
         remove_surely(&cluster.endpoint(1), gone as u64 + 1);
         for _ in 0..2 {
-            let said = refused(&mut cluster, gone);
-            assert!(matches!(said, Error::Removed { .. }), "{protocol}: {said}");
+            let message = refused(&mut cluster, gone);
+            assert!(matches!(message, Error::Removed { .. }), "{protocol}: {message}");
         }
     }
 }
@@ -289,8 +290,8 @@ fn copies_of_a_blank_directory_cannot_found_a_cluster() {
     }
     cluster.up(1);
     cluster.up(2);
-    let said = refused(&mut cluster, 0).to_string();
-    assert!(said.contains("n1 and n2 use copies of the same data directory"), "{said}");
+    let message = refused(&mut cluster, 0).to_string();
+    assert!(message.contains("n1 and n2 use copies of the same data directory"), "{message}");
 }
 
 fn a_cluster_without_majority_is_recovered_from_one_member(protocol: &str) {
@@ -305,9 +306,9 @@ fn a_cluster_without_majority_is_recovered_from_one_member(protocol: &str) {
         true
     });
     assert!(done.expect("it is whole"));
-    let said =
+    let message =
         synod_server::recover(&from, &to, None, |_| true).expect_err("it is there already").to_string();
-    assert!(said.contains("already exists"), "{said}");
+    assert!(message.contains("already exists"), "{message}");
     let inside =
         synod_server::recover(&from, &from.join("new"), None, |_| true).expect_err("it would copy itself");
     assert!(inside.to_string().contains("choose a directory outside of it"), "{inside}");

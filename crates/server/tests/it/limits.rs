@@ -60,7 +60,7 @@ fn a_transaction_with_thousands_of_nested_counts_is_refused_before_it_enters_the
     let after = range(&endpoint, &all_keys()).expect("read").header.expect("a header").revision;
     assert_eq!(after, revision, "nothing was written");
     assert_eq!(figure(&endpoint, r#"synod_limit_refusals_total{limit="txn-keys-max"}"#), 2);
-    assert!(cluster.said("the limit txn-keys-max has refused a request"));
+    assert!(cluster.has_logged("the limit txn-keys-max has refused a request"));
 }
 
 #[test]

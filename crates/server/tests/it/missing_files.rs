@@ -70,7 +70,7 @@ fn a_start_without_any_one_file_deletes_no_data() {
 
 /// Returns true if the member has reported lost data, false if it serves its weak keyspace, and else `None`.
 fn is_damaged(cluster: &Cluster) -> Option<bool> {
-    if cluster.said("This member does not vote") || cluster.said("no longer serves") {
+    if cluster.has_logged("This member does not vote") || cluster.has_logged("no longer serves") {
         return Some(true);
     }
     let is_ready = crate::client::page(&cluster.endpoint(0), "/readyz")?.0 == 200;

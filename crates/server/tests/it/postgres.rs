@@ -388,11 +388,11 @@ fn refused_work_is_rolled_back_with_a_reason() {
             ),
         ];
         for (number, (work, reason)) in (1..).zip(&cases) {
-            let said = why(say(one, SAYS.prepare(number, work)).await);
-            assert!(said.contains(reason), "{said}");
-            assert!(!said.contains('\n'), "on one line: {said}");
-            let said = why(say(one, SAYS.one_phase(100 + number, work)).await);
-            assert!(said.contains(reason), "{said}");
+            let output = why(say(one, SAYS.prepare(number, work)).await);
+            assert!(output.contains(reason), "{output}");
+            assert!(!output.contains('\n'), "on one line: {output}");
+            let output = why(say(one, SAYS.one_phase(100 + number, work)).await);
+            assert!(output.contains(reason), "{output}");
             // The refusal is final.
             assert_eq!(no(say(one, SAYS.prepare(number, &add("b", 1))).await), Refusal::Over);
             assert!(why(say(one, SAYS.one_phase(100 + number, &add("b", 1))).await).contains(reason));
@@ -400,8 +400,8 @@ fn refused_work_is_rolled_back_with_a_reason() {
 
         // A statement waits only briefly for the lock of another transaction.
         assert!(is_yes(&say(one, SAYS.prepare(50, &add("a", -100))).await));
-        let said = why(say(one, SAYS.prepare(51, &add("a", -100))).await);
-        assert!(said.contains("holds the lock: try again"), "{said}");
+        let output = why(say(one, SAYS.prepare(51, &add("a", -100))).await);
+        assert!(output.contains("holds the lock: try again"), "{output}");
         say(one, SAYS.decide(50, Decision::Abort)).await;
         assert!(is_yes(&say(one, SAYS.prepare(52, &add("a", -100))).await), "the lock is free");
         say(one, SAYS.decide(52, Decision::Abort)).await;
@@ -420,8 +420,8 @@ fn the_next_coordinator_aborts_transactions_without_a_decision() {
         assert!(coordinator.transact(transfer()).await.is_none(), "it is dead");
         coordinator.until_dead().await;
         assert_eq!(banks.in_doubt().await, 2, "both have promised");
-        let said = why(say(banks.one(), SAYS.prepare(9, &add("a", 1))).await);
-        assert!(said.contains("holds the lock"), "{said}");
+        let output = why(say(banks.one(), SAYS.prepare(9, &add("a", 1))).await);
+        assert!(output.contains("holds the lock"), "{output}");
 
         // Another member takes over, with new adapters.
         banks.connect().await;
@@ -467,8 +467,8 @@ fn prepared_transactions_survive_a_crash_of_the_database() {
         let trouble = banks.one().trouble().expect("it says why");
         assert!(trouble.contains("cannot connect to PostgreSQL"), "{trouble}");
         // New transactions cannot be prepared, and are refused at once.
-        let said = why(say(banks.one(), SAYS.prepare(2, &add("a", -100))).await);
-        assert!(said.contains("cannot connect to PostgreSQL"), "{said}");
+        let output = why(say(banks.one(), SAYS.prepare(2, &add("a", -100))).await);
+        assert!(output.contains("cannot connect to PostgreSQL"), "{output}");
         assert_eq!(
             say(banks.one(), SAYS.prepare(1, &add("a", -100))).await,
             None,

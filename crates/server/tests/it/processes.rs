@@ -38,13 +38,13 @@ fn acknowledged_writes_survive_a_crash_of_all_members(protocol: &str) {
     }
     let child = processes.children[2].take().expect("it runs");
     let second = processes.run(2);
-    let said = String::from_utf8_lossy(&second.stderr);
-    assert!(!second.status.success() && said.contains("the port is in use"), "{said}");
+    let reported = String::from_utf8_lossy(&second.stderr);
+    assert!(!second.status.success() && reported.contains("the port is in use"), "{reported}");
     let mut moved = processes.configs[2].clone();
     moved.listen_clients = Some("127.0.0.1:0".into());
     moved.listen_peers = Some("127.0.0.1:0".into());
-    let said = Server::start(moved).expect_err("its directory is taken").to_string();
-    assert!(said.contains(&format!("is in use by process {}", child.id())), "{said}");
+    let reported = Server::start(moved).expect_err("its directory is taken").to_string();
+    assert!(reported.contains(&format!("is in use by process {}", child.id())), "{reported}");
     processes.children[2] = Some(child);
 }
 

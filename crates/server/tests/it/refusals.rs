@@ -48,43 +48,48 @@ fn foreign_or_lost_data_directories_are_refused() {
     let mut cluster = alone();
     cluster.down(0);
     let config = cluster.configs[0].clone();
-    let said = refusal(Config { cluster: "other".into(), ..config.clone() });
+    let output = refusal(Config { cluster: "other".into(), ..config.clone() });
     assert!(
-        said.to_string().contains("belongs to cluster synod, but this member is configured as cluster other"),
-        "{said}"
+        output
+            .to_string()
+            .contains("belongs to cluster synod, but this member is configured as cluster other"),
+        "{output}"
     );
-    assert!(matches!(said, Error::Storage(synod_storage::DirectoryError::Foreign { .. })));
+    assert!(matches!(output, Error::Storage(synod_storage::DirectoryError::Foreign { .. })));
     let mut renamed = config.clone();
     renamed.name = "n2".into();
     renamed.members[0].name = "n2".into();
-    let said = refusal(renamed);
+    let output = refusal(renamed);
     assert!(
-        said.to_string().contains("belongs to member n1, but this member is configured as member n2"),
-        "{said}"
+        output.to_string().contains("belongs to member n1, but this member is configured as member n2"),
+        "{output}"
     );
     let identity = config.data_dir.join("IDENTITY");
     let text = std::fs::read_to_string(&identity).expect("read");
     std::fs::write(&identity, text.replace("synod-data 12", "synod-data 2")).expect("written");
-    let said = refusal(config.clone());
-    assert!(said.to_string().contains("has format 2, but this version of Synod reads format 12"), "{said}");
+    let output = refusal(config.clone());
+    assert!(
+        output.to_string().contains("has format 2, but this version of Synod reads format 12"),
+        "{output}"
+    );
     std::fs::write(&identity, text).expect("written");
 
     let key = config.data_dir.join("KEY");
     let text = std::fs::read_to_string(&key).expect("read");
     std::fs::write(&key, "1".repeat(64)).expect("written");
-    let said = refusal(config.clone());
-    assert!(said.to_string().contains("its file KEY belongs to another data directory"), "{said}");
+    let output = refusal(config.clone());
+    assert!(output.to_string().contains("its file KEY belongs to another data directory"), "{output}");
     std::fs::write(&key, text).expect("written");
 
     std::fs::rename(config.data_dir.join("log"), cluster.directory.path().join("log-aside")).expect("moved");
-    let said = refusal(config.clone());
-    assert!(said.to_string().contains("its disk was lost"), "{said}");
-    let said = refusal(Config {
+    let output = refusal(config.clone());
+    assert!(output.to_string().contains("its disk was lost"), "{output}");
+    let output = refusal(Config {
         start: Start::Existing,
         data_dir: cluster.directory.path().join("fresh"),
         ..config.clone()
     });
-    assert!(said.to_string().contains("its disk was lost"), "{said}");
+    assert!(output.to_string().contains("its disk was lost"), "{output}");
     std::fs::remove_dir_all(config.data_dir.join("log")).expect("removed");
     std::fs::rename(cluster.directory.path().join("log-aside"), config.data_dir.join("log")).expect("moved");
     cluster.up(0);
@@ -108,8 +113,11 @@ fn a_damaged_value_stops_the_member_with_advice_that_works() {
         assert!(get(&cluster.endpoint(0), "large").is_err(), "a damaged value is not served");
         (!server.is_running()).then_some(())
     });
-    let said = server.wait().expect_err("it has failed").to_string();
-    assert!(said.contains("wrong checksum") && said.contains("move the directory `state` away"), "{said}");
+    let output = server.wait().expect_err("it has failed").to_string();
+    assert!(
+        output.contains("wrong checksum") && output.contains("move the directory `state` away"),
+        "{output}"
+    );
     std::fs::rename(&state, cluster.directory.path().join("state-aside")).expect("moved");
     cluster.up(0);
     assert_eq!(get_surely(&cluster.endpoint(0), "large"), Some(value));
@@ -124,18 +132,18 @@ fn start_errors_name_the_directory_or_port() {
         listen_peers: Some("127.0.0.1:0".into()),
         ..config.clone()
     };
-    let said = refusal(elsewhere.clone());
-    assert!(said.to_string().contains(&format!("is in use by process {}", std::process::id())), "{said}");
+    let output = refusal(elsewhere.clone());
+    assert!(output.to_string().contains(&format!("is in use by process {}", std::process::id())), "{output}");
     let file = cluster.directory.path().join("file");
     std::fs::write(&file, "x").expect("written");
-    let said = refusal(Config { data_dir: file, ..elsewhere.clone() });
-    assert!(said.to_string().contains("choose another directory with data-dir"), "{said}");
+    let output = refusal(Config { data_dir: file, ..elsewhere.clone() });
+    assert!(output.to_string().contains("choose another directory with data-dir"), "{output}");
     let taken = Config { data_dir: cluster.directory.path().join("other"), ..config };
-    let said = Server::start(taken).expect_err("it must not start");
-    assert!(said.to_string().contains("the port is in use"), "{said}");
-    assert!(matches!(said, Error::Listen { .. }));
-    let said = refusal(Config { protocol: "gossip".into(), ..elsewhere });
-    assert!(matches!(said, Error::Config(_)));
+    let output = Server::start(taken).expect_err("it must not start");
+    assert!(output.to_string().contains("the port is in use"), "{output}");
+    assert!(matches!(output, Error::Listen { .. }));
+    let output = refusal(Config { protocol: "gossip".into(), ..elsewhere });
+    assert!(matches!(output, Error::Config(_)));
     assert_eq!(get_surely(&cluster.endpoint(0), "a"), Some("1".into()));
 }
 
@@ -171,7 +179,7 @@ fn a_torn_write_is_recovered_and_damaged_records_make_the_member_abstain() {
     std::fs::remove_dir_all(cluster.configs[0].data_dir.join("state")).expect("removed");
     // The lost records may have been acknowledged. The member reports the damage and does not vote.
     cluster.up(0);
-    until("it says so", || cluster.said("the log is damaged in segment 1").then_some(()));
+    until("it says so", || cluster.has_logged("the log is damaged in segment 1").then_some(()));
     std::thread::sleep(cluster.configs[0].election_timeout * 5);
     assert_eq!(leader_name(&cluster.endpoint(0)), None);
 }
@@ -202,7 +210,7 @@ fn garbage_closes_only_its_own_connection() {
         }
     }
     assert_eq!(get_surely(&cluster.endpoint(0), "a"), Some("1".into()));
-    until("the reason is logged", || cluster.said("refused a connection from 127.0.0.1").then_some(()));
+    until("the reason is logged", || cluster.has_logged("refused a connection from 127.0.0.1").then_some(()));
     drop(open);
     assert_eq!(get_surely(&cluster.endpoint(0), "a"), Some("1".into()));
 }
@@ -219,7 +227,7 @@ fn silent_connections_keep_no_peer_out() {
     let silent = be_silent(address);
     TcpStream::connect(address).expect("connects").write_all(&[0xFF; 100]).expect("sent");
     let refused = "refused a connection from 127.0.0.1: it does not use this version";
-    until("the last connection was answered", || cluster.said(refused).then_some(()));
+    until("the last connection was answered", || cluster.has_logged(refused).then_some(()));
     drop(silent);
 }
 
@@ -242,10 +250,10 @@ fn a_member_refuses_the_data_of_another_protocol() {
         cluster.down(0);
         for other in PROTOCOLS.iter().filter(|other| *other != protocol) {
             let config = Config { protocol: (*other).to_owned(), ..cluster.configs[0].clone() };
-            let said = refusal(config).to_string();
+            let output = refusal(config).to_string();
             let why =
                 format!("belongs to protocol {protocol}, but this member is configured as protocol {other}");
-            assert!(said.contains(&why), "{said}");
+            assert!(output.contains(&why), "{output}");
         }
         cluster.up(0);
         assert_eq!(get_surely(&cluster.endpoint(0), "a").as_deref(), Some(*protocol));
@@ -265,25 +273,26 @@ fn members_that_disagree(change: impl FnOnce(&mut Config), said_by_each: [&str; 
     cluster.up(0);
     cluster.up(1);
     until("both have said it", || {
-        let said =
-            |name: &str, why: &str| cluster.said(&format!("{name}: waits for all founding members: {why}"));
-        (said("n1", said_by_each[0]) && said("n2", said_by_each[1])).then_some(())
+        let output = |name: &str, why: &str| {
+            cluster.has_logged(&format!("{name}: waits for all founding members: {why}"))
+        };
+        (output("n1", said_by_each[0]) && output("n2", said_by_each[1])).then_some(())
     });
 }
 
 #[test]
 fn members_with_different_configurations_refuse_each_other() {
-    let said = [
+    let output = [
         "this cluster is called \"other\", but n1 is configured for \"synod\"",
         "this cluster is called \"synod\", but n2 is configured for \"other\"",
     ];
-    members_that_disagree(|config| config.cluster = "other".into(), said);
+    members_that_disagree(|config| config.cluster = "other".into(), output);
     // Viewstamped Replication is left out, because it needs more than two members for a cluster.
     for other in ["multi-paxos", "zab"] {
-        let said = [(other, "n1", "raft"), ("raft", "n2", other)].map(|(here, name, there)| {
+        let output = [(other, "n1", "raft"), ("raft", "n2", other)].map(|(here, name, there)| {
             format!("this cluster uses the protocol {here}, but {name} is configured for {there}")
         });
-        members_that_disagree(|config| config.protocol = other.to_owned(), [&said[0], &said[1]]);
+        members_that_disagree(|config| config.protocol = other.to_owned(), [&output[0], &output[1]]);
     }
 }
 

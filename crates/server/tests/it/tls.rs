@@ -121,14 +121,14 @@ fn only_clients_with_a_valid_certificate_are_served() {
         (Some(expired), "refused the TLS connection", "certificate expired"),
         (Some(revoked), "refused the TLS connection", "Revoked"),
     ] {
-        let said = get_page(&secured.endpoint(), &client(authority, identity), "/readyz");
-        let said = said.expect_err("the client is not trusted");
-        assert!(said.contains(expected), "{said:?} does not say {expected:?}");
-        until("the member logs the reason", || cluster.said(logged).then_some(()));
+        let text = get_page(&secured.endpoint(), &client(authority, identity), "/readyz");
+        let text = text.expect_err("the client is not trusted");
+        assert!(text.contains(expected), "{text:?} does not say {expected:?}");
+        until("the member logs the reason", || cluster.has_logged(logged).then_some(()));
     }
-    let said = get_page(&secured.endpoint(), &client(&stranger, None), "/readyz");
-    let said = said.expect_err("the member is not trusted");
-    assert!(said.contains("from an authority that is not trusted"), "{said}");
+    let text = get_page(&secured.endpoint(), &client(&stranger, None), "/readyz");
+    let text = text.expect_err("the member is not trusted");
+    assert!(text.contains("from an authority that is not trusted"), "{text}");
 }
 
 #[test]
@@ -213,14 +213,14 @@ fn changed_files_apply_to_new_connections_and_broken_ones_are_reported() {
         // Files are checked when a client connects.
         let serves = is_served(&secured.endpoint(), &other);
         assert!(serves, "the previous configuration stays in use");
-        secured.cluster.said("continues with the previous ones").then_some(())
+        secured.cluster.has_logged("continues with the previous ones").then_some(())
     });
     assert!(!is_served(&secured.endpoint(), &one), "the revocation stays in force");
     secured.authority.revoke(&secured.revoked, &[]);
     secured.authority.issue("member", |params| params.subject_alt_names.clear());
     until("the member shows its new certificate", || {
-        let said = get_page(&secured.endpoint(), &other, "/livez").err()?;
-        said.contains("not valid for").then_some(())
+        let text = get_page(&secured.endpoint(), &other, "/livez").err()?;
+        text.contains("not valid for").then_some(())
     });
 }
 
@@ -284,8 +284,8 @@ fn a_member_with_an_untrusted_or_revoked_certificate_takes_no_part() {
             };
         }
         (0..2).for_each(|i| cluster.up(i));
-        until("a member reports the reason", || cluster.said(expected).then_some(()));
-        assert!(!cluster.said("founds the cluster"));
+        until("a member reports the reason", || cluster.has_logged(expected).then_some(()));
+        assert!(!cluster.has_logged("founds the cluster"));
     }
 }
 
@@ -312,8 +312,8 @@ fn a_member_with_another_secret_or_none_takes_no_part() {
             folder.join("other")
         });
         (0..2).for_each(|i| cluster.up(i));
-        until("the members report their difference", || cluster.said(expected).then_some(()));
-        assert!(!cluster.said("founds the cluster"));
+        until("the members report their difference", || cluster.has_logged(expected).then_some(()));
+        assert!(!cluster.has_logged("founds the cluster"));
     }
 }
 
@@ -331,7 +331,7 @@ fn peers_without_authentication_are_not_reachable_from_other_machines() {
     config.listen_clients = Some("0.0.0.0:0".to_owned());
     let server = crate::common::log::logging_to(&cluster.lines, "n1", || Server::start(config));
     server.expect("peers authenticate").stop().expect("it stops");
-    assert!(cluster.said("every client can read and change everything"));
+    assert!(cluster.has_logged("every client can read and change everything"));
 }
 
 #[test]

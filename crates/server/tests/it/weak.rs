@@ -232,9 +232,9 @@ fn a_clock_that_jumps_by_years_is_logged_and_holds_up_no_write() {
         cluster.converge("feed");
     }
     for line in ["clock has jumped by +", "clock is in use again"] {
-        until(line, || cluster.said(line).then_some(()));
+        until(line, || cluster.has_logged(line).then_some(()));
     }
-    assert!(!cluster.said("the timestamps of"), "the wrong time has reached a timestamp");
+    assert!(!cluster.has_logged("the timestamps of"), "the wrong time has reached a timestamp");
 }
 
 #[test]
@@ -285,7 +285,9 @@ fn a_replica_with_a_damaged_or_lost_log_fetches_the_keyspace_again() {
             false => fs::remove_dir_all(&directory).expect("removed"),
         }
         cluster.up(2);
-        until("it is repaired", || cluster.said("repaired the log of the keyspace `feed`").then_some(()));
+        until("it is repaired", || {
+            cluster.has_logged("repaired the log of the keyspace `feed`").then_some(())
+        });
         assert_eq!(cluster.api(2).get("feed", "k19", &mut Session::default()), value("v"));
         cluster.api(2).put("feed", "k0", "w", &mut Session::default()).expect("it takes writes");
         cluster.converge("feed");

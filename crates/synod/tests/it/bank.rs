@@ -9,9 +9,9 @@ fn demo(arguments: &[&str]) -> Value {
         .args(arguments)
         .output()
         .expect("synod runs");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let found: Value = serde_json::from_str(&said)
-        .unwrap_or_else(|error| panic!("{error}: {said}{}", String::from_utf8_lossy(&output.stderr)));
+    let text = String::from_utf8_lossy(&output.stdout);
+    let found: Value = serde_json::from_str(&text)
+        .unwrap_or_else(|error| panic!("{error}: {text}{}", String::from_utf8_lossy(&output.stderr)));
     assert!(output.status.success(), "{found}\n{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(found["wrong"], Value::Array(vec![]), "{found}");
     found

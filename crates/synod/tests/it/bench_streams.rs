@@ -20,8 +20,8 @@ fn synod(endpoints: &str, arguments: &str) -> (Option<i32>, Value, String) {
         .env("SYNOD_ENDPOINTS", endpoints)
         .output()
         .expect("synod runs");
-    let said = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    (output.status.code(), said, String::from_utf8_lossy(&output.stderr).into_owned())
+    let text = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    (output.status.code(), text, String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 fn assert_all_events_arrive(endpoints: &str) {

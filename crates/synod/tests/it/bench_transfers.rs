@@ -16,8 +16,8 @@ fn bench(arguments: &[&str], databases: &str) -> (Option<i32>, String, String) {
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-fn rows(said: &str) -> Vec<Value> {
-    said.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect()
+fn rows(printed: &str) -> Vec<Value> {
+    printed.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect()
 }
 
 #[tokio::test]
@@ -30,14 +30,14 @@ async fn transfers_are_measured_between_keyspaces_clusters_and_databases() {
     }
     let urls: Vec<_> = servers.iter().map(|(server, bank)| server.url(bank)).collect();
     // The second run uses the same databases, which must not mistake its clusters for those of the first.
-    let (code, said, why) = bench(&["--runs", "0"], &urls.join(","));
-    assert_eq!(code, Some(0), "{said}{why}");
-    let (code, said, why) = bench(&["--runs", "1"], &urls.join(","));
-    assert_eq!(code, Some(0), "{said}{why}");
-    assert!(!said.contains(PASSWORD) && !why.contains(PASSWORD), "{said}{why}");
-    let rows = rows(&said);
+    let (code, printed, why) = bench(&["--runs", "0"], &urls.join(","));
+    assert_eq!(code, Some(0), "{printed}{why}");
+    let (code, printed, why) = bench(&["--runs", "1"], &urls.join(","));
+    assert_eq!(code, Some(0), "{printed}{why}");
+    assert!(!printed.contains(PASSWORD) && !why.contains(PASSWORD), "{printed}{why}");
+    let rows = rows(&printed);
     let transfers: Vec<_> = rows.iter().filter(|row| row["transfers-per-second"].is_number()).collect();
-    assert_eq!(transfers.len(), 9, "{said}");
+    assert_eq!(transfers.len(), 9, "{printed}");
     for row in transfers {
         assert!(row["transfers-per-second"].as_f64() > Some(0.0), "{row}");
         assert!(

@@ -306,8 +306,8 @@ fn a_file_that_grows_is_followed_until_it_is_idle() {
 fn a_history_without_a_successful_operation_is_undecided() {
     let unanswered = format!("{HEADER}{}", WRITE.replace("\"ok\"", "\"unknown\""));
     for arguments in [&["-"][..], &["-", "--require", "causal"], &["-", "--follow"]] {
-        let (code, said, _) = check_with(arguments, &unanswered);
-        assert!(code == 2 && said.contains("no operation succeeded"), "{arguments:?}: {code}: {said}");
+        let (code, printed, _) = check_with(arguments, &unanswered);
+        assert!(code == 2 && printed.contains("no operation succeeded"), "{arguments:?}: {code}: {printed}");
     }
 }
 
@@ -331,7 +331,7 @@ fn the_time_limit_ends_a_check_whose_input_never_ends() {
 fn an_impossible_answer_is_a_violation_also_when_following() {
     let text = history("[1,1]").replace("register", "set").replace("write", "add");
     for (arguments, words) in [(&["-"][..], "1 × duplicate element"), (&["-", "--follow"], "line 6")] {
-        let (code, said, _) = check_with(arguments, &text);
-        assert!(code == 1 && said.contains("1 twice") && said.contains(words), "{code}: {said}");
+        let (code, printed, _) = check_with(arguments, &text);
+        assert!(code == 1 && printed.contains("1 twice") && printed.contains(words), "{code}: {printed}");
     }
 }

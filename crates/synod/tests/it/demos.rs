@@ -138,13 +138,16 @@ fn a_demo_runs_on_without_a_member_that_lost_its_data() {
         let output = demo.wait_with_output().expect("it ends");
         (line, String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    let (line, said) = run();
-    assert!(line.contains("endpoints"), "{said}");
+    let (line, printed) = run();
+    assert!(line.contains("endpoints"), "{printed}");
     // The members get new ports, and still dial the old ones. The port before them keeps other demos away.
     let port = line.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(',').next()?.parse::<u16>().ok());
     let _reserved = std::net::TcpListener::bind(("127.0.0.1", port.expect("the first endpoint") - 1));
     std::fs::remove_dir_all(folder.path().join("data/n1")).expect("the data of a member");
-    let (line, said) = run();
-    assert!(line.contains("endpoints"), "{said}");
-    assert!(said.contains("n1 did not start") && said.contains("The others run without it"), "{said}");
+    let (line, printed) = run();
+    assert!(line.contains("endpoints"), "{printed}");
+    assert!(
+        printed.contains("n1 did not start") && printed.contains("The others run without it"),
+        "{printed}"
+    );
 }

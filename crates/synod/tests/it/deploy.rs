@@ -84,8 +84,8 @@ impl Container {
 
     fn wait_for(&self, words: &[String]) {
         let begun = Instant::now();
-        while let (Some(1), said) = self.check(words) {
-            assert!(begun.elapsed() < TIMEOUT, "{words:?}: {said}");
+        while let (Some(1), printed) = self.check(words) {
+            assert!(begun.elapsed() < TIMEOUT, "{words:?}: {printed}");
             std::thread::sleep(Duration::from_millis(50));
         }
         assert_eq!(self.check(words).0, Some(0), "{words:?}");
@@ -188,7 +188,7 @@ fn a_member_that_waits_for_others_is_healthy_and_not_ready() {
         }
         container.start();
         container.wait_for(&liveness());
-        let (code, said) = container.check(&readiness());
-        assert!(code == Some(1) && said.contains("is not ready"), "{code:?} {said}");
+        let (code, printed) = container.check(&readiness());
+        assert!(code == Some(1) && printed.contains("is not ready"), "{code:?} {printed}");
     }
 }

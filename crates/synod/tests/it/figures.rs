@@ -66,9 +66,9 @@ fn the_matrix_of_levels_and_faults_has_a_cell_for_each() {
         assert!(cell["runs"] == 0 || asked > 0, "{cell}");
     }
     let output = synod(&["weak", "--faults", "gremlins"]);
-    let said = String::from_utf8_lossy(&output.stderr);
+    let printed = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2));
-    assert!(said.contains("no fault `gremlins`") && said.contains("clocks-apart"), "{said}");
+    assert!(printed.contains("no fault `gremlins`") && printed.contains("clocks-apart"), "{printed}");
 }
 
 #[test]

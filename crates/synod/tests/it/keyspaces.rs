@@ -180,7 +180,7 @@ fn commands(document: &str) -> Vec<(String, String)> {
         for line in console.split("```").next().unwrap_or_default().lines() {
             match (line.strip_prefix("$ "), found.last_mut()) {
                 (Some(command), _) => found.push((command.to_owned(), String::new())),
-                (None, Some((_, said))) => said.push_str(line),
+                (None, Some((_, printed))) => printed.push_str(line),
                 (None, None) => panic!("a console begins with a command: {line}"),
             }
         }
@@ -230,16 +230,16 @@ fn the_commands_of_the_document_have_the_documented_output() {
         .env("SYNOD", env!("CARGO_BIN_EXE_synod"))
         .output()
         .expect("a shell");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr);
-    let said: Vec<&str> = said.split('\u{1e}').collect();
-    for ((command, expected), said) in commands.iter().zip(&said) {
+    let printed: Vec<&str> = printed.split('\u{1e}').collect();
+    for ((command, expected), printed) in commands.iter().zip(&printed) {
         assert!(
-            is_like(said.trim(), expected),
-            "{command}\nsays      {said}\nand not   {expected}\n{errors}"
+            is_like(printed.trim(), expected),
+            "{command}\nsays      {printed}\nand not   {expected}\n{errors}"
         );
     }
-    assert_eq!(said.len(), commands.len() + 1, "{errors}");
+    assert_eq!(printed.len(), commands.len() + 1, "{errors}");
 }
 
 #[test]

@@ -62,8 +62,9 @@ fn changes_of_members_and_users_are_in_the_audit_log_without_secrets() {
     let log = lines(&path("log"));
     let audit = lines(&path("audit"));
     assert!(log.iter().all(|line| line["member"] == "n1" && line["time"].is_string()), "{log:?}");
-    let says =
-        |text: &str| log.iter().any(|line| line["message"].as_str().is_some_and(|said| said.contains(text)));
+    let says = |text: &str| {
+        log.iter().any(|line| line["message"].as_str().is_some_and(|printed| printed.contains(text)))
+    };
     assert!(says("founds the cluster") && says("called MemberAdd"), "{log:?}");
     let done = |action: &str| {
         let found = audit.iter().find(|line| line["action"] == action && line["result"] == "ok");

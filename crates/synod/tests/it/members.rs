@@ -108,7 +108,7 @@ impl Cluster {
         self.folder.join(name).join("log.txt")
     }
 
-    fn said(&self, name: &str, text: &str) -> bool {
+    fn has_logged(&self, name: &str, text: &str) -> bool {
         std::fs::read_to_string(self.log(name)).unwrap_or_default().contains(text)
     }
 
@@ -150,19 +150,19 @@ impl Cluster {
     }
 
     fn members(&self) -> Vec<(String, String)> {
-        let said = self.ok(&["member", "list", "--json"]);
+        let printed = self.ok(&["member", "list", "--json"]);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let members = said["members"].as_array().expect("a list");
+        let members = printed["members"].as_array().expect("a list");
         members.iter().map(|member| (text(&member["name"]), text(&member["part"]))).collect()
     }
 
     /// Adds a member, starts it, and waits until it votes.
     fn grow(&mut self) -> String {
         let (peers, clients) = addresses();
-        let said = self.ok(&["member", "add", &peers, "--clients", &clients, "--json"]);
-        let name = said["added"].as_str().expect("a name").to_owned();
+        let printed = self.ok(&["member", "add", &peers, "--clients", &clients, "--json"]);
+        let name = printed["added"].as_str().expect("a name").to_owned();
         self.joined.push(format!("{name}={peers},{clients}"));
-        self.tokens.insert(name.clone(), said["token"].as_str().expect("a token").to_owned());
+        self.tokens.insert(name.clone(), printed["token"].as_str().expect("a token").to_owned());
         self.up(&name);
         let voter = (name.clone(), "voter".to_owned());
         self.eventually("the new member votes", |cluster| cluster.members().contains(&voter).then_some(()));
@@ -247,12 +247,12 @@ impl Writer {
                     .env("SYNOD_ENDPOINTS", endpoints)
                     .output()
                     .expect("synod runs");
-                let said = String::from_utf8_lossy(&put.stderr);
+                let printed = String::from_utf8_lossy(&put.stderr);
                 if put.status.success() {
                     done.fetch_add(1, Ordering::SeqCst);
-                } else if !said.contains("outcome is unknown") {
+                } else if !printed.contains("outcome is unknown") {
                     // After an unknown outcome, for example if the member stops, the same write is repeated.
-                    eprintln!("a write failed: {said}");
+                    eprintln!("a write failed: {printed}");
                     failed += 1;
                 }
             }
@@ -287,7 +287,7 @@ fn a_cluster_grows_from_one_to_five_while_clients_write_and_lets_a_member_go(pro
     cluster.eventually("the log is cut", |cluster| (cluster.first_segment("n1") > 1).then_some(()));
     for name in ["n2", "n3", "n4", "n5"] {
         assert_eq!(cluster.grow(), name, "numbers are given out in order");
-        assert!(cluster.said(name, "fetched the state from"), "{name} needs a snapshot");
+        assert!(cluster.has_logged(name, "fetched the state from"), "{name} needs a snapshot");
         writer.more(5);
     }
     // A leadership transfer to a member that lags behind is refused, and must be repeated.
@@ -309,7 +309,7 @@ fn a_cluster_grows_from_one_to_five_while_clients_write_and_lets_a_member_go(pro
         thread::sleep(Duration::from_millis(50));
     };
     assert_eq!(ended.code(), Some(5));
-    assert!(cluster.said("n1", "n1 was removed from the cluster"));
+    assert!(cluster.has_logged("n1", "n1 was removed from the cluster"));
     cluster.clients.lock().expect("no panic").remove(0);
     writer.more(5);
     assert_eq!(cluster.members().len(), 4);
@@ -360,7 +360,7 @@ fn a_dead_member_is_replaced_and_all_are_restarted_one_by_one_while_clients_writ
             (revisions.len() == 3 && close).then_some(())
         });
     }
-    assert!(cluster.first_segment("n4") > 1 || cluster.said("n4", "fetched the state from"));
+    assert!(cluster.first_segment("n4") > 1 || cluster.has_logged("n4", "fetched the state from"));
     cluster.check(writer);
 }
 
@@ -394,11 +394,11 @@ fn after_a_lost_disk_the_printed_commands_replace_the_member() {
     cluster.up("n3");
     let ended = cluster.running.get_mut("n3").expect("it was started").wait().expect("it ends");
     assert_eq!(ended.code(), Some(4));
-    assert!(cluster.said("n3", "run `synod member replace n3`"));
+    assert!(cluster.has_logged("n3", "run `synod member replace n3`"));
 
-    let (code, said, err) = cluster.synod(&["member", "replace", "n3"]);
+    let (code, printed, err) = cluster.synod(&["member", "replace", "n3"]);
     assert_eq!(code, 0, "{err}");
-    cluster.paste("n3", &said);
+    cluster.paste("n3", &printed);
     let voter = ("n3".to_owned(), "voter".to_owned());
     cluster.eventually("it votes", |cluster| cluster.members().contains(&voter).then_some(()));
     let clients = cluster.clients.lock().expect("no panic")[2].clone();
@@ -428,10 +428,10 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
     let (code, _, err) = cluster.synod(&[&recover[..], &["--yes", "--bump-revision", "1000"]].concat());
     assert!(code == 2 && err.contains("--mark-compacted") && !to.exists(), "{code} {err}");
     let confirmed = ["--yes", "--bump-revision", "1000", "--mark-compacted"];
-    let (code, said, err) = cluster.synod(&[&recover[..], &confirmed].concat());
+    let (code, printed, err) = cluster.synod(&[&recover[..], &confirmed].concat());
     assert_eq!((code, err.as_str()), (0, ""));
-    assert!(said.contains("are lost for good") && said.contains("with revision 100"), "{said}");
-    cluster.paste("n1", &said);
+    assert!(printed.contains("are lost for good") && printed.contains("with revision 100"), "{printed}");
+    cluster.paste("n1", &printed);
     *cluster.clients.lock().expect("no panic") = vec![first];
     cluster.eventually("n1 goes on alone", |cluster| {
         let (code, out, _) = cluster.synod(&["get", "a"]);
@@ -469,11 +469,11 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
 
     cluster.signal("n1", Signal::KILL);
     let member = cluster.founders[0].clone();
-    let (code, said, err) =
+    let (code, printed, err) =
         cluster.synod(&["snapshot", "restore", &file, "--data-dir", &to, "--member", &member]);
     assert!(code == 0 && err.contains("Warning: the revision was not raised"), "{code} {err}");
-    assert!(said.contains(&format!("with revision {} ", saved["revision"])), "{said}");
-    cluster.paste("n1", &said);
+    assert!(printed.contains(&format!("with revision {} ", saved["revision"])), "{printed}");
+    cluster.paste("n1", &printed);
     cluster.eventually("n1 has the data", |cluster| {
         let (code, out, _) = cluster.synod(&["get", "a"]);
         (code == 0 && out.trim() == "1").then_some(())
@@ -491,10 +491,10 @@ fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
     let member = cluster.founders[0].clone();
     let restore: [&str; 8] =
         ["snapshot", "restore", "--from-etcd", sample, "--data-dir", &to, "--member", &member];
-    let (code, said, err) = cluster.synod(&restore);
+    let (code, printed, err) = cluster.synod(&restore);
     assert_eq!(code, 0, "{err}");
-    assert!(said.contains("Imported users (2)") && said.contains("revision 62"), "{said}");
-    cluster.paste("n1", &said);
+    assert!(printed.contains("Imported users (2)") && printed.contains("revision 62"), "{printed}");
+    cluster.paste("n1", &printed);
     cluster.eventually("n1 has the data", |cluster| {
         let (code, out, _) = cluster.synod(&["get", "k25"]);
         (code == 0 && out.trim() == "created again").then_some(())
@@ -503,8 +503,8 @@ fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
     let other = cluster.folder.join("n1/other").display().to_string();
     let raised = format!("{other}-raised");
     let bump = ["--data-dir", &raised, "--bump-revision", "1000", "--mark-compacted"];
-    let (_, said, err) = cluster.synod(&[&restore[..4], &bump].concat());
-    assert!(said.contains("revision 1062") && err.is_empty(), "{said} {err}");
+    let (_, printed, err) = cluster.synod(&[&restore[..4], &bump].concat());
+    assert!(printed.contains("revision 1062") && err.is_empty(), "{printed} {err}");
     let (code, _, err) = cluster.synod(&["snapshot", "restore", sample, "--data-dir", &other]);
     assert!(code == 1 && err.contains("--from-etcd"), "{code} {err}");
 }
@@ -529,8 +529,9 @@ fn etcdctl_changes_the_members_and_moves_the_leader(protocol: &str) {
     let both = etcdctl_or_skip(&cluster.endpoints()).expect("it was there a moment ago");
     // On a busy machine, a transfer can take longer than its timeout. Then it is repeated.
     cluster.eventually("n2 leads", |cluster| {
-        (cluster.leader()? == "n2" || both.said(&["move-leader", "2"]).contains("Leadership transferred"))
-            .then_some(())
+        (cluster.leader()? == "n2"
+            || both.stdout_of(&["move-leader", "2"]).contains("Leadership transferred"))
+        .then_some(())
     });
     cluster.eventually("n2 leads", |cluster| (cluster.leader()? == "n2").then_some(()));
     let updated = both.ok(&["member", "update", "2", &format!("--peer-urls=http://{peers}")]);

@@ -96,8 +96,8 @@ fn a_recording_opens_on_the_page() {
     replay.args(["replay", "--page", "127.0.0.1:0"]).arg(&tape).stdout(Stdio::piped());
     let mut replay = Killed(replay.spawn().expect("it starts"));
     // Keep the pipe open until the end of the test, so that the command can print.
-    let mut said = BufReader::new(replay.0.stdout.take().expect("a pipe")).lines();
-    let address = said.find_map(|line| {
+    let mut printed = BufReader::new(replay.0.stdout.take().expect("a pipe")).lines();
+    let address = printed.find_map(|line| {
         let line = line.expect("text");
         line.strip_prefix("page").map(|rest| rest.trim().to_owned())
     });

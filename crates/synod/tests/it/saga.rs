@@ -15,7 +15,7 @@ fn synod(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_synod")).arg("saga").args(arguments).output().expect("synod runs")
 }
 
-fn said(output: &Output) -> String {
+fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout)
 }
 
@@ -52,7 +52,7 @@ impl Drop for Written {
 #[test]
 fn the_example_can_be_carried_out_and_is_told_step_by_step() {
     let output = synod(&["check", example().to_str().expect("UTF-8")]);
-    let text = said(&output);
+    let text = printed(&output);
     assert!(output.status.success(), "{text}");
     for words in ["take", "compensated by add ann 100", "after take", "pivot"] {
         assert!(text.contains(words), "{words}: {text}");
@@ -206,13 +206,13 @@ fn a_file_with_a_mistake_is_refused_with_its_line_and_a_remedy() {
     for (name, text, what, remedy) in cases {
         let file = Written::new(name, &text);
         let output = synod(&["check", file.path()]);
-        let said = said(&output);
-        assert_eq!(output.status.code(), Some(2), "{name}: {said}");
-        assert!(said.contains(what) && said.contains(remedy), "{name}: {said}");
-        let place = said.trim_start_matches("synod: ").trim_start_matches(file.path());
+        let printed = printed(&output);
+        assert_eq!(output.status.code(), Some(2), "{name}: {printed}");
+        assert!(printed.contains(what) && printed.contains(remedy), "{name}: {printed}");
+        let place = printed.trim_start_matches("synod: ").trim_start_matches(file.path());
         let line: usize = place[1..].split(':').next().and_then(|line| line.parse().ok()).expect("a line");
-        assert!(line > 10 && line <= text.lines().count(), "{name}: {said}");
-        assert_eq!(said.trim().lines().count(), 1, "one line: {said}");
+        assert!(line > 10 && line <= text.lines().count(), "{name}: {printed}");
+        assert_eq!(printed.trim().lines().count(), 1, "one line: {printed}");
         // `run` refuses the file with the same error, before it contacts a cluster.
         let run = synod(&["run", file.path(), "--endpoints", "127.0.0.1:1"]);
         assert_eq!(run.status.code(), Some(2), "{name}: {run:?}");

@@ -54,7 +54,7 @@ fn a_damaged_snapshot_is_discarded_and_the_next_member_is_asked() {
     assert_eq!(files(), 0);
 
     let all = format!("{bad},{}", demo.endpoints);
-    let said = demo.surely(&["snapshot", "save", &file, "--endpoints", &all]);
-    assert!(said.contains("is intact"), "{said}");
+    let output = demo.surely(&["snapshot", "save", &file, "--endpoints", &all]);
+    assert!(output.contains("is intact"), "{output}");
     assert_eq!(files(), 1);
 }

@@ -42,9 +42,9 @@ impl Machine {
     /// Runs a script that must end with this exit code. Returns its output.
     fn run(&self, code: i32, script: &str) -> String {
         let output = self.shell(script).output().expect("a shell");
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert_eq!(output.status.code(), Some(code), "{script}: {said}");
-        said
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert_eq!(output.status.code(), Some(code), "{script}: {text}");
+        text
     }
 
     /// Repeats a script until it succeeds.
@@ -144,8 +144,8 @@ fn etcd_cannot_start_on_any_directory_of_synod() {
     if synod_skip::has("etcd") {
         let etcd = "rm etcd; ! etcd --data-dir served --listen-peer-urls http://127.0.0.1:$P0 \
             --listen-client-urls http://127.0.0.1:$P1 --advertise-client-urls http://127.0.0.1:$P1";
-        let said = machine.run(0, etcd);
-        assert!(said.contains("not a directory"), "{said}");
+        let text = machine.run(0, etcd);
+        assert!(text.contains("not a directory"), "{text}");
         machine.run(0, "test -f served/member; synod verify served");
     }
 
@@ -183,8 +183,8 @@ fn unsupported_certificates_are_named() {
         if name == "v1" && !machine.run(0, "openssl x509 -in v1.crt -text").contains("Version: 1") {
             return synod_skip::unavailable("this OpenSSL cannot issue X.509 version 1. Use 3.0");
         }
-        let said = machine.run(2, &with_tls(name));
-        assert!(said.contains(&format!("{name}.crt: {message}")), "{said}");
+        let text = machine.run(2, &with_tls(name));
+        assert!(text.contains(&format!("{name}.crt: {message}")), "{text}");
         machine.eventually(&format!("! {} && grep '{message}' log", curl(name)));
     }
 }

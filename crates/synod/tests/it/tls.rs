@@ -48,18 +48,18 @@ fn start(folder: &Path, name: &str, security: Security, options: &[&str]) -> Mem
     let begun = Instant::now();
     let put = ["put", "ready", "yes", "--endpoints", &endpoint];
     loop {
-        let (code, _, said) = synod(folder, &[&put[..], options].concat());
+        let (code, _, printed) = synod(folder, &[&put[..], options].concat());
         if code == 0 {
             return member;
         }
-        assert!(begun.elapsed() < TIMEOUT, "{said}");
+        assert!(begun.elapsed() < TIMEOUT, "{printed}");
     }
 }
 
 /// Creates certificates, and starts a member that requires them.
 fn start_with_tls(folder: &Path) -> Member {
-    let (code, said, error) = synod(folder, &["cert", "--host", "127.0.0.1"]);
-    assert!(code == 0 && said.contains("certs/ca.pem"), "{said}{error}");
+    let (code, printed, error) = synod(folder, &["cert", "--host", "127.0.0.1"]);
+    assert!(code == 0 && printed.contains("certs/ca.pem"), "{printed}{error}");
     start(folder, "secure", required(folder), &IDENTITY)
 }
 
@@ -95,8 +95,8 @@ fn all_kinds_of_commands_use_tls() {
     ];
     for (command, expected) in cases {
         let run = || synod(folder.path(), &[command, &["--endpoints", &endpoint], &IDENTITY].concat());
-        let (code, said, error) = again_if_idle(run, |(code, ..)| *code == 3);
-        assert!(code == 0 && said.contains(expected), "{}: {said}{error}", command[0]);
+        let (code, printed, error) = again_if_idle(run, |(code, ..)| *code == 3);
+        assert!(code == 0 && printed.contains(expected), "{}: {printed}{error}", command[0]);
     }
 }
 
@@ -134,8 +134,9 @@ fn members_use_tls_to_databases_and_other_clusters() {
     let here = format!("https://{}", member.address);
     let there = format!("https://{}", other.address);
     let run = |endpoint: &str, command: &[&str]| {
-        let (code, said, error) = synod(folder, &[command, &["--endpoints", endpoint], &IDENTITY].concat());
-        assert!(code == 0, "{command:?}: {said}{error}");
+        let (code, printed, error) =
+            synod(folder, &[command, &["--endpoints", endpoint], &IDENTITY].concat());
+        assert!(code == 0, "{command:?}: {printed}{error}");
     };
     run(&there, &["keyspace", "create", "bank", "--model", "linearizable"]);
     let add = ["participant", "add", "bank", "--cluster", &there, "--keyspace", "bank"];
@@ -195,10 +196,14 @@ fn errors_say_which_tls_option_is_wrong() {
             };
             // Most of these commands try until their timeout. On a busy machine, a short one may end before
             // the first answer.
-            let is_answer = |said: &str| !said.contains("before the timeout") && !said.contains(" within ");
+            let is_answer =
+                |printed: &str| !printed.contains("before the timeout") && !printed.contains(" within ");
             let mut attempts = ["1s", "2s", "4s", "8s", "30s"].into_iter().map(run);
-            let (found, _, said) = attempts.find(|(_, _, said)| is_answer(said)).expect("an answer");
-            assert!(found == code && said.contains(expected), "{command:?} {options:?}: {found} {said}");
+            let (found, _, printed) = attempts.find(|(_, _, printed)| is_answer(printed)).expect("an answer");
+            assert!(
+                found == code && printed.contains(expected),
+                "{command:?} {options:?}: {found} {printed}"
+            );
         }
     }
 }
@@ -213,8 +218,8 @@ fn certificates_are_never_overwritten_and_keys_belong_to_their_owner() {
     assert_eq!(synod(folder, &["cert", "--host", "n1.example", "--host", "::1"]).0, 0);
     let content = || std::fs::read(folder.join("certs/member.key")).expect("a key");
     let key = content();
-    let (code, _, said) = synod(folder, &["cert", "--host", "n1.example"]);
-    assert!(code == 2 && said.contains("member.pem exists already"), "{said}");
+    let (code, _, printed) = synod(folder, &["cert", "--host", "n1.example"]);
+    assert!(code == 2 && printed.contains("member.pem exists already"), "{printed}");
     assert_eq!(synod(folder, &["cert", "--host", "n2.example", "--member", "n2"]).0, 0);
     assert_eq!(synod(folder, &["cert", "--client", "alice"]).0, 0);
     assert!(key == content());

@@ -48,9 +48,9 @@ fn invalid_options_are_refused_before_a_request_is_sent() {
             .env("SYNOD_ENDPOINTS", "127.0.0.1:1")
             .output()
             .expect("synod runs");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {said}");
-        assert!(said.contains(words), "{arguments:?}: {said}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {printed}");
+        assert!(printed.contains(words), "{arguments:?}: {printed}");
     }
 }
 
@@ -60,9 +60,9 @@ fn a_cluster_that_is_not_there_is_said_to_be_unreachable_and_nothing_done() {
         .args(["txn", "run", "--at", "bank1", "get a", "--timeout", "300ms", "--endpoints", "127.0.0.1:1"])
         .output()
         .expect("synod runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(3), "{said}");
-    assert!(said.contains("nothing was changed") && said.contains("127.0.0.1:1"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{printed}");
+    assert!(printed.contains("nothing was changed") && printed.contains("127.0.0.1:1"), "{printed}");
 }
 
 #[test]
@@ -220,25 +220,25 @@ fn a_keyspace_in_doubt_is_resolved_manually_and_heuristic_damage_is_shown() {
         ] {
             assert!(drawn.contains(words), "{words}: {drawn}");
         }
-        let (code, _, said) = demo.synod_said(&["txn", "run", "--at", "bank1", "put a 0"]);
-        assert_eq!(code, 1, "it is locked: {said}");
+        let (code, _, printed) = demo.synod_said(&["txn", "run", "--at", "bank1", "put a 0"]);
+        assert_eq!(code, 1, "it is locked: {printed}");
 
         // Nothing happens for the wrong participant, or without confirmation.
         let resolve = ["txn", "resolve", &id, "--participant", "bank1", decision];
-        let (code, _, said) =
+        let (code, _, printed) =
             demo.synod_said(&["txn", "resolve", &id, "--participant", "bank2", decision, "--yes"]);
-        assert!(code == 1 && said.contains("is in doubt at bank1, and not at bank2"), "{said}");
-        let (code, _, said) = demo.synod_said(&resolve);
-        assert!(code == 2 && said.contains("WARNING") && said.contains("add --yes"), "{said}");
+        assert!(code == 1 && printed.contains("is in doubt at bank1, and not at bank2"), "{printed}");
+        let (code, _, printed) = demo.synod_said(&resolve);
+        assert!(code == 2 && printed.contains("WARNING") && printed.contains("add --yes"), "{printed}");
         let (_, shown) = demo.synod(&["txn", "show", &id, "--json"]);
         assert_eq!(parsed(&shown)["in-doubt"], true, "{shown}");
 
-        let (code, out, said) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
+        let (code, out, printed) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
         assert!(
             code == 0
-                && said.contains("WARNING")
-                && said.contains("Ask the operators of the coordinator first"),
-            "{said}"
+                && printed.contains("WARNING")
+                && printed.contains("Ask the operators of the coordinator first"),
+            "{printed}"
         );
         assert!(
             out.contains("resolved manually") && out.contains("if the coordinator decides otherwise"),
@@ -246,14 +246,14 @@ fn a_keyspace_in_doubt_is_resolved_manually_and_heuristic_damage_is_shown() {
         );
         assert_eq!(read("a"), balance);
         assert_eq!(demo.synod(&["txn", "run", "--at", "bank1", "add a 0"]).0, 0, "the lock is free");
-        let (code, _, said) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
-        assert!(code == 1 && said.contains("was resolved manually already"), "{said}");
+        let (code, _, printed) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
+        assert!(code == 1 && printed.contains("was resolved manually already"), "{printed}");
     }
     let (_, open) = demo.synod(&["txn", "list", "--open"]);
     assert_eq!(open, "No transaction is open.\n");
-    let (code, _, said) =
+    let (code, _, printed) =
         demo.synod_said(&["txn", "resolve", "n9.9.9", "--participant", "bank1", "--abort", "--yes"]);
-    assert!(code == 1 && said.contains("there is no open transaction"), "{said}");
+    assert!(code == 1 && printed.contains("there is no open transaction"), "{printed}");
 
     // The coordinator returns. Its decision differs from one manual resolution and matches the other.
     for number in [1, 2] {
@@ -310,17 +310,17 @@ fn a_database_in_doubt_is_found_and_resolved_manually() {
         let (code, drawn) = demo.synod(&["txn", "show", &id]);
         assert!(code == 0 && drawn.contains(r#"locks "rows of accounts""#), "{drawn}");
         let update = "sql \"update accounts set balance = balance - 1 where name = 'a'\" rows 1";
-        let (code, _, said) = demo.synod_said(&["txn", "run", "--at", "ledger", update]);
-        assert_eq!(code, 1, "the row is locked: {said}");
+        let (code, _, printed) = demo.synod_said(&["txn", "run", "--at", "ledger", update]);
+        assert_eq!(code, 1, "the row is locked: {printed}");
         let resolve = ["txn", "resolve", &id, "--participant", "ledger", decision];
-        let (code, _, said) = demo.synod_said(&resolve);
-        assert!(code == 2 && said.contains("WARNING") && said.contains("add --yes"), "{said}");
+        let (code, _, printed) = demo.synod_said(&resolve);
+        assert!(code == 2 && printed.contains("WARNING") && printed.contains("add --yes"), "{printed}");
         assert_eq!(balance(), if number == 1 { 1_000 } else { 993 }, "nothing was done");
         let (code, out, _) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
         assert!(code == 0 && out.contains("resolved manually"), "{out}");
         assert_eq!(balance(), left);
-        let (code, _, said) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
-        assert!(code == 1 && said.contains("was resolved manually already"), "{said}");
+        let (code, _, printed) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
+        assert!(code == 1 && printed.contains("was resolved manually already"), "{printed}");
         let nothing = "sql \"update accounts set balance = balance + 0 where name = 'a'\" rows 1";
         assert_eq!(demo.synod(&["txn", "run", "--at", "ledger", nothing]).0, 0, "the lock is free");
     }

@@ -4,9 +4,9 @@ use crate::support::Demo;
 
 /// Runs a command, given as words with spaces between them, and returns its output. It must succeed.
 fn run(demo: &Demo, command: &str) -> String {
-    let (code, said, error) = demo.synod_said(&command.split(' ').collect::<Vec<_>>());
+    let (code, output, error) = demo.synod_said(&command.split(' ').collect::<Vec<_>>());
     assert_eq!(code, 0, "{command}: {error}");
-    said
+    output
 }
 
 /// Adds a user with the password `secret`.

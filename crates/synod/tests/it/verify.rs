@@ -15,13 +15,13 @@ fn damage_is_found_in_a_running_cluster_and_in_a_stopped_directory() {
     let demo = Demo::steady("verify");
     demo.surely(&["put", "k", "v"]);
     let one = demo.endpoints.split(',').next().expect("an endpoint");
-    let said = demo.surely(&["verify", "--cluster", "--endpoints", one]);
-    assert_eq!(said.trim(), "n1  intact\nn2  intact\nn3  intact");
+    let output = demo.surely(&["verify", "--cluster", "--endpoints", one]);
+    assert_eq!(output.trim(), "n1  intact\nn2  intact\nn3  intact");
 
     let data_dir = demo.data_dir("n2");
     damage(&data_dir.join("log/00000001.log"));
-    let (code, said, _) = demo.synod_said(&["verify", "--cluster", "--timeout", "60s"]);
-    assert!(code == 1 && said.contains("n2  repaired") && said.contains("n3  intact"), "{said}");
+    let (code, output, _) = demo.synod_said(&["verify", "--cluster", "--timeout", "60s"]);
+    assert!(code == 1 && output.contains("n2  repaired") && output.contains("n3  intact"), "{output}");
     assert!(demo.surely(&["status"]).contains("n2 has found damage"));
 
     let arguments = ["verify", data_dir.to_str().expect("text")];
@@ -29,8 +29,8 @@ fn damage_is_found_in_a_running_cluster_and_in_a_stopped_directory() {
     demo.act("kill", "n2");
     demo.eventually("it is intact", || demo.synod_said(&arguments).1.contains("is intact").then_some(()));
     damage(&data_dir.join("state/root-a"));
-    let (code, said, _) = demo.synod_said(&arguments);
-    assert!(code == 1 && said.contains("root-a"), "{said}");
-    let (code, said, _) = demo.synod_said(&["verify", "--cluster", "--timeout", "2s"]);
-    assert!(code == 3 && said.contains("n2  unknown"), "{said}");
+    let (code, output, _) = demo.synod_said(&arguments);
+    assert!(code == 1 && output.contains("root-a"), "{output}");
+    let (code, output, _) = demo.synod_said(&["verify", "--cluster", "--timeout", "2s"]);
+    assert!(code == 3 && output.contains("n2  unknown"), "{output}");
 }

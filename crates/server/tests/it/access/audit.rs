@@ -38,7 +38,7 @@ fn refusals_and_administrative_requests_of_all_apis_are_logged_without_secrets()
         assert_eq!(lines_with(&cluster, expected), 1, "{expected}");
     }
     assert_eq!(lines_with(&cluster, "keys/k"), 1, "permitted writes are not logged");
-    assert!(!cluster.said("hunter2"));
+    assert!(!cluster.has_logged("hunter2"));
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_flood_of_refusals_is_summarised_and_hides_no_change() {
         sent += 50;
         root.create(&format!("k{sent}"), "linearizable");
         std::thread::sleep(Duration::from_millis(200));
-        cluster.said("refused requests").then_some(())
+        cluster.has_logged("refused requests").then_some(())
     });
     assert!(lines_with(&cluster, "GET /status") < sent);
     assert_eq!(lines_with(&cluster, "PUT /v1/keyspaces"), sent / 50);

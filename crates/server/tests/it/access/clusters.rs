@@ -41,7 +41,7 @@ impl Pair {
         });
         until("the other cluster answers in time", || {
             Some(self.here.http("PUT", "/v1/participants/far", &form))
-                .filter(|said| !said.text.contains("not answer"))
+                .filter(|message| !message.text.contains("not answer"))
         })
     }
 

@@ -164,7 +164,7 @@ impl Cluster {
         self.configs[i].client_address().to_owned()
     }
 
-    pub fn said(&self, text: &str) -> bool {
+    pub fn has_logged(&self, text: &str) -> bool {
         self.lines.lock().expect("no test panics here").iter().any(|line| line.contains(text))
     }
 

@@ -118,7 +118,7 @@ struct Host {
     effects: Effects<Coordinator>,
     waiting: BTreeMap<Ticket, oneshot::Sender<Outcome>>,
     named: BTreeMap<TxnId, oneshot::Sender<Outcome>>,
-    said: mpsc::UnboundedSender<(NodeId, Message)>,
+    responses: mpsc::UnboundedSender<(NodeId, Message)>,
     heard: mpsc::UnboundedReceiver<(NodeId, Message)>,
     tickets: u64,
     death: Option<Death>,
@@ -143,7 +143,7 @@ impl Host {
             _ => Recovery::Resume { records: &mut records },
         };
         let coordinator = Coordinator::recover(config, recovery, (), Time::ZERO, &mut effects);
-        let (said, heard) = mpsc::unbounded_channel();
+        let (responses, heard) = mpsc::unbounded_channel();
         let waiting = BTreeMap::new();
         let named = BTreeMap::new();
         let origin = Instant::now();
@@ -155,7 +155,7 @@ impl Host {
             effects,
             waiting,
             named,
-            said,
+            responses,
             heard,
             tickets: 0,
             death,
@@ -239,11 +239,11 @@ impl Host {
 
     fn send(&self, to: NodeId, message: Message) {
         let adapter = Arc::clone(&self.adapters[&to]);
-        let said = self.said.clone();
+        let responses = self.responses.clone();
         let me = NodeId(u64::MAX);
         tokio::spawn(async move {
             for answer in adapter.handle(me, message).await {
-                let _ = said.send((to, answer));
+                let _ = responses.send((to, answer));
             }
         });
     }
@@ -271,13 +271,13 @@ impl Host {
         for (id, adapter) in &self.adapters {
             let id = *id;
             let adapter = Arc::clone(adapter);
-            let said = self.said.clone();
+            let responses = self.responses.clone();
             tokio::spawn(async move {
                 loop {
                     for in_doubt in adapter.in_doubt().await.unwrap_or_default() {
-                        let _ = said.send((id, Message::Ask { txn: in_doubt.txn, incarnation: 0 }));
+                        let _ = responses.send((id, Message::Ask { txn: in_doubt.txn, incarnation: 0 }));
                     }
-                    if said.is_closed() {
+                    if responses.is_closed() {
                         return;
                     }
                     tokio::time::sleep(Duration::from_millis(200)).await;

@@ -70,8 +70,8 @@ impl Server {
         let begun = Instant::now();
         // Remains of a killed server may prevent the start for a moment.
         while self.process.as_mut().is_none_or(|process| process.try_wait().expect("a child").is_some()) {
-            assert!(begun.elapsed() < TIMEOUT, "PostgreSQL does not start: {}", self.said());
-            let said = std::fs::File::create(self.directory.path().join("said")).expect("a file");
+            assert!(begun.elapsed() < TIMEOUT, "PostgreSQL does not start: {}", self.log_text());
+            let message = std::fs::File::create(self.directory.path().join("said")).expect("a file");
             let mut command = unprivileged(&self.binaries.join("postgres"));
             command.arg("-D").arg(self.directory.path().join("data"));
             let port = format!("port={}", self.port);
@@ -80,9 +80,10 @@ impl Server {
             for setting in usual.into_iter().chain(self.settings.iter().map(String::as_str)) {
                 command.args(["-c", setting]);
             }
-            self.process = Some(command.stderr(said).stdout(Stdio::null()).spawn().expect("postgres runs"));
+            self.process =
+                Some(command.stderr(message).stdout(Stdio::null()).spawn().expect("postgres runs"));
             while !self.is_ready() && self.process.as_mut().is_some_and(is_running) {
-                assert!(begun.elapsed() < TIMEOUT, "PostgreSQL does not start: {}", self.said());
+                assert!(begun.elapsed() < TIMEOUT, "PostgreSQL does not start: {}", self.log_text());
                 std::thread::sleep(Duration::from_millis(50));
             }
         }
@@ -95,7 +96,7 @@ impl Server {
         ready.is_ok_and(|status| status.success())
     }
 
-    fn said(&self) -> String {
+    fn log_text(&self) -> String {
         std::fs::read_to_string(self.directory.path().join("said")).unwrap_or_default()
     }
 

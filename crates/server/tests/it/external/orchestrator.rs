@@ -21,7 +21,7 @@ pub struct Host {
     /// Contents of the orchestrator's disk.
     records: Vec<SagaRecord>,
     origin: Instant,
-    said: mpsc::UnboundedSender<(NodeId, Message)>,
+    responses: mpsc::UnboundedSender<(NodeId, Message)>,
     heard: mpsc::UnboundedReceiver<(NodeId, Message)>,
     pub paused: Vec<(String, PauseReason)>,
     ended: Option<Outcome>,
@@ -38,13 +38,13 @@ impl Host {
             _ => Recovery::Resume { records: &mut known },
         };
         let orchestrator = Orchestrator::recover(config, recovery, (), Time::ZERO, &mut effects);
-        let (said, heard) = mpsc::unbounded_channel();
+        let (responses, heard) = mpsc::unbounded_channel();
         let mut host = Host {
             orchestrator,
             services: services.clone(),
             records,
             origin: Instant::now(),
-            said,
+            responses,
             heard,
             paused: Vec::new(),
             ended: None,
@@ -115,10 +115,10 @@ impl Host {
         self.records.extend(effects.records);
         for send in effects.sends {
             let service = Arc::clone(&self.services[&send.to]);
-            let said = self.said.clone();
+            let responses = self.responses.clone();
             tokio::spawn(async move {
                 if let Some(answer) = service.handle(send.message, Duration::from_secs(30), "", None).await {
-                    let _ = said.send((send.to, answer));
+                    let _ = responses.send((send.to, answer));
                 }
             });
         }

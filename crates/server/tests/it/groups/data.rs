@@ -51,7 +51,7 @@ fn backups_during_moves_have_each_transfer_with_its_idempotency_key() {
             committed.extend(once(&second, key, &transfer()).then_some(key));
         }
     });
-    assert!(!clusters[0].said("old versions are gone"));
+    assert!(!clusters[0].has_logged("old versions are gone"));
     for file in [&files[files.len() / 2], &files[files.len() - 1]] {
         let (cluster, left) = restored("raft", file);
         let new = cluster.endpoint(cluster.leader());

@@ -58,13 +58,13 @@ fn operations(document: &Value) -> Vec<Operation<'_>> {
 
 /// Compares an answer with the API description. Returns the difference, if any.
 fn wrong(document: &Value, operation: &Operation<'_>, answer: &Answer) -> Option<String> {
-    let said = &operation.says["responses"][answer.status.to_string()];
-    let said = if said.is_null() { &operation.says["responses"]["default"] } else { said };
-    let said = match said["$ref"].as_str() {
+    let message = &operation.says["responses"][answer.status.to_string()];
+    let message = if message.is_null() { &operation.says["responses"]["default"] } else { message };
+    let message = match message["$ref"].as_str() {
         Some(place) => document.pointer(&place[1..]).expect("what is referred to"),
-        None => said,
+        None => message,
     };
-    let content = said["content"].as_object().expect("every answer has a form");
+    let content = message["content"].as_object().expect("every answer has a form");
     let json = content.get("application/json")?;
     complaint(document, &json["schema"], &answer.json())
 }

@@ -103,7 +103,7 @@ fn session_tokens_of_other_stores_are_refused() {
         forged.len() - 4..forged.len() - 3,
         if &forged[forged.len() - 4..forged.len() - 3] == last { "B" } else { last },
     );
-    for (token, said) in [
+    for (token, text) in [
         ("nonsense", "not a session token"),
         (&forged, "the session token was altered"),
         (&other, "belongs to keyspace"),
@@ -111,7 +111,7 @@ fn session_tokens_of_other_stores_are_refused() {
     ] {
         let refused = read_in(at, Some(token)).expect_err("no token of this store");
         assert_eq!(refused.code, 3, "{refused:?}");
-        assert!(refused.message.contains(said), "{refused:?}");
+        assert!(refused.message.contains(text), "{refused:?}");
     }
     let theirs = surely(at, "GET", "/v1/keyspaces/log/keys/a", &[("synod-session", &ours)], "");
     assert_eq!(theirs.code(), "session-other-keyspace", "{theirs:?}");

@@ -159,7 +159,7 @@ impl Fixture {
             assert_eq!(get_surely(endpoint, "later").as_deref(), Some("kept"));
         }
         wait_for_all_data(&self.cluster, &self.session);
-        assert!(!self.cluster.said("differs from"), "damage was copied or applied");
+        assert!(!self.cluster.has_logged("differs from"), "damage was copied or applied");
         for i in 0..3 {
             self.cluster.down(i);
             let verified = synod_server::verify_directory(&self.cluster.configs[i].data_dir, &mut |_, _| {});

@@ -56,7 +56,7 @@ fn diverge(data_dir: &Path, byte: u8) {
 }
 
 fn wait_for_line(cluster: &Cluster, text: &str) {
-    until(text, || cluster.said(text).then_some(()));
+    until(text, || cluster.has_logged(text).then_some(()));
 }
 
 fn members_with_damage_in_different_values_repair_each_other(protocol: &str) {
@@ -66,7 +66,7 @@ fn members_with_damage_in_different_values_repair_each_other(protocol: &str) {
         cluster.up(i);
     }
     wait_for_all_data(&cluster, &session);
-    assert!(cluster.said("intact ranges of damaged copies"));
+    assert!(cluster.has_logged("intact ranges of damaged copies"));
     put_surely(&cluster.endpoint(0), "later", "1");
 }
 
@@ -116,7 +116,7 @@ fn a_backup_that_meets_damage_fails_with_a_log_line_and_a_later_one_succeeds() {
     until("the first pass has ended", || integrity(&endpoint).filter(|now| now["state-passes"] == 1));
     damage_value(&cluster.configs[0].data_dir, 2);
     crate::backup::save(&endpoint, &file);
-    assert!(cluster.said("a backup has failed") && cluster.said("repaired the state"));
+    assert!(cluster.has_logged("a backup has failed") && cluster.has_logged("repaired the state"));
     let (restored, _) = crate::backup::restored("raft", &file);
     assert_eq!(get_surely(&restored.endpoint(0), &key(2)), Some(value(2)));
 }
@@ -212,7 +212,7 @@ fn without_a_majority_the_alarm_is_raised_and_nothing_is_overwritten() {
             .expect("a list");
     assert_eq!(listed.alarms, [pb::AlarmMember { member_id: 0, alarm: pb::AlarmType::Corrupt.into() }]);
     assert_eq!(get(&endpoint, &key(1)).expect_err("refused").message, "etcdserver: corrupt cluster");
-    assert!(!cluster.said("repaired"));
+    assert!(!cluster.has_logged("repaired"));
 
     cluster.up(2);
     wait_for_line(&cluster, "the alarm CORRUPT has ended");

@@ -204,13 +204,13 @@ impl Link {
         }
         let mut answers = Vec::new();
         for _ in 0..if fate == Fate::Twice { 2 } else { 1 } {
-            let said = self.post(to, &envelope)?;
-            let Ok(said) = Envelope::decode(said.text.as_bytes()) else { return Some(shown(said)) };
-            answers.extend(said.messages);
+            let output = self.post(to, &envelope)?;
+            let Ok(output) = Envelope::decode(output.text.as_bytes()) else { return Some(shown(output)) };
+            answers.extend(output.messages);
         }
         answers.retain(|answer| self.passes(back, &envelope, answer));
-        let said = Envelope { to: To::Coordinator, messages: answers, ..envelope };
-        Some((200, None, String::from_utf8(said.encode().to_vec()).expect("JSON")))
+        let output = Envelope { to: To::Coordinator, messages: answers, ..envelope };
+        Some((200, None, String::from_utf8(output.encode().to_vec()).expect("JSON")))
     }
 
     /// True if an answer is returned as the answer to its request.

@@ -288,15 +288,15 @@ fn pass(to: &str, asked: &WebRequest, lost: Lost) -> Answered {
     let silence = Some((503, None, String::new()));
     let text = String::from_utf8(asked.body.to_vec()).expect("text");
     let Ok(envelope) = Envelope::decode(&asked.body) else {
-        return exchange(to, "GET", &asked.path, &[], "").map(|said| (said.status, None, said.text));
+        return exchange(to, "GET", &asked.path, &[], "").map(|output| (output.status, None, output.text));
     };
     let is_decision = |message: &Message| matches!(message, Message::Decide { .. });
     let is_decided = envelope.messages.iter().any(is_decision);
     if is_decided {
         return silence;
     }
-    let said = exchange(to, "POST", &asked.path, &[], &text)?;
-    if lost == Lost::Votes { silence } else { Some((said.status, None, said.text)) }
+    let output = exchange(to, "POST", &asked.path, &[], &text)?;
+    if lost == Lost::Votes { silence } else { Some((output.status, None, output.text)) }
 }
 
 #[test]

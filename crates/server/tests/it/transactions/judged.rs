@@ -235,13 +235,13 @@ impl Town {
             Heard::Unsent => (Outcome::fail("nobody is there"), None),
             Heard::Lost => (Outcome::unknown("no answer came"), None),
             Heard::Answer(answer) => {
-                let said = answer.json();
+                let message = answer.json();
                 match (answer.status, answer.code().as_str()) {
-                    (200, _) if said["decision"] == "commit" => {
-                        let found = reply(&said);
+                    (200, _) if message["decision"] == "commit" => {
+                        let found = reply(&message);
                         (Outcome::Ok(Reply::value(found.clone())), Some(found))
                     }
-                    (200, _) => (Outcome::fail(said["why"].as_str().unwrap_or("aborted")), None),
+                    (200, _) => (Outcome::fail(message["why"].as_str().unwrap_or("aborted")), None),
                     (_, code @ "unknown-outcome") => (Outcome::unknown(code), None),
                     (_, code) => (Outcome::fail(code), None),
                 }

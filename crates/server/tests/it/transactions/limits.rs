@@ -43,7 +43,7 @@ impl Member {
         assert_eq!(answer.status, status, "{}", answer.text);
         assert_eq!(answer.text.contains(option), option != "fixed", "{}", answer.text);
         assert!(refusals(&self.1, option) > before, "{option}");
-        until("it is logged", || self.0.said(&format!("the limit {option} has refused")).then_some(()));
+        until("it is logged", || self.0.has_logged(&format!("the limit {option} has refused")).then_some(()));
     }
 
     fn accepts(&self, request: &str, body: &Value) -> Value {

@@ -130,7 +130,7 @@ fn a_transaction_in_doubt_is_listed_and_resolved_manually() {
         )
     );
     is_counted_once(&there[0]);
-    assert!(cluster.said("HEURISTIC DAMAGE"));
+    assert!(cluster.has_logged("HEURISTIC DAMAGE"));
     cluster.down(0);
     cluster.up(0);
     cluster.leader();
@@ -286,7 +286,7 @@ fn a_manual_commit_contradicted_by_an_abort_is_damage() {
         json!([{"participant": "ledger", "state": "damaged", "here": "commit", "decided": "abort"}])
     );
     is_counted_once(&endpoints[cluster.leader()]);
-    assert!(cluster.said("HEURISTIC DAMAGE"));
+    assert!(cluster.has_logged("HEURISTIC DAMAGE"));
     std::thread::sleep(Duration::from_millis(2_500));
     assert_eq!(damage_counted(&endpoints[cluster.leader()]), 1, "once, however often it is asked");
     assert_eq!(ledger.balance(), 993);
@@ -329,7 +329,7 @@ fn a_missing_prepared_transaction_is_damage_if_its_coordinator_commits() {
     let lost = json!({"participant": "ledger", "state": "damaged", "here": "lost", "decided": "commit"});
     assert!(shown["branches"].as_array().is_some_and(|branches| branches.contains(&lost)), "{shown}");
     is_counted_once(&endpoints[cluster.leader()]);
-    assert!(cluster.said("is neither prepared nor marked at `ledger`"));
+    assert!(cluster.has_logged("is neither prepared nor marked at `ledger`"));
     assert_eq!(ledger.balance(), balance);
 
     // An administrator repeats the work manually, and records that with a marker.

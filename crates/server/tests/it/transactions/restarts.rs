@@ -30,8 +30,8 @@ impl Processes {
 }
 
 /// Waits for a message from the outside system.
-fn heard<T>(said: &Receiver<T>, what: &str) -> T {
-    said.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("waited {TIMEOUT:?}, but not so: {what}"))
+fn heard<T>(responses: &Receiver<T>, what: &str) -> T {
+    responses.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("waited {TIMEOUT:?}, but not so: {what}"))
 }
 
 fn a_saga_completes_after_a_restart_of_all_members(protocol: &str) {
@@ -73,7 +73,7 @@ fn a_saga_completes_after_a_restart_of_all_members(protocol: &str) {
 fn a_prepared_transaction_ends_after_a_restart_of_all_members(protocol: &str) {
     let coordinator = NodeId((1 << 40) + 63);
     let txn = TxnId { coordinator, epoch: 1, number: 1 };
-    let (tell, said) = channel();
+    let (tell, responses) = channel();
     let tell = Mutex::new(tell);
     // The coordinator has decided, and answers every question with a commit.
     let door = Proxy::open(move |asked| {
@@ -99,7 +99,7 @@ fn a_prepared_transaction_ends_after_a_restart_of_all_members(protocol: &str) {
     assert!(matches!(&voted[..], [Message::Vote { vote: Vote::Yes { .. }, .. }]), "{voted:?}");
 
     cluster.restart_all();
-    until("the decision has arrived", || (heard(&said, "the keyspace asks") == "Ack").then_some(()));
+    until("the decision has arrived", || (heard(&responses, "the keyspace asks") == "Ack").then_some(()));
     assert_eq!(value(&cluster.endpoint(cluster.lead()), "bank2", "y"), "110");
 }
 

@@ -310,8 +310,8 @@ fn a_missing_output_refuses_the_step_permanently() {
         });
         let state = if why.is_empty() { "done" } else { "compensated" };
         assert_eq!(end["state"], state, "{end}");
-        let said = end["why"].as_str().unwrap_or_default();
-        assert!(said.contains(why), "{said}");
+        let message = end["why"].as_str().unwrap_or_default();
+        assert!(message.contains(why), "{message}");
     }
     // A key reserved for Synod is refused, too. Otherwise a step could write its own marker and appear to be
     // done.

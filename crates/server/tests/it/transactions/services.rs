@@ -78,7 +78,7 @@ fn a_wrong_token_is_shown_as_a_status_and_can_be_replaced_while_a_saga_waits() {
     saga_in(&endpoint, &saga, "done");
     let listed = surely(&endpoint, "GET", "/v1/participants", &Value::Null);
     for secret in ["top-secret", "open-sesame"] {
-        assert!(!format!("{registered:?}{shown}{listed:?}").contains(secret) && !cluster.said(secret));
+        assert!(!format!("{registered:?}{shown}{listed:?}").contains(secret) && !cluster.has_logged(secret));
     }
     assert_eq!(service.header("/order", "traceparent"), TRACE);
 }

@@ -96,7 +96,7 @@ fn a_member_without_its_logs_and_their_list_does_not_serve_empty_keyspaces() {
         }
         cluster.down(2);
     }
-    assert!(cluster.said("synod member replace"));
+    assert!(cluster.has_logged("synod member replace"));
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_member_that_missed_the_creation_is_not_ready_and_serves_nothing_without_the
             stream(&endpoint, "/etcdserverpb.Maintenance/Snapshot", &pb::SnapshotRequest {}, CALL);
         format!("{:?}", sent.expect_err("refused")).contains("would be incomplete").then_some(())
     });
-    until("the member logs the refusal", || cluster.said("a backup has failed").then_some(()));
+    until("the member logs the refusal", || cluster.has_logged("a backup has failed").then_some(()));
     (0..2).for_each(|i| cluster.withhold_data(i, false));
     cluster.expect_data_when_ready(2);
 }

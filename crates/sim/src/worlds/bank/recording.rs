@@ -1,6 +1,6 @@
 //! Records a timeline of one transfer under a script of faults, for visualization.
 
-use super::world::{Banks, Said, to_json};
+use super::world::{Banks, DecisionStage, to_json};
 use super::{BALANCE, BankOp, Protocol, Scenario, account};
 use crate::engine::hosts::index;
 use crate::engine::{Machines as _, World as _};
@@ -127,20 +127,22 @@ pub fn record(what: &RecordingScenario) -> Recording {
     let machines = world.ids().into_iter().map(|id| (name(id), part(&scenario, id))).collect();
     let told = world.known.map(since).zip(world.first_decision().map(word));
     let violations = world.violations().to_vec();
-    let said = std::mem::take(&mut world.said);
-    let said = said.into_iter().filter(|(at, ..)| *at >= PRELUDE).map(|(at, id, said, decision)| {
-        let kind = if said == Said::Decided { "decided" } else { "applied" };
-        RecordingEvent {
-            what: Some(word(decision).into()),
-            ..RecordingEvent::plain(since(at), kind, name(id))
-        }
-    });
+    let decisions = std::mem::take(&mut world.decision_log);
+    let decisions =
+        decisions.into_iter().filter(|(at, ..)| *at >= PRELUDE).map(|(at, id, stage, decision)| {
+            let kind = if stage == DecisionStage::Decided { "decided" } else { "applied" };
+            RecordingEvent {
+                what: Some(word(decision).into()),
+                ..RecordingEvent::plain(since(at), kind, name(id))
+            }
+        });
     let is_bank = |who: &str| who.starts_with('b');
     let from_or_to_bank = |event: &&RecordingEvent| {
         event.kind == "send" && (is_bank(&event.who) || event.to.as_deref().is_some_and(is_bank))
     };
     let count = messages.events.iter().filter(from_or_to_bank).count() as u64;
-    let mut events: Vec<RecordingEvent> = injected.into_iter().chain(messages.events).chain(said).collect();
+    let mut events: Vec<RecordingEvent> =
+        injected.into_iter().chain(messages.events).chain(decisions).collect();
     events.sort_by_key(|event| event.t);
     Recording {
         protocol: what.protocol.to_string(),

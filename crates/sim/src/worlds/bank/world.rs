@@ -83,7 +83,7 @@ pub(super) struct Banks<'a> {
     /// Time at which the first client received a result.
     pub(super) known: Option<Time>,
     /// Decisions made or applied: time, machine, kind and decision.
-    pub(super) said: Vec<(Time, NodeId, Said, Decision)>,
+    pub(super) decision_log: Vec<(Time, NodeId, DecisionStage, Decision)>,
     tickets: u64,
     /// Number of successful reads, and of those with a wrong sum.
     reads: (u64, u64),
@@ -92,7 +92,7 @@ pub(super) struct Banks<'a> {
 
 /// Use of a decision by a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Said {
+pub(super) enum DecisionStage {
     Decided,
     Applied,
 }
@@ -127,7 +127,7 @@ impl<'a> Banks<'a> {
             point: None,
             counted: None,
             known: None,
-            said: Vec::new(),
+            decision_log: Vec::new(),
             tickets: 0,
             reads: (0, 0),
             waits: 0,
@@ -190,7 +190,7 @@ impl<'a> World<'a> for Banks<'a> {
                 handle.into_iter().for_each(|handle| self.recorder.complete(now, handle, Ended::fail(&why)));
             }
             Told::Decided(name, decision, answers) => {
-                self.say(id, Said::Decided, &name, decision);
+                self.record_decision(id, DecisionStage::Decided, &name, decision);
                 self.tell_client(&name, decision, &answers);
             }
             Told::Ended(space, name, decision) => {
@@ -198,7 +198,7 @@ impl<'a> World<'a> for Banks<'a> {
                 if self.applied.insert((bank, name.clone()), decision) == Some(Decision::Commit) {
                     self.report("atomicity", format!("{id} applies {name} twice"));
                 }
-                self.say(id, Said::Applied, &name, decision);
+                self.record_decision(id, DecisionStage::Applied, &name, decision);
             }
             Told::Waits(saga, step) => {
                 self.waits += 1;
@@ -312,12 +312,12 @@ impl Banks<'_> {
         }
     }
 
-    fn say(&mut self, id: NodeId, said: Said, name: &str, decision: Decision) {
-        self.note(|| match said {
-            Said::Decided => format!("{id} has decided: {decision} {name}"),
-            Said::Applied => format!("{id} applies: {decision} {name}"),
+    fn record_decision(&mut self, id: NodeId, stage: DecisionStage, name: &str, decision: Decision) {
+        self.note(|| match stage {
+            DecisionStage::Decided => format!("{id} has decided: {decision} {name}"),
+            DecisionStage::Applied => format!("{id} applies: {decision} {name}"),
         });
-        self.said.push((self.hosts.now(), id, said, decision));
+        self.decision_log.push((self.hosts.now(), id, stage, decision));
         let first = *self.decisions.entry(name.to_owned()).or_insert(decision);
         if first != decision {
             // The laboratory page looks for "another said".

@@ -37,8 +37,8 @@ fn the_console_and_the_command_line_warn_before_a_restored_saga_continues() {
 
     assert!(cluster.synod("saga list --state stuck").contains("after the backup"));
     assert!(cluster.synod("saga cancel s1 2>&1 | cat").contains("--yes"));
-    let said = cluster.synod("saga resume s1 --yes 2>&1");
-    assert!(said.contains("after the backup") && said.contains("--step pay"), "{said}");
+    let output = cluster.synod("saga resume s1 --yes 2>&1");
+    assert!(output.contains("after the backup") && output.contains("--step pay"), "{output}");
 
     let mut page = cluster.open(&browser, 0, "root");
     go(&mut page, "sagas?id=s2");

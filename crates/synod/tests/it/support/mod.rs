@@ -76,8 +76,8 @@ impl Demo {
         let mut line = String::new();
         let stdout = process.stdout.take().expect("standard output is a pipe");
         BufReader::new(stdout).read_line(&mut line).expect("the demo says where it is");
-        let said: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: `{line}`"));
-        let text = |field: &str| said[field].as_str().expect("a text").to_string();
+        let printed: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: `{line}`"));
+        let text = |field: &str| printed[field].as_str().expect("a text").to_string();
         let consul = text("consul");
         let zookeeper = text("zookeeper");
         let demo =
@@ -298,7 +298,7 @@ impl Etcdctl {
     }
 
     /// Runs a command that may fail, and returns its output and its error message.
-    pub fn said(&self, arguments: &[&str]) -> String {
+    pub fn stdout_of(&self, arguments: &[&str]) -> String {
         let (_, out, err) = self.run(arguments, "");
         out + &err
     }
