@@ -163,7 +163,8 @@ impl Workload for Joining {
                 cluster.run.reach(STRANGER_REFUSED)
             }
             (purpose, Output::End(result)) => {
-                if etcd_result(result).is_ok() {
+                let response = etcd_result(result);
+                if response.is_ok() {
                     self.on_success(cluster, member, purpose);
                 }
             }
