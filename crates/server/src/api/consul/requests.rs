@@ -95,7 +95,8 @@ async fn submit(
 }
 
 impl Submitted {
-    /// Keeps the call open until its result is encoded, because the member holds back other long reads meanwhile.
+    /// Keeps the call open until its result is encoded, because the member holds back other long reads
+    /// meanwhile.
     async fn finish(self) -> http::Response<Content> {
         let result = match self.call.next().await {
             Output::Part(member::Response::Consul(result))

@@ -1,4 +1,5 @@
-//! Schedules the HTTP and TCP checks of this member's node, and stores their results. The host has the sockets.
+//! Schedules the HTTP and TCP checks of this member's node, and stores their results. The host has the
+//! sockets.
 
 use super::read_state;
 use super::retry::Retry;

@@ -14,7 +14,8 @@ use synod_keyspaces::{GroupId, Membership};
 use synod_protocols::Time;
 use synod_replica::clock::{Clock, ClockNotice, ClockReading, ClockSample, ClockStatus, Witness};
 
-/// Factor of the timeout after a round in which the first group was silent. A new link takes several round trips.
+/// Factor of the timeout after a round in which the first group was silent. A new link takes several round
+/// trips.
 const RECONNECT_FACTOR: u32 = 4;
 /// Number of members beyond which other groups are skipped in most rounds, while the clock is checked.
 const WITNESSES_MAX: usize = 9;
