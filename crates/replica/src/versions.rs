@@ -8,7 +8,7 @@
 //!
 //! To change a shared format:
 //!
-//! 1. Increase [`Versions::SUPPORTED`]`.newest`, and describe the version in `docs/formats.md`.
+//! 1. Increase [`Versions::SUPPORTED`]`.newest`, and describe the version in `docs/internals/formats.md`.
 //! 2. Write and send the new format only if [`Metadata::version`](crate::metadata::Metadata::version) permits
 //!    it. Keep reading the old one.
 //! 3. Increase `oldest` only after a release that supports both versions.

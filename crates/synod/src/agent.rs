@@ -18,7 +18,7 @@ Example: beside `synod demo`, which has the usual ports on this machine:
 Applications register their services and sessions at the agent, so that these
 depend on their own machine, and not on a member. The agent runs their checks,
 and relays each request with the token of its caller. It uses --user only for
-its heartbeats and for DNS. See docs/consul.md.";
+its heartbeats and for DNS. See docs/reference/consul.md.";
 
 /// Options of `synod agent`.
 #[derive(Args, Debug)]

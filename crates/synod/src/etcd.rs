@@ -30,7 +30,7 @@ ETCD_* variables, or else only the file that --config-file names.
 An option without meaning here gives a warning. An unsupported option for
 security stops the start. So does a data directory on which etcd has run: import
 its data first. One that is fresh from `etcdutl snapshot restore` is adopted.
-docs/migrating-from-etcd.md has the steps, and lists the options.
+docs/how-to/migrating-from-etcd.md has the steps, and lists the options.
 
 Set Synod's own options with the variables of `synod serve`, such as
 SYNOD_BACKUP_DIR or SYNOD_CONFIG.";
@@ -125,7 +125,7 @@ fn import_advice(config: &Config) -> String {
          the whole cluster, while etcd runs:\n  etcdctl snapshot save etcd.snapshot\n  synod snapshot \
          restore --from-etcd etcd.snapshot --data-dir imported --initial-cluster {}\nThe list must name \
          all members that `etcdctl member list` shows. Then stop etcd everywhere, move {directory} away, \
-         and put imported/{name} in its place. See docs/migrating-from-etcd.md.",
+         and put imported/{name} in its place. See docs/how-to/migrating-from-etcd.md.",
         shell_word(&members.join(","))
     )
 }

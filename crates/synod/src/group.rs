@@ -23,7 +23,7 @@ Examples:
   synod group recovery
 
 `synod demo --groups 3` starts a cluster with three groups. Adding and removing
-groups, clocks, and the limits: docs/groups.md.";
+groups, clocks, and the limits: docs/how-to/groups.md.";
 
 /// Interval at which a command asks for the progress of moves.
 const POLL: Duration = Duration::from_millis(100);

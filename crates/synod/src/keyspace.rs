@@ -17,7 +17,7 @@ Examples:
   synod keyspace list
   synod keyspace drop feed --force
 
-The guarantees and costs of the four models: docs/consistency.md.";
+The guarantees and costs of the four models: docs/reference/consistency.md.";
 
 /// Subcommands of `synod keyspace`.
 #[derive(Subcommand, Debug)]

@@ -35,7 +35,7 @@ pub enum LabCommand {
 /// Options of `synod lab export`.
 #[derive(Args, Debug)]
 pub struct Export {
-    /// Simulation script: see docs/scripts.md
+    /// Simulation script: see docs/reference/scripts.md
     pub script: PathBuf,
     /// HTML file to write
     #[arg(long, value_name = "FILE")]

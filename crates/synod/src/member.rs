@@ -27,7 +27,8 @@ Examples:
 
 A change that would leave too few reachable voters is refused. So is a removal
 that would lose data of causal or eventual keyspaces, unless it has --force. What
-to do after the loss of a disk, a machine or a majority: docs/operations.md.";
+to do after the loss of a disk, a machine or a majority:
+docs/how-to/operations.md.";
 
 /// Pause before retrying a change that was not made.
 const RETRY_AFTER: Duration = Duration::from_millis(200);

@@ -13,7 +13,7 @@ pub const EXAMPLE: &str = "\
 Examples:
   synod range list
 
-The other commands need several groups. docs/groups.md has an example of each.";
+The other commands need several groups. docs/how-to/groups.md has examples.";
 
 /// Subcommands of `synod range`.
 #[derive(Subcommand, Debug)]

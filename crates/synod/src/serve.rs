@@ -49,7 +49,7 @@ The same options in a file, for `synod serve --config n1.toml`:
 
 A flag overrides its environment variable, and a variable overrides the file.
 --help lists all options, including those for TLS, ZooKeeper and Consul.
-docs/configuration.md also has their keys in the file.";
+docs/reference/configuration.md also has their keys in the file.";
 
 /// Interval between checks whether the member has stopped by itself.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

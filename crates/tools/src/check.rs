@@ -32,10 +32,11 @@ Examples:
   # While the history is being recorded
   synod check history.jsonl --follow --idle 1s
 
-Formats: Synod's JSON lines (docs/history-format.md); history.edn and history.txt
+Formats: Synod's JSON lines (docs/reference/history-format.md);
+history.edn and history.txt
 of Jepsen and Maelstrom, the same in JSON, and Jepsen's logs; Porcupine's
 key-value logs; lines of the form r(key,value,session,txn); dbcop's JSON. Files
-may be compressed with gzip or zstd. Models: docs/checking.md.
+may be compressed with gzip or zstd. Models: docs/how-to/checking.md.
 
 Exit codes:
   0  the required model holds: --require, or else --model, or else the

@@ -1,5 +1,5 @@
 //! Declarations of options. The flag, the variable, the key in the file, the help and the entry in
-//! `docs/configuration.md` are all derived from one.
+//! `docs/reference/configuration.md` are all derived from one.
 
 use super::Config;
 use super::units::{format_size, parse_size};

@@ -1,4 +1,5 @@
-//! The member's one memory budget, and the sizes that follow from it. `docs/configuration.md` lists them.
+//! The member's one memory budget, and the sizes that follow from it. `docs/reference/configuration.md` lists
+//! them.
 
 use super::Config;
 use std::path::Path;

@@ -12,7 +12,7 @@ use synod_protocols::{Incarnation, NodeId};
 use synod_replica::dedup::{Sender, seal};
 use synod_replica::{Introduction, PeerMessage, Start};
 
-/// Kinds of frames, as in docs/formats.md.
+/// Kinds of frames, as in docs/internals/formats.md.
 const HELLO: u8 = 0;
 const MESSAGE: u8 = 2;
 const VERDICT: u8 = 6;

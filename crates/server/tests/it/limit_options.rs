@@ -54,7 +54,7 @@ fn each_label_of_the_refusals_is_documented_and_named_by_its_errors() {
     let labels = metrics.lines().filter_map(|line| line.strip_prefix("synod_limit_refusals_total{limit=\""));
     let labels: Vec<&str> = labels.filter_map(|rest| rest.split('"').next()).collect();
     assert!(Limit::NAMES.iter().all(|name| labels.contains(name)));
-    let guide = include_str!("../../../../docs/configuration.md");
+    let guide = include_str!("../../../../docs/reference/configuration.md");
     let keys: String = guide.lines().filter_map(|row| row.split('|').nth(1)).collect();
     for name in labels.into_iter().filter(|name| *name != "fixed") {
         assert!(keys.contains(&format!("`{name}`")), "{name}");

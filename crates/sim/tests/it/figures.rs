@@ -1,4 +1,4 @@
-//! Bounds for the figures in docs/measurements.md, for each protocol and any seeds.
+//! Bounds for the figures in docs/reference/measurements.md, for each protocol and any seeds.
 
 use synod_sim::costs::{Costs, costs};
 use synod_sim::failover::{Failovers, Loss, failovers, script};

@@ -36,7 +36,8 @@ impl Options {
         for (key, texts) in &self.0 {
             let Some(option) = find(key) else {
                 return Err(Failure::Usage(format!(
-                    "`{key}` is not an option. Correct or remove it: docs/configuration.md lists all keys."
+                    "`{key}` is not an option. Correct or remove it: docs/reference/configuration.md lists \
+                     all keys."
                 )));
             };
             option.set(config, texts).map_err(|error| Failure::Usage(format!("{key}: {error}")))?;

@@ -9,7 +9,7 @@ use synod_sim::costs::{COMMANDS_MAX, Cost, Costs, VALUE_BYTES, costs};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # The tables of docs/measurements.md
+  # The tables of docs/reference/measurements.md
   synod sim costs
   synod sim costs --protocol raft,zab --nodes 7 --json";
 

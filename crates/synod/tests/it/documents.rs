@@ -299,7 +299,9 @@ fn all() -> Vec<Found> {
         let name = path.strip_prefix(&root).expect("below the root").display().to_string();
         let commands = match path.extension().and_then(|extension| extension.to_str()) {
             // Its console blocks are run by keyspaces.rs, which compares their output.
-            Some("md") if name == "docs/http-api.md" => in_markdown(&text.replace("```console", "```other")),
+            Some("md") if name == "docs/reference/http-api.md" => {
+                in_markdown(&text.replace("```console", "```other"))
+            }
             Some("md") => in_markdown(&text),
             Some("toml" | "rs") => in_comments(&text),
             _ => Vec::new(),

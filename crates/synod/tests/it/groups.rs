@@ -1,4 +1,4 @@
-//! `synod group`, `synod range`, and the example of docs/groups.md.
+//! `synod group`, `synod range`, and the example of docs/how-to/groups.md.
 
 use crate::support::Demo;
 use std::process::Command;
@@ -7,7 +7,7 @@ use synod_server::{Config, Server, local_addresses};
 #[test]
 fn the_example_of_the_guide_works() {
     let demo = Demo::with_options("groups", &["--groups", "3", "--nodes", "1"]);
-    let guide = include_str!("../../../../docs/groups.md");
+    let guide = include_str!("../../../../docs/how-to/groups.md");
     let example = guide.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("an example");
     let mut printed = String::new();
     for line in example.lines() {

@@ -1,4 +1,4 @@
-//! Keyspaces on the command line, and the examples of docs/http-api.md.
+//! Keyspaces on the command line, and the examples of docs/reference/http-api.md.
 
 use crate::support::Demo;
 use serde_json::{Value, json};
@@ -209,7 +209,7 @@ fn the_commands_of_the_document_have_the_documented_output() {
     }
     let demo = Demo::steady("http-document");
     let folder = Folder::new("http-document-files");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/http-api.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/http-api.md");
     let mut document = std::fs::read_to_string(path).expect("the document");
     for (member, endpoint) in demo.endpoints.split(',').enumerate() {
         document = document.replace(&format!("127.0.0.1:2379{}", member + 1), endpoint);

@@ -1,4 +1,5 @@
-//! The front end of etcd's v3 API. `docs/etcd-api.md` lists what is supported and where Synod differs.
+//! The front end of etcd's v3 API. `docs/reference/etcd-api.md` lists what is supported and where Synod
+//! differs.
 
 pub(crate) mod gateway;
 mod streams;

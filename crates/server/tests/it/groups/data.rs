@@ -65,7 +65,7 @@ fn backups_during_moves_have_each_transfer_with_its_idempotency_key() {
     }
 }
 
-/// The steps of docs/groups.md.
+/// The steps of docs/how-to/groups.md.
 #[test]
 fn a_restored_cluster_above_its_quota_spreads_to_new_groups() {
     let (old, [first, _]) = divided();

@@ -1,4 +1,4 @@
-//! The kinds of findings. docs/monitoring.md lists the condition of each.
+//! The kinds of findings. docs/how-to/monitoring.md lists the condition of each.
 
 use synod_api::diagnosis::Finding;
 use synod_api::diagnosis::Severity::{self, Critical, Info, Warning};
@@ -86,7 +86,7 @@ kinds! {
         code: "corrupt",
         severity: Critical,
         title: "{member} has damaged data that it cannot repair",
-        remedy: "Keep all data directories, and follow \"The alarm CORRUPT\" in docs/integrity.md.",
+        remedy: "Keep all data directories, and follow \"The alarm CORRUPT\" in docs/how-to/integrity.md.",
     }
     LOG_DAMAGED {
         code: "log-damaged",

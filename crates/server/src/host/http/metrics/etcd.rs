@@ -1,5 +1,5 @@
-//! Metrics under etcd's names, for dashboards and alerts that were made for etcd. docs/migrating-from-etcd.md
-//! lists those whose meaning differs.
+//! Metrics under etcd's names, for dashboards and alerts that were made for etcd.
+//! docs/how-to/migrating-from-etcd.md lists those whose meaning differs.
 
 use crate::engine::InFiles;
 use crate::host::Runtime;
