@@ -49,6 +49,7 @@ pub(super) async fn serve(handle: &Handle, stream: Stream, caller: Caller, audie
         header_bytes_max: HTTP_HEADER_BYTES_MAX,
         answer_timeout: config.answer_timeout,
         idle_timeout: if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT },
+        is_agent: false,
     };
 
     http1::serve(stream, &caller.connection, &policy(config), bounds, async |request, page| {

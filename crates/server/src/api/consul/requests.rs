@@ -193,7 +193,7 @@ pub(crate) fn response(reply: Reply) -> http::Response<Content> {
     response
 }
 
-fn reply_of(error: ApiError) -> Reply {
+pub(crate) fn reply_of(error: ApiError) -> Reply {
     Reply { limit: error.limit, ..Reply::text(error.status.as_u16(), error.message) }
 }
 
