@@ -32,6 +32,8 @@ const LOOPBACK_RESERVE: usize = 16;
 const CLOSED_FRACTION: usize = 64;
 /// Pause after a search that found no connection to close.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);
+/// Time for each step of a client's handshake, unless the election timeout indicates a slower network.
+const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// Estimated memory of an open stream, in bytes.
 const STREAM_BYTES: usize = 4 << 10;
 
@@ -39,6 +41,7 @@ const STREAM_BYTES: usize = 4 << 10;
 pub(crate) struct Clients {
     pub connections_max: usize,
     streams_max: usize,
+    handshake_timeout: Duration,
     pub memory: Arc<Budget>,
     open: Mutex<Open>,
     /// Number of connections that were closed for newer ones.
@@ -111,6 +114,7 @@ impl Clients {
         Arc::new(Clients {
             connections_max: Clients::connections_max(config),
             streams_max: config.client_streams_max as usize,
+            handshake_timeout: HANDSHAKE_TIMEOUT_MIN.max(2 * config.election_timeout),
             memory: Budget::new(config.memory_bytes() as usize),
             open: Mutex::default(),
             closed: Counter::default(),
@@ -251,6 +255,11 @@ impl Drop for Admitted {
 impl ClientConnection {
     pub(crate) fn id(&self) -> ConnectionId {
         ConnectionId(self.number)
+    }
+
+    /// Returns the time for each step before the first request: the first bytes, TLS, and HTTP/2's preface.
+    pub(crate) fn handshake_timeout(&self) -> Duration {
+        self.all.handshake_timeout
     }
 
     /// Sets the task that drives the connection. It is woken when a response begins to wait for the client.

@@ -43,7 +43,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow-control window of a call, in bytes. A client can send this much without having memory for it.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// The window of a connection is never reached, so that calls that wait for memory do not block the others.
@@ -127,7 +126,7 @@ pub(crate) async fn serve<M: Copy>(
     let pace = &Pace::new();
     let stream = Paced { stream: Corrected::new(stream), pace };
     let handshake = builder(bounds.streams_max, bounds.header_bytes_max).handshake::<_, Bytes>(stream);
-    let Ok(Ok(mut connection)) = timeout(HANDSHAKE_TIMEOUT, handshake).await else {
+    let Ok(Ok(mut connection)) = timeout(client.handshake_timeout(), handshake).await else {
         return;
     };
     let mut incoming: Vec<Incoming<M>> = Vec::new();

@@ -24,8 +24,6 @@ use tokio::time::{Instant, timeout};
 const BUFFER_BYTES: usize = 8 << 10;
 /// Interval at which a connection without memory checks again.
 const MEMORY_PAUSE: Duration = Duration::from_millis(100);
-/// Time within which a client must send its first four bytes.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a client can read the last reply. A socket that is closed with unread data may lose it.
 const LINGER: Duration = Duration::from_millis(500);
 
@@ -34,7 +32,8 @@ pub(crate) async fn serve(handle: &Handle, stream: Stream, caller: Caller) {
     let subject = stream.subject();
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut first = [0; 4];
-    let Ok(Ok(_)) = timeout(GREETING_TIMEOUT, reader.read_exact(&mut first)).await else { return };
+    let limit = caller.connection.handshake_timeout();
+    let Ok(Ok(_)) = timeout(limit, reader.read_exact(&mut first)).await else { return };
 
     // Ignore errors of the socket: the client has left.
     if first.iter().all(u8::is_ascii_lowercase) {

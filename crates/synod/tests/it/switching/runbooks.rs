@@ -1,6 +1,7 @@
 //! The steps with which installers and runbooks recover and change a cluster of etcd.
 
 use super::Machine;
+use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 
 const PAIR: &str = "--initial-cluster n0=http://127.0.0.1:$P0,n1=http://127.0.0.1:$P1";
@@ -155,4 +156,16 @@ fn the_time_for_a_handshake_follows_the_election_timeout_and_failures_are_logged
     let _silent_peer = TcpListener::bind(address(0)).expect("the port is free");
     let _silent_caller = TcpStream::connect(address(1)).expect("the member listens");
     machine.eventually("grep 'cannot connect to n0 .*within 3s' log; grep 'connection from .*within 3s' log");
+}
+
+#[test]
+fn the_time_for_the_tls_handshake_of_a_client_follows_the_election_timeout_too() {
+    let Some(mut machine) = synod_skip::has("curl").then(Machine::new) else { return };
+    machine
+        .start(&member(0, "--auto-tls --listen-client-urls https://127.0.0.1:$P3 --election-timeout 5500"));
+    machine.eventually("curl -fk https://127.0.0.1:$P3/readyz");
+
+    let mut client = TcpStream::connect(format!("127.0.0.1:{}", machine.ports[3].1)).expect("it listens");
+    client.write_all(&[22]).expect("the first byte of TLS is sent");
+    machine.eventually("grep 'refused a client .*within 11s' log");
 }
