@@ -162,11 +162,10 @@ impl Connection {
 
     async fn send(&mut self, request: &Request<'_>) -> Result<Response<Incoming>, NoAnswer> {
         let Request { method, path, headers, body } = request;
-        let mut head = http::Request::builder()
-            .method(*method)
-            .uri(*path)
-            .header(HOST, &self.host)
-            .header(CONTENT_TYPE, "application/json");
+        let mut head = http::Request::builder().method(*method).uri(*path).header(HOST, &self.host);
+        if !headers.iter().any(|(name, _)| CONTENT_TYPE == *name) {
+            head = head.header(CONTENT_TYPE, "application/json");
+        }
         for (name, value) in *headers {
             head = head.header(*name, *value);
         }
