@@ -49,7 +49,13 @@ pub enum MemberCommand {
     /// Replace a member whose disk or machine is lost, and print the command that starts its successor
     Replace(MemberRemoval),
     /// Remove a member: it stops, and its data directory cannot be used again
-    Remove(MemberRemoval),
+    Remove {
+        #[command(flatten)]
+        options: MemberRemoval,
+        /// Succeed if there is no such member, so that a script can be retried
+        #[arg(long)]
+        if_exists: bool,
+    },
     /// Let a learner vote; it must have caught up
     Promote(MemberName),
 }
@@ -99,7 +105,7 @@ pub fn run(command: &MemberCommand) -> Done {
         MemberCommand::List(cluster) => list(cluster),
         MemberCommand::Add(options) => add(options),
         MemberCommand::Replace(options) => replace(options),
-        MemberCommand::Remove(options) => remove(options),
+        MemberCommand::Remove { options, if_exists } => remove(options, *if_exists),
         MemberCommand::Promote(options) => promote(options),
     }
 }
@@ -144,17 +150,21 @@ fn replace(options: &MemberRemoval) -> Done {
     // A member that has not started yet is listed as a learner, although it is going to vote.
     let learner = old.is_learner && !old.name.is_empty();
     let new = New { name: called(&old), peers, clients, learner, replaces: true };
-    // The successor is added first. Nothing is lost until the old member is removed, and the command can be
-    // repeated.
-    let added = add_one(cluster, &new)?;
-    let mut members = added.members.clone();
-    for id in replaced(old.id, &new.name, &added) {
-        members = remove_one(cluster, id, options.force).map_err(|failure| {
+    let added = replace_one(cluster, old.id, &new, options.force)?;
+    print_added(cluster, &new, &added, "replaced")
+}
+
+/// Replaces the member `old`. The successor is added first, so nothing is lost until the old member is
+/// removed, and an interrupted replacement can be retried.
+pub fn replace_one(cluster: &Cluster, old: u64, new: &New, force: bool) -> Result<Added, Failure> {
+    let mut added = add_one(cluster, new)?;
+    for id in replaced(old, &new.name, &added) {
+        added.members = remove_one(cluster, id, force).map_err(|failure| {
             let _ = remove_one(cluster, added.id, false);
             failure.with(&format!("{} was not replaced. Run the same command again.", new.name))
         })?;
     }
-    print_added(cluster, &new, &Added { members, ..added }, "replaced")
+    Ok(added)
 }
 
 /// Returns the ids of the members that the added one replaces. These are the old member and unused successors
@@ -165,24 +175,24 @@ fn replaced(old: u64, name: &str, added: &Added) -> Vec<u64> {
 }
 
 /// A member to add.
-struct New {
-    name: String,
-    peers: String,
-    clients: Option<String>,
-    learner: bool,
+pub struct New {
+    pub name: String,
+    pub peers: String,
+    pub clients: Option<String>,
+    pub learner: bool,
     /// True if it replaces the members with this name, which are removed afterwards.
-    replaces: bool,
+    pub replaces: bool,
 }
 
 /// A member that was added, but has not started yet.
-struct Added {
+pub struct Added {
     id: u64,
-    token: String,
+    pub token: String,
     members: Vec<Member>,
 }
 
 /// Adds a member, and creates the token that admits it.
-fn add_one(cluster: &Cluster, new: &New) -> Result<Added, Failure> {
+pub fn add_one(cluster: &Cluster, new: &New) -> Result<Added, Failure> {
     let (token, digest) = synod_server::new_token().map_err(|error| {
         Failure::Stopped(format!("The operating system gives no random numbers: {error}."))
     })?;
@@ -273,7 +283,10 @@ fn command(new: &New, id: u64, token: &str, members: &[Member], status: &StatusR
     words.join(" ")
 }
 
-fn remove(options: &MemberRemoval) -> Done {
+fn remove(options: &MemberRemoval, if_exists: bool) -> Done {
+    if if_exists && pick(listed(&options.cluster)?, &options.name).is_err() {
+        return list(&options.cluster);
+    }
     let id = find(&options.cluster, &options.name)?.id;
     let members = remove_one(&options.cluster, id, options.force)?;
     print_members(&options.cluster, &members, Some(("removed", &options.name)));
@@ -296,7 +309,8 @@ fn promote(options: &MemberName) -> Done {
     Ok(())
 }
 
-fn listed(cluster: &Cluster) -> Result<Vec<Member>, Failure> {
+/// Returns the current members, which needs a quorum.
+pub fn listed(cluster: &Cluster) -> Result<Vec<Member>, Failure> {
     let answer: MemberListResponse =
         change(cluster, "/etcdserverpb.Cluster/MemberList", &MemberListRequest { linearizable: true })?;
     Ok(answer.members)

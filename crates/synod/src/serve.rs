@@ -2,6 +2,7 @@
 
 mod background;
 mod environment;
+mod kubernetes;
 mod log;
 mod notify;
 mod options;
@@ -61,6 +62,10 @@ pub struct Serve {
     /// TOML file with any of these options
     #[arg(long, env = "SYNOD_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Run as a pod of a StatefulSet: join by itself with an empty volume, and record the bootstrap in this
+    /// ConfigMap so that it happens only once. The Helm chart sets this
+    #[arg(long, value_name = "NAME", hide_short_help = true)]
+    pub bootstrap_config_map: Option<String>,
     /// Stop when standard input closes: for supervisors
     #[arg(long, hide = true)]
     pub until_stdin_closes: bool,
@@ -69,7 +74,10 @@ pub struct Serve {
 }
 
 pub fn run(options: &Serve, program: &Command) -> Done {
-    start(options, configuration(options)?, &[], program, |_| Ok(()))
+    start(options, configuration(options)?, &[], program, |config| match &options.bootstrap_config_map {
+        Some(config_map) => kubernetes::prepare(config, config_map),
+        None => Ok(()),
+    })
 }
 
 /// Returns the defaults, overridden by the file, and then by the variables and flags.
