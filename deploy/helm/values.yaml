@@ -1,4 +1,4 @@
-# Required. Build the image with deploy/Containerfile, and push it to your registry.
+# A released chart names its image here. Otherwise build deploy/Containerfile, and push it to your registry.
 image: ""
 imagePullSecrets: []
 
