@@ -152,6 +152,10 @@ fn describe(remains: &Remains, until: Option<u64>) -> String {
                  and it serves once all other groups have responded. `synod group recovery` at this member \
                  then lists what may be lost or half applied.\n";
     }
+    text += "Make sure that all other members are stopped: a majority that is only cut off keeps accepting \
+             writes, and those are lost.\n\
+             Open transactions with databases, services or other clusters keep their locks until you decide \
+             them: see `synod group recovery` after the start.\n";
     text += "Any unfinished sagas are paused, because more of their steps may have run: see `synod saga list \
              --state stuck` after the start.\n";
     text + "Writes that only other members acknowledged after that are lost for good."

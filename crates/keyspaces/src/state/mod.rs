@@ -45,8 +45,8 @@ pub(crate) use age::Age;
 pub use age::Elapsed;
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
 pub use groups::{
-    Affected, Evidence, Fence, PendingRecovery, Predecessor, Reconciliation, Recovery, RecoveryCommand,
-    RecoveryReport, Succession, WrittenKey,
+    Affected, Evidence, Fence, Orphan, PendingRecovery, Predecessor, Reconciliation, Recovery,
+    RecoveryCommand, RecoveryReport, Succession, WrittenKey,
 };
 pub(crate) use groups::{Assembly, GROUP_IDS_MAX, Parts, is_placement, participant_in};
 pub use groups::{

@@ -21,8 +21,8 @@ use super::{PARTICIPANTS_MAX, StepCall, participant_name, participant_names};
 use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, coordinator_of};
 use crate::state::LOCKS;
 use crate::{
-    Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, Limit, Limits, ProcessId, Receipt, Registry,
-    Retention,
+    Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, Limit, Limits, Orphan, ProcessId, Receipt,
+    RecoveryCommand, Registry, Retention,
 };
 use bytes::Bytes;
 use expiry::Expiry;
@@ -77,6 +77,8 @@ pub struct TransactionHost {
     pub(super) keys: BTreeSet<Bytes>,
     /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
     steps: BTreeSet<StepCall>,
+    /// Orphans to list with the next entry. Those beyond the limit are dropped, and found again later.
+    orphans: Vec<(TxnId, NodeId)>,
     expiry: Expiry,
     pub(super) fencing: Fencing,
     pub(super) groups: Groups,
@@ -147,6 +149,7 @@ impl TransactionHost {
             deferred: Vec::new(),
             keys: BTreeSet::new(),
             steps: BTreeSet::new(),
+            orphans: Vec::new(),
             expiry: Expiry::new(retention),
             fencing: Fencing::default(),
             groups: Groups { nonce, ..Groups::default() },
@@ -249,6 +252,7 @@ impl TransactionHost {
         self.retry_deferred(context);
         self.poll_fences(context);
         self.poll_groups(context);
+        self.maybe_list_orphans(context);
         if let Some(command) = self.expiry.poll(context.now, context.state.version()) {
             let command =
                 if context.state.has_internal_receipts() { self.timed(command, context) } else { command };
@@ -257,6 +261,14 @@ impl TransactionHost {
         let first = self.processes.coordinator().and_then(Coordinator::oldest);
         self.oldest =
             first.map(|txn| self.oldest.filter(|(old, _)| *old == txn).unwrap_or((txn, context.now)));
+    }
+
+    fn maybe_list_orphans(&mut self, context: &mut Context<'_>) {
+        if !self.orphans.is_empty() && !self.groups.proposed.contains(&Proposer::Orphans) {
+            let command = RecoveryCommand::ListOrphans { withheld: std::mem::take(&mut self.orphans) };
+            self.groups.proposed.push(Proposer::Orphans);
+            context.propose(Proposer::Orphans, Command::Recovery { command });
+        }
     }
 
     fn on_proposed(
@@ -280,7 +292,14 @@ impl TransactionHost {
             }
             (Proposer::Expiry, Ok((_, Expired(next)))) => return self.expiry.on_expired(context.now, next),
             (Proposer::Expiry, Err(_)) => return self.expiry.on_failed(context.now),
-            (Proposer::Layout | Proposer::Transfer | Proposer::Receipts | Proposer::Clock, outcome) => {
+            (
+                Proposer::Layout
+                | Proposer::Transfer
+                | Proposer::Receipts
+                | Proposer::Orphans
+                | Proposer::Clock,
+                outcome,
+            ) => {
                 let has_failed = !matches!(outcome, Ok((_, crate::Response::Groups(Ok(())))));
                 return self.groups.on_proposed(context.now, proposer, has_failed);
             }
@@ -307,6 +326,8 @@ impl TransactionHost {
                 let external = self.maybe_send_to_group(sent, context);
                 context.out.messages.extend(external);
             }
+            self.orphans.extend(effects.orphans);
+            self.orphans.truncate(Orphan::LISTED_MAX);
             effects.services.into_iter().for_each(|(to, message)| self.call_service(to, message, context));
             effects.notices.into_iter().for_each(|notice| self.on_notice(notice, context));
             effects.replies.into_iter().for_each(|reply| self.on_reply(reply, context));

@@ -143,6 +143,8 @@ pub(super) enum Proposer {
     Transfer,
     /// Receipts of a keyspace that is being dropped.
     Receipts,
+    /// An entry that lists transactions whose outcome a recovery has lost.
+    Orphans,
     /// An entry that raises the clock.
     Clock,
 }

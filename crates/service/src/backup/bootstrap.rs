@@ -7,7 +7,7 @@
 use super::lost_history::{Skip, skip_cluster_ids};
 use crate::Machine;
 use synod_auth::Issuer;
-use synod_keyspaces::processes::{OfflineError, Unfinished};
+use synod_keyspaces::processes::{OfflineError, Unfinished, coordinator_of};
 use synod_keyspaces::{GroupId, GroupKey, Keyspaces, PendingRecovery, Predecessor, Secret};
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
@@ -159,6 +159,7 @@ pub fn recover(
             skip.suspend_sagas(machine, &old.charter, metadata)?;
             let skipped = skip.numbers(machine, old.member, metadata)?;
             skip_cluster_ids(protocol, metadata, &old.charter.founders(), skipped);
+            machine.keyspaces_mut().withhold_lost_aborts(coordinator_of(old.charter.cluster), skipped)?;
             let pending = PendingRecovery { intact_until, without: omitted.groups.clone() };
             succeed_group(machine.keyspaces_mut(), old.charter.cluster, secret, pending)?;
             machine.keyspaces_mut().replace_secret(secret);

@@ -4,7 +4,10 @@ use super::report;
 use clap::Args;
 use http::Method;
 use synod_api::groups::Span;
-use synod_api::recovery::{AffectedTransaction, DecideTransaction, Recovery, RecoveryReport, RecoveryState};
+use synod_api::recovery::{
+    AffectedKey, AffectedTransaction, DecideTransaction, OrphanedTransaction, Recovery, RecoveryReport,
+    RecoveryState,
+};
 use synod_api::transactions::Decision;
 use synod_cli::api;
 use synod_cli::arguments::Cluster;
@@ -35,6 +38,10 @@ pub fn show(cluster: &Cluster) -> Done {
     let mut lines = vec![format!("Group {} {state}", recovery.group)];
     lines.extend(section("It waits for:", recovery.waits_for.iter().cloned()));
     lines.extend(recovery.report.iter().flat_map(losses));
+    lines.extend(section(
+        "Unknown outcome, locked until `synod group decide`. Another system may have committed its part:",
+        recovery.orphans.iter().map(orphan),
+    ));
     report(cluster, &recovery, &lines.join("\n"))
 }
 
@@ -97,6 +104,17 @@ fn span(Span { keyspace, start, end }: &Span) -> String {
 }
 
 fn transaction(affected: &AffectedTransaction) -> String {
-    let keys: Vec<String> = affected.keys.iter().map(|it| format!("{} {:?}", it.keyspace, it.key)).collect();
-    format!("{}  {}", affected.transaction, keys.join(", "))
+    format!("{}  {}", affected.transaction, keys(&affected.keys))
+}
+
+fn orphan(orphan: &OrphanedTransaction) -> String {
+    let participants = orphan.participants.join(", ");
+    format!("{}  prepared at {participants}  {}", orphan.transaction, keys(&orphan.keys))
+        .trim_end()
+        .to_owned()
+}
+
+fn keys(keys: &[AffectedKey]) -> String {
+    let shown: Vec<String> = keys.iter().map(|it| format!("{} {:?}", it.keyspace, it.key)).collect();
+    shown.join(", ")
 }

@@ -202,7 +202,8 @@ impl Collector {
                 .draining
                 .follow(cx.now, group.is_some_and(|it| it.state == GroupState::Draining)),
             suspension: suspension(cx),
-            undecided: keyspaces.recovery().undecided().count(),
+            undecided: keyspaces.recovery().undecided().count()
+                + keyspaces.recovery().undecided_orphans().count(),
             lacks_users: cx.services.groups.lacks_users(cx.state()),
         }
     }
