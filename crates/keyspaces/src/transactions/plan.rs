@@ -41,13 +41,10 @@ impl Transaction {
         let mut deletes = false;
         for branch in &self.branches {
             let Work::Keys(ops) = &branch.work else { return true };
-            for op in ops {
-                match op {
-                    KeyOp::Put { value: None, .. } => deletes = true,
-                    _ if op.writes() => return true,
-                    _ => {}
-                }
+            if ops.iter().any(adds_data) {
+                return true;
             }
+            deletes |= ops.iter().any(KeyOp::writes);
         }
         !deletes && !self.is_snapshot(registry)
     }
@@ -229,6 +226,11 @@ fn check_size(
     let largest = sizes.iter().copied().max().unwrap_or_default();
     Limit::RequestSize.check(largest, bytes_max, "bytes of work for one participant")?;
     Ok(sizes.iter().sum())
+}
+
+/// True for a write other than a deletion.
+pub fn adds_data(op: &KeyOp) -> bool {
+    op.writes() && !matches!(op, KeyOp::Put { value: None, .. })
 }
 
 /// Checks the key or the prefix of a client's operation.

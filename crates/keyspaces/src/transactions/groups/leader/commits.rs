@@ -4,8 +4,8 @@
 use super::{Context, TransactionHost};
 use crate::processes::{self, ProcessMessage};
 use crate::state::Timing;
-use crate::transactions::admitted;
 use crate::transactions::groups::Message as GroupMessage;
+use crate::transactions::{adds_data, admitted};
 use crate::{Command, Entry, GroupId, GroupState, KeyspaceId, ProcessId, Step, Version};
 use synod_protocols::commit::{Decision, KeyOp, Message, Refusal, Stamp, Vote};
 use synod_protocols::{NodeId, Wire};
@@ -183,10 +183,6 @@ fn answer_for_absent(message: &Message) -> Option<Message> {
         }
         _ => return None,
     })
-}
-
-pub(super) fn adds_data(op: &KeyOp) -> bool {
-    op.writes() && !matches!(op, KeyOp::Put { value: None, .. })
 }
 
 pub(super) fn unavailable(why: String) -> Vote {

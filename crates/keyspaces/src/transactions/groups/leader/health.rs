@@ -8,10 +8,11 @@
 //!
 //! Safety does not depend on any of this, because a coordinator may always abort an undecided transaction.
 
-use super::commits::{adds_data, unavailable};
+use super::commits::unavailable;
 use super::{Context, TransactionHost};
 use crate::processes::{self, ProcessMessage};
 use crate::state::Parts;
+use crate::transactions::adds_data;
 use crate::transactions::groups::{Message, Trouble};
 use crate::transactions::interface::{HostError, ProposalId, Proposer};
 use crate::transactions::queue::Job;

@@ -9,9 +9,9 @@ use crate::member::transactions::{self, Envelope, RemoteKeyspace, To, registrati
 use std::time::Duration;
 use synod_api::participants::CommitMessages;
 use synod_keyspaces::processes::{COORDINATOR_MIN, coordinator_of};
-use synod_keyspaces::transactions::{admitted, check_op};
+use synod_keyspaces::transactions::{adds_data, admitted, check_op};
 use synod_keyspaces::{Command, Contact, KeyspaceId, Limit};
-use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
+use synod_protocols::commit::{Decision, KeyOp, Message, Outcome, Refusal, TxnId, Vote, one_line};
 use synod_protocols::{NodeId, Wire};
 
 /// Maximum time for which a request waits for responses. Later ones are sent as separate requests.
@@ -84,7 +84,39 @@ fn deliver_to_keyspace(
     let space = keyspace(cx, own, coordinator, receiver)?;
     cx.note_history_gap(&receiver.name);
     store_contact(cx, space, envelope)?
-        .then(move |cx, ()| exchange(cx, coordinator, NodeId(space.0), messages))
+        .then(move |cx, ()| exchange_within_space(cx, coordinator, NodeId(space.0), messages))
+}
+
+/// Exchanges messages with a keyspace, but leaves out the work for which there is no space. The keyspace then
+/// refuses the transaction, unless an earlier copy of the message has already done the work.
+fn exchange_within_space(
+    cx: &mut Context<'_, '_>,
+    from: NodeId,
+    to: NodeId,
+    mut messages: Vec<Message>,
+) -> Handled<Vec<Message>> {
+    let Err(shortage) = cx.require_space(Growth::Data) else { return exchange(cx, from, to, messages) };
+    let refused: Vec<TxnId> = messages.iter_mut().filter_map(remove_growing_work).collect();
+    exchange(cx, from, to, messages)?.map(move |_, mut responses| {
+        for response in &mut responses {
+            if let Message::Vote { txn, vote: Vote::No { why } }
+            | Message::Finished { txn, outcome: Outcome::Aborted { why } } = response
+                && refused.contains(txn)
+            {
+                *why = Refusal::Declined { why: shortage.message.clone() };
+            }
+        }
+        Ok(responses)
+    })
+}
+
+/// Removes a message's work if it adds data, and then returns its transaction.
+fn remove_growing_work(message: &mut Message) -> Option<TxnId> {
+    let grows = checked_work(message).is_ok_and(|ops| ops.iter().any(adds_data));
+    let (Message::Prepare { txn, work, .. } | Message::OnePhase { txn, work, .. }) = message else {
+        return None;
+    };
+    work.take_if(|_| grows).map(|_| *txn)
 }
 
 fn deliver_to_coordinator(
