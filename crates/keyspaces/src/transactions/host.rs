@@ -55,6 +55,8 @@ pub struct TransactionConfig {
     pub limits: Limits,
     /// Retention of versions and outcomes while this member is the leader.
     pub retention: Retention,
+    /// Time that a healthy group may need for an entry or an election. Failure detection derives from it.
+    pub group_timeout: Duration,
     /// Random number for this incarnation. It distinguishes its requests to other groups.
     pub nonce: u64,
 }
@@ -120,7 +122,8 @@ impl Context<'_> {
 impl TransactionHost {
     /// Creates the host of a member that is not the leader.
     pub fn new(config: TransactionConfig) -> TransactionHost {
-        let TransactionConfig { cluster, member, work_bytes_max, limits, retention, nonce } = config;
+        let TransactionConfig { cluster, member, work_bytes_max, limits, retention, group_timeout, nonce } =
+            config;
         let wait = limits.timeout_max + VOTE_MARGIN;
         let timing = Timing { retry: RETRY, vote: wait, open: wait };
         let mut coordinator = commit::Config { timing, ..commit::Config::new(coordinator_of(cluster)) };
@@ -152,7 +155,7 @@ impl TransactionHost {
             orphans: Vec::new(),
             expiry: Expiry::new(retention),
             fencing: Fencing::default(),
-            groups: Groups { nonce, ..Groups::default() },
+            groups: Groups { nonce, timeout: group_timeout, ..Groups::default() },
             oldest: None,
             now: Time::ZERO,
             rng: Rng::new(cluster.0 ^ member.0),

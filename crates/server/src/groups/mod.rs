@@ -10,18 +10,18 @@ use crate::net::ClientConnection;
 use link::{Incoming, RESPONSE_BYTES_MAX, Route, STRANGER_BYTES_MAX};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use synod_keyspaces::transactions::PARTICIPANTS_MAX;
 use synod_keyspaces::{GroupKey, LIST_BYTES_MAX};
 use synod_protocols::Wire;
 use synod_protocols::commit::READ_BYTES_MAX;
-use synod_service::member::groups::{LinkCall, LinkRequest, LinkResponse, Request, Response};
+use synod_service::member::groups::{LinkCall, LinkRequest, LinkResponse, Request, Response, base_timeout};
 use synod_service::member::{self, Caller, Completion, Rejection};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Time for the only request on a link with an unknown key, and for its response. The link is closed then.
-const STRANGER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for the only request on a link with an unknown key, and for its response, in base timeouts. The link
+/// is closed then.
+const STRANGER_TIMEOUTS: u32 = 15;
 
 /// Executes the member's call to another member.
 pub(crate) async fn call(dialler: Rc<Dialler>, call: LinkCall) -> Completion {
@@ -46,10 +46,11 @@ pub(crate) async fn serve(
         // The first contact with a new group pins no key.
         _ => (None, synod_runtime::keys::random().ok()?),
     };
-    let mut link = Incoming::accept(socket, &private).await.ok()?;
+    let base = base_timeout(handle.config().election_timeout);
+    let mut link = Incoming::accept(socket, &private, base).await.ok()?;
 
     if request_bytes_max(handle, link.sender).await.is_none() {
-        return timeout(STRANGER_TIMEOUT, exchange(handle, &mut link, recipient)).await.ok()?;
+        return timeout(base * STRANGER_TIMEOUTS, exchange(handle, &mut link, recipient)).await.ok()?;
     }
     // With an open stream, the connection is not closed to make room for a client.
     let _stream = connection.begin_stream();

@@ -181,6 +181,7 @@ impl Driver {
                 cluster: cx.config.cluster,
                 member: cx.config.id,
                 nonce: cx.env.random(),
+                group_timeout: groups::base_timeout(cx.config.election_timeout),
                 work_bytes_max,
                 limits,
                 retention,
