@@ -2,6 +2,7 @@
 
 mod bank;
 mod coordination;
+mod effort;
 mod figures;
 mod flp;
 mod golden_trace;
