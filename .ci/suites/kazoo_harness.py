@@ -37,7 +37,7 @@ def start(cluster):
     # The shim serves Synod's own API on the port for elections.
     endpoints = ','.join(f'127.0.0.1:{server.server_info.election_port}' for server in cluster)
     for user, password in re.findall(r'user_(\w+)="(.*)"', cluster[0].jaas_config or ''):
-        command = f'synod user add {user} --sasl --password-env PASSWORD --timeout 60s'
+        command = f'synod user create {user} --sasl --password-env PASSWORD --timeout 60s'
         lib.quiet(*command.split(), env={**os.environ, 'SYNOD_ENDPOINTS': endpoints, 'PASSWORD': password})
 
 

@@ -10,7 +10,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use synod_auth::basic_authorization;
 use synod_protocols::catalogue::{REPLICATED_LOGS, replicated_log};
-use synod_runtime::config::units::parse_duration;
+use synod_runtime::config::InvalidValue;
+use synod_runtime::config::units::{parse_duration, parse_size};
 
 /// Maximum length of a password in bytes.
 const PASSWORD_BYTES_MAX: usize = 1024;
@@ -205,6 +206,14 @@ fn demo_endpoints() -> &'static str {
         running_demos::latest()
             .map_or_else(|| synod_client::Config::DEMO_ENDPOINTS.to_owned(), |demo| demo.endpoints)
     })
+}
+
+/// Parses a size, such as `256` or `2GiB`, into bytes.
+///
+/// # Errors
+/// The text is not a size.
+pub fn size(text: &str) -> Result<usize, InvalidValue> {
+    parse_size(text).map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
 }
 
 /// Returns the full name of a replicated log, given any of its names.

@@ -1,9 +1,9 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
 use crate::{
-    agent, auth, cert, del, elect, etcd, get, group, health, import, keyspace, lease, lock, manual, member,
-    move_leader, participant, put, range, recover, role, saga, serve, snapshot, space, status, top, txn,
-    user, verify, watch,
+    agent, auth, cert, delete, elect, etcd, get, group, health, import, keyspace, lease, lock, manual,
+    member, move_leader, participant, put, range, recover, role, saga, serve, snapshot, space, status, top,
+    txn, user, verify, watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -13,7 +13,7 @@ use std::fmt::Write;
 const GROUPS: &[(&str, &[&str])] = &[
     #[cfg(feature = "tools")]
     ("Try and learn", &["demo", "lab", "flp", "replay"]),
-    ("Keys and coordination", &["put", "get", "del", "watch", "lease", "lock", "elect", "keyspace"]),
+    ("Keys and coordination", &["put", "get", "delete", "watch", "lease", "lock", "elect", "keyspace"]),
     ("Transactions and sagas", &["txn", "saga", "participant"]),
     (
         "Run a cluster",
@@ -91,8 +91,8 @@ pub enum Command {
     #[command(after_help = get::EXAMPLE)]
     Get(get::Get),
     /// Delete a key, or all keys with a prefix
-    #[command(after_help = del::EXAMPLE)]
-    Del(del::Del),
+    #[command(alias = "del", after_help = delete::EXAMPLE)]
+    Delete(delete::Delete),
     /// Print the changes of a key, or of all keys with a prefix
     #[command(after_help = watch::EXAMPLE)]
     Watch(watch::Watch),
@@ -100,8 +100,8 @@ pub enum Command {
     #[command(subcommand, after_help = lease::EXAMPLE)]
     Lease(lease::LeaseCommand),
     /// Run a command while holding a lock
-    #[command(after_help = lock::EXAMPLE)]
-    Lock(lock::Lock),
+    #[command(subcommand, after_help = lock::EXAMPLE)]
+    Lock(lock::LockCommand),
     /// Run a command once this process is elected
     #[command(after_help = elect::EXAMPLE)]
     Elect(elect::Elect),
@@ -148,7 +148,7 @@ pub enum Command {
     #[command(after_help = verify::EXAMPLE)]
     Verify(verify::Verify),
     /// Transfer leadership to another member
-    #[command(alias = "transfer", after_help = move_leader::EXAMPLE)]
+    #[command(after_help = move_leader::EXAMPLE)]
     MoveLeader(move_leader::MoveLeader),
     /// Discard history, defragment members, and disarm alarms about space
     #[command(subcommand, after_help = space::EXAMPLE)]

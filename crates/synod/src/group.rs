@@ -44,7 +44,7 @@ pub enum GroupCommand {
     /// Show what the recovery of the group at --endpoints waits for, or may have lost
     Recovery(Cluster),
     /// Commit or abort a transaction whose outcome a recovery has lost
-    Decide(recovery::GroupDecide),
+    Resolve(recovery::GroupResolve),
 }
 
 /// Options of `synod group add`.
@@ -91,16 +91,16 @@ pub fn run(command: &GroupCommand) -> Done {
             report(cluster, &layout, &table(&layout))
         }
         GroupCommand::Recovery(cluster) => recovery::show(cluster),
-        GroupCommand::Decide(options) => recovery::decide(options),
+        GroupCommand::Resolve(options) => recovery::resolve(options),
         GroupCommand::Remove(options) => remove(options),
         GroupCommand::Keep(GroupRemove { group, cluster }) => {
             let layout: Layout = api::call(cluster, Method::POST, &format!("/v1/groups/{group}/keep"))?;
-            report(cluster, &layout, &format!("group {group} stays, and accepts ranges"))
+            report(cluster, &layout, &format!("Kept group {group}. It accepts ranges again."))
         }
         GroupCommand::Balance(GroupBalance { state, cluster }) => {
             let layout: Layout =
                 api::send(cluster, Method::PUT, "/v1/balancer", &SetBalancer { on: state == "on" })?;
-            report(cluster, &layout, &format!("the balancer is {state}"))
+            report(cluster, &layout, &format!("Turned the balancer {state}."))
         }
     }
 }
@@ -166,7 +166,7 @@ fn add(GroupAdd { members, secret_file, clock_error_max, cluster }: &GroupAdd) -
     let request = AddGroup { members, clock_error_max_us: error, secret: secret.map(str::to_owned) };
     let answer: GroupAdded =
         block_on(Session::of(cluster)?.send_once(Method::POST, "/v1/groups", &request, &api::new_key()))?;
-    report(cluster, &answer, &format!("added group {}: `synod group list` shows how it fills", answer.group))
+    report(cluster, &answer, &format!("Added group {}. `synod group list` shows its ranges.", answer.group))
 }
 
 fn remove(GroupRemove { group, cluster }: &GroupRemove) -> Done {
@@ -183,7 +183,7 @@ fn remove(GroupRemove { group, cluster }: &GroupRemove) -> Done {
     if find(&layout).is_some() {
         return Err(Failure::No(format!("The removal was cancelled. Keep group {group} running.")));
     }
-    report(cluster, &layout, &format!("removed group {group}: stop its members, and delete their data"))
+    report(cluster, &layout, &format!("Removed group {group}. Stop its members and delete their data."))
 }
 
 fn obstacle(group: &Group) -> Option<String> {

@@ -1,4 +1,4 @@
-//! Code that `synod put`, `get` and `del` share: the options for keyspaces, and requests in a session.
+//! Code that `synod put`, `get` and `delete` share: the options for keyspaces, and requests in a session.
 
 use crate::session_file::{self, Place};
 use clap::{Args, ValueEnum};

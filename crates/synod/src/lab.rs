@@ -21,7 +21,7 @@ pub struct LabOptions {
     #[command(subcommand)]
     pub command: Option<LabCommand>,
     /// Address of the page
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
+    #[arg(long = "listen-page", value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
     pub page: SocketAddr,
 }
 

@@ -85,7 +85,7 @@ fn grant(options: &LeaseGrant) -> Done {
     let ttl = granted.ttl;
     match options.cluster.json {
         true => println!("{}", json!({"lease": id, "ttl": ttl})),
-        false => println!("lease {id} ends in {ttl} s"),
+        false => println!("Granted lease {id} with a TTL of {ttl} s."),
     }
     Ok(())
 }
@@ -115,7 +115,7 @@ fn show(lease: &Lease) -> Done {
     if lease.cluster.json {
         println!("{}", json!({"lease": id, "ttl": granted, "left": left, "keys": keys}));
     } else {
-        println!("lease {id} ends in {left} of {granted} s");
+        println!("Lease {id} expires in {left} of {granted} s");
         keys.iter().for_each(|key| println!("{key}"));
     }
     Ok(())
@@ -128,7 +128,7 @@ fn revoke(lease: &Lease) -> Done {
     let id = format!("{:x}", lease.id);
     match lease.cluster.json {
         true => println!("{}", json!({"lease": id})),
-        false => println!("lease {id} has ended"),
+        false => println!("Revoked lease {id}."),
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ mod agent;
 mod auth;
 mod cert;
 mod cli;
-mod del;
+mod delete;
 mod development_build;
 mod elect;
 mod etcd;
@@ -52,6 +52,7 @@ mod sim;
 mod snapshot;
 mod space;
 mod status;
+mod table;
 #[cfg(feature = "tools")]
 mod tools;
 mod top;
@@ -82,10 +83,10 @@ pub fn run() -> ExitCode {
         Command::Cert(options) => cert::run(&options),
         Command::Put(options) => put::run(&options),
         Command::Get(options) => get::run(&options),
-        Command::Del(options) => del::run(&options),
+        Command::Delete(options) => delete::run(&options),
         Command::Watch(options) => watch::run(&options),
         Command::Lease(command) => lease::run(&command),
-        Command::Lock(options) => lock::run(&options),
+        Command::Lock(command) => lock::run(&command),
         Command::Elect(options) => elect::run(&options),
         Command::Keyspace(command) => keyspace::run(&command),
         Command::Health(options) => health::run(&options),
@@ -126,6 +127,7 @@ fn parse() -> Result<Cli, clap::Error> {
     if cfg!(feature = "tools") && arguments.len() == 1 {
         arguments.push("demo".into());
     }
+    lock::maybe_insert_run(&mut arguments);
     let matches = cli::command().try_get_matches_from(arguments)?;
     synod_cli::tls::configure(&matches)
         .map_err(|why| cli::command().error(ErrorKind::ValueValidation, why))?;

@@ -1,5 +1,6 @@
 //! `synod member`: lists and changes the members of a cluster.
 
+use crate::table;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ pub const EXAMPLE: &str = "\
 Examples:
   synod member list
   # Add a member with its addresses, and print the command that starts it
-  synod member add 127.0.0.1:2680 --clients 127.0.0.1:2679
+  synod member add 127.0.0.1:2680 --client-address 127.0.0.1:2679
   # Let it vote, if it was added with --learner
   synod member promote n4
   # The disk of n3 is lost
@@ -71,7 +72,7 @@ pub struct MemberAdd {
     pub name: Option<String>,
     /// Address for clients
     #[arg(long, value_name = "HOST:PORT")]
-    pub clients: Option<String>,
+    pub client_address: Option<String>,
     /// Let it vote only after `synod member promote`, and not as soon as it has caught up
     #[arg(long)]
     pub learner: bool,
@@ -122,7 +123,7 @@ fn add(options: &MemberAdd) -> Done {
     let new = New {
         name,
         peers: options.peers.clone(),
-        clients: options.clients.clone(),
+        clients: options.client_address.clone(),
         learner: options.learner,
         replaces: false,
     };
@@ -178,7 +179,7 @@ fn replaced(old: u64, name: &str, added: &Added) -> Vec<u64> {
 pub struct New {
     pub name: String,
     pub peers: String,
-    pub clients: Option<String>,
+    pub client_address: Option<String>,
     pub learner: bool,
     /// True if it replaces the members with this name, which are removed afterwards.
     pub replaces: bool,
@@ -230,7 +231,7 @@ fn print_added(cluster: &Cluster, new: &New, added: &Added, verb: &'static str) 
         println!("{output}");
         return Ok(());
     }
-    println!("{verb} {} [{id}]", new.name);
+    println!("{} member {} (id {id}).", capitalized(verb), new.name);
     print_table(members);
     println!(
         "\nStart it on its machine, with an empty data directory. The token admits one directory. Keep it \
@@ -356,7 +357,7 @@ fn rows(members: &[Member]) -> Vec<Value> {
         json!({
             "name": called(member),
             "id": member.id,
-            "part": if member.is_learner { "learner" } else { "voter" },
+            "role": if member.is_learner { "learner" } else { "voter" },
             "peers": member.peer_urls,
             "clients": member.client_urls,
             "started": !member.name.is_empty(),
@@ -375,23 +376,24 @@ fn print_members(cluster: &Cluster, members: &[Member], done: Option<(&str, &str
         return;
     }
     if let Some((verb, name)) = done {
-        println!("{verb} {name}");
+        println!("{} member {name}.", capitalized(verb));
     }
     print_table(members);
 }
 
+fn capitalized(verb: &str) -> String {
+    verb[..1].to_uppercase() + &verb[1..]
+}
+
 fn print_table(members: &[Member]) {
-    let names: Vec<String> = members.iter().map(called).collect();
-    let width = names.iter().map(|name| name.chars().count()).max().unwrap_or_default().max(6);
-    let ids = members.iter().map(|member| member.id.to_string().len()).max().unwrap_or(0).max(4);
-    println!("{:>ids$}  {:<width$} {:<8} {:<24} clients", "id", "name", "part", "peers");
-    for (member, name) in members.iter().zip(&names) {
-        let text = |urls: &[String]| urls.iter().map(|url| authority(url)).collect::<Vec<_>>().join(", ");
-        let part = if member.is_learner { "learner" } else { "voter" };
+    let text = |urls: &[String]| urls.iter().map(|url| authority(url)).collect::<Vec<_>>().join(", ");
+    let rows = members.iter().map(|member| {
+        let role = if member.is_learner { "learner" } else { "voter" };
         let clients =
             if member.name.is_empty() { "not started".to_owned() } else { text(&member.client_urls) };
-        println!("{:>ids$}  {name:<width$} {part:<8} {:<24} {clients}", member.id, text(&member.peer_urls));
-    }
+        [member.id.to_string(), called(member), role.to_owned(), text(&member.peer_urls), clients]
+    });
+    table::print(["id", "name", "role", "peers", "clients"], rows);
 }
 
 /// Outcome of a request without a successful answer.

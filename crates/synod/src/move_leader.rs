@@ -31,7 +31,7 @@ pub fn run(options: &MoveLeader) -> Done {
     if options.cluster.json {
         println!("{}", json!({"to": options.to}));
     } else {
-        println!("{to} leads");
+        println!("Transferred leadership to {to}.");
     }
     Ok(())
 }

@@ -46,13 +46,17 @@ pub struct RangeKey {
 }
 
 pub fn run(command: &RangeCommand) -> Done {
-    let (cluster, layout) = match command {
-        RangeCommand::List(cluster) => (cluster, api::call(cluster, Method::GET, "/v1/groups")?),
-        RangeCommand::Split(range) => (&range.cluster, change(range, RangeAction::Split, None)?),
-        RangeCommand::Merge(range) => (&range.cluster, change(range, RangeAction::Merge, None)?),
-        RangeCommand::Move { to, range } => (&range.cluster, move_range(range, *to)?),
+    let (range, layout, done) = match command {
+        RangeCommand::List(cluster) => {
+            let layout: Layout = api::call(cluster, Method::GET, "/v1/groups")?;
+            return report(cluster, &layout, &table(&layout));
+        }
+        RangeCommand::Split(range) => (range, change(range, RangeAction::Split, None)?, "Split the range"),
+        RangeCommand::Merge(range) => (range, change(range, RangeAction::Merge, None)?, "Merged the ranges"),
+        RangeCommand::Move { to, range } => (range, move_range(range, *to)?, "Moved the range"),
     };
-    report(cluster, &layout, &table(&layout))
+    let RangeKey { keyspace, key, cluster } = range;
+    report(cluster, &layout, &format!("{done} of {keyspace} at {key:?}.\n{}", table(&layout)))
 }
 
 fn change(

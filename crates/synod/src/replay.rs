@@ -20,7 +20,7 @@ pub struct Replay {
     #[arg(value_name = "FILE")]
     pub recording: PathBuf,
     /// Address of the page
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
+    #[arg(long = "listen-page", value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
     pub page: SocketAddr,
     /// Print the events instead of serving the page
     #[arg(long)]

@@ -21,7 +21,7 @@ use synod_replica::ClusterId;
 
 pub const EXAMPLE: &str = "\
 Examples:
-  synod role add teller
+  synod role create teller
   synod role grant teller store --prefix config/ --read
   synod role grant teller keyspace bank1 --prefix accounts/ --read --write
   synod role grant teller transactions --write
@@ -37,7 +37,8 @@ to a user.";
 #[derive(Subcommand, Debug)]
 pub enum RoleCommand {
     /// Add a role without permissions
-    Add(Named),
+    #[command(alias = "add")]
+    Create(Named),
     /// List the roles
     List(Cluster),
     /// List the permissions of a role
@@ -134,9 +135,9 @@ impl Kind {
 
 pub fn run(command: &RoleCommand) -> Done {
     match command {
-        RoleCommand::Add(Named { name, cluster }) => {
+        RoleCommand::Create(Named { name, cluster }) => {
             change(cluster, "RoleAdd", &AuthRoleAddRequest { name: name.clone() })?;
-            report(cluster, &format!("the role {name} is added"));
+            report(cluster, &format!("Created role {name}."));
         }
         RoleCommand::List(cluster) => {
             let list: AuthRoleListResponse = call(cluster, "RoleList", &AuthRoleListRequest {})?;
@@ -149,11 +150,11 @@ pub fn run(command: &RoleCommand) -> Done {
             let request =
                 AuthRoleRevokePermissionRequest { role: subject.role.clone(), key, range_end, scope, name };
             change(&subject.cluster, "RoleRevokePermission", &request)?;
-            report(&subject.cluster, &format!("{} no longer has this permission", subject.role));
+            report(&subject.cluster, &format!("Revoked the permission from role {}.", subject.role));
         }
         RoleCommand::Delete(Named { name, cluster }) => {
             change(cluster, "RoleDelete", &AuthRoleDeleteRequest { role: name.clone() })?;
-            report(cluster, &format!("the role {name} is deleted"));
+            report(cluster, &format!("Deleted role {name}."));
         }
     }
     Ok(())
@@ -175,7 +176,7 @@ fn grant(Grant { subject, read, write }: &Grant) -> Done {
             return Err(Failure::Usage(why));
         }
     });
-    let text = format!("{} has the permission: {}", subject.role, described(&granted));
+    let text = format!("Granted `{}` to role {}.", described(&granted), subject.role);
     let request = AuthRoleGrantPermissionRequest { name: subject.role.clone(), perm: Some(granted) };
     change(&subject.cluster, "RoleGrantPermission", &request)?;
     report(&subject.cluster, &text);

@@ -67,7 +67,7 @@ fn compact(Compact { keep, cluster }: &Compact) -> Done {
     }
     match cluster.json {
         true => println!("{}", json!({"revision": revision})),
-        false => println!("the history before revision {revision} is discarded"),
+        false => println!("Compacted the history before revision {revision}."),
     }
     Ok(())
 }
@@ -80,7 +80,7 @@ fn defragment(cluster: &Cluster) -> Done {
             block_on(grpc::call_by(&cluster.login, only, cluster.timeout, method, &()))?;
         match cluster.json {
             true => println!("{}", json!({"defragmented": endpoint})),
-            false => println!("{endpoint} is defragmented"),
+            false => println!("Defragmented {endpoint}."),
         }
     }
     Ok(())
@@ -97,10 +97,11 @@ fn disarm(cluster: &Cluster) -> Done {
     }
 
     let left = raised.alarms.len().saturating_sub(disarmed);
+    let alarms = if disarmed == 1 { "alarm" } else { "alarms" };
     match left {
         _ if cluster.json => println!("{}", json!({"disarmed": disarmed, "left": left})),
-        0 => println!("disarmed {disarmed}"),
-        _ => println!("disarmed {disarmed}, and left {left} that will end when their members have space"),
+        0 => println!("Disarmed {disarmed} {alarms}."),
+        _ => println!("Disarmed {disarmed} {alarms}. {left} more will clear once there is enough space."),
     }
     Ok(())
 }

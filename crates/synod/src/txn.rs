@@ -21,8 +21,8 @@ use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  synod keyspace create bank1 --model linearizable
-  synod keyspace create bank2 --model linearizable
+  synod keyspace create bank1 --consistency linearizable
+  synod keyspace create bank2 --consistency linearizable
   synod txn run --at bank1 'put a 500' --at bank2 'put b 0'
   synod txn run --at bank1 'add a -100 min 0' --at bank2 'add b 100'
   synod txn run --at bank1 'get a' --at bank2 'get b'
@@ -32,7 +32,7 @@ Examples:
   synod txn run --at bank1 'add a -100 min 0' --at ledger \\
       'sql \"update accounts set balance = balance + $1\" 100 rows 1'
   # Open transactions, as a table and in detail
-  synod txn list --open
+  synod txn list --state open
   synod txn show
   # Abort a transaction in doubt whose coordinator is lost for good
   synod txn resolve n9.2.17 --participant ledger --abort
@@ -64,7 +64,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 const OPEN: &str = "/v1/transactions?state=open";
 
 /// Output if there is none.
-const NONE_OPEN: &str = "No transaction is open.";
+const NONE_OPEN: &str = "There are no open transactions.";
 
 /// Time to wait for the answer after the cluster's own timeout.
 const ANSWER_MARGIN: std::time::Duration = std::time::Duration::from_secs(1);
@@ -131,9 +131,9 @@ impl From<Route> for RouteChoice {
 /// Options of `synod txn list`.
 #[derive(Args, Debug)]
 pub struct TxnList {
-    /// List open transactions only
-    #[arg(long)]
-    pub open: bool,
+    /// List only transactions in this state
+    #[arg(long, value_parser = ["open"])]
+    pub state: Option<String>,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -310,7 +310,7 @@ fn read_lines(operation: Option<Operation>, found: Option<&Found>) -> Vec<String
 }
 
 fn list(options: &TxnList) -> Done {
-    let path = if options.open { OPEN } else { "/v1/transactions" };
+    let path = if options.state.is_some() { OPEN } else { "/v1/transactions" };
     let answer = api::call(&options.cluster, Method::GET, path)?;
     match options.cluster.json {
         true => print_json(&answer),
@@ -493,11 +493,11 @@ fn resolve(options: &TxnResolve) -> Done {
     let participant = &options.participant;
     match options.forget {
         true => eprintln!(
-            "\nWARNING: the commit of {id} is no longer sent to {participant}. Apply its changes there\n\
+            "\nWarning: the commit of {id} is no longer sent to {participant}. Apply its changes there\n\
              manually. If it has only moved, register its new address instead."
         ),
         false => eprintln!(
-            "\nWARNING: this {decision}s {id} at {participant} without the coordinator's decision. If that \
+            "\nWarning: this {decision}s {id} at {participant} without the coordinator's decision. If that \
              decision differs, the\n\
              transaction takes effect at some participants only, and is not repaired automatically.\n\
              Ask the operators of the coordinator first. If it is only slow, wait."
@@ -516,7 +516,7 @@ fn resolve(options: &TxnResolve) -> Done {
     match options.cluster.json {
         true => print_json(&answer),
         false => {
-            println!("{} at {}: {decision}, resolved manually", options.id, options.participant);
+            println!("Resolved transaction {id} at {participant}: {decision}.");
             println!("  {}", answer.warning);
         }
     }
@@ -536,7 +536,7 @@ fn not_to_be_resolved(one: &Transaction, participant: &str) -> Option<String> {
     }
 }
 
-/// Asks the user to type the transaction's name. Fails without a terminal, or if the text differs.
+/// Asks the user to type the transaction's id. Fails without a terminal, or if the text differs.
 pub fn confirm(id: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::Usage(
@@ -544,13 +544,13 @@ pub fn confirm(id: &str) -> Result<(), Failure> {
                 .into(),
         ));
     }
-    eprint!("To proceed, type its name: ");
+    eprint!("To proceed, type its id: ");
     let _ = std::io::stderr().flush();
     let mut input = String::new();
     let _ = std::io::stdin().read_line(&mut input);
     match input.trim() == id {
         true => Ok(()),
-        false => Err(Failure::No("That is not its name. Nothing was changed.".into())),
+        false => Err(Failure::No("That is not its id. Nothing was changed.".into())),
     }
 }
 
@@ -665,7 +665,7 @@ mod tests {
             manually, not confirmed)\n";
         assert!(text.contains(damage), "{text}");
         assert!(text.ends_with("ledger could not be asked for transactions in doubt: no answer\n"), "{text}");
-        assert_eq!(table(&typed(json!({"transactions": []}))), "No transaction is open.\n");
+        assert_eq!(table(&typed(json!({"transactions": []}))), "There are no open transactions.\n");
     }
 
     #[test]

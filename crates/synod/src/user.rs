@@ -17,9 +17,9 @@ use synod_zookeeper::sasl;
 pub const EXAMPLE: &str = "\
 Examples:
   echo change-me > ann.password
-  synod user add ann --password-file ann.password
+  synod user create ann --password-file ann.password
   # A user for clients whose certificate has the common name `backup`
-  synod user add backup --no-password --role root
+  synod user create backup --no-password --role root
   synod user list
   synod user show backup
   synod user delete backup
@@ -32,7 +32,8 @@ The role `root` is that of administrators. `synod role` creates others, and
 #[derive(Subcommand, Debug)]
 pub enum UserCommand {
     /// Add a user
-    Add(UserAdd),
+    #[command(alias = "add")]
+    Create(UserCreate),
     /// List the users
     List(Cluster),
     /// List the roles of a user
@@ -56,9 +57,9 @@ pub struct Named {
     pub cluster: Cluster,
 }
 
-/// Options of `synod user add`.
+/// Options of `synod user create`.
 #[derive(Args, Debug)]
-pub struct UserAdd {
+pub struct UserCreate {
     #[command(flatten)]
     pub who: Passwd,
     /// Log in only with a client certificate whose common name is NAME
@@ -96,7 +97,7 @@ pub struct UserRole {
 
 pub fn run(command: &UserCommand) -> Done {
     match command {
-        UserCommand::Add(options) => add(options)?,
+        UserCommand::Create(options) => create(options)?,
         UserCommand::List(cluster) => {
             let list: AuthUserListResponse = call(cluster, "UserList", &AuthUserListRequest {})?;
             print_names(cluster, "users", &list.users);
@@ -111,7 +112,7 @@ pub fn run(command: &UserCommand) -> Done {
         UserCommand::Passwd(options) => change_password(options)?,
         UserCommand::GrantRole(UserRole { name, role, cluster }) => {
             grant_role(cluster, name, role)?;
-            report(cluster, &format!("{name} has the role {role}"));
+            report(cluster, &format!("Granted role {role} to user {name}."));
         }
         UserCommand::RevokeRole(UserRole { name, role, cluster }) => {
             change(
@@ -119,17 +120,19 @@ pub fn run(command: &UserCommand) -> Done {
                 "UserRevokeRole",
                 &AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() },
             )?;
-            report(cluster, &format!("{name} no longer has the role {role}"));
+            report(cluster, &format!("Revoked role {role} from user {name}."));
         }
         UserCommand::Delete(Named { name, cluster }) => {
             change(cluster, "UserDelete", &AuthUserDeleteRequest { name: name.clone() })?;
-            report(cluster, &format!("the user {name} is deleted"));
+            report(cluster, &format!("Deleted user {name}."));
         }
     }
     Ok(())
 }
 
-fn add(UserAdd { who: Passwd { name, password, sasl, cluster }, no_password, roles }: &UserAdd) -> Done {
+fn create(
+    UserCreate { who: Passwd { name, password, sasl, cluster }, no_password, roles }: &UserCreate,
+) -> Done {
     if name.contains(':') {
         return Err(Failure::Usage("A name with `:` cannot be used in a login. Choose another one.".into()));
     }
@@ -146,7 +149,7 @@ fn add(UserAdd { who: Passwd { name, password, sasl, cluster }, no_password, rol
         &AuthUserAddRequest { name: name.clone(), password, options, sasl_secret, ..Default::default() },
     )?;
     roles.iter().try_for_each(|role| grant_role(cluster, name, role))?;
-    report(cluster, &format!("the user {name} is added"));
+    report(cluster, &format!("Created user {name}."));
     Ok(())
 }
 
@@ -157,7 +160,7 @@ fn change_password(Passwd { name, password, sasl, cluster }: &Passwd) -> Done {
     let request =
         AuthUserChangePasswordRequest { name: name.clone(), password, sasl_secret, ..Default::default() };
     change(cluster, "UserChangePassword", &request)?;
-    report(cluster, &format!("{name} has a new password"));
+    report(cluster, &format!("Changed the password of user {name}."));
     if loses_sasl {
         eprintln!("Warning: {name} can no longer log in with SASL. To allow it, repeat this with --sasl.");
     }

@@ -17,6 +17,7 @@ use synod_check::linearizable::{Limits, OUT_OF_MEMORY, STOPPED};
 use synod_check::report::{self, counted};
 use synod_check::stream::{FollowLimits, Follower, Standing};
 use synod_check::{BYTES_MAX, Error, ReadLimits, import, picture};
+use synod_cli::arguments::size;
 use synod_server::parse_duration;
 
 pub const EXAMPLE: &str = "\
@@ -60,10 +61,10 @@ pub const UNUSABLE: u8 = 3;
 /// Polling interval of a followed file.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time after `--time` in which a check can still end by itself. Then its last result is reported.
+/// Time after `--time-max` in which a check can still end by itself. Then its last result is reported.
 const STOP_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Counting anomalies ends after `--time` divided by this.
+/// Counting anomalies ends after `--time-max` divided by this.
 const COUNTING_DIVISOR: u32 = 20;
 
 /// Stack of the thread that reads and judges, as large as that of a main thread.
@@ -107,17 +108,11 @@ pub struct Judging {
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Time limit for reading the history and checking all its models
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    #[arg(long = "time-max", alias = "time", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub time: Duration,
-    /// Memory limit of the history and its check, in MiB
-    #[arg(long, value_name = "MIB", default_value_t = 2048)]
-    pub memory_mib: usize,
-}
-
-impl Judging {
-    fn memory_bytes(&self) -> usize {
-        self.memory_mib.saturating_mul(1 << 20)
-    }
+    /// Memory limit of the history and its check
+    #[arg(long, value_name = "SIZE", default_value = "2GiB", value_parser = size)]
+    pub memory_max: usize,
 }
 
 /// Judges the history and returns the exit code.
@@ -150,7 +145,7 @@ enum Progress {
     },
 }
 
-/// Reads and judges on another thread, so that neither a silent pipe nor a long step exceeds `--time`.
+/// Reads and judges on another thread, so that neither a silent pipe nor a long step exceeds `--time-max`.
 fn check(options: &Check) -> Result<u8, String> {
     let judging = &options.judging;
     let began = Instant::now();
@@ -205,7 +200,7 @@ fn read_and_judge(
     let send = |progress| drop(results.send(progress));
     let input = unpack::unpacked(open(file)?, unpack::UNPACKED_BYTES_MAX);
     let input = input.map_err(|error| format!("{}: {error}", subject.shown))?;
-    let limits = ReadLimits { bytes_max: judging.memory_bytes(), ..ReadLimits::default() };
+    let limits = ReadLimits { bytes_max: judging.memory_max, ..ReadLimits::default() };
     let (history, format) = match import::any(input, limits) {
         Ok((history, format)) => (Arc::new(history), format!("{format:?}").to_lowercase()),
         Err(Error::TooLarge { line, limit: BYTES_MAX, .. }) => {
@@ -301,7 +296,7 @@ fn judged(
         return Err(nothing(&asked.shown, history.events() as u64));
     }
     let limits =
-        Limits { bytes_max: judging.memory_bytes().saturating_sub(history.bytes()), ..Limits::default() };
+        Limits { bytes_max: judging.memory_max.saturating_sub(history.bytes()), ..Limits::default() };
     let until = |end: Duration| move || began.elapsed() >= end;
     // The anomalies of the required model are counted before the other models can use up the time.
     let mut anomalies: Option<judge::Anomalies> = None;
@@ -362,8 +357,8 @@ fn conclude(
 
 /// Names the option of each limit that stopped a check.
 fn naming_limits(why: &str, judging: &Judging) -> String {
-    let time = format!("the {:?} of `--time` ran out", judging.time);
-    let memory = format!("the memory limit of `--memory-mib {}` was reached", judging.memory_mib);
+    let time = format!("the {:?} of `--time-max` ran out", judging.time);
+    let memory = format!("the memory limit of `--memory-max {}MiB` was reached", judging.memory_max >> 20);
     why.replace(STOPPED, &time).replace(OUT_OF_MEMORY, &memory)
 }
 

@@ -67,9 +67,9 @@ pub async fn run(config: AgentConfig) -> Result<(), AgentError> {
         move |source| AgentError::Listen { option, address, source }
     };
     let AgentConfig { listen, dns_listen, .. } = &config;
-    let http = TcpListener::bind(listen).await.map_err(failed("--listen", listen))?;
-    let dns_tcp = TcpListener::bind(dns_listen).await.map_err(failed("--dns-listen", dns_listen))?;
-    let dns_udp = UdpSocket::bind(dns_listen).await.map_err(failed("--dns-listen", dns_listen))?;
+    let http = TcpListener::bind(listen).await.map_err(failed("--listen-consul", listen))?;
+    let dns_tcp = TcpListener::bind(dns_listen).await.map_err(failed("--listen-dns", dns_listen))?;
+    let dns_udp = UdpSocket::bind(dns_listen).await.map_err(failed("--listen-dns", dns_listen))?;
     tracing::info!("node {} at {}: HTTP at {listen}, DNS at {dns_listen}", agent.node, agent.address);
 
     raise_file_limit(0);

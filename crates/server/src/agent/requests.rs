@@ -37,7 +37,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn serve(shared: Rc<Shared>, socket: TcpStream, connection: Arc<ClientConnection>) {
     let bounds = Bounds {
         header_bytes_max: HTTP_HEADER_BYTES_MAX,
-        answer_timeout: TRANSFER_TIMEOUT,
+        response_timeout: TRANSFER_TIMEOUT,
         idle_timeout: IDLE_TIMEOUT,
         is_agent: true,
     };

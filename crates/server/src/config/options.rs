@@ -83,6 +83,16 @@ options! {
             /// Additional listen addresses that serve only metrics and health checks, such as
             /// `http://127.0.0.1:2381`. Those with `https://` use the TLS options for clients.
             listen_metrics_urls: Vec<Url> = Vec::new();
+            /// Listen address for ZooKeeper's clients, such as `127.0.0.1:2181`. It has no TLS, even if the
+            /// client port does.
+            listen_zookeeper: Option<String> = None, value_name("HOST:PORT"), see("reference/zookeeper.md");
+            /// Listen address for ZooKeeper's clients that uses the TLS options of the client port.
+            listen_zookeeper_tls: Option<String> = None, value_name("HOST:PORT");
+            /// Listen address for Consul's HTTP API, such as `127.0.0.1:8500`. It makes this member a node of
+            /// the catalog, and uses TLS if the client port has a certificate.
+            listen_consul: Option<String> = None, value_name("HOST:PORT"), see("reference/consul.md");
+            /// Listen address for Consul's DNS interface over UDP and TCP, such as `127.0.0.1:8600`.
+            listen_dns: Option<String> = None, value_name("HOST:PORT");
             /// Origins of web pages that may send requests, such as `https://example.org`.
             allow_origin: Vec<String> = Vec::new(),
                 value_name("ORIGIN"), split(|text| text.split([' ', ',']).collect());
@@ -174,14 +184,14 @@ options! {
                 size, range(32 * MIB, GIB);
             /// Maximum size of the response to a range. It does not apply to watchers, RangeStream or the
             /// JSON API.
-            answer_size_max: u64 = 2 * GIB, size, range(32 * MIB, 2 * GIB),
+            response_size_max: u64 = 2 * GIB, size, range(32 * MIB, 2 * GIB),
                 see("reference/etcd-api.md#large-ranges");
             /// Maximum estimated memory for the deletion of a range or a lease, from 1MiB to 64GiB.
             delete_buffer: u64 = runtime().delete_buffer, size,
                 see("reference/configuration.md#large-deletions");
             /// Time after which a connection is closed if the client does not read its responses. A request
             /// must also arrive within this time.
-            answer_timeout: Duration = 30 * SECOND, range(100 * MILLISECOND, HOUR);
+            response_timeout: Duration = 30 * SECOND, range(100 * MILLISECOND, HOUR);
             /// Interval of progress notifications for idle watchers that ask for them.
             watch_progress_notify_interval: Duration = 10 * MINUTE, range(100 * MILLISECOND, 30 * DAY);
         }
@@ -230,11 +240,6 @@ options! {
         }
 
         "Consul" {
-            /// Listen address for Consul's HTTP API, such as `127.0.0.1:8500`. It makes this member a node of
-            /// the catalog, and uses TLS if the client port has a certificate.
-            consul_listen: Option<String> = None, value_name("HOST:PORT"), see("reference/consul.md");
-            /// Listen address for DNS over UDP and TCP, such as `127.0.0.1:8600`.
-            consul_dns_listen: Option<String> = None, value_name("HOST:PORT");
             /// Name of this member's node, if it differs from `name`. The node's address is the host of the
             /// peer address.
             consul_node: Option<String> = None;
@@ -283,11 +288,6 @@ options! {
     /// The table `zookeeper` of a member's configuration.
     pub struct ZooKeeperConfig in zookeeper {
         "ZooKeeper" {
-            /// Listen address for ZooKeeper's clients, such as `127.0.0.1:2181`. It has no TLS, even if the
-            /// client port does.
-            listen: Option<String> = None, value_name("HOST:PORT"), see("reference/zookeeper.md");
-            /// Listen address with the TLS options for clients.
-            listen_tls: Option<String> = None, value_name("HOST:PORT");
             /// Admit clients without a user, even while authentication is enabled.
             allow_anonymous: bool = false;
             /// Identity to which no ACL applies: `USER:`, then the SHA-1 of `USER:PASSWORD` in base64.

@@ -31,7 +31,7 @@ impl ConsulState {
 pub(super) fn settings(config: &Settings<Config>) -> consul::Config {
     let connections = crate::net::Clients::connections_max(config);
     consul::Config {
-        agent: config.consul_listen.is_some().then(|| Config::consul_site(config).agent),
+        agent: config.listen_consul.is_some().then(|| Config::consul_site(config).agent),
         datacenter: config.consul_datacenter.clone(),
         dns_user: config.consul_dns_user.clone(),
         limits: Limits {

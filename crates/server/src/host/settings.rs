@@ -61,7 +61,7 @@ fn of_etcd(config: &Settings<Config>) -> ServiceConfig {
         member: config.id(),
         limits: Limits {
             request_bytes_max: bytes,
-            answer_bytes_max: MESSAGE_BYTES_MAX.min(config.answer_size_max as usize),
+            answer_bytes_max: MESSAGE_BYTES_MAX.min(config.response_size_max as usize),
             txn_ops_max: config.txn_ops_max,
             ..Limits::default()
         },

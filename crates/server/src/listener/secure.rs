@@ -81,7 +81,7 @@ async fn explain(handle: &Handle, socket: TcpStream, client: &Arc<ClientConnecti
                 streams_max: 1,
                 message_bytes_max: 0,
                 header_bytes_max: 16 << 10,
-                answer_timeout: EXPLAIN_TIMEOUT,
+                response_timeout: EXPLAIN_TIMEOUT,
                 is_gateway: false,
             };
             let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));

@@ -285,7 +285,7 @@ impl ClientConnection {
         self.all.calls.limits.count(option, message);
     }
 
-    /// Counts and logs that this connection is closed at `answer-timeout`.
+    /// Counts and logs that this connection is closed at `response-timeout`.
     pub(super) fn note_stall(&self) {
         self.note_limit(Limit::AnswerTimeout.name(), "a client has stopped reading");
     }

@@ -84,7 +84,7 @@ pub(crate) struct Bounds {
     /// Maximum size of a call's headers, in bytes.
     pub(crate) header_bytes_max: usize,
     /// Time after which the connection is closed if the client does not read its answers.
-    pub(crate) answer_timeout: Duration,
+    pub(crate) response_timeout: Duration,
     /// True for a call of the JSON API, whose request has already waited for memory.
     pub(crate) is_gateway: bool,
 }
@@ -185,7 +185,7 @@ pub(crate) async fn serve<M: Copy>(
             }
         }
 
-        let closes_at = stall.since(client.memory.progress()).map(|since| since + bounds.answer_timeout);
+        let closes_at = stall.since(client.memory.progress()).map(|since| since + bounds.response_timeout);
         if closes_at.is_some_and(|time| time <= clock::now()) {
             client.note_stall();
             return Poll::Ready(false);

@@ -163,8 +163,8 @@ impl Account {
     }
 
     /// Returns the time within which the rest of a request must arrive.
-    pub(super) fn upload_timeout(&self, answer_timeout: Duration) -> Duration {
-        if self.is_stranger() { answer_timeout.min(LOGIN_TIMEOUT) } else { answer_timeout }
+    pub(super) fn upload_timeout(&self, response_timeout: Duration) -> Duration {
+        if self.is_stranger() { response_timeout.min(LOGIN_TIMEOUT) } else { response_timeout }
     }
 
     /// True if the connection may take `bytes` more. Otherwise it should wait.

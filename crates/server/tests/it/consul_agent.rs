@@ -37,7 +37,7 @@ impl Agent {
             members,
             node: "app".to_owned(),
             listen: address(&ports).to_owned(),
-            dns_listen: ports.consul_dns_listen.clone().expect("an open port"),
+            dns_listen: ports.listen_dns.clone().expect("an open port"),
             ..AgentConfig::default()
         };
         change(&mut config);

@@ -1,6 +1,7 @@
-//! `synod group recovery` and `synod group decide`.
+//! `synod group recovery` and `synod group resolve`.
 
 use super::report;
+use crate::txn;
 use clap::Args;
 use http::Method;
 use synod_api::groups::Span;
@@ -13,14 +14,21 @@ use synod_cli::api;
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::Done;
 
-/// Options of `synod group decide`.
+/// Options of `synod group resolve`.
 #[derive(Args, Debug)]
-pub struct GroupDecide {
+#[command(group(clap::ArgGroup::new("decision").required(true)))]
+pub struct GroupResolve {
     /// Id of the transaction, as in `synod group recovery`
     pub id: String,
-    /// Final outcome for all participants that wait for it
-    #[arg(value_name = "commit|abort")]
-    pub decision: Decision,
+    /// Commit it at all participants that are waiting for the outcome
+    #[arg(long, group = "decision")]
+    pub commit: bool,
+    /// Abort it at all participants that are waiting for the outcome
+    #[arg(long, group = "decision")]
+    pub abort: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -39,16 +47,23 @@ pub fn show(cluster: &Cluster) -> Done {
     lines.extend(section("It waits for:", recovery.waits_for.iter().cloned()));
     lines.extend(recovery.report.iter().flat_map(losses));
     lines.extend(section(
-        "Unknown outcome, locked until `synod group decide`. Another system may have committed its part:",
+        "Unknown outcome, locked until `synod group resolve`. Another system may have committed its part:",
         recovery.orphans.iter().map(orphan),
     ));
     report(cluster, &recovery, &lines.join("\n"))
 }
 
-pub fn decide(GroupDecide { id, decision, cluster }: &GroupDecide) -> Done {
-    let request = DecideTransaction { transaction: id.clone(), decision: *decision };
+pub fn resolve(GroupResolve { id, commit, abort, yes, cluster }: &GroupResolve) -> Done {
+    assert_ne!(commit, abort, "clap requires exactly one");
+    let decision = if *commit { Decision::Commit } else { Decision::Abort };
+    if !yes {
+        eprintln!("Warning: this {decision}s {id} and cannot be undone. Read `synod group recovery` first.");
+        txn::confirm(id)?;
+    }
+
+    let request = DecideTransaction { transaction: id.clone(), decision };
     let recovery: Recovery = api::send(cluster, Method::POST, "/v1/recovery/decisions", &request)?;
-    report(cluster, &recovery, &format!("{id}: {decision}. Its participants learn that within seconds"))
+    report(cluster, &recovery, &format!("Resolved transaction {id}: {decision}."))
 }
 
 fn losses(report: &RecoveryReport) -> Vec<String> {
@@ -73,11 +88,11 @@ fn losses(report: &RecoveryReport) -> Vec<String> {
         ),
         section("Committed, and completed after the recovery:", transactions(Some(Decision::Commit), true)),
         section(
-            "Unknown outcome, locked until `synod group decide`. All participants can commit:",
+            "Unknown outcome, locked until `synod group resolve`. All participants can commit:",
             transactions(None, true),
         ),
         section(
-            "Unknown outcome, locked until `synod group decide`. A commit may be half applied:",
+            "Unknown outcome, locked until `synod group resolve`. A commit may be half applied:",
             transactions(None, false),
         ),
     ];

@@ -2,6 +2,7 @@
 
 mod test;
 
+use crate::table;
 use clap::{Args, Subcommand};
 use http::Method;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ Examples:
   synod participant add ledger --password-env LEDGER_PASSWORD \\
       --postgres postgres://synod@127.0.0.1:5432/ledger
   # A keyspace of another cluster
-  synod participant add bank3 --cluster 127.0.0.1:2679 --keyspace bank3
+  synod participant add bank3 --remote-cluster 127.0.0.1:2679 --keyspace bank3
   # An HTTP service for sagas. With --two-phase, it takes part in transactions too
   synod participant add shop --http http://127.0.0.1:8080/saga
   synod participant list
@@ -52,16 +53,10 @@ pub struct ParticipantAdd {
     #[arg(long, group = "kind", value_name = "URL")]
     pub postgres: Option<String>,
     /// Client addresses of another Synod cluster
-    #[arg(
-        long = "cluster",
-        group = "kind",
-        value_name = "ENDPOINTS",
-        value_delimiter = ',',
-        requires = "keyspace"
-    )]
-    pub other: Vec<String>,
+    #[arg(long, group = "kind", value_name = "HOST:PORT", value_delimiter = ',', requires = "keyspace")]
+    pub remote_cluster: Vec<String>,
     /// Keyspace of the other cluster
-    #[arg(long, requires = "other")]
+    #[arg(long, value_name = "NAME", requires = "remote_cluster")]
     pub keyspace: Option<String>,
     /// HTTP service that recognises a repeated request by its Idempotency-Key
     #[arg(long, group = "kind", value_name = "URL")]
@@ -72,8 +67,8 @@ pub struct ParticipantAdd {
     #[command(flatten)]
     pub service: ServiceCredentials,
     /// User of the other cluster, if it checks permissions
-    #[arg(long, value_name = "NAME", requires = "other")]
-    pub cluster_user: Option<String>,
+    #[arg(long, value_name = "NAME", requires = "remote_cluster")]
+    pub remote_user: Option<String>,
     #[command(flatten)]
     pub password: PasswordSource,
     /// Show the member's certificate to this participant if it asks for one
@@ -146,7 +141,7 @@ fn add(options: &ParticipantAdd) -> Done {
     let answer = api::send(&options.cluster, Method::PUT, &path, &form)?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("{} is registered: {}", options.name, described(&answer)),
+        false => println!("Added participant {}: {}.", options.name, described(&answer)),
     }
     Ok(())
 }
@@ -161,9 +156,7 @@ fn list(cluster: &Cluster) -> Done {
     if all.is_empty() {
         println!("There are no external participants. `synod participant add` registers one.");
     }
-    for one in all {
-        println!("{:<16} {}", one.name, described(one));
-    }
+    table::print(["name", "system"], all.iter().map(|one| [one.name.clone(), described(one)]));
     Ok(())
 }
 
@@ -172,7 +165,7 @@ fn remove(options: &ParticipantRemove) -> Done {
     let answer: Participant = api::call(&options.cluster, Method::DELETE, &path)?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("{} is removed", options.name),
+        false => println!("Removed participant {}.", options.name),
     }
     Ok(())
 }
@@ -202,12 +195,12 @@ fn form(options: &ParticipantAdd) -> Result<Registration, String> {
         return Ok(Registration::Postgres { url, member_certificate, identity: String::new() });
     }
 
-    if password.is_some() != options.cluster_user.is_some() {
+    if password.is_some() != options.remote_user.is_some() {
         return Err(
-            "A login at another cluster needs --cluster-user, and --password-env or --password-file.".into(),
+            "A login at another cluster needs --remote-user, and --password-env or --password-file.".into()
         );
     }
-    let endpoints = options.other.iter().map(|endpoint| match endpoint.contains("://") {
+    let endpoints = options.remote_cluster.iter().map(|endpoint| match endpoint.contains("://") {
         true => endpoint.clone(),
         false => format!("http://{endpoint}"),
     });
@@ -215,7 +208,7 @@ fn form(options: &ParticipantAdd) -> Result<Registration, String> {
         endpoints: endpoints.collect(),
         keyspace: options.keyspace.clone().unwrap_or_default(),
         found: None,
-        user: options.cluster_user.clone(),
+        user: options.remote_user.clone(),
         password,
         reply_token: String::new(),
         member_certificate,

@@ -87,7 +87,7 @@ fn unusable_options_and_endpoints_are_refused() {
     let nobody = "127.0.0.1:1";
     for (command, code, expected) in [
         ("bench leases --ttl 1s", 2, "use at least 3s"),
-        ("bench watchers --value-bytes 7", 2, "use at least 8"),
+        ("bench watchers --value-size 7", 2, "use at least 8"),
         ("bench leases --leases 5", 3, nobody),
     ] {
         let (found, _, why) = synod(nobody, command);

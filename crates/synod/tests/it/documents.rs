@@ -36,7 +36,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod replay", Not("needs a recording; recording.rs runs it")),
     ("synod verify n1.data", Not("needs a stopped member; verify.rs runs it")),
     // Other commands add members that never start.
-    ("synod verify --cluster", With("", &[0, 3])),
+    ("synod verify", With("", &[0, 3])),
     ("synod import zookeeper", Not("needs ZooKeeper; zookeeper_tools runs it")),
     ("synod recover", Not("needs a stopped member; members.rs runs it")),
     ("synod snapshot restore --from-etcd", Not("needs a snapshot of etcd; members.rs runs it")),
@@ -45,9 +45,9 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod member promote", Not("needs a learner that has caught up; members.rs runs it")),
     ("synod auth enable", Not("would lock the other commands out; users.rs runs it")),
     // The documents have it twice, and the second time the user exists.
-    ("synod user add root", With("", &[0, 1])),
+    ("synod user create root", With("", &[0, 1])),
     ("synod group add 10", Not("needs a second cluster; groups.rs runs it")),
-    ("synod group decide", With("", &[1])),
+    ("synod group resolve", With("", &[1])),
     ("synod test groups", Not("starts nine processes; `.ci/nightly` runs it")),
     ("synod watch", Not("runs until Ctrl-C; waiting.rs runs it")),
     ("synod txn resolve", Not("needs a transaction in doubt; txn.rs runs it")),
@@ -56,7 +56,9 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod txn run --at bank1 'expect owner none", With("", &[0, 1])),
     ("synod saga cancel", Not("needs an unfinished saga; saga.rs runs it")),
     ("synod saga resolve", Not("needs a stuck saga; the server's tests resolve one")),
-    ("synod saga resume", Not("needs a saga that waits for a person; saga.rs runs it")),
+    ("synod saga approve", Not("needs a saga that waits for approval; saga.rs runs it")),
+    ("synod saga retry", Not("needs a stuck saga; command_line.rs runs it")),
+    ("synod saga resume", Not("needs a restored saga; the console's tests run it")),
     ("synod saga run examples/booking.toml", Not("needs an HTTP service; saga.rs runs it")),
     ("synod participant add ledger", Not("needs PostgreSQL; txn.rs runs it")),
     ("synod participant add bank3", Not("needs a second cluster; bench_transfers.rs does the same")),
@@ -363,7 +365,7 @@ const PREPARED: [&str; 7] = [
     "synod sim --nodes 3 --for 5s --history history.jsonl",
     "cp history.jsonl file.jsonl",
     "synod sim --nodes 3 --for 5s --print-script > run.synod",
-    "synod keyspace create accounts --model linearizable",
+    "synod keyspace create accounts --consistency linearizable",
     "synod put mode on --keyspace accounts",
 ];
 
@@ -587,10 +589,7 @@ fn run_example(command: &str) {
     let out = String::from_utf8_lossy(&output.stdout);
     let err = String::from_utf8_lossy(&output.stderr);
     let _ = std::fs::remove_dir_all(&folder);
-    assert!(
-        out.contains("greeting is written") && out.matches("hello\n").count() == 2,
-        "{script}\n{out}\n{err}"
-    );
+    assert!(out.contains("Wrote greeting") && out.matches("hello\n").count() == 2, "{script}\n{out}\n{err}");
 }
 
 #[test]

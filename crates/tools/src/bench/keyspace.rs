@@ -1,4 +1,4 @@
-//! The temporary keyspace of `synod bench --level`.
+//! The temporary keyspace of `synod bench --consistency`.
 
 use http::Method;
 use std::time::{Duration, Instant};

@@ -9,8 +9,8 @@ use futures_util::future::try_join_all;
 use serde::Serialize;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
-use synod_bench::{Histogram, Latency, Options};
-use synod_cli::arguments::Endpoints;
+use synod_bench::{Histogram, Latency, Options, VALUE_BYTES_MAX};
+use synod_cli::arguments::{Endpoints, size};
 use synod_cli::failure::{Done, Failure};
 use synod_cli::grpc::{self, Connection, NoAnswer};
 use synod_cli::progress::Progress;
@@ -27,7 +27,7 @@ use synod_server::parse_duration;
 pub const EXAMPLE: &str = "\
 Examples:
   synod bench kubernetes
-  synod bench kubernetes --keys 10000 --page 100 --json
+  synod bench kubernetes --keys 10000 --limit 100 --json
 
 It creates the keys, updates random ones if their revision is unchanged, and then
 lists all of them, with each page at the next member. It checks every answer, and
@@ -45,13 +45,12 @@ pub struct BenchKubernetes {
     #[arg(long, value_name = "NUMBER", default_value_t = 100_000,
           value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub keys: u32,
-    /// Length of a value in bytes
-    #[arg(long, value_name = "NUMBER", default_value_t = 1_500,
-          value_parser = clap::value_parser!(u32).range(..=16 << 20))]
-    pub value_bytes: u32,
+    /// Size of a value, such as 256 or 4KiB
+    #[arg(long, value_name = "SIZE", default_value_t = 1_500, value_parser = size)]
+    pub value_size: usize,
     /// Number of keys in a page of the list; 0 reads all in one response
     #[arg(long, value_name = "NUMBER", default_value_t = 500)]
-    pub page: u32,
+    pub limit: u32,
     /// Number of connections that write, each with one request in progress
     #[arg(long, value_name = "NUMBER", default_value_t = 64,
           value_parser = clap::value_parser!(u32).range(1..=1_000))]
@@ -61,7 +60,7 @@ pub struct BenchKubernetes {
     pub span: Duration,
     /// Keep the keys at the end
     #[arg(long)]
-    pub keep: bool,
+    pub keep_keys: bool,
     /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
@@ -99,16 +98,19 @@ struct Writer {
 
 pub fn run(options: &BenchKubernetes) -> Done {
     check(&options.server_pids)?;
+    if options.value_size > VALUE_BYTES_MAX {
+        return Err(Failure::Usage(format!("--value-size is too large: use at most {VALUE_BYTES_MAX}.")));
+    }
     let prefix = random_prefix(KEY_BEGINNING);
     name_keys_if_interrupted(prefix.clone());
     let bar = Progress::new(options.keys.into(), "keys");
     let reports = block_on(Run { options, prefix: &prefix, latencies: RefCell::default(), bar }.measure());
-    if !options.keep {
+    if !options.keep_keys {
         delete_keys(&Options {
             endpoints: options.at.endpoints.clone(),
             key_bytes: prefix.len() + KEY_DIGITS,
             key_prefix: prefix,
-            value_bytes: options.value_bytes as usize,
+            value_bytes: options.value_size,
             ..Options::default()
         });
     }
@@ -181,7 +183,7 @@ impl Run<'_> {
     ) -> Result<(), NoAnswer> {
         let (number, revision) = &mut keys[place];
         let key = self.key(*number);
-        let mut value = vec![0; self.options.value_bytes as usize];
+        let mut value = vec![0; self.options.value_size];
         value.chunks_exact_mut(8).for_each(|word| word.copy_from_slice(&rng.next().to_le_bytes()));
         let only = |request| vec![RequestOp { request: Some(request) }];
         let txn = TxnRequest {
@@ -209,7 +211,7 @@ impl Run<'_> {
     /// Reads all keys at the revision of the first page.
     async fn list(&self, writers: &mut [Writer]) -> Result<(), NoAnswer> {
         let range_end = prefix_end(self.prefix.as_bytes());
-        let limit = self.options.page.into();
+        let limit = self.options.limit.into();
         let mut request = RangeRequest { key: self.key(0), range_end, limit, ..RangeRequest::default() };
         let mut listed = 0;
         let members = self.options.at.endpoints.len().min(writers.len());

@@ -15,7 +15,7 @@ use prost::Message;
 use std::num::NonZeroU32;
 use std::time::Duration;
 use synod_bench::{Api, Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
-use synod_cli::arguments::{Endpoints, Login};
+use synod_cli::arguments::{Endpoints, Login, size};
 use synod_cli::failure::{Done, Failure};
 use synod_cli::grpc::{CallError, Connection, NoAnswer, Status};
 use synod_cli::http::is_secure;
@@ -34,21 +34,21 @@ Examples:
   synod bench --endpoints 127.0.0.1:2379 --clients 64 --outstanding 16 --for 10s
   # With the processor time of the members
   synod bench --server-pid $(pgrep -d, -x synod) --json
-  synod bench --api zookeeper --endpoints 127.0.0.1:2181 --reads 90 --local
+  synod bench --api zookeeper --endpoints 127.0.0.1:2181 --reads 90
   synod bench --api consul --endpoints localhost:8500
-  synod bench --level causal --reads 60
+  synod bench --consistency causal --reads 60
   synod bench watchers
   synod bench leases
 
 With https:// endpoints and the options for TLS, all requests use TLS.
 All keys begin with `sb-`, a random number and `/`. They are deleted at the end,
-unless --keep is given.";
+unless --keep-keys is given.";
 
 /// Beginning of all keys. [`random_prefix`] adds 9 bytes.
 const KEY_BEGINNING: &str = "sb-";
 
 /// Minimum length of a key: a prefix of 12 bytes, and 5 digits for 100,000 keys.
-const KEY_BYTES_MIN: u16 = 17;
+const KEY_BYTES_MIN: usize = 17;
 
 /// Number of keys if there are reads, and number of puts to random ones of them before the measurement. The
 /// puts reach 99 % of the keys, so nearly all reads find a value.
@@ -80,7 +80,7 @@ pub struct Bench {
     /// Measure a temporary keyspace with this consistency level, over Synod's HTTP API
     #[arg(long, value_name = "LEVEL", conflicts_with = "api",
           value_parser = ["linearizable", "sequential", "causal", "eventual"])]
-    pub level: Option<String>,
+    pub consistency: Option<String>,
     /// Number of connections [default: four rows with 1, 64, 256, and 64 with 16 concurrent requests each]
     #[arg(long, value_name = "NUMBER")]
     pub clients: Option<usize>,
@@ -93,28 +93,27 @@ pub struct Bench {
     /// Warm-up time before each row
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Length of a key in bytes, at least 17
-    #[arg(long, value_name = "NUMBER", default_value_t = KEY_BYTES_MIN,
-          value_parser = clap::value_parser!(u16).range(i64::from(KEY_BYTES_MIN)..))]
-    pub key_bytes: u16,
-    /// Length of a value in bytes
-    #[arg(long, value_name = "NUMBER", default_value_t = 256)]
-    pub value_bytes: usize,
+    /// Size of a key, including its prefix of 12 bytes
+    #[arg(long, value_name = "SIZE", default_value_t = KEY_BYTES_MIN, value_parser = size)]
+    pub key_size: usize,
+    /// Size of a value, such as 256 or 4KiB
+    #[arg(long, value_name = "SIZE", default_value_t = 256, value_parser = size)]
+    pub value_size: usize,
     /// Number of different keys [default: 100000]
     #[arg(long, value_name = "NUMBER", conflicts_with = "reads",
           value_parser = clap::value_parser!(u64).range(1..))]
     pub keys: Option<u64>,
     /// Keep the keys at the end, to fill a cluster with data
     #[arg(long)]
-    pub keep: bool,
+    pub keep_keys: bool,
     /// Percentage of reads, of 1,000 keys that exist; the other requests are puts. Reads are linearizable, or
-    /// have the consistency of --level
+    /// have the consistency of --consistency
     #[arg(long, value_name = "PERCENT", default_value_t = 0,
           value_parser = clap::value_parser!(u8).range(..=100))]
     pub reads: u8,
     /// Read from the state of the contacted member, which may be stale
     #[arg(long, requires = "reads")]
-    pub local: bool,
+    pub allow_stale: bool,
     /// Process ids of the servers, whose CPU time per request is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
@@ -163,15 +162,15 @@ fn api(name: &str) -> Result<Api, &'static str> {
 
 fn measure(options: &Bench) -> Done {
     let reads = u32::from(options.reads);
-    let (get, serializable_get) = if options.local { (0, reads) } else { (reads, 0) };
-    let api = if options.level.is_some() { Api::Keyspace } else { options.api };
+    let (get, serializable_get) = if options.allow_stale { (0, reads) } else { (reads, 0) };
+    let api = if options.consistency.is_some() { Api::Keyspace } else { options.api };
     let mut base = Options {
         api,
         endpoints: options.at.endpoints.clone(),
         tls: tls_of(api, &options.at.endpoints)?,
-        key_bytes: options.key_bytes.into(),
+        key_bytes: options.key_size,
         key_prefix: random_prefix(KEY_BEGINNING),
-        value_bytes: options.value_bytes,
+        value_bytes: options.value_size,
         key_space: match options.reads {
             0 => options.keys.unwrap_or(Options::default().key_space),
             _ => READ_KEYS,
@@ -188,7 +187,7 @@ fn measure(options: &Bench) -> Done {
     };
     name_keys_if_interrupted(remaining_keys(&base));
     base.with_row(rows[0]).check().map_err(not_run)?;
-    if let Some(level) = &options.level {
+    if let Some(level) = &options.consistency {
         base.endpoints = keyspace::create(&base, level)?;
     }
     if api == Api::ZooKeeper {
@@ -207,7 +206,7 @@ fn measure(options: &Bench) -> Done {
             Ok(report) => reports.push(report),
             Err(failure) if reports.is_empty() => return Err(failure),
             Err(failure) => {
-                if !options.keep {
+                if !options.keep_keys {
                     delete_keys(&base);
                 }
                 return Err(failure);
@@ -217,7 +216,7 @@ fn measure(options: &Bench) -> Done {
             println!("{}", serde_json::to_string(report).expect("a report is plain data"));
         }
     }
-    if !options.keep {
+    if !options.keep_keys {
         delete_keys(&base);
     }
     if !options.json {
@@ -298,9 +297,9 @@ fn name_keys_if_interrupted(advice: String) {
 
 fn remaining_keys(options: &Options) -> String {
     let command = match options.api {
-        Api::Etcd => format!("synod del --prefix {} --batch 20000", options.key_prefix),
+        Api::Etcd => format!("synod delete --prefix {} --batch 20000", options.key_prefix),
         Api::Consul => format!("consul kv delete -recurse {}", options.key_prefix),
-        Api::Keyspace => format!("synod keyspace drop {} --force", keyspace::name(options)),
+        Api::Keyspace => format!("synod keyspace delete {} --force", keyspace::name(options)),
         Api::ZooKeeper => format!("zkCli.sh deleteall {}", zookeeper::parent(options)),
     };
     format!("The benchmark's keys may remain. Delete them with `{command}`.")
@@ -355,7 +354,7 @@ mod tests {
     fn the_shortest_keys_have_room_for_the_prefix_and_all_digits() {
         let options = Options {
             endpoints: vec!["127.0.0.1:2379".into()],
-            key_bytes: KEY_BYTES_MIN.into(),
+            key_bytes: KEY_BYTES_MIN,
             key_prefix: random_prefix(KEY_BEGINNING),
             ..Options::default()
         };

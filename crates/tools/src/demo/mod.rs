@@ -37,7 +37,7 @@ pub struct Demo {
     #[arg(long, value_name = "DIR", env = "SYNOD_DEMO_DATA_DIR", default_value = "synod-data")]
     pub data_dir: PathBuf,
     /// Address of the page; if the default port is in use, another one is chosen
-    #[arg(long, value_name = "HOST:PORT", default_value_t = PAGE)]
+    #[arg(long = "listen-page", value_name = "HOST:PORT", default_value_t = PAGE)]
     pub page: SocketAddr,
     /// Number of members, from 1 to 9
     #[arg(long, value_name = "NUMBER", default_value_t = 3,

@@ -94,7 +94,7 @@ Exit codes:
 
 /// Options of `synod test`.
 #[derive(Args, Debug)]
-#[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
+#[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --out]")))]
 pub struct Test {
     /// System to test: synod, groups, etcd, consul, postgres, zookeeper, or a recipe FILE.toml [default with
     /// --endpoints: etcd]
@@ -136,7 +136,7 @@ pub struct Test {
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=targets::NODES_MAX as i64))]
     nodes: Option<u8>,
     /// Program of the nodes [default: etcd, java, consul or postgres from PATH, or this program]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "binary", value_name = "FILE")]
     program: Option<PathBuf>,
     /// Consensus protocol of synod: raft, multi-paxos, zab or viewstamped [default: raft]
     #[arg(long, value_name = "NAME", value_parser = protocol)]
@@ -166,9 +166,9 @@ pub struct Test {
     timeout: Duration,
     /// New directory for the report, the history, and the nodes' logs and data [default: a temporary one,
     /// from which the data is deleted]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long = "out", alias = "dir", value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// File for the history, which is written during the run [default: history.jsonl in --dir]
+    /// File for the history, which is written during the run [default: history.jsonl in --out]
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
     #[command(flatten)]
@@ -279,7 +279,7 @@ impl Files {
         let directory = options.dir.clone().unwrap_or_else(temporary);
         let directory =
             fs::create_dir(&directory).and_then(|()| directory.canonicalize()).map_err(|error| {
-                format!("Cannot create {}: {error}. Choose a new directory with --dir.", directory.display())
+                format!("Cannot create {}: {error}. Choose a new directory with --out.", directory.display())
             })?;
         let history = options.history.clone().unwrap_or_else(|| directory.join("history.jsonl"));
         let report = options.judging.html.clone().unwrap_or_else(|| directory.join("report.html"));

@@ -67,8 +67,9 @@ async fn submit(
     let (position, rest) = Endpoint::find(head.method.as_str(), relayed_path.unwrap_or(path))?;
     let route = ENDPOINTS[position].route();
     let bytes_max = config.request_size_max as usize;
-    let mut upload =
-        Upload::begin(body, &caller.connection, bytes_max, config.answer_timeout).await.map_err(reply_of)?;
+    let mut upload = Upload::begin(body, &caller.connection, bytes_max, config.response_timeout)
+        .await
+        .map_err(reply_of)?;
     if head.headers.contains_key(SEQUENCER) {
         let why = "Consul's API cannot depend on a sequencer: use check-session in a transaction";
         return Err(Reply::text(400, why));

@@ -100,9 +100,9 @@ impl Connection<'_> {
     }
 
     /// Waits until more may be read. The client's pings are not read meanwhile, so empty messages keep its
-    /// session alive. They end after `answer-timeout`, because the client may have died.
+    /// session alive. They end after `response-timeout`, because the client may have died.
     async fn pause(&self) {
-        let end = Instant::now() + self.call.handle().config().answer_timeout;
+        let end = Instant::now() + self.call.handle().config().response_timeout;
         while self.must_pause() {
             if timeout(MEMORY_PAUSE, self.replied.notified()).await.is_err() && Instant::now() < end {
                 self.call.send(Message::Frames(Vec::new()));
@@ -181,7 +181,7 @@ async fn send(handle: &Handle, writer: &mut WriteHalf<Stream>, bytes: &[u8]) -> 
         writer.write_all(bytes).await?;
         writer.flush().await
     };
-    timeout(handle.config().answer_timeout, sent).await.inspect_err(|_| {
+    timeout(handle.config().response_timeout, sent).await.inspect_err(|_| {
         let limits = &handle.clients().calls.limits;
         limits.count(AnswerTimeout.name(), "ZooKeeper's API: a client has stopped reading");
     })?

@@ -124,14 +124,14 @@ kinds! {
         code: "saga-stuck",
         severity: Critical,
         title: "Sagas are stuck",
-        remedy: "Run `synod saga list --state stuck`. Repair the service and resume the steps, or resolve \
+        remedy: "Run `synod saga list --state stuck`. Repair the service and retry the steps, or resolve \
             them.",
     }
     TRANSACTION_STUCK {
         code: "transaction-stuck",
         severity: Critical,
         title: "A transaction does not end, and holds its locks",
-        remedy: "Run `synod txn list --open` to find the participant that it waits for.",
+        remedy: "Run `synod txn list --state open` to find the participant that it waits for.",
     }
     TRANSACTION_DAMAGED {
         code: "transaction-damaged",

@@ -240,7 +240,7 @@ fn on_violation(cx: &mut Context<'_>, id: ConnectionId, violation: Violation) {
     match violation {
         Violation::LongFrame if service.is_admitted(id) => service.close_at(id, Limit::RequestSize),
         Violation::LongFrame => service.close(id, "the client has sent a long frame, or another protocol"),
-        Violation::Stalled => service.close(id, "the client has not read a reply within answer-timeout"),
+        Violation::Stalled => service.close(id, "the client has not read a reply within response-timeout"),
     }
     cx.tasks.wake(cx.services.zookeeper.job);
 }

@@ -72,8 +72,10 @@ fn the_last_survivor_saves_a_stale_snapshot_and_is_recovered_only_once() {
 #[test]
 fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
     let Some(mut machine) = Machine::with_pair() else { return };
-    machine
-        .eventually(&at(0, "synod keyspace create notes --model causal || synod keyspace list | grep notes"));
+    machine.eventually(&at(
+        0,
+        "synod keyspace create notes --consistency causal || synod keyspace list | grep notes",
+    ));
     machine.eventually(&at(0, "synod put --keyspace notes b also; synod snapshot save backup"));
     machine.kill(2);
     machine.run(0, &restore(0, "backup", PAIR));
@@ -89,7 +91,7 @@ fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
         machine.eventually(&at(number, "synod get a | grep kept; synod get --keyspace notes b | grep also"));
         machine.run(0, &format!("cd d{number}; test -f member; ls replaced-1/KEY replaced-2/member/snap/db"));
     }
-    machine.eventually(&at(1, "synod member list | grep n0; synod verify --cluster"));
+    machine.eventually(&at(1, "synod member list | grep n0; synod verify"));
 }
 
 /// Interrupts the adoption at a sample of its syncs, or with `SYNOD_SEEDS` at each of them.

@@ -15,7 +15,7 @@ use serde_json::json;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_bench::{Latency, Limit, Options, Report};
-use synod_cli::arguments::Endpoints;
+use synod_cli::arguments::{Endpoints, size};
 use synod_cli::failure::{Done, Failure};
 use synod_cli::progress::Progress;
 use synod_cli::runtime::block_on;
@@ -71,9 +71,9 @@ pub struct BenchWatchers {
     /// Warm-up time before each load
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Length of a value in bytes, at least 8
-    #[arg(long, value_name = "NUMBER", default_value_t = 256)]
-    pub value_bytes: usize,
+    /// Size of a value, at least 8 bytes
+    #[arg(long, value_name = "SIZE", default_value_t = 256, value_parser = size)]
+    pub value_size: usize,
     /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
@@ -126,17 +126,17 @@ struct Run<'a> {
 
 pub fn run(options: &BenchWatchers) -> Done {
     check(&options.server_pids)?;
-    if options.value_bytes < STAMP_BYTES {
-        let text = format!("--value-bytes {} is too short: use at least {STAMP_BYTES}.", options.value_bytes);
+    if options.value_size < STAMP_BYTES {
+        let text = format!("--value-size {} is too short: use at least {STAMP_BYTES}.", options.value_size);
         return Err(Failure::Usage(text));
     }
     let puts = Options {
         endpoints: options.at.endpoints.clone(),
         tls: tls_of(synod_bench::Api::Etcd, &options.at.endpoints)?,
         clients: options.clients,
-        key_bytes: KEY_BYTES_MIN.into(),
+        key_bytes: KEY_BYTES_MIN,
         key_prefix: random_prefix(KEY_BEGINNING),
-        value_bytes: options.value_bytes,
+        value_bytes: options.value_size,
         limit: Limit::Time(options.span),
         warmup: options.warmup,
         ..Options::default()
@@ -150,7 +150,7 @@ pub fn run(options: &BenchWatchers) -> Done {
         watchers: options.watchers.into(),
         writers: options.writers,
         interval: options.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate),
-        value_bytes: options.value_bytes,
+        value_bytes: options.value_size,
     }));
     let bar = Progress::new(1 + WATCHED.len() as u64, "loads");
     let run = Run { options, puts, delivery, bar };
@@ -263,7 +263,7 @@ fn print(options: &BenchWatchers, delivery: &Delivery, rows: &[Row]) {
     if options.json {
         let json = json!({
             "watchers": options.watchers, "connections": options.connections, "rate": options.rate,
-            "value_bytes": options.value_bytes, "changes": changes, "events": received, "missing": missing,
+            "value_bytes": options.value_size, "changes": changes, "events": received, "missing": missing,
             "repeated": repeated, "loads": rows,
         });
         println!("{json}");

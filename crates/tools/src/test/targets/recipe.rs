@@ -25,7 +25,7 @@ const PLACEHOLDERS: [&str; 10] =
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let path = Path::new(options.target());
     if options.program.is_some() {
-        return Err("A recipe names its own programs. Remove --program.".into());
+        return Err("A recipe names its own programs. Remove --binary.".into());
     }
     let read = || {
         let text = io::read_to_string(File::open(path)?.take(RECIPE_BYTES_MAX as u64 + 1))?;

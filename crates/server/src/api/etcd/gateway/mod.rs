@@ -55,7 +55,7 @@ async fn forward(
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
     let config = handle.config();
-    let upload = Upload::begin(incoming, &caller.connection, body_bytes_max(config), config.answer_timeout);
+    let upload = Upload::begin(incoming, &caller.connection, body_bytes_max(config), config.response_timeout);
     let mut upload = upload.await.map_err(unreadable)?;
     if upload.is_large()
         && let Err(refusal) = call::admit_large(handle, caller, method, &head.headers).await

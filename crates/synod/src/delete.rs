@@ -1,4 +1,4 @@
-//! `synod del`: deletes a key, or all keys with a prefix, in the etcd store or in a keyspace.
+//! `synod delete`: deletes a key, or all keys with a prefix, in the etcd store or in a keyspace.
 
 use crate::keys::{Fencing, InKeyspace, KeyspaceClient, api_name};
 use bytes::Bytes;
@@ -18,15 +18,15 @@ use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  synod del greeting
-  synod del --prefix user/
-  synod del --prefix events/ --batch 20000
-  synod keyspace create feed --model causal
-  synod del post --keyspace feed --session me";
+  synod delete greeting
+  synod delete --prefix user/
+  synod delete --prefix events/ --batch 20000
+  synod keyspace create feed --consistency causal
+  synod delete post --keyspace feed --session me";
 
-/// Options of `synod del`.
+/// Options of `synod delete`.
 #[derive(Args, Debug)]
-pub struct Del {
+pub struct Delete {
     /// Key to delete
     pub key: String,
     /// Delete all keys that begin with KEY
@@ -44,14 +44,14 @@ pub struct Del {
     pub cluster: Cluster,
 }
 
-pub fn run(options: &Del) -> Done {
+pub fn run(options: &Delete) -> Done {
     match &options.place.keyspace {
-        Some(keyspace) => del_from(options, keyspace),
-        None => del(options),
+        Some(keyspace) => delete_from(options, keyspace),
+        None => delete(options),
     }
 }
 
-fn del(options: &Del) -> Done {
+fn delete(options: &Delete) -> Done {
     let key = Bytes::from(options.key.clone());
     let request = DeleteRangeRequest {
         range_end: if options.prefix { prefix_end(&key) } else { Bytes::new() },
@@ -76,12 +76,12 @@ fn del(options: &Del) -> Done {
     if cluster.json {
         println!("{}", json!({"deleted": deleted}));
     } else {
-        println!("deleted {deleted}");
+        println!("Deleted {deleted} {}.", if deleted == 1 { "key" } else { "keys" });
     }
     Ok(())
 }
 
-fn del_from(options: &Del, keyspace: &str) -> Done {
+fn delete_from(options: &Delete, keyspace: &str) -> Done {
     let path = format!("/v1/keyspaces/{}/keys/{}", segment(keyspace), segment(&options.key));
     let mut query: Vec<(&str, String)> = Vec::new();
     query.extend(options.place.kind.map(|kind| ("kind", api_name(&kind))));
@@ -90,7 +90,7 @@ fn del_from(options: &Del, keyspace: &str) -> Done {
     let answer: Written = block_on(client.ask(Method::DELETE, &path, &query, &()))?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("{keyspace}/{} is deleted", options.key),
+        false => println!("Deleted {keyspace}/{}.", options.key),
     }
     Ok(())
 }
