@@ -93,10 +93,14 @@ impl TransactionHost {
         let id = self.next_ticket();
         self.queue.waiting.insert(id, job);
         let need = self.maybe_start(id, false, context);
-        if self.queue.waiting_count() > self.limits.waiting_max
-            && let Some(job) = self.queue.waiting.remove(&id)
-        {
-            return self.fail(job, HostError::Busy(Limit::Waiting), context);
+        if self.queue.waiting_count() > self.limits.waiting_max {
+            let refused = self.newest_troubled_job().unwrap_or(id);
+            if let Some(job) = self.queue.waiting.remove(&refused) {
+                self.fail(job, HostError::Busy(Limit::Waiting), context);
+            }
+            if refused == id {
+                return;
+            }
         }
         self.queue.line_up(id, None, need);
     }

@@ -35,6 +35,28 @@ fn work_for_a_dead_group_is_refused_and_pages_of_other_ranges_are_served() {
 }
 
 #[test]
+fn work_for_a_troubled_group_gives_up_its_place_in_a_full_queue() {
+    let (_clusters, [first, second]) = divided_with(|config| {
+        config.http_api.waiting_max = 1;
+        config.http_api.timeout_max = Duration::from_secs(600);
+    });
+    post_fault(&second, r#"{"clock-ahead-ms": 3600000}"#);
+    let work = json!([{"add": {"key": "z", "by": 1}}]);
+    let doomed =
+        json!({"timeout-ms": 600_000, "branches": [{"participant": "bank", "work": work}]}).to_string();
+    std::thread::scope(|scope| {
+        // The outcome of forwarded work is unknown. Other errors mean that it has not got that far.
+        let is_displaced =
+            || (ask(&first, "POST", "/v1/transactions", &[], &doomed).status == 504).then_some(());
+        let client = scope.spawn(move || until("it is displaced", is_displaced));
+        until("a read has taken its place", || {
+            assert_eq!(read(&first, "/a")["value"], "0");
+            client.is_finished().then_some(())
+        });
+    });
+}
+
+#[test]
 fn eventual_reads_of_all_ranges_need_no_clock() {
     let (_clusters, [first, second]) = divided();
     post_fault(&second, r#"{"clock-ahead-ms": 3600000}"#);

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_protocols::Time;
 use synod_protocols::commit::{self, Coordinator, Phase};
+use synod_protocols::log::Ticket;
 
 /// Interval of heartbeats. A change is announced at once.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -207,6 +208,21 @@ impl TransactionHost {
             job.not_before = job.deadline().min(now + RECHECK);
         }
         Ok(is_ready)
+    }
+
+    /// Returns a job that waits for a troubled group. In a full queue, it gives its place to other work.
+    pub(in crate::transactions) fn newest_troubled_job(&self) -> Option<Ticket> {
+        let troubles = &self.groups.leading.health.troubles;
+        if troubles.is_empty() {
+            return None;
+        }
+        let is_troubled = |job: &Job| match (&job.routing.gathering, job.routing.forwarded) {
+            (Some(snapshot), _) => snapshot.missing.work.keys().any(|group| troubles.contains_key(group)),
+            (None, Some(home)) => troubles.contains_key(&home),
+            // Only `await_groups` keeps other writes away.
+            (None, None) => !job.is_reading(),
+        };
+        self.queue.waiting.iter().rfind(|(_, job)| job.routing.is_away && is_troubled(job)).map(|(id, _)| *id)
     }
 
     fn examine_own_group(&mut self, is_due: bool, context: &mut Context<'_>) -> Option<Trouble> {
