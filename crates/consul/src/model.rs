@@ -16,6 +16,7 @@ use std::mem;
 use std::ops::{ControlFlow, RangeInclusive};
 use synod_protocols::Wire;
 use synod_replica::DigestTask;
+use synod_replica::Versions;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::locks::{self, Generation, Mode};
 use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, ModelId, SharedMap, Table};
@@ -314,6 +315,10 @@ impl DataModel for Consul {
         self.stored = self.header;
         self.changes = Changes::everything();
         Ok(())
+    }
+
+    fn required_version(command: &Bytes) -> Option<u8> {
+        Proposal::from_log(command).map(|_| Versions::FIRST)
     }
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Response, ModelError> {
