@@ -21,6 +21,17 @@ pub struct Versions {
     pub synod: String,
 }
 
+/// Result of finalizing an upgrade.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct UpgradeFinalized {
+    /// Version of the members' shared formats that all groups use now.
+    pub format_version: u64,
+    /// The first group's version before the request.
+    pub previous_format_version: u64,
+}
+
 /// Result of a health check, as in etcd 3.4.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

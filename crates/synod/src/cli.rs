@@ -3,7 +3,7 @@
 use crate::{
     agent, auth, cert, delete, elect, etcd, get, group, health, import, keyspace, lease, lock, manual,
     member, move_leader, participant, put, range, recover, role, saga, serve, snapshot, space, status, top,
-    txn, user, verify, watch,
+    txn, upgrade, user, verify, watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -28,6 +28,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "move-leader",
             "space",
             "snapshot",
+            "upgrade",
             "import",
             "verify",
             "recover",
@@ -141,6 +142,9 @@ pub enum Command {
     /// Save, check and restore backups
     #[command(subcommand, after_help = snapshot::EXAMPLE)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Finalize a rolling upgrade
+    #[command(subcommand, after_help = upgrade::EXAMPLE)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Copy the data of a ZooKeeper ensemble into a cluster
     #[command(subcommand, after_help = import::EXAMPLE)]
     Import(import::ImportCommand),

@@ -98,6 +98,7 @@ fn configuration(given: &mut Given, own: &Serve) -> Result<Config, Failure> {
     let mut config = serve::configuration(own)?;
     options::convert(given).map_err(Failure::Usage)?.apply(&mut config)?;
     config.is_quota_lasting = true;
+    config.finalizes_upgrades = true;
     config.name = given.get("name").unwrap_or("default").to_owned();
     if let Some(directory) = given.get("data-dir") {
         config.data_dir = directory.into();

@@ -57,6 +57,7 @@ mod table;
 mod tools;
 mod top;
 mod txn;
+mod upgrade;
 mod user;
 mod verify;
 mod watch;
@@ -103,6 +104,7 @@ pub fn run() -> ExitCode {
         Command::Participant(command) => participant::run(&command),
         Command::Recover(options) => recover::run(&options),
         Command::Snapshot(command) => snapshot::run(&command),
+        Command::Upgrade(command) => upgrade::run(&command),
         Command::Import(command) => import::run(&command),
         Command::Verify(options) => verify::run(&options),
         Command::Space(command) => space::run(&command),

@@ -281,6 +281,9 @@ options! {
         /// True if the alarm about `quota_backend_bytes` lasts until a client disarms it, as in etcd. Only
         /// `synod etcd` sets it.
         is_quota_lasting: bool,
+        /// True if an upgrade is finalized as soon as all members run the new release, as in etcd. Only
+        /// `synod etcd` sets it.
+        finalizes_upgrades: bool,
     }
 }
 

@@ -20,7 +20,8 @@ use tokio::time::timeout;
 
 /// First byte of a link. Neither HTTP nor TLS begins with it.
 pub(crate) const MARK: u8 = 0;
-/// Version of all messages between groups. Another version is refused.
+/// Version of the handshake and the framing. Another one is refused. Messages follow the cluster's version,
+/// which is the first byte of each request.
 const FORMAT: u8 = 1;
 const PREFACE: [u8; 2] = [MARK, FORMAT];
 

@@ -25,9 +25,11 @@ const STRANGER_TIMEOUTS: u32 = 15;
 
 /// Executes the member's call to another member.
 pub(crate) async fn call(dialler: Rc<Dialler>, call: LinkCall) -> Completion {
-    let LinkCall { endpoint, private, recipient, request, .. } = call;
+    let LinkCall { endpoint, private, recipient, version, request, .. } = call;
+    let mut message = vec![version];
+    request.encode(&mut message);
     let route = Route { own: private.0, endpoint, pinned: recipient };
-    Completion::Link(match dialler.call(route, &request.to_bytes()).await {
+    Completion::Link(match dialler.call(route, &message).await {
         Ok(response) => {
             LinkResponse::from_bytes(response).map_err(|why| format!("its response is invalid: {why}"))
         }
@@ -66,12 +68,15 @@ async fn exchange(handle: &Handle, link: &mut Incoming, recipient: Option<GroupK
     let fits = async |bytes| {
         bytes <= STRANGER_BYTES_MAX || request_bytes_max(handle, sender).await.is_some_and(|max| bytes <= max)
     };
-    let received = LinkRequest::from_bytes(link.request(fits).await.ok()?).ok()?;
-    let response = match request(handle, Request::Message { sender, recipient, request: received }).await {
-        Ok(Response::Message(response)) => response,
-        Ok(other) => unreachable!("a message gets a message in response: {other:?}"),
-        Err(why) => LinkResponse::Refused { why: why.to_string() },
-    };
+    let message = link.request(fits).await.ok()?;
+    let version = *message.first()?;
+    let received = LinkRequest::from_bytes(message.slice(1..)).ok()?;
+    let response =
+        match request(handle, Request::Message { sender, recipient, version, request: received }).await {
+            Ok(Response::Message(response)) => response,
+            Ok(other) => unreachable!("a message gets a message in response: {other:?}"),
+            Err(why) => LinkResponse::Refused { why: why.to_string() },
+        };
     link.respond(&response.to_bytes()).await.ok()
 }
 

@@ -28,6 +28,7 @@ pub mod session;
 pub mod sharing;
 mod tasks;
 pub mod transactions;
+pub mod upgrade;
 pub mod zookeeper;
 
 pub use interface::{
@@ -140,6 +141,7 @@ impl Member {
             activity: activity::Activity::default(),
         };
         members::publish(&config, &mut tasks);
+        upgrade::start(&config, &mut tasks);
         Member { config, services, tasks, conditions: Conditions::default(), inputs: Vec::new() }
     }
 

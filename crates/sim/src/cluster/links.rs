@@ -148,6 +148,7 @@ impl Cluster<'_> {
                 let message = groups::Request::Message {
                     sender: call.sender,
                     recipient: call.recipient,
+                    version: call.version,
                     request: call.request.clone(),
                 };
                 (Caller::default(), Request::Link(message))

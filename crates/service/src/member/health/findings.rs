@@ -270,6 +270,13 @@ kinds! {
         title: "The removal of group {group} does not end",
         remedy: "Run `synod group list`. Another group needs room for its ranges.",
     }
+    UPGRADE_PENDING {
+        code: "upgrade-pending",
+        severity: Info,
+        title: "The upgrade of group {group} is not finalized",
+        remedy: "When all members of all groups run the new release, run `synod upgrade finalize`. Until \
+            then, you can roll back.",
+    }
     LEADERSHIP_DECLINED {
         code: "leadership-declined",
         severity: Info,
