@@ -29,7 +29,7 @@ Examples:
 A change that would leave too few reachable voters is refused. So is a removal
 that would lose data of causal or eventual keyspaces, unless it has --force. What
 to do after the loss of a disk, a machine or a majority:
-docs/how-to/operations.md.";
+docs/how-to/members.md.";
 
 /// Pause before retrying a change that was not made.
 const RETRY_AFTER: Duration = Duration::from_millis(200);

@@ -23,8 +23,8 @@ highest entry:
   synod recover n1.data --to n1-new.data --bump-revision clock --mark-compacted --yes
 
 The old directory does not change. Never start it again: its former peers would
-accept it as their member. See docs/how-to/operations.md, and for one of several
-groups docs/how-to/group-recovery.md.";
+accept it as their member. See docs/how-to/disaster-recovery.md, and for one of
+several groups docs/how-to/group-recovery.md.";
 
 /// Options of `synod recover`.
 #[derive(Args, Debug)]

@@ -32,7 +32,7 @@ Examples:
     n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380
 
 A snapshot contains all data of the cluster, including the passwords of
-registered databases. See docs/how-to/operations.md.";
+registered databases. See docs/how-to/backup.md.";
 
 /// Subcommands of `synod snapshot`.
 #[derive(Subcommand, Debug)]

@@ -22,7 +22,7 @@ Examples:
   synod space disarm
 
 Members reclaim the space of deleted data by themselves, and their alarms end
-when there is space again. See docs/how-to/operations.md.";
+when there is space again. See docs/how-to/disk-space.md.";
 
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 

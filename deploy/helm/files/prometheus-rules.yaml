@@ -46,7 +46,7 @@ groups:
           summary: Group {{ $labels.group }} of the Synod cluster {{ $labels.job }} has no leader
           description: >-
             No client can write its data. A majority of its members must run and reach each other. See
-            "Recovery after losing a majority" in docs/how-to/operations.md if it is lost.
+            docs/how-to/disaster-recovery.md if it is lost.
 
       - alert: SynodMemberDown
         expr: up{job=~".*synod.*"} == 0

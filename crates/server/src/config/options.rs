@@ -61,9 +61,9 @@ options! {
             /// Treatment of an empty data directory. With `new`, the member bootstraps a cluster if all
             /// initial members are reachable and empty too. With `existing`, it assumes that its disk was
             /// lost, and refuses to start.
-            start: Start = Start::New, see("how-to/operations.md#bootstrapping-a-cluster");
+            start: Start = Start::New, see("how-to/bootstrap.md");
             /// File with a secret that all members share, instead of peer certificates.
-            peer_secret_file: Option<PathBuf> = None, common, see("how-to/security.md");
+            peer_secret_file: Option<PathBuf> = None, common, see("how-to/tls.md");
             /// File with the secret that `synod group add` needs. It bootstraps an additional group of
             /// another cluster, and appends `.further-group` to `cluster`. Clients are rejected until the
             /// group is added.
@@ -98,7 +98,7 @@ options! {
                 value_name("ORIGIN"), split(|text| text.split([' ', ',']).collect());
             /// Treat the common name of a client's certificate as its user. Like etcd, `synod etcd` does so
             /// only with `--client-cert-auth`.
-            certificate_login: bool = true, see("how-to/security.md#logging-in");
+            certificate_login: bool = true, see("how-to/authentication.md#logging-in");
             /// Number of threads for client connections. With 0, they share the member's thread. The default
             /// is half of the cores, at most 8, and 0 with fewer than four cores.
             workers: Option<usize> = None, range(Some(0), Some(256));
@@ -110,7 +110,7 @@ options! {
             /// Minimum time without contact from the leader before an election, from three heartbeats to 60s.
             /// A disk that completes nothing for this long counts as stalled.
             election_timeout: Duration = runtime().election_timeout,
-                see("how-to/operations.md#changes-of-leader");
+                see("how-to/performance.md#election-timeout");
             /// Time after which a client's request fails. etcd's clients give up after 5s.
             request_timeout: Duration = runtime().request_timeout;
             /// Election priority, up to 255. The eligible member with the highest one is preferred, and a
@@ -129,13 +129,13 @@ options! {
             auto_compaction_mode: CompactionMode = CompactionMode::Periodic;
             /// Time for which replaced values of keyspaces stay readable. The leader's value applies.
             version_retention: Duration = Retention::default().versions,
-                range(SECOND, 30 * DAY), see("how-to/transactions.md#versions-and-snapshot-reads");
+                range(SECOND, 30 * DAY), see("reference/transactions.md#versions-and-snapshot-reads");
             /// Time for which finished sagas and idempotency keys are kept. The leader's value applies.
             outcome_retention: Duration = Retention::default().outcomes,
-                range(SECOND, 365 * DAY), see("how-to/transactions.md#idempotency-keys");
+                range(SECOND, 365 * DAY), see("reference/transactions.md#idempotency-keys");
             /// Directory for scheduled backups. Without it, none are made.
             backup_dir: Option<PathBuf> = None,
-                value_name("DIR"), common, see("how-to/operations.md#scheduled-backups");
+                value_name("DIR"), common, see("how-to/backup.md#scheduled-backups");
             /// Time between two scheduled backups.
             backup_interval: Duration = HOUR, range(SECOND, 30 * DAY);
             /// Number of scheduled backups that this member keeps.
@@ -144,10 +144,11 @@ options! {
 
         "Storage" {
             /// Size of the state above which new data is refused, or 0 for no quota.
-            quota_backend_bytes: u64 = 0, size, see("how-to/operations.md#a-quota");
+            quota_backend_bytes: u64 = 0, size, see("how-to/disk-space.md#storage-quotas");
             /// Free disk space that is kept for deletions and compactions: a size, or a percentage up to
             /// `50%`. A size counts as at most a tenth of the disk.
-            disk_reserve: Reserve = Reserve::Bytes(GIB), see("how-to/operations.md#a-filling-disk");
+            disk_reserve: Reserve = Reserve::Bytes(GIB),
+                see("how-to/disk-space.md#low-disk-space-and-the-nospace-alarm");
             /// Size of a log segment, from 64KiB to 1GiB. Up to eight removed segments are kept for reuse.
             segment_size: u64 = runtime().segment_size, size;
             /// Memory of the state's indexes above which new data is refused.
@@ -222,7 +223,7 @@ options! {
 
         "Logging and debugging" {
             /// Format of the log on standard error: `text`, or `json` with one object per line.
-            log_format: LogFormat = LogFormat::Text, see("how-to/operations.md#logs");
+            log_format: LogFormat = LogFormat::Text, see("how-to/logging.md");
             /// Lowest severity in the log: `error`, `warn` or `info`.
             log_level: Level = Level::INFO;
             /// File to which administrative and refused requests are appended, or `-` for standard output.

@@ -1,4 +1,4 @@
-//! Metrics that show where writes lose time. docs/how-to/operations.md explains how to read them.
+//! Metrics that show where writes lose time. docs/how-to/performance.md explains how to read them.
 
 use crate::host::Runtime;
 use std::time::Duration;
