@@ -1,5 +1,6 @@
 //! Options of a run, with validation.
 
+use std::fmt;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -59,6 +60,17 @@ pub enum Limit {
     Operations(u64),
 }
 
+/// Proof of a user's identity: the value of the header `Authorization`, or `NAME:PASSWORD` for Synod's login
+/// scheme in ZooKeeper's protocol. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credential(pub String);
+
+impl fmt::Debug for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credential").finish_non_exhaustive()
+    }
+}
+
 /// Options of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Options {
@@ -70,6 +82,9 @@ pub struct Options {
     /// TLS configuration for `https` endpoints.
     #[serde(skip)]
     pub tls: Option<Tls>,
+    /// Credential of all requests, if the servers require a login. Reports omit it.
+    #[serde(skip)]
+    pub credential: Option<Credential>,
     /// Number of connections, from 1 to [`CLIENTS_MAX`].
     pub clients: usize,
     /// Number of concurrent calls per connection, at least 1. The total is at most [`OUTSTANDING_MAX`].
@@ -106,6 +121,7 @@ impl Default for Options {
             api: Api::Etcd,
             endpoints: Vec::new(),
             tls: None,
+            credential: None,
             clients: 1,
             outstanding_per_connection: 1,
             key_bytes: 8,

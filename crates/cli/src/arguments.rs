@@ -32,7 +32,7 @@ pub struct Cluster {
 }
 
 /// User who makes the requests.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Login {
     /// User and password, if the cluster checks permissions
     #[arg(long, env = "SYNOD_USER", value_name = "NAME:PASSWORD", hide_env_values = true)]

@@ -53,6 +53,9 @@ fn clients_find_the_demo_and_two_clusters_have_two_tables() {
     assert_eq!(synod(&one, &["put", "greeting", "hello"], None).0, 0);
     assert_eq!(one.synod(&["get", "greeting"]), (0, "hello\n".into()));
     assert_eq!(other.synod(&["get", "greeting"]).0, 1, "the other demo has a state folder of its own");
+    let (code, out, _) = synod(&one, &["health", "--timeout", "60s"], None);
+    assert!(code == 0 && one.endpoints.split(',').all(|endpoint| out.contains(endpoint)), "{out}");
+    assert_eq!(synod(&one, &["health"], Some("127.0.0.1:1")).0, 1, "the variable comes before the demo");
 
     let both = format!("{},{}", one.endpoints, other.endpoints);
     let (code, out, err) = synod(&one, &["status"], Some(&both));

@@ -14,6 +14,7 @@ mod bench_streams;
 mod bench_transfers;
 mod check;
 mod clients;
+mod command_line;
 mod console;
 mod demos;
 mod deploy;

@@ -1,18 +1,19 @@
 //! `synod bench kubernetes`: conditional updates and lists in pages, in the forms that an API server sends.
 
 use super::processes::{Meter, Processes, check};
-use super::{KEY_BEGINNING, call, delete_keys, name_keys_if_interrupted, refused};
+use super::{KEY_BEGINNING, call, connect, delete_keys, log_in, name_keys_if_interrupted, refused};
 use crate::prefix::random_prefix;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::try_join_all;
+use http::HeaderValue;
 use serde::Serialize;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 use synod_bench::{Histogram, Latency, Options, VALUE_BYTES_MAX};
-use synod_cli::arguments::{Endpoints, size};
+use synod_cli::arguments::{Endpoints, Login, size};
 use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc::{self, Connection, NoAnswer};
+use synod_cli::grpc::{Connection, NoAnswer};
 use synod_cli::progress::Progress;
 use synod_cli::runtime::block_on;
 use synod_etcd::prefix_end;
@@ -41,6 +42,8 @@ const KEY_DIGITS: usize = 8;
 pub struct BenchKubernetes {
     #[command(flatten)]
     pub at: Endpoints,
+    #[command(flatten)]
+    pub login: Login,
     /// Number of keys
     #[arg(long, value_name = "NUMBER", default_value_t = 100_000,
           value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
@@ -101,18 +104,22 @@ pub fn run(options: &BenchKubernetes) -> Done {
     if options.value_size > VALUE_BYTES_MAX {
         return Err(Failure::Usage(format!("--value-size is too large: use at most {VALUE_BYTES_MAX}.")));
     }
+    let token = block_on(log_in(&options.login, &options.at.endpoints))?;
     let prefix = random_prefix(KEY_BEGINNING);
-    name_keys_if_interrupted(prefix.clone());
+    let keys = Options {
+        endpoints: options.at.endpoints.clone(),
+        key_bytes: prefix.len() + KEY_DIGITS,
+        key_prefix: prefix.clone(),
+        value_bytes: options.value_size,
+        ..Options::default()
+    };
+    name_keys_if_interrupted(&keys);
+
     let bar = Progress::new(options.keys.into(), "keys");
-    let reports = block_on(Run { options, prefix: &prefix, latencies: RefCell::default(), bar }.measure());
+    let reports =
+        block_on(Run { options, prefix: &prefix, latencies: RefCell::default(), bar }.measure(token));
     if !options.keep_keys {
-        delete_keys(&Options {
-            endpoints: options.at.endpoints.clone(),
-            key_bytes: prefix.len() + KEY_DIGITS,
-            key_prefix: prefix,
-            value_bytes: options.value_size,
-            ..Options::default()
-        });
+        delete_keys(&keys, &options.login);
     }
     let reports = reports.map_err(|why| Failure::Unreachable(format!("The benchmark has failed: {why}")))?;
     match options.json {
@@ -123,11 +130,12 @@ pub fn run(options: &BenchKubernetes) -> Done {
 }
 
 impl Run<'_> {
-    async fn measure(self) -> Result<[Report; 3], NoAnswer> {
+    async fn measure(self, token: Option<HeaderValue>) -> Result<[Report; 3], NoAnswer> {
         let BenchKubernetes { at, keys, clients, .. } = self.options;
         let mut writers = Vec::new();
         for (first, endpoint) in (0..*clients.min(keys)).zip(at.endpoints.iter().cycle()) {
-            let connection = grpc::connect(endpoint).await.map_err(|why| format!("{endpoint}: {why}"))?;
+            let connection =
+                connect(endpoint, token.clone()).await.map_err(|why| format!("{endpoint}: {why}"))?;
             let keys = (first..*keys).step_by(*clients as usize).map(|number| (number, 0)).collect();
             writers.push(Writer { connection, keys, rng: Rng::new(first.into()) });
         }

@@ -11,13 +11,17 @@ mod zookeeper;
 use crate::prefix::random_prefix;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use http::HeaderValue;
 use prost::Message;
 use std::num::NonZeroU32;
 use std::time::Duration;
-use synod_bench::{Api, Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows};
-use synod_cli::arguments::{Endpoints, Login, size};
+use synod_bench::{
+    Api, Credential, Error, Limit, Mix, Options, Phase, Report, Row, Table, Tls, standard_rows,
+};
+use synod_cli::api::client_of;
+use synod_cli::arguments::{Endpoints, Login, PasswordError, size};
 use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc::{CallError, Connection, NoAnswer, Status};
+use synod_cli::grpc::{self, CallError, Connection, NoAnswer, Status};
 use synod_cli::http::is_secure;
 use synod_cli::progress::Progress;
 use synod_cli::runtime::{asked_to_stop, block_on};
@@ -74,6 +78,8 @@ pub struct Bench {
     pub command: Option<BenchCommand>,
     #[command(flatten)]
     pub at: Endpoints,
+    #[command(flatten)]
+    pub login: Login,
     /// API of the endpoints: etcd, zookeeper or consul
     #[arg(long, value_name = "NAME", default_value = "etcd", value_parser = api)]
     pub api: Api,
@@ -161,6 +167,7 @@ fn api(name: &str) -> Result<Api, &'static str> {
 }
 
 fn measure(options: &Bench) -> Done {
+    let login = &options.login;
     let reads = u32::from(options.reads);
     let (get, serializable_get) = if options.allow_stale { (0, reads) } else { (reads, 0) };
     let api = if options.consistency.is_some() { Api::Keyspace } else { options.api };
@@ -185,15 +192,15 @@ fn measure(options: &Bench) -> Done {
         Some(clients) => vec![Row { clients, outstanding_per_connection: options.outstanding }],
         None => standard_rows().to_vec(),
     };
-    name_keys_if_interrupted(remaining_keys(&base));
+    name_keys_if_interrupted(&base);
     base.with_row(rows[0]).check().map_err(not_run)?;
     if let Some(level) = &options.consistency {
-        base.endpoints = keyspace::create(&base, level)?;
+        base.endpoints = keyspace::create(&base, login, level)?;
     }
     if api == Api::ZooKeeper {
-        zookeeper::create_nodes(&base)?;
+        zookeeper::create_nodes(&base, login)?;
     } else if options.reads > 0 {
-        write_keys(&base)?;
+        write_keys(&base, login)?;
     }
     if base.mix.put == 0 {
         // Every member serves reads, even of a keyspace whose writes need the leader.
@@ -202,12 +209,12 @@ fn measure(options: &Bench) -> Done {
 
     let mut reports = Vec::new();
     for row in rows {
-        match measure_row(&base.with_row(row)) {
+        match measure_row(base.with_row(row), login) {
             Ok(report) => reports.push(report),
             Err(failure) if reports.is_empty() => return Err(failure),
             Err(failure) => {
                 if !options.keep_keys {
-                    delete_keys(&base);
+                    delete_keys(&base, login);
                 }
                 return Err(failure);
             }
@@ -217,7 +224,7 @@ fn measure(options: &Bench) -> Done {
         }
     }
     if !options.keep_keys {
-        delete_keys(&base);
+        delete_keys(&base, login);
     }
     if !options.json {
         print!("{}", Table(&reports));
@@ -229,7 +236,7 @@ fn measure(options: &Bench) -> Done {
 }
 
 /// Writes the keys for the reads, as fast as possible.
-fn write_keys(options: &Options) -> Result<(), Failure> {
+fn write_keys(options: &Options, login: &Login) -> Result<(), Failure> {
     let [.., row] = standard_rows();
     let puts = Options {
         mix: Mix::default(),
@@ -238,7 +245,35 @@ fn write_keys(options: &Options) -> Result<(), Failure> {
         server_pids: Vec::new(),
         ..options.with_row(row)
     };
-    measure_row(&puts).map(drop)
+    measure_row(puts, login).map(drop)
+}
+
+/// Returns the user's credential in the form that the API needs. For etcd's API, this logs in.
+fn credential(options: &Options, login: &Login) -> Result<Option<Credential>, Failure> {
+    let user = login.name_and_password().map_err(invalid_login)?;
+    let text = match options.api {
+        Api::Etcd => block_on(log_in(login, &options.endpoints))?
+            .map(|token| String::from_utf8_lossy(token.as_bytes()).into_owned()),
+        Api::Consul | Api::Keyspace => login.basic().map_err(invalid_login)?,
+        Api::ZooKeeper => user.map(|(name, password)| format!("{name}:{password}")),
+    };
+    Ok(text.map(Credential))
+}
+
+fn invalid_login(error: PasswordError) -> Failure {
+    Failure::Usage(error.to_string())
+}
+
+/// Returns a token for etcd's API, unless there is no user or authentication is disabled.
+async fn log_in(login: &Login, endpoints: &[String]) -> Result<Option<HeaderValue>, Failure> {
+    Ok(grpc::authenticate(login, endpoints, CALL_TIMEOUT).await?)
+}
+
+/// Opens a connection whose calls carry the token.
+async fn connect(endpoint: &str, token: Option<HeaderValue>) -> Result<Connection, NoAnswer> {
+    let mut connection = grpc::connect(endpoint).await?;
+    connection.token = token;
+    Ok(connection)
 }
 
 /// Returns the load generator's TLS configuration, if an endpoint needs one.
@@ -251,22 +286,24 @@ fn tls_of(api: Api, endpoints: &[String]) -> Result<Option<Tls>, Failure> {
 }
 
 /// Deletes the keys of the benchmark. Prints a warning if that fails.
-fn delete_keys(options: &Options) {
+fn delete_keys(options: &Options, login: &Login) {
     let deleted = match options.api {
-        Api::Etcd => delete_prefix(options),
-        Api::Consul => delete_consul_prefix(options),
-        Api::Keyspace => keyspace::delete(options),
-        Api::ZooKeeper => zookeeper::delete_nodes(options),
+        Api::Etcd => delete_prefix(options, login),
+        Api::Consul => delete_consul_prefix(options, login),
+        Api::Keyspace => keyspace::delete(options, login),
+        Api::ZooKeeper => zookeeper::delete_nodes(options, login),
     };
     if let Err(failure) = deleted {
         eprintln!("{}\n{}", failure.text(), remaining_keys(options));
     }
 }
 
-fn delete_consul_prefix(options: &Options) -> Done {
-    let mut client = synod_cli::http::HttpClient::new(&options.endpoints[0]);
+fn delete_consul_prefix(options: &Options, login: &Login) -> Done {
+    let mut client = client_of(&options.endpoints[0]);
+    let basic = login.basic().map_err(invalid_login)?;
+    let header = basic.as_deref().map(|value| ("authorization", value));
     let path = format!("/v1/kv/{}?recurse", options.key_prefix);
-    let deletion = client.ask(&http::Method::DELETE, &path, &[], String::new());
+    let deletion = client.ask(&http::Method::DELETE, &path, header.as_slice(), String::new());
     let why = match block_on(async { tokio::time::timeout(DELETE_TIMEOUT, deletion).await }) {
         Ok(Ok(answer)) if answer.status.is_success() => return Ok(()),
         Ok(Ok(answer)) => String::from_utf8_lossy(&answer.body).into_owned(),
@@ -276,18 +313,18 @@ fn delete_consul_prefix(options: &Options) -> Done {
     Err(Failure::Usage(format!("Cannot delete the keys: {why}.")))
 }
 
-fn delete_prefix(options: &Options) -> Done {
+fn delete_prefix(options: &Options, login: &Login) -> Done {
     let prefix = Bytes::from(options.key_prefix.clone());
     let request =
         DeleteRangeRequest { range_end: prefix_end(&prefix), key: prefix, ..DeleteRangeRequest::default() };
     let keys = DELETE_BATCH_BYTES / (1024 + 10 * options.key_bytes + options.value_bytes);
     let batch = NonZeroU32::new(keys as u32).unwrap_or(NonZeroU32::MIN);
-    block_on(delete::in_batches(&Login { user: None }, &options.endpoints, DELETE_TIMEOUT, request, batch))
-        .map(drop)
+    block_on(delete::in_batches(login, &options.endpoints, DELETE_TIMEOUT, request, batch)).map(drop)
 }
 
 /// Ends the program after SIGINT or SIGTERM, and prints how to delete the keys.
-fn name_keys_if_interrupted(advice: String) {
+fn name_keys_if_interrupted(options: &Options) {
+    let advice = remaining_keys(options);
     std::thread::spawn(move || {
         block_on(asked_to_stop());
         eprintln!("\nThe benchmark was interrupted. {advice}");
@@ -306,10 +343,13 @@ fn remaining_keys(options: &Options) -> String {
 }
 
 /// Measures one row, and shows the progress.
-fn measure_row(options: &Options) -> Result<Report, Failure> {
+fn measure_row(mut options: Options, login: &Login) -> Result<Report, Failure> {
+    // A token of an earlier row may have expired at the members that it did not use.
+    options.credential = credential(&options, login)?;
+
     let bar = Progress::new(100, "%");
     let row = format!("{} clients, {} requests each", options.clients, options.outstanding_per_connection);
-    let report = synod_bench::run(options, &mut |progress| {
+    let report = synod_bench::run(&options, &mut |progress| {
         bar.set_position((progress.share * 100.0) as u64);
         let phase = if matches!(progress.phase, Phase::Warmup) { "warm-up" } else { "measurement" };
         bar.set_message(format!(

@@ -38,7 +38,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use synod_cli::arguments::{TlsOptions, protocol};
+use synod_cli::arguments::{Login, TlsOptions, protocol};
 use synod_cli::progress::Progress;
 use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_server::parse_duration;
@@ -95,6 +95,7 @@ Exit codes:
 /// Options of `synod test`.
 #[derive(Args, Debug)]
 #[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --out]")))]
+#[command(mut_arg("user", |user| user.help("User and password for the Synod or etcd cluster at --endpoints")))]
 pub struct Test {
     /// System to test: synod, groups, etcd, consul, postgres, zookeeper, or a recipe FILE.toml [default with
     /// --endpoints: etcd]
@@ -150,6 +151,8 @@ pub struct Test {
           conflicts_with_all = ["faults", "rounds", "nodes", "program", "protocol", "arguments",
                                 "fault_duration", "fault_interval", "aim"])]
     endpoints: Vec<String>,
+    #[command(flatten)]
+    login: Login,
     /// Shell command that injects faults, with the nodes in SYNOD_ENDPOINTS. It starts after a quarter of the
     /// time, and its output becomes notes in the history
     #[arg(long, value_name = "COMMAND")]
@@ -174,7 +177,7 @@ pub struct Test {
     #[command(flatten)]
     judging: Judging,
     #[command(flatten)]
-    #[allow(dead_code, reason = "`client::tls` reads them before the command starts")]
+    #[allow(dead_code, reason = "`tls::configure` reads them before the command starts")]
     tls: TlsOptions,
 }
 

@@ -6,7 +6,9 @@
 mod delivery;
 
 use super::processes::{Meter, Processes, check};
-use super::{KEY_BEGINNING, KEY_BYTES_MIN, delete_keys, name_keys_if_interrupted, not_run, tls_of};
+use super::{
+    KEY_BEGINNING, KEY_BYTES_MIN, credential, delete_keys, name_keys_if_interrupted, not_run, tls_of,
+};
 use crate::prefix::random_prefix;
 use clap::Args;
 use delivery::{Delivery, Plan, STAMP_BYTES};
@@ -15,7 +17,7 @@ use serde_json::json;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_bench::{Latency, Limit, Options, Report};
-use synod_cli::arguments::{Endpoints, size};
+use synod_cli::arguments::{Endpoints, Login, size};
 use synod_cli::failure::{Done, Failure};
 use synod_cli::progress::Progress;
 use synod_cli::runtime::block_on;
@@ -46,6 +48,8 @@ const SETTLING: Duration = Duration::from_millis(200);
 pub struct BenchWatchers {
     #[command(flatten)]
     pub at: Endpoints,
+    #[command(flatten)]
+    pub login: Login,
     /// Number of watchers, all of the same prefix
     #[arg(long, value_name = "NUMBER", default_value_t = 10_000,
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -130,7 +134,7 @@ pub fn run(options: &BenchWatchers) -> Done {
         let text = format!("--value-size {} is too short: use at least {STAMP_BYTES}.", options.value_size);
         return Err(Failure::Usage(text));
     }
-    let puts = Options {
+    let mut puts = Options {
         endpoints: options.at.endpoints.clone(),
         tls: tls_of(synod_bench::Api::Etcd, &options.at.endpoints)?,
         clients: options.clients,
@@ -142,9 +146,11 @@ pub fn run(options: &BenchWatchers) -> Done {
         ..Options::default()
     };
     puts.check().map_err(not_run)?;
-    name_keys_if_interrupted(puts.key_prefix.clone());
+    puts.credential = credential(&puts, &options.login)?;
+    name_keys_if_interrupted(&puts);
     let delivery = Rc::new(Delivery::new(Plan {
         endpoints: options.at.endpoints.clone(),
+        token: puts.credential.as_ref().and_then(|token| token.0.parse().ok()),
         // The other keys have a digit after their prefix.
         prefix: format!("{}w/", puts.key_prefix).into(),
         watchers: options.watchers.into(),
@@ -159,7 +165,7 @@ pub fn run(options: &BenchWatchers) -> Done {
     let watched = block_on(async { LocalSet::new().run_until(run.measure_watched()).await });
     let Run { puts, delivery, bar, .. } = run;
     drop(bar);
-    delete_keys(&puts);
+    delete_keys(&puts, &options.login);
     let mut rows = vec![first];
     rows.extend(watched?);
     print(options, &delivery, &rows);
