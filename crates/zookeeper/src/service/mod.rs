@@ -377,6 +377,11 @@ impl Service {
         self.connections.all.get(&id).map_or(0, |connection| connection.queued_bytes)
     }
 
+    /// Returns the memory that a connection needs for the next step of a long read, in bytes, if it has one.
+    pub fn long_read_bytes(&self, id: ConnectionId) -> Option<usize> {
+        self.connections.all.get(&id)?.long_read_bytes()
+    }
+
     /// True if the connection has a session, and may use the tree.
     pub fn is_admitted(&self, id: ConnectionId) -> bool {
         self.connections.all.get(&id).is_some_and(|one| one.session().is_some() && !one.admission.is_denied())

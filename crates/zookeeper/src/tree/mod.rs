@@ -19,9 +19,11 @@ mod sessions;
 mod store;
 
 pub(crate) use changes::{Change, Changes};
+pub(crate) use children::LongList;
 pub(crate) use layout::Record;
 pub use layout::{CONTAINER_DELAY, PREFIX};
 pub(crate) use lookups::Lookups;
+pub(crate) use reads::LIST_PART_BYTES;
 pub use sessions::SessionInfo;
 
 use crate::command::{Applied, Command, TAG, Written};

@@ -125,6 +125,12 @@ impl Connection {
 
     /// Runs some requests, and arranges for the next step.
     fn step(&self, cx: &mut Context<'_>, id: ConnectionId) -> Result<(), Rejection> {
+        if let Some(bytes) = cx.services.zookeeper.service.long_read_bytes(id)
+            && (cx.hold(bytes).is_pending() || cx.long_step().is_pending())
+        {
+            return Ok(());
+        }
+
         let has_room = cx.has_room(Room::Stream);
         let tree = &cx.replica.machine().models().zookeeper;
         let zookeeper = &mut cx.services.zookeeper;
@@ -136,8 +142,9 @@ impl Connection {
         }
         outputs.into_iter().for_each(|output| execute(cx, output));
 
-        if !matches!(progress, Ok(Progress::NeedsRoom)) {
-            // Ends an earlier wait, which lets the next call look for room.
+        let is_reading = cx.services.zookeeper.service.long_read_bytes(id).is_some();
+        if !is_reading && (cx.task.held > 0 || !matches!(progress, Ok(Progress::NeedsRoom))) {
+            // Ends a long read or an earlier wait, which lets the next call look for room.
             cx.release();
         }
         let can_continue = match progress {
