@@ -225,6 +225,23 @@ fn a_list_does_not_share_a_read_that_lacks_an_earlier_write() {
     assert_eq!([1, 2].map(|id| answers[&id].result.as_ref().unwrap().len()), [3_000, 3_001]);
 }
 
+#[test]
+fn a_client_with_all_blocking_queries_does_not_keep_another_from_blocking() {
+    let mut host = Host::new();
+    let mut config = Config::new(ClusterId(1), NodeId(1));
+    config.consul.blocking_max = 32;
+    host.member = Member::new(config);
+    let seen = Some(synod_consul::Index(99));
+    (1..=33).for_each(|id| host.list_consul_keys(id, seen));
+    host.caller.address = Some(([192, 0, 2, 1], 1).into());
+    host.list_consul_keys(34, seen);
+    (0..100).for_each(|_| host.run());
+    assert!(matches!(
+        host.out.outputs[..],
+        [(TaskId(33), Output::End(Ok(Response::Consul(consul::Response::TooManyQueries))))]
+    ));
+}
+
 /// Consul's keys.
 impl Host {
     fn set_consul_keys(&mut self, keys: std::ops::Range<u32>) {

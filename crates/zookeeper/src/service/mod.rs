@@ -195,6 +195,13 @@ impl Service {
         }
     }
 
+    /// Names the client of a connection. All connections of a client have one share of the watches.
+    pub fn set_client(&mut self, id: ConnectionId, client: &str) {
+        if self.connections.all.contains_key(&id) {
+            self.shared.watches.set_client(id, client);
+        }
+    }
+
     fn wake(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         let connection = self.connections.all.get_mut(&id)?;
         self.connections.ready.insert(id);

@@ -116,3 +116,15 @@ fn a_multi_read_cannot_repeat_a_list_without_end() {
     let replies = member.run(id, &[Request::MultiRead(vec![list("/"); 100])]);
     assert_eq!(replies, [ErrorCode::MARSHALLING.to_string()]);
 }
+
+#[test]
+fn a_client_with_many_connections_leaves_watches_to_others() {
+    let mut member = Member::with(Config { watch_bytes_max: 4_000, ..Config::default() });
+    let mut can_watch = |client| {
+        let id = member.connect();
+        member.service.set_client(id, client);
+        member.run(id, &[watch_all()]) == ["ok"]
+    };
+    assert_eq!((0..30).filter(|_| can_watch("greedy")).count(), 14);
+    assert!(can_watch("modest"));
+}

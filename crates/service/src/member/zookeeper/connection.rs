@@ -21,6 +21,8 @@ pub(super) struct Connection {
     /// `None` until the connection is admitted.
     id: Option<ConnectionId>,
     logins: Logins,
+    /// The client that the service knows.
+    client: member::Client,
     /// Frames for which the service has no room yet.
     backlog: VecDeque<Bytes>,
     backlog_weight: usize,
@@ -52,6 +54,10 @@ impl Call for Connection {
         self.pass_inputs(cx, id);
         let mut end = self.send_outputs(cx, id, true);
         if end.is_pending() {
+            if self.client != *cx.client() {
+                self.client = cx.client().clone();
+                cx.services.zookeeper.service.set_client(id, &self.client.to_string());
+            }
             self.step(cx, id)?;
             end = self.send_outputs(cx, id, false);
         }
