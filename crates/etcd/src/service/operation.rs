@@ -26,7 +26,7 @@ pub(super) struct Operation {
     checked: Option<u64>,
     /// True if a recipe has made it, not a client.
     is_nested: bool,
-    /// Number of keys that its proposed transaction visits.
+    /// Estimated cost of its proposed command, in visited keys.
     pub(super) cost: u64,
 }
 
@@ -210,9 +210,8 @@ impl Operation {
         let (request, phase) = match &self.body {
             Body::Command(command) => {
                 check_space(cx, command)?;
-                if let Command::Txn(txn) = command {
-                    self.cost = check_cost(cx, txn)?;
-                }
+                let keys = if let Command::Txn(txn) = command { check_cost(cx, txn)? } else { 0 };
+                self.cost = keys + cx.store.value_cost(command);
                 let entry = self.entry(cx, login, command)?;
                 if !self.restarts() {
                     // The command shares the memory of a whole network buffer.

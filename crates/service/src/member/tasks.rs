@@ -34,7 +34,7 @@ pub(super) struct Tasks {
     tickets: BTreeMap<Ticket, TaskId>,
     tickets_issued: u64,
 
-    /// Tasks that need no turn: jobs, and calls whose poll frees memory.
+    /// Tasks that need no turn: jobs, and calls whose poll frees memory or the window.
     urgent: VecDeque<TaskId>,
     turns: FairQueue,
     long_steps: FairQueue,
@@ -118,6 +118,7 @@ pub(super) struct TaskState {
     pub place: Option<Place>,
     /// Its working memory, in bytes.
     pub held: usize,
+    pub has_window_turn: bool,
     pub needs_admission: bool,
     pub audit: Option<AuditResult>,
     pub is_cancelled: bool,
@@ -189,6 +190,7 @@ impl Tasks {
 
     pub(super) fn begin_run(&mut self, now: Time) {
         self.run = Run { now, ..Run::default() };
+        self.window.begin_run();
     }
 
     pub(super) fn insert_call(
@@ -291,7 +293,13 @@ impl Tasks {
             match result {
                 Ok(proposal) => {
                     self.count_wait(id, proposal.submitted);
-                    out.requests.push((proposal.ticket, proposal.request));
+                    match proposal.request {
+                        Some(request) => out.requests.push((proposal.ticket, request)),
+                        None => {
+                            self.close_ticket(proposal.ticket);
+                            self.deliver(id, Priority::Urgent, |task| task.has_window_turn = true);
+                        }
+                    }
                 }
                 Err(expired) => self.refuse(expired),
             }

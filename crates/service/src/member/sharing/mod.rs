@@ -60,3 +60,8 @@ pub(super) struct Record {
 pub(super) fn work_of_bytes(bytes: usize) -> Duration {
     Duration::from_nanos(bytes as u64)
 }
+
+/// Returns the estimated work of a command that visits this many keys when it is applied.
+pub(super) fn work_of_keys(keys: u64) -> Duration {
+    Duration::from_micros(keys)
+}

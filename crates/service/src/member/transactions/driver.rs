@@ -195,11 +195,21 @@ impl Driver {
         if cx.state().keyspaces().membership().is_some() {
             host.set_wall_clock(groups::read_clock(cx));
         }
+        let mut work = match &input {
+            Input::Client { request: synod_keyspaces::transactions::Request::Run(transaction), .. } => {
+                Some(super::work_of(transaction))
+            }
+            _ => None,
+        };
         let mut out = Outbox::default();
         host.step(cx.now, input, cx.replica.applied(), cx.state().keyspaces(), &mut out);
 
         for proposal in out.proposals {
-            self.proposals.insert(cx.submit(Request::Command(proposal.to_log())), proposal.id);
+            let ticket = cx.submit(Request::Command(proposal.to_log()));
+            self.proposals.insert(ticket, proposal.id);
+            if let Some(work) = work.take() {
+                cx.tasks.window.occupy(ticket, work);
+            }
         }
         out.messages.into_iter().for_each(|message| route(cx, message));
         out.envelopes.into_iter().for_each(|(group, envelope)| groups::send_envelope(cx, group, envelope));
