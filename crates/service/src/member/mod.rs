@@ -223,7 +223,7 @@ impl Member {
             services.logins.end_turn(polled.state.id, tasks);
 
             let began = mem::replace(&mut stopwatch, env.stopwatch());
-            tasks.charge(&mut polled.state, &turn, stopwatch.since(began));
+            tasks.charge(&mut polled.state, turn, stopwatch.since(began));
             match progress {
                 Poll::Ready(()) => tasks.remove(&polled.state, out),
                 Poll::Pending => tasks.put_back(polled),

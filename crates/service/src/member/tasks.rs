@@ -63,6 +63,8 @@ struct Run {
     /// Work of calls.
     work: Duration,
     has_made_long_step: bool,
+    /// Account of the last turn. It pays for the jobs that its call has woken.
+    last_turn: Option<Account>,
 }
 
 struct Entry {
@@ -332,17 +334,25 @@ impl Tasks {
     }
 
     /// Charges a task for its poll, which has taken the time `measured`.
-    pub(super) fn charge(&mut self, task: &mut TaskState, turn: &Turn, measured: Duration) {
+    pub(super) fn charge(&mut self, task: &mut TaskState, turn: Turn, measured: Duration) {
         let work = measured.max(POLL_WORK) + mem::take(&mut task.charged);
         task.record.work += work;
         match turn {
-            Turn::Urgent => {}
+            Turn::Urgent if !is_job(task.id) => self.turns.charge(&task.account, measured),
+            Turn::Urgent => {
+                if let Some(account) = &self.run.last_turn {
+                    self.turns.charge(account, measured);
+                    self.run.work += measured;
+                }
+            }
             Turn::Short(account) => {
-                self.turns.charge(account, work);
+                self.turns.charge(&account, work);
                 self.run.work += work;
+                self.run.last_turn = Some(account);
             }
             Turn::Long(account) => {
-                self.long_steps.charge(account, work);
+                self.long_steps.charge(&account, work);
+                self.run.last_turn = Some(account);
                 self.run.work += work;
                 self.run.has_made_long_step = true;
                 self.rests_until = self.run.now + self.run.work + work.min(REST_MAX);
