@@ -42,11 +42,11 @@ pub(super) struct Port {
 /// Serves a connection until it closes, or must make room for a newer one.
 pub(super) async fn serve(handle: Handle, port: Port, socket: std::net::TcpStream, admitted: Admitted) {
     let Ok(stream) = TcpStream::from_std(socket) else { return };
+    let own_handle = handle.clone();
+    let client = Arc::clone(admitted.client());
+    let serving = Box::pin(async move { _ = serve_client(&own_handle, &port, stream, &client).await });
     // A connection without a request is idle, also before and during its handshake.
-    tokio::select! {
-        () = admitted.must_close() => {}
-        _ = serve_client(&handle, &port, stream, admitted.client()) => {}
-    }
+    handle.executor().run_until(admitted.client(), serving, admitted.must_close()).await;
 }
 
 /// Detects a client's protocol and serves the connection. With TLS, the handshake determines the protocol.

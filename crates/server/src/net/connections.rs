@@ -18,7 +18,7 @@ use synod_protocols::Time;
 use synod_runtime::os::clock;
 use synod_runtime::task::lock;
 use synod_runtime::warnings::Warnings;
-use synod_service::member::sharing::Pool;
+use synod_service::member::sharing::{self, Client, Pool, Share};
 use synod_service::member::{ConnectionId, Limit};
 use synod_storage::files::file_limit;
 use tokio::sync::{Notify, Semaphore};
@@ -260,6 +260,15 @@ impl ClientConnection {
     /// Returns the time for each step before the first request: the first bytes, TLS, and HTTP/2's preface.
     pub(crate) fn handshake_timeout(&self) -> Duration {
         self.all.handshake_timeout
+    }
+
+    /// Returns the account that pays for the work of this connection's front end.
+    pub(super) fn work_account(&self) -> sharing::Account {
+        sharing::Account {
+            share: if self.memory.is_stranger() { Share::Stranger } else { Share::Ordinary },
+            client: self.memory.user().map_or(Client::Address(self.address), Client::User),
+            connection: self.id(),
+        }
     }
 
     /// Sets the task that drives the connection. It is woken when a response begins to wait for the client.

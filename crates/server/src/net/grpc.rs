@@ -10,7 +10,7 @@ mod messages;
 mod pacing;
 mod requests;
 
-pub(crate) use compression::Payload;
+pub(crate) use compression::{Payload, decompress};
 pub(crate) use messages::{Disconnected, Messages};
 pub(crate) use requests::{Requests, StreamedCall};
 

@@ -17,7 +17,7 @@ const DEBT_MAX: Duration = Duration::from_millis(200);
 
 /// Tasks that wait for one resource.
 #[derive(Default)]
-pub(in crate::member) struct FairQueue {
+pub struct FairQueue {
     shares: Round<Share, Round<Client, Round<ConnectionId, Line>>>,
     len: usize,
 }
@@ -46,11 +46,13 @@ struct Line {
 }
 
 impl FairQueue {
-    pub(in crate::member) fn is_empty(&self) -> bool {
+    /// True if no task waits.
+    pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(in crate::member) fn push(&mut self, account: &Account, task: TaskId) {
+    /// Adds a task behind the others of its connection.
+    pub fn push(&mut self, account: &Account, task: TaskId) {
         self.enter(account).others.push_back(task);
     }
 
@@ -60,7 +62,7 @@ impl FairQueue {
     }
 
     /// Takes the next task, with the account to [charge](FairQueue::charge) for it.
-    pub(in crate::member) fn pop(&mut self) -> Option<(Account, TaskId)> {
+    pub fn pop(&mut self) -> Option<(Account, TaskId)> {
         self.len = self.len.checked_sub(1)?;
         let (share, clients) = self.shares.serve();
         let (client, connections) = clients.serve();
@@ -70,7 +72,7 @@ impl FairQueue {
     }
 
     /// Charges an account for its turn, or for work that could not wait for one.
-    pub(in crate::member) fn charge(&mut self, account: &Account, work: Duration) {
+    pub fn charge(&mut self, account: &Account, work: Duration) {
         if !work.is_zero() {
             let clients = self.shares.flow(account.share, account.share.weight()).charge(work);
             let connections = clients.flow(account.client.clone(), 1).charge(work);
