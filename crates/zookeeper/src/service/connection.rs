@@ -413,6 +413,8 @@ impl Connection {
             (State::Greeted(request), _) => self.connect(request.clone(), turn),
             (_, None) => unreachable!("the connection is runnable"),
             (_, Some(head)) if self.admission.is_denied() && !precedes_login(head.opcode) => {
+                // The next request must not continue the parts of this one.
+                self.state = State::Idle;
                 self.conclude(Zxid(0), Err(ErrorCode::NO_AUTH), turn);
             }
             (_, Some(head)) if opcode::is_write(head.opcode) => self.propose_writes(has_room, turn),
