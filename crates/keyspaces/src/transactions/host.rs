@@ -115,7 +115,7 @@ impl Context<'_> {
     }
 
     pub(super) fn propose(&mut self, proposer: Proposer, command: Command) {
-        self.out.proposals.push(Proposal { id: ProposalId(proposer), command, guard: Bytes::new() });
+        self.out.proposals.push(Proposal { id: ProposalId(proposer), command, guard: Bytes::new(), cost: 0 });
     }
 }
 

@@ -12,6 +12,13 @@ use std::time::Duration;
 use synod_protocols::commit::KeyOp;
 use synod_protocols::{NodeId, Wire};
 
+/// Estimated cost of writing a key.
+const PUT_COST: u64 = 5;
+/// Estimated cost of loading a value of unknown size.
+const LOAD_COST: u64 = 25;
+/// Estimated cost of an operation on a prefix, besides the keys of a scan.
+const PREFIX_COST: u64 = 1_000;
+
 /// A client's transaction.
 #[derive(Clone, Debug)]
 pub struct Transaction {
@@ -34,6 +41,13 @@ impl Transaction {
     /// Creates a transaction that takes the cheapest route, without a key.
     pub fn new(branches: Vec<Branch>, timeout: Duration) -> Transaction {
         Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None, guard: Bytes::new() }
+    }
+
+    /// Estimates the work of executing the transaction, in visited keys. A KiB counts like a key.
+    pub fn cost(&self) -> u64 {
+        let cost =
+            |branch: &Branch| if let Work::Keys(ops) = &branch.work { cost_of(ops) } else { LOAD_COST };
+        self.branches.iter().map(cost).sum()
     }
 
     /// True unless the transaction reads a snapshot, or its only writes are deletions of keys.
@@ -195,6 +209,17 @@ pub(super) fn plan(
         needs_two_phases,
         guard,
     })
+}
+
+/// Returns the [cost](Transaction::cost) of the operations on one keyspace.
+pub(super) fn cost_of(ops: &[KeyOp]) -> u64 {
+    let cost = |op: &KeyOp| match op {
+        KeyOp::Put { value, .. } => PUT_COST + value.as_ref().map_or(0, Bytes::len) as u64 / 1_024,
+        KeyOp::Scan { limit, .. } => PREFIX_COST + super::ops::SCAN_KEYS.1.min(*limit),
+        _ if op.is_prefix() => PREFIX_COST,
+        _ => LOAD_COST,
+    };
+    ops.iter().map(cost).sum()
 }
 
 fn check_timeout(timeout: Duration, max: Duration) -> Result<(), HostError> {

@@ -153,23 +153,28 @@ impl Context<'_> {
     /// Same as [`Context::submit`], for a command whose execution takes this much additional work. `receiver`
     /// gets the reply, even if the command is dropped.
     pub(super) fn submit_as(&mut self, receiver: TaskId, request: Request<Query>, work: Duration) -> Ticket {
+        if request.command().is_some() && !is_job(self.task.id) {
+            return self.submit_in_turn(receiver, request, work);
+        }
         let ticket = self.tasks.ticket(Some(receiver));
-        let admitted = match request.command() {
-            Some(command) if !is_job(self.task.id) => {
-                let work = work + Proposal::work_of(command);
-                self.task.record.work += work;
-                let proposal = Proposal {
-                    ticket,
-                    request: Some(request),
-                    work,
-                    submitted: self.now,
-                    expires: self.queue_deadline(),
-                };
-                self.tasks.window.offer(&self.task.account, self.task.id, proposal).and_then(|it| it.request)
-            }
-            _ => Some(request),
-        };
-        self.out.requests.extend(admitted.map(|request| (ticket, request)));
+        self.out.requests.push((ticket, request));
+        ticket
+    }
+
+    /// Same as [`Context::submit_as`], but the command waits for the window even if this task is a job.
+    pub(super) fn submit_in_turn(
+        &mut self,
+        receiver: TaskId,
+        request: Request<Query>,
+        work: Duration,
+    ) -> Ticket {
+        let ticket = self.tasks.ticket(Some(receiver));
+        let work = work + request.command().map_or(Duration::ZERO, Proposal::work_of);
+        self.task.record.work += work;
+        let expires = self.queue_deadline();
+        let proposal = Proposal { ticket, request: Some(request), work, submitted: self.now, expires };
+        let admitted = self.tasks.window.offer(&self.task.account, self.task.id, proposal);
+        self.out.requests.extend(admitted.and_then(|it| it.request).map(|request| (ticket, request)));
         ticket
     }
 

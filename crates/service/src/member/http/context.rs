@@ -194,7 +194,7 @@ impl Context<'_, '_> {
         request: transactions::Request,
     ) -> Wait<Result<transactions::Response, HostError>> {
         let transactions::Request::Run(transaction) = request else { return self.hand_over(request) };
-        let work = member::transactions::work_of(&transaction);
+        let work = member::sharing::work_of_keys(transaction.cost().max(1));
         let began = self.now;
         let expires = self.queue_deadline().min(began + transaction.timeout.min(COORDINATOR_TIMEOUT) / 4 * 3);
         let mut transaction = Some(transaction);

@@ -3,7 +3,7 @@
 //! The log is first come, first served, and a proposal cannot be taken back. So a backlog waits here instead,
 //! where a modest client can overtake it, and where a command is dropped if its client has given up.
 //!
-//! The transactions of keyspaces are proposed by a job, in an order that must not change. So their calls wait
+//! The transactions of keyspaces are proposed by a job, which does not know their clients. So their calls wait
 //! here for a *turn* before they hand them over, and the job then counts its command without waiting.
 
 use super::{Account, FairQueue, work_of_bytes};

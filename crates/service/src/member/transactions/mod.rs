@@ -20,7 +20,6 @@ pub use interface::{
 };
 pub use url::{BadUrl, Base};
 
-use super::sharing::{work_of_bytes, work_of_keys};
 use super::{Context, TaskId, Tasks};
 use driver::Driver;
 use exchanges::Exchanges;
@@ -28,9 +27,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::Poll;
 use std::time::Duration;
 use synod_keyspaces::processes::ProcessMessage;
-use synod_keyspaces::transactions::{HostError, Input, Reply, Request, Response, Transaction, Work};
+use synod_keyspaces::transactions::{HostError, Input, Reply, Request, Response};
 use synod_keyspaces::{Limits, Retention};
-use synod_protocols::commit::{KeyOp, Message};
+use synod_protocols::commit::Message;
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
 
@@ -151,26 +150,6 @@ pub(super) fn submit(cx: &mut Context<'_>, request: Request) {
     } else {
         shared.tell(cx.tasks, Input::Client { ticket, request });
     }
-}
-
-/// Returns the estimated work of executing a transaction on keyspaces.
-pub(super) fn work_of(transaction: &Transaction) -> Duration {
-    /// Work of an operation that loads a value of unknown size.
-    const LOAD_WORK: Duration = Duration::from_micros(25);
-    /// Work of an operation on a prefix, besides that for the keys of a scan.
-    const PREFIX_WORK: Duration = Duration::from_millis(1);
-
-    let ops = transaction.branches.iter().flat_map(|branch| match &branch.work {
-        Work::Keys(ops) => &ops[..],
-        _ => &[],
-    });
-    let work = ops.map(|op| match op {
-        KeyOp::Put { value, .. } => work_of_keys(5) + work_of_bytes(value.as_ref().map_or(0, |it| it.len())),
-        KeyOp::Scan { limit, .. } => PREFIX_WORK + work_of_keys(*limit),
-        _ if op.is_prefix() => PREFIX_WORK,
-        _ => LOAD_WORK,
-    });
-    work.sum::<Duration>().max(LOAD_WORK)
 }
 
 /// Waits for the response to [`submit`].
