@@ -2,6 +2,9 @@
 //!
 //! The commands are extracted from the texts, so a new one is run without being listed here. [`SPECIAL`]
 //! lists the exceptions. The test fails if an exception has no command any more.
+//!
+//! `SYNOD_DOCUMENTS=locks.md,reference/` selects the sources whose names contain one of these texts. Their
+//! commands may then lack keys or files that other documents create. `tutorials.rs` runs the tutorials.
 
 use crate::support::{Demo, NO_ANSWER};
 use std::collections::HashSet;
@@ -107,6 +110,9 @@ const SHORT: [(&str, &str); 3] = [("--seeds", "2"), ("--for", "1s"), ("--idle", 
 const TOOLS: [&str; 10] =
     ["cargo", "cd", "bash", "curl", "etcdctl", "for", "date", "export", "mkdir", "source"];
 
+/// Pages that only repeat the help and the descriptions in the code.
+const GENERATED: [&str; 3] = ["commands.md", "http-routes.md", "metrics.md"];
+
 /// Time limit of one command in seconds. Busy machines need much of it.
 const LIMIT_S: &str = "300";
 
@@ -117,7 +123,7 @@ struct Found {
     text: String,
 }
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the repository")
 }
 
@@ -304,6 +310,7 @@ fn all() -> Vec<Found> {
             Some("md") if name == "docs/reference/http-api.md" => {
                 in_markdown(&text.replace("```console", "```other"))
             }
+            Some("md") if GENERATED.iter().any(|page| path.ends_with(page)) => Vec::new(),
             Some("md") => in_markdown(&text),
             Some("toml" | "rs") => in_comments(&text),
             _ => Vec::new(),
@@ -371,7 +378,7 @@ const PREPARED: [&str; 7] = [
 
 /// Returns a command that runs a script for at most [`LIMIT_S`] seconds. There is no limit on macOS, which
 /// has no `timeout`.
-fn bash(script: &str) -> Command {
+pub(crate) fn bash(script: &str) -> Command {
     let words: &[&str] = match cfg!(target_os = "macos") {
         true => &["bash", "-c"],
         false => &["timeout", LIMIT_S, "bash", "-c"],
@@ -481,7 +488,10 @@ fn is_alone(command: &str) -> bool {
     let alone = ["sim", "check", "shrink", "flp", "lab", "man", "completions"];
     let name = command.strip_prefix("synod ").and_then(|rest| rest.split_whitespace().next());
     let has_own_nodes = name == Some("test") && !command.contains("--endpoints");
-    has_own_nodes || matches!(treatment(command).1, Not(_)) || name.is_some_and(|name| alone.contains(&name))
+    has_own_nodes
+        || command.ends_with(" --help")
+        || matches!(treatment(command).1, Not(_))
+        || name.is_some_and(|name| alone.contains(&name))
 }
 
 #[test]
@@ -495,8 +505,12 @@ fn every_command_of_the_documents_works() {
         let is_used = all.iter().any(|found| treatment(&found.text).0 == *beginning);
         assert!(is_used, "no command begins with `{beginning}`: remove it from SPECIAL");
     }
+    let selection = std::env::var("SYNOD_DOCUMENTS").unwrap_or_default();
+    let is_selected = |found: &Found| selection.split(',').any(|part| found.source.contains(part));
+    assert!(all.iter().any(is_selected), "SYNOD_DOCUMENTS={selection} selects no command");
     let to_run = all
         .into_iter()
+        .filter(is_selected)
         .filter(|found| found.text.starts_with("synod ") || !matches!(treatment(&found.text).1, Not(_)));
     // Commands that use the shared cluster run in order. The others run beside them, each once.
     let (alone, shared): (Vec<Found>, Vec<Found>) = to_run.partition(|found| is_alone(&found.text));
@@ -543,7 +557,7 @@ fn the_example_of_cert_starts_a_cluster() {
 }
 
 /// Replaces the loopback addresses with these ports, in one pass: a new port may begin like an old one.
-fn with_addresses(text: &str, ports: [&str; 6], addresses: &[String]) -> String {
+pub(crate) fn with_addresses(text: &str, ports: [&str; 6], addresses: &[String]) -> String {
     const HOST: &str = "127.0.0.1:";
     let mut parts = text.split(HOST);
     let first = parts.next().unwrap_or_default().to_owned();

@@ -39,6 +39,7 @@ mod snapshot;
 mod switching;
 mod test_command;
 mod tls;
+mod tutorials;
 mod txn;
 mod users;
 mod verify;
