@@ -81,7 +81,7 @@ Faults:
   groups:    also cut-group
   only with --faults: power-loss, power-loss-all, clock
 
-docs/how-to/checking.md describes them, and recipes.
+docs/how-to/testing.md describes them, and recipes.
 
 Exit codes:
   0  valid: the required model holds. That is --require, or else the model

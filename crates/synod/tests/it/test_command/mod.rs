@@ -175,7 +175,7 @@ fn invalid_options_exit_with_3_and_leave_no_folder() {
 #[test]
 fn the_help_and_the_documents_name_every_workload_and_fault() {
     let help = Command::new(env!("CARGO_BIN_EXE_synod")).args(["test", "--help"]).output().expect("it runs");
-    let document = include_str!("../../../../../docs/how-to/checking.md");
+    let document = include_str!("../../../../../docs/how-to/testing.md");
     for (words, before) in [("synod --workload x", "one of "), ("synod --faults x", "Choose from ")] {
         let errors = run(words, &[]).errors;
         for name in errors.trim_end_matches(['.', '\n']).split_once(before).expect("a list").1.split(", ") {

@@ -33,7 +33,7 @@ pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     };
     let (text, file) = read().map_err(|error| format!("Cannot read {}: {error}.", path.display()))?;
     let recipe = parse(&text).map_err(|why| {
-        format!("{}: {}\nSee Recipes in docs/how-to/checking.md.", path.display(), why.trim_end())
+        format!("{}: {}\nSee Recipes in docs/how-to/testing.md.", path.display(), why.trim_end())
     })?;
     Ok(Rc::new(Recipe { directory: file.parent().unwrap_or(&file).display().to_string(), ..recipe }))
 }
