@@ -24,11 +24,11 @@ Prefer SYNOD_USER to --user: other users of the machine see the command line.";
 /// Subcommands of `synod auth`.
 #[derive(Subcommand, Debug)]
 pub enum AuthCommand {
-    /// Require a login and permissions from now on. The user `root` must exist, with the role `root`
+    /// Enable authentication. First create the user `root` with the role `root`
     Enable(Cluster),
-    /// Let every client do everything. Users and roles are kept
+    /// Disable authentication, which gives every client full access. Users and roles are kept
     Disable(Cluster),
-    /// Print if permissions are checked
+    /// Show whether authentication is enabled
     Status(Cluster),
 }
 

@@ -32,8 +32,8 @@ pub struct Delete {
     /// Delete all keys that begin with KEY
     #[arg(long, conflicts_with = "keyspace")]
     pub prefix: bool,
-    /// Delete this many keys at a time, for prefixes that are too large for one request. This is not atomic:
-    /// keys that are written meanwhile may remain
+    /// Delete this many keys per request, for a prefix that is too large for one. This is not atomic, so keys
+    /// that are written concurrently may remain
     #[arg(long, requires = "prefix", conflicts_with_all = ["keyspace", "sequencer"], value_name = "KEYS")]
     pub batch: Option<NonZeroU32>,
     #[command(flatten)]

@@ -39,7 +39,7 @@ pub struct Flp {
     /// Number of the adversary's choices to print
     #[arg(long = "limit", value_name = "NUMBER", default_value_t = 6)]
     pub show: usize,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

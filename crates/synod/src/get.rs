@@ -49,7 +49,7 @@ pub struct Get {
     /// Maximum number of keys; 0 means all
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub limit: i64,
-    /// Read the member's own state, which may be stale, without asking the other members
+    /// Read from one member without a quorum, so the result may be stale. etcd calls this a serializable read
     #[arg(long, conflicts_with = "keyspace")]
     pub allow_stale: bool,
     #[command(flatten)]

@@ -31,19 +31,19 @@ const POLL: Duration = Duration::from_millis(100);
 /// Subcommands of `synod group`.
 #[derive(Subcommand, Debug)]
 pub enum GroupCommand {
-    /// Add members that run with --group-secret-file as a group; can be repeated
+    /// Add a group whose members were started with --group-secret-file. It is safe to retry
     Add(GroupAdd),
     /// List the groups, with their sizes and loads
     List(Cluster),
-    /// Move all ranges of a group to the others, and then remove it
+    /// Remove a group after moving its ranges to the other groups
     Remove(GroupRemove),
     /// Cancel the removal of a group
     Keep(GroupRemove),
-    /// Turn the automatic splits and moves on or off
+    /// Turn automatic splitting and moving of ranges on or off
     Balance(GroupBalance),
-    /// Show what the recovery of the group at --endpoints waits for, or may have lost
+    /// Show the recovery progress and possible data loss of the group at --endpoints
     Recovery(Cluster),
-    /// Commit or abort a transaction whose outcome a recovery has lost
+    /// Resolve a transaction whose outcome was lost in a recovery
     Resolve(recovery::GroupResolve),
 }
 
@@ -56,8 +56,8 @@ pub struct GroupAdd {
     /// Copy of the new members' --group-secret-file. Required unless the group was added before
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
-    /// Most that any member's clock differs from true time. Each write takes at least twice this time.
-    /// Required for the second group
+    /// Maximum difference between any member's clock and true time. Each write takes at least twice this
+    /// long. Required when you add the second group
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub clock_error_max: Option<Duration>,
     #[command(flatten)]

@@ -18,12 +18,12 @@ Examples:
   synod keyspace list
   synod keyspace delete feed --force
 
-The guarantees and costs of the four models: docs/reference/consistency.md.";
+docs/reference/consistency.md compares the guarantees and costs of the levels.";
 
 /// Subcommands of `synod keyspace`.
 #[derive(Subcommand, Debug)]
 pub enum KeyspaceCommand {
-    /// Create a keyspace; succeeds if it already exists with this model
+    /// Create a keyspace, unless it already exists with this consistency level
     Create(KeyspaceCreate),
     /// List the keyspaces
     List(Cluster),
@@ -37,7 +37,7 @@ pub enum KeyspaceCommand {
 pub struct KeyspaceCreate {
     /// Name of the keyspace
     pub name: String,
-    /// Consistency model, which cannot be changed later
+    /// Consistency level, which cannot be changed later
     #[arg(long, alias = "model", value_enum, value_name = "LEVEL")]
     pub consistency: Level,
     #[command(flatten)]

@@ -20,7 +20,7 @@ Examples:
 pub struct LabOptions {
     #[command(subcommand)]
     pub command: Option<LabCommand>,
-    /// Address of the page
+    /// Listen address of the page
     #[arg(long = "listen-page", value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
     pub page: SocketAddr,
 }

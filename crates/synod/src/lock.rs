@@ -20,13 +20,13 @@ use tokio::time::{sleep, timeout};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # Of all machines that run this, one makes the backup at a time
+  # Only one machine at a time makes the backup
   synod lock run backup -- echo 'this is the backup'
   # Readers share a lock. Give up if a writer has it for 5 s
   synod lock run backup --shared --wait-max 5s -- echo 'reading the backup'
   # The write takes effect only while this command has the lock
   synod lock run job -- sh -c 'synod put done 1 --sequencer \"$SYNOD_SEQUENCER\"'
-  # A resource asks if its client still has the lock
+  # A resource checks that its client still holds the lock
   synod lock run job -- sh -c 'synod lock check \"$SYNOD_SEQUENCER\"'
   synod lock list
 
@@ -68,21 +68,20 @@ pub struct Lock {
     /// Share the lock with other readers
     #[arg(long)]
     pub shared: bool,
-    /// Give up if the lock is not available after this time; 0s tries once [default: wait for ever]
+    /// Maximum time to wait for the lock. With 0s, try only once [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub wait_max: Option<Duration>,
-    /// Time for which nobody gets the lock after a failure of this holder, at most 60s
+    /// Time for which the lock stays unavailable after this holder fails, at most 60s
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     pub lock_delay: Duration,
-    /// Description of this holder in lists [default: the program and the process id]
+    /// Description of this holder in `synod lock list` [default: the command and the process id]
     #[arg(long, value_name = "TEXT")]
     pub label: Option<String>,
     #[command(flatten)]
     pub holding: Holding,
     #[command(flatten)]
     pub cluster: Cluster,
-    /// Command to run, with its arguments. It gets SYNOD_SEQUENCER, and the lock's generation in
-    /// SYNOD_FENCING_TOKEN
+    /// Command to run, with its arguments. It receives the variables SYNOD_SEQUENCER and SYNOD_FENCING_TOKEN
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }

@@ -20,16 +20,15 @@ Examples:
   synod member list
   # Add a member with its addresses, and print the command that starts it
   synod member add 127.0.0.1:2680 --client-address 127.0.0.1:2679
-  # Let it vote, if it was added with --learner
+  # Make it a voter, if it was added with --learner
   synod member promote n4
-  # The disk of n3 is lost
+  # Replace n3 after its disk was lost
   synod member replace n3
   synod member remove n4
 
-A change that would leave too few reachable voters is refused. So is a removal
-that would lose data of causal or eventual keyspaces, unless it has --force. What
-to do after the loss of a disk, a machine or a majority:
-docs/how-to/members.md.";
+The cluster refuses a change that would leave too few reachable voters. Without
+--force, it also refuses to lose data of causal or eventual keyspaces. After the
+loss of a disk, a machine or the quorum, see docs/how-to/members.md.";
 
 /// Pause before retrying a change that was not made.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -49,7 +48,7 @@ pub enum MemberCommand {
     Add(MemberAdd),
     /// Replace a member whose disk or machine is lost, and print the command that starts its successor
     Replace(MemberRemoval),
-    /// Remove a member: it stops, and its data directory cannot be used again
+    /// Remove a member. It shuts down, and its data directory cannot be reused
     Remove {
         #[command(flatten)]
         options: MemberRemoval,
@@ -57,23 +56,23 @@ pub enum MemberCommand {
         #[arg(long)]
         if_exists: bool,
     },
-    /// Let a learner vote; it must have caught up
+    /// Promote a learner that has caught up to a voter
     Promote(MemberName),
 }
 
 /// Options of `synod member add`.
 #[derive(Args, Debug)]
 pub struct MemberAdd {
-    /// Address for the other members
+    /// Peer address of the new member
     #[arg(value_name = "HOST:PORT")]
     pub peers: String,
     /// Name of the member [default: n and the next number]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub name: Option<String>,
-    /// Address for clients
+    /// Client address of the new member
     #[arg(long, value_name = "HOST:PORT")]
     pub client_address: Option<String>,
-    /// Let it vote only after `synod member promote`, and not as soon as it has caught up
+    /// Keep the member a learner until `synod member promote`. By default, it votes once it has caught up
     #[arg(long)]
     pub learner: bool,
     #[command(flatten)]
@@ -94,7 +93,7 @@ pub struct MemberName {
 pub struct MemberRemoval {
     /// Name or id of the member, as in `synod member list`
     pub name: String,
-    /// Remove it even if it has the last copy of data in causal or eventual keyspaces, which are lost then
+    /// Proceed even if this loses the last copy of data in causal or eventual keyspaces
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

@@ -25,7 +25,7 @@ Examples:
   # In the etcd store, with the value as an argument or from standard input
   synod put greeting hello
   date | synod put today
-  # In a keyspace. What the session `me` has seen comes before this write
+  # In a keyspace, ordered after everything that the session `me` has seen
   synod keyspace create feed --consistency causal
   synod put post 'Is anybody there?' --keyspace feed --session me
   # Add to a counter; insert into a set, or remove from it
@@ -45,19 +45,19 @@ const VALUE_BYTES_MAX: u64 = 64 << 20;
 pub struct Put {
     /// Key to write
     pub key: String,
-    /// New value; the number to add to a counter, or an element of a set [default: read from standard input]
+    /// Value to write, number to add to a counter, or element of a set [default: standard input]
     #[arg(allow_negative_numbers = true)]
     pub value: Option<String>,
     /// Remove the element from the set
     #[arg(long, requires = "kind")]
     pub remove: bool,
-    /// Write only if the key has this value
+    /// Write only if the key has this value (compare-and-swap)
     #[arg(long = "if", value_name = "VALUE", conflicts_with = "if_absent")]
     pub condition: Option<String>,
     /// Write only if the key does not exist
     #[arg(long)]
     pub if_absent: bool,
-    /// Delete the key when this lease ends
+    /// Attach the key to this lease, so that it is deleted when the lease expires
     #[arg(long, value_name = "ID", value_parser = parse_id, conflicts_with = "keyspace")]
     pub lease: Option<i64>,
     #[command(flatten)]

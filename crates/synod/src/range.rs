@@ -20,11 +20,11 @@ The other commands need several groups. docs/how-to/groups.md has examples.";
 pub enum RangeCommand {
     /// List the ranges, with their groups, sizes and loads
     List(Cluster),
-    /// Let a range begin at a key
+    /// Split a range at a key
     Split(RangeKey),
-    /// Join the range that begins at a key with the one before it, in the same group
+    /// Merge the range that starts at a key into the previous one, which must be in the same group
     Merge(RangeKey),
-    /// Move the range that contains a key to another group, and wait for that
+    /// Move the range that contains a key to another group, and wait until it has moved
     Move {
         /// Number of the target group
         #[arg(long, value_name = "GROUP")]
@@ -39,7 +39,7 @@ pub enum RangeCommand {
 pub struct RangeKey {
     /// Name of a linearizable keyspace
     pub keyspace: String,
-    /// The key; it need not exist
+    /// Key that selects the range. It does not have to exist
     pub key: String,
     #[command(flatten)]
     pub cluster: Cluster,

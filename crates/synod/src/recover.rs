@@ -11,11 +11,11 @@ use synod_keyspaces::GroupId;
 use synod_server::{Epoch, Index, MemberAddress, Omitted, Remains, RevisionBump};
 
 pub const EXAMPLE: &str = "\
-Use this command only if a majority of the members is lost for good, with their
-disks. If they can still come back, wait for them: then no data is lost.
+Use this command only if a majority of the members and their disks are
+permanently lost. If they can come back, wait for them, which loses no data.
 
-Stop the remaining members. Then show the data of each. An empty answer changes
-nothing:
+Stop the surviving members, and inspect each one. Nothing changes if you press
+Enter at the prompt:
   synod recover n1.data --to n1-new.data
 
 Recover the member with the highest epoch, and among those the one with the
@@ -38,15 +38,15 @@ pub struct Recover {
     /// Keep only the log entries before this one, for example if applying it stops all members
     #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
     pub until: Option<u64>,
-    /// With several groups: do not wait for this group, which must never run again; can be repeated
+    /// Do not wait for this other group, which must never run again; can be repeated
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(2..))]
     pub without_group: Vec<u64>,
     #[command(flatten)]
     pub revisions: Revisions,
-    /// Recover without asking for confirmation
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -81,7 +81,7 @@ pub fn run(options: &Recover) -> Done {
     let is_asked = std::io::stdin().is_terminal() && !options.json;
     if !options.yes && !is_asked {
         return Err(Failure::Usage(
-            "Standard input is not a terminal, so nobody can confirm: add --yes to recover without asking."
+            "Standard input is not a terminal, so you cannot confirm. Add --yes to recover without asking."
                 .to_owned(),
         ));
     }

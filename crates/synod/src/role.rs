@@ -30,24 +30,24 @@ Examples:
   synod role revoke teller participant ledger
   synod role delete teller
 
-Only the role `root` may administrate. `synod user grant-role` gives a role
-to a user.";
+Administration requires the role `root`. To grant a role to a user, run
+`synod user grant-role`.";
 
 /// Subcommands of `synod role`.
 #[derive(Subcommand, Debug)]
 pub enum RoleCommand {
-    /// Add a role without permissions
+    /// Create a role without permissions
     #[command(alias = "add")]
     Create(Named),
     /// List the roles
     List(Cluster),
-    /// List the permissions of a role
+    /// Show a role's permissions
     Show(Named),
-    /// Give a permission to a role. It replaces one for the same keys
+    /// Grant a permission to a role, replacing any that it has for the same keys
     Grant(Grant),
-    /// Take a permission from a role
+    /// Revoke a permission from a role
     Revoke(Subject),
-    /// Delete a role, and take it from all users
+    /// Delete a role and revoke it from all users
     Delete(Named),
 }
 
@@ -69,18 +69,19 @@ pub struct Grant {
 pub struct Subject {
     /// Name of the role
     pub role: String,
-    /// Subject of the permission
+    /// Kind of resource that the permission covers
     #[arg(value_name = "SCOPE")]
     pub kind: Kind,
     /// Name of the keyspace or participant. For `consul-catalog`: `service` or `node`
     pub name: Option<String>,
-    /// Only the keys or names with this prefix [default for a keyspace: all keys]
+    /// Cover only the keys or names with this prefix [default for a keyspace: all keys]
     #[arg(long, conflicts_with = "key")]
     pub prefix: Option<String>,
-    /// Only this key or name
+    /// Cover only this key or name
     #[arg(long = "only", value_name = "KEY")]
     pub key: Option<String>,
-    /// For `coordinator`: id of the other cluster, the field `cluster` of its `synod status --json`
+    /// Id of the remote cluster, for the scope `coordinator`. It is the field `cluster` in that cluster's
+    /// `synod status --json`
     #[arg(long, value_name = "ID", value_parser = parse_cluster, conflicts_with_all = ["prefix", "key"])]
     pub for_cluster: Option<ClusterId>,
     #[command(flatten)]

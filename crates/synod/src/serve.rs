@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 
 pub const EXAMPLE: &str = "\
 Example: three members on one machine. All get the same list of members, each
-with its address for peers and its address for clients:
+with its peer address and its client address:
   export SYNOD_MEMBERS='
     n1=127.0.0.1:2380,127.0.0.1:2379
     n2=127.0.0.1:2480,127.0.0.1:2479
@@ -33,7 +33,7 @@ with its address for peers and its address for clients:
   synod serve --name n2 --data-dir n2.data &
   synod serve --name n3 --data-dir n3.data &
 
-Then use the cluster, with this program or with etcd's client:
+Then use the cluster, with synod or with etcdctl:
   export SYNOD_ENDPOINTS=127.0.0.1:2379,127.0.0.1:2479,127.0.0.1:2579
   synod put greeting hello
   synod get greeting

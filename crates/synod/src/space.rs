@@ -29,18 +29,19 @@ const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 /// Subcommands of `synod space`.
 #[derive(Subcommand, Debug)]
 pub enum SpaceCommand {
-    /// Discard the history of the etcd store. Watchers that lag behind must read their keys again
+    /// Compact the history of the etcd store. Watchers that lag behind must read their keys again
     Compact(Compact),
-    /// Reclaim the space of deleted data now, at one endpoint after the other
+    /// Reclaim the space of deleted data now, one endpoint at a time
     Defrag(Cluster),
-    /// End the alarms that last: those about the quota of `synod etcd`, and those that clients raised
+    /// Disarm the NOSPACE alarms that do not clear by themselves: the quota alarm of `synod etcd`, and those
+    /// raised by clients
     Disarm(Cluster),
 }
 
 /// Options of `synod space compact`.
 #[derive(Args, Debug)]
 pub struct Compact {
-    /// Number of revisions before the current one that stay readable
+    /// Number of past revisions to keep
     #[arg(long, value_name = "REVISIONS", default_value_t = 0)]
     pub keep: u32,
     #[command(flatten)]

@@ -34,7 +34,7 @@ Examples:
   # Open transactions, as a table and in detail
   synod txn list --state open
   synod txn show
-  # Abort a transaction in doubt whose coordinator is lost for good
+  # Abort a transaction in doubt whose coordinator is permanently lost
   synod txn resolve n9.2.17 --participant ledger --abort
 
 Operations at a participant, separated by `;`:
@@ -54,8 +54,8 @@ Operations at a participant, separated by `;`:
 A participant is a linearizable or sequential keyspace, or an external system.
 An HTTP service gets its work as JSON: --at shop '{\"reserve\": \"book\"}'.
 
-The command repeats its request after a lost response, with an idempotency key.
-To repeat the whole command safely, choose the key with --idempotency-key.";
+After a lost response, the command retries with the same idempotency key.
+To retry the whole command safely, choose the key with --idempotency-key.";
 
 /// Maximum size of a transaction's file in bytes. The cluster may allow less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -76,9 +76,9 @@ pub enum TxnCommand {
     Run(TxnRun),
     /// List open and manually resolved transactions
     List(TxnList),
-    /// Show participants, states, ages and locks of a transaction
+    /// Show a transaction's participants, state, age and locks
     Show(TxnShow),
-    /// Resolve a transaction in doubt manually at one participant; this can break atomicity
+    /// Resolve an in-doubt transaction manually at one participant, which can break atomicity
     Resolve(TxnResolve),
 }
 
@@ -89,7 +89,7 @@ pub struct TxnRun {
     #[arg(long, num_args = 2, value_names = ["PARTICIPANT", "OPERATIONS"], action = clap::ArgAction::Append,
           required_unless_present = "file", allow_hyphen_values = true)]
     pub at: Vec<String>,
-    /// File with the transaction as the API's JSON; - for standard input
+    /// File with the transaction in the HTTP API's JSON format, or - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "at")]
     pub file: Option<PathBuf>,
     /// Commit protocol [default: auto]
@@ -98,7 +98,7 @@ pub struct TxnRun {
     /// Read the snapshot at this version, which an earlier read has printed
     #[arg(long, value_name = "VERSION")]
     pub snapshot: Option<u64>,
-    /// Key under which the outcome is stored; a repetition gets that outcome [default: a random one]
+    /// Key that makes the command safe to retry: a retry returns the first outcome [default: random]
     #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
     pub idempotency_key: Option<String>,
     #[command(flatten)]
@@ -141,7 +141,7 @@ pub struct TxnList {
 /// Options of `synod txn show`.
 #[derive(Args, Debug)]
 pub struct TxnShow {
-    /// Name of the transaction, as in `synod txn list` [default: all open ones]
+    /// Id of the transaction, from `synod txn list` [default: all open transactions]
     pub id: Option<String>,
     #[command(flatten)]
     pub cluster: Cluster,
@@ -151,21 +151,21 @@ pub struct TxnShow {
 #[derive(Args, Debug)]
 #[command(group(clap::ArgGroup::new("decision").required(true)))]
 pub struct TxnResolve {
-    /// Name of the transaction, as in `synod txn list`
+    /// Id of the transaction, from `synod txn list`
     pub id: String,
     /// Participant at which the transaction is resolved
     #[arg(long, value_name = "NAME")]
     pub participant: String,
-    /// Let the participant commit it
+    /// Commit the transaction at this participant
     #[arg(long, group = "decision")]
     pub commit: bool,
-    /// Let the participant abort it
+    /// Abort the transaction at this participant
     #[arg(long, group = "decision")]
     pub abort: bool,
-    /// Stop sending a commit to an external participant that is lost for good
+    /// Stop sending the commit to an external participant that is permanently lost
     #[arg(long, group = "decision")]
     pub forget: bool,
-    /// Resolve without asking for confirmation
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -540,7 +540,7 @@ fn not_to_be_resolved(one: &Transaction, participant: &str) -> Option<String> {
 pub fn confirm(id: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::Usage(
-            "Standard input is not a terminal, so nobody can confirm: add --yes to proceed without asking."
+            "Standard input is not a terminal, so you cannot confirm. Add --yes to proceed without asking."
                 .into(),
         ));
     }

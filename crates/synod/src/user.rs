@@ -25,24 +25,24 @@ Examples:
   synod user delete backup
   synod user delete ann
 
-The role `root` is that of administrators. `synod role` creates others, and
-`synod auth enable` turns the checks on.";
+Administrators have the role `root`, and `synod role` creates other roles.
+Permissions are enforced only after `synod auth enable`.";
 
 /// Subcommands of `synod user`.
 #[derive(Subcommand, Debug)]
 pub enum UserCommand {
-    /// Add a user
+    /// Create a user
     #[command(alias = "add")]
     Create(UserCreate),
     /// List the users
     List(Cluster),
-    /// List the roles of a user
+    /// Show a user's roles
     Show(Named),
-    /// Change the password of a user, and end its tokens
+    /// Change a user's password, which invalidates their tokens
     Passwd(Passwd),
-    /// Give a role to a user
+    /// Grant a role to a user
     GrantRole(UserRole),
-    /// Take a role from a user
+    /// Revoke a role from a user
     RevokeRole(UserRole),
     /// Delete a user
     Delete(Named),
@@ -51,7 +51,7 @@ pub enum UserCommand {
 /// Options of a command about one user or role.
 #[derive(Args, Debug)]
 pub struct Named {
-    /// Its name
+    /// Name of the user or role
     pub name: String,
     #[command(flatten)]
     pub cluster: Cluster,
@@ -62,10 +62,10 @@ pub struct Named {
 pub struct UserCreate {
     #[command(flatten)]
     pub who: Passwd,
-    /// Log in only with a client certificate whose common name is NAME
+    /// Allow only mTLS logins, with a certificate whose common name is NAME
     #[arg(long, conflicts_with_all = ["password_env", "password_file", "sasl"])]
     pub no_password: bool,
-    /// Role of the user; can be repeated
+    /// Role to grant; can be repeated
     #[arg(long = "role", value_name = "ROLE")]
     pub roles: Vec<String>,
 }
@@ -77,7 +77,8 @@ pub struct Passwd {
     pub name: String,
     #[command(flatten)]
     pub password: PasswordSource,
-    /// Allow this password for ZooKeeper's SASL DIGEST-MD5. That stores a weak hash, so use a long random one
+    /// Also accept this password for ZooKeeper's SASL DIGEST-MD5. This stores a weak hash, so use a long
+    /// random password
     #[arg(long)]
     pub sasl: bool,
     #[command(flatten)]

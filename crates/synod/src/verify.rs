@@ -21,10 +21,10 @@ Examples:
   synod verify
   synod verify n1.data
 
-With a directory, the command compares every file with its checksums, and
-changes nothing. Without one, each member does that at the rate of its
-scrubbing, and the members compare their states. They repair the damage that
-they find, and the command waits up to two minutes for that.
+With a directory, the command verifies the checksums of all files and changes
+nothing. Without one, each member scrubs its files at the configured rate, and
+the members compare their states. They repair any corruption that they find,
+and the command waits up to two minutes for the repair.
 
 Exit codes:
   0  everything is intact

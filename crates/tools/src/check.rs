@@ -22,13 +22,13 @@ use synod_server::parse_duration;
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # A history with recorded clients of a cluster, and all of its models
+  # Record a history, and check it against all models
   synod test synod --workload keyspace-linearizable --faults none --for 2s \\
     --history history.jsonl
   synod check history.jsonl
   # One model, with a page that explains a violation
   synod check history.jsonl --model linearizable --html why.html
-  # For a build server
+  # In CI
   synod check history.jsonl --require sequential --junit report.xml
   # While the history is being recorded
   synod check history.jsonl --follow --idle 1s
@@ -72,10 +72,11 @@ const STACK_BYTES: usize = 8 << 20;
 
 /// Options of `synod check`.
 #[derive(Args, Debug)]
+#[command(mut_arg("time", |time| time.alias("time")))]
 pub struct Check {
     /// File with the history; - for standard input. The format is detected from the content
     pub file: PathBuf,
-    /// Only model to check, such as linearizable, sequential, causal or serializable [default: all]
+    /// Check only this model, such as linearizable, sequential, causal or serializable [default: all]
     #[arg(long, value_name = "MODEL")]
     pub model: Option<String>,
     /// Type of the object in the history, such as kv, queue or list-append [default: guessed from the
@@ -108,7 +109,7 @@ pub struct Judging {
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Time limit for reading the history and checking all its models
-    #[arg(long = "time-max", alias = "time", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    #[arg(long = "time-max", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub time: Duration,
     /// Memory limit of the history and its check
     #[arg(long, value_name = "SIZE", default_value = "2GiB", value_parser = size)]

@@ -46,7 +46,7 @@ Exit codes:
   0  the copy is complete and verified
   1  the source has changed, a node is unreadable, or the cluster has refused
   2  the options are invalid
-  3  the source or the cluster did not answer";
+  3  the source or the cluster did not respond";
 
 /// Size of the nodes in one log entry in bytes, unless a single node is larger.
 const STEP_BYTES_MAX: usize = 128 << 10;
@@ -66,14 +66,13 @@ pub enum ImportCommand {
 /// Options of `synod import zookeeper`.
 #[derive(Args, Debug)]
 pub struct ImportZooKeeper {
-    /// Client port of one ZooKeeper server, and the path of the subtree. With https:// before it, the options
-    /// for TLS apply
+    /// Address of one ZooKeeper server, and the path of the subtree. Prefix it with https:// for TLS
     #[arg(value_name = "HOST:PORT[/PATH]")]
     pub source: String,
-    /// User of the scheme `digest` at the source, who may read all nodes and their ACLs
+    /// User for a `digest` login at the source. It must be able to read all nodes and their ACLs
     #[arg(long, value_name = "NAME")]
     pub digest_user: Option<String>,
-    /// The same for a login with SASL DIGEST-MD5
+    /// User for a SASL DIGEST-MD5 login at the source
     #[arg(long, value_name = "NAME", conflicts_with = "digest_user")]
     pub sasl_user: Option<String>,
     #[command(flatten)]

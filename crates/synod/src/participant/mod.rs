@@ -32,13 +32,13 @@ of its options.";
 /// Subcommands of `synod participant`.
 #[derive(Subcommand, Debug)]
 pub enum ParticipantCommand {
-    /// Register an external system under a name
+    /// Add an external participant, or update its address and credentials
     Add(Box<ParticipantAdd>),
     /// List the external participants
     List(Cluster),
     /// Remove an external participant that no open transaction needs
     Remove(ParticipantRemove),
-    /// Check that an HTTP service tolerates repeated, late and concurrent requests; needs no cluster
+    /// Test, without a cluster, that an HTTP service tolerates duplicate, late and concurrent requests
     #[command(after_help = test::HELP)]
     Test(test::ParticipantTest),
 }
@@ -52,26 +52,26 @@ pub struct ParticipantAdd {
     /// PostgreSQL database that allows prepared transactions: postgres://USER@HOST/DATABASE
     #[arg(long, group = "kind", value_name = "URL")]
     pub postgres: Option<String>,
-    /// Client addresses of another Synod cluster
+    /// Client addresses of a remote Synod cluster, separated by commas
     #[arg(long, group = "kind", value_name = "HOST:PORT", value_delimiter = ',', requires = "keyspace")]
     pub remote_cluster: Vec<String>,
-    /// Keyspace of the other cluster
+    /// Keyspace in the remote cluster
     #[arg(long, value_name = "NAME", requires = "remote_cluster")]
     pub keyspace: Option<String>,
-    /// HTTP service that recognises a repeated request by its Idempotency-Key
+    /// HTTP service that deduplicates requests by their Idempotency-Key
     #[arg(long, group = "kind", value_name = "URL")]
     pub http: Option<String>,
-    /// Let the service take part in two-phase commit too
+    /// Use the service in two-phase commit as well as in sagas
     #[arg(long, requires = "http")]
     pub two_phase: bool,
     #[command(flatten)]
     pub service: ServiceCredentials,
-    /// User of the other cluster, if it checks permissions
+    /// User in the remote cluster, if it has authentication enabled
     #[arg(long, value_name = "NAME", requires = "remote_cluster")]
     pub remote_user: Option<String>,
     #[command(flatten)]
     pub password: PasswordSource,
-    /// Show the member's certificate to this participant if it asks for one
+    /// Present the member's certificate if this participant requests mTLS
     #[arg(long)]
     pub member_certificate: bool,
     #[command(flatten)]
@@ -81,13 +81,13 @@ pub struct ParticipantAdd {
 /// Credentials for an HTTP service.
 #[derive(Args, Debug)]
 pub struct ServiceCredentials {
-    /// Header of every request to the service, with its value in a variable; may be repeated
+    /// Header to send with every request, and the environment variable with its value; can be repeated
     #[arg(long, value_name = "HEADER=VARIABLE")]
     pub header_env: Vec<String>,
     /// Client certificate for the service, in PEM format
     #[arg(long, value_name = "FILE", requires = "service_key")]
     pub service_cert: Option<PathBuf>,
-    /// Private key of that certificate
+    /// Private key of --service-cert
     #[arg(long, value_name = "FILE", requires = "service_cert")]
     pub service_key: Option<PathBuf>,
 }
@@ -119,7 +119,7 @@ impl ServiceCredentials {
 pub struct ParticipantRemove {
     /// Name of the participant
     pub name: String,
-    /// Also remove an unreachable database or service. Aborted transactions may stay prepared in it
+    /// Remove the participant even if it is unreachable. Aborted transactions may stay prepared there
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

@@ -59,15 +59,16 @@ const RESUME_ADVICE: &str = "Let the saga go forward only if no service has comp
 /// Subcommands of `synod saga`.
 #[derive(Subcommand, Debug)]
 pub enum SagaCommand {
-    /// Run the saga in a file
+    /// Run a saga from a file
     Run(SagaRun),
-    /// Check the saga in a file without a cluster
+    /// Check a saga's file for errors, without a cluster
     Check(SagaCheck),
     /// List sagas, newest first
     List(SagaList),
     /// Show the steps of a saga, their failed attempts, and interventions
     Show(SagaName),
-    /// Compensate the completed steps of a saga; refused once its pivot, the point of no return, has started
+    /// Cancel a saga and compensate its completed steps, unless its pivot (the point of no return) has
+    /// started
     Cancel(SagaDecision),
     /// Start a step that waits for approval
     Approve(SagaStep),
@@ -75,7 +76,7 @@ pub enum SagaCommand {
     Retry(SagaStep),
     /// Resume a saga after a restore or a recovery
     Resume(SagaDecision),
-    /// End an unfinished action or compensation without its service; this can lose money
+    /// Resolve a step manually without contacting its service, which can leave data inconsistent
     Resolve(SagaResolve),
 }
 
@@ -84,13 +85,13 @@ pub enum SagaCommand {
 pub struct SagaRun {
     /// TOML file with the saga
     pub file: PathBuf,
-    /// Wait until the saga ends or waits for a person
+    /// Wait until the saga finishes, needs approval or is stuck
     #[arg(long)]
     pub wait: bool,
-    /// Value of one of the file's parameters; may be repeated
+    /// Set one of the file's parameters; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// Key of the saga; a repetition gets the first saga [default: a random one]
+    /// Key that makes the command safe to retry: a retry returns the first saga [default: random]
     #[arg(long, value_name = "KEY", value_parser = txn::idempotency_key)]
     pub idempotency_key: Option<String>,
     #[command(flatten)]
@@ -107,7 +108,7 @@ pub struct SagaCheck {
     /// Print the saga as the API's JSON
     #[arg(long)]
     pub json: bool,
-    /// Value of one of the file's parameters; may be repeated
+    /// Set one of the file's parameters; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
 }
@@ -115,19 +116,19 @@ pub struct SagaCheck {
 /// Options of `synod saga list`.
 #[derive(Args, Debug)]
 pub struct SagaList {
-    /// Only sagas in this state; `stuck` ones need an operator
+    /// List only sagas in this state. A `stuck` saga needs an operator
     #[arg(long, value_parser = SAGA_FILTERS)]
     pub state: Option<String>,
-    /// Only sagas with this name
+    /// List only sagas with this name
     #[arg(long)]
     pub name: Option<String>,
-    /// Only sagas with a step at this keyspace or service
+    /// List only sagas with a step at this keyspace or service
     #[arg(long, value_name = "NAME")]
     pub service: Option<String>,
-    /// Only sagas that this user has started
+    /// List only sagas started by this user
     #[arg(long, value_name = "USER")]
     pub started_by: Option<String>,
-    /// Only sagas older than this one
+    /// List only sagas older than this one
     #[arg(long, value_name = "SAGA")]
     pub after: Option<String>,
     /// Maximum number of sagas
@@ -141,21 +142,21 @@ pub struct SagaList {
 #[derive(Args, Debug)]
 #[command(group(clap::ArgGroup::new("result").required(true)))]
 pub struct SagaResolve {
-    /// Name of the saga, as in s1
+    /// Id of the saga, such as s1
     pub id: String,
     /// Step to resolve
     #[arg(long)]
     pub step: String,
-    /// The action has taken effect: continue the saga
+    /// Record that the action took effect, and continue the saga
     #[arg(long, group = "result")]
     pub done: bool,
-    /// The step has no effect, and never will: compensate the other steps
+    /// Record that the step has no effect and never will, and compensate the other steps
     #[arg(long, group = "result")]
     pub undone: bool,
     /// Output of the step for later steps
     #[arg(long, value_name = "JSON", conflicts_with = "undone", value_parser = str::parse::<Value>)]
     pub output: Option<Value>,
-    /// Resolve without asking for confirmation
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -165,7 +166,7 @@ pub struct SagaResolve {
 /// Name of a saga.
 #[derive(Args, Debug)]
 pub struct SagaName {
-    /// Name of the saga, as in s1
+    /// Id of the saga, such as s1
     pub id: String,
     #[command(flatten)]
     pub cluster: Cluster,
@@ -174,7 +175,7 @@ pub struct SagaName {
 /// Options of `synod saga cancel` and `synod saga resume`.
 #[derive(Args, Debug)]
 pub struct SagaDecision {
-    /// Name of the saga, as in s1
+    /// Id of the saga, such as s1
     pub id: String,
     /// Do not ask for confirmation if the saga was restored from a backup
     #[arg(long)]
@@ -186,7 +187,7 @@ pub struct SagaDecision {
 /// Options of `synod saga approve` and `synod saga retry`.
 #[derive(Args, Debug)]
 pub struct SagaStep {
-    /// Name of the saga, as in s1
+    /// Id of the saga, such as s1
     pub id: String,
     /// Name of the step [default: the only one to which the command applies]
     #[arg(long)]

@@ -31,7 +31,7 @@ pub struct CapOptions {
     /// Latency of each message
     #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = parse_duration)]
     pub delay: Duration,
-    /// Print the figures as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

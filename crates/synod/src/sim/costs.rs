@@ -27,7 +27,7 @@ pub struct CostsOptions {
     #[arg(long, value_name = "NUMBER", default_value_t = 2000,
           value_parser = clap::value_parser!(u32).range(1..=i64::from(COMMANDS_MAX)))]
     pub commands: u32,
-    /// Print the figures as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

@@ -38,7 +38,7 @@ pub struct Failover {
     /// Number of threads [default: the number of cores]
     #[arg(long, value_name = "NUMBER")]
     pub threads: Option<usize>,
-    /// Print the figures as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

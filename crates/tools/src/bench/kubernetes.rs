@@ -51,7 +51,7 @@ pub struct BenchKubernetes {
     /// Size of a value, such as 256 or 4KiB
     #[arg(long, value_name = "SIZE", default_value_t = 1_500, value_parser = size)]
     pub value_size: usize,
-    /// Number of keys in a page of the list; 0 reads all in one response
+    /// Maximum number of keys in each page of the list, or 0 for all
     #[arg(long, value_name = "NUMBER", default_value_t = 500)]
     pub limit: u32,
     /// Number of connections that write, each with one request in progress
@@ -67,7 +67,7 @@ pub struct BenchKubernetes {
     /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

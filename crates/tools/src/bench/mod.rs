@@ -36,7 +36,7 @@ pub const EXAMPLE: &str = "\
 Examples:
   synod bench
   synod bench --endpoints 127.0.0.1:2379 --clients 64 --outstanding 16 --for 10s
-  # With the processor time of the members
+  # With the CPU time of the members
   synod bench --server-pid $(pgrep -d, -x synod) --json
   synod bench --api zookeeper --endpoints 127.0.0.1:2181 --reads 90
   synod bench --api consul --endpoints localhost:8500
@@ -44,7 +44,9 @@ Examples:
   synod bench watchers
   synod bench leases
 
-With https:// endpoints and the options for TLS, all requests use TLS.
+--user logs in to Synod with any API, and to etcd. The user needs permission to
+read and write the keys, and the role `root` for --consistency.
+
 All keys begin with `sb-`, a random number and `/`. They are deleted at the end,
 unless --keep-keys is given.";
 
@@ -112,8 +114,8 @@ pub struct Bench {
     /// Keep the keys at the end, to fill a cluster with data
     #[arg(long)]
     pub keep_keys: bool,
-    /// Percentage of reads, of 1,000 keys that exist; the other requests are puts. Reads are linearizable, or
-    /// have the consistency of --consistency
+    /// Percentage of requests that read one of 1,000 existing keys. The rest are puts. Reads are linearizable
+    /// unless --consistency or --allow-stale is set
     #[arg(long, value_name = "PERCENT", default_value_t = 0,
           value_parser = clap::value_parser!(u8).range(..=100))]
     pub reads: u8,
@@ -123,7 +125,7 @@ pub struct Bench {
     /// Process ids of the servers, whose CPU time per request is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -131,7 +133,7 @@ pub struct Bench {
 /// Other benchmarks.
 #[derive(Subcommand, Debug)]
 pub enum BenchCommand {
-    /// Measure conditional updates, and a list in pages, as Kubernetes makes them
+    /// Measure conditional updates and paginated lists, as Kubernetes sends them
     #[command(after_help = kubernetes::EXAMPLE)]
     Kubernetes(kubernetes::BenchKubernetes),
     /// Measure how changes reach many watchers of one prefix, and how that affects writes

@@ -90,7 +90,7 @@ Exit codes:
   2  inconclusive: too few operations succeeded, a fault was missing or had no
      effect, no write succeeded after the last fault, the final reads failed,
      the test was interrupted, or the check reached a limit
-  3  the options are invalid, or the system did not start or answer";
+  3  the options are invalid, or the system did not start or respond";
 
 /// Options of `synod test`.
 #[derive(Args, Debug)]
@@ -101,14 +101,14 @@ pub struct Test {
     /// --endpoints: etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,
-    /// Additional arguments for each node's program
+    /// Additional arguments for each node's binary
     #[arg(last = true)]
     arguments: Vec<String>,
-    /// Operations of the clients; see below
+    /// Workload of the clients, from the list below
     #[arg(long, value_name = "NAME")]
     workload: Option<String>,
     /// Faults, separated by commas, or none [default: see below]
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     faults: Vec<String>,
     /// Duration of each fault. One that disables the leader lasts at least until a failover, for up to 60s
     /// [default: about 3s, and 1s for kills]
@@ -136,7 +136,7 @@ pub struct Test {
     /// Number of nodes, from 1 to 9 [default: 3 for synod, etcd, zookeeper and consul]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=targets::NODES_MAX as i64))]
     nodes: Option<u8>,
-    /// Program of the nodes [default: etcd, java, consul or postgres from PATH, or this program]
+    /// Binary that the nodes run [default: etcd, java, consul or postgres from PATH, or this binary]
     #[arg(long = "binary", value_name = "FILE")]
     program: Option<PathBuf>,
     /// Consensus protocol of synod: raft, multi-paxos, zab or viewstamped [default: raft]

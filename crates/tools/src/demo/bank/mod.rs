@@ -101,7 +101,7 @@ pub struct DemoBank {
     /// Directory for the cluster's data [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Print the outcome as one line of JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
