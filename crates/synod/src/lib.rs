@@ -39,6 +39,8 @@ mod participant;
 mod put;
 mod range;
 mod recover;
+#[cfg(test)]
+mod reference;
 #[cfg(feature = "tools")]
 mod replay;
 mod role;
