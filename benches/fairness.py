@@ -89,7 +89,7 @@ def measure_overload(clients, seconds):
             ['synod', 'bench', '--json', '--keep-keys', f'--endpoints={endpoints}', f'--clients={clients}',
              f'--outstanding={outstanding}', f'--for={seconds}s', f'--warmup={seconds / 5}s'],
             stdout=subprocess.PIPE).stdout
-        return json.loads(report)['operations_per_second']
+        return json.loads(report)['operations-per-second']
 
     rates = {outstanding: rate(outstanding) for outstanding in (1, 4, 16, 64)}
     peak = max(rates.values())

@@ -34,6 +34,7 @@ pub enum Api {
 
 /// Relative frequency of each operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Mix {
     /// Puts.
     pub put: u32,
@@ -52,7 +53,7 @@ impl Default for Mix {
 
 /// End of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "kebab-case")]
 pub enum Limit {
     /// Duration, without the warm-up.
     Time(Duration),
@@ -73,6 +74,7 @@ impl fmt::Debug for Credential {
 
 /// Options of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Options {
     /// API of the endpoints.
     pub api: Api,
@@ -140,6 +142,7 @@ impl Default for Options {
 
 /// A load level: connections and concurrent calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Row {
     /// Number of connections.
     pub clients: usize,

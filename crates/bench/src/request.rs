@@ -8,7 +8,7 @@ use crate::hpack;
 
 /// An operation of the load generator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "kebab-case")]
 pub enum Operation {
     /// `KV.Put` of one key.
     Put,

@@ -155,15 +155,15 @@ fn report(options: &Flp, found: &Findings) -> Value {
             "decided": run.last.decided().map(u8::from),
             "open": run.bivalence.is_some(),
             "served": run.served,
-            "waited_steps_max": run.waited_max,
+            "waited-steps-max": run.waited_max,
             "turns": run.turns.iter().take(options.show).map(turn).collect::<Vec<_>>(),
         },
-        "ben_or": {
+        "ben-or": {
             "rounds": found.coins.iter().map(|run| run.rounds).collect::<Vec<_>>(),
             "undecided": found.coins.iter().filter(|run| run.last.decided().is_none()).count(),
         },
         "bounded": found.bounded.iter().map(|(delay_ms, times)| {
-            json!({"delay_ms": delay_ms, "decided_ms": millis(times)})
+            json!({"delay-ms": delay_ms, "decided-ms": millis(times)})
         }).collect::<Vec<_>>(),
     })
 }

@@ -48,7 +48,7 @@ pub fn run(options: &CapOptions) -> Done {
     let all: Vec<Cap> = Level::ALL.into_iter().map(|level| cap(level, &what)).collect();
     match options.json {
         true => {
-            let text = serde_json::to_string_pretty(&all).map_err(|e| Failure::No(e.to_string()))?;
+            let text = serde_json::to_string(&all).map_err(|e| Failure::No(e.to_string()))?;
             println!("{text}");
         }
         false => table(&all, &what),

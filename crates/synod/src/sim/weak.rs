@@ -144,7 +144,7 @@ fn matrix(options: &Weak) -> Done {
     };
     let cells = with_progress(|watch| matrix.run(watch));
     match options.json {
-        true => println!("{}", serde_json::to_string_pretty(&cells).map_err(|e| Failure::No(e.to_string()))?),
+        true => println!("{}", serde_json::to_string(&cells).map_err(|e| Failure::No(e.to_string()))?),
         false => print_matrix(&matrix, &cells),
     }
     let unexpected = cells.iter().filter(|cell| !cell.as_expected).count();

@@ -79,6 +79,7 @@ pub struct BenchLeases {
 
 /// Results of the measurement.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 struct Report {
     leases: u32,
     ttl_seconds: u64,

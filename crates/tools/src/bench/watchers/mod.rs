@@ -99,6 +99,7 @@ struct Row {
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 struct Events {
     events_per_second: f64,
     /// From the start of the put until a watcher has received the event.
@@ -269,7 +270,7 @@ fn print(options: &BenchWatchers, delivery: &Delivery, rows: &[Row]) {
     if options.json {
         let json = json!({
             "watchers": options.watchers, "connections": options.connections, "rate": options.rate,
-            "value_bytes": options.value_size, "changes": changes, "events": received, "missing": missing,
+            "value-bytes": options.value_size, "changes": changes, "events": received, "missing": missing,
             "repeated": repeated, "loads": rows,
         });
         println!("{json}");
