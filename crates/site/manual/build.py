@@ -49,6 +49,10 @@ class Book:
         target = (chapter.parent / name).resolve()
         if target.is_dir():
             return f'{text} (`{target.relative_to(ROOT)}`)'
+        if not target.exists():
+            sys.exit(f'{chapter} links to {name}, which does not exist. Correct the link.')
+        if target.suffix == '.md' and target not in self.chapters:
+            sys.exit(f'{chapter} links to {name}, which is not in the manual. List it in {INDEX}.')
         if target.suffix in IMAGES:
             self.write(self.place(target), target.read_bytes())
         elif target not in self.chapters:
