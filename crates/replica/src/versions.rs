@@ -31,6 +31,9 @@ use bytes::Bytes;
 /// commands begin with the version of their envelope.
 const RAISE: u8 = 3;
 
+/// Part of the reason with which a member stops at an unknown entry.
+pub const NOT_UNDERSTOOD: &str = "is not understood by this release";
+
 /// Range of versions that a program supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {

@@ -7,7 +7,7 @@ use crate::dedup::{self, Sender, Verdict};
 use crate::interface::*;
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
-use crate::versions::{Versions, raised};
+use crate::versions::{NOT_UNDERSTOOD, Versions, raised};
 use bytes::Bytes;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -191,7 +191,7 @@ impl<S: StateMachine> Replica<S> {
 #[cold]
 fn not_understood(index: Index, versions: Versions) -> String {
     format!(
-        "entry {index} of the log is not understood by this release, which supports format versions up to \
+        "entry {index} of the log {NOT_UNDERSTOOD}, which supports format versions up to \
          {}: use a newer release of Synod, with the same data directory",
         versions.newest
     )

@@ -9,7 +9,7 @@ use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
 use std::hash::Hasher;
 use synod_etcd::{Command, Refusal, service};
-use synod_replica::Outcome;
+use synod_replica::{ClientError, Outcome};
 use synod_service::member::{FIRST_TICKET, Rejection, Request, Response, etcd};
 
 /// Timeout of a client operation, in election timeouts.
@@ -112,6 +112,10 @@ impl Cluster<'_> {
             self.each_workload(|workload, cluster| workload.on_reply(cluster, index, &reply));
         }
         if reply.ticket >= FIRST_TICKET {
+            if matches!(reply.outcome, Outcome::Failed(ClientError::UnknownCommand)) {
+                let why = format!("n{} cannot decode a command of its own services", index + 1);
+                self.violation("valid requests are accepted", why);
+            }
             self.on_member_reply(index, reply);
         } else if reply.ticket.0 < SUBMITTED_FROM
             && let Some(attempt) = operator::attempt_of(reply.ticket)

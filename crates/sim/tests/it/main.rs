@@ -19,6 +19,7 @@ mod services;
 mod space;
 mod swarm;
 mod topologies;
+mod upgrades;
 mod watches;
 mod weak;
 mod world;

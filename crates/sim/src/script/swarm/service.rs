@@ -126,7 +126,7 @@ fn draw_workloads(script: &mut Script, rng: &mut Rng) {
             Api::Locks | Api::Consul | Api::ZooKeeper => 3,
             Api::Keyspaces => 5,
             Api::Ranges => 7,
-            Api::Greedy | Api::Recovery => continue,
+            Api::Greedy | Api::Recovery | Api::Upgrades => continue,
         };
         script.apis.extend(rng.chance(1, rarity * one_in).then_some(api));
     }
@@ -137,7 +137,8 @@ fn draw_workloads(script: &mut Script, rng: &mut Rng) {
 }
 
 fn draw_topology(script: &mut Script, rng: &mut Rng) {
-    if script.apis.contains(&Api::Ranges) || rng.chance(1, 10) {
+    let one_in = if script.apis.contains(&Api::Upgrades) { 2 } else { 10 };
+    if script.apis.contains(&Api::Ranges) || rng.chance(1, one_in) {
         script.groups = pick(rng, &[2, 3, 3, 3]);
     }
     script.has_remote_cluster = script.apis.contains(&Api::Keyspaces) && rng.chance(3, 4);
