@@ -86,7 +86,7 @@ kinds! {
         code: "corrupt",
         severity: Critical,
         title: "{member} has damaged data that it cannot repair",
-        remedy: "Keep all data directories, and follow \"The alarm CORRUPT\" in docs/how-to/integrity.md.",
+        remedy: "Keep all data directories, and follow \"The CORRUPT alarm\" in docs/how-to/integrity.md.",
     }
     LOG_DAMAGED {
         code: "log-damaged",
