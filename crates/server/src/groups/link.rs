@@ -22,7 +22,7 @@ use tokio::time::timeout;
 pub(crate) const MARK: u8 = 0;
 /// Version of the handshake and the framing. Another one is refused. Messages follow the cluster's version,
 /// which is the first byte of each request.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 const PREFACE: [u8; 2] = [MARK, FORMAT];
 
 /// Maximum size of a message from an unknown key, in bytes. A larger one closes the link.
