@@ -29,7 +29,7 @@ pub(super) fn create_nodes(options: &Options, login: &Login) -> Done {
     });
     block_on(apply(options, login, creations)).map_err(|why| {
         Failure::Unreachable(format!(
-            "Cannot create the nodes below {} ({why}). Check --user, and that --endpoints has ZooKeeper ports.",
+            "Cannot create the nodes below {} ({why}). Check --user and the ZooKeeper ports in --endpoints.",
             parent(options)
         ))
     })
