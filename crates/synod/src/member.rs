@@ -178,7 +178,7 @@ fn replaced(old: u64, name: &str, added: &Added) -> Vec<u64> {
 pub struct New {
     pub name: String,
     pub peers: String,
-    pub client_address: Option<String>,
+    pub clients: Option<String>,
     pub learner: bool,
     /// True if it replaces the members with this name, which are removed afterwards.
     pub replaces: bool,
