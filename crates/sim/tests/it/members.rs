@@ -95,6 +95,13 @@ fn leadership_is_handed_over_by_name_in_every_protocol() {
 }
 
 #[test]
+fn a_transfer_without_another_voter_does_not_block_later_changes() {
+    let outcome = run("nodes 1\nfor 2s\nsettle 10s\nat 1s transfer\nat 1s add n2");
+    assert!(outcome.passed(), "{outcome}");
+    assert_eq!(done(&outcome), ["add n2: done"]);
+}
+
+#[test]
 fn a_lost_disk_comes_back_under_a_new_name() {
     for protocol in protocols("viewstamped") {
         let outcome = run(&format!(
