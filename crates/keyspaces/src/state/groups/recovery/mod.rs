@@ -187,7 +187,9 @@ impl Keyspaces {
             Message::Decide { txn, decision, .. } if *decision == Decision::Abort => {
                 if let Some(affected) = self.recovery.affected(*txn) {
                     *decision = affected.decision?;
-                } else if let Some(orphan) = self.recovery.orphan(*txn) {
+                } else if let Some(orphan) = self.recovery.orphan(*txn)
+                    && GroupId::of_participant(to).is_none()
+                {
                     *decision = orphan.decision?;
                 } else if self.is_suspect(*txn, to) {
                     return None;

@@ -66,9 +66,10 @@ impl TransactionHost {
             self.queue.end_contender(txn, from);
         }
         let version = match message {
-            // Without a version, all have acknowledged the commit.
+            // Without a version, all have acknowledged the commit. One that only a recovery's report has is
+            // still needed, because its participant may be recovered later and lose it.
             Message::Decide { txn, decision: Decision::Commit, .. } => {
-                context.state.decided_version(txn).ok()??
+                context.state.decided_version(txn).ok()?.or(context.state.recovery().commit_version(txn))?
             }
             Message::Prepare { txn, .. } => {
                 let job = self.processes.ticket_of(txn).and_then(|id| self.queue.running.get(&id));
