@@ -8,6 +8,7 @@ use crate::handle::{Call, Handle};
 use crate::net::Caller;
 use crate::net::grpc::{self, Payload, Responder};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use synod_etcd::Refusal;
 use synod_etcd::service::Rpc;
 use synod_protocols::Time;
@@ -57,6 +58,9 @@ async fn decompress(
 ) {
     let connection = responder.connection();
     let unpacked = within(caller.deadline, async {
+        if responder.abandoned().now_or_never().is_some() {
+            return Err(Refusal::CANCELLED);
+        }
         if let Some(message) = payload.unpack_if_small()? {
             return Ok(message);
         }
