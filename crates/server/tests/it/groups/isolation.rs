@@ -5,6 +5,38 @@ use crate::external::web::Served;
 use std::sync::Arc;
 use synod_protocols::Rng;
 
+/// The participant `shop`, which votes only when it is allowed to.
+pub(super) struct SlowShop {
+    _served: Served,
+    is_asked: Arc<AtomicBool>,
+    pub(super) may_vote: Arc<AtomicBool>,
+}
+
+impl SlowShop {
+    pub(super) fn register(first: &str) -> SlowShop {
+        let is_asked = Arc::new(AtomicBool::new(false));
+        let may_vote = Arc::new(AtomicBool::new(false));
+        let shared = [&is_asked, &may_vote].map(Arc::clone);
+        let shop = Served::start(move |request| {
+            let [is_asked, may_vote] = shared.clone();
+            async move {
+                while request.path == "/prepare" && !may_vote.load(Ordering::Relaxed) {
+                    is_asked.store(true, Ordering::Relaxed);
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                Some((200, None, r#"{"prepared": []}"#.to_owned()))
+            }
+        });
+        succeed(
+            first,
+            "PUT",
+            "/v1/participants/shop",
+            &json!({"kind": "http", "url": shop.url, "two-phase": true}),
+        );
+        SlowShop { _served: shop, is_asked, may_vote }
+    }
+}
+
 fn read(endpoint: &str, rest: &str) -> Value {
     succeed(endpoint, "GET", &format!("/v1/keyspaces/bank/keys{rest}"), &Value::Null)
 }
@@ -96,25 +128,7 @@ fn a_removal_and_a_move_wait_for_space_instead_of_filling_their_target() {
 #[test]
 fn a_move_waits_for_a_slow_transaction_without_freezing_its_range() {
     let (_clusters, [first, _]) = divided();
-    let is_asked = Arc::new(AtomicBool::new(false));
-    let may_vote = Arc::new(AtomicBool::new(false));
-    let shared = [&is_asked, &may_vote].map(Arc::clone);
-    let shop = Served::start(move |request| {
-        let [is_asked, may_vote] = shared.clone();
-        async move {
-            while request.path == "/prepare" && !may_vote.load(Ordering::Relaxed) {
-                is_asked.store(true, Ordering::Relaxed);
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            Some((200, None, r#"{"prepared": []}"#.to_owned()))
-        }
-    });
-    succeed(
-        &first,
-        "PUT",
-        "/v1/participants/shop",
-        &json!({"kind": "http", "url": shop.url, "two-phase": true}),
-    );
+    let shop = SlowShop::register(&first);
     let slow = json!({"timeout-ms": 60_000, "branches": [
         {"participant": "bank", "work": [{"add": {"key": "a", "by": 1}}]},
         {"participant": "shop", "work": [{}]},
@@ -122,12 +136,12 @@ fn a_move_waits_for_a_slow_transaction_without_freezing_its_range() {
 
     std::thread::scope(|scope| {
         scope.spawn(|| succeed(&first, "POST", "/v1/transactions", &slow));
-        until("the shop is asked", || is_asked.load(Ordering::Relaxed).then_some(()));
+        until("the shop is asked", || shop.is_asked.load(Ordering::Relaxed).then_some(()));
         begin_move(&first, "a", 2);
         waits_for(&first, "/moving", "transaction");
         commit(&first, &json!([{"put": {"key": "b", "value": "meanwhile"}}]));
         waits_for(&first, "/moving", "transaction");
-        may_vote.store(true, Ordering::Relaxed);
+        shop.may_vote.store(true, Ordering::Relaxed);
     });
     move_range(&first, "a", 2);
     assert_eq!(read(&first, "/b")["value"], "meanwhile");
