@@ -28,7 +28,7 @@ impl Release {
         if script.apis.contains(&Api::Upgrades) { Release::Next } else { Release::Current }
     }
 
-    pub(super) fn versions(self) -> Versions {
+    pub(crate) fn versions(self) -> Versions {
         match self {
             Release::Current => Versions::SUPPORTED,
             Release::Next => Versions { newest: NEXT_VERSION, ..Versions::SUPPORTED },

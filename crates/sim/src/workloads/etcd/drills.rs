@@ -166,6 +166,7 @@ impl Etcd {
             (SPARE_KEY, secret),
             skip,
             &Default::default(),
+            member.release.versions(),
         ) {
             Err(BootstrapError::Blank) if (revision, stored) == (1, 0) => return Ok(()),
             Err(BootstrapError::NoAddress) if !cluster.run.script.identity => return Ok(()),
