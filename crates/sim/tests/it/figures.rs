@@ -29,7 +29,7 @@ fn a_command_costs_one_round_trip_and_one_sync_in_sequence_at_the_least() {
 
 #[test]
 fn many_commands_share_messages_and_syncs() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("raft") {
         let Costs { alone, together, .. } = costs(protocol, 3, 500).expect("the protocol is known");
         assert!(together.syncs < alone.syncs / 5.0, "{protocol}: {together:?}");
         assert!(together.messages < alone.messages, "{protocol}: {together:?}");
