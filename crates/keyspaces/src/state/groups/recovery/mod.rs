@@ -108,7 +108,9 @@ pub struct Recovery {
     orphans: Vec<Orphan>,
 }
 
-wire_format!(struct Recovery { succession, pending, report, is_retired, inherited, fences, suspects, orphans });
+wire_format!(struct Recovery {
+    succession, pending, report, is_retired, inherited, fences, suspects, orphans
+});
 
 impl Recovery {
     /// True if this state continues that of a survivor.
