@@ -48,6 +48,8 @@ pub(super) struct Holder {
     pub paused_until: Mutex<Time>,
     /// Held while a read that had no room is repeated.
     pub rereads: tokio::sync::Mutex<()>,
+    /// Held during a long decompression, so that the client's share does not fill with unfinished ones.
+    pub decompression: tokio::sync::Mutex<()>,
 }
 
 /// The memory of one connection.

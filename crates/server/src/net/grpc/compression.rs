@@ -15,8 +15,6 @@ use tokio::task::yield_now;
 
 /// Maximum size of the input for one part of a decompression, in bytes. The library bounds its output.
 const PART_BYTES: usize = 4 << 10;
-/// Approximate memory of the decoder, in bytes.
-const DECODER_BYTES: usize = 80 << 10;
 
 /// A message as it has arrived. It stays compressed until its receiver has checked the client.
 pub(crate) struct Payload {
@@ -54,13 +52,15 @@ impl Payload {
     pub(super) async fn unpack(&self, memory: &mut Charge) -> Result<Bytes, Refusal> {
         let Some(encoding) = self.encoding else { return Ok(self.bytes.clone()) };
         encoding.check()?;
+        let client = memory.account().client();
+        let _turn = client.decompression.lock().await;
         memory.room(self.plain_bytes_max).await;
-        let fixed_bytes = memory.bytes() + DECODER_BYTES;
+
+        let fixed_bytes = memory.bytes();
         let mut gzip = Gzip::new(&self.bytes, self.plain_bytes_max);
         while gzip.read_part()? {
             memory.set(fixed_bytes + gzip.decoder.get_ref().len());
             yield_now().await;
-            memory.room(0).await;
         }
         let message = gzip.finish()?;
         memory.set(fixed_bytes + message.len());
