@@ -7,12 +7,14 @@ import os
 import pathlib
 import re
 import ssl
+import urllib.request
 
 import jks
 from kazoo.testing.common import ZookeeperCluster
 from OpenSSL import crypto
 
 import lib
+import servers
 
 _sign, _save, _start = crypto.X509.sign, jks.KeyStore.save, ZookeeperCluster.start
 
@@ -35,10 +37,11 @@ def save(store, path, password):
 def start(cluster):
     _start(cluster)
     # The shim serves Synod's own API on the port for elections.
-    endpoints = ','.join(f'127.0.0.1:{server.server_info.election_port}' for server in cluster)
+    endpoint = f'127.0.0.1:{cluster[0].server_info.election_port}'
     for user, password in re.findall(r'user_(\w+)="(.*)"', cluster[0].jaas_config or ''):
+        servers.until(lambda: urllib.request.urlopen(f'http://{endpoint}/readyz', timeout=5).read(), 100)
         command = f'synod user create {user} --sasl --password-env PASSWORD --timeout 60s'
-        lib.quiet(*command.split(), env={**os.environ, 'SYNOD_ENDPOINTS': endpoints, 'PASSWORD': password})
+        lib.quiet(*command.split(), env={**os.environ, 'SYNOD_ENDPOINTS': endpoint, 'PASSWORD': password})
 
 
 crypto.X509.sign, jks.KeyStore.save = sign, save
