@@ -143,7 +143,7 @@ fn restored_members_keep_all_data_after_a_kill_or_a_power_loss_during_their_adop
         let kept_percent = 50 * rng.below(3);
         eprintln!("keeps {kept_percent} % before call {sync}, which syncs {:?}", calls[sync].synced_path());
         let mut crashed = files.clone();
-        crashed.lose_power(&mut || rng.chance(kept_percent, 100));
+        crashed.lose_power_with_atomic_renames(&mut || rng.chance(kept_percent, 100));
         crashed.write_to(&root).expect("written");
 
         machine.run(0, ": >log");
