@@ -23,8 +23,8 @@ use synod_replica::map::OrderedMap;
 const PAST_RANGE_COST: u64 = 6_250;
 /// Estimated cost of loading a value of unknown size. Looking its size up would slow down common commands.
 const LOAD_COST: u64 = 50;
-/// The same for a value that is also written again.
-const REWRITE_COST: u64 = 1_000;
+/// The same for a value that is also written again. Such puts are rare, so this assumes a large one.
+const REWRITE_COST: u64 = 6_000;
 /// Estimate at which the search for more values ends.
 const ESTIMATE_MAX: u64 = 32_000;
 
