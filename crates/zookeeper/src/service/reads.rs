@@ -8,8 +8,8 @@ use crate::protocol::{Acl, ErrorCode, Event, EventKind, Request, Response, Sessi
 use crate::tree::{Failure, LIST_PART_BYTES, LongList, Lookups, separate};
 use std::collections::BTreeMap;
 
-/// Maximum memory of the lists of children in a `multiRead`, in bytes. It is atomic, so it cannot yield.
-const MULTI_LIST_BYTES_MAX: u64 = 4 << 20;
+/// Maximum memory of the results of a `multiRead`, in bytes. It is atomic, so it cannot yield.
+const MULTI_READ_BYTES_MAX: u64 = 4 << 20;
 
 /// A connection during a read.
 pub(super) struct Reader<'a, 'b> {
@@ -105,16 +105,13 @@ impl Reader<'_, '_> {
     fn multi_read(&mut self, operations: &[Request]) -> Result<Response, Failure> {
         let mut results = Vec::new();
         let mut bytes = 0;
-        let mut list_room = self.turn.config.limits.result_bytes_max.min(MULTI_LIST_BYTES_MAX);
+        let bytes_max = self.turn.config.limits.result_bytes_max.min(MULTI_READ_BYTES_MAX);
         for operation in operations {
             // As in ZooKeeper, these reads set no watches.
-            let result = separate(self.lookups.execute(operation, list_room))?;
-            if let Ok(list @ Response::Children(..)) = &result {
-                list_room = list_room.checked_sub(list.bytes() as u64).ok_or(Limit::ReplySize)?;
-            }
+            let result = separate(self.lookups.execute(operation, bytes_max))?;
             bytes += result.as_ref().map_or(0, Response::bytes);
             let is_large = (bytes + self.lookups.acl_bytes) as u64 > self.turn.config.limits.result_bytes_max;
-            if is_large || result == Err(ErrorCode::MARSHALLING) {
+            if is_large || bytes as u64 > bytes_max || result == Err(ErrorCode::MARSHALLING) {
                 return Err(Limit::ReplySize.into());
             }
             results.push(result);

@@ -109,12 +109,15 @@ fn a_long_list_yields_and_has_the_changes_between_its_parts() {
 }
 
 #[test]
-fn a_multi_read_cannot_repeat_a_list_without_end() {
+fn a_multi_read_cannot_repeat_a_list_or_a_value_without_end() {
     let mut member = Member::new();
     let id = member.connect();
     member.run(id, &[create(&format!("/{}", "x".repeat(60_000)), 0)]);
-    let replies = member.run(id, &[Request::MultiRead(vec![list("/"); 100])]);
-    assert_eq!(replies, [ErrorCode::MARSHALLING.to_string()]);
+    member.run(id, &[set("/", &"x".repeat(60_000))]);
+    for read in [list("/"), get("/")] {
+        let replies = member.run(id, &[Request::MultiRead(vec![read; 100])]);
+        assert_eq!(replies, [ErrorCode::MARSHALLING.to_string()]);
+    }
 }
 
 #[test]
