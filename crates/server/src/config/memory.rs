@@ -49,6 +49,14 @@ impl Config {
         (self.memory_bytes() / 4).clamp(128 * MIB, 256 * MIB)
     }
 
+    /// Returns the limit on a result of Consul's API. Its JSON needs several times as much memory, so a small
+    /// budget halves the default.
+    pub(crate) fn consul_result_bytes_max(&self) -> u64 {
+        let is_default = self.result_size_max == Config::default().result_size_max;
+        let is_small = self.memory_bytes() < 1_024 * MIB;
+        if is_default && is_small { self.result_size_max / 2 } else { self.result_size_max }
+    }
+
     /// Returns the replica's limit on waiting requests. It is above what clients have memory for.
     pub(crate) fn replica_requests_max(&self) -> usize {
         (self.memory_bytes() >> 13).min(1 << 24) as usize

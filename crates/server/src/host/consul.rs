@@ -36,7 +36,7 @@ pub(super) fn settings(config: &Settings<Config>) -> consul::Config {
         dns_user: config.consul_dns_user.clone(),
         limits: Limits {
             records_max: config.txn_keys_max,
-            bytes_max: config.result_size_max,
+            bytes_max: config.consul_result_bytes_max(),
             count_max: config.consul_records_max,
             ..Limits::default()
         },

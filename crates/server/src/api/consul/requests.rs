@@ -32,7 +32,7 @@ pub(crate) async fn answer(
     // The box is freed before a query blocks.
     let submitted = Box::pin(submit(handle, caller, mount, request)).await;
     let response = match submitted {
-        Ok(submitted) => submitted.finish().await,
+        Ok(submitted) => submitted.finish(caller).await,
         Err(reply) => response(reply),
     };
 
@@ -125,7 +125,7 @@ async fn submit(
 
 impl Submitted {
     /// Keeps the call open until its result is encoded, because the member counts its memory until then.
-    async fn finish(self) -> http::Response<Content> {
+    async fn finish(self, caller: &Caller) -> http::Response<Content> {
         let result = match self.call.next().await {
             Output::Part(member::Response::Consul(result))
             | Output::End(Ok(member::Response::Consul(result))) => result,
@@ -138,7 +138,9 @@ impl Submitted {
             (Response::Read(result, freshness), Rendering::View(view)) => {
                 return with_freshness(response(render_shared(view, result).await), freshness);
             }
-            (Response::Written(result), Rendering::View(view)) => render(view, result).await,
+            (Response::Written(result), Rendering::View(view)) => {
+                render(view, result, &caller.connection.memory).await
+            }
             (Response::Cluster(cluster), Rendering::Description(description)) => {
                 description.reply(&self.site, &cluster)
             }
