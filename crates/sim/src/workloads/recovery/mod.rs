@@ -7,6 +7,7 @@
 //! | invariant | checked |
 //! |---|---|
 //! | at most one group serves a key | after each applied entry |
+//! | a recovered group serves nothing before it has reconciled | for each read |
 //! | a recovered group refuses the versions of its lost history | when it resumes |
 //! | an acknowledged write is missing only where a report says that it may be | after the faults |
 //! | a half-applied transaction is in a report, if the reports are exhaustive | after the faults |
@@ -33,6 +34,7 @@ use synod_api::groups::{ChangeRange, RangeAction};
 use synod_api::recovery::DecideTransaction;
 use synod_api::transactions::Decision;
 use synod_etcd::proto::etcdserverpb::AuthRoleAddRequest;
+use synod_keyspaces::reads::Keys;
 use synod_keyspaces::{Affected, Model};
 use synod_protocols::Rng;
 use synod_protocols::commit::KeyOp;
@@ -71,6 +73,8 @@ pub(super) struct Recoveries {
     disasters: Option<Vec<Disaster>>,
     writes: Vec<Write>,
     open: BTreeMap<TaskId, usize>,
+    /// Reads that were sent to a member before it had reconciled.
+    early_reads: BTreeSet<TaskId>,
     /// Position of the first write after the faults.
     last_writes: Option<usize>,
     owners: audit::Owners,
@@ -115,6 +119,7 @@ impl Recoveries {
             disasters: None,
             writes: Vec::new(),
             open: BTreeMap::new(),
+            early_reads: BTreeSet::new(),
             last_writes: None,
             owners: Default::default(),
             open_work: OpenWork::default(),
@@ -143,6 +148,20 @@ impl Recoveries {
                 root(),
                 member::Request::Etcd(etcd_call("/etcdserverpb.Auth/RoleAdd", &role)),
             );
+        }
+    }
+
+    /// Reads all ranges at the members that are reconciling. These reads need no other group.
+    fn read_early(&mut self, cluster: &mut Cluster<'_>) {
+        for member in 0..cluster.nodes.len() as u8 {
+            if !is_reconciling(cluster, member) {
+                continue;
+            }
+            for place in PLACES {
+                let mut read = Request::read(place.keyspace, &Keys::One(place.anchor.into()), None);
+                read.headers.consistency = Some(Model::Eventual.to_string());
+                self.early_reads.insert(read.send(cluster, member));
+            }
         }
     }
 
@@ -214,14 +233,19 @@ impl Workload for Recoveries {
         }
         if cluster.has_faults() {
             self.load(cluster);
+            self.read_early(cluster);
         }
     }
 
-    fn on_output(&mut self, cluster: &mut Cluster<'_>, _: u8, call: TaskId, output: Output) {
+    fn on_output(&mut self, cluster: &mut Cluster<'_>, index: u8, call: TaskId, output: Output) {
         if matches!(output, Output::Part(_) | Output::End(Ok(member::Response::Etcd(_)))) {
             return;
         }
         let answer = Answer::receive(cluster, call, output);
+        if self.early_reads.remove(&call) && answer.page().is_some() && is_reconciling(cluster, index) {
+            cluster
+                .violation("a recovered group reconciles first", format!("n{} has served a read", index + 1));
+        }
         match self.open.remove(&call) {
             Some(number) => self.writes[number].commit = answer.ended().filter(|it| it.abort.is_none()),
             None => self.open_work.on_answer(call, &answer),
@@ -250,6 +274,10 @@ impl Workload for Recoveries {
             report(cluster, checked);
         }
     }
+}
+
+fn is_reconciling(cluster: &Cluster<'_>, member: u8) -> bool {
+    cluster.node(member).trusted().is_some_and(|it| it.machine().keyspaces().recovery().pending.is_some())
 }
 
 /// Takes the next step towards a range in each group. Returns true when that is done.
