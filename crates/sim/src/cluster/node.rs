@@ -65,6 +65,8 @@ pub(crate) struct Node {
     pub(crate) release: Release,
     /// True while no script can restart it.
     pub(super) is_unplugged: bool,
+    /// True if its requests to other groups are lost.
+    pub(crate) is_muted: bool,
     /// Storage of the state machine.
     pub(crate) map: SimMap,
 
@@ -140,6 +142,7 @@ impl Node {
             fate: Fate::Member,
             release: Release::newest(script),
             is_unplugged: false,
+            is_muted: false,
             map: SimMap::new(),
 
             state: MachineState::new(origin),

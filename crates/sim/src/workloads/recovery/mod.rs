@@ -9,13 +9,14 @@
 //! | at most one group serves a key | after each applied entry |
 //! | a recovered group serves nothing before it has reconciled | for each read |
 //! | a recovered group refuses the versions of its lost history | when it resumes |
-//! | an acknowledged write is missing only where a report says that it may be | after the faults |
+//! | it continues no move from before its recovery | when it resumes |
+//! | an acknowledged or visible write is missing only where a report says that it may be | after the faults |
 //! | a half-applied transaction is in a report, if the reports are exhaustive | after the faults |
 //! | old members that reach another group retire | after the faults |
 //! | all ranges accept writes, and no lock, move or unowned key remains | after the faults |
 //!
-//! The operator commits each undecided transaction whose client was told so. So a guessed abort shows as a
-//! missing write.
+//! The operator commits each undecided transaction that was acknowledged, or visible to readers. So a guessed
+//! abort shows as a missing write.
 
 mod audit;
 mod disaster;
@@ -92,6 +93,8 @@ struct Place {
 struct Write {
     places: BTreeSet<Place>,
     commit: Option<Ended>,
+    /// True if a group had one of its keys while the client waited.
+    is_applied: bool,
 }
 
 const fn place(keyspace: usize, anchor: usize) -> Place {
@@ -177,7 +180,7 @@ impl Recoveries {
             }
         }
         self.open.insert(Request::run(&transaction(work, 600)).send(cluster, member), number);
-        self.writes.push(Write { places, commit: None });
+        self.writes.push(Write { places, commit: None, is_applied: false });
     }
 
     /// Decides the lost outcomes by asking the clients. Returns a group that has any.
@@ -185,7 +188,7 @@ impl Recoveries {
         let decision = |affected: &Affected| {
             let transaction = affected.txn.to_string();
             let mut commits = self.writes.iter().filter_map(|write| write.commit.as_ref());
-            let is_committed = commits.any(|commit| commit.txn == transaction);
+            let is_committed = commits.any(|commit| commit.txn == transaction) || self.was_applied(affected);
             let is_harmless = affected.is_whole && affected.txn.number.is_multiple_of(2);
             let decision = if is_committed || is_harmless { Decision::Commit } else { Decision::Abort };
             Request::post("/v1/recovery/decisions", &DecideTransaction { transaction, decision })
@@ -200,6 +203,26 @@ impl Recoveries {
             }
             !requests.is_empty()
         })
+    }
+
+    fn observe_writes(&mut self, cluster: &Cluster<'_>) {
+        for state in (0..cluster.run.script.groups).filter_map(|group| cluster.state_of(group)) {
+            let state = state.keyspaces();
+            for &number in self.open.values() {
+                let value = |place: &Place| {
+                    let space = state.registry().keyspace(place.keyspace)?;
+                    state.value(space.id, place.key(number).as_bytes()).expect("the map is in memory")
+                };
+                let write = &mut self.writes[number];
+                write.is_applied |= write.places.iter().find_map(value).is_some();
+            }
+        }
+    }
+
+    fn was_applied(&self, affected: &Affected) -> bool {
+        let applied = self.writes.iter().enumerate().filter(|(_, write)| write.is_applied);
+        let mut keys = applied.flat_map(|(number, write)| write.places.iter().map(move |it| it.key(number)));
+        keys.any(|key| affected.keys.iter().any(|named| key == named.key))
     }
 
     fn last_write(&mut self, cluster: &mut Cluster<'_>) -> Option<String> {
@@ -231,6 +254,7 @@ impl Workload for Recoveries {
         for disaster in disasters {
             disaster.advance(cluster, &self.writes, &mut self.rng);
         }
+        self.observe_writes(cluster);
         if cluster.has_faults() {
             self.load(cluster);
             self.read_early(cluster);
