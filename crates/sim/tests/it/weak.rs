@@ -1,7 +1,6 @@
 //! The four consistency levels in the simulator: campaigns under every fault, judged by the checker, and the
 //! differences between the levels.
 
-use crate::effort::either;
 use std::path::Path;
 use std::time::Duration;
 use synod_check::history::History;
@@ -85,7 +84,7 @@ fn disks_that_lose_synced_data_cause_violations() {
 
 #[test]
 fn the_strong_levels_keep_every_promise_under_every_fault() {
-    all_kept(&[Level::Linearizable, Level::Sequential], either(2, 4), 10);
+    all_kept(&[Level::Linearizable, Level::Sequential], 4, 10);
 }
 
 /// A run with a trace is the same as one without, and the trace contains all operations.
