@@ -36,7 +36,7 @@ fn run(campaign: &Campaign) -> CampaignReport {
     report
 }
 
-/// `.ci/nightly` runs 1,000 seeds for each protocol.
+/// `.ci/nightly` runs 600 seeds for each protocol.
 #[test]
 #[ignore = "a long campaign"]
 fn five_members_keep_their_promises() {
