@@ -8,6 +8,10 @@ demo:
 site:
     bash crates/site/build.sh
 
+# The manual alone, in target/site/manual.
+manual:
+    python3 crates/site/manual/build.py
+
 # The test command.
 test:
     cargo test --workspace

@@ -36,7 +36,7 @@ def consul(number, port, folder):
 def synod(number, port, folder):
     members = [f'--member=n{i}=127.0.0.1:{at + 1},127.0.0.1:{at + 2}' for i, at in enumerate(PORTS)]
     return ['synod', 'serve', f'--name=n{number}', f'--data-dir={folder}/{number}', *members,
-            f'--consul-listen=127.0.0.1:{port}']
+            f'--listen-consul=127.0.0.1:{port}']
 
 
 def call(method, path, body=None, port=PORTS[0]):

@@ -95,7 +95,7 @@ sectors_written() { # prints nothing if they are unknown
 measure_puts() { # title, seconds, options
   local before
   before=$(sectors_written)
-  measure "$1" bench --for "$2s" --warmup 0s --keep "${@:3}" | tee row
+  measure "$1" bench --for "$2s" --warmup 0s --keep-keys "${@:3}" | tee row
   [ -z "$before" ] || awk -v bytes=$((($(sectors_written) - before) * 512)) -v seconds="$2" \
     '$3 + 0 > 0 { printf "bytes/put at the device: %d\n", bytes / ($3 * seconds); exit }' row
 }
@@ -118,14 +118,14 @@ measure_small_values() { # title
 }
 
 measure_large_values() { # title
-  measure_puts "$1" $((row_seconds / 3)) --clients 64 --outstanding 4 --value-bytes 100000 --keys 1000
-  measure_puts "$1" $((row_seconds / 3)) --clients 64 --value-bytes 1400000 --keys 1000
+  measure_puts "$1" $((row_seconds / 3)) --clients 64 --outstanding 4 --value-size 100000 --keys 1000
+  measure_puts "$1" $((row_seconds / 3)) --clients 64 --value-size 1400000 --keys 1000
   synod status
 }
 
 measure_kubernetes() { # title
   measure "$1" bench "${rows[@]}"
-  measure "$1" bench kubernetes "${objects[@]}" --keep
+  measure "$1" bench kubernetes "${objects[@]}" --keep-keys
 }
 
 measure_all() { # title
@@ -135,7 +135,7 @@ measure_all() { # title
     measure "$1" bench watchers "${watchers[@]}"
     measure "$1" bench watchers "${watchers[@]}" --rate 10
     measure "$1" bench leases "${leases[@]}"
-    measure "$1" bench kubernetes "${objects[@]}" --keep
+    measure "$1" bench kubernetes "${objects[@]}" --keep-keys
   fi
 }
 

@@ -86,10 +86,10 @@ def measure_overload(clients, seconds):
         endpoints = ','.join(f'127.0.0.1:{port}' for port in PORTS)
         # The command fails if no request succeeds, which is a result here.
         report = subprocess.run(
-            ['synod', 'bench', '--json', '--keep', f'--endpoints={endpoints}', f'--clients={clients}',
+            ['synod', 'bench', '--json', '--keep-keys', f'--endpoints={endpoints}', f'--clients={clients}',
              f'--outstanding={outstanding}', f'--for={seconds}s', f'--warmup={seconds / 5}s'],
             stdout=subprocess.PIPE).stdout
-        return json.loads(report)['operations_per_second']
+        return json.loads(report)['operations-per-second']
 
     rates = {outstanding: rate(outstanding) for outstanding in (1, 4, 16, 64)}
     peak = max(rates.values())

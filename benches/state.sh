@@ -11,7 +11,7 @@
 # OTHER is a folder on another disk for the new member, whose writes then do not delay the others' syncs.
 set -euo pipefail
 
-megabytes=200 span=5s row=(--clients 16 --for 10s --warmup 0s --keep)
+megabytes=200 span=5s row=(--clients 16 --for 10s --warmup 0s --keep-keys)
 if [ "${1:-}" = --quick ]; then
   shift
   megabytes=1 span=300ms row=(--clients 4 --for 300ms --warmup 0s)
@@ -104,7 +104,7 @@ for port in "$c1" "$c2" "$c3"; do await "$port"; done
 # Each round overwrites keys of its own, so most of the state is history.
 empty=$(size)
 while
-  synod bench --clients 64 --outstanding 16 --value-bytes 1024 --key-bytes 24 --keys 10000 --keep \
+  synod bench --clients 64 --outstanding 16 --value-size 1024 --key-size 24 --keys 10000 --keep-keys \
     --warmup 0s --for $span > /dev/null
   [ $(($(size) - empty)) -lt $bytes ]
 do :; done
@@ -129,7 +129,7 @@ printf '\nWrites without other work:\n'
 measure_while false
 
 printf '\nWrites while a new member receives the state:\n'
-command=$(synod member add "127.0.0.1:$p4" --clients "127.0.0.1:$c4" --name n4 --json |
+command=$(synod member add "127.0.0.1:$p4" --client-address "127.0.0.1:$c4" --name n4 --json |
   sed 's/.*"command":"\([^"]*\)".*/\1/')
 began=$(millis)
 (cd "$other" && eval "exec $command") > n4.log 2>&1 &

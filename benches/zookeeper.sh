@@ -39,7 +39,7 @@ start_synod() { # number
   local members=()
   for n in 1 2 3; do members+=(--member "n$n=127.0.0.1:$peers$n,127.0.0.1:$others$n"); done
   exec synod serve --name "n$1" --data-dir "data/$1" --protocol "${PROTOCOL:-zab}" "${members[@]}" \
-    --zookeeper-listen "127.0.0.1:$clients$1"
+    --listen-zookeeper "127.0.0.1:$clients$1"
 }
 
 await() { # number
@@ -69,9 +69,9 @@ for server in zookeeper synod; do
   done
   for number in 1 2 3; do await $number; done
   measure writes "${writes[@]}"
-  measure reads "${reads[@]}" --reads 100 --local
+  measure reads "${reads[@]}" --reads 100 --allow-stale
   # Seven digits need keys of 19 bytes.
-  bench --keys $nodes --key-bytes 19 --value-bytes 100 --warmup 0s --for 3s --keep > /dev/null
+  bench --keys $nodes --key-size 19 --value-size 100 --warmup 0s --for 3s --keep-keys > /dev/null
   sleep $pause_seconds
   ps -o rss= -p "$(IFS=,; echo "${pids[*]}")" | awk '{ sum += $1 } END { print sum / NR / 1024 }' \
     > "$server.memory"

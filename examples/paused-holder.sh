@@ -29,12 +29,12 @@ ann() {
 }
 export -f write ann
 
-synod lock document --ttl 5s -- bash -c ann &
+synod lock run document --ttl 5s -- bash -c ann &
 until [ -e "$folder/begun" ]; do sleep 0.1; done
 echo "The process that renews Ann's lease is paused. Her program does not notice."
 kill -STOP $!
 
-synod lock document -- bash -c 'write "by Ben"'
+synod lock run document -- bash -c 'write "by Ben"'
 touch "$folder/taken"
 until [ -e "$folder/ended" ]; do sleep 0.1; done
 kill -CONT $!

@@ -28,9 +28,9 @@ class Cluster(servers.ZooKeeper):
         self.apis = [f'127.0.0.1:{port + 2}' for port in self.ports]
         environment = {**os.environ, 'SYNOD_ENDPOINTS': ','.join(self.apis), 'PASSWORD': PASSWORD}
         for command in (
-            'role add zookeeper',
-            'user add root --role root --password-env PASSWORD',
-            f'user add {user} --role zookeeper --password-env PASSWORD --sasl',
+            'role create zookeeper',
+            'user create root --role root --password-env PASSWORD',
+            f'user create {user} --role zookeeper --password-env PASSWORD --sasl',
             'auth enable',
         ):
             lib.quiet('synod', *command.split(), '--timeout=60s', env=environment)

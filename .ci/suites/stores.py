@@ -31,13 +31,13 @@ def port(member, kind):
     return 12_800 + 10 * member + kind
 
 
-def request(at, method, path, body=None):
+def request(at, method, path, body=None, headers=()):
     with contextlib.closing(http.client.HTTPConnection('127.0.0.1', at, 60)) as link:
-        link.request(method, path, None if body is None else json.dumps(body))
+        link.request(method, path, None if body is None else json.dumps(body), dict(headers))
         response = link.getresponse()
         text = response.read().decode()
     if response.status == 307:
-        return request(urllib.parse.urlsplit(response.headers['Location']).port, method, path, body)
+        return request(urllib.parse.urlsplit(response.headers['Location']).port, method, path, body, headers)
     if response.status >= 300:
         is_full = re.search('space exceeded|out of space|disk-full', text)
         raise (NoSpace if is_full else ConnectionError)(f'{method} {path}: {response.status} {text[:200]}')
@@ -74,8 +74,8 @@ class Member:
             *('synod', 'serve', f'--name=n{number}', f'--data-dir={self.directory}'),
             *(f'--member=n{i}=127.0.0.1:{port(i, PEERS)},127.0.0.1:{port(i, CLIENTS)}' for i in MEMBERS),
             f'--protocol={os.environ.get("PROTOCOL", "raft")}',
-            f'--consul-listen=127.0.0.1:{port(number, CONSUL)}',
-            f'--zookeeper-listen=127.0.0.1:{port(number, ZOOKEEPER)}',
+            f'--listen-consul=127.0.0.1:{port(number, CONSUL)}',
+            f'--listen-zookeeper=127.0.0.1:{port(number, ZOOKEEPER)}',
             *(f'--{kind}-retention=2s' for kind in ('auto-compaction', 'version', 'outcome')),
             '--segment-size=1MiB',
             '--memory=512MiB',
@@ -109,13 +109,16 @@ def start(disk_mib=None):
     return members, {'etcd': Etcd(), 'zookeeper': ZooKeeper(), 'consul': Consul(), **keyspaces}
 
 
-# Each client has three operations. `write` sets up to BATCH_MAX keys, and deletes those with None. `count`
-# lists the keys. `lock` acquires a lock with a new session, and ends that session.
+class Client:
+    """Each client has three operations. `write` sets up to BATCH_MAX keys, and deletes those with None.
+    `count` lists the keys. `lock` acquires a lock with a new session, and ends that session."""
+
+    member = 0
 
 
-class Etcd:
+class Etcd(Client):
     def call(self, path, **body):
-        return request(port(0, CLIENTS), 'POST', f'/v3/{path}', body)
+        return request(port(self.member, CLIENTS), 'POST', f'/v3/{path}', body)
 
     def write(self, pairs):
         operations = [
@@ -136,9 +139,9 @@ class Etcd:
         self.call('lease/revoke', ID=lease)
 
 
-class Consul:
+class Consul(Client):
     def call(self, method, path, body=None):
-        return request(port(0, CONSUL), method, f'/v1/{path}', body)
+        return request(port(self.member, CONSUL), method, f'/v1/{path}', body)
 
     def write(self, pairs):
         operations = [
@@ -156,13 +159,13 @@ class Consul:
         self.call('PUT', f'session/destroy/{session}')
 
 
-class Keyspace:
+class Keyspace(Client):
     def __init__(self, model):
         self.path = f'keyspaces/{model}'
         surely(self.call, 'PUT', self.path, {'model': model})
 
     def call(self, method, path, body=None):
-        return request(port(0, CLIENTS), method, f'/v1/{path}', body)
+        return request(port(self.member, CLIENTS), method, f'/v1/{path}', body)
 
     def write(self, pairs):
         writes = [{'key': key, 'value': value} for key, value in pairs.items()]
@@ -178,7 +181,7 @@ class Keyspace:
         self.call('DELETE', f'locks/lock/claims/{claim}')
 
 
-class ZooKeeper:
+class ZooKeeper(Client):
     CREATE, DELETE, CHILDREN, CLOSE = 1, 2, 8, -11
     # A repeated write finds that its node is gone, or exists.
     ACCEPTED = (0, -101, -110)
@@ -200,7 +203,7 @@ class ZooKeeper:
 
     def session(self, requests):
         """Sends requests in a session of their own, and returns the bodies of the replies."""
-        link = socket.create_connection(('127.0.0.1', port(0, ZOOKEEPER)), 60)
+        link = socket.create_connection(('127.0.0.1', port(self.member, ZOOKEEPER)), 60)
         with link, link.makefile('rb') as file:
 
             def receive():

@@ -26,11 +26,25 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup component add clippy rustfmt
+      - uses: Swatinem/rust-cache@v2
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
       - run: .ci/run
+
+  oldest-rust:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - name: Use the version that Cargo.toml declares
+        run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo check --workspace --locked
 
   macos:
     runs-on: macos-latest
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
+      - uses: Swatinem/rust-cache@v2
       - run: cargo test --workspace --locked

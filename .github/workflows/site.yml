@@ -23,6 +23,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install stable --profile minimal --target wasm32-unknown-unknown
+      - uses: Swatinem/rust-cache@v2
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
       - run: bash crates/site/build.sh
       - uses: actions/upload-pages-artifact@v4
         with:

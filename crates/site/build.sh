@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the static site in target/site: the page, and the simulator and checker as a WebAssembly module.
+# The manual goes into its directory `manual`, and needs Python 3 and mdBook, which `.ci/mdbook` installs.
 # Needs Rust from rustup with its target wasm32-unknown-unknown, or with Debian's packages rustc-web and
 # rust-web-src. Also needs openssl, and Node.js for a first picture that does not wait for the simulator.
 # SYNOD_SOURCE is the address of the source code; by default that of the repository on GitHub that builds it.
@@ -102,3 +103,6 @@ if [ "$profile" = wasm ] && [ "$bytes" -gt $bytes_max ]; then
   echo "The site is larger than $bytes_max bytes. Find what grew in synod.wasm." >&2
   exit 1
 fi
+
+# The manual comes last, so that the service worker does not download it for every visitor.
+python3 ../../crates/site/manual/build.py

@@ -1,17 +1,17 @@
-# Required. Build the image with deploy/Containerfile, and push it to your registry.
+# A released chart names its image here. Otherwise build deploy/Containerfile, and push it to your registry.
 image: ""
 imagePullSecrets: []
 
-# Number of members that bootstrap the cluster. It and the protocol cannot change later.
-founders: 3
+# Number of members in each group. Change it with `helm upgrade`, and not with `kubectl scale`.
+replicas: 3
+# The consensus protocol, which cannot change later.
 protocol: raft
-# Number of members that were added later. deploy/README.md has the steps.
-added: 0
-# Number of groups, each with `founders` members. Run `synod group remove` before you lower it.
+# Number of groups. Run `synod group remove` before you lower it.
 groups: 1
 # Required with several groups: the most that a node's clock differs from true time, such as 5ms.
 clockErrorMax: ""
-# Secret whose key `user` is NAME:PASSWORD of an administrator. Adding groups needs it after `auth enable`.
+# Secret whose key `user` is NAME:PASSWORD of an administrator. After `auth enable`, the chart needs it to
+# scale, to replace a lost volume, and to add groups.
 existingAdminSecret: ""
 # Secret with the key group.secret, without which nobody can add the groups. By default, one is created.
 existingGroupSecret: ""
@@ -48,5 +48,5 @@ monitoring:
   # A ConfigMap with the label grafana_dashboard.
   dashboard: false
 
-# Further variables of `synod serve`, such as SYNOD_AUTO_COMPACTION_RETENTION: 1h
+# Additional variables of `synod serve`, such as SYNOD_AUTO_COMPACTION_RETENTION: 1h
 env: {}

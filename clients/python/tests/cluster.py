@@ -90,7 +90,7 @@ class Cluster(contextlib.ExitStack):
         self.endpoints = [("https://" if secure else "") + member.address for member in self.groups[0]]
         self.environment["SYNOD_ENDPOINTS"] = ",".join(self.endpoints)
 
-        self.synod("keyspace", "create", "bank", "--model", "linearizable")
+        self.synod("keyspace", "create", "bank", "--consistency", "linearizable")
         for number, group in enumerate(self.groups[1:], 2):
             self.synod("group", "add", group[0].address, "--secret-file", secret, "--clock-error-max", "5ms")
             self.synod("group", "balance", "off")
@@ -99,7 +99,7 @@ class Cluster(contextlib.ExitStack):
             self.endpoints += [member.address for member in group]
         if secure:
             self.environment["PASSWORD"] = "pass:word"
-            self.synod("user", "add", "root", "--role", "root", "--password-env", "PASSWORD")
+            self.synod("user", "create", "root", "--role", "root", "--password-env", "PASSWORD")
             self.environment["SYNOD_USER"] = "root:pass:word"
             self.synod("auth", "enable")
 

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 /// The load on the members of one group, over the last 10 to 20 seconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Top {
     /// The members that have responded.
     pub members: Vec<MemberLoad>,
@@ -23,9 +23,9 @@ pub struct Top {
 }
 
 /// The load on a member.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct MemberLoad {
     /// Name of the member.
     pub name: String,
@@ -34,9 +34,9 @@ pub struct MemberLoad {
 }
 
 /// A client, with all of its connections to one API.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Client {
     /// Name of the user, or empty.
     pub user: String,
@@ -48,7 +48,7 @@ pub struct Client {
 
 names!(
     /// An API for clients.
-    #[derive(PartialOrd, Ord)]
+    #[derive(Default, PartialOrd, Ord)]
     pub enum Api {
         /// etcd's API, as gRPC or JSON.
         Etcd = "etcd",
@@ -59,14 +59,15 @@ names!(
         /// Consul's DNS.
         Dns = "dns",
         /// Synod's own HTTP API.
+        #[default]
         Http = "http",
     }
 );
 
 /// The load from a client.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct ClientLoad {
     /// The client.
     #[serde(flatten)]
@@ -83,9 +84,9 @@ pub struct ClientLoad {
 }
 
 /// The load on the keys with a common prefix.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct PrefixLoad {
     /// The API to which the keys belong.
     pub api: Api,
@@ -98,8 +99,8 @@ pub struct PrefixLoad {
 
 /// Amounts per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Rates {
     /// Reads.
     pub reads: f64,
@@ -114,9 +115,9 @@ pub struct Rates {
 }
 
 /// A slow request, with the parts of its duration.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct SlowRequest {
     /// Time since its end.
     pub age_ms: u64,

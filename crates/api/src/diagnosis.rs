@@ -30,9 +30,9 @@ names!(
 );
 
 /// A problem of a member or a group.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Finding {
     /// Stable name of the problem, such as `disk-stalled`. Later releases may add names.
     pub code: String,
@@ -52,11 +52,12 @@ pub struct Finding {
 
 names!(
     /// Urgency of a finding.
-    #[derive(PartialOrd, Ord)]
+    #[derive(Default, PartialOrd, Ord)]
     pub enum Severity {
         /// Requests fail, or work waits for an operator.
         Critical = "critical",
         /// The cluster works, but it is slow, has less redundancy, or will fail later.
+        #[default]
         Warning = "warning",
         /// Nothing needs to be done.
         Info = "info",

@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 
 names!(
     /// Consistency model of a keyspace, or the level of a request.
+    #[derive(Default)]
     pub enum Consistency {
         /// Once a write has completed, every later read sees it.
+        #[default]
         Linearizable = "linearizable",
         /// All clients see one order of writes, but reads may be stale.
         Sequential = "sequential",

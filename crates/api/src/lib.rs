@@ -5,6 +5,9 @@
 //! Requests refuse unknown fields, because a misspelled condition must not be ignored. Responses accept them,
 //! so that a newer server can add some. Ids and versions that need all 64 bits are strings, because many JSON
 //! parsers store numbers as floating point.
+//!
+//! Members of two releases exchange reports during an upgrade, so those also accept missing fields. Their
+//! schemas do not say so (`schemars(!default)`), because a member always sends all fields of its own release.
 
 #[macro_use]
 mod names;
@@ -30,8 +33,10 @@ pub use names::UnknownName;
 pub use numbers::{RoundedNumber, check_numbers};
 pub use text::Text;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// Names of the API's headers.
 pub mod header {
@@ -59,6 +64,20 @@ pub fn to_json(body: &impl Serialize) -> Value {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// Deserializes a list without the items that only a later release knows.
+fn known_items<'de, T: DeserializeOwned, D: Deserializer<'de>>(list: D) -> Result<Vec<T>, D::Error> {
+    Ok(Vec::<Value>::deserialize(list)?
+        .into_iter()
+        .filter_map(|it| serde_json::from_value(it).ok())
+        .collect())
+}
+
+/// Deserializes the remaining fields of an object, as far as they are numbers.
+fn numeric_fields<'de, D: Deserializer<'de>>(fields: D) -> Result<BTreeMap<String, u64>, D::Error> {
+    let fields = BTreeMap::<String, Value>::deserialize(fields)?;
+    Ok(fields.into_iter().filter_map(|(name, value)| Some((name, value.as_u64()?))).collect())
 }
 
 /// Deserializes a field in which `null` means something else than its absence.

@@ -21,6 +21,17 @@ pub struct Versions {
     pub synod: String,
 }
 
+/// Result of finalizing an upgrade.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct UpgradeFinalized {
+    /// Version of the members' shared formats that all groups use now.
+    pub format_version: u64,
+    /// The first group's version before the request.
+    pub previous_format_version: u64,
+}
+
 /// Result of a health check, as in etcd 3.4.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -31,9 +42,9 @@ pub struct Health {
 }
 
 /// Status of a member. Counters begin at its start.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Status {
     /// Name of the cluster.
     pub cluster: String,
@@ -110,9 +121,9 @@ pub struct Status {
 }
 
 /// The link to another member.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Peer {
     /// True if there is a connection.
     pub connected: bool,
@@ -135,9 +146,9 @@ pub struct Peer {
 }
 
 /// A member's replica of a causal or eventual keyspace.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct WeakReplica {
     /// Id of the keyspace.
     pub id: u64,
@@ -150,14 +161,14 @@ pub struct WeakReplica {
     /// Digest of the content. It is equal on members that have converged.
     pub digest: String,
     /// Values of the metrics `synod_keyspace_*`.
-    #[serde(flatten)]
+    #[serde(flatten, deserialize_with = "crate::numeric_fields")]
     pub metrics: BTreeMap<String, u64>,
 }
 
 /// Checks and repairs of a member's data.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Integrity {
     /// Completed checks.
     #[serde(flatten)]
@@ -183,9 +194,9 @@ pub struct Integrity {
 }
 
 /// Counters of a member's integrity checks.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Checks {
     /// Scrubbing passes over the state.
     pub state_passes: u64,
@@ -311,9 +322,9 @@ names!(
 );
 
 /// Status of a member, with its resources.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct MemberReport {
     /// The fields of `/status`.
     #[serde(flatten)]
@@ -323,6 +334,7 @@ pub struct MemberReport {
     /// Id of the leader, if one is known.
     pub leader_id: Option<u64>,
     /// Alarms that concern it.
+    #[serde(deserialize_with = "crate::known_items")]
     pub alarms: Vec<Alarm>,
     /// Its certificates.
     pub certificates: Vec<Certificate>,
@@ -345,9 +357,9 @@ names!(
 );
 
 /// A certificate of a member.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Certificate {
     /// Option that names its file.
     pub option: String,
@@ -356,9 +368,9 @@ pub struct Certificate {
 }
 
 /// Backups of a member.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct BackupStatus {
     /// Time of the newest backup since 1970.
     pub last_ms: Option<u64>,
@@ -367,9 +379,9 @@ pub struct BackupStatus {
 }
 
 /// Disk space of a member.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct DiskStatus {
     /// Size of the state.
     pub state_bytes: u64,
@@ -391,9 +403,9 @@ pub struct ElectionList {
 }
 
 /// An election. Times are microseconds since 1970.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Election {
     /// Term of the new leader. Null while the election is in progress.
     pub term: Option<u64>,
@@ -416,9 +428,9 @@ pub struct Election {
 }
 
 /// An event of an election.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct ElectionEvent {
     /// Time since 1970.
     pub time_us: i64,
@@ -445,9 +457,9 @@ pub struct History {
 
 /// Figures of one interval. Each latency is the mean and the 99th percentile, which is rounded up to 1, 2, 4,
 /// … ms.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(!default))]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Sample {
     /// End of the interval since 1970.
     pub time_ms: i64,
@@ -474,6 +486,7 @@ pub struct Sample {
     /// Number of keys in the etcd store.
     pub keys: u64,
     /// Raised alarms.
+    #[serde(deserialize_with = "crate::known_items")]
     pub alarms: Vec<Alarm>,
 }
 
@@ -524,4 +537,25 @@ pub struct FaultsInjected {
     /// Offset of the byte with the flipped bit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_report_of_another_release_may_add_and_omit_fields() {
+        let other = json!({ "added": [true] });
+        let report = json!({
+            "name": "n2", "added": "text", "alarms": ["added", "disk"],
+            "keyspaces": { "feed": { "keys": 7, "added": "text" } },
+            "peers": { "n1": other }, "integrity": other, "certificates": [other],
+            "backup": other, "disk": other,
+        });
+        let report: MemberReport = serde_json::from_value(report).expect("all fields are optional");
+        assert_eq!(report.status.name, "n2");
+        assert_eq!(report.alarms, [Alarm::Disk]);
+        assert_eq!(report.status.keyspaces["feed"].metrics, BTreeMap::from([("keys".to_owned(), 7)]));
+    }
 }

@@ -29,9 +29,24 @@ pub struct Recovery {
     pub state: RecoveryState,
     /// Obstacles while the group is reconciling.
     pub waits_for: Vec<String>,
-    /// The possible losses, once the group is recovered.
+    /// The possible losses, once one of several groups is recovered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub report: Option<RecoveryReport>,
+    /// Transactions with databases, services or other clusters that wait for an operator's decision.
+    pub orphans: Vec<OrphanedTransaction>,
+}
+
+/// A transaction with another system, whose outcome a recovery may have lost.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub struct OrphanedTransaction {
+    /// Id of the transaction.
+    pub transaction: String,
+    /// Names of the participants that have asked for its outcome.
+    pub participants: Vec<String>,
+    /// Some of the keys that it would write in this group.
+    pub keys: Vec<AffectedKey>,
 }
 
 /// The possible losses of a recovery.

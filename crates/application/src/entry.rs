@@ -1,4 +1,4 @@
-//! Entries of the log. `docs/formats.md` documents the format.
+//! Entries of the log. `docs/internals/formats.md` documents the format.
 
 use crate::encoding::{decode, encode};
 use crate::{EncodingError, RequestId, StateMachine, Version};

@@ -14,6 +14,7 @@ use std::time::Instant;
 use percent_encoding::percent_decode;
 
 use crate::hpack;
+use crate::options::Credential;
 use crate::request::{Operation, RequestHeaders, Requests};
 use crate::wire::{
     FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Fault, STREAM_ID_MAX, be32, code, fault, frame, not_http2, parse,
@@ -191,6 +192,13 @@ impl Connection {
             partial: Vec::new(),
             header_block: None,
         }
+    }
+
+    pub(crate) fn with_credential(mut self, credential: Option<&Credential>) -> Self {
+        if let Some(Credential(token)) = credential {
+            self.headers.add("authorization", token);
+        }
+        self
     }
 }
 

@@ -339,7 +339,7 @@ impl<'a> Driver<'a> {
                 link.state = LinkState::Connected(Box::new(Wire {
                     socket,
                     connection: api::connect(
-                        self.shared.options.api,
+                        self.shared.options,
                         &endpoint.name,
                         endpoint.certified.is_some(),
                     ),

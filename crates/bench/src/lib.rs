@@ -39,7 +39,7 @@ mod wire;
 pub use driver::{Phase, Progress, run};
 pub use histogram::Histogram;
 pub use options::{
-    Api, CLIENTS_MAX, KEY_BYTES_MAX, Limit, Mix, OUTSTANDING_MAX, Options, Row, VALUE_BYTES_MAX,
+    Api, CLIENTS_MAX, Credential, KEY_BYTES_MAX, Limit, Mix, OUTSTANDING_MAX, Options, Row, VALUE_BYTES_MAX,
     standard_rows,
 };
 pub use report::{ErrorCount, Gap, Latency, Member, Report, Servers, Table};

@@ -1,5 +1,6 @@
 //! Options of a run, with validation.
 
+use std::fmt;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -33,6 +34,7 @@ pub enum Api {
 
 /// Relative frequency of each operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Mix {
     /// Puts.
     pub put: u32,
@@ -51,7 +53,7 @@ impl Default for Mix {
 
 /// End of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "kebab-case")]
 pub enum Limit {
     /// Duration, without the warm-up.
     Time(Duration),
@@ -59,8 +61,20 @@ pub enum Limit {
     Operations(u64),
 }
 
+/// Proof of a user's identity: the value of the header `Authorization`, or `NAME:PASSWORD` for Synod's login
+/// scheme in ZooKeeper's protocol. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credential(pub String);
+
+impl fmt::Debug for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credential").finish_non_exhaustive()
+    }
+}
+
 /// Options of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Options {
     /// API of the endpoints.
     pub api: Api,
@@ -70,6 +84,9 @@ pub struct Options {
     /// TLS configuration for `https` endpoints.
     #[serde(skip)]
     pub tls: Option<Tls>,
+    /// Credential of all requests, if the servers require a login. Reports omit it.
+    #[serde(skip)]
+    pub credential: Option<Credential>,
     /// Number of connections, from 1 to [`CLIENTS_MAX`].
     pub clients: usize,
     /// Number of concurrent calls per connection, at least 1. The total is at most [`OUTSTANDING_MAX`].
@@ -106,6 +123,7 @@ impl Default for Options {
             api: Api::Etcd,
             endpoints: Vec::new(),
             tls: None,
+            credential: None,
             clients: 1,
             outstanding_per_connection: 1,
             key_bytes: 8,
@@ -124,6 +142,7 @@ impl Default for Options {
 
 /// A load level: connections and concurrent calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Row {
     /// Number of connections.
     pub clients: usize,

@@ -9,6 +9,7 @@ use crate::{Histogram, Mix};
 
 /// Measurements of a run, without the warm-up.
 #[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Report {
     /// Number of connections.
     pub clients: usize,
@@ -48,6 +49,7 @@ pub struct Report {
 /// Latencies in microseconds, from encoding the request to reading the response. Quantiles are at most 1 %
 /// too high, and never too low.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Latency {
     /// Exact mean.
     pub mean_us: f64,
@@ -80,6 +82,7 @@ impl From<&Histogram> for Latency {
 
 /// Calls that failed for the same reason.
 #[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct ErrorCount {
     /// Name of the gRPC status, or a description if there was none.
     pub code: String,
@@ -93,6 +96,7 @@ pub struct ErrorCount {
 
 /// Resource usage of the servers during the measurement.
 #[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Servers {
     /// CPU time of all members, in microseconds per successful call. `None` if a member ended during
     /// the run, because its usage is lost.
@@ -105,6 +109,7 @@ pub struct Servers {
 
 /// Resource usage of one member during the measurement.
 #[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Member {
     /// Process id.
     pub pid: u32,
@@ -116,6 +121,7 @@ pub struct Member {
 
 /// A period without a successful put.
 #[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Gap {
     /// Duration in milliseconds.
     pub ms: f64,
@@ -310,10 +316,10 @@ mod tests {
     #[test]
     fn json_carries_units_in_its_names() {
         let json = serde_json::to_value(report()).unwrap();
-        assert_eq!(json["latency"]["p50_us"], 85_000.0);
-        assert_eq!(json["servers"]["processor_us_per_operation"], 129.4);
+        assert_eq!(json["latency"]["p50-us"], 85_000.0);
+        assert_eq!(json["servers"]["processor-us-per-operation"], 129.4);
         assert_eq!(json["errors"][0]["code"], "UNAVAILABLE");
-        assert_eq!(json["longest_write_gap"]["ms"], 1234.5);
+        assert_eq!(json["longest-write-gap"]["ms"], 1234.5);
     }
 
     #[test]

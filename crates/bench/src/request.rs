@@ -8,7 +8,7 @@ use crate::hpack;
 
 /// An operation of the load generator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "kebab-case")]
 pub enum Operation {
     /// `KV.Put` of one key.
     Put,
@@ -218,10 +218,10 @@ fn write_varint(out: &mut Vec<u8>, mut value: usize) {
 pub(crate) struct RequestHeaders {
     /// Index of the scheme in the static table.
     scheme: usize,
-    fields: [Field; 5],
+    fields: Vec<Field>,
     /// Number of entries added to the peer's dynamic table.
     inserted: usize,
-    /// True if the peer's dynamic table has room for all five fields.
+    /// True if the peer's dynamic table has room for all fields.
     remember: bool,
     /// True if the next block must start with a table size update to zero.
     announce_empty: bool,
@@ -246,7 +246,7 @@ impl RequestHeaders {
         let field = |name, value: &str| Field { name, value: value.to_owned(), place: None };
         Self {
             scheme: if is_secure { SCHEME_HTTPS_INDEX } else { SCHEME_HTTP_INDEX },
-            fields: [
+            fields: vec![
                 field(":path", Operation::Put.path()),
                 field(":path", Operation::Get.path()),
                 field(":authority", authority),
@@ -258,6 +258,11 @@ impl RequestHeaders {
             announce_empty: false,
             blocks: [Vec::new(), Vec::new()],
         }
+    }
+
+    /// Adds a field to all requests. Must be called before the connection is used.
+    pub(crate) fn add(&mut self, name: &'static str, value: &str) {
+        self.fields.push(Field { name, value: value.to_owned(), place: None });
     }
 
     /// Limits the peer's dynamic table to `bytes_max`. If it is too small for our fields, it is not used
@@ -290,7 +295,7 @@ impl RequestHeaders {
         let inserted_before = self.inserted;
         hpack::write_indexed(out, METHOD_POST_INDEX);
         hpack::write_indexed(out, self.scheme);
-        for which in [path, 2, 3, 4] {
+        for which in [path].into_iter().chain(2..self.fields.len()) {
             let field = &mut self.fields[which];
             if let Some(place) = field.place {
                 hpack::write_indexed(out, hpack::dynamic_index(place, self.inserted));

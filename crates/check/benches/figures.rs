@@ -1,4 +1,5 @@
-//! The figures in docs/checking.md: `cargo bench -p synod-check --bench figures -- [ROW ...] [FOLDER]`.
+//! The figures in docs/internals/checker.md:
+//! `cargo bench -p synod-check --bench figures -- [ROW ...] [FOLDER]`.
 //!
 //! Each line is one generated history, judged once. The time for its generation does not count. FOLDER
 //! contains recorded histories, which are judged too: `kv/` and `jepsen-etcd/` as in Porcupine's test data,

@@ -2,7 +2,7 @@
 
 use super::http::{HttpClient, is_secure};
 use super::tls;
-use crate::arguments::Cluster;
+use crate::arguments::{self, Cluster};
 use crate::failure::Failure;
 use crate::runtime::block_on;
 use http::Method;
@@ -98,9 +98,21 @@ impl Session {
     /// # Errors
     /// The user's password is missing.
     pub fn of(cluster: &Cluster) -> Result<Session, CallError> {
-        let user = cluster.login.name_and_password().map_err(|error| Error::Invalid(error.to_string()))?;
+        Session::for_user(&cluster.login, cluster.endpoints(), cluster.timeout)
+    }
+
+    /// Creates a session whose requests are made by the user of `login`, if it has one.
+    ///
+    /// # Errors
+    /// The user's password is missing.
+    pub fn for_user(
+        login: &arguments::Login,
+        endpoints: &[String],
+        timeout: Duration,
+    ) -> Result<Session, CallError> {
+        let user = login.name_and_password().map_err(|error| Error::Invalid(error.to_string()))?;
         let login = user.map(|(name, password)| Login::new(name, password));
-        Ok(Session::with_login(cluster.endpoints(), login, cluster.timeout))
+        Ok(Session::with_login(endpoints, login, timeout))
     }
 
     /// Creates a session with the same user and timeout, for one member.

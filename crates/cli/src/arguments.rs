@@ -10,7 +10,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use synod_auth::basic_authorization;
 use synod_protocols::catalogue::{REPLICATED_LOGS, replicated_log};
-use synod_runtime::config::units::parse_duration;
+use synod_runtime::config::InvalidValue;
+use synod_runtime::config::units::{parse_duration, parse_size};
 
 /// Maximum length of a password in bytes.
 const PASSWORD_BYTES_MAX: usize = 1024;
@@ -25,15 +26,16 @@ pub struct Cluster {
     pub timeout: Duration,
     #[command(flatten)]
     pub login: Login,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
 
 /// User who makes the requests.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Login {
-    /// User and password, if the cluster checks permissions
+    /// User and password, if authentication is enabled. Prefer the variable, because other users of the
+    /// machine can see command lines
     #[arg(long, env = "SYNOD_USER", value_name = "NAME:PASSWORD", hide_env_values = true)]
     pub user: Option<User>,
 }
@@ -62,7 +64,7 @@ impl Login {
 /// Source of a password. Other users of the machine could read one on the command line.
 #[derive(Args, Debug)]
 pub struct PasswordSource {
-    /// Environment variable with the password
+    /// Environment variable that contains the password
     #[arg(long, value_name = "NAME", conflicts_with = "password_file")]
     pub password_env: Option<String>,
     /// File whose first line is the password
@@ -146,7 +148,7 @@ impl Cluster {
 /// Client addresses of a cluster.
 #[derive(Args, Debug)]
 pub struct Endpoints {
-    /// Client addresses of the members, separated by commas; with https:// for TLS [default: those of the
+    /// Client addresses of the members, separated by commas. Prefix them with https:// for TLS [default: the
     /// running demo]
     #[arg(long, env = "SYNOD_ENDPOINTS", value_name = "HOST:PORT", value_delimiter = ',',
           default_value = demo_endpoints(), hide_default_value = true, hide_env_values = true)]
@@ -159,7 +161,7 @@ pub struct Endpoints {
 /// TLS options for `https` endpoints, with the names of `etcdctl`.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsOptions {
-    /// Authorities to trust for https:// endpoints [default: those of this system]
+    /// CA certificates that verify https:// endpoints [default: the system's trust store]
     #[arg(
         help_heading = "TLS",
         id = "tls-cacert",
@@ -168,7 +170,7 @@ pub struct TlsOptions {
         value_name = "FILE"
     )]
     pub cacert: Option<PathBuf>,
-    /// Client certificate, for members that require one
+    /// Client certificate for mTLS
     #[arg(
         help_heading = "TLS",
         id = "tls-cert",
@@ -188,7 +190,7 @@ pub struct TlsOptions {
         requires = "tls-cert"
     )]
     pub key: Option<PathBuf>,
-    /// Accept any certificate of a member. For tests only
+    /// Do not verify the members' certificates. Use this only for tests
     #[arg(
         help_heading = "TLS",
         id = "tls-skip",
@@ -205,6 +207,14 @@ fn demo_endpoints() -> &'static str {
         running_demos::latest()
             .map_or_else(|| synod_client::Config::DEMO_ENDPOINTS.to_owned(), |demo| demo.endpoints)
     })
+}
+
+/// Parses a size, such as `256` or `2GiB`, into bytes.
+///
+/// # Errors
+/// The text is not a size.
+pub fn size(text: &str) -> Result<usize, InvalidValue> {
+    parse_size(text).map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX))
 }
 
 /// Returns the full name of a replicated log, given any of its names.

@@ -26,7 +26,7 @@ use std::fmt::{Formatter, Result};
 fn write_unknown(f: &mut Formatter<'_>, why: &str) -> Result {
     write!(
         f,
-        "The outcome is unknown ({why}). Check whether the request was carried out before you repeat it."
+        "The outcome is unknown ({why}). Check whether the request was carried out before you retry it."
     )
 }
 

@@ -2,6 +2,7 @@
 //!
 //! It never reconnects or repeats a request by itself, and sends no pings.
 
+use crate::arguments::Login;
 use crate::tls;
 use bytes::{Bytes, BytesMut};
 use std::hash::{BuildHasher, RandomState};
@@ -155,6 +156,21 @@ impl Session {
             return Ok(false);
         };
         Ok(matches!(self.call(Request::Sasl { token }).await?, Ok(Response::Sasl(Some(_)))))
+    }
+
+    /// Logs in as one of Synod's users, if `login` has one. It uses the scheme `synod`, because `digest` would
+    /// leave an unsalted hash of the password in the log.
+    ///
+    /// # Errors
+    /// The password is missing, the connection has failed, or the server has refused the login.
+    pub async fn authenticate(&mut self, login: &Login) -> io::Result<()> {
+        let Some((name, password)) = login.name_and_password().map_err(io::Error::other)? else {
+            return Ok(());
+        };
+        let request =
+            Request::Auth { scheme: "synod".into(), credential: format!("{name}:{password}").into() };
+        let why = "the login was refused: correct --user or SYNOD_USER, or omit them for ZooKeeper itself";
+        self.call(request).await?.map(drop).map_err(|_| io::Error::new(ErrorKind::PermissionDenied, why))
     }
 
     pub async fn close(mut self) {

@@ -1,7 +1,8 @@
 //! The console of a cluster: a web page that every member serves at `/ui/`.
 //!
 //! The page is a client of the public API, with the login of its user. So its files contain no data, and
-//! need no login. `docs/console.md` describes the views, and how to add one.
+//! need no login. `docs/how-to/console.md` describes the views, and `docs/internals/console.md` how to add
+//! one.
 
 use axum::Router;
 use axum::extract::Path;

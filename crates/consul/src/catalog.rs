@@ -9,13 +9,16 @@ use crate::command::{CatalogVerb, Refusal};
 use crate::draft::{Draft, Effect, Step, subtract, validate};
 use crate::footprint;
 use crate::layout::{CHECK, CHECK_TIMER, INSTANCE, NODE, SERVICE, SERVICE_CHECK, TIMER, leased, named};
-use crate::records::{Check, Index, Indexed, Node, Probe, Row, Service, Status};
+use crate::records::{Check, Index, Indexed, MEMBER_CHECK, Node, Probe, Row, Service, Status};
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::time::Duration;
 
 /// Maximum size of a check's output, in bytes. The rest is dropped.
 const OUTPUT_BYTES_MAX: usize = 4_096;
+/// Interval at which a postponed removal checks if its agent has returned, in milliseconds. It is long
+/// because each check is a command, and the machine may never return.
+const ABSENCE_RECHECK_MS: u64 = 3_600_000;
 
 /// Reads.
 impl Draft<'_> {
@@ -141,12 +144,28 @@ impl Draft<'_> {
         let (node, id): (String, String) = self.require(&leased(TIMER, lease))?;
         let check = self.require::<Indexed<Check>>(&named(CHECK, &node, &[&id]))?.record;
         if check.status == Status::Critical {
+            if let Some(ms) = self.postponement_ms(&node, &check, lease)? {
+                return self.set_timer(&node, &id, ms);
+            }
             let service: Indexed<Service> = self.require(&named(SERVICE, &node, &[&check.service]))?;
             return self.delete_service(&node, &service);
         }
         let is_agent = matches!(check.probe, Probe::Member { .. } | Probe::Agent { .. });
         let output = if is_agent { "Agent not live or unreachable" } else { "TTL expired" }.to_owned();
         self.set_check(&node, Check { status: Status::Critical, output, ..check })
+    }
+
+    /// Returns the additional time for a critical service whose remote agent was absent while this timer ran.
+    /// Nobody could report its health meanwhile, and its application would not register it again.
+    fn postponement_ms(&self, node: &str, check: &Check, lease: i64) -> Step<Option<u64>> {
+        if !self.check(node, MEMBER_CHECK)?.is_some_and(|own| matches!(own.probe, Probe::Agent { .. })) {
+            return Ok(None);
+        }
+        Ok(match self.timer(node, MEMBER_CHECK)? {
+            None => Some(ABSENCE_RECHECK_MS),
+            // Timers are numbered in order, and an agent gets a new one only when it joins.
+            Some(joined) => (joined > lease).then_some(check.deregister_after_ms),
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keys of the model's table. `docs/formats.md` describes their values.
+//! Keys of the model's table. `docs/internals/formats.md` describes their values.
 //!
 //! A zero byte ends each name. Names of nodes and services are in lower case.
 

@@ -1,6 +1,7 @@
 //! Consul's keys, sessions, catalog and health checks as a data model, without I/O.
 //!
-//! It follows Consul's documentation and observed behaviour. `docs/consul.md` lists the differences.
+//! It follows Consul's documentation and observed behaviour. `docs/reference/consul.md` lists the
+//! differences.
 //!
 //! - [`Consul`] applies [`Command`]s and answers [`Query`]s. Every write to keys or to the catalog is a
 //!   transaction.

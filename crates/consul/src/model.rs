@@ -3,7 +3,7 @@
 use crate::author::Author;
 use crate::blocking::Changes;
 use crate::catalog::shortened;
-use crate::command::{Answer, Command, Item, Limits, Proposal, Query, Refusal, Response, TAG};
+use crate::command::{Answer, Command, Item, Limits, Op, Proposal, Query, Refusal, Response, TAG};
 use crate::draft::{Draft, Effect, Staged, Step, Stop, check_work, corrupt, decode};
 use crate::footprint;
 use crate::layout::{self, Counts, HEADER, Header, Usage};
@@ -16,6 +16,7 @@ use std::mem;
 use std::ops::{ControlFlow, RangeInclusive};
 use synod_protocols::Wire;
 use synod_replica::DigestTask;
+use synod_replica::Versions;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::locks::{self, Generation, Mode};
 use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, ModelId, SharedMap, Table};
@@ -106,6 +107,39 @@ impl Consul {
     /// The state cannot be read, or is damaged.
     pub fn check(&self, node: &str, id: &str) -> Result<Option<Indexed<Check>>, ModelError> {
         required(self.draft().check(node, id))
+    }
+
+    /// Estimates the number of records that a command will visit, by trying its beginning on a draft. A KiB
+    /// counts like a record. The result only orders proposals, and refuses nothing.
+    pub fn cost(&self, command: &Command, author: &Author) -> u64 {
+        /// Cost of an operation on one key, which is too common to be tried.
+        const KEY_COST: u64 = 20;
+        /// Cost at which the trial ends. The command then counts as the most expensive one.
+        const TRIAL_MAX: u64 = 2_048;
+
+        let mut draft = self.draft();
+        draft.author = author.clone();
+        let limits = Limits { records_max: TRIAL_MAX, bytes_max: TRIAL_MAX << 10, ..Limits::default() };
+        draft.limit(limits);
+        // Ignore the results: only those of the log count.
+        match command {
+            Command::Txn { ops } => match &ops[..] {
+                [Op::Key { verb, .. }] if !verb.is_tree() => return KEY_COST,
+                ops => _ = draft.transact(ops),
+            },
+            Command::CreateSession { session } => _ = draft.create_session(session.clone()),
+            Command::UpdateCheck { node, id, status, output } => {
+                _ = draft.update_check(node, id, *status, output.clone());
+            }
+            Command::Join { agent } => _ = draft.join(agent),
+            Command::Report { node, reports } => _ = draft.store_reports(node, reports.clone(), limits),
+            Command::DestroySession { .. } | Command::Begin { .. } | Command::Expire { .. } => {}
+        }
+        let work = draft.work.get();
+        match check_work(work, limits) {
+            Ok(()) => work.records + (work.bytes >> 10) + draft.staged.writes.len() as u64,
+            Err(_) => Limits::default().records_max,
+        }
     }
 
     /// Returns the index of the last change.
@@ -314,6 +348,10 @@ impl DataModel for Consul {
         self.stored = self.header;
         self.changes = Changes::everything();
         Ok(())
+    }
+
+    fn required_version(command: &Bytes) -> Option<u8> {
+        Proposal::from_log(command).map(|_| Versions::FIRST)
     }
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Response, ModelError> {

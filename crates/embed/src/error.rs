@@ -107,7 +107,7 @@ impl RequestError {
             ClientError::Damaged => RequestError::Damaged,
             ClientError::TooLarge => RequestError::TooLarge { bytes_max },
             ClientError::Timeout => RequestError::TimedOut,
-            ClientError::Unsupported => RequestError::Unsupported,
+            ClientError::Unsupported | ClientError::UnknownCommand => RequestError::Unsupported,
             ClientError::Change(why) => RequestError::Change(why),
         }
     }

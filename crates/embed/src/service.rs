@@ -109,6 +109,10 @@ async fn follow_versions<M: StateMachine>(member: Rc<Runtime<EmbeddedService<M>>
             Role::Leader => member.members().iter().map(|member| member.id).collect(),
             _ => Vec::new(),
         };
+        if let Some(version) = member.available_version().filter(|_| status.role == Role::Leader) {
+            // The library's own formats follow in the same way. After an error, the next round retries.
+            let _ = member.request(Request::Change(Change::RaiseVersion(version))).await;
+        }
         let entry = member.state().application().version_entry(member.config.id(), &led);
         let version = member.state().application().cluster_version();
         if let Some(entry) = entry {

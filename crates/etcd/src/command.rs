@@ -1,6 +1,7 @@
 //! Commands in the replicated log, and their outcomes.
 //!
-//! A command is encoded as one byte for its kind, followed by the client's unmodified request:
+//! A command is encoded as one byte for its kind, followed by the request. The client's own bytes never
+//! enter the log, because they may have fields that this release ignores and the next one reads.
 //!
 //! | byte | request |
 //! |---|---|
@@ -90,14 +91,6 @@ pub enum Command {
 }
 
 impl Command {
-    /// Encodes a command by copying the client's encoded request behind its kind.
-    pub fn wrap(kind: CommandKind, request: &[u8]) -> Bytes {
-        let mut out = BytesMut::with_capacity(1 + request.len());
-        out.put_u8(kind.tag());
-        out.put_slice(request);
-        out.freeze()
-    }
-
     /// Decodes a command from the log. Keys and values share the memory of `bytes`.
     ///
     /// # Errors
@@ -148,7 +141,7 @@ impl Command {
         })
     }
 
-    /// Encodes a command for the log, for programs that create commands themselves.
+    /// Encodes a command for the log.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(1 + self.request_len());
         out.put_u8(self.kind().tag());

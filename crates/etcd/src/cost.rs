@@ -9,9 +9,11 @@
 
 use std::ops::ControlFlow;
 
-use crate::layout::Span;
+use crate::Command;
+use crate::layout::{Span, Version};
+use crate::proto::etcdserverpb::compare::CompareTarget;
 use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{RequestOp, TxnRequest};
+use crate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use crate::refusal::{Error, Refusal};
 use crate::store::Store;
 use synod_replica::map::OrderedMap;
@@ -19,6 +21,12 @@ use synod_replica::map::OrderedMap;
 /// Additional cost of a range at an earlier revision. It is fixed, because the number of old versions in the
 /// map differs between replicas.
 const PAST_RANGE_COST: u64 = 6_250;
+/// Estimated cost of loading a value of unknown size. Looking its size up would slow down common commands.
+const LOAD_COST: u64 = 50;
+/// The same for a value that is also written again. Such puts are rare, so this assumes a large one.
+const REWRITE_COST: u64 = 6_000;
+/// Estimate at which the search for more values ends.
+const ESTIMATE_MAX: u64 = 32_000;
 
 /// A comparison or an operation of a transaction.
 #[derive(Clone, Copy)]
@@ -104,6 +112,50 @@ impl<M: OrderedMap> Store<M> {
         left.map(|left| cost_max - left)
     }
 
+    /// Estimates the cost of the stored values that a command loads, which its own size does not show. A KiB
+    /// counts like a key. The result only orders proposals, and refuses nothing.
+    pub(crate) fn value_cost(&self, command: &Command) -> u64 {
+        match command {
+            Command::Put(put) => value_cost_of_put(put),
+            Command::DeleteRange(delete) if delete.range_end.is_empty() && !delete.prev_kv => 0,
+            Command::DeleteRange(delete) => self.value_cost_of_span(&delete.key, &delete.range_end),
+            Command::Txn(txn) => self.value_cost_of_txn(txn),
+            _ => 0,
+        }
+    }
+
+    fn value_cost_of_txn(&self, txn: &TxnRequest) -> u64 {
+        let compared = txn.compare.iter().filter(|compare| compare.target == CompareTarget::Value as i32);
+        let compared = compared.map(|compare| self.value_cost_of_span(&compare.key, &compare.range_end));
+        let executed = txn.success.iter().chain(&txn.failure).map(|op| match &op.request {
+            Some(Request::RequestRange(range)) if !range.count_only => {
+                self.value_cost_of_span(&range.key, &range.range_end)
+            }
+            Some(Request::RequestDeleteRange(delete)) if delete.prev_kv => {
+                self.value_cost_of_span(&delete.key, &delete.range_end)
+            }
+            Some(Request::RequestPut(put)) => value_cost_of_put(put),
+            Some(Request::RequestTxn(nested)) => self.value_cost_of_txn(nested),
+            _ => 0,
+        });
+        compared.chain(executed).sum()
+    }
+
+    fn value_cost_of_span(&self, key: &[u8], range_end: &[u8]) -> u64 {
+        if range_end.is_empty() {
+            return LOAD_COST;
+        }
+        let mut cost = 0;
+        let (from, to) = Span::new(key, range_end).in_current();
+        // Ignore errors: the member finds them when it executes the command.
+        let _ = self.scan(&from, &to, &mut |key, record| {
+            let bytes = key.len() + Version::decode(record).map_or(0, |version| version.value.len());
+            cost += 1 + bytes as u64 / 1_024;
+            Ok(if cost < ESTIMATE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        });
+        cost
+    }
+
     /// Returns what is left of `cost_max` after a visit to the keys in `span`.
     fn left_after(&self, span: Span<'_>, cost_max: u64) -> Result<u64, Error<M::Error>> {
         let mut left = cost_max;
@@ -114,6 +166,10 @@ impl<M: OrderedMap> Store<M> {
         })?;
         Ok(left)
     }
+}
+
+fn value_cost_of_put(put: &PutRequest) -> u64 {
+    u64::from(put.ignore_value) * REWRITE_COST + u64::from(put.prev_kv) * LOAD_COST
 }
 
 /// Visits all comparisons and operations of a transaction, including nested ones and both branches.

@@ -104,6 +104,18 @@ pub fn entry_content(entry: Bytes) -> Bytes {
     split_limits(split(&entry).map_or(entry, |(_, _, rest)| rest)).1
 }
 
+/// True if [`Store::apply_entry`] can decode an entry.
+pub(crate) fn is_decodable(entry: &Bytes) -> bool {
+    if entry.first() == Some(&COPY) {
+        return Auth::default().replace(entry.slice(1..)).is_ok();
+    }
+    let entry = split(entry).map_or_else(|| entry.clone(), |(_, _, rest)| rest);
+    if entry.first() == Some(&CHANGE) {
+        return AuthChange::decode(&entry[1..]).is_ok_and(|it| it.change.is_some());
+    }
+    Command::decode(split_limits(entry).1).is_ok()
+}
+
 /// Splits a checked entry into its revision, its user if it names one, and the rest.
 fn split(entry: &Bytes) -> Option<(u64, Option<Bytes>, Bytes)> {
     let kind = *entry.first().filter(|kind| [CHECKED, CHECKED_WITH_USER].contains(kind))?;

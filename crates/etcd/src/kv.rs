@@ -21,6 +21,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::synodpb::{LeaseBegin, LeaseExpire};
 use crate::refusal::{Error, Refusal};
 use crate::store::{Store, header};
+use synod_replica::Versions;
 
 /// Read-only requests of clients.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,6 +81,10 @@ impl DataModel for Store<SharedMap> {
 
     fn reload(&mut self) -> Result<(), ModelError> {
         unrefused(self.replace(|_| Ok(())))
+    }
+
+    fn required_version(command: &Bytes) -> Option<u8> {
+        crate::entry::is_decodable(command).then_some(Versions::FIRST)
     }
 
     fn apply(&mut self, _: &Context, command: Bytes) -> Result<Outcome, ModelError> {

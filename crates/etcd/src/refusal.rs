@@ -91,7 +91,7 @@ pub struct Refusal {
 
 synod_replica::limits! {
     AnswerCompactions = "answer-compactions-max",
-    AnswerSize = "answer-size-max",
+    AnswerSize = "response-size-max",
     AuthNameSize = "auth-name-size-max",
     AuthQuota = "auth-quota",
     AuthRecordSize = "auth-record-size-max",
@@ -187,7 +187,7 @@ impl Refusal {
     /// A response above [`Limits::answer_bytes_max`](crate::Limits).
     pub const MESSAGE_TOO_LARGE: Self = Self::fixed(
         Code::ResourceExhausted,
-        "the response would exceed answer-size-max: read ranges in pages or with RangeStream, and \
+        "the response would exceed response-size-max: read ranges in pages or with RangeStream, and \
          watch with `fragment`",
     )
     .at(Limit::AnswerSize);

@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, Method, Response, StatusCode};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -126,10 +126,7 @@ impl Connection {
         request: &Request<'_>,
         bytes_max: usize,
     ) -> Result<(Answer, Connection), NoAnswer> {
-        match self.ask_for_any_size(request, bytes_max).await? {
-            (answer, Some(connection)) => Ok((answer, connection)),
-            (_, None) => Err(NoAnswer::Lost(format!("the answer is larger than {bytes_max} bytes"))),
-        }
+        self.begin(request).await?.finish(bytes_max).await
     }
 
     /// Same as [`Connection::ask`], but a larger answer is returned without its body and without the
@@ -138,17 +135,20 @@ impl Connection {
     /// # Errors
     /// The reason for a missing or invalid answer.
     pub async fn ask_for_any_size(
-        mut self,
+        self,
         request: &Request<'_>,
         bytes_max: usize,
     ) -> Result<(Answer, Option<Connection>), NoAnswer> {
-        let (head, body) = self.send(request).await?.into_parts();
-        let (body, connection) = match Limited::new(body, bytes_max).collect().await {
-            Ok(body) => (body.to_bytes(), Some(self)),
-            Err(error) if error.is::<LengthLimitError>() => (Bytes::new(), None),
-            Err(_) => return Err(NoAnswer::Lost(CUT_OFF.to_owned())),
-        };
-        Ok((Answer { status: head.status, headers: head.headers, body }, connection))
+        self.begin(request).await?.read(bytes_max).await
+    }
+
+    /// Sends a request, and reads only the headers of the answer.
+    ///
+    /// # Errors
+    /// The reason for a missing or invalid answer.
+    pub async fn begin(mut self, request: &Request<'_>) -> Result<Arriving, NoAnswer> {
+        let response = self.send(request).await?;
+        Ok(Arriving { response, connection: self })
     }
 
     /// Sends a request with a streaming answer. `line_bytes_max` limits the size of each line.
@@ -162,11 +162,10 @@ impl Connection {
 
     async fn send(&mut self, request: &Request<'_>) -> Result<Response<Incoming>, NoAnswer> {
         let Request { method, path, headers, body } = request;
-        let mut head = http::Request::builder()
-            .method(*method)
-            .uri(*path)
-            .header(HOST, &self.host)
-            .header(CONTENT_TYPE, "application/json");
+        let mut head = http::Request::builder().method(*method).uri(*path).header(HOST, &self.host);
+        if !headers.iter().any(|(name, _)| CONTENT_TYPE == *name) {
+            head = head.header(CONTENT_TYPE, "application/json");
+        }
         for (name, value) in *headers {
             head = head.header(*name, *value);
         }
@@ -218,6 +217,41 @@ fn start(stream: Box<dyn Duplex>, host: String) -> Started {
         let (requests, connection) = started.map_err(|error| NoAnswer::NotSent(error.to_string()))?;
         Ok(Connection { host, requests, driver: tokio::spawn(connection) })
     })
+}
+
+/// An answer whose body is still unread, so that its receiver can first wait for memory.
+#[derive(Debug)]
+pub struct Arriving {
+    response: Response<Incoming>,
+    connection: Connection,
+}
+
+impl Arriving {
+    /// Returns the size of the body in bytes, if the server has announced it.
+    pub fn bytes(&self) -> Option<usize> {
+        self.response.body().size_hint().exact()?.try_into().ok()
+    }
+
+    /// Reads a body of at most `bytes_max` bytes. Returns the connection for the next request.
+    ///
+    /// # Errors
+    /// The body is incomplete or too large.
+    pub async fn finish(self, bytes_max: usize) -> Result<(Answer, Connection), NoAnswer> {
+        match self.read(bytes_max).await? {
+            (answer, Some(connection)) => Ok((answer, connection)),
+            (_, None) => Err(NoAnswer::Lost(format!("the answer is larger than {bytes_max} bytes"))),
+        }
+    }
+
+    async fn read(self, bytes_max: usize) -> Result<(Answer, Option<Connection>), NoAnswer> {
+        let (head, body) = self.response.into_parts();
+        let (body, connection) = match Limited::new(body, bytes_max).collect().await {
+            Ok(body) => (body.to_bytes(), Some(self.connection)),
+            Err(error) if error.is::<LengthLimitError>() => (Bytes::new(), None),
+            Err(_) => return Err(NoAnswer::Lost(CUT_OFF.to_owned())),
+        };
+        Ok((Answer { status: head.status, headers: head.headers, body }, connection))
+    }
 }
 
 /// Lines of a streaming answer.

@@ -21,8 +21,8 @@ pub mod writes;
 
 pub use limits::Limit;
 pub use state::{
-    Affected, Evidence, Fence, PendingRecovery, Predecessor, Reconciliation, Recovery, RecoveryCommand,
-    RecoveryReport, Succession, WrittenKey,
+    Affected, Evidence, Fence, Orphan, PendingRecovery, Predecessor, Reconciliation, Recovery,
+    RecoveryCommand, RecoveryReport, Succession, WrittenKey,
 };
 pub use state::{
     BOUNDARY_BYTES_MAX, CLOCK_ERROR_MAX, Change, Chunk, Cursor, GROUPS_MAX, Group, GroupCommand, GroupId,

@@ -1,6 +1,6 @@
 //! Records the README's animation from a running page, and prints it as SVG. It needs Chromium.
 //!
-//! `cargo run -p synod-lab --example animation URL > docs/election.svg`
+//! `cargo run -p synod-lab --example animation URL > docs/images/election.svg`
 
 use synod_browser::Browser;
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
 use synod_protocols::Wire;
+use synod_replica::Versions;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::locks::{self, Conflict, Generation, Owner};
 use synod_replica::model::{Context, DataModel, ModelError, ModelId, SharedMap, Table};
@@ -239,6 +240,15 @@ impl DataModel for Locks {
 
     fn reload(&mut self) -> Result<(), ModelError> {
         self.table.reload()
+    }
+
+    fn required_version(command: &Bytes) -> Option<u8> {
+        (Command::from_log(command).is_some() || Sequencer::from_log(command).is_some())
+            .then_some(Versions::FIRST)
+    }
+
+    fn guarded(command: &Bytes) -> Option<Bytes> {
+        Sequencer::from_log(command).map(|(_, guarded)| guarded)
     }
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Self::Response, ModelError> {

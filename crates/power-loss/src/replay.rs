@@ -104,6 +104,13 @@ impl Files {
         self.tree.lose_power(is_kept);
     }
 
+    /// Same as [`Files::lose_power`], but a rename between two directories is kept or undone as a whole, as
+    /// on a file system with a journal.
+    pub fn lose_power_with_atomic_renames(&mut self, is_kept: &mut dyn FnMut() -> bool) {
+        self.tree.settle_moves(is_kept);
+        self.lose_power(is_kept);
+    }
+
     /// Returns `None`, like all handlers, if the call concerns no file of the model.
     fn on_completed(&mut self, thread: u64, call: &Call) -> Option<()> {
         match call {

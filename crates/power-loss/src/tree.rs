@@ -23,6 +23,8 @@ pub(crate) struct Tree {
     nodes: Vec<Node>,
     /// Number of syncs that have begun.
     clock: u64,
+    /// Number of renames between two directories.
+    moves: u64,
 }
 
 #[derive(Clone)]
@@ -54,6 +56,8 @@ pub(crate) struct Directory {
 struct Change {
     clock: u64,
     names: BTreeMap<OsString, Option<Inode>>,
+    /// Number of the rename between two directories, if this is one of its halves.
+    half_of: Option<u64>,
 }
 
 /// A sync in progress. It covers only what was written before it began.
@@ -66,7 +70,7 @@ pub(crate) struct PendingSync {
 
 impl Tree {
     pub(crate) fn new(root: &Path) -> Tree {
-        Tree { root: root.to_owned(), nodes: vec![Node::Directory(Directory::default())], clock: 0 }
+        Tree { root: root.to_owned(), nodes: vec![Node::Directory(Directory::default())], clock: 0, moves: 0 }
     }
 
     pub(crate) fn find(&self, path: &Path) -> Option<Inode> {
@@ -121,9 +125,11 @@ impl Tree {
                 changes.entry(parent).or_default().insert(name.to_owned(), *inode);
             }
         }
+        let half_of = (changes.len() == 2).then_some(self.moves);
+        self.moves += u64::from(half_of.is_some());
         for (parent, names) in changes {
             if let Node::Directory(directory) = &mut self.nodes[parent] {
-                let change = Change { clock: self.clock, names };
+                let change = Change { clock: self.clock, names, half_of };
                 change.apply(&mut directory.current);
                 directory.unsynced.push(change);
             }
@@ -158,6 +164,24 @@ impl Tree {
 
     pub(crate) fn sync_all(&mut self) {
         (0..self.nodes.len()).for_each(|inode| self.sync(inode));
+    }
+
+    pub(crate) fn settle_moves(&mut self, is_kept: &mut dyn FnMut() -> bool) {
+        for number in 0..self.moves {
+            let halves = Vec::from_iter(self.nodes.iter_mut().filter_map(|node| {
+                let Node::Directory(directory) = node else { return None };
+                let at = directory.unsynced.iter().position(|change| change.half_of == Some(number))?;
+                Some((directory, at))
+            }));
+            let is_durable = halves.len() < 2 || is_kept();
+            for (Directory { durable, unsynced, .. }, at) in halves {
+                if is_durable {
+                    unsynced.drain(..=at).for_each(|change| change.apply(durable));
+                } else {
+                    unsynced.remove(at);
+                }
+            }
+        }
     }
 
     pub(crate) fn lose_power(&mut self, is_kept: &mut dyn FnMut() -> bool) {

@@ -5,7 +5,7 @@ use synod_protocols::log::{ChangeRefusal, Member, MemberPart, MembershipChange};
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
 use synod_protocols::{DecodeError, NodeId, Reader};
 
-/// A membership change or a leadership transfer.
+/// A membership change, a leadership transfer, or the end of an upgrade.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Membership change. An `Add` with id 0 asks the leader to choose the id.
@@ -20,6 +20,10 @@ pub enum Change {
         /// Members that must still be present.
         keepers: Vec<NodeId>,
     },
+    /// Raises the cluster's [version](crate::versions), which cannot be undone. The leader refuses it with
+    /// [`ChangeRefusal::NotCaughtUp`] if a connected member is too old. Check the others first, with
+    /// [`Replica::member_without`](crate::Replica::member_without).
+    RaiseVersion(u8),
 }
 
 /// Result of a change: the id of the added member (0 if none was added), and the members.
@@ -85,6 +89,7 @@ pub(crate) fn encode_change(change: &Change, out: &mut Vec<u8>) {
             // Member ids are never zero.
             put_varint(out, to.map_or(0, |to| to.0));
         }
+        Change::RaiseVersion(version) => out.extend_from_slice(&[7, *version]),
         Change::RemoveIfKept { member, keepers } => {
             out.push(6);
             put_varint(out, member.0);
@@ -98,6 +103,7 @@ pub(crate) fn decode_change(input: &mut Reader) -> Result<Change, DecodeError> {
     let change = match rest.byte("a change's kind")? {
         4 => Change::TransferLeadership(Some(member(&mut rest)?).filter(|to| to.0 != 0)),
         6 => Change::RemoveIfKept { member: member(&mut rest)?, keepers: rest.list("keepers", member)? },
+        7 => Change::RaiseVersion(rest.byte("a version")?),
         _ => return decode_membership_change(input).map(Change::Members),
     };
     *input = rest;
@@ -169,6 +175,7 @@ fn encode_error(error: ClientError, out: &mut Vec<u8>) {
             ChangeRefusal::Changed(id) => (15, Some(id)),
         },
         ClientError::Damaged => (16, None),
+        ClientError::UnknownCommand => (17, None),
     };
     out.push(kind);
     if let Some(id) = id {
@@ -195,6 +202,7 @@ fn decode_error(input: &mut Reader) -> Result<ClientError, DecodeError> {
         14 => ChangeRefusal::CannotLead(member(input)?),
         15 => ChangeRefusal::Changed(member(input)?),
         16 => return Ok(ClientError::Damaged),
+        17 => return Ok(ClientError::UnknownCommand),
         other => {
             return Err(DecodeError::Invalid {
                 what: "the reason of a failed change",
@@ -232,6 +240,7 @@ mod tests {
             }),
             Change::TransferLeadership(None),
             Change::TransferLeadership(Some(id)),
+            Change::RaiseVersion(200),
             Change::RemoveIfKept { member: id, keepers: vec![NodeId(1), NodeId(2)] },
         ];
         for change in changes {
@@ -247,10 +256,10 @@ mod tests {
             MemberPart::Learner { promote: true },
         ];
         let mut results = vec![Ok((id, (1..).zip(parts).map(|(id, part)| plain(id, part)).collect()))];
-        for error in (0..=16).map(|kind| decode_error(&mut Reader::new(vec![kind, 7].into()))) {
+        for error in (0..=17).map(|kind| decode_error(&mut Reader::new(vec![kind, 7].into()))) {
             results.push(Err(error.expect("every kind is known")));
         }
-        assert!(decode_error(&mut Reader::new(vec![17].into())).is_err());
+        assert!(decode_error(&mut Reader::new(vec![18].into())).is_err());
         for result in results {
             let mut bytes = Vec::new();
             encode_changed(&result, &mut bytes);

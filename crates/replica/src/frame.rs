@@ -6,7 +6,7 @@
 //! Every frame begins with the *salt* of its log, a random number that clients never see. Without it, a
 //! client could put a valid frame in a value, and recovery could find it behind the end of the log.
 //!
-//! `docs/formats.md` documents the layouts, and golden bytes in the tests pin them.
+//! `docs/internals/formats.md` documents the layouts, and golden bytes in the tests pin them.
 
 use crate::disk::SegmentId;
 use crate::incarnations::Incarnations;

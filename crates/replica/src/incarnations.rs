@@ -200,7 +200,7 @@ impl Incarnations {
     }
 }
 
-/// Encodings in the log. `docs/formats.md` documents them.
+/// Encodings in the log. `docs/internals/formats.md` documents them.
 impl Incarnations {
     /// Appends all starts, for the beginning of a segment.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {

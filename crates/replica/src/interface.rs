@@ -102,8 +102,8 @@ pub struct ReplicaLimits {
     pub scrub_bytes_per_second: u64,
     /// Pause before each scrubbing pass. With `None`, the default, passes run only on request.
     pub scrub_interval: Option<Duration>,
-    /// Supported versions of the formats that members share. Default [`Versions::SUPPORTED`]. Only tests set
-    /// other ones.
+    /// Supported versions of the formats that members share. Default [`Versions::SUPPORTED`]. Only tests and
+    /// the simulator set other ones.
     pub versions: Versions,
 }
 

@@ -3,6 +3,7 @@
 use crate::leases::LeaseOwner;
 use crate::transfer::{InvalidPart, Part, StagingStep};
 use crate::types::WallTime;
+use crate::versions::Versions;
 use bytes::Bytes;
 use synod_protocols::log::{Index, Ticket};
 
@@ -41,6 +42,15 @@ pub trait StateMachine {
     type Error: std::fmt::Display;
     /// The state as of one commit, kept for sending it to a peer.
     type View;
+
+    /// Returns the [version](crate::versions) that has introduced a command, or `None` if this release cannot
+    /// decode it. The result must not depend on the state.
+    fn required_version(&self, _command: &Bytes) -> Option<u8> {
+        Some(Versions::FIRST)
+    }
+
+    /// Tells the state machine the cluster's version, before each [`StateMachine::apply`].
+    fn set_version(&mut self, _version: u8) {}
 
     /// Applies a committed command. An invalid command is answered in the response, never by an error.
     ///

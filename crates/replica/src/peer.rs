@@ -226,7 +226,7 @@ pub struct Manifest {
 const MANIFEST_VERSION: u8 = 1;
 
 impl Manifest {
-    /// Encodes the manifest. `docs/formats.md` documents the format.
+    /// Encodes the manifest. `docs/internals/formats.md` documents the format.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![MANIFEST_VERSION];
         out.extend_from_slice(&self.cluster.0.to_le_bytes());

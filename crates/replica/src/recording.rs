@@ -1,8 +1,8 @@
 //! Flight recorder: records every input of one incarnation of the protocol, for a deterministic replay.
 //!
 //! A recording begins with the configuration and the records from which the process was recovered. The inputs
-//! follow. A process is deterministic, so nothing else is needed. `docs/formats.md` documents the layout. A
-//! recording that was truncated by a crash is read up to that point.
+//! follow. A process is deterministic, so nothing else is needed. `docs/internals/formats.md` documents the
+//! layout. A recording that was truncated by a crash is read up to that point.
 
 use crate::any_log::{AnyLog, AnyRecord, LogEffects, LogInput, LogProtocol};
 use crate::changes::{decode_membership_change, encode_membership_change};

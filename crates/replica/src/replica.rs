@@ -229,7 +229,6 @@ impl<S: StateMachine> Replica<S> {
             self.follow_leader(&status);
             self.keep_leases(now, &status, out);
             if status.role == Role::Leader {
-                self.raise_version(now, out);
                 self.propose(now, out);
             } else {
                 self.refuse_inbox(status.leader, out);

@@ -58,6 +58,8 @@ pub enum ClientError {
     Timeout,
     /// The protocol does not support the request.
     Unsupported,
+    /// The command cannot be decoded, or needs a newer [version](crate::versions) than the cluster's.
+    UnknownCommand,
     /// The membership change or leadership transfer was refused.
     Change(ChangeRefusal),
 }

@@ -2,22 +2,37 @@
 //!
 //! During an upgrade, members of two releases run together. Each tells its peers on every connection which
 //! versions it supports. The cluster uses one version at a time, which is part of the replicated metadata.
-//! Once all members support a newer one, the leader raises it with an entry in the log. So all members change
-//! their formats at the same entry. The version never decreases. A member that does not support it is refused
-//! by its peers, and stops if it meets the entry.
+//! A newer release behaves like the older one, and can be rolled back, until the upgrade is *finalized*: the
+//! leader then [raises the version](crate::Change::RaiseVersion) with an entry in the log. So all members
+//! change their formats at the same entry. The version never decreases. A member that does not support it is
+//! refused by its peers.
 //!
-//! To change a shared format:
+//! A member stops at a committed entry that it does not understand, because skipping it would let the
+//! replicas diverge. No request can cause that: the member that receives a command, and the leader to which
+//! it is forwarded, both refuse it unless the cluster has reached its
+//! [required version](crate::StateMachine::required_version). That function also decides about the stop, and
+//! depends only on the command's bytes.
 //!
-//! 1. Increase [`Versions::SUPPORTED`]`.newest`, and describe the version in `docs/formats.md`.
-//! 2. Write and send the new format only if [`Metadata::version`](crate::metadata::Metadata::version) permits
-//!    it. Keep reading the old one.
-//! 3. Increase `oldest` only after a release that supports both versions.
+//! To change a format:
+//!
+//! 1. Increase [`Versions::SUPPORTED`]`.newest`, and describe the version in `docs/internals/formats.md`.
+//! 2. Let the data model require that version for a new command or field. Never change the requirement for
+//!    bytes that an earlier release could propose.
+//! 3. Make all other changes depend on the cluster's version: the effect of an old command
+//!    ([`Context::version`](crate::model::Context::version)), messages, and the member's own files
+//!    ([`Replica::version`](crate::Replica::version)). Keep reading the old formats.
+//! 4. Increase `oldest` only after a release that supports both versions.
+//!
+//! `.ci/next-release.patch` is an example.
 
 use bytes::Bytes;
 
 /// First byte of a log entry that raises the cluster's version. The second byte is the version. Entries with
 /// commands begin with the version of their envelope.
 const RAISE: u8 = 3;
+
+/// Part of the reason with which a member stops at an unknown entry.
+pub const NOT_UNDERSTOOD: &str = "is not understood by this release";
 
 /// Range of versions that a program supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,17 +69,11 @@ impl Versions {
     /// The version is too new.
     pub fn check(self, metadata: &[u8]) -> Result<(), UnsupportedVersion> {
         match metadata.first() {
-            Some(version) => self.check_version(*version),
-            None => Ok(()),
+            Some(&version) if version > self.newest => {
+                Err(UnsupportedVersion { version, newest: self.newest })
+            }
+            _ => Ok(()),
         }
-    }
-
-    /// Checks that a program with these versions supports the version of a cluster.
-    pub(crate) fn check_version(self, version: u8) -> Result<(), UnsupportedVersion> {
-        if version <= self.newest {
-            return Ok(());
-        }
-        Err(UnsupportedVersion { version, newest: self.newest })
     }
 }
 

@@ -1,10 +1,12 @@
 //! All decoders of bytes from clients, other members, disks and files, in one list for fuzzing.
 //!
-//! The framing of HTTP is not in it: a test sends damaged requests to a running member.
+//! The framing of HTTP is not in it, because `hyper` and `h2` decode it into buffers of a fixed size. A test
+//! sends damaged requests to a running member, and `.ci/suites/abuse` sends endless ones.
 
 use crate::api::consul::dns;
 use crate::api::etcd::gateway::{routes, schema};
 use crate::backup::{is_etcd_database, is_snapshot, parse_restored};
+use crate::net::grpc;
 use crate::participants::{Envelope, registration};
 use bytes::Bytes;
 use prost::Message;
@@ -32,8 +34,9 @@ use synod_service::member::http;
 pub type Decoder = (&'static str, fn(&[u8]) -> bool);
 
 /// All decoders.
-pub const ALL: [Decoder; 16] = [
+pub const ALL: [Decoder; 17] = [
     ("client requests", client_request),
+    ("gzip", |input| grpc::decompress(input, 64 << 10).is_ok()),
     ("frames of ZooKeeper", zookeeper_frame),
     ("peer frames", peer_frames),
     ("peer messages", peer_message),

@@ -6,7 +6,7 @@
 //! cancellation removes them. So clients that give up and retry cannot grow a queue.
 
 use crate::config::Config;
-use crate::net::{Charge, Clients};
+use crate::net::{Charge, Clients, Executor};
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -76,6 +76,7 @@ struct Shared {
     config: Arc<Settings<Config>>,
     clients: Arc<Clients>,
     phase: watch::Receiver<Phase>,
+    executor: Executor,
     last_call: Cell<u64>,
     calls: RefCell<HashMap<TaskId, Receiver>>,
     unsent: RefCell<Unsent>,
@@ -103,6 +104,7 @@ impl Handle {
             config,
             clients,
             phase,
+            executor: Executor::start(),
             last_call: Cell::new((number as u64) << CALL_BITS),
             calls: RefCell::default(),
             unsent: RefCell::default(),
@@ -131,6 +133,11 @@ impl Handle {
     /// Returns the connections of all threads, with their limits and counters.
     pub(crate) fn clients(&self) -> &Arc<Clients> {
         &self.0.clients
+    }
+
+    /// Returns the executor for all tasks that read, decode or encode for a client.
+    pub(crate) fn executor(&self) -> &Executor {
+        &self.0.executor
     }
 
     pub(crate) fn phase(&self) -> watch::Receiver<Phase> {

@@ -28,7 +28,7 @@ pub use config::{
     parse_duration, parse_size,
 };
 pub use groups::bootstrap::{SecretFileError, read_group_secret};
-pub use server::Server;
+pub use server::{PreparedDirectory, Server, prepare_directory};
 pub use synod_auth::basic_authorization;
 pub use synod_etcd::service::{Access, PERMISSIONS};
 pub use synod_protocols::NodeId;

@@ -54,7 +54,7 @@ fn wanted_ports(config: &Config) -> Vec<(Vec<Url>, Api, &'static str)> {
         (consul, Api::Etcd(Audience::Consul), "Consul's clients"),
         (dns, Api::Dns, "DNS"),
         (config.listen_metrics_urls.clone(), Api::Etcd(Audience::Monitoring), "metrics"),
-        (config.zookeeper.urls(), Api::ZooKeeper, "ZooKeeper's clients"),
+        (config.zookeeper_urls(), Api::ZooKeeper, "ZooKeeper's clients"),
     ]
 }
 

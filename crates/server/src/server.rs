@@ -7,9 +7,12 @@ use crate::listener::ClientPorts;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use synod_replica::identity::Digits;
 use synod_runtime::Error;
+use synod_runtime::config::Start;
 use synod_runtime::runtime::{Running, Stop};
 use synod_storage::files::raise_file_limit;
+use synod_storage::{Directory, Owner};
 
 /// A running member that serves the etcd v3 API. Dropping it stops the member like [`Server::stop`].
 #[derive(Debug)]
@@ -89,4 +92,28 @@ impl Server {
         self.running.stop_handle().stop();
         self.running.join()
     }
+}
+
+/// A member's data directory before its start.
+#[derive(Clone, Copy, Debug)]
+pub struct PreparedDirectory {
+    /// The key that identifies the directory. It is durable, and never changes.
+    pub public_key: Digits,
+    /// True if the directory does not belong to a cluster yet.
+    pub is_blank: bool,
+}
+
+/// Creates the data directory if it is missing, as [`Server::start`] would, and describes it.
+///
+/// # Errors
+/// The configuration is invalid, or this member cannot use the directory.
+pub fn prepare_directory(config: &Config) -> Result<PreparedDirectory, Error> {
+    let mut config = config.clone();
+    bootstrap::prepare(&mut config)?;
+    config.validate().map_err(Error::Config)?;
+
+    let Config { cluster, protocol, name, data_dir, start, .. } = &config;
+    let owner = Owner { cluster, protocol, member: name, has_started: *start == Start::Existing };
+    let directory = Directory::open(data_dir, owner).map_err(|error| bootstrap::explain(error.into()))?;
+    Ok(PreparedDirectory { public_key: directory.key().public(), is_blank: directory.identity().is_none() })
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use synod_protocols::{DecodeError, NodeId, Wire, wire_format};
+use synod_replica::Versions;
 use synod_replica::model::{Context, DataModel, ModelError, SharedMap, Table};
 
 /// First byte of every command about alarms.
@@ -116,6 +117,12 @@ impl DataModel for Alarms {
     fn reload(&mut self) -> Result<(), ModelError> {
         self.table.reload()?;
         self.load()
+    }
+
+    fn required_version(command: &Bytes) -> Option<u8> {
+        match Command::from_log(command)?.ok()? {
+            Command::Alarm { .. } | Command::LastingAlarm { .. } => Some(Versions::FIRST),
+        }
     }
 
     fn apply(&mut self, _: &Context, command: Bytes) -> Result<Self::Response, ModelError> {

@@ -12,7 +12,7 @@ use synod_replica::map::{
 use synod_replica::model::{
     ChecksumScan, Context, DataModel, FrozenMap, ModelError, RunningChecksum, SharedMap, chain_digests,
 };
-use synod_replica::{DigestTask, InvalidPart, Part, StagingStep, StateMachine, Stored, WallTime};
+use synod_replica::{DigestTask, InvalidPart, Part, StagingStep, StateMachine, Stored, Versions, WallTime};
 
 /// First byte of the map keys of the replica's metadata.
 pub(crate) const METADATA_PREFIX: RangeInclusive<u8> = b'#'..=b'#';
@@ -37,6 +37,8 @@ pub struct ModelMachine<M> {
     /// Stored metadata of this member alone, kept so that it is written only on change.
     own: Bytes,
     staged: Staged,
+    version: u8,
+    required_version: fn(&Bytes) -> Option<u8>,
 }
 
 /// Summary of the staged pairs.
@@ -67,7 +69,19 @@ impl<M: DataModel> ModelMachine<M> {
             }
             result => result?,
         };
-        Ok(ModelMachine { models, map, own: Bytes::new(), staged: Staged::default() })
+        Ok(ModelMachine {
+            models,
+            map,
+            own: Bytes::new(),
+            staged: Staged::default(),
+            version: Versions::FIRST,
+            required_version: M::required_version,
+        })
+    }
+
+    /// Replaces [`DataModel::required_version`], so that a simulation can run releases with other commands.
+    pub fn emulate_release(&mut self, required_version: fn(&Bytes) -> Option<u8>) {
+        self.required_version = required_version;
     }
 
     /// The data models with all applied commands.
@@ -135,8 +149,16 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
     type Error = ModelError;
     type View = AnyView;
 
+    fn required_version(&self, command: &Bytes) -> Option<u8> {
+        (self.required_version)(command)
+    }
+
+    fn set_version(&mut self, version: u8) {
+        self.version = version;
+    }
+
     fn apply(&mut self, index: Index, time: WallTime, command: Bytes) -> Result<M::Response, ModelError> {
-        let mut context = Context { index, time, cluster: Default::default() };
+        let mut context = Context { index, time, cluster: Default::default(), version: self.version };
         self.models.share(&mut context.cluster);
         self.models.apply(&context, command)
     }

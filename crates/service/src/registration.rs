@@ -36,7 +36,7 @@ macro_rules! data_models {
         #[derive(Clone, Debug, PartialEq)]
         $vis enum Response {
             $($(#[$model_doc])* $variant(<$model as synod_replica::model::DataModel>::Response),)*
-            /// No data model has the command's tag. Nothing was changed.
+            /// No data model has the command's tag. A replica neither proposes nor applies such a command.
             Unknown,
         }
 
@@ -73,6 +73,29 @@ macro_rules! data_models {
                 fn reload(&mut self) -> Result<(), ModelError> {
                     $(DataModel::reload(&mut self.$field)?;)*
                     Ok(())
+                }
+
+                fn required_version(command: &Bytes) -> Option<u8> {
+                    let of_model = |command: &Bytes| {
+                        let tag = command.first()?;
+                        $(if <$model>::TAGS.contains(tag) {
+                            return <$model as DataModel>::required_version(command);
+                        })*
+                        None
+                    };
+                    match Self::guarded(command) {
+                        None => of_model(command),
+                        Some(inner) if Self::guarded(&inner).is_some() => None,
+                        Some(inner) => Some(of_model(command)?.max(of_model(&inner)?)),
+                    }
+                }
+
+                fn guarded(command: &Bytes) -> Option<Bytes> {
+                    let tag = command.first()?;
+                    $(if <$model>::TAGS.contains(tag) {
+                        return <$model as DataModel>::guarded(command);
+                    })*
+                    None
                 }
 
                 fn apply(&mut self, context: &Context, mut command: Bytes) -> Result<Response, ModelError> {

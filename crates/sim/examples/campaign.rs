@@ -60,11 +60,13 @@ fn run(name: &str, faults: &str, seed: u64, situations: &mut Situations) -> Resu
     let common = Swarm {
         protocol: PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned(),
         nodes: 3,
-        until: Span::secs(if matches!(name, "service" | "keyspaces" | "ranges" | "recovery" | "joining") {
-            10
-        } else {
-            4
-        }),
+        until: Span::secs(
+            if matches!(name, "service" | "keyspaces" | "ranges" | "recovery" | "joining" | "upgrades") {
+                10
+            } else {
+                4
+            },
+        ),
         only: if matches!(faults, "all" | "none") { None } else { Some(faults.parse()?) },
     };
     let mut script = script(name, seed, &common)?;

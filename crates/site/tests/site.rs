@@ -333,6 +333,18 @@ fn the_site_opens_without_a_network_and_says_how_to_install_synod() {
     page.assert_clean();
 }
 
+#[test]
+#[ignore = "needs the built site"]
+fn the_landing_view_leads_to_the_manual_and_its_search_finds_common_terms() {
+    let Some((host, _browser, mut page)) = open() else { return };
+    page.click(".landing-more [href='manual/index.html']");
+    page.wait_for("the manual", "document.title.includes('Synod manual')");
+    for term in ["bootstrap", "mTLS", "RBAC", "troubleshooting"] {
+        page.open(&format!("{}manual/index.html?search={term}", host.url));
+        page.wait_for(term, &format!("!!document.querySelector('#mdbook-searchresults a[href*={term}]')"));
+    }
+}
+
 /// Opens the site at another path of the host.
 fn open_below(path: &str) -> Option<(Host, Browser, Page)> {
     let (host, browser, mut page) = open()?;

@@ -283,14 +283,14 @@ pub fn write_identity(path: &Path, identity: &Identity) -> io::Result<()> {
 
 const IMPORT: &str = "it contains data of etcd, and was not changed. Save them with `etcdctl snapshot save \
     etcd.snapshot`, and import them with `synod snapshot restore --from-etcd etcd.snapshot --data-dir NEW`. \
-    See docs/migrating-from-etcd.md";
+    See docs/how-to/migrating-from-etcd.md";
 
 const MIXED: &str = "it contains data of both Synod and etcd, and was not changed. If etcd was started here \
     by mistake, stop it, move the directory `member` away, and start Synod again. Writes that etcd has \
     accepted meanwhile are only in that directory";
 
 const MEMBER_NOTE: &str = "This is a data directory of Synod. Do not delete this file: without it, etcd \
-    would start here\nand serve an empty store. See docs/migrating-from-etcd.md.\n";
+    would start here\nand serve an empty store. See docs/how-to/migrating-from-etcd.md.\n";
 
 const REPLACE: &str = "If files of this directory were moved, move them back. If this is the only member, \
     keep its files and restore a backup (`synod snapshot restore --help`). Otherwise replace the member: run \

@@ -1,7 +1,8 @@
 //! Files of a member: data directory, log, flight recorder and state engine.
 //!
 //! The replica decides what is written and when. This crate executes its commands on real files, so that a
-//! crash at any time leaves a directory that the replica can recover. `docs/formats.md` describes the files.
+//! crash at any time leaves a directory that the replica can recover. `docs/internals/formats.md` describes
+//! the files.
 //!
 //! | item | files |
 //! |---|---|

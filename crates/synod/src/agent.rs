@@ -13,12 +13,13 @@ use synod_server::agent::{self, AgentConfig, IpNet};
 pub const EXAMPLE: &str = "\
 Example: beside `synod demo`, which has the usual ports on this machine:
   export SYNOD_AGENT_JOIN=localhost:8500,localhost:8501,localhost:8502
-  synod agent --node app1 --listen 127.0.0.1:8510 --dns-listen 127.0.0.1:8610 &
+  synod agent --node app1 --listen-consul 127.0.0.1:8510 \\
+      --listen-dns 127.0.0.1:8610 &
 
 Applications register their services and sessions at the agent, so that these
 depend on their own machine, and not on a member. The agent runs their checks,
 and relays each request with the token of its caller. It uses --user only for
-its heartbeats and for DNS. See docs/consul.md.";
+its heartbeats and for DNS. See docs/reference/consul.md.";
 
 /// Options of `synod agent`.
 #[derive(Args, Debug)]
@@ -33,11 +34,16 @@ pub struct Agent {
     #[arg(long, env = "SYNOD_AGENT_ADVERTISE", value_name = "HOST")]
     pub advertise: Option<String>,
     /// Listen address for Consul's HTTP API, without TLS
-    #[arg(long, env = "SYNOD_AGENT_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:8500")]
-    pub listen: String,
+    #[arg(
+        long,
+        env = "SYNOD_AGENT_LISTEN_CONSUL",
+        value_name = "HOST:PORT",
+        default_value = "127.0.0.1:8500"
+    )]
+    pub listen_consul: String,
     /// Listen address for DNS over UDP and TCP
-    #[arg(long, env = "SYNOD_AGENT_DNS_LISTEN", value_name = "HOST:PORT", default_value = "127.0.0.1:8600")]
-    pub dns_listen: String,
+    #[arg(long, env = "SYNOD_AGENT_LISTEN_DNS", value_name = "HOST:PORT", default_value = "127.0.0.1:8600")]
+    pub listen_dns: String,
     /// Networks to which checks may connect, in addition to loopback and this machine's address
     #[arg(long, env = "SYNOD_AGENT_CHECK_NETWORKS", value_name = "CIDR", value_delimiter = ',',
           value_parser = parse_network)]
@@ -53,8 +59,8 @@ pub fn run(options: Agent) -> Done {
         members: options.join,
         node: options.node.map_or_else(host_name, Ok)?,
         advertise: options.advertise,
-        listen: options.listen,
-        dns_listen: options.dns_listen,
+        listen: options.listen_consul,
+        dns_listen: options.listen_dns,
         check_networks: options.check_networks,
         authorization: options.login.basic().map_err(|why| Failure::Usage(why.to_string()))?,
         tls: options.tls.into(),

@@ -13,7 +13,7 @@ use synod_etcd::proto::etcdserverpb::{
 pub const EXAMPLE: &str = "\
 Examples:
   echo change-me > root.password
-  synod user add root --role root --password-file root.password
+  synod user create root --role root --password-file root.password
   synod auth enable
   export SYNOD_USER=root:$(cat root.password)
   synod auth status
@@ -24,11 +24,11 @@ Prefer SYNOD_USER to --user: other users of the machine see the command line.";
 /// Subcommands of `synod auth`.
 #[derive(Subcommand, Debug)]
 pub enum AuthCommand {
-    /// Require a login and permissions from now on. The user `root` must exist, with the role `root`
+    /// Enable authentication. First create the user `root` with the role `root`
     Enable(Cluster),
-    /// Let every client do everything. Users and roles are kept
+    /// Disable authentication, which gives every client full access. Users and roles are kept
     Disable(Cluster),
-    /// Print if permissions are checked
+    /// Show whether authentication is enabled
     Status(Cluster),
 }
 
@@ -36,11 +36,11 @@ pub fn run(command: &AuthCommand) -> Done {
     match command {
         AuthCommand::Enable(cluster) => {
             change(cluster, "AuthEnable", &AuthEnableRequest {})?;
-            report(cluster, "Authentication is enabled. Commands now need --user or SYNOD_USER.");
+            report(cluster, "Enabled authentication. Commands now need --user or SYNOD_USER.");
         }
         AuthCommand::Disable(cluster) => {
             change(cluster, "AuthDisable", &AuthDisableRequest {})?;
-            report(cluster, "Authentication is disabled. Every client can read and change everything.");
+            report(cluster, "Disabled authentication. Every client can read and change everything.");
         }
         AuthCommand::Status(cluster) => {
             let status: AuthStatusResponse = call(cluster, "AuthStatus", &AuthStatusRequest {})?;

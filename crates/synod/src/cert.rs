@@ -15,7 +15,7 @@ use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Example: a cluster on this machine that encrypts all connections, and requires
-certificates of its clients and members:
+certificates from its clients and members (mTLS):
   synod cert --out certs --host 127.0.0.1
   export SYNOD_CERT_FILE=certs/member.pem SYNOD_KEY_FILE=certs/member.key
   export SYNOD_PEER_CERT_FILE=certs/member.pem
@@ -39,11 +39,11 @@ Then use it with the client's certificate:
   etcdctl --endpoints=$SYNOD_ENDPOINTS --cacert=certs/ca.pem \\
       --cert=certs/client.pem --key=certs/client.key get greeting
 
-With an existing authority in the folder, the command only adds certificates:
+If the directory already has a CA, the command only adds certificates:
   synod cert --out certs --host n4.example --member n4
   synod cert --out certs --client alice
 
-docs/security.md explains the options, and what they protect from.";
+docs/how-to/tls.md explains the options, and what they protect from.";
 
 /// Common name of the authority. Certificates name their issuer by it.
 const AUTHORITY: &str = "Synod authority";
@@ -56,16 +56,16 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Options of `synod cert`.
 #[derive(Args, Debug)]
 pub struct Cert {
-    /// Directory for the files
+    /// Directory for the certificates and keys
     #[arg(long, value_name = "DIR", default_value = "certs")]
     pub out: PathBuf,
-    /// Host name or IP address at which others reach a member; repeat it for each
+    /// Host name or IP address of a member (a subject alternative name); can be repeated
     #[arg(long = "host", value_name = "HOST")]
     pub hosts: Vec<String>,
-    /// Name of the certificate for the hosts, and of its files
+    /// Name of the member certificate and its files
     #[arg(long, value_name = "NAME", default_value = "member")]
     pub member: String,
-    /// Name of a client, for a certificate of its own [default: `client` with a new authority]
+    /// Common name of a client certificate to create [default: `client`, if the CA is new]
     #[arg(long, value_name = "NAME")]
     pub client: Option<String>,
     /// Days until the certificates expire

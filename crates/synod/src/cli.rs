@@ -1,9 +1,14 @@
 //! The command line. Options and code of each command are in the module of the same name.
 
+#[cfg(test)]
+mod conventions;
+#[cfg(all(test, feature = "tools"))]
+mod reference;
+
 use crate::{
-    agent, auth, cert, del, elect, etcd, get, group, health, import, keyspace, lease, lock, manual, member,
-    move_leader, participant, put, range, recover, role, saga, serve, snapshot, space, status, top, txn,
-    user, verify, watch,
+    agent, auth, cert, delete, elect, etcd, get, group, health, import, keyspace, lease, lock, manual,
+    member, move_leader, participant, put, range, recover, role, saga, serve, snapshot, space, status, top,
+    txn, upgrade, user, verify, watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -13,7 +18,7 @@ use std::fmt::Write;
 const GROUPS: &[(&str, &[&str])] = &[
     #[cfg(feature = "tools")]
     ("Try and learn", &["demo", "lab", "flp", "replay"]),
-    ("Keys and coordination", &["put", "get", "del", "watch", "lease", "lock", "elect", "keyspace"]),
+    ("Keys and coordination", &["put", "get", "delete", "watch", "lease", "lock", "elect", "keyspace"]),
     ("Transactions and sagas", &["txn", "saga", "participant"]),
     (
         "Run a cluster",
@@ -28,6 +33,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "move-leader",
             "space",
             "snapshot",
+            "upgrade",
             "import",
             "verify",
             "recover",
@@ -47,11 +53,11 @@ Exit codes:
      request was refused
   2  the command line, a configuration or a script is invalid, or an address
      is in use
-  3  the cluster could not be reached, or did not answer in time
+  3  the cluster could not be reached, or did not respond in time
   4  a data directory cannot be used: foreign, damaged, locked or failing
   5  a member stopped because of an error, such as a failing disk
 
-`synod check` and `synod test` have exit codes of their own: see their help.";
+`synod check` and `synod test` have their own exit codes: see their help.";
 
 /// Consensus and consistency that you can watch, run and prove.
 #[cfg_attr(feature = "tools", doc = "")]
@@ -78,10 +84,10 @@ pub enum Command {
     /// Run one member with etcd's flags, variables or configuration file
     #[command(after_help = etcd::EXAMPLE)]
     Etcd(etcd::Etcd),
-    /// Run the Consul agent of an application's machine
+    /// Run a Consul agent on an application's machine
     #[command(after_help = agent::EXAMPLE)]
     Agent(agent::Agent),
-    /// Create certificates for members and clients
+    /// Create a CA, and TLS certificates for members and clients
     #[command(after_help = cert::EXAMPLE)]
     Cert(cert::Cert),
     /// Write a key
@@ -91,81 +97,84 @@ pub enum Command {
     #[command(after_help = get::EXAMPLE)]
     Get(get::Get),
     /// Delete a key, or all keys with a prefix
-    #[command(after_help = del::EXAMPLE)]
-    Del(del::Del),
-    /// Print the changes of a key, or of all keys with a prefix
+    #[command(alias = "del", after_help = delete::EXAMPLE)]
+    Delete(delete::Delete),
+    /// Watch a key, or all keys with a prefix, for changes
     #[command(after_help = watch::EXAMPLE)]
     Watch(watch::Watch),
-    /// Create, list and end leases, which delete keys after a time
+    /// Grant and revoke leases, which make keys expire
     #[command(subcommand, after_help = lease::EXAMPLE)]
     Lease(lease::LeaseCommand),
-    /// Run a command while holding a lock
-    #[command(after_help = lock::EXAMPLE)]
-    Lock(lock::Lock),
-    /// Run a command once this process is elected
+    /// Run a command while holding a distributed lock, or inspect locks
+    #[command(subcommand, after_help = lock::EXAMPLE)]
+    Lock(lock::LockCommand),
+    /// Run a command after winning a leader election
     #[command(after_help = elect::EXAMPLE)]
     Elect(elect::Elect),
-    /// Create, list and delete keyspaces, each with its own consistency model
+    /// Create and delete keyspaces, each with its own consistency level
     #[command(subcommand, after_help = keyspace::EXAMPLE)]
     Keyspace(keyspace::KeyspaceCommand),
-    /// Show the state of every member, and the cluster's problems
+    /// Show the state of each member and diagnose problems
     #[command(after_help = status::EXAMPLE)]
     Status(status::Status),
     /// Show the busiest clients and keys, and recent slow requests
     #[command(after_help = top::EXAMPLE)]
     Top(top::Top),
-    /// Check the member on this machine, as the health check of a container
+    /// Check liveness or readiness, for example in a container
     #[command(after_help = health::EXAMPLE)]
     Health(health::Health),
     /// List, add, replace, remove and promote members
     #[command(subcommand, after_help = member::EXAMPLE)]
     Member(member::MemberCommand),
-    /// Add, list and remove groups of members, which share the linearizable keyspaces
+    /// Add and remove groups, which shard the linearizable keyspaces
     #[command(subcommand, after_help = group::EXAMPLE)]
     Group(group::GroupCommand),
     /// List, split, merge and move the ranges of linearizable keyspaces
     #[command(subcommand, after_help = range::EXAMPLE)]
     Range(range::RangeCommand),
-    /// Add and delete users, and give them roles
+    /// Create and delete users, and grant them roles
     #[command(subcommand, after_help = user::EXAMPLE)]
     User(user::UserCommand),
-    /// Add and delete roles, and give them permissions
+    /// Create and delete roles, and grant them permissions (RBAC)
     #[command(subcommand, after_help = role::EXAMPLE)]
     Role(role::RoleCommand),
-    /// Turn logins and permissions on or off
+    /// Enable or disable authentication
     #[command(subcommand, after_help = auth::EXAMPLE)]
     Auth(auth::AuthCommand),
-    /// Create a cluster of one member from a survivor, after a majority was lost for good
+    /// Recover from the permanent loss of a quorum, using one surviving member
     #[command(after_help = recover::EXAMPLE)]
     Recover(recover::Recover),
     /// Save, check and restore backups
     #[command(subcommand, after_help = snapshot::EXAMPLE)]
     Snapshot(snapshot::SnapshotCommand),
-    /// Copy the data of a ZooKeeper ensemble into a cluster
+    /// Finalize a rolling upgrade
+    #[command(subcommand, after_help = upgrade::EXAMPLE)]
+    Upgrade(upgrade::UpgradeCommand),
+    /// Import the data of a ZooKeeper ensemble
     #[command(subcommand, after_help = import::EXAMPLE)]
     Import(import::ImportCommand),
-    /// Check a stopped data directory or a running cluster for damage
+    /// Check a running cluster or a data directory for corruption
     #[command(after_help = verify::EXAMPLE)]
     Verify(verify::Verify),
     /// Transfer leadership to another member
-    #[command(alias = "transfer", after_help = move_leader::EXAMPLE)]
+    #[command(after_help = move_leader::EXAMPLE)]
     MoveLeader(move_leader::MoveLeader),
-    /// Discard history, defragment members, and disarm alarms about space
+    /// Compact history, defragment members and disarm space alarms
     #[command(subcommand, after_help = space::EXAMPLE)]
     Space(space::SpaceCommand),
-    /// Run transactions across keyspaces and databases, and inspect or resolve open ones
+    /// Run, inspect and resolve transactions across keyspaces and databases
     #[command(subcommand, after_help = txn::EXAMPLE)]
     Txn(txn::TxnCommand),
     /// Run sagas: long transactions whose steps can be compensated
     #[command(subcommand, after_help = saga::EXAMPLE)]
     Saga(saga::SagaCommand),
-    /// Register PostgreSQL databases, other clusters and HTTP services for transactions and sagas
+    /// Add databases, remote clusters and HTTP services to transactions and sagas
     #[command(subcommand, after_help = participant::EXAMPLE)]
     Participant(participant::ParticipantCommand),
-    /// Print a shell's completions for this program
+    /// Print a shell completion script
     #[command(after_help = manual::COMPLETIONS_EXAMPLE)]
     Completions(manual::Completions),
-    /// Write the manual pages
+    /// Write the man pages
     #[command(after_help = manual::MAN_EXAMPLE)]
     Man(manual::Man),
 }
@@ -191,26 +200,4 @@ pub fn command() -> clap::Command {
     }
     let _ = write!(template, "\n{style}Options:{style:#}\n{{options}}{{after-help}}");
     command.help_template(template)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_command_is_under_one_heading_and_has_an_example() {
-        let command = command();
-        for found in command.get_subcommands() {
-            let name = found.get_name();
-            assert_eq!(GROUPS.iter().filter(|(_, names)| names.contains(&name)).count(), 1, "{name}");
-            let example = found.get_after_help().map(ToString::to_string).unwrap_or_default();
-            assert!(example.contains(&format!("synod {name}")), "{name} has no example");
-        }
-        assert_eq!(GROUPS.iter().flat_map(|(_, names)| *names).count(), command.get_subcommands().count());
-    }
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
-    }
 }

@@ -22,16 +22,16 @@ pub const EXAMPLE: &str = "\
 Example:
   synod elect scheduler --value host1 -- echo 'host1 schedules'
 
-Every candidate has a key NAME/LEASE. The oldest one is the leader's, and its
-value names the leader. The command is suspended while the leadership is in
-doubt, and killed if it is lost: see the help of `synod lock`.";
+Each candidate creates a key NAME/LEASE, and the one with the oldest key leads.
+The command is suspended while its leadership is in doubt, and killed if it is
+lost, as `synod lock --help` describes.";
 
 /// Options of `synod elect`.
 #[derive(Args, Debug)]
 pub struct Elect {
     /// Name of the election
     pub name: String,
-    /// Text that others see as the leader, such as an address
+    /// Value that identifies this leader to others, such as its address
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     pub value: String,
     #[command(flatten)]

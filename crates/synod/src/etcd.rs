@@ -23,14 +23,14 @@ pub const EXAMPLE: &str = "\
 Example:
   synod etcd --name n1 --listen-client-urls http://127.0.0.1:2379
 
-The program does the same under the name `etcd`, so a link with that name
+The binary runs this command when it is called `etcd`, so a link with that name
 replaces etcd in a systemd unit or a kubeadm manifest. It reads etcd's flags and
 ETCD_* variables, or else only the file that --config-file names.
 
-An option without meaning here gives a warning. An unsupported option for
-security stops the start. So does a data directory on which etcd has run: import
-its data first. One that is fresh from `etcdutl snapshot restore` is adopted.
-docs/migrating-from-etcd.md has the steps, and lists the options.
+Options that do not apply to Synod cause a warning, but an unsupported security
+option is an error. So is a data directory that etcd has used: import its data
+first. A directory that is fresh from `etcdutl snapshot restore` is adopted.
+docs/how-to/migrating-from-etcd.md has the steps, and lists the options.
 
 Set Synod's own options with the variables of `synod serve`, such as
 SYNOD_BACKUP_DIR or SYNOD_CONFIG.";
@@ -38,7 +38,7 @@ SYNOD_BACKUP_DIR or SYNOD_CONFIG.";
 /// Options of `synod etcd`.
 #[derive(Args, Debug)]
 pub struct Etcd {
-    /// Flags of etcd
+    /// Flags in etcd's syntax
     #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
     pub flags: Vec<String>,
 }
@@ -98,6 +98,7 @@ fn configuration(given: &mut Given, own: &Serve) -> Result<Config, Failure> {
     let mut config = serve::configuration(own)?;
     options::convert(given).map_err(Failure::Usage)?.apply(&mut config)?;
     config.is_quota_lasting = true;
+    config.finalizes_upgrades = true;
     config.name = given.get("name").unwrap_or("default").to_owned();
     if let Some(directory) = given.get("data-dir") {
         config.data_dir = directory.into();
@@ -125,7 +126,7 @@ fn import_advice(config: &Config) -> String {
          the whole cluster, while etcd runs:\n  etcdctl snapshot save etcd.snapshot\n  synod snapshot \
          restore --from-etcd etcd.snapshot --data-dir imported --initial-cluster {}\nThe list must name \
          all members that `etcdctl member list` shows. Then stop etcd everywhere, move {directory} away, \
-         and put imported/{name} in its place. See docs/migrating-from-etcd.md.",
+         and put imported/{name} in its place. See docs/how-to/migrating-from-etcd.md.",
         shell_word(&members.join(","))
     )
 }

@@ -13,7 +13,7 @@ use synod_sim::flp::{Findings, Run, TIMEOUT_MS, Turn};
 pub const EXAMPLE: &str = "\
 Examples:
   synod flp
-  synod flp --steps 100000 --show 20
+  synod flp --steps 100000 --limit 20
   synod flp --json
 
 Fischer, Lynch and Paterson proved that no deterministic protocol can guarantee
@@ -33,13 +33,13 @@ pub struct Flp {
           value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub seeds: u64,
     /// Number of retries of the proposers in the exhaustive search, at most 2
-    #[arg(long, value_name = "NUMBER", default_value_t = 0,
+    #[arg(long = "retries", value_name = "NUMBER", default_value_t = 0,
           value_parser = clap::value_parser!(u32).range(0..=2))]
     pub wakes: u32,
     /// Number of the adversary's choices to print
-    #[arg(long, value_name = "NUMBER", default_value_t = 6)]
+    #[arg(long = "limit", value_name = "NUMBER", default_value_t = 6)]
     pub show: usize,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -155,15 +155,15 @@ fn report(options: &Flp, found: &Findings) -> Value {
             "decided": run.last.decided().map(u8::from),
             "open": run.bivalence.is_some(),
             "served": run.served,
-            "waited_steps_max": run.waited_max,
+            "waited-steps-max": run.waited_max,
             "turns": run.turns.iter().take(options.show).map(turn).collect::<Vec<_>>(),
         },
-        "ben_or": {
+        "ben-or": {
             "rounds": found.coins.iter().map(|run| run.rounds).collect::<Vec<_>>(),
             "undecided": found.coins.iter().filter(|run| run.last.decided().is_none()).count(),
         },
         "bounded": found.bounded.iter().map(|(delay_ms, times)| {
-            json!({"delay_ms": delay_ms, "decided_ms": millis(times)})
+            json!({"delay-ms": delay_ms, "decided-ms": millis(times)})
         }).collect::<Vec<_>>(),
     })
 }

@@ -22,7 +22,7 @@ Examples:
   synod get greeting
   synod get --prefix user/ --json
   # From a keyspace. Reads of the session `me` never go back in time
-  synod keyspace create feed --model causal
+  synod keyspace create feed --consistency causal
   synod put post hello --keyspace feed --session me
   synod get post --keyspace feed --session me
   # A weaker level than the keyspace's own
@@ -47,11 +47,11 @@ pub struct Get {
     #[arg(long, default_value_t = 0, conflicts_with = "keyspace")]
     pub revision: i64,
     /// Maximum number of keys; 0 means all
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub limit: i64,
-    /// Read the member's own state, which may be stale, without asking the other members
+    /// Read from one member without a quorum, so the result may be stale. etcd calls this a serializable read
     #[arg(long, conflicts_with = "keyspace")]
-    pub serializable: bool,
+    pub allow_stale: bool,
     #[command(flatten)]
     pub place: InKeyspace,
     #[command(flatten)]
@@ -73,7 +73,7 @@ fn get(options: &Get) -> Done {
         key: if options.prefix && key.is_empty() { Bytes::from_static(b"\0") } else { key },
         revision: options.revision,
         limit: options.limit,
-        serializable: options.serializable,
+        serializable: options.allow_stale,
         ..RangeRequest::default()
     };
     let answer: RangeResponse = grpc::call_from(&options.cluster, "/etcdserverpb.KV/Range", &request)?;

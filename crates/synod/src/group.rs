@@ -23,7 +23,7 @@ Examples:
   synod group recovery
 
 `synod demo --groups 3` starts a cluster with three groups. Adding and removing
-groups, clocks, and the limits: docs/groups.md.";
+groups, clocks, and the limits: docs/how-to/groups.md.";
 
 /// Interval at which a command asks for the progress of moves.
 const POLL: Duration = Duration::from_millis(100);
@@ -31,20 +31,20 @@ const POLL: Duration = Duration::from_millis(100);
 /// Subcommands of `synod group`.
 #[derive(Subcommand, Debug)]
 pub enum GroupCommand {
-    /// Add members that run with --group-secret-file as a group; can be repeated
+    /// Add a group whose members were started with --group-secret-file. It is safe to retry
     Add(GroupAdd),
     /// List the groups, with their sizes and loads
     List(Cluster),
-    /// Move all ranges of a group to the others, and then remove it
+    /// Remove a group after moving its ranges to the other groups
     Remove(GroupRemove),
     /// Cancel the removal of a group
     Keep(GroupRemove),
-    /// Turn the automatic splits and moves on or off
+    /// Turn automatic splitting and moving of ranges on or off
     Balance(GroupBalance),
-    /// Show what the recovery of the group at --endpoints waits for, or may have lost
+    /// Show the recovery progress and possible data loss of the group at --endpoints
     Recovery(Cluster),
-    /// Commit or abort a transaction whose outcome a recovery has lost
-    Decide(recovery::GroupDecide),
+    /// Resolve a transaction whose outcome was lost in a recovery
+    Resolve(recovery::GroupResolve),
 }
 
 /// Options of `synod group add`.
@@ -56,8 +56,8 @@ pub struct GroupAdd {
     /// Copy of the new members' --group-secret-file. Required unless the group was added before
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
-    /// Most that any member's clock differs from true time. Each write takes at least twice this time.
-    /// Required for the second group
+    /// Maximum difference between any member's clock and true time. Each write takes at least twice this
+    /// long. Required when you add the second group
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub clock_error_max: Option<Duration>,
     #[command(flatten)]
@@ -91,16 +91,16 @@ pub fn run(command: &GroupCommand) -> Done {
             report(cluster, &layout, &table(&layout))
         }
         GroupCommand::Recovery(cluster) => recovery::show(cluster),
-        GroupCommand::Decide(options) => recovery::decide(options),
+        GroupCommand::Resolve(options) => recovery::resolve(options),
         GroupCommand::Remove(options) => remove(options),
         GroupCommand::Keep(GroupRemove { group, cluster }) => {
             let layout: Layout = api::call(cluster, Method::POST, &format!("/v1/groups/{group}/keep"))?;
-            report(cluster, &layout, &format!("group {group} stays, and accepts ranges"))
+            report(cluster, &layout, &format!("Kept group {group}. It accepts ranges again."))
         }
         GroupCommand::Balance(GroupBalance { state, cluster }) => {
             let layout: Layout =
                 api::send(cluster, Method::PUT, "/v1/balancer", &SetBalancer { on: state == "on" })?;
-            report(cluster, &layout, &format!("the balancer is {state}"))
+            report(cluster, &layout, &format!("Turned the balancer {state}."))
         }
     }
 }
@@ -166,7 +166,7 @@ fn add(GroupAdd { members, secret_file, clock_error_max, cluster }: &GroupAdd) -
     let request = AddGroup { members, clock_error_max_us: error, secret: secret.map(str::to_owned) };
     let answer: GroupAdded =
         block_on(Session::of(cluster)?.send_once(Method::POST, "/v1/groups", &request, &api::new_key()))?;
-    report(cluster, &answer, &format!("added group {}: `synod group list` shows how it fills", answer.group))
+    report(cluster, &answer, &format!("Added group {}. `synod group list` shows its ranges.", answer.group))
 }
 
 fn remove(GroupRemove { group, cluster }: &GroupRemove) -> Done {
@@ -183,7 +183,7 @@ fn remove(GroupRemove { group, cluster }: &GroupRemove) -> Done {
     if find(&layout).is_some() {
         return Err(Failure::No(format!("The removal was cancelled. Keep group {group} running.")));
     }
-    report(cluster, &layout, &format!("removed group {group}: stop its members, and delete their data"))
+    report(cluster, &layout, &format!("Removed group {group}. Stop its members and delete their data."))
 }
 
 fn obstacle(group: &Group) -> Option<String> {

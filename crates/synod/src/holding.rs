@@ -21,10 +21,10 @@ const TICK: Duration = Duration::from_millis(50);
 /// Options for the lease.
 #[derive(Args, Debug)]
 pub struct Holding {
-    /// Time after which others take over if this process or its machine fails
+    /// TTL of the lease, after which others take over if this process or its machine fails
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub ttl: Duration,
-    /// Time for which the command stays suspended without an answer from the cluster, before it is killed
+    /// Time for which the command stays suspended while the cluster is unreachable. After that it is killed
     #[arg(long, value_name = "TIME", default_value = "45s", value_parser = parse_duration)]
     pub grace: Duration,
 }

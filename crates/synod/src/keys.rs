@@ -1,4 +1,4 @@
-//! Code that `synod put`, `get` and `del` share: the options for keyspaces, and requests in a session.
+//! Code that `synod put`, `get` and `delete` share: the options for keyspaces, and requests in a session.
 
 use crate::session_file::{self, Place};
 use clap::{Args, ValueEnum};
@@ -20,13 +20,13 @@ pub struct InKeyspace {
     /// Consistency level of a read, if weaker than the keyspace's own
     #[arg(long, value_enum, requires = "keyspace", value_name = "LEVEL")]
     pub consistency: Option<Level>,
-    /// Session that the request belongs to: a name, a file such as ./me, or a token
+    /// Session that provides read-your-writes and monotonic reads: a name, a file such as ./me, or a token
     #[arg(long, requires = "keyspace", value_name = "NAME|FILE|TOKEN")]
     pub session: Option<String>,
     /// Data type of the key, in causal and eventual keyspaces [default: register]
     #[arg(long, value_enum, requires = "keyspace")]
     pub kind: Option<Kind>,
-    /// Context from `get --json`: replace exactly the siblings that it returned
+    /// Causal context from `get --json`. The write replaces exactly the siblings that the read returned
     #[arg(long, requires = "keyspace", value_name = "TEXT")]
     pub context: Option<String>,
 }
@@ -34,7 +34,7 @@ pub struct InKeyspace {
 /// The lock on which a write depends.
 #[derive(Args, Debug)]
 pub struct Fencing {
-    /// Write only if this sequencer of `synod lock` is still valid
+    /// Fence the write: apply it only if this sequencer from `synod lock run` is still valid
     #[arg(long)]
     sequencer: Option<Sequencer>,
 }

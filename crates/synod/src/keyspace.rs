@@ -1,6 +1,7 @@
-//! `synod keyspace`: creates, lists and drops keyspaces.
+//! `synod keyspace`: creates, lists and deletes keyspaces.
 
 use crate::keys::{Level, api_name};
+use crate::table;
 use clap::{Args, Subcommand};
 use http::Method;
 use synod_api::keyspaces::{CreateKeyspace, Keyspace, KeyspaceList};
@@ -11,23 +12,24 @@ use synod_cli::failure::Done;
 pub const EXAMPLE: &str = "\
 Examples:
   # Stored in the cluster's replicated log
-  synod keyspace create accounts --model linearizable
+  synod keyspace create accounts --consistency linearizable
   # Available on every member, even during a partition
-  synod keyspace create feed --model causal
+  synod keyspace create feed --consistency causal
   synod keyspace list
-  synod keyspace drop feed --force
+  synod keyspace delete feed --force
 
-The guarantees and costs of the four models: docs/consistency.md.";
+docs/reference/consistency.md compares the guarantees and costs of the levels.";
 
 /// Subcommands of `synod keyspace`.
 #[derive(Subcommand, Debug)]
 pub enum KeyspaceCommand {
-    /// Create a keyspace; succeeds if it already exists with this model
+    /// Create a keyspace, unless it already exists with this consistency level
     Create(KeyspaceCreate),
     /// List the keyspaces
     List(Cluster),
     /// Delete a keyspace
-    Drop(KeyspaceDrop),
+    #[command(alias = "drop")]
+    Delete(KeyspaceDelete),
 }
 
 /// Options of `synod keyspace create`.
@@ -35,16 +37,16 @@ pub enum KeyspaceCommand {
 pub struct KeyspaceCreate {
     /// Name of the keyspace
     pub name: String,
-    /// Consistency model, which cannot be changed later
-    #[arg(long, value_enum)]
-    pub model: Level,
+    /// Consistency level, which cannot be changed later
+    #[arg(long, alias = "model", value_enum, value_name = "LEVEL")]
+    pub consistency: Level,
     #[command(flatten)]
     pub cluster: Cluster,
 }
 
-/// Options of `synod keyspace drop`.
+/// Options of `synod keyspace delete`.
 #[derive(Args, Debug)]
-pub struct KeyspaceDrop {
+pub struct KeyspaceDelete {
     /// Name of the keyspace
     pub name: String,
     /// Delete the keyspace even if it has keys
@@ -58,17 +60,17 @@ pub fn run(command: &KeyspaceCommand) -> Done {
     match command {
         KeyspaceCommand::Create(options) => create(options),
         KeyspaceCommand::List(cluster) => list(cluster),
-        KeyspaceCommand::Drop(options) => drop_keyspace(options),
+        KeyspaceCommand::Delete(options) => delete(options),
     }
 }
 
 fn create(options: &KeyspaceCreate) -> Done {
     let path = format!("/v1/keyspaces/{}", segment(&options.name));
-    let form = CreateKeyspace { model: api_name(&options.model) };
+    let form = CreateKeyspace { model: api_name(&options.consistency) };
     let answer: Keyspace = api::send(&options.cluster, Method::PUT, &path, &form)?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("keyspace {}, {}", answer.name, answer.model),
+        false => println!("Created keyspace {} ({}).", answer.name, answer.model),
     }
     Ok(())
 }
@@ -83,19 +85,20 @@ fn list(cluster: &Cluster) -> Done {
     if all.is_empty() {
         println!("There are no keyspaces. `synod keyspace create` creates one.");
     }
-    for one in all {
-        println!("{:<24} {:<13} {}", one.name, one.model, one.id);
-    }
+    table::print(
+        ["name", "consistency", "id"],
+        all.into_iter().map(|one| [one.name, one.model.to_string(), one.id.to_string()]),
+    );
     Ok(())
 }
 
-fn drop_keyspace(options: &KeyspaceDrop) -> Done {
+fn delete(options: &KeyspaceDelete) -> Done {
     let force = if options.force { "?force=true" } else { "" };
     let path = format!("/v1/keyspaces/{}{force}", segment(&options.name));
     let answer: Keyspace = api::call(&options.cluster, Method::DELETE, &path)?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("dropped {}", answer.name),
+        false => println!("Deleted keyspace {}.", answer.name),
     }
     Ok(())
 }

@@ -20,8 +20,8 @@ Examples:
 pub struct LabOptions {
     #[command(subcommand)]
     pub command: Option<LabCommand>,
-    /// Address of the page
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
+    /// Listen address of the page
+    #[arg(long = "listen-page", value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
     pub page: SocketAddr,
 }
 
@@ -35,7 +35,7 @@ pub enum LabCommand {
 /// Options of `synod lab export`.
 #[derive(Args, Debug)]
 pub struct Export {
-    /// Simulation script: see docs/scripts.md
+    /// Simulation script: see docs/reference/scripts.md
     pub script: PathBuf,
     /// HTML file to write
     #[arg(long, value_name = "FILE")]

@@ -21,25 +21,25 @@ Examples:
   # Delete it now
   synod lease revoke 5e55
 
-`synod lock` and `synod elect` have leases of their own, and renew them.";
+`synod lock run` and `synod elect` create and renew their own leases.";
 
 /// Subcommands of `synod lease`.
 #[derive(Subcommand, Debug)]
 pub enum LeaseCommand {
-    /// Create a lease
+    /// Grant a lease
     Grant(LeaseGrant),
     /// List the leases
     List(Cluster),
-    /// Print the time that a lease has left, and its keys
+    /// Show a lease's remaining TTL and its keys
     Show(Lease),
-    /// End a lease and delete its keys
+    /// Revoke a lease and delete its keys
     Revoke(Lease),
 }
 
 /// Options of `synod lease grant`.
 #[derive(Args, Debug)]
 pub struct LeaseGrant {
-    /// Time to live, in whole seconds
+    /// Time to live (TTL), rounded down to whole seconds
     #[arg(value_name = "TIME", value_parser = parse_duration)]
     pub ttl: Duration,
     /// Id of the lease, in hexadecimal [default: a random one]
@@ -85,7 +85,7 @@ fn grant(options: &LeaseGrant) -> Done {
     let ttl = granted.ttl;
     match options.cluster.json {
         true => println!("{}", json!({"lease": id, "ttl": ttl})),
-        false => println!("lease {id} ends in {ttl} s"),
+        false => println!("Granted lease {id} with a TTL of {ttl} s."),
     }
     Ok(())
 }
@@ -115,7 +115,7 @@ fn show(lease: &Lease) -> Done {
     if lease.cluster.json {
         println!("{}", json!({"lease": id, "ttl": granted, "left": left, "keys": keys}));
     } else {
-        println!("lease {id} ends in {left} of {granted} s");
+        println!("Lease {id} expires in {left} of {granted} s");
         keys.iter().for_each(|key| println!("{key}"));
     }
     Ok(())
@@ -128,7 +128,7 @@ fn revoke(lease: &Lease) -> Done {
     let id = format!("{:x}", lease.id);
     match lease.cluster.json {
         true => println!("{}", json!({"lease": id})),
-        false => println!("lease {id} has ended"),
+        false => println!("Revoked lease {id}."),
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ mod agent;
 mod auth;
 mod cert;
 mod cli;
-mod del;
+mod delete;
 mod development_build;
 mod elect;
 mod etcd;
@@ -39,6 +39,8 @@ mod participant;
 mod put;
 mod range;
 mod recover;
+#[cfg(test)]
+mod reference;
 #[cfg(feature = "tools")]
 mod replay;
 mod role;
@@ -52,10 +54,12 @@ mod sim;
 mod snapshot;
 mod space;
 mod status;
+mod table;
 #[cfg(feature = "tools")]
 mod tools;
 mod top;
 mod txn;
+mod upgrade;
 mod user;
 mod verify;
 mod watch;
@@ -82,10 +86,10 @@ pub fn run() -> ExitCode {
         Command::Cert(options) => cert::run(&options),
         Command::Put(options) => put::run(&options),
         Command::Get(options) => get::run(&options),
-        Command::Del(options) => del::run(&options),
+        Command::Delete(options) => delete::run(&options),
         Command::Watch(options) => watch::run(&options),
         Command::Lease(command) => lease::run(&command),
-        Command::Lock(options) => lock::run(&options),
+        Command::Lock(command) => lock::run(&command),
         Command::Elect(options) => elect::run(&options),
         Command::Keyspace(command) => keyspace::run(&command),
         Command::Health(options) => health::run(&options),
@@ -102,6 +106,7 @@ pub fn run() -> ExitCode {
         Command::Participant(command) => participant::run(&command),
         Command::Recover(options) => recover::run(&options),
         Command::Snapshot(command) => snapshot::run(&command),
+        Command::Upgrade(command) => upgrade::run(&command),
         Command::Import(command) => import::run(&command),
         Command::Verify(options) => verify::run(&options),
         Command::Space(command) => space::run(&command),
@@ -126,6 +131,7 @@ fn parse() -> Result<Cli, clap::Error> {
     if cfg!(feature = "tools") && arguments.len() == 1 {
         arguments.push("demo".into());
     }
+    lock::maybe_insert_run(&mut arguments);
     let matches = cli::command().try_get_matches_from(arguments)?;
     synod_cli::tls::configure(&matches)
         .map_err(|why| cli::command().error(ErrorKind::ValueValidation, why))?;

@@ -1,10 +1,12 @@
 //! `synod lock`: runs a command while holding a lock, checks a sequencer, or lists the locks.
 
 use crate::holding::{Holding, PAUSE, exit, keep, stopped, supervise};
-use clap::Args;
+use crate::table;
+use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::json;
 use std::cell::Cell;
+use std::ffi::OsString;
 use std::process::ExitStatus;
 use std::time::Duration;
 use synod_api::locks::{ClaimRequest, ClaimStatus, LockMode, LockPage, Released, ValidSequencer};
@@ -18,15 +20,15 @@ use tokio::time::{sleep, timeout};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # Of all machines that run this, one makes the backup at a time
-  synod lock backup -- echo 'this is the backup'
+  # Only one machine at a time makes the backup
+  synod lock run backup -- echo 'this is the backup'
   # Readers share a lock. Give up if a writer has it for 5 s
-  synod lock backup --shared --wait 5s -- echo 'this reads the backup'
+  synod lock run backup --shared --wait-max 5s -- echo 'reading the backup'
   # The write takes effect only while this command has the lock
-  synod lock job -- sh -c 'synod put done 1 --sequencer \"$SYNOD_SEQUENCER\"'
-  # A resource asks if its client still has the lock
-  synod lock job -- sh -c 'synod lock --check \"$SYNOD_SEQUENCER\"'
-  synod lock --list
+  synod lock run job -- sh -c 'synod put done 1 --sequencer \"$SYNOD_SEQUENCER\"'
+  # A resource checks that its client still holds the lock
+  synod lock run job -- sh -c 'synod lock check \"$SYNOD_SEQUENCER\"'
+  synod lock list
 
 The lock is held until the command's whole process group has ended. If the lease
 cannot be renewed in time, these processes are suspended. They resume if the
@@ -42,55 +44,73 @@ const TTL_MIN: Duration = Duration::from_secs(1);
 /// Longest time for which one request waits in the queue.
 const POLL_MAX: Duration = Duration::from_secs(10);
 
-/// Options of `synod lock`.
+/// Subcommands of `synod lock`.
+#[derive(Subcommand, Debug)]
+pub enum LockCommand {
+    /// Run a command while holding a lock
+    Run(Lock),
+    /// List the locks with their holders and queues
+    List(Cluster),
+    /// Check that a sequencer is still valid
+    Check {
+        /// Value of SYNOD_SEQUENCER that the holder of the lock received
+        sequencer: Sequencer,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+}
+
+/// Options of `synod lock run`.
 #[derive(Args, Debug)]
 pub struct Lock {
     /// Name of the lock
-    #[arg(required_unless_present_any = ["check", "list"], requires = "command")]
-    pub name: Option<String>,
+    pub name: String,
     /// Share the lock with other readers
     #[arg(long)]
     pub shared: bool,
-    /// Give up if the lock is not available after this time; 0s tries once [default: wait for ever]
+    /// Maximum time to wait for the lock. With 0s, try only once [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    pub wait: Option<Duration>,
-    /// Time for which nobody gets the lock after a failure of this holder, at most 60s
+    pub wait_max: Option<Duration>,
+    /// Time for which the lock stays unavailable after this holder fails, at most 60s
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     pub lock_delay: Duration,
-    /// Description of this holder in lists [default: the program and the process id]
+    /// Description of this holder in `synod lock list` [default: the command and the process id]
     #[arg(long, value_name = "TEXT")]
     pub label: Option<String>,
     #[command(flatten)]
     pub holding: Holding,
-    /// Ask if a sequencer is still valid
-    #[arg(long, value_name = "SEQUENCER", conflicts_with_all = ["name", "command", "list"])]
-    pub check: Option<Sequencer>,
-    /// List the locks with their holders and queues
-    #[arg(long, conflicts_with_all = ["name", "command"])]
-    pub list: bool,
     #[command(flatten)]
     pub cluster: Cluster,
-    /// Command to run, with its arguments. It gets SYNOD_SEQUENCER, and the lock's generation in
-    /// SYNOD_FENCING_TOKEN
-    #[arg(last = true, value_name = "COMMAND")]
+    /// Command to run, with its arguments. It receives the variables SYNOD_SEQUENCER and SYNOD_FENCING_TOKEN
+    #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }
 
-pub fn run(options: &Lock) -> Done {
-    match (&options.name, &options.check) {
-        (Some(name), _) => block_on(hold(options, name)),
-        (None, Some(sequencer)) => check(&options.cluster, sequencer),
-        (None, None) => list(&options.cluster),
+pub fn run(command: &LockCommand) -> Done {
+    match command {
+        LockCommand::Run(options) => block_on(hold(options)),
+        LockCommand::List(cluster) => list(cluster),
+        LockCommand::Check { sequencer, cluster } => check(cluster, sequencer),
     }
 }
 
-async fn hold(options: &Lock, name: &str) -> Done {
+/// Accepts a hidden alias of `synod lock run`, in which the lock's name directly follows `lock`.
+pub fn maybe_insert_run(arguments: &mut Vec<OsString>) {
+    let [_, command, name, rest @ ..] = &arguments[..] else { return };
+    let is_subcommand = name.to_str().is_some_and(LockCommand::has_subcommand);
+    if command == "lock" && !is_subcommand && rest.iter().any(|word| word == "--") {
+        arguments.insert(2, "run".into());
+    }
+}
+
+async fn hold(options: &Lock) -> Done {
+    let name = options.name.as_str();
     let request = request(options, name)?;
     let mut client = Client { options, name, session: Session::of(&options.cluster)?, path: None };
-    let wait = options.wait.filter(|wait| !wait.is_zero()).unwrap_or(Duration::MAX);
+    let wait = options.wait_max.filter(|wait| !wait.is_zero()).unwrap_or(Duration::MAX);
     let acquired = tokio::select! {
         acquired = timeout(wait, client.acquire(&request)) => acquired.unwrap_or_else(|_| {
-            Err(Failure::No(format!("The lock was not available within {wait:?}. See `synod lock --list`.")))
+            Err(Failure::No(format!("The lock was not available within {wait:?}. See `synod lock list`.")))
         }),
         () = asked_to_stop() => Err(stopped()),
     };
@@ -129,7 +149,7 @@ fn request(options: &Lock, name: &str) -> Result<ClaimRequest, Failure> {
         ttl_ms: Some(claim.ttl_ms),
         lock_delay_ms: claim.delay_ms,
         label: claim.label,
-        queue: options.wait != Some(Duration::ZERO),
+        queue: options.wait_max != Some(Duration::ZERO),
     })
 }
 
@@ -269,19 +289,26 @@ fn list(cluster: &Cluster) -> Done {
         return Ok(());
     }
     if locks.is_empty() {
-        println!("No lock is held.");
+        println!("There are no locks. `synod lock run` acquires one.");
     }
+    let mut rows = Vec::new();
     for lock in &locks {
-        let name = &lock.lock;
-        println!("{name}: {}, generation {}", lock.state, lock.generation.as_deref().unwrap_or_default());
-        for (claims, verb) in [(&lock.holders, "holds"), (&lock.waiting, "waits")] {
+        let name = lock.lock.as_str();
+        let generation = lock.generation.as_deref().unwrap_or("-");
+        if lock.holders.is_empty() {
+            rows.push([name, generation, lock.state.name(), "", "", ""].map(String::from));
+        }
+        for (claims, state) in [(&lock.holders, "held"), (&lock.waiting, "waiting")] {
             for claim in claims {
-                println!("  {verb}  {:9}  {}  {}", claim.mode, claim.id, claim.label);
+                rows.push(
+                    [name, generation, state, claim.mode.name(), &claim.id, &claim.label].map(String::from),
+                );
             }
         }
         if let Some(next) = &lock.next {
-            println!("  More claims wait: GET /v1/locks/{}?after={next} lists them.", segment(name));
+            eprintln!("More claims are waiting: GET /v1/locks/{}?after={next} lists them.", segment(name));
         }
     }
+    table::print(["lock", "generation", "state", "mode", "claim", "label"], rows);
     Ok(())
 }

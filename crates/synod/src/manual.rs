@@ -24,7 +24,7 @@ Then `man ./man1/synod.1` shows the first page.";
 /// Options of `synod completions`.
 #[derive(Args, Debug)]
 pub struct Completions {
-    /// Shell that uses the completions
+    /// Shell for which to print the script
     #[arg(value_enum)]
     pub shell: Shell,
 }

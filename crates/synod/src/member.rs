@@ -1,5 +1,6 @@
 //! `synod member`: lists and changes the members of a cluster.
 
+use crate::table;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -18,16 +19,16 @@ pub const EXAMPLE: &str = "\
 Examples:
   synod member list
   # Add a member with its addresses, and print the command that starts it
-  synod member add 127.0.0.1:2680 --clients 127.0.0.1:2679
-  # Let it vote, if it was added with --learner
+  synod member add 127.0.0.1:2680 --client-address 127.0.0.1:2679
+  # Make it a voter, if it was added with --learner
   synod member promote n4
-  # The disk of n3 is lost
+  # Replace n3 after its disk was lost
   synod member replace n3
   synod member remove n4
 
-A change that would leave too few reachable voters is refused. So is a removal
-that would lose data of causal or eventual keyspaces, unless it has --force. What
-to do after the loss of a disk, a machine or a majority: docs/operations.md.";
+The cluster refuses a change that would leave too few reachable voters. Without
+--force, it also refuses to lose data of causal or eventual keyspaces. After the
+loss of a disk, a machine or the quorum, see docs/how-to/members.md.";
 
 /// Pause before retrying a change that was not made.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -47,25 +48,31 @@ pub enum MemberCommand {
     Add(MemberAdd),
     /// Replace a member whose disk or machine is lost, and print the command that starts its successor
     Replace(MemberRemoval),
-    /// Remove a member: it stops, and its data directory cannot be used again
-    Remove(MemberRemoval),
-    /// Let a learner vote; it must have caught up
+    /// Remove a member. It shuts down, and its data directory cannot be reused
+    Remove {
+        #[command(flatten)]
+        options: MemberRemoval,
+        /// Succeed if there is no such member, so that a script can be retried
+        #[arg(long)]
+        if_exists: bool,
+    },
+    /// Promote a learner that has caught up to a voter
     Promote(MemberName),
 }
 
 /// Options of `synod member add`.
 #[derive(Args, Debug)]
 pub struct MemberAdd {
-    /// Address for the other members
+    /// Peer address of the new member
     #[arg(value_name = "HOST:PORT")]
     pub peers: String,
     /// Name of the member [default: n and the next number]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub name: Option<String>,
-    /// Address for clients
+    /// Client address of the new member
     #[arg(long, value_name = "HOST:PORT")]
-    pub clients: Option<String>,
-    /// Let it vote only after `synod member promote`, and not as soon as it has caught up
+    pub client_address: Option<String>,
+    /// Keep the member a learner until `synod member promote`. By default, it votes once it has caught up
     #[arg(long)]
     pub learner: bool,
     #[command(flatten)]
@@ -86,7 +93,7 @@ pub struct MemberName {
 pub struct MemberRemoval {
     /// Name or id of the member, as in `synod member list`
     pub name: String,
-    /// Remove it even if it has the last copy of data in causal or eventual keyspaces, which are lost then
+    /// Proceed even if this loses the last copy of data in causal or eventual keyspaces
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
@@ -98,7 +105,7 @@ pub fn run(command: &MemberCommand) -> Done {
         MemberCommand::List(cluster) => list(cluster),
         MemberCommand::Add(options) => add(options),
         MemberCommand::Replace(options) => replace(options),
-        MemberCommand::Remove(options) => remove(options),
+        MemberCommand::Remove { options, if_exists } => remove(options, *if_exists),
         MemberCommand::Promote(options) => promote(options),
     }
 }
@@ -115,7 +122,7 @@ fn add(options: &MemberAdd) -> Done {
     let new = New {
         name,
         peers: options.peers.clone(),
-        clients: options.clients.clone(),
+        clients: options.client_address.clone(),
         learner: options.learner,
         replaces: false,
     };
@@ -143,17 +150,21 @@ fn replace(options: &MemberRemoval) -> Done {
     // A member that has not started yet is listed as a learner, although it is going to vote.
     let learner = old.is_learner && !old.name.is_empty();
     let new = New { name: called(&old), peers, clients, learner, replaces: true };
-    // The successor is added first. Nothing is lost until the old member is removed, and the command can be
-    // repeated.
-    let added = add_one(cluster, &new)?;
-    let mut members = added.members.clone();
-    for id in replaced(old.id, &new.name, &added) {
-        members = remove_one(cluster, id, options.force).map_err(|failure| {
+    let added = replace_one(cluster, old.id, &new, options.force)?;
+    print_added(cluster, &new, &added, "replaced")
+}
+
+/// Replaces the member `old`. The successor is added first, so nothing is lost until the old member is
+/// removed, and an interrupted replacement can be retried.
+pub fn replace_one(cluster: &Cluster, old: u64, new: &New, force: bool) -> Result<Added, Failure> {
+    let mut added = add_one(cluster, new)?;
+    for id in replaced(old, &new.name, &added) {
+        added.members = remove_one(cluster, id, force).map_err(|failure| {
             let _ = remove_one(cluster, added.id, false);
             failure.with(&format!("{} was not replaced. Run the same command again.", new.name))
         })?;
     }
-    print_added(cluster, &new, &Added { members, ..added }, "replaced")
+    Ok(added)
 }
 
 /// Returns the ids of the members that the added one replaces. These are the old member and unused successors
@@ -164,24 +175,24 @@ fn replaced(old: u64, name: &str, added: &Added) -> Vec<u64> {
 }
 
 /// A member to add.
-struct New {
-    name: String,
-    peers: String,
-    clients: Option<String>,
-    learner: bool,
+pub struct New {
+    pub name: String,
+    pub peers: String,
+    pub clients: Option<String>,
+    pub learner: bool,
     /// True if it replaces the members with this name, which are removed afterwards.
-    replaces: bool,
+    pub replaces: bool,
 }
 
 /// A member that was added, but has not started yet.
-struct Added {
+pub struct Added {
     id: u64,
-    token: String,
+    pub token: String,
     members: Vec<Member>,
 }
 
 /// Adds a member, and creates the token that admits it.
-fn add_one(cluster: &Cluster, new: &New) -> Result<Added, Failure> {
+pub fn add_one(cluster: &Cluster, new: &New) -> Result<Added, Failure> {
     let (token, digest) = synod_server::new_token().map_err(|error| {
         Failure::Stopped(format!("The operating system gives no random numbers: {error}."))
     })?;
@@ -219,7 +230,7 @@ fn print_added(cluster: &Cluster, new: &New, added: &Added, verb: &'static str) 
         println!("{output}");
         return Ok(());
     }
-    println!("{verb} {} [{id}]", new.name);
+    println!("{} member {} (id {id}).", capitalized(verb), new.name);
     print_table(members);
     println!(
         "\nStart it on its machine, with an empty data directory. The token admits one directory. Keep it \
@@ -272,7 +283,10 @@ fn command(new: &New, id: u64, token: &str, members: &[Member], status: &StatusR
     words.join(" ")
 }
 
-fn remove(options: &MemberRemoval) -> Done {
+fn remove(options: &MemberRemoval, if_exists: bool) -> Done {
+    if if_exists && pick(listed(&options.cluster)?, &options.name).is_err() {
+        return list(&options.cluster);
+    }
     let id = find(&options.cluster, &options.name)?.id;
     let members = remove_one(&options.cluster, id, options.force)?;
     print_members(&options.cluster, &members, Some(("removed", &options.name)));
@@ -295,7 +309,8 @@ fn promote(options: &MemberName) -> Done {
     Ok(())
 }
 
-fn listed(cluster: &Cluster) -> Result<Vec<Member>, Failure> {
+/// Returns the current members, which needs a quorum.
+pub fn listed(cluster: &Cluster) -> Result<Vec<Member>, Failure> {
     let answer: MemberListResponse =
         change(cluster, "/etcdserverpb.Cluster/MemberList", &MemberListRequest { linearizable: true })?;
     Ok(answer.members)
@@ -341,7 +356,7 @@ fn rows(members: &[Member]) -> Vec<Value> {
         json!({
             "name": called(member),
             "id": member.id,
-            "part": if member.is_learner { "learner" } else { "voter" },
+            "role": if member.is_learner { "learner" } else { "voter" },
             "peers": member.peer_urls,
             "clients": member.client_urls,
             "started": !member.name.is_empty(),
@@ -360,23 +375,24 @@ fn print_members(cluster: &Cluster, members: &[Member], done: Option<(&str, &str
         return;
     }
     if let Some((verb, name)) = done {
-        println!("{verb} {name}");
+        println!("{} member {name}.", capitalized(verb));
     }
     print_table(members);
 }
 
+fn capitalized(verb: &str) -> String {
+    verb[..1].to_uppercase() + &verb[1..]
+}
+
 fn print_table(members: &[Member]) {
-    let names: Vec<String> = members.iter().map(called).collect();
-    let width = names.iter().map(|name| name.chars().count()).max().unwrap_or_default().max(6);
-    let ids = members.iter().map(|member| member.id.to_string().len()).max().unwrap_or(0).max(4);
-    println!("{:>ids$}  {:<width$} {:<8} {:<24} clients", "id", "name", "part", "peers");
-    for (member, name) in members.iter().zip(&names) {
-        let text = |urls: &[String]| urls.iter().map(|url| authority(url)).collect::<Vec<_>>().join(", ");
-        let part = if member.is_learner { "learner" } else { "voter" };
+    let text = |urls: &[String]| urls.iter().map(|url| authority(url)).collect::<Vec<_>>().join(", ");
+    let rows = members.iter().map(|member| {
+        let role = if member.is_learner { "learner" } else { "voter" };
         let clients =
             if member.name.is_empty() { "not started".to_owned() } else { text(&member.client_urls) };
-        println!("{:>ids$}  {name:<width$} {part:<8} {:<24} {clients}", member.id, text(&member.peer_urls));
-    }
+        [member.id.to_string(), called(member), role.to_owned(), text(&member.peer_urls), clients]
+    });
+    table::print(["id", "name", "role", "peers", "clients"], rows);
 }
 
 /// Outcome of a request without a successful answer.

@@ -9,14 +9,14 @@ use synod_etcd::proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # To the member that is best prepared
+  # Let the current leader choose its successor
   synod move-leader
   synod move-leader --to n2";
 
 /// Options of `synod move-leader`.
 #[derive(Args, Debug)]
 pub struct MoveLeader {
-    /// Name or id of the next leader [default: the member that is best prepared]
+    /// Name or id of the next leader [default: the current leader chooses]
     #[arg(long, value_name = "NAME")]
     pub to: Option<String>,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub fn run(options: &MoveLeader) -> Done {
     if options.cluster.json {
         println!("{}", json!({"to": options.to}));
     } else {
-        println!("{to} leads");
+        println!("Transferred leadership to {to}.");
     }
     Ok(())
 }

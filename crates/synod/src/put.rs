@@ -14,23 +14,28 @@ use synod_cli::arguments::Cluster;
 use synod_cli::failure::{Done, Failure};
 use synod_cli::grpc;
 use synod_cli::runtime::block_on;
-use synod_etcd::proto::etcdserverpb::{PutRequest, PutResponse};
+use synod_etcd::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use synod_etcd::proto::etcdserverpb::request_op::Request;
+use synod_etcd::proto::etcdserverpb::{
+    Compare, PutRequest, PutResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+};
 
 pub const EXAMPLE: &str = "\
 Examples:
   # In the etcd store, with the value as an argument or from standard input
   synod put greeting hello
   date | synod put today
-  # In a keyspace. What the session `me` has seen comes before this write
-  synod keyspace create feed --model causal
+  # In a keyspace, ordered after everything that the session `me` has seen
+  synod keyspace create feed --consistency causal
   synod put post 'Is anybody there?' --keyspace feed --session me
   # Add to a counter; insert into a set, or remove from it
   synod put visits 1 --keyspace feed --kind counter
   synod put cart tea --keyspace feed --kind set
   synod put cart tea --keyspace feed --kind set --remove
   # Only the first of several writers succeeds
-  synod keyspace create names --model linearizable
-  synod put ada me --keyspace names --if-absent";
+  synod put first-writer ada --if-absent
+  # Compare and swap
+  synod put first-writer ben --if ada";
 
 /// Maximum size in bytes of a value from standard input. The cluster may allow less.
 const VALUE_BYTES_MAX: u64 = 64 << 20;
@@ -40,19 +45,19 @@ const VALUE_BYTES_MAX: u64 = 64 << 20;
 pub struct Put {
     /// Key to write
     pub key: String,
-    /// New value; the number to add to a counter, or an element of a set [default: read from standard input]
+    /// Value to write, number to add to a counter, or element of a set [default: standard input]
     #[arg(allow_negative_numbers = true)]
     pub value: Option<String>,
     /// Remove the element from the set
     #[arg(long, requires = "kind")]
     pub remove: bool,
-    /// Write only if the key has this value
-    #[arg(long = "if", value_name = "VALUE", requires = "keyspace", conflicts_with = "if_absent")]
+    /// Write only if the key has this value (compare-and-swap)
+    #[arg(long = "if", value_name = "VALUE", conflicts_with = "if_absent")]
     pub condition: Option<String>,
     /// Write only if the key does not exist
-    #[arg(long, requires = "keyspace")]
+    #[arg(long)]
     pub if_absent: bool,
-    /// Delete the key when this lease ends
+    /// Attach the key to this lease, so that it is deleted when the lease expires
     #[arg(long, value_name = "ID", value_parser = parse_id, conflicts_with = "keyspace")]
     pub lease: Option<i64>,
     #[command(flatten)]
@@ -89,15 +94,48 @@ fn put(options: &Put, value: Bytes) -> Done {
     let key = Bytes::from(options.key.clone());
     let lease = options.lease.unwrap_or(0);
     let request = PutRequest { key, value, lease, ..PutRequest::default() };
-    let answer: PutResponse =
-        grpc::write_from(&options.cluster, options.fencing.sequencer(), "/etcdserverpb.KV/Put", &request)?;
-    let revision = answer.header.unwrap_or_default().revision;
+    let header = if options.condition.is_some() || options.if_absent {
+        put_if(options, request)?
+    } else {
+        let sequencer = options.fencing.sequencer();
+        grpc::write_from::<_, PutResponse>(&options.cluster, sequencer, "/etcdserverpb.KV/Put", &request)?
+            .header
+    };
+
+    let revision = header.unwrap_or_default().revision;
     if options.cluster.json {
         println!("{}", json!({"revision": revision}));
     } else {
-        println!("{} is written (revision {revision})", options.key);
+        println!("Wrote {} at revision {revision}.", options.key);
     }
     Ok(())
+}
+
+/// Writes in a transaction that checks `--if` or `--if-absent`.
+fn put_if(options: &Put, request: PutRequest) -> Result<Option<ResponseHeader>, Failure> {
+    let (target, expected) = match &options.condition {
+        Some(value) => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
+        None => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
+    };
+    let equals = Compare {
+        key: request.key.clone(),
+        target: target.into(),
+        target_union: Some(expected),
+        ..Compare::default()
+    };
+    let txn = TxnRequest {
+        compare: vec![equals],
+        success: vec![RequestOp { request: Some(Request::RequestPut(request)) }],
+        failure: Vec::new(),
+    };
+
+    let response: TxnResponse =
+        grpc::write_from(&options.cluster, options.fencing.sequencer(), "/etcdserverpb.KV/Txn", &txn)?;
+    if response.succeeded {
+        return Ok(response.header);
+    }
+    let problem = if options.if_absent { "already exists" } else { "does not have the value of --if" };
+    Err(Failure::No(format!("The key `{}` {problem}, so nothing was written.", options.key)))
 }
 
 fn put_in(options: &Put, keyspace: &str, value: &[u8]) -> Done {
@@ -107,7 +145,7 @@ fn put_in(options: &Put, keyspace: &str, value: &[u8]) -> Done {
     let answer: Written = block_on(client.ask(Method::PUT, &path, &[], &body))?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("{keyspace}/{} is written", options.key),
+        false => println!("Wrote {keyspace}/{}.", options.key),
     }
     Ok(())
 }
@@ -134,7 +172,7 @@ fn written(options: &Put, bytes: &[u8]) -> Result<Write, String> {
         Kind::Set => Write { insert: Some(vec![bytes.into()]), ..common },
     };
     if options.remove && kind != Kind::Set {
-        return Err("--remove is for sets: add --kind set, or use `synod del` to delete the key.".into());
+        return Err("--remove is for sets: add --kind set, or use `synod delete` to delete the key.".into());
     }
     Ok(body)
 }

@@ -13,18 +13,18 @@ pub const EXAMPLE: &str = "\
 Examples:
   synod range list
 
-The other commands need several groups. docs/groups.md has an example of each.";
+The other commands need several groups. docs/how-to/groups.md has examples.";
 
 /// Subcommands of `synod range`.
 #[derive(Subcommand, Debug)]
 pub enum RangeCommand {
     /// List the ranges, with their groups, sizes and loads
     List(Cluster),
-    /// Let a range begin at a key
+    /// Split a range at a key
     Split(RangeKey),
-    /// Join the range that begins at a key with the one before it, in the same group
+    /// Merge the range that starts at a key into the previous one, which must be in the same group
     Merge(RangeKey),
-    /// Move the range that contains a key to another group, and wait for that
+    /// Move the range that contains a key to another group, and wait until it has moved
     Move {
         /// Number of the target group
         #[arg(long, value_name = "GROUP")]
@@ -39,20 +39,24 @@ pub enum RangeCommand {
 pub struct RangeKey {
     /// Name of a linearizable keyspace
     pub keyspace: String,
-    /// The key; it need not exist
+    /// Key that selects the range. It does not have to exist
     pub key: String,
     #[command(flatten)]
     pub cluster: Cluster,
 }
 
 pub fn run(command: &RangeCommand) -> Done {
-    let (cluster, layout) = match command {
-        RangeCommand::List(cluster) => (cluster, api::call(cluster, Method::GET, "/v1/groups")?),
-        RangeCommand::Split(range) => (&range.cluster, change(range, RangeAction::Split, None)?),
-        RangeCommand::Merge(range) => (&range.cluster, change(range, RangeAction::Merge, None)?),
-        RangeCommand::Move { to, range } => (&range.cluster, move_range(range, *to)?),
+    let (range, layout, done) = match command {
+        RangeCommand::List(cluster) => {
+            let layout: Layout = api::call(cluster, Method::GET, "/v1/groups")?;
+            return report(cluster, &layout, &table(&layout));
+        }
+        RangeCommand::Split(range) => (range, change(range, RangeAction::Split, None)?, "Split the range"),
+        RangeCommand::Merge(range) => (range, change(range, RangeAction::Merge, None)?, "Merged the ranges"),
+        RangeCommand::Move { to, range } => (range, move_range(range, *to)?, "Moved the range"),
     };
-    report(cluster, &layout, &table(&layout))
+    let RangeKey { keyspace, key, cluster } = range;
+    report(cluster, &layout, &format!("{done} of {keyspace} at {key:?}.\n{}", table(&layout)))
 }
 
 fn change(

@@ -11,11 +11,11 @@ use synod_keyspaces::GroupId;
 use synod_server::{Epoch, Index, MemberAddress, Omitted, Remains, RevisionBump};
 
 pub const EXAMPLE: &str = "\
-Use this command only if a majority of the members is lost for good, with their
-disks. If they can still come back, wait for them: then no data is lost.
+Use this command only if a majority of the members and their disks are
+permanently lost. If they can come back, wait for them, which loses no data.
 
-Stop the remaining members. Then show the data of each. An empty answer changes
-nothing:
+Stop the surviving members, and inspect each one. Nothing changes if you press
+Enter at the prompt:
   synod recover n1.data --to n1-new.data
 
 Recover the member with the highest epoch, and among those the one with the
@@ -23,8 +23,8 @@ highest entry:
   synod recover n1.data --to n1-new.data --bump-revision clock --mark-compacted --yes
 
 The old directory does not change. Never start it again: its former peers would
-accept it as their member. See docs/operations.md, and for one of several groups
-docs/group-recovery.md.";
+accept it as their member. See docs/how-to/disaster-recovery.md, and for one of
+several groups docs/how-to/group-recovery.md.";
 
 /// Options of `synod recover`.
 #[derive(Args, Debug)]
@@ -38,15 +38,15 @@ pub struct Recover {
     /// Keep only the log entries before this one, for example if applying it stops all members
     #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
     pub until: Option<u64>,
-    /// With several groups: do not wait for this group, which must never run again; can be repeated
+    /// Do not wait for this other group, which must never run again; can be repeated
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(2..))]
     pub without_group: Vec<u64>,
     #[command(flatten)]
     pub revisions: Revisions,
-    /// Recover without asking for confirmation
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -81,7 +81,7 @@ pub fn run(options: &Recover) -> Done {
     let is_asked = std::io::stdin().is_terminal() && !options.json;
     if !options.yes && !is_asked {
         return Err(Failure::Usage(
-            "Standard input is not a terminal, so nobody can confirm: add --yes to recover without asking."
+            "Standard input is not a terminal, so you cannot confirm. Add --yes to recover without asking."
                 .to_owned(),
         ));
     }
@@ -152,6 +152,10 @@ fn describe(remains: &Remains, until: Option<u64>) -> String {
                  and it serves once all other groups have responded. `synod group recovery` at this member \
                  then lists what may be lost or half applied.\n";
     }
+    text += "Make sure that all other members are stopped: a majority that is only cut off keeps accepting \
+             writes, and those are lost.\n\
+             Open transactions with databases, services or other clusters keep their locks until you decide \
+             them: see `synod group recovery` after the start.\n";
     text += "Any unfinished sagas are paused, because more of their steps may have run: see `synod saga list \
              --state stuck` after the start.\n";
     text + "Writes that only other members acknowledged after that are lost for good."

@@ -19,8 +19,8 @@ pub struct Replay {
     /// Recording of `synod serve --flight-recorder`
     #[arg(value_name = "FILE")]
     pub recording: PathBuf,
-    /// Address of the page
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
+    /// Listen address of the page
+    #[arg(long = "listen-page", value_name = "HOST:PORT", default_value = "127.0.0.1:8411")]
     pub page: SocketAddr,
     /// Print the events instead of serving the page
     #[arg(long)]

@@ -21,7 +21,7 @@ use synod_replica::ClusterId;
 
 pub const EXAMPLE: &str = "\
 Examples:
-  synod role add teller
+  synod role create teller
   synod role grant teller store --prefix config/ --read
   synod role grant teller keyspace bank1 --prefix accounts/ --read --write
   synod role grant teller transactions --write
@@ -30,23 +30,24 @@ Examples:
   synod role revoke teller participant ledger
   synod role delete teller
 
-Only the role `root` may administrate. `synod user grant-role` gives a role
-to a user.";
+Administration requires the role `root`. To grant a role to a user, run
+`synod user grant-role`.";
 
 /// Subcommands of `synod role`.
 #[derive(Subcommand, Debug)]
 pub enum RoleCommand {
-    /// Add a role without permissions
-    Add(Named),
+    /// Create a role without permissions
+    #[command(alias = "add")]
+    Create(Named),
     /// List the roles
     List(Cluster),
-    /// List the permissions of a role
+    /// Show a role's permissions
     Show(Named),
-    /// Give a permission to a role. It replaces one for the same keys
+    /// Grant a permission to a role, replacing any that it has for the same keys
     Grant(Grant),
-    /// Take a permission from a role
+    /// Revoke a permission from a role
     Revoke(Subject),
-    /// Delete a role, and take it from all users
+    /// Delete a role and revoke it from all users
     Delete(Named),
 }
 
@@ -68,18 +69,19 @@ pub struct Grant {
 pub struct Subject {
     /// Name of the role
     pub role: String,
-    /// Subject of the permission
+    /// Kind of resource that the permission covers
     #[arg(value_name = "SCOPE")]
     pub kind: Kind,
     /// Name of the keyspace or participant. For `consul-catalog`: `service` or `node`
     pub name: Option<String>,
-    /// Only the keys or names with this prefix [default for a keyspace: all keys]
+    /// Cover only the keys or names with this prefix [default for a keyspace: all keys]
     #[arg(long, conflicts_with = "key")]
     pub prefix: Option<String>,
-    /// Only this key or name
+    /// Cover only this key or name
     #[arg(long = "only", value_name = "KEY")]
     pub key: Option<String>,
-    /// For `coordinator`: id of the other cluster, the field `cluster` of its `synod status --json`
+    /// Id of the remote cluster, for the scope `coordinator`. It is the field `cluster` in that cluster's
+    /// `synod status --json`
     #[arg(long, value_name = "ID", value_parser = parse_cluster, conflicts_with_all = ["prefix", "key"])]
     pub for_cluster: Option<ClusterId>,
     #[command(flatten)]
@@ -134,9 +136,9 @@ impl Kind {
 
 pub fn run(command: &RoleCommand) -> Done {
     match command {
-        RoleCommand::Add(Named { name, cluster }) => {
+        RoleCommand::Create(Named { name, cluster }) => {
             change(cluster, "RoleAdd", &AuthRoleAddRequest { name: name.clone() })?;
-            report(cluster, &format!("the role {name} is added"));
+            report(cluster, &format!("Created role {name}."));
         }
         RoleCommand::List(cluster) => {
             let list: AuthRoleListResponse = call(cluster, "RoleList", &AuthRoleListRequest {})?;
@@ -149,11 +151,11 @@ pub fn run(command: &RoleCommand) -> Done {
             let request =
                 AuthRoleRevokePermissionRequest { role: subject.role.clone(), key, range_end, scope, name };
             change(&subject.cluster, "RoleRevokePermission", &request)?;
-            report(&subject.cluster, &format!("{} no longer has this permission", subject.role));
+            report(&subject.cluster, &format!("Revoked the permission from role {}.", subject.role));
         }
         RoleCommand::Delete(Named { name, cluster }) => {
             change(cluster, "RoleDelete", &AuthRoleDeleteRequest { role: name.clone() })?;
-            report(cluster, &format!("the role {name} is deleted"));
+            report(cluster, &format!("Deleted role {name}."));
         }
     }
     Ok(())
@@ -175,7 +177,7 @@ fn grant(Grant { subject, read, write }: &Grant) -> Done {
             return Err(Failure::Usage(why));
         }
     });
-    let text = format!("{} has the permission: {}", subject.role, described(&granted));
+    let text = format!("Granted `{}` to role {}.", described(&granted), subject.role);
     let request = AuthRoleGrantPermissionRequest { name: subject.role.clone(), perm: Some(granted) };
     change(&subject.cluster, "RoleGrantPermission", &request)?;
     report(&subject.cluster, &text);

@@ -2,6 +2,7 @@
 
 mod background;
 mod environment;
+mod kubernetes;
 mod log;
 mod notify;
 mod options;
@@ -23,7 +24,7 @@ use tokio::sync::oneshot;
 
 pub const EXAMPLE: &str = "\
 Example: three members on one machine. All get the same list of members, each
-with its address for peers and its address for clients:
+with its peer address and its client address:
   export SYNOD_MEMBERS='
     n1=127.0.0.1:2380,127.0.0.1:2379
     n2=127.0.0.1:2480,127.0.0.1:2479
@@ -32,7 +33,7 @@ with its address for peers and its address for clients:
   synod serve --name n2 --data-dir n2.data &
   synod serve --name n3 --data-dir n3.data &
 
-Then use the cluster, with this program or with etcd's client:
+Then use the cluster, with synod or with etcdctl:
   export SYNOD_ENDPOINTS=127.0.0.1:2379,127.0.0.1:2479,127.0.0.1:2579
   synod put greeting hello
   synod get greeting
@@ -49,7 +50,7 @@ The same options in a file, for `synod serve --config n1.toml`:
 
 A flag overrides its environment variable, and a variable overrides the file.
 --help lists all options, including those for TLS, ZooKeeper and Consul.
-docs/configuration.md also has their keys in the file.";
+docs/reference/configuration.md also has their keys in the file.";
 
 /// Interval between checks whether the member has stopped by itself.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,6 +62,10 @@ pub struct Serve {
     /// TOML file with any of these options
     #[arg(long, env = "SYNOD_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Run as a pod of a StatefulSet: join by itself with an empty volume, and record the bootstrap in this
+    /// ConfigMap so that it happens only once. The Helm chart sets this
+    #[arg(long, value_name = "NAME", hide_short_help = true)]
+    pub bootstrap_config_map: Option<String>,
     /// Stop when standard input closes: for supervisors
     #[arg(long, hide = true)]
     pub until_stdin_closes: bool,
@@ -69,7 +74,10 @@ pub struct Serve {
 }
 
 pub fn run(options: &Serve, program: &Command) -> Done {
-    start(options, configuration(options)?, &[], program, |_| Ok(()))
+    start(options, configuration(options)?, &[], program, |config| match &options.bootstrap_config_map {
+        Some(config_map) => kubernetes::prepare(config, config_map),
+        None => Ok(()),
+    })
 }
 
 /// Returns the defaults, overridden by the file, and then by the variables and flags.

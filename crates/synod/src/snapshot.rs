@@ -32,23 +32,23 @@ Examples:
     n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380
 
 A snapshot contains all data of the cluster, including the passwords of
-registered databases. See docs/operations.md.";
+registered databases. See docs/how-to/backup.md.";
 
 /// Subcommands of `synod snapshot`.
 #[derive(Subcommand, Debug)]
 pub enum SnapshotCommand {
-    /// Write the state of a running cluster to a new file
+    /// Save a backup of a running cluster
     Save(SnapshotSave),
-    /// Check that a snapshot is intact, and describe it
+    /// Check a backup's integrity, and show its revision and size
     Status(SnapshotStatus),
-    /// Create the data directories of a new cluster from a snapshot
+    /// Restore a backup into the data directories of a new cluster
     Restore(SnapshotRestore),
 }
 
 /// Options of `synod snapshot save`.
 #[derive(Args, Debug)]
 pub struct SnapshotSave {
-    /// New file
+    /// File to create
     pub file: PathBuf,
     /// Accept the data of a member without a quorum, which may lack acknowledged writes
     #[arg(long)]
@@ -65,7 +65,7 @@ pub struct SnapshotSave {
 pub struct SnapshotStatus {
     /// Snapshot file
     pub file: PathBuf,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -78,7 +78,7 @@ pub struct SnapshotRestore {
     /// New data directory. With --initial-cluster, it contains one for each member
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// First member of the new cluster, with its addresses for peers and for clients
+    /// First member of the new cluster, with its peer and client addresses
     #[arg(long, value_name = "NAME=PEERS[,CLIENTS]", default_value = "n1=127.0.0.1:2380,127.0.0.1:2379")]
     pub member: MemberAddress,
     /// All members of the new cluster with their peer URLs, as in etcd. Run the command only once, and move
@@ -88,7 +88,7 @@ pub struct SnapshotRestore {
     /// Name of the new cluster [default: that of the old one; with --from-etcd: synod]
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// The file is a snapshot of etcd 3.4 to 3.6, as written by `etcdctl snapshot save`
+    /// Read a snapshot of etcd 3.4 to 3.6, as written by `etcdctl snapshot save`
     #[arg(long)]
     pub from_etcd: bool,
     /// Consensus protocol, with --from-etcd: raft, multi-paxos, zab or viewstamped [default: raft]
@@ -96,7 +96,7 @@ pub struct SnapshotRestore {
     pub protocol: Option<String>,
     #[command(flatten)]
     pub revisions: Revisions,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

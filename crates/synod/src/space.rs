@@ -22,25 +22,26 @@ Examples:
   synod space disarm
 
 Members reclaim the space of deleted data by themselves, and their alarms end
-when there is space again. See docs/operations.md.";
+when there is space again. See docs/how-to/disk-space.md.";
 
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 
 /// Subcommands of `synod space`.
 #[derive(Subcommand, Debug)]
 pub enum SpaceCommand {
-    /// Discard the history of the etcd store. Watchers that lag behind must read their keys again
+    /// Compact the history of the etcd store. Watchers that lag behind must read their keys again
     Compact(Compact),
-    /// Reclaim the space of deleted data now, at one endpoint after the other
+    /// Reclaim the space of deleted data now, one endpoint at a time
     Defrag(Cluster),
-    /// End the alarms that last: those about the quota of `synod etcd`, and those that clients raised
+    /// Disarm the NOSPACE alarms that do not clear by themselves: the quota alarm of `synod etcd`, and those
+    /// raised by clients
     Disarm(Cluster),
 }
 
 /// Options of `synod space compact`.
 #[derive(Args, Debug)]
 pub struct Compact {
-    /// Number of revisions before the current one that stay readable
+    /// Number of past revisions to keep
     #[arg(long, value_name = "REVISIONS", default_value_t = 0)]
     pub keep: u32,
     #[command(flatten)]
@@ -67,7 +68,7 @@ fn compact(Compact { keep, cluster }: &Compact) -> Done {
     }
     match cluster.json {
         true => println!("{}", json!({"revision": revision})),
-        false => println!("the history before revision {revision} is discarded"),
+        false => println!("Compacted the history before revision {revision}."),
     }
     Ok(())
 }
@@ -80,7 +81,7 @@ fn defragment(cluster: &Cluster) -> Done {
             block_on(grpc::call_by(&cluster.login, only, cluster.timeout, method, &()))?;
         match cluster.json {
             true => println!("{}", json!({"defragmented": endpoint})),
-            false => println!("{endpoint} is defragmented"),
+            false => println!("Defragmented {endpoint}."),
         }
     }
     Ok(())
@@ -97,10 +98,11 @@ fn disarm(cluster: &Cluster) -> Done {
     }
 
     let left = raised.alarms.len().saturating_sub(disarmed);
+    let alarms = if disarmed == 1 { "alarm" } else { "alarms" };
     match left {
         _ if cluster.json => println!("{}", json!({"disarmed": disarmed, "left": left})),
-        0 => println!("disarmed {disarmed}"),
-        _ => println!("disarmed {disarmed}, and left {left} that will end when their members have space"),
+        0 => println!("Disarmed {disarmed} {alarms}."),
+        _ => println!("Disarmed {disarmed} {alarms}. {left} more will clear once there is enough space."),
     }
     Ok(())
 }

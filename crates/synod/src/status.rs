@@ -26,7 +26,7 @@ of all groups. With --json, they are in the row of the member that was asked.
 Exit codes:
   0  no finding is critical
   1  a finding is critical
-  3  an endpoint did not answer";
+  3  an endpoint did not respond";
 
 /// gRPC statuses with which a member refuses a login.
 const INVALID_ARGUMENT: u32 = 3;

@@ -37,7 +37,7 @@ pub enum Tool {
     /// Test Synod, etcd, ZooKeeper, Consul, PostgreSQL or your own system under faults
     #[command(after_help = test::EXAMPLE)]
     Test(Box<test::Test>),
-    /// Measure throughput and latency of any server with the API of etcd or ZooKeeper
+    /// Measure the throughput and latency of Synod, etcd, ZooKeeper or Consul
     #[command(after_help = bench::EXAMPLE)]
     Bench(bench::Bench),
 }

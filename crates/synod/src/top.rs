@@ -26,7 +26,7 @@ const RATES: [&str; 5] = ["work", "reads/s", "writes/s", "failed/s", "traffic/s"
 #[derive(Args, Debug)]
 pub struct Top {
     /// Number of clients, prefixes and slow requests to show
-    #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = value_parser!(u8).range(1..=50))]
+    #[arg(long, value_name = "NUMBER", default_value_t = 10, value_parser = value_parser!(u8).range(1..=50))]
     pub limit: u8,
     #[command(flatten)]
     pub cluster: Cluster,

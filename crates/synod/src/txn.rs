@@ -21,8 +21,8 @@ use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  synod keyspace create bank1 --model linearizable
-  synod keyspace create bank2 --model linearizable
+  synod keyspace create bank1 --consistency linearizable
+  synod keyspace create bank2 --consistency linearizable
   synod txn run --at bank1 'put a 500' --at bank2 'put b 0'
   synod txn run --at bank1 'add a -100 min 0' --at bank2 'add b 100'
   synod txn run --at bank1 'get a' --at bank2 'get b'
@@ -32,9 +32,9 @@ Examples:
   synod txn run --at bank1 'add a -100 min 0' --at ledger \\
       'sql \"update accounts set balance = balance + $1\" 100 rows 1'
   # Open transactions, as a table and in detail
-  synod txn list --open
+  synod txn list --state open
   synod txn show
-  # Abort a transaction in doubt whose coordinator is lost for good
+  # Abort a transaction in doubt whose coordinator is permanently lost
   synod txn resolve n9.2.17 --participant ledger --abort
 
 Operations at a participant, separated by `;`:
@@ -54,8 +54,8 @@ Operations at a participant, separated by `;`:
 A participant is a linearizable or sequential keyspace, or an external system.
 An HTTP service gets its work as JSON: --at shop '{\"reserve\": \"book\"}'.
 
-The command repeats its request after a lost response, with an idempotency key.
-To repeat the whole command safely, choose the key with --idempotency-key.";
+After a lost response, the command retries with the same idempotency key.
+To retry the whole command safely, choose the key with --idempotency-key.";
 
 /// Maximum size of a transaction's file in bytes. The cluster may allow less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -64,7 +64,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 const OPEN: &str = "/v1/transactions?state=open";
 
 /// Output if there is none.
-const NONE_OPEN: &str = "No transaction is open.";
+const NONE_OPEN: &str = "There are no open transactions.";
 
 /// Time to wait for the answer after the cluster's own timeout.
 const ANSWER_MARGIN: std::time::Duration = std::time::Duration::from_secs(1);
@@ -76,9 +76,9 @@ pub enum TxnCommand {
     Run(TxnRun),
     /// List open and manually resolved transactions
     List(TxnList),
-    /// Show participants, states, ages and locks of a transaction
+    /// Show a transaction's participants, state, age and locks
     Show(TxnShow),
-    /// Resolve a transaction in doubt manually at one participant; this can break atomicity
+    /// Resolve an in-doubt transaction manually at one participant, which can break atomicity
     Resolve(TxnResolve),
 }
 
@@ -89,7 +89,7 @@ pub struct TxnRun {
     #[arg(long, num_args = 2, value_names = ["PARTICIPANT", "OPERATIONS"], action = clap::ArgAction::Append,
           required_unless_present = "file", allow_hyphen_values = true)]
     pub at: Vec<String>,
-    /// File with the transaction as the API's JSON; - for standard input
+    /// File with the transaction in the HTTP API's JSON format, or - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "at")]
     pub file: Option<PathBuf>,
     /// Commit protocol [default: auto]
@@ -98,7 +98,7 @@ pub struct TxnRun {
     /// Read the snapshot at this version, which an earlier read has printed
     #[arg(long, value_name = "VERSION")]
     pub snapshot: Option<u64>,
-    /// Key under which the outcome is stored; a repetition gets that outcome [default: a random one]
+    /// Key that makes the command safe to retry: a retry returns the first outcome [default: random]
     #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
     pub idempotency_key: Option<String>,
     #[command(flatten)]
@@ -131,9 +131,9 @@ impl From<Route> for RouteChoice {
 /// Options of `synod txn list`.
 #[derive(Args, Debug)]
 pub struct TxnList {
-    /// List open transactions only
-    #[arg(long)]
-    pub open: bool,
+    /// List only transactions in this state
+    #[arg(long, value_parser = ["open"])]
+    pub state: Option<String>,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -141,7 +141,7 @@ pub struct TxnList {
 /// Options of `synod txn show`.
 #[derive(Args, Debug)]
 pub struct TxnShow {
-    /// Name of the transaction, as in `synod txn list` [default: all open ones]
+    /// Id of the transaction, from `synod txn list` [default: all open transactions]
     pub id: Option<String>,
     #[command(flatten)]
     pub cluster: Cluster,
@@ -151,21 +151,21 @@ pub struct TxnShow {
 #[derive(Args, Debug)]
 #[command(group(clap::ArgGroup::new("decision").required(true)))]
 pub struct TxnResolve {
-    /// Name of the transaction, as in `synod txn list`
+    /// Id of the transaction, from `synod txn list`
     pub id: String,
     /// Participant at which the transaction is resolved
     #[arg(long, value_name = "NAME")]
     pub participant: String,
-    /// Let the participant commit it
+    /// Commit the transaction at this participant
     #[arg(long, group = "decision")]
     pub commit: bool,
-    /// Let the participant abort it
+    /// Abort the transaction at this participant
     #[arg(long, group = "decision")]
     pub abort: bool,
-    /// Stop sending a commit to an external participant that is lost for good
+    /// Stop sending the commit to an external participant that is permanently lost
     #[arg(long, group = "decision")]
     pub forget: bool,
-    /// Resolve without asking for confirmation
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -310,7 +310,7 @@ fn read_lines(operation: Option<Operation>, found: Option<&Found>) -> Vec<String
 }
 
 fn list(options: &TxnList) -> Done {
-    let path = if options.open { OPEN } else { "/v1/transactions" };
+    let path = if options.state.is_some() { OPEN } else { "/v1/transactions" };
     let answer = api::call(&options.cluster, Method::GET, path)?;
     match options.cluster.json {
         true => print_json(&answer),
@@ -493,11 +493,11 @@ fn resolve(options: &TxnResolve) -> Done {
     let participant = &options.participant;
     match options.forget {
         true => eprintln!(
-            "\nWARNING: the commit of {id} is no longer sent to {participant}. Apply its changes there\n\
+            "\nWarning: the commit of {id} is no longer sent to {participant}. Apply its changes there\n\
              manually. If it has only moved, register its new address instead."
         ),
         false => eprintln!(
-            "\nWARNING: this {decision}s {id} at {participant} without the coordinator's decision. If that \
+            "\nWarning: this {decision}s {id} at {participant} without the coordinator's decision. If that \
              decision differs, the\n\
              transaction takes effect at some participants only, and is not repaired automatically.\n\
              Ask the operators of the coordinator first. If it is only slow, wait."
@@ -516,7 +516,7 @@ fn resolve(options: &TxnResolve) -> Done {
     match options.cluster.json {
         true => print_json(&answer),
         false => {
-            println!("{} at {}: {decision}, resolved manually", options.id, options.participant);
+            println!("Resolved transaction {id} at {participant}: {decision}.");
             println!("  {}", answer.warning);
         }
     }
@@ -536,21 +536,21 @@ fn not_to_be_resolved(one: &Transaction, participant: &str) -> Option<String> {
     }
 }
 
-/// Asks the user to type the transaction's name. Fails without a terminal, or if the text differs.
+/// Asks the user to type the transaction's id. Fails without a terminal, or if the text differs.
 pub fn confirm(id: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::Usage(
-            "Standard input is not a terminal, so nobody can confirm: add --yes to proceed without asking."
+            "Standard input is not a terminal, so you cannot confirm. Add --yes to proceed without asking."
                 .into(),
         ));
     }
-    eprint!("To proceed, type its name: ");
+    eprint!("To proceed, type its id: ");
     let _ = std::io::stderr().flush();
     let mut input = String::new();
     let _ = std::io::stdin().read_line(&mut input);
     match input.trim() == id {
         true => Ok(()),
-        false => Err(Failure::No("That is not its name. Nothing was changed.".into())),
+        false => Err(Failure::No("That is not its id. Nothing was changed.".into())),
     }
 }
 
@@ -665,7 +665,7 @@ mod tests {
             manually, not confirmed)\n";
         assert!(text.contains(damage), "{text}");
         assert!(text.ends_with("ledger could not be asked for transactions in doubt: no answer\n"), "{text}");
-        assert_eq!(table(&typed(json!({"transactions": []}))), "No transaction is open.\n");
+        assert_eq!(table(&typed(json!({"transactions": []}))), "There are no open transactions.\n");
     }
 
     #[test]

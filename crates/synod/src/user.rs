@@ -17,31 +17,32 @@ use synod_zookeeper::sasl;
 pub const EXAMPLE: &str = "\
 Examples:
   echo change-me > ann.password
-  synod user add ann --password-file ann.password
+  synod user create ann --password-file ann.password
   # A user for clients whose certificate has the common name `backup`
-  synod user add backup --no-password --role root
+  synod user create backup --no-password --role root
   synod user list
   synod user show backup
   synod user delete backup
   synod user delete ann
 
-The role `root` is that of administrators. `synod role` creates others, and
-`synod auth enable` turns the checks on.";
+Administrators have the role `root`, and `synod role` creates other roles.
+Permissions are enforced only after `synod auth enable`.";
 
 /// Subcommands of `synod user`.
 #[derive(Subcommand, Debug)]
 pub enum UserCommand {
-    /// Add a user
-    Add(UserAdd),
+    /// Create a user
+    #[command(alias = "add")]
+    Create(UserCreate),
     /// List the users
     List(Cluster),
-    /// List the roles of a user
+    /// Show a user's roles
     Show(Named),
-    /// Change the password of a user, and end its tokens
+    /// Change a user's password, which invalidates their tokens
     Passwd(Passwd),
-    /// Give a role to a user
+    /// Grant a role to a user
     GrantRole(UserRole),
-    /// Take a role from a user
+    /// Revoke a role from a user
     RevokeRole(UserRole),
     /// Delete a user
     Delete(Named),
@@ -50,21 +51,21 @@ pub enum UserCommand {
 /// Options of a command about one user or role.
 #[derive(Args, Debug)]
 pub struct Named {
-    /// Its name
+    /// Name of the user or role
     pub name: String,
     #[command(flatten)]
     pub cluster: Cluster,
 }
 
-/// Options of `synod user add`.
+/// Options of `synod user create`.
 #[derive(Args, Debug)]
-pub struct UserAdd {
+pub struct UserCreate {
     #[command(flatten)]
     pub who: Passwd,
-    /// Log in only with a client certificate whose common name is NAME
+    /// Allow only mTLS logins, with a certificate whose common name is NAME
     #[arg(long, conflicts_with_all = ["password_env", "password_file", "sasl"])]
     pub no_password: bool,
-    /// Role of the user; can be repeated
+    /// Role to grant; can be repeated
     #[arg(long = "role", value_name = "ROLE")]
     pub roles: Vec<String>,
 }
@@ -76,7 +77,8 @@ pub struct Passwd {
     pub name: String,
     #[command(flatten)]
     pub password: PasswordSource,
-    /// Allow this password for ZooKeeper's SASL DIGEST-MD5. That stores a weak hash, so use a long random one
+    /// Also accept this password for ZooKeeper's SASL DIGEST-MD5. This stores a weak hash, so use a long
+    /// random password
     #[arg(long)]
     pub sasl: bool,
     #[command(flatten)]
@@ -96,7 +98,7 @@ pub struct UserRole {
 
 pub fn run(command: &UserCommand) -> Done {
     match command {
-        UserCommand::Add(options) => add(options)?,
+        UserCommand::Create(options) => create(options)?,
         UserCommand::List(cluster) => {
             let list: AuthUserListResponse = call(cluster, "UserList", &AuthUserListRequest {})?;
             print_names(cluster, "users", &list.users);
@@ -111,7 +113,7 @@ pub fn run(command: &UserCommand) -> Done {
         UserCommand::Passwd(options) => change_password(options)?,
         UserCommand::GrantRole(UserRole { name, role, cluster }) => {
             grant_role(cluster, name, role)?;
-            report(cluster, &format!("{name} has the role {role}"));
+            report(cluster, &format!("Granted role {role} to user {name}."));
         }
         UserCommand::RevokeRole(UserRole { name, role, cluster }) => {
             change(
@@ -119,17 +121,19 @@ pub fn run(command: &UserCommand) -> Done {
                 "UserRevokeRole",
                 &AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() },
             )?;
-            report(cluster, &format!("{name} no longer has the role {role}"));
+            report(cluster, &format!("Revoked role {role} from user {name}."));
         }
         UserCommand::Delete(Named { name, cluster }) => {
             change(cluster, "UserDelete", &AuthUserDeleteRequest { name: name.clone() })?;
-            report(cluster, &format!("the user {name} is deleted"));
+            report(cluster, &format!("Deleted user {name}."));
         }
     }
     Ok(())
 }
 
-fn add(UserAdd { who: Passwd { name, password, sasl, cluster }, no_password, roles }: &UserAdd) -> Done {
+fn create(
+    UserCreate { who: Passwd { name, password, sasl, cluster }, no_password, roles }: &UserCreate,
+) -> Done {
     if name.contains(':') {
         return Err(Failure::Usage("A name with `:` cannot be used in a login. Choose another one.".into()));
     }
@@ -146,7 +150,7 @@ fn add(UserAdd { who: Passwd { name, password, sasl, cluster }, no_password, rol
         &AuthUserAddRequest { name: name.clone(), password, options, sasl_secret, ..Default::default() },
     )?;
     roles.iter().try_for_each(|role| grant_role(cluster, name, role))?;
-    report(cluster, &format!("the user {name} is added"));
+    report(cluster, &format!("Created user {name}."));
     Ok(())
 }
 
@@ -157,7 +161,7 @@ fn change_password(Passwd { name, password, sasl, cluster }: &Passwd) -> Done {
     let request =
         AuthUserChangePasswordRequest { name: name.clone(), password, sasl_secret, ..Default::default() };
     change(cluster, "UserChangePassword", &request)?;
-    report(cluster, &format!("{name} has a new password"));
+    report(cluster, &format!("Changed the password of user {name}."));
     if loses_sasl {
         eprintln!("Warning: {name} can no longer log in with SASL. To allow it, repeat this with --sasl.");
     }

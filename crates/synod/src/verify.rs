@@ -18,13 +18,13 @@ use synod_server::Verified;
 
 pub const EXAMPLE: &str = "\
 Examples:
-  synod verify --cluster
+  synod verify
   synod verify n1.data
 
-With a directory, the command compares every file with its checksums, and
-changes nothing. With --cluster, each member does that at the rate of its
-scrubbing, and the members compare their states. They repair the damage that
-they find, and the command waits up to two minutes for that.
+With a directory, the command verifies the checksums of all files and changes
+nothing. Without one, each member scrubs its files at the configured rate, and
+the members compare their states. They repair any corruption that they find,
+and the command waits up to two minutes for the repair.
 
 Exit codes:
   0  everything is intact
@@ -42,11 +42,12 @@ const DIGEST_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Options of `synod verify`.
 #[derive(Args, Debug)]
 pub struct Verify {
-    /// Data directory of a stopped member
-    #[arg(value_name = "DIR", required_unless_present = "is_cluster", conflicts_with = "is_cluster")]
+    /// Data directory of a stopped member [default: all members of the running cluster]
+    #[arg(value_name = "DIR", conflicts_with = "is_cluster")]
     pub directory: Option<PathBuf>,
     /// Check all members of a running cluster
-    #[arg(long = "cluster")]
+    #[arg(long = "cluster", hide = true)]
+    #[allow(dead_code, reason = "a hidden alias of the default")]
     pub is_cluster: bool,
     #[command(flatten)]
     pub cluster: Cluster,

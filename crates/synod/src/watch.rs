@@ -18,7 +18,7 @@ pub const EXAMPLE: &str = "\
 Examples:
   synod watch greeting
   # All changes since revision 2, of all keys that begin with user/
-  synod watch user/ --prefix --from 2";
+  synod watch user/ --prefix --revision 2";
 
 /// Pause before the endpoints are tried again.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -33,10 +33,10 @@ pub struct Watch {
     pub prefix: bool,
     /// First revision to print [default: the next one]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
-    pub from: Option<i64>,
+    pub revision: Option<i64>,
     /// Stop after this number of changes
     #[arg(long, value_name = "NUMBER")]
-    pub count: Option<u64>,
+    pub limit: Option<u64>,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -51,13 +51,13 @@ async fn watch(options: &Watch) -> Done {
     let mut request = WatchCreateRequest {
         range_end: if options.prefix { prefix_end(&key) } else { Bytes::new() },
         key,
-        start_revision: options.from.unwrap_or(0),
+        start_revision: options.revision.unwrap_or(0),
         ..WatchCreateRequest::default()
     };
     let endpoints = options.cluster.endpoints();
     let login = || authenticate(&options.cluster.login, endpoints, options.cluster.timeout);
     let mut token = login().await?;
-    let mut left = options.count.unwrap_or(u64::MAX);
+    let mut left = options.limit.unwrap_or(u64::MAX);
     let mut failed = 0;
     let mut targets = Targets::new(endpoints);
     while left > 0 {
@@ -117,7 +117,7 @@ fn print(options: &Watch, response: &WatchResponse, max: u64) -> Result<u64, Fai
     if response.compact_revision != 0 {
         let oldest = response.compact_revision;
         return Err(Failure::No(format!(
-            "The history before revision {oldest} was compacted: use --from {oldest} or a later revision."
+            "The history before revision {oldest} was compacted: use --revision {oldest} or a later revision."
         )));
     }
     if response.canceled {

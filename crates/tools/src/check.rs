@@ -17,25 +17,27 @@ use synod_check::linearizable::{Limits, OUT_OF_MEMORY, STOPPED};
 use synod_check::report::{self, counted};
 use synod_check::stream::{FollowLimits, Follower, Standing};
 use synod_check::{BYTES_MAX, Error, ReadLimits, import, picture};
+use synod_cli::arguments::size;
 use synod_server::parse_duration;
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # A history with recorded clients of a cluster, and all of its models
+  # Record a history, and check it against all models
   synod test synod --workload keyspace-linearizable --faults none --for 2s \\
     --history history.jsonl
   synod check history.jsonl
   # One model, with a page that explains a violation
   synod check history.jsonl --model linearizable --html why.html
-  # For a build server
+  # In CI
   synod check history.jsonl --require sequential --junit report.xml
   # While the history is being recorded
   synod check history.jsonl --follow --idle 1s
 
-Formats: Synod's JSON lines (docs/history-format.md); history.edn and history.txt
+Formats: Synod's JSON lines (docs/reference/history-format.md);
+history.edn and history.txt
 of Jepsen and Maelstrom, the same in JSON, and Jepsen's logs; Porcupine's
 key-value logs; lines of the form r(key,value,session,txn); dbcop's JSON. Files
-may be compressed with gzip or zstd. Models: docs/checking.md.
+may be compressed with gzip or zstd. Models: docs/how-to/checking.md.
 
 Exit codes:
   0  the required model holds: --require, or else --model, or else the
@@ -59,10 +61,10 @@ pub const UNUSABLE: u8 = 3;
 /// Polling interval of a followed file.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time after `--time` in which a check can still end by itself. Then its last result is reported.
+/// Time after `--time-max` in which a check can still end by itself. Then its last result is reported.
 const STOP_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Counting anomalies ends after `--time` divided by this.
+/// Counting anomalies ends after `--time-max` divided by this.
 const COUNTING_DIVISOR: u32 = 20;
 
 /// Stack of the thread that reads and judges, as large as that of a main thread.
@@ -70,10 +72,11 @@ const STACK_BYTES: usize = 8 << 20;
 
 /// Options of `synod check`.
 #[derive(Args, Debug)]
+#[command(mut_arg("time", |time| time.alias("time")))]
 pub struct Check {
     /// File with the history; - for standard input. The format is detected from the content
     pub file: PathBuf,
-    /// Only model to check, such as linearizable, sequential, causal or serializable [default: all]
+    /// Check only this model, such as linearizable, sequential, causal or serializable [default: all]
     #[arg(long, value_name = "MODEL")]
     pub model: Option<String>,
     /// Type of the object in the history, such as kv, queue or list-append [default: guessed from the
@@ -106,17 +109,11 @@ pub struct Judging {
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Time limit for reading the history and checking all its models
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    #[arg(long = "time-max", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     pub time: Duration,
-    /// Memory limit of the history and its check, in MiB
-    #[arg(long, value_name = "MIB", default_value_t = 2048)]
-    pub memory_mib: usize,
-}
-
-impl Judging {
-    fn memory_bytes(&self) -> usize {
-        self.memory_mib.saturating_mul(1 << 20)
-    }
+    /// Memory limit of the history and its check
+    #[arg(long, value_name = "SIZE", default_value = "2GiB", value_parser = size)]
+    pub memory_max: usize,
 }
 
 /// Judges the history and returns the exit code.
@@ -149,7 +146,7 @@ enum Progress {
     },
 }
 
-/// Reads and judges on another thread, so that neither a silent pipe nor a long step exceeds `--time`.
+/// Reads and judges on another thread, so that neither a silent pipe nor a long step exceeds `--time-max`.
 fn check(options: &Check) -> Result<u8, String> {
     let judging = &options.judging;
     let began = Instant::now();
@@ -204,7 +201,7 @@ fn read_and_judge(
     let send = |progress| drop(results.send(progress));
     let input = unpack::unpacked(open(file)?, unpack::UNPACKED_BYTES_MAX);
     let input = input.map_err(|error| format!("{}: {error}", subject.shown))?;
-    let limits = ReadLimits { bytes_max: judging.memory_bytes(), ..ReadLimits::default() };
+    let limits = ReadLimits { bytes_max: judging.memory_max, ..ReadLimits::default() };
     let (history, format) = match import::any(input, limits) {
         Ok((history, format)) => (Arc::new(history), format!("{format:?}").to_lowercase()),
         Err(Error::TooLarge { line, limit: BYTES_MAX, .. }) => {
@@ -300,7 +297,7 @@ fn judged(
         return Err(nothing(&asked.shown, history.events() as u64));
     }
     let limits =
-        Limits { bytes_max: judging.memory_bytes().saturating_sub(history.bytes()), ..Limits::default() };
+        Limits { bytes_max: judging.memory_max.saturating_sub(history.bytes()), ..Limits::default() };
     let until = |end: Duration| move || began.elapsed() >= end;
     // The anomalies of the required model are counted before the other models can use up the time.
     let mut anomalies: Option<judge::Anomalies> = None;
@@ -361,8 +358,8 @@ fn conclude(
 
 /// Names the option of each limit that stopped a check.
 fn naming_limits(why: &str, judging: &Judging) -> String {
-    let time = format!("the {:?} of `--time` ran out", judging.time);
-    let memory = format!("the memory limit of `--memory-mib {}` was reached", judging.memory_mib);
+    let time = format!("the {:?} of `--time-max` ran out", judging.time);
+    let memory = format!("the memory limit of `--memory-max {}MiB` was reached", judging.memory_max >> 20);
     why.replace(STOPPED, &time).replace(OUT_OF_MEMORY, &memory)
 }
 

@@ -46,9 +46,9 @@ const CLIENT_PORT: u16 = 23791;
 const PEER_PORT: u16 = 23891;
 /// Ports of the other APIs: the name, the flag of `synod serve`, and the first port of the first block.
 const API_PORTS: &[ApiPort] = &[
-    ApiPort { name: "zookeeper", flag: "--zookeeper-listen", first: 21811 },
-    ApiPort { name: "consul", flag: "--consul-listen", first: 8500 },
-    ApiPort { name: "dns", flag: "--consul-dns-listen", first: 8600 },
+    ApiPort { name: "zookeeper", flag: "--listen-zookeeper", first: 21811 },
+    ApiPort { name: "consul", flag: "--listen-consul", first: 8500 },
+    ApiPort { name: "dns", flag: "--listen-dns", first: 8600 },
 ];
 /// Number of client ports, and of peer ports, among which a demo looks for a free block.
 const PORTS: u16 = 90;

@@ -7,7 +7,7 @@
 //! | [`sasl`] | logins with DIGEST-MD5 |
 //! | [`service`] | the connections of one member: order, watches, renewals and logins |
 //!
-//! The behaviour is that of ZooKeeper 3.9. `docs/zookeeper.md` lists the differences.
+//! The behaviour is that of ZooKeeper 3.9. `docs/reference/zookeeper.md` lists the differences.
 
 mod acl;
 mod command;

@@ -1,4 +1,5 @@
-//! Limits at which requests are refused. `docs/zookeeper.md` says how they follow from a member's options.
+//! Limits at which requests are refused. `docs/reference/zookeeper.md` says how they follow from a member's
+//! options.
 //!
 //! No limit of a write applies to the read, the watch or the deletion of one node.
 

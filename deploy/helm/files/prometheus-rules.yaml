@@ -1,8 +1,8 @@
 # Alert rules for Synod. deploy/README.md explains how to use them. The job that scrapes the members must have
 # `synod` in its name.
 #
-# The members diagnose their cluster themselves, and docs/monitoring.md lists their findings. The other rules
-# cover what a dead member cannot report.
+# The members diagnose their cluster themselves, and docs/how-to/monitoring.md lists their findings. The other
+# rules cover what a dead member cannot report.
 groups:
   - name: synod
     rules:
@@ -46,7 +46,7 @@ groups:
           summary: Group {{ $labels.group }} of the Synod cluster {{ $labels.job }} has no leader
           description: >-
             No client can write its data. A majority of its members must run and reach each other. See
-            "Recovery after losing a majority" in docs/operations.md if it is lost.
+            docs/how-to/disaster-recovery.md if it is lost.
 
       - alert: SynodMemberDown
         expr: up{job=~".*synod.*"} == 0

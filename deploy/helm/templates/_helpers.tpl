@@ -19,26 +19,36 @@
 {{ include "synod.name" . }}-peers.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{/* Names and addresses of the members with the numbers `from` to `to`, without the last. */}}
+{{/* Names of the StatefulSets, one for each group, as JSON. */}}
+{{- define "synod.sets" -}}
+{{- $sets := list (include "synod.name" .) }}
+{{- range untilStep 2 (int (add1 .Values.groups)) 1 }}
+{{- $sets = append $sets (print (first $sets) "-g" .) }}
+{{- end }}
+{{- if gt (len (last $sets)) 52 }}{{ fail "The release's name is too long: use at most 42 characters." }}{{ end }}
+{{- toJson $sets }}
+{{- end }}
+
+{{/* Names and addresses of the members of the StatefulSet `set`. */}}
 {{- define "synod.members" -}}
-{{- range untilStep (int .from) (int .to) 1 }}
+{{- range until (int .root.Values.replicas) }}
 {{- $pod := printf "%s-%d" $.set . }}
 {{- $host := print $pod "." (include "synod.domain" $.root) }}
 {{- printf "%s=%s:2380,%s:2379 " $pod $host $host }}
 {{- end }}
 {{- end }}
 
-{{/* Client URLs of the founders of the StatefulSet `set`, as one quoted text. */}}
+{{/* Client URLs of the StatefulSet `set`, separated by commas. */}}
 {{- define "synod.endpoints" -}}
 {{- $urls := list }}
 {{- $scheme := ternary "https" "http" .root.Values.tls.enabled }}
-{{- range until (int .root.Values.founders) }}
+{{- range until (int .root.Values.replicas) }}
 {{- $urls = append $urls (printf "%s://%s-%d.%s:2379" $scheme $.set . (include "synod.domain" $.root)) }}
 {{- end }}
-{{- join "," $urls | quote }}
+{{- join "," $urls }}
 {{- end }}
 
-{{/* Volume with the secret that the further groups share with the job that adds them. */}}
+{{/* Volume with the secret that the additional groups share with the job that adds them. */}}
 {{- define "synod.groupSecret" -}}
 - name: groups
   secret:
@@ -46,10 +56,38 @@
     defaultMode: 0440
 {{- end }}
 
+{{/* Volume with the members' certificate. */}}
+{{- define "synod.tlsSecret" -}}
+{{- if .Values.tls.enabled -}}
+- name: tls
+  secret:
+    secretName: {{ .Values.tls.existingSecret | default (print (include "synod.name" .) "-member") }}
+    defaultMode: 0440
+{{- end }}
+{{- end }}
+
+{{/* Variables with which pods and jobs log in to change the membership. */}}
+{{- define "synod.login" -}}
+{{- with .Values.existingAdminSecret }}
+- name: SYNOD_USER
+  valueFrom: { secretKeyRef: { name: {{ quote . }}, key: user } }
+{{- end }}
+{{- if .Values.tls.enabled }}
+- { name: SYNOD_CERT, value: /tls/tls.crt }
+- { name: SYNOD_KEY, value: /tls/tls.key }
+- { name: SYNOD_CACERT, value: /tls/ca.crt }
+{{- end }}
+{{- end }}
+
+{{/* A value as a quoted string. `quote` alone would turn 8589934592 into 8.589934592e+09. */}}
+{{- define "synod.string" -}}
+{{ ternary . (toJson .) (kindIs "string" .) | quote }}
+{{- end }}
+
 {{- define "synod.claim" -}}
 accessModes: [ReadWriteOnce]
 resources:
-  requests: { storage: {{ .size | quote }} }
+  requests: { storage: {{ include "synod.string" .size }} }
 {{- with .className }}
 storageClassName: {{ . | quote }}
 {{- end }}

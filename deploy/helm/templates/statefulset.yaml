@@ -1,31 +1,35 @@
 {{- $name := include "synod.name" . }}
-{{- range $group := untilStep 1 (int (add1 .Values.groups)) 1 }}
+{{- range $set := include "synod.sets" . | fromJsonArray }}
 {{- with $ }}
-{{- $suffix := ternary "" (print "-g" $group) (eq $group 1) }}
-{{- $set := print $name $suffix }}
-{{- if gt (len $set) 52 }}{{ fail "The release's name is too long: use at most 42 characters." }}{{ end }}
+{{- $isFirst := eq $set $name }}
 {{- $labels := include "synod.labels" . | fromJson }}
-{{- $labels = set $labels "app.kubernetes.io/name" (print "synod" $suffix) | toJson }}
-{{- $replicas := add .Values.founders (ternary .Values.added 0 (eq $group 1)) }}
-{{- $hasBackups := and .Values.backups.enabled (eq $group 1) }}
-{{- $founders := dict "root" . "set" $set "from" 0 "to" .Values.founders }}
-{{- $added := dict "root" . "set" $set "from" .Values.founders "to" $replicas }}
-{{- $bootstrap := printf "founders=%d,protocol=%s" (int .Values.founders) .Values.protocol }}
+{{- $labels = set $labels "app.kubernetes.io/name" (print "synod" (trimPrefix $name $set)) | toJson }}
+{{- $hasBackups := and .Values.backups.enabled $isFirst }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $bootstrapped := dig "metadata" "annotations" "synod/bootstrap" $bootstrap $installed }}
-{{- if ne $bootstrapped $bootstrap }}
-{{- fail (print "The cluster was bootstrapped with " $bootstrapped ". Keep both. To add members, see `added`.") }}
+{{- $protocol := dig "metadata" "annotations" "synod/protocol" .Values.protocol $installed }}
+{{- if ne $protocol .Values.protocol }}
+{{- fail (print "The cluster was bootstrapped with protocol=" $protocol ", which cannot change.") }}
 {{- end }}
+---
+# The list is not part of the pods' template, so that scaling restarts no member.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $set }}-members
+  labels: {{ $labels }}
+data:
+  replicas: {{ quote .Values.replicas }}
+  members: {{ include "synod.members" (dict "root" . "set" $set) | quote }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $set }}
   labels: {{ $labels }}
-  annotations: { synod/bootstrap: {{ quote $bootstrap }} }
+  annotations: { synod/protocol: {{ $protocol }} }
 spec:
   serviceName: {{ $name }}-peers
-  replicas: {{ $replicas }}
+  replicas: {{ .Values.replicas }}
   # All initial members must run at the same time to bootstrap the cluster. Updates still restart one after the
   # other, and wait until it is ready.
   podManagementPolicy: Parallel
@@ -36,7 +40,7 @@ spec:
       labels: {{ merge (fromJson $labels) (include "synod.allPods" . | fromJson) | toJson }}
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "2381" }
     spec:
-      automountServiceAccountToken: false
+      serviceAccountName: {{ $name }}
       # Kubernetes would add variables for each service, with names like those of options.
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
@@ -67,26 +71,20 @@ spec:
       containers:
         - name: synod
           image: {{ required "Set `image`: see deploy/README.md." .Values.image | quote }}
-          command: [/synod, serve]
+          command: [/synod, serve, --bootstrap-config-map, {{ $set }}-bootstrap]
           env:
             - name: SYNOD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: SYNOD_MEMBERS
-              value: {{ include "synod.members" $founders | quote }}
-            {{- with include "synod.members" $added }}
-            - { name: SYNOD_JOIN, value: {{ quote . }} }
-            {{- end }}
-            # Admits the next new member.
-            - name: SYNOD_TOKEN
-              valueFrom: { secretKeyRef: { name: {{ $set }}-join, key: token, optional: true } }
+              valueFrom: { configMapKeyRef: { name: {{ $set }}-members, key: members } }
             - { name: SYNOD_PROTOCOL, value: {{ .Values.protocol }} }
-            # A folder of its own, because some volumes are not empty at first.
+            # A directory of its own, because some volumes are not empty at first.
             - { name: SYNOD_DATA_DIR, value: /data/synod }
             - { name: SYNOD_LISTEN_CLIENTS, value: "0.0.0.0:2379" }
             - { name: SYNOD_LISTEN_PEERS, value: "0.0.0.0:2380" }
             - { name: SYNOD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381" }
             - { name: SYNOD_PEER_SECRET_FILE, value: /peers/peer.secret }
-            {{- if gt $group 1 }}
+            {{- if not $isFirst }}
             - { name: SYNOD_GROUP_SECRET_FILE, value: /groups/group.secret }
             {{- end }}
             {{- if .Values.tls.enabled }}
@@ -95,19 +93,17 @@ spec:
             - { name: SYNOD_TRUSTED_CA_FILE, value: /tls/ca.crt }
             # For commands that run in the pod.
             - { name: SYNOD_ENDPOINTS, value: "https://$(SYNOD_NAME).{{ include "synod.domain" . }}:2379" }
-            - { name: SYNOD_CERT, value: /tls/tls.crt }
-            - { name: SYNOD_KEY, value: /tls/tls.key }
-            - { name: SYNOD_CACERT, value: /tls/ca.crt }
             {{- else }}
             - { name: SYNOD_ENDPOINTS, value: "127.0.0.1:2379" }
             {{- end }}
+            {{- include "synod.login" . | nindent 12 }}
             {{- if $hasBackups }}
             - { name: SYNOD_BACKUP_DIR, value: /backups }
             - { name: SYNOD_BACKUP_INTERVAL, value: {{ quote .Values.backups.interval }} }
-            - { name: SYNOD_BACKUP_KEEP, value: {{ quote .Values.backups.keep }} }
+            - { name: SYNOD_BACKUP_KEEP, value: {{ include "synod.string" .Values.backups.keep }} }
             {{- end }}
             {{- range $variable, $value := .Values.env }}
-            - { name: {{ $variable }}, value: {{ quote $value }} }
+            - { name: {{ $variable }}, value: {{ include "synod.string" $value }} }
             {{- end }}
           ports:
             - { name: clients, containerPort: 2379 }
@@ -137,7 +133,7 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: peers, mountPath: /peers, readOnly: true }
-            {{- if gt $group 1 }}
+            {{- if not $isFirst }}
             - { name: groups, mountPath: /groups, readOnly: true }
             {{- end }}
             {{- if .Values.tls.enabled }}
@@ -151,15 +147,10 @@ spec:
           secret:
             secretName: {{ .Values.existingPeerSecret | default (print $name "-peers") }}
             defaultMode: 0440
-        {{- if gt $group 1 }}
+        {{- if not $isFirst }}
         {{- include "synod.groupSecret" . | nindent 8 }}
         {{- end }}
-        {{- if .Values.tls.enabled }}
-        - name: tls
-          secret:
-            secretName: {{ .Values.tls.existingSecret | default (print $name "-member") }}
-            defaultMode: 0440
-        {{- end }}
+        {{- include "synod.tlsSecret" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec: {{- include "synod.claim" .Values.storage | nindent 8 }}

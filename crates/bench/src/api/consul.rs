@@ -7,12 +7,12 @@ use std::io::Write;
 
 #[derive(Debug)]
 pub(super) struct Consul {
-    pub(super) host: String,
+    pub(super) headers: String,
 }
 
 impl Codec for Consul {
     fn write_handshake(&mut self, out: &mut Vec<u8>) {
-        write!(out, "GET /v1/status/leader HTTP/1.1\r\nHost: {}\r\n\r\n", self.host).expect("memory");
+        write!(out, "GET /v1/status/leader HTTP/1.1\r\n{}\r\n", self.headers).expect("memory");
     }
 
     fn write(&mut self, operation: Operation, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
@@ -22,9 +22,9 @@ impl Codec for Consul {
             Operation::SerializableGet => ("GET", "?stale", &[][..]),
         };
         let key = String::from_utf8_lossy(key);
-        let host = &self.host;
+        let headers = &self.headers;
         let length = body.len();
-        write!(out, "{method} /v1/kv/{key}{query} HTTP/1.1\r\nHost: {host}\r\n").expect("memory");
+        write!(out, "{method} /v1/kv/{key}{query} HTTP/1.1\r\n{headers}").expect("memory");
         write!(out, "Content-Length: {length}\r\n\r\n").expect("memory");
         out.extend_from_slice(body);
     }

@@ -1,12 +1,19 @@
-//! Responses of HTTP/1.1.
+//! Request headers and responses of HTTP/1.1.
 
 use super::pipeline::Received;
 use crate::connection::Failure;
+use crate::options::Credential;
 use httparse::{EMPTY_HEADER, Header, Status, parse_chunk_size};
 
 /// Maximum number of headers of a response. More close the connection.
 const HEADERS_MAX: usize = 32;
 const NOT_HTTP: &str = "the response is not HTTP/1.1";
+
+/// Returns the header lines that all requests of a connection have.
+pub(super) fn common_headers(host: &str, credential: Option<&Credential>) -> String {
+    let login = credential.map(|Credential(value)| format!("Authorization: {value}\r\n"));
+    format!("Host: {host}\r\n{}", login.unwrap_or_default())
+}
 
 pub(super) struct Response<'a> {
     /// Length of the whole message, in bytes.

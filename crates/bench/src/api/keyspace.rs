@@ -12,20 +12,20 @@ const BODY_END: &str = r#""}"#;
 
 #[derive(Debug)]
 pub(super) struct Keyspace {
-    host: String,
+    headers: String,
     /// Session token of the latest response. Eventual keyspaces have none.
     session: Option<String>,
 }
 
 impl Keyspace {
-    pub(super) fn new(host: &str) -> Self {
-        Keyspace { host: host.to_owned(), session: None }
+    pub(super) fn new(headers: String) -> Self {
+        Keyspace { headers, session: None }
     }
 }
 
 impl Codec for Keyspace {
     fn write_handshake(&mut self, out: &mut Vec<u8>) {
-        write!(out, "GET /version HTTP/1.1\r\nHost: {}\r\n\r\n", self.host).expect("memory");
+        write!(out, "GET /version HTTP/1.1\r\n{}\r\n", self.headers).expect("memory");
     }
 
     fn write(&mut self, operation: Operation, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
@@ -35,8 +35,7 @@ impl Codec for Keyspace {
             Operation::SerializableGet => ("GET", "?consistency=eventual"),
         };
         let path = String::from_utf8_lossy(key).replacen('/', "/keys/", 1);
-        write!(out, "{method} /v1/keyspaces/{path}{query} HTTP/1.1\r\nHost: {}\r\n", self.host)
-            .expect("memory");
+        write!(out, "{method} /v1/keyspaces/{path}{query} HTTP/1.1\r\n{}", self.headers).expect("memory");
         if let Some(token) = &self.session {
             write!(out, "Synod-Session: {token}\r\n").expect("memory");
         }
@@ -66,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_request_carries_the_latest_session_token() {
-        let mut codec = Keyspace::new("host");
+        let mut codec = Keyspace::new("Host: host\r\n".into());
         codec.read(b"HTTP/1.1 200 OK\r\nsynod-session: abc\r\ncontent-length: 0\r\n\r\n").expect("valid");
 
         let mut out = Vec::new();

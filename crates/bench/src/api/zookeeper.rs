@@ -2,23 +2,35 @@
 
 use super::pipeline::{Codec, Received};
 use crate::connection::Failure;
+use crate::options::Credential;
 use crate::request::Operation;
 use crate::wire::be32;
 
 const GET_DATA: i32 = 4;
 const SET_DATA: i32 = 5;
 const SYNC: i32 = 9;
+const AUTH: i32 = 100;
+const AUTH_SCHEME: &str = "synod";
 const ANY_VERSION: i32 = -1;
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 /// Request ids. A server only repeats them, so they just tell a `sync` from the request that ends a call.
 const CALL_XID: i32 = 1;
 const SYNC_XID: i32 = 2;
+const AUTH_XID: i32 = -4;
 /// Length of a reply's request id, zxid and error code.
 const HEADER_BYTES: usize = 16;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ZooKeeper {
     has_session: bool,
+    /// Credential that has not been sent yet. It precedes the first request.
+    credential: Option<Credential>,
+}
+
+impl ZooKeeper {
+    pub(super) fn new(credential: Option<Credential>) -> Self {
+        ZooKeeper { has_session: false, credential }
+    }
 }
 
 impl Codec for ZooKeeper {
@@ -28,6 +40,9 @@ impl Codec for ZooKeeper {
     }
 
     fn write(&mut self, operation: Operation, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
+        if let Some(credential) = self.credential.take() {
+            write_login(&credential, out);
+        }
         if operation == Operation::Get {
             write_request(SYNC_XID, SYNC, key, &[], out);
         }
@@ -51,9 +66,19 @@ impl Codec for ZooKeeper {
             (false, ..) | (true, CALL_XID, 0) => Received::Response(None),
             (true, CALL_XID, code) => Received::Response(Some((Failure::Code(code), String::new()))),
             (true, _, 0) => Received::Other,
+            (true, AUTH_XID, _) => return Err("the login was refused".into()),
             (true, _, code) => return Err(format!("`sync` has failed with the code {code}")),
         };
         Ok(Some((4 + frame.len(), received)))
+    }
+}
+
+fn write_login(Credential(credential): &Credential, out: &mut Vec<u8>) {
+    let length = 20 + AUTH_SCHEME.len() + credential.len();
+    write_words(&[length as i32, AUTH_XID, AUTH, 0], out);
+    for text in [AUTH_SCHEME, credential.as_str()] {
+        write_words(&[text.len() as i32], out);
+        out.extend_from_slice(text.as_bytes());
     }
 }
 

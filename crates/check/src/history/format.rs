@@ -1,4 +1,5 @@
-//! The JSON-lines history format, version 1: a header, then one line per event. See `docs/history-format.md`.
+//! The JSON-lines history format, version 1: a header, then one line per event. See
+//! `docs/reference/history-format.md`.
 //!
 //! There is one line per *event*, not per operation. If a recorder crashes, the file still has the
 //! invocations of pending operations, which may have taken effect. Without them, a read of such a write would

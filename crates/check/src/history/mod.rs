@@ -43,7 +43,8 @@ impl PartialEq for Moment {
 /// First line of a history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Header {
-    /// Type of the recorded object, such as `register`, `kv` or `queue`; see `docs/history-format.md`.
+    /// Type of the recorded object, such as `register`, `kv` or `queue`; see
+    /// `docs/reference/history-format.md`.
     pub object: String,
     /// Initial value of every key. Null if keys do not exist at first.
     pub initial: Value,

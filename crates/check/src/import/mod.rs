@@ -28,7 +28,7 @@ const SNIFF_BYTES: u64 = 256 << 10;
 /// A supported file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Synod's JSON lines; see `docs/history-format.md`.
+    /// Synod's JSON lines; see `docs/reference/history-format.md`.
     Synod,
     /// `history.edn` of Jepsen and Maelstrom, the same in JSON, and Porcupine's key-value logs.
     Edn,

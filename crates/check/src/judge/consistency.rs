@@ -6,7 +6,7 @@ use crate::answer::anomaly::{Family, Rules};
 use crate::transactions::{Isolation, Level};
 use Consistency::*;
 
-/// A consistency model. `docs/checking.md` defines each one.
+/// A consistency model. `docs/reference/consistency-models.md` defines each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
 pub enum Consistency {

@@ -78,7 +78,8 @@ fn a_correct_history_satisfies_coordination() {
 
 #[test]
 fn the_documented_example_satisfies_coordination() {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/history-format.md");
+    let path =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/history-format.md");
     let document = std::fs::read_to_string(path).expect("the format is documented");
     let example = document.split("```json\n").find(|block| block.contains(r#""op":"grant""#));
     let (example, _) = example.and_then(|block| block.split_once("```")).expect("an example");

@@ -1,4 +1,4 @@
-//! Runs the recorders in docs/history-format.md, and judges the histories that they write.
+//! Runs the recorders in docs/reference/history-format.md, and judges the histories that they write.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use synod_check::{ReadLimits, import};
 
 /// Returns the first code block in a language.
 fn block(language: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/history-format.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/history-format.md");
     let text = std::fs::read_to_string(path).expect("the format is documented");
     let (_, rest) = text.split_once(&format!("```{language}\n")).expect("a block in this language");
     rest.split_once("```").expect("blocks end").0.to_owned()

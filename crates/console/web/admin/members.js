@@ -101,7 +101,8 @@ const addition = () => ({
     { name: 'peers', label: 'Address for the other members', required: true, placeholder: '10.0.0.4:2380' },
     { name: 'clients', label: 'Address for clients', required: true, placeholder: '10.0.0.4:2379' },
   ],
-  command: ({ name, peers, clients }) => cli('member add', [peers || 'HOST:PORT'], { name, clients }),
+  command: ({ name, peers, clients }) =>
+    cli('member add', [peers || 'HOST:PORT'], { name, 'client-address': clients }),
   run: async ({ name, peers, clients }) => instructions((await add({ name, peers, clients }, {})).command),
 });
 

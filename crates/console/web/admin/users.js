@@ -57,7 +57,7 @@ export class Users {
     return [
       card(
         'Users',
-        [actionButton('Add a user', newUser)],
+        [actionButton('Create a user', newUser)],
         !state.cluster.login.required &&
           notice(
             'warning',
@@ -73,7 +73,7 @@ export class Users {
       ),
       card(
         'Roles',
-        [actionButton('Add a role', newRole)],
+        [actionButton('Create a role', newRole)],
         roles.size
           ? table(['Role', 'Permissions', 'Actions'], [...roles].map(roleRow))
           : empty('No roles', 'A role has permissions. The role `root` has all of them.'),
@@ -100,7 +100,7 @@ function userRow(name, has, all) {
   const choices = [...all.filter((role) => role !== 'root'), 'root'].filter((role) => !has.includes(role));
   const roles = has.map((role) =>
     chip(role, () => ({
-      title: `Take the role ${role} from ${name}?`,
+      title: `Revoke the role ${role} from ${name}?`,
       verb: 'Revoke',
       isDestructive: true,
       consequence: `The user loses its permissions at once.${ifOwn(name)}`,
@@ -201,21 +201,21 @@ function permissionChip(role, { permType = 'READ', ...subject }) {
 
 /** @returns {Action} */
 const newUser = () => ({
-  title: 'Add a user',
-  verb: 'Add',
+  title: 'Create a user',
+  verb: 'Create',
   consequence: 'The user has no permissions until you grant a role.',
   fields: [{ name: 'name', label: 'Name', required: true }, PASSWORD],
-  command: ({ name }) => cli('user add', [name || 'NAME'], { 'password-file': 'FILE' }),
+  command: ({ name }) => cli('user create', [name || 'NAME'], { 'password-file': 'FILE' }),
   run: ({ name, password }) => change('/v3/auth/user/add', { name, password }),
 });
 
 /** @returns {Action} */
 const newRole = () => ({
-  title: 'Add a role',
-  verb: 'Add',
+  title: 'Create a role',
+  verb: 'Create',
   consequence: 'The role has no permissions until you grant some.',
   fields: [{ name: 'name', label: 'Name', required: true }],
-  command: ({ name }) => cli('role add', [name || 'NAME']),
+  command: ({ name }) => cli('role create', [name || 'NAME']),
   run: ({ name }) => change('/v3/auth/role/add', { name }),
 });
 

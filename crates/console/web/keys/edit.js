@@ -93,7 +93,7 @@ export const deletion = (source, version) => ({
     `Clients can no longer read this key. ${guarantee(source, version.kind)}` +
     (source.hasConditions ? ' The command has no such condition.' : ''),
   command: () =>
-    cli('del', [{ bytes: version.key }], {
+    cli('delete', [{ bytes: version.key }], {
       keyspace: source.name,
       kind: version.kind === 'siblings' && version.kind,
       context: version.raw.context,

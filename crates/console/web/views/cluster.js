@@ -35,7 +35,7 @@ function draw() {
       facts({
         Leader: link('#elections', leader ? `${leader.name}, term ${status.term}` : 'none'),
         Protocol: protocol,
-        Keys: link('#keys', number(status.keys)),
+        'etcd keys': link('#keys', number(status.keys)),
         Revision: number(status.revision),
         Alarms: [...new Set(members.flatMap(({ status }) => status?.alarms ?? []))].join(', ') || 'none',
         'Last backup': link('#admin', backup ? `${duration(now - backup)} ago` : 'none known'),

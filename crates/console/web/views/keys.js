@@ -206,7 +206,7 @@ const newKeyspace = () => ({
     { name: 'name', label: 'Name, in lower case', required: true, pattern: '[a-z][a-z0-9_\\-]*' },
     { name: 'model', label: 'Consistency', choices: ['linearizable', 'sequential', 'causal', 'eventual'] },
   ],
-  command: ({ name, model }) => cli('keyspace create', [name || 'NAME'], { model }),
+  command: ({ name, model }) => cli('keyspace create', [name || 'NAME'], { consistency: model }),
   async run({ name, model }) {
     await change(`/v1/keyspaces/${name}`, { model }, { method: 'PUT', member: '' });
     state.cluster.keyspaces.push({ name, model });

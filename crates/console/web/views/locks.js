@@ -32,7 +32,7 @@ export function locks({ after }) {
         [],
         page.locks.length
           ? table(['Lock', 'State', 'Generation', 'Holders', 'Waiters, in order'], page.locks.map(lockRow))
-          : empty('No locks', '`synod lock NAME -- COMMAND` takes one. You see those that you may read.'),
+          : empty('No locks', '`synod lock run NAME -- COMMAND` takes one. You see those that you may read.'),
         pager(after && '#locks', page.next && address('locks', { after: page.next })),
       ),
     keys.length > 0 && consulCard(keys, sessions),
@@ -67,7 +67,7 @@ function lockRow({ lock, state, mode, generation, holders, waiting }) {
 /** @param {any[]} all @param {(claim:any) => Element} draw */
 function claims(all, draw) {
   if (!all.length) return muted('none');
-  const more = all.length > CLAIMS_MAX && muted('and more: see synod lock --list');
+  const more = all.length > CLAIMS_MAX && muted('and more: see synod lock list');
   return h('div', {}, ...all.slice(0, CLAIMS_MAX).map(draw), more);
 }
 

@@ -200,7 +200,7 @@ function stepRow(saga, step) {
   const isOpen = !saga['ended-ms'] && ['started', 'undoing', 'paused'].includes(step.state);
   const events = saga.history.filter((event) => event.step === step.name);
   const hasStarted = events.some(({ event }) => event === 'started');
-  const verb = hasStarted ? 'Retry' : 'Approve';
+  const verb = hasStarted || step.attempts || step.state !== 'paused' ? 'Retry' : 'Approve';
   return {
     key: step.name,
     cells: [
@@ -280,7 +280,7 @@ const resumption = (id, step, verb) => ({
   verb,
   done: 'The step continues.',
   consequence: 'Its request is sent to the service now.',
-  command: () => cli('saga resume', [id], { step }),
+  command: () => cli(`saga ${verb.toLowerCase()}`, [id], { step }),
   run: () => change(`/v1/sagas/${id}/steps/${encodeURIComponent(step)}/resume`),
 });
 

@@ -106,7 +106,7 @@ function worstFirst(items, search) {
  */
 function listCard(title, columns, items, total, cells) {
   const rows = items.slice(0, ROWS_MAX).map((item) => ({ key: item.key, cells: cells(item) })),
-    advice = 'Clients register them through Consul’s API, which `--consul-listen` opens.';
+    advice = 'Clients register them through Consul’s API, which `--listen-consul` opens.';
   return card(
     title,
     [],

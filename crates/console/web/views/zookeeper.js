@@ -10,7 +10,7 @@ import { card, code, empty, heading, muted, pager, table, tabs } from '../widget
 
 /** @typedef {Record<string, string>} Place */
 
-const ADVICE = 'Clients connect to the port that `synod serve --zookeeper-listen HOST:PORT` opens.';
+const ADVICE = 'Clients connect to the port that `synod serve --listen-zookeeper HOST:PORT` opens.';
 
 /** The name in the route and in the address, the title, and the content of each tab. */
 const TABS = /** @type {const} */ ([

@@ -181,5 +181,5 @@ fn bad<T>(why: impl Into<Bytes>) -> Parsed<T> {
 
 /// Refuses a part of Consul that Synod leaves out. Clients would repeat a request after a status 5xx.
 fn unsupported(what: &str) -> Reply {
-    Reply::text(400, format!("Synod does not support {what}: see docs/consul.md"))
+    Reply::text(400, format!("Synod does not support {what}: see docs/reference/consul.md"))
 }

@@ -150,7 +150,7 @@ impl View {
             (Form::True, _) => true.into(),
             (Form::Txn, _) => {
                 let results = items.iter().map(|item| Value::from_iter([self.record(item)]));
-                Value::from_iter([("Results", results.collect()), ("Errors", Value::Null)])
+                return list_between(r#"{"Results":"#, results, r#","Errors":null}"#);
             }
             (Form::Keys, _) => items.iter().filter_map(key).collect(),
             (Form::SessionId, Some(Item::Session(session))) => json!({"ID": session.id.to_string()}),
@@ -236,12 +236,18 @@ impl View {
 
 /// Writes a list without holding all of its documents in memory.
 fn list(documents: impl Iterator<Item = Value>) -> Reply {
-    let mut body = vec![b'['];
-    for document in documents {
-        body.extend((body.len() > 1).then_some(b','));
+    list_between("", documents, "")
+}
+
+fn list_between(before: &str, documents: impl Iterator<Item = Value>, after: &str) -> Reply {
+    let mut body = Vec::from(before);
+    body.push(b'[');
+    for (position, document) in documents.enumerate() {
+        body.extend((position > 0).then_some(b','));
         serde_json::to_writer(&mut body, &document).expect("a value can be written to memory");
     }
     body.push(b']');
+    body.extend_from_slice(after.as_bytes());
     Reply { status: 200, is_json: true, body: body.into(), limit: None }
 }
 

@@ -39,6 +39,24 @@ fn services_and_sessions_of_an_agent_depend_on_it_and_not_on_the_member() {
 }
 
 #[test]
+fn a_critical_service_is_removed_only_after_its_agent_was_present_for_the_whole_time() {
+    let minutes = |count: u64| Duration::from_secs(60 * count);
+    let mut member = Member::new();
+    member.enter(remote("a", "::1", 1));
+    let check = json!({"TTL": "10s", "DeregisterCriticalServiceAfter": "2m"});
+    member.put("agent/service/register", json!({"Name": "web", "Check": check}));
+    for time in [REMOTE_TTL, minutes(2), minutes(60)] {
+        assert_eq!(member.expire(time), 1);
+    }
+
+    member.enter(remote("a", "::1", 1));
+    assert_eq!(member.expire(minutes(60)), 1);
+    assert_eq!(member.column("catalog/service/web", "/Node"), json!(["a"]));
+    member.expire(minutes(2));
+    assert_eq!(member.get("catalog/service/web"), json!([]));
+}
+
+#[test]
 fn a_node_name_passes_to_another_machine_only_after_a_failure_which_fences_the_first() {
     let mut member = Member::new();
     member.enter(remote("a", "::1", 1));

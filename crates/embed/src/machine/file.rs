@@ -1,4 +1,5 @@
-//! The file of a snapshot: a header, the state, the replica's metadata, and a footer. See `docs/formats.md`.
+//! The file of a snapshot: a header, the state, the replica's metadata, and a footer. See
+//! `docs/internals/formats.md`.
 //!
 //! The metadata and the checksum come last, so that a state of unknown length is written in one pass.
 //! Memory holds a checksum for each block, so that every later read is verified too.

@@ -11,7 +11,7 @@ const KEY_BYTES_MAX: usize = 100;
 
 pub(super) fn target(body: &Body) -> String {
     match body {
-        Body::Command(Command::Compact(compaction), _) => format!("revision {}", compaction.revision),
+        Body::Command(Command::Compact(compaction)) => format!("revision {}", compaction.revision),
         Body::ChangeUsers(change) => of_users(change),
         Body::Host(call) => match &**call {
             HostCall::Members(call) => of_members(call),

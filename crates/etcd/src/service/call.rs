@@ -192,7 +192,7 @@ impl Call {
         matches!(self.body(), Some(Body::LongRead(read)) if read.sorts_much())
     }
 
-    /// Returns the number of keys that the call's proposed transaction visits, or 0.
+    /// Returns the estimated cost of the call's proposed command, in visited keys.
     pub fn cost(&self) -> u64 {
         self.operation.as_ref().map_or(0, |operation| operation.cost)
     }

@@ -69,6 +69,11 @@ impl From<ClientError> for Refusal {
                 Code::Unimplemented,
                 "the consensus protocol of this cluster does not support this request",
             ),
+            ClientError::UnknownCommand => Self::fixed(
+                Code::Unimplemented,
+                "the cluster does not support this request, so nothing was done: check `synod status` for a \
+                 pending upgrade",
+            ),
             ClientError::Change(why) => why.into(),
         }
     }

@@ -26,7 +26,7 @@ pub(super) struct Operation {
     checked: Option<u64>,
     /// True if a recipe has made it, not a client.
     is_nested: bool,
-    /// Number of keys that its proposed transaction visits.
+    /// Estimated cost of its proposed command, in visited keys.
     pub(super) cost: u64,
 }
 
@@ -208,13 +208,11 @@ impl Operation {
     /// Begins the operation, which is valid and permitted.
     fn execute(&mut self, cx: &mut Context<'_>, login: &Login) -> Result<Step, Refusal> {
         let (request, phase) = match &self.body {
-            Body::Command(command, message) => {
+            Body::Command(command) => {
                 check_space(cx, command)?;
-                if let Command::Txn(txn) = command {
-                    self.cost = check_cost(cx, txn)?;
-                }
-                let encoded = message.as_ref().map(|message| Command::wrap(command.kind(), message));
-                let entry = self.entry(cx, login, command, encoded.unwrap_or_else(|| command.encode()))?;
+                let keys = if let Command::Txn(txn) = command { check_cost(cx, txn)? } else { 0 };
+                self.cost = keys + cx.store.value_cost(command);
+                let entry = self.entry(cx, login, command)?;
                 if !self.restarts() {
                     // The command shares the memory of a whole network buffer.
                     self.body = Body::Proposed;
@@ -225,7 +223,7 @@ impl Operation {
                 let command = lease::grant(cx, *request)?;
                 validate(&command, &cx.state.config.limits)?;
                 check_space(cx, &command)?;
-                let entry = self.entry(cx, login, &command, command.encode())?;
+                let entry = self.entry(cx, login, &command)?;
                 (Request::Propose(entry), Phase::Proposed { reserved: 0 })
             }
             Body::Query(query, freshness) => (Request::Query(query.clone(), *freshness), Phase::Asked),
@@ -255,14 +253,8 @@ impl Operation {
     }
 
     /// Adds to a command that it is permitted now, and this member's limits.
-    fn entry(
-        &self,
-        cx: &Context<'_>,
-        login: &Login,
-        command: &Command,
-        encoded: Bytes,
-    ) -> Result<Bytes, Refusal> {
-        let encoded = limited_entry(command, encoded, cx.state.config.command_limits);
+    fn entry(&self, cx: &Context<'_>, login: &Login, command: &Command) -> Result<Bytes, Refusal> {
+        let encoded = limited_entry(command, command.encode(), cx.state.config.command_limits);
         Ok(match self.checked {
             None => encoded,
             Some(revision) if command.guarded_leases().is_empty() => checked_entry(revision, &encoded),

@@ -2,7 +2,7 @@
 //!
 //! A member looks a call up in [`PERMISSIONS`] before it dispatches it, and refuses it if it has no entry.
 //! etcd's JSON API makes gRPC calls, so it needs no entries of its own. For etcd's calls, the permissions are
-//! those of its newest patch releases. `docs/security.md` explains them to users.
+//! those of its newest patch releases. `docs/reference/permissions.md` explains them to users.
 
 use Access::{Admin, AdminOrOwn, Keys, Open, User};
 use synod_auth::{Access, Route};

@@ -61,7 +61,7 @@ pub(super) fn campaign(CampaignRequest { name, lease, value }: CampaignRequest) 
 
 pub(super) fn unlock(UnlockRequest { key }: UnlockRequest) -> Decoded {
     let delete = Command::DeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() });
-    call(Some(Body::Command(delete, None)), Recipe::Unlock)
+    call(Some(Body::Command(delete)), Recipe::Unlock)
 }
 
 /// Changes the value of the elected candidate.
@@ -456,7 +456,7 @@ fn done(response: Response) -> Next {
 }
 
 fn txn(txn: TxnRequest) -> Body {
-    Body::Command(Command::Txn(txn), None)
+    Body::Command(Command::Txn(txn))
 }
 
 fn only(key: Bytes) -> RangeRequest {

@@ -69,8 +69,8 @@ pub(super) struct Decoded {
 /// Content of one operation.
 #[derive(Debug)]
 pub(super) enum Body {
-    /// A command for the log, with the client's own encoding of it.
-    Command(Command, Option<Bytes>),
+    /// A command for the log.
+    Command(Command),
     /// A grant, whose id and time to live may still have to be chosen.
     Grant(LeaseGrantRequest),
     /// A read that the replica executes at once.
@@ -126,14 +126,14 @@ impl Body {
 
     /// Decodes a command. A transaction without writes is a read, and needs no log entry.
     pub(super) fn of_command(kind: CommandKind, message: Bytes) -> Result<Body, Refusal> {
-        let command = Command::decode_request(kind, message.clone())?;
+        let command = Command::decode_request(kind, message)?;
         let is_read_only = command.is_read_only();
         Ok(match command {
             Command::Txn(txn) if is_read_only => {
                 let freshness = freshness(is_serializable(&txn));
                 Body::ReadTxn(txn, freshness)
             }
-            command => Body::Command(command, Some(message)),
+            command => Body::Command(command),
         })
     }
 
@@ -162,7 +162,7 @@ impl Body {
     pub(super) fn is_checked_later(&self) -> bool {
         match self {
             // The log accepts a compaction without a user, because members compact by themselves.
-            Body::Command(Command::Compact(_), _) => false,
+            Body::Command(Command::Compact(_)) => false,
             Body::Host(call) => match &**call {
                 HostCall::Snapshot { .. } => false,
                 // A transfer of the leadership must also work if the leader is too slow to catch up.
@@ -201,7 +201,7 @@ impl Body {
     /// Replaces a transaction that exceeds the limits by its refusal.
     pub(super) fn without_invalid_txn(self, limits: &Limits) -> Body {
         match &self {
-            Body::Command(Command::Txn(_), _) | Body::ReadTxn(_, _) => {
+            Body::Command(Command::Txn(_)) | Body::ReadTxn(_, _) => {
                 self.validate(limits).map_or_else(Body::Malformed, |()| self)
             }
             _ => self,
@@ -210,7 +210,7 @@ impl Body {
 
     fn validate(&self, limits: &Limits) -> Result<(), Refusal> {
         match self {
-            Body::Command(command, _) => validate(command, limits),
+            Body::Command(command) => validate(command, limits),
             Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range, _)) => {
                 validate_range(range, limits)
             }
@@ -223,7 +223,7 @@ impl Body {
     fn check_keys(&self, store: &Store<SharedMap>, user: Option<&str>) -> Result<(), Refusal> {
         let auth = store.auth();
         match self {
-            Body::Command(command, _) => Ok(check_command(auth, user, command)?),
+            Body::Command(command) => Ok(check_command(auth, user, command)?),
             Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range, _)) => {
                 Ok(auth.check_read(user, &range.key, &range.range_end)?)
             }

@@ -15,7 +15,6 @@ fn commands_come_back_as_they_were() {
             let encoded = command.encode();
             assert_eq!(Command::decode(encoded.clone()).as_ref(), Ok(&command));
             assert_eq!(encoded.len(), 1 + command.request_len());
-            assert_eq!(Command::wrap(command.kind(), &encoded[1..]), encoded);
             let _ = store.apply(&command);
         }
     });

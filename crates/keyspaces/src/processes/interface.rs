@@ -137,6 +137,8 @@ pub struct Outbox {
     pub services: Vec<(NodeId, saga::Message)>,
     /// Events for people and checkers.
     pub notices: Vec<Notice>,
+    /// Transactions to list as [orphans](crate::Orphan), each with a participant that waits for it.
+    pub orphans: Vec<(TxnId, NodeId)>,
     /// Replies to clients.
     pub replies: Vec<Reply>,
 }

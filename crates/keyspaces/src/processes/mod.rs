@@ -367,7 +367,11 @@ impl ProcessHost {
     fn deliver(&mut self, now: Time, state: &Keyspaces, out: &mut Outbox) {
         while let Some(sent) = self.messages.pop_front() {
             let ProcessMessage { from, to, message } = sent;
-            let Some(message) = state.correct_presumed_abort(message) else { continue };
+            let txn = message.txn();
+            let Some(message) = state.correct_presumed_abort(to, message) else {
+                out.orphans.extend(txn.filter(|txn| state.is_new_orphan(*txn, to)).map(|txn| (txn, to)));
+                continue;
+            };
             let space = KeyspaceId(to.0);
             if to == self.coordinator.id {
                 self.coordinate(now, ProcessInput::Message { from, message }, out);

@@ -1,3 +1,5 @@
+mod orphans;
+
 use super::*;
 use crate::state::{Command, Journal, Model, Resolution, Response, Secret, Version};
 use bytes::Bytes;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use synod_protocols::commit::{Changes, CoordinatorRecord, TxnId};
+use synod_protocols::commit::{Changes, CoordinatorRecord, ParticipantRecord, TxnId};
 use synod_protocols::log::Index;
 use synod_protocols::saga::SagaRecord;
 use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
@@ -97,6 +97,16 @@ impl Step {
     /// Creates an entry that changes no values.
     pub fn new(process: ProcessId, entry: Entry) -> Step {
         Step { process, entry, writes: Vec::new(), resolution: Resolution::Settled, check: None }
+    }
+
+    /// True if this release can decode all records of the entry.
+    pub(super) fn is_decodable(&self) -> bool {
+        let Entry::Records { records, .. } = &self.entry else { return true };
+        records.iter().all(|record| match self.process {
+            ProcessId::Keyspace(_) => ParticipantRecord::from_bytes(record.clone()).is_ok(),
+            ProcessId::Coordinator => CoordinatorRecord::from_bytes(record.clone()).is_ok(),
+            ProcessId::Orchestrator => SagaRecord::from_bytes(record.clone()).is_ok(),
+        })
     }
 
     /// Returns the entry with these changes of values.

@@ -45,8 +45,8 @@ pub(crate) use age::Age;
 pub use age::Elapsed;
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
 pub use groups::{
-    Affected, Evidence, Fence, PendingRecovery, Predecessor, Reconciliation, Recovery, RecoveryCommand,
-    RecoveryReport, Succession, WrittenKey,
+    Affected, Evidence, Fence, Orphan, PendingRecovery, Predecessor, Reconciliation, Recovery,
+    RecoveryCommand, RecoveryReport, Succession, WrittenKey,
 };
 pub(crate) use groups::{Assembly, GROUP_IDS_MAX, Parts, is_placement, participant_in};
 pub use groups::{
@@ -78,6 +78,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Wire, wire_format};
+use synod_replica::Versions;
 use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, SharedMap, Table};
 use synod_replica::{DigestTask, WallTime};
 use values::value_key;
@@ -459,6 +460,18 @@ impl DataModel for Keyspaces {
     fn reload(&mut self) -> Result<(), ModelError> {
         self.table.reload()?;
         self.load_all()
+    }
+
+    fn required_version(command: &Bytes) -> Option<u8> {
+        let command = match Command::from_log(command)?.ok()? {
+            Command::Timed { command, .. } => Command::from_bytes(command).ok()?,
+            command => command,
+        };
+        match command {
+            Command::Timed { .. } => None,
+            Command::Process { step } => step.is_decodable().then_some(Versions::FIRST),
+            _ => Some(Versions::FIRST),
+        }
     }
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Response, ModelError> {

@@ -21,8 +21,8 @@ use super::{PARTICIPANTS_MAX, StepCall, participant_name, participant_names};
 use crate::processes::{self, Failure, HostConfig, Outcome, ProcessHost, coordinator_of};
 use crate::state::LOCKS;
 use crate::{
-    Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, Limit, Limits, ProcessId, Receipt, Registry,
-    Retention,
+    Command, IdempotencyKey, KeyspaceId, Keyspaces, Label, Limit, Limits, Orphan, ProcessId, Receipt,
+    RecoveryCommand, Registry, Retention,
 };
 use bytes::Bytes;
 use expiry::Expiry;
@@ -55,6 +55,8 @@ pub struct TransactionConfig {
     pub limits: Limits,
     /// Retention of versions and outcomes while this member is the leader.
     pub retention: Retention,
+    /// Time that a healthy group may need for an entry or an election. Failure detection derives from it.
+    pub group_timeout: Duration,
     /// Random number for this incarnation. It distinguishes its requests to other groups.
     pub nonce: u64,
 }
@@ -77,6 +79,8 @@ pub struct TransactionHost {
     pub(super) keys: BTreeSet<Bytes>,
     /// Steps at keyspaces in progress. The orchestrator's repetitions of them are dropped.
     steps: BTreeSet<StepCall>,
+    /// Orphans to list with the next entry. Those beyond the limit are dropped, and found again later.
+    orphans: Vec<(TxnId, NodeId)>,
     expiry: Expiry,
     pub(super) fencing: Fencing,
     pub(super) groups: Groups,
@@ -111,14 +115,15 @@ impl Context<'_> {
     }
 
     pub(super) fn propose(&mut self, proposer: Proposer, command: Command) {
-        self.out.proposals.push(Proposal { id: ProposalId(proposer), command, guard: Bytes::new() });
+        self.out.proposals.push(Proposal { id: ProposalId(proposer), command, guard: Bytes::new(), cost: 0 });
     }
 }
 
 impl TransactionHost {
     /// Creates the host of a member that is not the leader.
     pub fn new(config: TransactionConfig) -> TransactionHost {
-        let TransactionConfig { cluster, member, work_bytes_max, limits, retention, nonce } = config;
+        let TransactionConfig { cluster, member, work_bytes_max, limits, retention, group_timeout, nonce } =
+            config;
         let wait = limits.timeout_max + VOTE_MARGIN;
         let timing = Timing { retry: RETRY, vote: wait, open: wait };
         let mut coordinator = commit::Config { timing, ..commit::Config::new(coordinator_of(cluster)) };
@@ -147,9 +152,10 @@ impl TransactionHost {
             deferred: Vec::new(),
             keys: BTreeSet::new(),
             steps: BTreeSet::new(),
+            orphans: Vec::new(),
             expiry: Expiry::new(retention),
             fencing: Fencing::default(),
-            groups: Groups { nonce, ..Groups::default() },
+            groups: Groups { nonce, timeout: group_timeout, ..Groups::default() },
             oldest: None,
             now: Time::ZERO,
             rng: Rng::new(cluster.0 ^ member.0),
@@ -249,6 +255,7 @@ impl TransactionHost {
         self.retry_deferred(context);
         self.poll_fences(context);
         self.poll_groups(context);
+        self.maybe_list_orphans(context);
         if let Some(command) = self.expiry.poll(context.now, context.state.version()) {
             let command =
                 if context.state.has_internal_receipts() { self.timed(command, context) } else { command };
@@ -257,6 +264,14 @@ impl TransactionHost {
         let first = self.processes.coordinator().and_then(Coordinator::oldest);
         self.oldest =
             first.map(|txn| self.oldest.filter(|(old, _)| *old == txn).unwrap_or((txn, context.now)));
+    }
+
+    fn maybe_list_orphans(&mut self, context: &mut Context<'_>) {
+        if !self.orphans.is_empty() && !self.groups.proposed.contains(&Proposer::Orphans) {
+            let command = RecoveryCommand::ListOrphans { withheld: std::mem::take(&mut self.orphans) };
+            self.groups.proposed.push(Proposer::Orphans);
+            context.propose(Proposer::Orphans, Command::Recovery { command });
+        }
     }
 
     fn on_proposed(
@@ -280,7 +295,14 @@ impl TransactionHost {
             }
             (Proposer::Expiry, Ok((_, Expired(next)))) => return self.expiry.on_expired(context.now, next),
             (Proposer::Expiry, Err(_)) => return self.expiry.on_failed(context.now),
-            (Proposer::Layout | Proposer::Transfer | Proposer::Receipts | Proposer::Clock, outcome) => {
+            (
+                Proposer::Layout
+                | Proposer::Transfer
+                | Proposer::Receipts
+                | Proposer::Orphans
+                | Proposer::Clock,
+                outcome,
+            ) => {
                 let has_failed = !matches!(outcome, Ok((_, crate::Response::Groups(Ok(())))));
                 return self.groups.on_proposed(context.now, proposer, has_failed);
             }
@@ -307,6 +329,8 @@ impl TransactionHost {
                 let external = self.maybe_send_to_group(sent, context);
                 context.out.messages.extend(external);
             }
+            self.orphans.extend(effects.orphans);
+            self.orphans.truncate(Orphan::LISTED_MAX);
             effects.services.into_iter().for_each(|(to, message)| self.call_service(to, message, context));
             effects.notices.into_iter().for_each(|notice| self.on_notice(notice, context));
             effects.replies.into_iter().for_each(|reply| self.on_reply(reply, context));

@@ -143,6 +143,8 @@ pub(super) enum Proposer {
     Transfer,
     /// Receipts of a keyspace that is being dropped.
     Receipts,
+    /// An entry that lists transactions whose outcome a recovery has lost.
+    Orphans,
     /// An entry that raises the clock.
     Clock,
 }
@@ -156,6 +158,9 @@ pub struct Proposal {
     pub command: Command,
     /// See [`Transaction::guard`]. If it refuses the entry, the outcome is [`crate::Executed::Fenced`].
     pub guard: bytes::Bytes,
+    /// The [cost](Transaction::cost) of an entry that executes work by itself, and otherwise 0. Only such an
+    /// entry may be overtaken by later ones, because it checks all of its conditions when it is applied.
+    pub cost: u64,
 }
 
 impl Proposal {

@@ -36,7 +36,7 @@ pub use listing::{
     BranchState, BranchStatus, DatabaseState, HeldLock, Listing, PartialListing, PreparedBranch, STATES,
     TransactionStatus, UnreachableDatabase,
 };
-pub use plan::{Branch, RouteChoice, Transaction, Work, check_op, takes_keys};
+pub use plan::{Branch, RouteChoice, Transaction, Work, adds_data, check_op, takes_keys};
 pub use remote_cluster::admitted;
 pub use sagas::{SAGA_EVENTS, SAGA_FILTERS, SagaEvent, SagaFilter, SagaStatus, StepStatus};
 

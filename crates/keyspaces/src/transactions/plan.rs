@@ -12,6 +12,13 @@ use std::time::Duration;
 use synod_protocols::commit::KeyOp;
 use synod_protocols::{NodeId, Wire};
 
+/// Estimated cost of writing a key.
+const PUT_COST: u64 = 5;
+/// Estimated cost of loading a value of unknown size.
+const LOAD_COST: u64 = 25;
+/// Estimated cost of an operation on a prefix, besides the keys of a scan.
+const PREFIX_COST: u64 = 1_000;
+
 /// A client's transaction.
 #[derive(Clone, Debug)]
 pub struct Transaction {
@@ -36,18 +43,22 @@ impl Transaction {
         Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None, guard: Bytes::new() }
     }
 
+    /// Estimates the work of executing the transaction, in visited keys. A KiB counts like a key.
+    pub fn cost(&self) -> u64 {
+        let cost =
+            |branch: &Branch| if let Work::Keys(ops) = &branch.work { cost_of(ops) } else { LOAD_COST };
+        self.branches.iter().map(cost).sum()
+    }
+
     /// True unless the transaction reads a snapshot, or its only writes are deletions of keys.
     pub fn adds_data(&self, registry: &Registry) -> bool {
         let mut deletes = false;
         for branch in &self.branches {
             let Work::Keys(ops) = &branch.work else { return true };
-            for op in ops {
-                match op {
-                    KeyOp::Put { value: None, .. } => deletes = true,
-                    _ if op.writes() => return true,
-                    _ => {}
-                }
+            if ops.iter().any(adds_data) {
+                return true;
             }
+            deletes |= ops.iter().any(KeyOp::writes);
         }
         !deletes && !self.is_snapshot(registry)
     }
@@ -200,6 +211,17 @@ pub(super) fn plan(
     })
 }
 
+/// Returns the [cost](Transaction::cost) of the operations on one keyspace.
+pub(super) fn cost_of(ops: &[KeyOp]) -> u64 {
+    let cost = |op: &KeyOp| match op {
+        KeyOp::Put { value, .. } => PUT_COST + value.as_ref().map_or(0, Bytes::len) as u64 / 1_024,
+        KeyOp::Scan { limit, .. } => PREFIX_COST + super::ops::SCAN_KEYS.1.min(*limit),
+        _ if op.is_prefix() => PREFIX_COST,
+        _ => LOAD_COST,
+    };
+    ops.iter().map(cost).sum()
+}
+
 fn check_timeout(timeout: Duration, max: Duration) -> Result<(), HostError> {
     let why = || format!("the timeout {timeout:?} is out of range: use more than 0 and at most {max:?}");
     match timeout {
@@ -229,6 +251,11 @@ fn check_size(
     let largest = sizes.iter().copied().max().unwrap_or_default();
     Limit::RequestSize.check(largest, bytes_max, "bytes of work for one participant")?;
     Ok(sizes.iter().sum())
+}
+
+/// True for a write other than a deletion.
+pub fn adds_data(op: &KeyOp) -> bool {
+    op.writes() && !matches!(op, KeyOp::Put { value: None, .. })
 }
 
 /// Checks the key or the prefix of a client's operation.

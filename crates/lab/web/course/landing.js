@@ -1,6 +1,7 @@
 // @ts-check
 /** The landing view: three nodes that hold `x = 1`, and a leader to crash. */
 
+import { installation } from '../data/ask.js';
 import { THREE_NODES } from '../data/script.js';
 import { leaderOf, view } from '../data/view.js';
 import { calm, h, put } from '../shell/dom.js';
@@ -76,6 +77,7 @@ function draw(box, { showError, tip }) {
         { class: 'landing-more' },
         h('a', { href: '#sim', text: 'Open the lab' }),
         h('a', { href: '#verdicts', text: 'Check a history' }),
+        installation && h('a', { href: 'manual/index.html', text: 'Manual' }),
       ),
     ),
   );

@@ -30,6 +30,7 @@ pub use table::Table;
 use crate::leases::LeaseOwner;
 use crate::machine::DigestTask;
 use crate::types::WallTime;
+use crate::versions::Versions;
 use bytes::Bytes;
 use std::fmt::Debug;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -62,6 +63,15 @@ pub trait DataModel: Sized {
     /// # Errors
     /// Fails if the map cannot be read, or a stored record is corrupt.
     fn reload(&mut self) -> Result<(), ModelError>;
+
+    /// Returns the [version](crate::versions) that has introduced a command, or `None` if it cannot be
+    /// decoded. This must cover all nested encodings that [`DataModel::apply`] would otherwise skip.
+    fn required_version(command: &Bytes) -> Option<u8>;
+
+    /// Returns the command inside, if `command` is a [guard](DataModel::guard) of this model.
+    fn guarded(_command: &Bytes) -> Option<Bytes> {
+        None
+    }
 
     /// Applies a committed command, which includes its tag. An invalid command is answered in the response,
     /// never by an error.
@@ -133,7 +143,7 @@ pub trait DataModel: Sized {
 }
 
 /// Inputs of a command besides its bytes. They are equal on all replicas.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Context {
     /// Index of the command's log entry.
     pub index: Index,
@@ -142,6 +152,20 @@ pub struct Context {
     pub time: WallTime,
     /// State of the cluster before the command.
     pub cluster: ClusterState,
+    /// The cluster's [version](crate::versions). The command must have exactly the effect that it had in the
+    /// first release with this version.
+    pub version: u8,
+}
+
+impl Default for Context {
+    fn default() -> Self {
+        Context {
+            index: Index::ZERO,
+            time: WallTime(0),
+            cluster: ClusterState::default(),
+            version: Versions::FIRST,
+        }
+    }
 }
 
 /// Replicated state that concerns all data models.

@@ -153,6 +153,16 @@ impl<S: StateMachine> Replica<S> {
                 self.leases.handovers.plan(asked.deadline);
                 LogRequest::TransferLeadership { ticket, to }
             }
+            Change::RaiseVersion(version) => {
+                if let Err(refusal) = self.check_raise(version) {
+                    return self.answer_change(asked.asker, Err(refusal), out);
+                }
+                self.clients.changes.asked.insert(ticket, asked);
+                if version <= self.version() {
+                    return self.on_done(ticket, out);
+                }
+                return self.propose_raise(now, version, out);
+            }
             Change::RemoveIfKept { member, keepers } => {
                 let members = self.process.members();
                 let stays = |id: &NodeId| {
@@ -177,6 +187,17 @@ impl<S: StateMachine> Replica<S> {
             _ => NodeId(0),
         };
         self.answer_change(asked.asker, Ok((added, self.process.members())), out);
+    }
+
+    /// Answers the requests for versions that the cluster has reached.
+    pub(super) fn on_version_raised(&mut self, out: &mut Outbox<S>) {
+        let is_reached =
+            |it: &PendingChange| matches!(it.change, Change::RaiseVersion(to) if to <= self.version());
+        let reached = self.clients.changes.asked.iter().filter(|(_, asked)| is_reached(asked));
+        let tickets = Vec::from_iter(reached.map(|(ticket, _)| *ticket));
+        for ticket in tickets {
+            self.on_done(ticket, out);
+        }
     }
 
     /// Handles a refusal. Returns false if the ticket does not belong to a change.

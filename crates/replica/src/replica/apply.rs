@@ -3,11 +3,11 @@
 use super::Replica;
 use super::leases::OWN_COMMANDS;
 use crate::comparison::ComparisonEntry;
-use crate::dedup::{self, Verdict};
+use crate::dedup::{self, Sender, Verdict};
 use crate::interface::*;
 use crate::machine::{StateMachine, Stored};
 use crate::metadata::{LogStart, Metadata};
-use crate::versions::{Versions, raised};
+use crate::versions::{NOT_UNDERSTOOD, Versions, raised};
 use bytes::Bytes;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -32,6 +32,15 @@ pub(super) struct AppliedState<S> {
     pub(super) log_start_encoded: Bytes,
     /// Buffer, reused from commit to commit.
     pub(super) scratch: Vec<u8>,
+}
+
+/// A committed entry that this release understands.
+enum Decoded {
+    Noop,
+    Membership(Bytes),
+    Raise(u8),
+    Comparison(ComparisonEntry),
+    Command { sender: Sender, time: WallTime, command: Bytes },
 }
 
 impl<S> AppliedState<S> {
@@ -105,36 +114,65 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn apply(&mut self, now: Time, entry: CommittedEntry, out: &mut Outbox<S>) -> Result<(), S::Error> {
+        let Some(decoded) = self.decode(entry.payload) else {
+            self.stop(not_understood(entry.index, self.config.limits.versions), out);
+            return Ok(());
+        };
+
         // Short entries can cause large changes, and a member that catches up gets thousands at once.
         if self.state.machine.uncommitted_bytes() > self.config.limits.commit_bytes_max {
             self.state.commit()?;
         }
         self.state.metadata.applied = entry.index;
         self.state.metadata.epoch = entry.epoch;
-        match entry.payload {
-            Payload::Noop => {}
-            Payload::Membership(change) => self.state.metadata.membership = change,
-            Payload::Command(bytes) => match (raised(&bytes), ComparisonEntry::from_log(&bytes)) {
-                (Some(version), _) => match self.config.limits.versions.check_version(version) {
-                    Ok(()) => self.state.metadata.version = self.state.metadata.version.max(version),
-                    Err(why) => self.stop(why.to_string(), out),
-                },
-                (_, Some(comparison)) => self.apply_comparison(now, comparison, out)?,
-                _ => self.apply_command(now, bytes, out)?,
-            },
+        match decoded {
+            Decoded::Noop => {}
+            Decoded::Membership(change) => self.state.metadata.membership = change,
+            Decoded::Raise(version) => {
+                self.state.metadata.version = self.version().max(version);
+                self.on_version_raised(out);
+            }
+            Decoded::Comparison(comparison) => self.apply_comparison(now, comparison, out)?,
+            Decoded::Command { sender, time, command } => {
+                self.apply_command(now, sender, time, command, out)?
+            }
         }
         Ok(())
     }
 
-    fn apply_command(&mut self, now: Time, envelope: Bytes, out: &mut Outbox<S>) -> Result<(), S::Error> {
-        // Members propose nothing else but envelopes. All members skip anything else.
+    fn decode(&self, payload: Payload) -> Option<Decoded> {
+        let bytes = match payload {
+            Payload::Noop => return Some(Decoded::Noop),
+            Payload::Membership(change) => return Some(Decoded::Membership(change)),
+            Payload::Command(bytes) => bytes,
+        };
+        if let Some(version) = raised(&bytes) {
+            return (version <= self.newest_version()).then_some(Decoded::Raise(version));
+        }
+        if let Some(comparison) = ComparisonEntry::from_log(&bytes) {
+            return Some(Decoded::Comparison(comparison));
+        }
+
+        let time = dedup::stamped(&bytes);
+        let (sender, command) = dedup::open(bytes).ok()?;
+        let required = self.state.machine.required_version(&command)?;
+        (required <= self.newest_version()).then_some(Decoded::Command { sender, time, command })
+    }
+
+    fn apply_command(
+        &mut self,
+        now: Time,
+        sender: Sender,
+        time: WallTime,
+        command: Bytes,
+        out: &mut Outbox<S>,
+    ) -> Result<(), S::Error> {
         let index = self.state.metadata.applied;
-        let time = dedup::stamped(&envelope);
-        let Ok((sender, command)) = dedup::open(envelope) else { return Ok(()) };
         if self.state.metadata.dedup.admit(sender) != Verdict::Apply {
             return Ok(());
         }
         self.state.metadata.time = self.state.metadata.time.followed_by(time);
+        self.state.machine.set_version(self.state.metadata.version);
         let response = self.state.machine.apply(index, self.state.metadata.time, command)?;
         if sender.member == self.config.id && sender.start == self.start {
             self.clients.resend_at = Some(now + self.clients.resend_after);
@@ -148,6 +186,15 @@ impl<S: StateMachine> Replica<S> {
         }
         Ok(())
     }
+}
+
+#[cold]
+fn not_understood(index: Index, versions: Versions) -> String {
+    format!(
+        "entry {index} of the log {NOT_UNDERSTOOD}, which supports format versions up to \
+         {}: use a newer release of Synod, with the same data directory",
+        versions.newest
+    )
 }
 
 /// Continues a panic with a message that names its entry. The state is half changed, so the replica must end.

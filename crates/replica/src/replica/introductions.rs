@@ -25,25 +25,29 @@ struct Accepted {
 
 /// Peers whose starts were accepted in this incarnation.
 #[derive(Debug, Default)]
-pub(super) struct Introductions(Vec<Accepted>);
+pub(super) struct Introductions {
+    peers: Vec<Accepted>,
+    /// True once a peer has restarted, or has run another release than this member.
+    pub(super) may_be_upgrade: bool,
+}
 
 impl Introductions {
     fn get(&mut self, peer: NodeId) -> Option<&mut Accepted> {
-        self.0.iter_mut().find(|accepted| accepted.peer == peer)
+        self.peers.iter_mut().find(|accepted| accepted.peer == peer)
     }
 
     fn accept(&mut self, peer: NodeId, frame: Option<u64>, newest_version: u8) {
         self.forget(peer);
-        self.0.push(Accepted { peer, frame, newest_version, waiting: Vec::new() });
+        self.peers.push(Accepted { peer, frame, newest_version, waiting: Vec::new() });
     }
 
     /// Returns the newest version of the shared formats that a peer supports. `None` before its introduction.
     pub(super) fn newest_version(&self, peer: NodeId) -> Option<u8> {
-        self.0.iter().find(|accepted| accepted.peer == peer).map(|accepted| accepted.newest_version)
+        self.peers.iter().find(|accepted| accepted.peer == peer).map(|accepted| accepted.newest_version)
     }
 
     fn forget(&mut self, peer: NodeId) {
-        self.0.retain(|accepted| accepted.peer != peer);
+        self.peers.retain(|accepted| accepted.peer != peer);
     }
 }
 
@@ -70,6 +74,8 @@ impl<S: StateMachine> Replica<S> {
 
     pub(super) fn on_introduced(&mut self, peer: NodeId, theirs: &Introduction, out: &mut Outbox<S>) {
         let newest = theirs.versions.newest;
+        self.introductions.may_be_upgrade |=
+            theirs.start.incarnation.0 > 1 || newest != self.newest_version();
         match self.starts.judge(peer, theirs) {
             Ok(true) => {
                 let met = self.starts.meet(peer, theirs);
@@ -100,8 +106,8 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn hear_waiting(&mut self, now: Time, out: &mut Outbox<S>) {
         let durable = self.log.writer.durable();
         let is_synced = |accepted: &Accepted| accepted.frame.is_some_and(|frame| frame <= durable);
-        for at in 0..self.introductions.0.len() {
-            let accepted = &mut self.introductions.0[at];
+        for at in 0..self.introductions.peers.len() {
+            let accepted = &mut self.introductions.peers[at];
             if !is_synced(accepted) {
                 continue;
             }

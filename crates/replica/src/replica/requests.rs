@@ -114,8 +114,6 @@ pub(super) struct Proposals {
     pub(super) slow_until: Option<Time>,
     /// True if the last slow proposal had commands of other members.
     is_own_turn: bool,
-    /// Earliest time for proposing a newer version of the shared formats again.
-    pub(super) raise_again_at: Time,
 }
 
 /// Commands that another member forwarded.
@@ -219,7 +217,7 @@ impl<S: StateMachine> Replica<S> {
         self.drive(now, LogInput::LinkUp { peer, session }, out);
     }
 
-    /// Queues a forwarded batch if its envelopes match the message.
+    /// Queues a forwarded batch if its envelopes match the message, and all members understand its commands.
     pub(super) fn on_forward(
         &mut self,
         from: NodeId,
@@ -232,6 +230,15 @@ impl<S: StateMachine> Replica<S> {
         else {
             return;
         };
+        let is_valid =
+            |it: &Bytes| dedup::open(it.clone()).is_ok_and(|(_, command)| self.may_propose(&command));
+        if !commands.iter().all(is_valid) {
+            // The sender retries, because it may only have applied a new version before this member.
+            self.proposals.accepted.remove(&from);
+            self.proposals.refused.insert(from, (incarnation, first));
+            out.send(from, PeerMessage::ForwardRefused { incarnation, first, why: Refusal::Unsupported });
+            return;
+        }
         match self.proposals.refused.get(&from) {
             // The refused commands may have been applied since then, from an earlier copy.
             Some((sender, since))
@@ -325,6 +332,8 @@ impl<S: StateMachine> Replica<S> {
                     || (waiting > 0 && waiting + command.len() > self.config.limits.request_bytes_max)
                 {
                     ClientError::Busy
+                } else if !self.may_propose(&command) {
+                    ClientError::UnknownCommand
                 } else {
                     self.clients.outgoing.push(ticket, command, deadline);
                     if is_untimed {

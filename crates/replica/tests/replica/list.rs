@@ -6,10 +6,12 @@ use std::convert::Infallible;
 use synod_protocols::Reader;
 use synod_protocols::log::{Index, Ticket};
 use synod_protocols::wire::put_bytes;
-use synod_replica::{InvalidPart, Part, StagingStep, StateMachine, Stored, WallTime};
+use synod_replica::{InvalidPart, Part, StagingStep, StateMachine, Stored, Versions, WallTime};
 
 /// Size that the list claims for each answer, in bytes.
 pub(crate) const ANSWER_BYTES: usize = 1 << 20;
+/// A command of the next version.
+pub(crate) const NEW_COMMAND: &[u8] = b"new in the next version";
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct List {
@@ -29,6 +31,10 @@ pub(crate) struct List {
     pub(crate) blocked: Option<StagingStep>,
     /// Command whose application panics.
     pub(crate) poison: Option<Bytes>,
+    /// Command that this member cannot decode.
+    pub(crate) unknown: Option<Bytes>,
+    /// The cluster's version at the last command.
+    pub(crate) version: u8,
 }
 
 impl List {
@@ -54,6 +60,15 @@ impl StateMachine for List {
     type Response = usize;
     type Error = Infallible;
     type View = Vec<Bytes>;
+
+    fn required_version(&self, command: &Bytes) -> Option<u8> {
+        let required = Versions::FIRST + u8::from(command == NEW_COMMAND);
+        (self.unknown.as_ref() != Some(command)).then_some(required)
+    }
+
+    fn set_version(&mut self, version: u8) {
+        self.version = version;
+    }
 
     fn apply(&mut self, _index: Index, _: WallTime, command: Bytes) -> Result<usize, Infallible> {
         assert!(self.poison.as_ref() != Some(&command), "a bug");

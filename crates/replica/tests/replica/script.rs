@@ -5,6 +5,7 @@ use bytes::Bytes;
 use synod_protocols::log::{Committed, Entries, Entry, *};
 use synod_protocols::wire::{put_bytes, put_list, put_varint};
 use synod_protocols::*;
+use synod_replica::{Start, dedup};
 
 /// Instruction to the process in a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,7 +165,10 @@ impl Script {
                 self.record(Record::Note { number: self.notes, padding }, out);
             }
             Op::Entry(index, value) => {
-                let command = Bytes::from(vec![value as u8; 1000]);
+                // The replica skips the command, because sequence numbers begin at 1.
+                let start = Start { incarnation: synod_protocols::Incarnation(1), nonce: 1 };
+                let sender = dedup::Sender { member: NodeId(99), start, sequence: 0 };
+                let command = dedup::seal(sender, &[value as u8; 1000]).slice(..1000);
                 self.record(Record::Entry { index: Index(index), value, command }, out);
             }
             Op::Held(to, tag) => out.send(to, Say(vec![Op::Tag(tag)])),

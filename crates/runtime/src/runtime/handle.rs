@@ -120,6 +120,14 @@ impl<S: Service> Runtime<S> {
         self.core.borrow().status()
     }
 
+    /// Returns this release's version of the shared formats, if it is newer than the cluster's, and all
+    /// members support it.
+    pub fn available_version(&self) -> Option<u8> {
+        let core = self.core.borrow();
+        let newest = core.replica.newest_version();
+        (newest > core.replica.version() && core.replica.member_without(newest).is_none()).then_some(newest)
+    }
+
     /// Returns the role, the leader and the positions of the log.
     pub fn log_status(&self) -> LogStatus {
         self.core.borrow().replica.log_status()

@@ -32,7 +32,7 @@ use synod_replica::identity::{MemberRecord, replace_command};
 
 /// First bytes from the dialling side: name and version of the handshake. They never change again: members of
 /// different releases compare the versions in their hellos, see [`synod_replica::versions`].
-pub(crate) const MAGIC: [u8; 8] = *b"SYNODP\0\x0e";
+pub(crate) const MAGIC: [u8; 8] = *b"SYNODP\0\x0f";
 /// Maximum length of a frame's body, in bytes.
 pub(crate) const FRAME_BYTES_MAX: usize = 64 << 20;
 /// Maximum length of a frame's body before the peer is authenticated, in bytes.

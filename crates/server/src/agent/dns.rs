@@ -3,6 +3,7 @@
 use super::Shared;
 use super::members::relay;
 use crate::api::consul::dns::{PACKET_BYTES_MAX, decode, serve_stream};
+use crate::net::ClientConnection;
 use hickory_proto::op::{Message, ResponseCode};
 use http::{Method, StatusCode};
 use std::rc::Rc;
@@ -38,7 +39,7 @@ pub(super) async fn serve_udp(shared: &Rc<Shared>, socket: UdpSocket) {
     }
 }
 
-pub(super) async fn serve_tcp(shared: Rc<Shared>, socket: TcpStream) {
+pub(super) async fn serve_tcp(shared: Rc<Shared>, socket: TcpStream, _: Arc<ClientConnection>) {
     serve_stream(Stream::Plain(socket), async |packet| respond(&shared, packet, "").await).await;
 }
 
@@ -50,7 +51,7 @@ async fn respond(shared: &Shared, packet: Vec<u8>, parameters: &str) -> Option<V
         headers: &shared.own_headers(),
         body: &packet.into(),
     };
-    let code = match relay(shared, RelayKind::Lookup, &request).await {
+    let code = match relay(shared, RelayKind::Lookup, &request, None).await {
         Ok(answer) if answer.status == StatusCode::OK => return Some(answer.body.into()),
         Ok(answer) if answer.status == StatusCode::FORBIDDEN => ResponseCode::Refused,
         _ => ResponseCode::ServFail,

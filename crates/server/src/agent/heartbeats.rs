@@ -86,7 +86,7 @@ async fn send(shared: &Shared, member: usize, heartbeat: Heartbeat) -> (Heartbea
         headers: &shared.own_headers(),
         body: &heartbeat.to_bytes(),
     };
-    let answer = match shared.members.get(member).send(&request).await {
+    let answer = match shared.members.get(member).send(&request, None).await {
         Ok(answer) => answer,
         Err(why) => return (HeartbeatResult::Failed, Some(why.to_string())),
     };

@@ -1,18 +1,23 @@
 //! Connections to the members, and the host of a [`Relay`].
 
 use super::{AgentConfig, AgentError, Shared};
+use crate::net::Account;
 use std::cell::RefCell;
 use std::future::pending;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 use synod_consul::agent::{Failure, Relay, RelayKind, Timing};
 use synod_consul::api::relayed;
 use synod_http::client::{Answer, Connection, NoAnswer, Request};
 use synod_runtime::tls::{Client, Protocol, dial};
+use synod_service::member::sharing::Pool;
 use tokio::time::{Instant, timeout};
 
 /// Maximum size of a response, in bytes. A larger one fails its request.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// Size of a response above which its connection is closed, in bytes, because it would keep a large buffer.
+const REUSE_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of idle connections to a member. With more, the oldest is closed.
 const IDLE_MAX: usize = 64;
 /// Time after which an idle connection is not used again, because a firewall may have forgotten it.
@@ -73,10 +78,15 @@ impl Members {
 }
 
 impl Member {
-    /// Sends a request at most once.
-    pub(super) async fn send(&self, request: &Request<'_>) -> Result<Answer, NoAnswer> {
+    /// Sends a request at most once. The response stays unread until `payer` has memory for it. Heartbeats and
+    /// DNS queries have no payer, because they are few or small, and must never wait for an application.
+    pub(super) async fn send(
+        &self,
+        request: &Request<'_>,
+        payer: Option<&Arc<Account>>,
+    ) -> Result<Answer, NoAnswer> {
         if let Some(connection) = self.take_idle(&credentials(request)) {
-            match self.send_on(connection, request).await {
+            match self.send_on(connection, request, payer).await {
                 Err(NoAnswer::NotSent(_)) => {}
                 result => return result,
             }
@@ -86,7 +96,7 @@ impl Member {
         let stream = dialled
             .unwrap_or_else(|late| Err(late.into()))
             .map_err(|why| NoAnswer::NotSent(why.to_string()))?;
-        self.send_on(Connection::new(stream, &self.address).await?, request).await
+        self.send_on(Connection::new(stream, &self.address).await?, request, payer).await
     }
 
     fn take_idle(&self, credentials: &[String]) -> Option<Connection> {
@@ -95,11 +105,19 @@ impl Member {
         Some(idle.remove(newest).connection)
     }
 
-    async fn send_on(&self, connection: Connection, request: &Request<'_>) -> Result<Answer, NoAnswer> {
-        let result = connection.ask(request, RESPONSE_BYTES_MAX).await;
+    async fn send_on(
+        &self,
+        connection: Connection,
+        request: &Request<'_>,
+        payer: Option<&Arc<Account>>,
+    ) -> Result<Answer, NoAnswer> {
+        let result = exchange(connection, request, payer).await;
         let mut idle = self.idle.borrow_mut();
         // If the member's machine has restarted, each other connection would lose a request too.
         let (answer, connection) = result.inspect_err(|_| idle.clear())?;
+        if answer.body.len() > REUSE_BYTES_MAX {
+            return Ok(answer);
+        }
         if idle.len() == IDLE_MAX {
             idle.remove(0);
         }
@@ -113,6 +131,7 @@ pub(super) async fn relay(
     shared: &Shared,
     kind: RelayKind,
     request: &Request<'_>,
+    payer: Option<&Arc<Account>>,
 ) -> Result<Answer, NoAnswer> {
     let contact = || *shared.contact.borrow();
     let silence = || NoAnswer::Lost("the member does not respond".to_owned());
@@ -121,7 +140,7 @@ pub(super) async fn relay(
         loop {
             let result = tokio::select! {
                 biased;
-                result = shared.members.get(relay.member()).send(request) => result,
+                result = shared.members.get(relay.member()).send(request, payer) => result,
                 () = deadline_of(shared, &relay) => Err(silence()),
             };
             let failure = match &result {
@@ -135,6 +154,21 @@ pub(super) async fn relay(
         }
     };
     timeout(REQUEST_TIMEOUT, attempts).await.unwrap_or_else(|_| Err(silence()))
+}
+
+async fn exchange(
+    connection: Connection,
+    request: &Request<'_>,
+    payer: Option<&Arc<Account>>,
+) -> Result<(Answer, Connection), NoAnswer> {
+    let arriving = connection.begin(request).await?;
+    let bytes = arriving.bytes().unwrap_or(usize::MAX).min(RESPONSE_BYTES_MAX);
+    if let Some(payer) = payer {
+        payer.room(Pool::Responses, bytes).await;
+    }
+    // The HTTP server counts the response once it is complete.
+    let _charge = payer.map(|payer| payer.charge(Pool::Responses, bytes));
+    arriving.finish(RESPONSE_BYTES_MAX).await
 }
 
 async fn deadline_of(shared: &Shared, relay: &Relay) {

@@ -11,6 +11,8 @@ mod requests;
 pub use config::{AgentConfig, AgentError};
 pub use ipnet::IpNet;
 
+use crate::config::Config;
+use crate::net::{ClientConnection, Clients};
 use crate::probes::Lookups;
 use members::Members;
 use std::rc::Rc;
@@ -21,15 +23,18 @@ use synod_consul::agent::{Contact, Runner, Timing};
 use synod_protocols::Time;
 use synod_runtime::task::spawn_connection;
 use synod_runtime::tls::{Security, outgoing};
+use synod_storage::files::{file_limit, raise_file_limit};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
-/// Maximum number of connections on each port. Additional ones wait in the listener's queue.
-const CONNECTIONS_MAX: usize = 2_048;
-/// Maximum number of requests with a large body that are in progress. The bodies of others stay unread.
-const UPLOADS_MAX: usize = 8;
+/// Maximum number of connections on both ports. As on a member, a new one then replaces an idle one.
+const CONNECTIONS_MAX: u64 = 2_048;
+/// Open files for each connection: its own, one to a member, and as many again for checks and heartbeats.
+const FILES_PER_CONNECTION: u64 = 4;
+/// Requests and responses get as much memory as on a member with this budget, in bytes. Additional ones wait.
+const MEMORY_BYTES: u64 = 256 << 20;
 /// Pause after a connection could not be accepted, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -41,7 +46,7 @@ struct Shared {
     authorization: Option<String>,
     networks: Vec<IpNet>,
     lookups: Lookups,
-    uploads: Semaphore,
+    clients: Arc<Clients>,
     started: Instant,
     contact: watch::Sender<Contact>,
     /// Notified when a client has changed the node's checks.
@@ -62,12 +67,12 @@ pub async fn run(config: AgentConfig) -> Result<(), AgentError> {
         move |source| AgentError::Listen { option, address, source }
     };
     let AgentConfig { listen, dns_listen, .. } = &config;
-    let http = TcpListener::bind(listen).await.map_err(failed("--listen", listen))?;
-    let dns_tcp = TcpListener::bind(dns_listen).await.map_err(failed("--dns-listen", dns_listen))?;
-    let dns_udp = UdpSocket::bind(dns_listen).await.map_err(failed("--dns-listen", dns_listen))?;
+    let http = TcpListener::bind(listen).await.map_err(failed("--listen-consul", listen))?;
+    let dns_tcp = TcpListener::bind(dns_listen).await.map_err(failed("--listen-dns", dns_listen))?;
+    let dns_udp = UdpSocket::bind(dns_listen).await.map_err(failed("--listen-dns", dns_listen))?;
     tracing::info!("node {} at {}: HTTP at {listen}, DNS at {dns_listen}", agent.node, agent.address);
 
-    synod_storage::files::raise_file_limit(0);
+    raise_file_limit(0);
     outgoing::configure(&Security { trusted_ca_file: config.tls.trusted_ca.clone(), ..Security::default() });
     let runner = Runner::new(agent.clone(), Timing::REMOTE, members.count());
     let shared = Rc::new(Shared {
@@ -76,7 +81,11 @@ pub async fn run(config: AgentConfig) -> Result<(), AgentError> {
         members,
         authorization: config.authorization,
         lookups: Lookups::default(),
-        uploads: Semaphore::new(UPLOADS_MAX),
+        clients: Clients::new(&Config {
+            memory: MEMORY_BYTES,
+            client_connections_max: CONNECTIONS_MAX.min(file_limit() / FILES_PER_CONNECTION) as usize,
+            ..Config::default()
+        }),
         started: Instant::now(),
         contact: watch::Sender::new(runner.contact()),
         checks_changed: Notify::new(),
@@ -113,21 +122,22 @@ impl Shared {
 async fn accept<F: Future<Output = ()> + 'static>(
     shared: &Rc<Shared>,
     listener: TcpListener,
-    serve: fn(Rc<Shared>, TcpStream) -> F,
+    serve: fn(Rc<Shared>, TcpStream, Arc<ClientConnection>) -> F,
 ) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let permit = Arc::clone(&permits).acquire_owned().await;
-        let Ok((socket, _)) = listener.accept().await else {
+        let Ok((socket, address)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
+        let Some(admitted) = shared.clients.admit(address.ip()) else { continue };
         // Ignore errors: only latency depends on this.
         let _ = socket.set_nodelay(true);
-        let serving = serve(Rc::clone(shared), socket);
+        let serving = serve(Rc::clone(shared), socket, Arc::clone(admitted.client()));
         spawn_connection(async move {
-            serving.await;
-            drop(permit);
+            tokio::select! {
+                () = admitted.must_close() => {}
+                () = serving => {}
+            }
         });
     }
 }

@@ -2,19 +2,17 @@
 
 use super::Shared;
 use super::members::relay;
-use crate::api::consul::{redirect, response};
+use crate::api::consul::{redirect, reply_of, response};
 use crate::config::HTTP_HEADER_BYTES_MAX;
 use crate::net::grpc::SEQUENCER;
-use crate::net::http1::Content;
-use axum::body::{Body, HttpBody, to_bytes};
+use crate::net::http1::{self, Bounds, Content};
+use crate::net::{ClientConnection, Upload};
+use axum::body::Body;
 use http::header::{AUTHORIZATION, CONNECTION, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_consul::Key;
 use synod_consul::agent::RelayKind;
@@ -22,6 +20,7 @@ use synod_consul::api::{ENDPOINTS, Endpoint, Reply, relayed};
 use synod_http::client::{self, Answer, NoAnswer};
 use synod_http::origin::Policy;
 use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
+use synod_runtime::tls::Stream;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -29,34 +28,24 @@ use tokio::time::timeout;
 static HEADERS: [HeaderName; 3] = [HeaderName::from_static("x-consul-token"), AUTHORIZATION, SEQUENCER];
 /// Time within which the next request must begin. Clients keep idle connections for their renewals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
-/// Maximum size of a body that does not wait for other uploads, in bytes.
-const SMALL_BODY_BYTES_MAX: u64 = 32 << 10;
-/// Time within which a body must arrive.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time within which a client must send its body, and read some of its response.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a registration waits for the node, since applications often start together with the agent.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a connection until it closes.
-pub(super) async fn serve(shared: Rc<Shared>, socket: TcpStream) {
-    let is_remote = socket.local_addr().is_ok_and(|address| !address.ip().to_canonical().is_loopback());
-    let has_left = Cell::new(false);
-    let respond = async |request: Request<Incoming>| {
-        let policy = Policy::default();
-        let result = match if is_remote { policy.check_plain(&request) } else { policy.check_local(&request) }
-        {
-            Ok(_) => answer(&shared, request.map(Body::new), &has_left).await,
-            Err(why) => Err(Reply::text(403, why.to_string())),
-        };
-        Ok::<_, Infallible>(result.unwrap_or_else(response))
+pub(super) async fn serve(shared: Rc<Shared>, socket: TcpStream, connection: Arc<ClientConnection>) {
+    let bounds = Bounds {
+        header_bytes_max: HTTP_HEADER_BYTES_MAX,
+        response_timeout: TRANSFER_TIMEOUT,
+        idle_timeout: IDLE_TIMEOUT,
+        is_agent: true,
     };
-
-    // Ignore errors: they end only this client's connection.
-    let _ = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT)
-        .max_buf_size(HTTP_HEADER_BYTES_MAX)
-        .serve_connection(TokioIo::new(socket), service_fn(|request| Box::pin(respond(request))))
-        .await;
+    let has_left = Cell::new(false);
+    http1::serve(Stream::Plain(socket), &connection, &Policy::default(), bounds, async |request, _| {
+        Box::pin(answer(&shared, &connection, request, &has_left)).await.unwrap_or_else(response)
+    })
+    .await;
     if has_left.get() {
         shared.left.notify_one();
     }
@@ -64,6 +53,7 @@ pub(super) async fn serve(shared: Rc<Shared>, socket: TcpStream) {
 
 async fn answer(
     shared: &Shared,
+    connection: &ClientConnection,
     request: Request<Body>,
     has_left: &Cell<bool>,
 ) -> Result<Response<Content>, Reply> {
@@ -73,10 +63,11 @@ async fn answer(
     let (head, body) = request.into_parts();
     let (position, _) = Endpoint::find(head.method.as_str(), head.uri.path())?;
     let endpoint = &ENDPOINTS[position];
-    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BODY_BYTES_MAX);
-    let _upload = if is_small { None } else { shared.uploads.acquire().await.ok() };
-    let body = timeout(BODY_TIMEOUT, to_bytes(body, REQUEST_BYTES_MAX_MAX)).await.ok().and_then(Result::ok);
-    let body = body.ok_or(Reply::text(413, "The body is too large, or did not arrive in time: send less"))?;
+    // A blocking query has no use for a body, but would hold its memory for minutes.
+    let body = if head.method.is_safe() { Body::empty() } else { body };
+    let mut upload =
+        Upload::begin(body, connection, REQUEST_BYTES_MAX_MAX, TRANSFER_TIMEOUT).await.map_err(reply_of)?;
+    let body = upload.finish().await.map_err(reply_of)?;
 
     let key = if endpoint.needs_node() { await_key(shared).await? } else { Key::default() };
     let identity = relayed::header(&shared.agent, key);
@@ -87,7 +78,8 @@ async fn answer(
         body: &body,
     };
     let kind = endpoint.relay_kind();
-    let mut response = convert(relay(shared, kind, &request).await.map_err(|why| failure(kind, &why))?);
+    let result = relay(shared, kind, &request, Some(&connection.memory)).await;
+    let mut response = convert(result.map_err(|why| failure(kind, &why))?);
 
     if response.status().is_success() && endpoint.changes_checks() {
         shared.checks_changed.notify_one();

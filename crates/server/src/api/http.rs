@@ -24,7 +24,7 @@ pub(crate) async fn answer(
     let (head, body) = request.into_parts();
     let respond = async {
         let mut upload =
-            Upload::begin(body, &caller.connection, http1::body_bytes_max(config), config.answer_timeout)
+            Upload::begin(body, &caller.connection, http1::body_bytes_max(config), config.response_timeout)
                 .await?;
         let result = exchange(handle, caller, head, &mut upload).await;
         upload.discard().await;

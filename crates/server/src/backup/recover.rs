@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use synod_keyspaces::Secret;
 use synod_protocols::log::{Epoch, Index};
+use synod_replica::Versions;
 use synod_replica::identity::{Digits, Identity};
 use synod_replica::{LogProtocol, Salvaged};
 use synod_runtime::Error;
@@ -123,7 +124,17 @@ fn apply_all(
     let protocol = LogProtocol::named(&charter.protocol).ok_or_else(unknown)?;
     let secret = Secret([random_number()?, random_number()?]);
     let skip = skip(bump)?;
-    let apply = || backup::recover(protocol, (machine, &mut disk), old, (key, secret), skip, omitted);
+    let apply = || {
+        backup::recover(
+            protocol,
+            (machine, &mut disk),
+            old,
+            (key, secret),
+            skip,
+            omitted,
+            Versions::SUPPORTED,
+        )
+    };
     let applied = catch_unwind(AssertUnwindSafe(apply)).map_err(|panic| Error::State {
         path: path.clone(),
         why: describe_panic(&*panic),

@@ -28,7 +28,7 @@ impl Config {
     /// Returns the listen addresses for Consul's HTTP API and for DNS.
     pub(crate) fn consul_urls(&self) -> [Vec<Url>; 2] {
         let has_tls = self.client_transport_security.cert_file.is_some();
-        [(&self.consul_listen, has_tls), (&self.consul_dns_listen, false)]
+        [(&self.listen_consul, has_tls), (&self.listen_dns, false)]
             .map(|(address, has_tls)| address.iter().map(|at| Url { has_tls, address: at.clone() }).collect())
     }
 
@@ -50,7 +50,7 @@ impl Config {
         let option = "consul-value-size-max";
         let bytes = self.consul_value_size_max;
         self.check_request_size(option, bytes, RequestLimits::default().value_bytes_max, problems);
-        for (option, urls) in ["consul-listen", "consul-dns-listen"].into_iter().zip(self.consul_urls()) {
+        for (option, urls) in ["listen-consul", "listen-dns"].into_iter().zip(self.consul_urls()) {
             urls.iter().for_each(|url| check_listen(option, &url.address, problems));
         }
         if let Some(node) = self.consul_node.as_ref().filter(|node| !is_host_name(node)) {

@@ -1,5 +1,5 @@
 //! Declarations of options. The flag, the variable, the key in the file, the help and the entry in
-//! `docs/configuration.md` are all derived from one.
+//! `docs/reference/configuration.md` are all derived from one.
 
 use super::Config;
 use super::units::{format_size, parse_size};
@@ -72,7 +72,7 @@ type RangeCheck = dyn Fn(&mut Config) -> Option<String> + Send + Sync;
 /// Names and documentation of an option.
 #[derive(Clone, Debug)]
 pub struct About {
-    /// Key in the configuration file. A dot follows the name of a table, as in `zookeeper.listen`.
+    /// Key in the configuration file. A dot follows the name of a table, as in `http-api.sagas-max`.
     pub key: String,
     /// Flag, without the leading dashes.
     pub flag: String,

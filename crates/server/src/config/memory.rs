@@ -1,4 +1,5 @@
-//! The member's one memory budget, and the sizes that follow from it. `docs/configuration.md` lists them.
+//! The member's one memory budget, and the sizes that follow from it. `docs/reference/configuration.md` lists
+//! them.
 
 use super::Config;
 use std::path::Path;
@@ -46,6 +47,14 @@ impl Config {
     /// A larger buffer would only make a start replay more of the log.
     pub(super) fn state_buffer_bytes(&self) -> u64 {
         (self.memory_bytes() / 4).clamp(128 * MIB, 256 * MIB)
+    }
+
+    /// Returns the limit on a result of Consul's API. Its JSON needs several times as much memory, so a small
+    /// budget halves the default.
+    pub(crate) fn consul_result_bytes_max(&self) -> u64 {
+        let is_default = self.result_size_max == Config::default().result_size_max;
+        let is_small = self.memory_bytes() < 1_024 * MIB;
+        if is_default && is_small { self.result_size_max / 2 } else { self.result_size_max }
     }
 
     /// Returns the replica's limit on waiting requests. It is above what clients have memory for.

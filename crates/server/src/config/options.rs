@@ -1,5 +1,5 @@
-//! The options of a member. To add one, declare it here, and regenerate `docs/configuration.md` with
-//! `SYNOD_BLESS=1 cargo test --workspace --lib reference`.
+//! The options of a member. To add one, declare it here, and regenerate `docs/reference/configuration.md`
+//! with `SYNOD_BLESS=1 cargo test --workspace --lib reference`.
 
 use super::declaration::options;
 use super::value::{parse_protocol, split_members};
@@ -32,8 +32,8 @@ fn runtime() -> RuntimeConfig {
 }
 
 options! {
-    /// Configuration of a member. Every field except `members` has a default, which `docs/configuration.md`
-    /// lists. Sizes are in bytes. [`Config::validate`] checks the values.
+    /// Configuration of a member. Every field except `members` has a default, which
+    /// `docs/reference/configuration.md` lists. Sizes are in bytes. [`Config::validate`] checks the values.
     ///
     /// The library only emits `tracing` events, so `log_format`, `log_level` and `audit_log` are for the
     /// program that installs the subscriber.
@@ -61,13 +61,13 @@ options! {
             /// Treatment of an empty data directory. With `new`, the member bootstraps a cluster if all
             /// initial members are reachable and empty too. With `existing`, it assumes that its disk was
             /// lost, and refuses to start.
-            start: Start = Start::New, see("operations.md#bootstrapping-a-cluster");
+            start: Start = Start::New, see("how-to/bootstrap.md");
             /// File with a secret that all members share, instead of peer certificates.
-            peer_secret_file: Option<PathBuf> = None, common, see("security.md");
+            peer_secret_file: Option<PathBuf> = None, common, see("how-to/tls.md");
             /// File with the secret that `synod group add` needs. It bootstraps an additional group of
             /// another cluster, and appends `.further-group` to `cluster`. Clients are rejected until the
             /// group is added.
-            group_secret_file: Option<PathBuf> = None, see("groups.md#adding-and-removing-groups");
+            group_secret_file: Option<PathBuf> = None, see("how-to/groups.md#adding-and-removing-groups");
         }
 
         "Network" {
@@ -83,12 +83,22 @@ options! {
             /// Additional listen addresses that serve only metrics and health checks, such as
             /// `http://127.0.0.1:2381`. Those with `https://` use the TLS options for clients.
             listen_metrics_urls: Vec<Url> = Vec::new();
+            /// Listen address for ZooKeeper's clients, such as `127.0.0.1:2181`. It has no TLS, even if the
+            /// client port does.
+            listen_zookeeper: Option<String> = None, value_name("HOST:PORT"), see("reference/zookeeper.md");
+            /// Listen address for ZooKeeper's clients that uses the TLS options of the client port.
+            listen_zookeeper_tls: Option<String> = None, value_name("HOST:PORT");
+            /// Listen address for Consul's HTTP API, such as `127.0.0.1:8500`. It makes this member a node of
+            /// the catalog, and uses TLS if the client port has a certificate.
+            listen_consul: Option<String> = None, value_name("HOST:PORT"), see("reference/consul.md");
+            /// Listen address for Consul's DNS interface over UDP and TCP, such as `127.0.0.1:8600`.
+            listen_dns: Option<String> = None, value_name("HOST:PORT");
             /// Origins of web pages that may send requests, such as `https://example.org`.
             allow_origin: Vec<String> = Vec::new(),
                 value_name("ORIGIN"), split(|text| text.split([' ', ',']).collect());
             /// Treat the common name of a client's certificate as its user. Like etcd, `synod etcd` does so
             /// only with `--client-cert-auth`.
-            certificate_login: bool = true, see("security.md#logging-in");
+            certificate_login: bool = true, see("how-to/authentication.md#logging-in");
             /// Number of threads for client connections. With 0, they share the member's thread. The default
             /// is half of the cores, at most 8, and 0 with fewer than four cores.
             workers: Option<usize> = None, range(Some(0), Some(256));
@@ -99,7 +109,8 @@ options! {
             heartbeat: Duration = runtime().heartbeat;
             /// Minimum time without contact from the leader before an election, from three heartbeats to 60s.
             /// A disk that completes nothing for this long counts as stalled.
-            election_timeout: Duration = runtime().election_timeout, see("operations.md#changes-of-leader");
+            election_timeout: Duration = runtime().election_timeout,
+                see("how-to/performance.md#election-timeout");
             /// Time after which a client's request fails. etcd's clients give up after 5s.
             request_timeout: Duration = runtime().request_timeout;
             /// Election priority, up to 255. The eligible member with the highest one is preferred, and a
@@ -118,13 +129,13 @@ options! {
             auto_compaction_mode: CompactionMode = CompactionMode::Periodic;
             /// Time for which replaced values of keyspaces stay readable. The leader's value applies.
             version_retention: Duration = Retention::default().versions,
-                range(SECOND, 30 * DAY), see("transactions.md#versions-and-snapshot-reads");
+                range(SECOND, 30 * DAY), see("reference/transactions.md#versions-and-snapshot-reads");
             /// Time for which finished sagas and idempotency keys are kept. The leader's value applies.
             outcome_retention: Duration = Retention::default().outcomes,
-                range(SECOND, 365 * DAY), see("transactions.md#idempotency-keys");
+                range(SECOND, 365 * DAY), see("reference/transactions.md#idempotency-keys");
             /// Directory for scheduled backups. Without it, none are made.
             backup_dir: Option<PathBuf> = None,
-                value_name("DIR"), common, see("operations.md#scheduled-backups");
+                value_name("DIR"), common, see("how-to/backup.md#scheduled-backups");
             /// Time between two scheduled backups.
             backup_interval: Duration = HOUR, range(SECOND, 30 * DAY);
             /// Number of scheduled backups that this member keeps.
@@ -133,23 +144,25 @@ options! {
 
         "Storage" {
             /// Size of the state above which new data is refused, or 0 for no quota.
-            quota_backend_bytes: u64 = 0, size, see("operations.md#a-quota");
+            quota_backend_bytes: u64 = 0, size, see("how-to/disk-space.md#storage-quotas");
             /// Free disk space that is kept for deletions and compactions: a size, or a percentage up to
             /// `50%`. A size counts as at most a tenth of the disk.
-            disk_reserve: Reserve = Reserve::Bytes(GIB), see("operations.md#a-filling-disk");
+            disk_reserve: Reserve = Reserve::Bytes(GIB),
+                see("how-to/disk-space.md#low-disk-space-and-the-nospace-alarm");
             /// Size of a log segment, from 64KiB to 1GiB. Up to eight removed segments are kept for reuse.
             segment_size: u64 = runtime().segment_size, size;
             /// Memory of the state's indexes above which new data is refused.
-            state_index_quota: u64 = 128 * MIB, size, range(MIB, 1024 * GIB), see("configuration.md#indexes");
+            state_index_quota: u64 = 128 * MIB, size, range(MIB, 1024 * GIB),
+                see("reference/configuration.md#indexes");
             /// Maximum rate at which scrubbing reads the state, and likewise the logs.
             scrub_bytes_per_second: u64 = runtime().scrub_bytes_per_second,
-                size, see("integrity.md#scrubbing");
+                size, see("how-to/integrity.md#scrubbing");
             /// Pause between two scrubbing passes.
             scrub_interval: Duration = StateOptions::default().scrub_interval,
                 range(100 * MILLISECOND, 30 * DAY);
             /// Pause between two comparisons of the members' states.
             compare_interval: Duration = 10 * MINUTE,
-                range(100 * MILLISECOND, 30 * DAY), see("integrity.md#comparison-of-replicas");
+                range(100 * MILLISECOND, 30 * DAY), see("how-to/integrity.md#comparison-of-replicas");
         }
 
         "Requests" {
@@ -164,7 +177,7 @@ options! {
             txn_ops_max: usize = synod_etcd::Limits::default().txn_ops_max, range(1, 1 << 16);
             /// Maximum number of keys that a transaction visits. Both branches and nested transactions count.
             txn_keys_max: u64 = synod_etcd::CommandLimits::default().txn_cost_max,
-                range(1_000, 100_000_000), see("configuration.md#long-steps");
+                range(1_000, 100_000_000), see("reference/configuration.md#long-steps");
             /// Maximum size of the result of a transaction or a deletion, and of the keys of a sorted range.
             /// Each pair counts 48 bytes more. The values that a transaction compares, sorts or overwrites
             /// may have four times this size, and count twice with `ignore_value`.
@@ -172,12 +185,14 @@ options! {
                 size, range(32 * MIB, GIB);
             /// Maximum size of the response to a range. It does not apply to watchers, RangeStream or the
             /// JSON API.
-            answer_size_max: u64 = 2 * GIB, size, range(32 * MIB, 2 * GIB), see("etcd-api.md#large-ranges");
+            response_size_max: u64 = 2 * GIB, size, range(32 * MIB, 2 * GIB),
+                see("reference/etcd-api.md#large-ranges");
             /// Maximum estimated memory for the deletion of a range or a lease, from 1MiB to 64GiB.
-            delete_buffer: u64 = runtime().delete_buffer, size, see("configuration.md#large-deletions");
+            delete_buffer: u64 = runtime().delete_buffer, size,
+                see("reference/configuration.md#large-deletions");
             /// Time after which a connection is closed if the client does not read its responses. A request
             /// must also arrive within this time.
-            answer_timeout: Duration = 30 * SECOND, range(100 * MILLISECOND, HOUR);
+            response_timeout: Duration = 30 * SECOND, range(100 * MILLISECOND, HOUR);
             /// Interval of progress notifications for idle watchers that ask for them.
             watch_progress_notify_interval: Duration = 10 * MINUTE, range(100 * MILLISECOND, 30 * DAY);
         }
@@ -185,11 +200,12 @@ options! {
         "Capacity" {
             /// Memory budget, from which the sizes of caches and buffers are derived. It is at least 256MiB.
             /// With 0, it is the least of the cgroup's limit, half of the machine's memory, and 2GiB.
-            memory: u64 = 0, size, see("configuration.md#memory");
+            memory: u64 = 0, size, see("reference/configuration.md#memory");
             /// Maximum number of client connections.
-            client_connections_max: usize = 10_000, range(1, 1 << 20), see("configuration.md#limits");
+            client_connections_max: usize = 10_000, range(1, 1 << 20),
+                see("reference/configuration.md#limits");
             /// Maximum number of concurrent gRPC calls on one connection.
-            client_streams_max: u32 = 4_096, range(1, 1 << 20), see("configuration.md#limits");
+            client_streams_max: u32 = 4_096, range(1, 1 << 20), see("reference/configuration.md#limits");
             /// Maximum number of watchers on this member.
             watchers_max: usize = 1_000_000, range(1, 1 << 30);
             /// Number of leases in the cluster at which this member refuses to grant more. Grants that it has
@@ -198,15 +214,16 @@ options! {
             /// Number of learners at which this member refuses to add more.
             learners_max: usize = 1, range(1, MEMBERS_MAX - 1);
             /// Maximum estimated memory of all users, roles and permissions.
-            auth_quota: u64 = 64 * MIB, size, range(MIB, GIB), see("configuration.md#users-and-roles");
+            auth_quota: u64 = 64 * MIB, size, range(MIB, GIB),
+                see("reference/configuration.md#users-and-roles");
             /// Maximum estimated memory of each causal or eventual keyspace, from 1MiB to 512MiB.
             weak_keyspace_quota: u64 = runtime().weak_keyspace_quota,
-                size, see("configuration.md#weak-keyspaces");
+                size, see("reference/configuration.md#weak-keyspaces");
         }
 
         "Logging and debugging" {
             /// Format of the log on standard error: `text`, or `json` with one object per line.
-            log_format: LogFormat = LogFormat::Text, see("operations.md#logs");
+            log_format: LogFormat = LogFormat::Text, see("how-to/logging.md");
             /// Lowest severity in the log: `error`, `warn` or `info`.
             log_level: Level = Level::INFO;
             /// File to which administrative and refused requests are appended, or `-` for standard output.
@@ -224,11 +241,6 @@ options! {
         }
 
         "Consul" {
-            /// Listen address for Consul's HTTP API, such as `127.0.0.1:8500`. It makes this member a node of
-            /// the catalog, and uses TLS if the client port has a certificate.
-            consul_listen: Option<String> = None, value_name("HOST:PORT"), see("consul.md");
-            /// Listen address for DNS over UDP and TCP, such as `127.0.0.1:8600`.
-            consul_dns_listen: Option<String> = None, value_name("HOST:PORT");
             /// Name of this member's node, if it differs from `name`. The node's address is the host of the
             /// peer address.
             consul_node: Option<String> = None;
@@ -242,7 +254,7 @@ options! {
             consul_dns_user: Option<String> = None;
             /// Maximum size of a value, like Consul's `kv_max_value_size`.
             consul_value_size_max: u64 = synod_consul::api::RequestLimits::default().value_bytes_max as u64,
-                size, range(KIB, REQUEST_BYTES_MAX_MAX as u64), see("consul.md#limits");
+                size, range(KIB, REQUEST_BYTES_MAX_MAX as u64), see("reference/consul.md#limits");
             /// Maximum size of a session, node, service or check.
             consul_record_size_max: u64 = synod_consul::api::RequestLimits::default().record_bytes_max as u64,
                 size, range(KIB, 512 * KIB);
@@ -270,6 +282,9 @@ options! {
         /// True if the alarm about `quota_backend_bytes` lasts until a client disarms it, as in etcd. Only
         /// `synod etcd` sets it.
         is_quota_lasting: bool,
+        /// True if an upgrade is finalized as soon as all members run the new release, as in etcd. Only
+        /// `synod etcd` sets it.
+        finalizes_upgrades: bool,
     }
 }
 
@@ -277,11 +292,6 @@ options! {
     /// The table `zookeeper` of a member's configuration.
     pub struct ZooKeeperConfig in zookeeper {
         "ZooKeeper" {
-            /// Listen address for ZooKeeper's clients, such as `127.0.0.1:2181`. It has no TLS, even if the
-            /// client port does.
-            listen: Option<String> = None, value_name("HOST:PORT"), see("zookeeper.md");
-            /// Listen address with the TLS options for clients.
-            listen_tls: Option<String> = None, value_name("HOST:PORT");
             /// Admit clients without a user, even while authentication is enabled.
             allow_anonymous: bool = false;
             /// Identity to which no ACL applies: `USER:`, then the SHA-1 of `USER:PASSWORD` in base64.
@@ -295,7 +305,7 @@ options! {
             // The minimum is for Java's client, which restores its watches in parts of 128 KiB and one path.
             /// Maximum size of a request, like ZooKeeper's `jute.maxbuffer`.
             request_size_max: u64 = FRAME_BYTES_MAX as u64,
-                size, range(256 * KIB, REQUEST_BYTES_MAX_MAX as u64), see("zookeeper.md#limits");
+                size, range(256 * KIB, REQUEST_BYTES_MAX_MAX as u64), see("reference/zookeeper.md#limits");
             /// Maximum size of a new ACL.
             acl_size_max: u64 = synod_zookeeper::Limits::default().acl_bytes_max, size, range(KIB, 64 * KIB);
         }
@@ -318,7 +328,7 @@ options! {
             // The minimum keeps a transaction's default timeout valid.
             /// Maximum timeout of a transaction. Above the default, backups of groups wait longer too.
             timeout_max: Duration = KeyspaceLimits::default().timeout_max,
-                range(5 * SECOND, KeyspaceLimits::HIGHEST.timeout_max), see("groups.md#backups");
+                range(5 * SECOND, KeyspaceLimits::HIGHEST.timeout_max), see("how-to/groups.md#backups");
             /// Maximum number of requests in each of the leader's queues. They wait for locks, an earlier
             /// request with their idempotency key, the coordinator, or the orchestrator.
             waiting_max: usize = KeyspaceLimits::default().waiting_max,

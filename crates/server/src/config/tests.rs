@@ -54,8 +54,8 @@ fn each_problem_is_one_line_that_names_its_option_and_remedy() {
         (problem(|c| c.request_timeout = Duration::from_millis(1)), "request-timeout: 1ms"),
         (problem(|c| c.request_size_max = 1 << 30), "request-size-max: 1073741824 is out of range"),
         (
-            problem(|c| c.consul_listen = Some("8500".into())),
-            "consul-listen: \"8500\" is not a valid address",
+            problem(|c| c.listen_consul = Some("8500".into())),
+            "listen-consul: \"8500\" is not a valid address",
         ),
         (problem(|c| c.consul_node = Some("a b".into())), "consul-node: \"a b\" is not a host name"),
         (problem(|c| c.consul_datacenter = "a.b".into()), "consul-datacenter: \"a.b\" is invalid"),

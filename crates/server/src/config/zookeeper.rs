@@ -16,15 +16,17 @@ const WATCH_BYTES_MIN: usize = 1 << 20;
 /// Fraction of `delete-buffer` for a session's ephemeral nodes. Their deletion also reads their records.
 const EPHEMERAL_FRACTION: u64 = 32;
 
-impl ZooKeeperConfig {
-    /// Returns the listen addresses.
-    pub(crate) fn urls(&self) -> Vec<Url> {
-        let both = [(false, &self.listen), (true, &self.listen_tls)];
+impl Config {
+    /// Returns the listen addresses for ZooKeeper's clients.
+    pub(crate) fn zookeeper_urls(&self) -> Vec<Url> {
+        let both = [(false, &self.listen_zookeeper), (true, &self.listen_zookeeper_tls)];
         both.into_iter()
             .filter_map(|(has_tls, address)| Some(Url { has_tls, address: address.clone()? }))
             .collect()
     }
+}
 
+impl ZooKeeperConfig {
     pub(crate) fn to_service(&self, member: &Config) -> service::Config {
         let answer_buffer = usize::try_from(member.replica_buffer_bytes()).unwrap_or(usize::MAX);
         service::Config {
@@ -51,15 +53,15 @@ impl ZooKeeperConfig {
         let option = "zookeeper.request-size-max";
         let bytes = self.request_size_max;
         member.check_request_size(option, bytes, FRAME_BYTES_MAX, problems);
-        for Url { has_tls, address } in self.urls() {
+        for Url { has_tls, address } in member.zookeeper_urls() {
             check_listen(
-                if has_tls { "zookeeper-listen-tls" } else { "zookeeper-listen" },
+                if has_tls { "listen-zookeeper-tls" } else { "listen-zookeeper" },
                 &address,
                 problems,
             );
         }
-        if self.listen_tls.is_some() && member.client_transport_security.cert_file.is_none() {
-            problems.push("zookeeper-listen-tls needs a certificate: set cert-file and key-file".to_owned());
+        if member.listen_zookeeper_tls.is_some() && member.client_transport_security.cert_file.is_none() {
+            problems.push("listen-zookeeper-tls needs a certificate: set cert-file and key-file".to_owned());
         }
         if self.session_timeout_min > self.session_timeout_max {
             problems.push("zookeeper.session-timeout-min: is above the maximum: lower it".to_owned());

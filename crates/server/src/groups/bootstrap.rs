@@ -45,7 +45,7 @@ pub(crate) fn prepare(config: &mut Config) -> Result<groups::Config, Error> {
         is_further_group,
         secret,
         users_bytes_max: config.request_size_max as usize,
-        ..groups::Config::default()
+        ..groups::Config::new(config.election_timeout)
     })
 }
 

@@ -5,19 +5,24 @@
 
 use bytes::Bytes;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 use synod_keyspaces::GroupKey;
 use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
+use synod_runtime::task::spawn_local;
 use synod_runtime::tls::{KeyPair, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// First byte of a link. Neither HTTP nor TLS begins with it.
 pub(crate) const MARK: u8 = 0;
-/// Version of all messages between groups. Another version is refused.
-const FORMAT: u8 = 1;
+/// Version of the handshake and the framing. Another one is refused. Messages follow the cluster's version,
+/// which is the first byte of each request.
+const FORMAT: u8 = 2;
 const PREFACE: [u8; 2] = [MARK, FORMAT];
 
 /// Maximum size of a message from an unknown key, in bytes. A larger one closes the link.
@@ -25,13 +30,13 @@ pub(crate) const STRANGER_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of a response, in bytes. A page with two of the largest values fits. A larger response closes
 /// the link.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 2 * (REQUEST_BYTES_MAX_MAX + (1 << 20));
-/// Timeout of an incoming handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a handshake, in [base timeouts](synod_service::member::groups::base_timeout).
+const HANDSHAKE_TIMEOUTS: u32 = 10;
 /// Time after which the dialling side closes an unused link.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Time in which the accepting side must receive the next request, or send a response. It closes the link
-/// then.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time in which the accepting side must receive the next request, or send a response, in base timeouts. It
+/// closes the link then.
+const MESSAGE_TIMEOUTS: u32 = 120;
 /// Maximum number of unused links to one member. Additional ones are closed.
 const IDLE_LINKS_MAX: usize = 12;
 
@@ -39,7 +44,7 @@ const IDLE_LINKS_MAX: usize = 12;
 pub(crate) type Seed = [u8; 32];
 
 /// The two ends of an outgoing link.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Route {
     pub(crate) own: Seed,
     pub(crate) endpoint: String,
@@ -48,8 +53,10 @@ pub(crate) struct Route {
 }
 
 /// A pool of outgoing links.
-#[derive(Default)]
 pub(crate) struct Dialler {
+    base_timeout: Duration,
+    /// The endpoints with a handshake in the background.
+    dialling: RefCell<BTreeSet<String>>,
     idle: RefCell<Vec<IdleLink>>,
 }
 
@@ -60,8 +67,12 @@ struct IdleLink {
 }
 
 impl Dialler {
+    pub(crate) fn new(base_timeout: Duration) -> Dialler {
+        Dialler { base_timeout, dialling: RefCell::default(), idle: RefCell::default() }
+    }
+
     /// Sends a request, possibly twice, and returns the response. Dropping the future closes the link.
-    pub(crate) async fn call(&self, route: Route, request: &[u8]) -> io::Result<Bytes> {
+    pub(crate) async fn call(self: &Rc<Self>, route: Route, request: &[u8]) -> io::Result<Bytes> {
         let bytes_max = if route.pinned.is_some() { RESPONSE_BYTES_MAX } else { STRANGER_BYTES_MAX };
         // The other side may have closed an idle link.
         if let Some(mut stream) = self.take(&route)
@@ -72,11 +83,31 @@ impl Dialler {
             return Ok(response);
         }
 
-        let mut stream = Box::pin(connect(&route)).await?;
+        let mut stream = self.dial(route.clone()).await?;
         send(&mut stream, request).await?;
         let response = receive(&mut stream, async |bytes| bytes <= bytes_max).await?;
         self.keep(route, stream);
         Ok(response)
+    }
+
+    /// Opens a link. That takes three round trips, which on a slow network is more than a call waits. So one
+    /// handshake with each member outlives its call, and leaves its link for the next one.
+    async fn dial(self: &Rc<Self>, route: Route) -> io::Result<Stream> {
+        let is_detached = route.pinned.is_some() && self.dialling.borrow_mut().insert(route.endpoint.clone());
+        if !is_detached {
+            return Box::pin(connect(&route)).await;
+        }
+
+        let (sender, receiver) = oneshot::channel();
+        let dialler = Rc::clone(self);
+        spawn_local(async move {
+            let result = timeout(dialler.base_timeout * HANDSHAKE_TIMEOUTS, connect(&route)).await;
+            dialler.dialling.borrow_mut().remove(&route.endpoint);
+            if let Err(Ok(Ok(stream))) = sender.send(result) {
+                dialler.keep(route, stream);
+            }
+        });
+        receiver.await.map_err(io::Error::other)??
     }
 
     fn take(&self, route: &Route) -> Option<Stream> {
@@ -97,27 +128,32 @@ impl Dialler {
 /// The accepting side of a link.
 pub(crate) struct Incoming {
     stream: Stream,
+    message_timeout: Duration,
     /// The key that the other side has proven. It may be that of a stranger.
     pub(crate) sender: GroupKey,
 }
 
 impl Incoming {
-    pub(crate) async fn accept(mut socket: TcpStream, own: &Seed) -> io::Result<Incoming> {
+    pub(crate) async fn accept(
+        mut socket: TcpStream,
+        own: &Seed,
+        base_timeout: Duration,
+    ) -> io::Result<Incoming> {
         let handshake = async {
             exchange_prefaces(&mut socket).await?;
             KeyPair::from_seed(own).map_err(io::Error::other)?.accept(socket).await
         };
-        let (stream, sender) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
-        Ok(Incoming { stream, sender: GroupKey(sender) })
+        let (stream, sender) = timeout(base_timeout * HANDSHAKE_TIMEOUTS, handshake).await??;
+        Ok(Incoming { stream, message_timeout: base_timeout * MESSAGE_TIMEOUTS, sender: GroupKey(sender) })
     }
 
     /// Returns the next request, if its size in bytes `fits`.
     pub(crate) async fn request(&mut self, fits: impl AsyncFnOnce(usize) -> bool) -> io::Result<Bytes> {
-        timeout(MESSAGE_TIMEOUT, receive(&mut self.stream, fits)).await?
+        timeout(self.message_timeout, receive(&mut self.stream, fits)).await?
     }
 
     pub(crate) async fn respond(&mut self, response: &[u8]) -> io::Result<()> {
-        timeout(MESSAGE_TIMEOUT, send(&mut self.stream, response)).await?
+        timeout(self.message_timeout, send(&mut self.stream, response)).await?
     }
 }
 
@@ -167,30 +203,54 @@ async fn receive(stream: &mut Stream, fits: impl AsyncFnOnce(usize) -> bool) -> 
 mod tests {
     use super::*;
     use tokio::net::TcpListener;
+    use tokio::task::LocalSet;
 
     use synod_auth::Issuer;
 
     const CLIENT: u64 = 1;
     const SERVER: u64 = 2;
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     fn keys(group: u64) -> Issuer {
         Issuer::new([0, 0], group)
     }
 
+    fn route(listener: &TcpListener, pinned: u64) -> Route {
+        let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
+        Route { own: keys(CLIENT).seed(), endpoint, pinned: Some(GroupKey(keys(pinned).public())) }
+    }
+
     /// Calls a server that accepts four bytes, and responds with the key of its client.
     async fn call(pinned: u64, request: &[u8]) -> io::Result<Bytes> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let endpoint = format!("http://{}", listener.local_addr()?);
         let server = async {
-            let mut link = Incoming::accept(listener.accept().await?.0, &keys(SERVER).seed()).await?;
+            let mut link =
+                Incoming::accept(listener.accept().await?.0, &keys(SERVER).seed(), TIMEOUT).await?;
             let sender = link.sender;
             link.request(async |bytes| bytes <= 4).await?;
             link.respond(&sender.0).await
         };
-        let dialler = Dialler::default();
-        let route =
-            Route { own: keys(CLIENT).seed(), endpoint, pinned: Some(GroupKey(keys(pinned).public())) };
-        tokio::join!(dialler.call(route, request), server).0
+        let dialler = Rc::new(Dialler::new(TIMEOUT));
+        let client = dialler.call(route(&listener, pinned), request);
+        LocalSet::new().run_until(async { tokio::join!(client, server).0 }).await
+    }
+
+    #[tokio::test]
+    async fn a_handshake_that_outlasts_its_call_leaves_a_link_for_the_next_one() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let dialler = Rc::new(Dialler::new(TIMEOUT));
+        let test = async {
+            let (socket, _) = tokio::select! {
+                accepted = listener.accept() => accepted.expect("a connection"),
+                _ = dialler.call(route(&listener, SERVER), b"ping") => unreachable!("nobody responds"),
+            };
+            let _link = Incoming::accept(socket, &keys(SERVER).seed(), TIMEOUT).await.expect("a handshake");
+            while !dialler.dialling.borrow().is_empty() {
+                tokio::task::yield_now().await;
+            }
+        };
+        LocalSet::new().run_until(test).await;
+        assert!(dialler.take(&route(&listener, SERVER)).is_some());
     }
 
     #[tokio::test]

@@ -10,24 +10,26 @@ use crate::net::ClientConnection;
 use link::{Incoming, RESPONSE_BYTES_MAX, Route, STRANGER_BYTES_MAX};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 use synod_keyspaces::transactions::PARTICIPANTS_MAX;
 use synod_keyspaces::{GroupKey, LIST_BYTES_MAX};
 use synod_protocols::Wire;
 use synod_protocols::commit::READ_BYTES_MAX;
-use synod_service::member::groups::{LinkCall, LinkRequest, LinkResponse, Request, Response};
+use synod_service::member::groups::{LinkCall, LinkRequest, LinkResponse, Request, Response, base_timeout};
 use synod_service::member::{self, Caller, Completion, Rejection};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Time for the only request on a link with an unknown key, and for its response. The link is closed then.
-const STRANGER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for the only request on a link with an unknown key, and for its response, in base timeouts. The link
+/// is closed then.
+const STRANGER_TIMEOUTS: u32 = 15;
 
 /// Executes the member's call to another member.
 pub(crate) async fn call(dialler: Rc<Dialler>, call: LinkCall) -> Completion {
-    let LinkCall { endpoint, private, recipient, request, .. } = call;
+    let LinkCall { endpoint, private, recipient, version, request, .. } = call;
+    let mut message = vec![version];
+    request.encode(&mut message);
     let route = Route { own: private.0, endpoint, pinned: recipient };
-    Completion::Link(match dialler.call(route, &request.to_bytes()).await {
+    Completion::Link(match dialler.call(route, &message).await {
         Ok(response) => {
             LinkResponse::from_bytes(response).map_err(|why| format!("its response is invalid: {why}"))
         }
@@ -46,10 +48,11 @@ pub(crate) async fn serve(
         // The first contact with a new group pins no key.
         _ => (None, synod_runtime::keys::random().ok()?),
     };
-    let mut link = Incoming::accept(socket, &private).await.ok()?;
+    let base = base_timeout(handle.config().election_timeout);
+    let mut link = Incoming::accept(socket, &private, base).await.ok()?;
 
     if request_bytes_max(handle, link.sender).await.is_none() {
-        return timeout(STRANGER_TIMEOUT, exchange(handle, &mut link, recipient)).await.ok()?;
+        return timeout(base * STRANGER_TIMEOUTS, exchange(handle, &mut link, recipient)).await.ok()?;
     }
     // With an open stream, the connection is not closed to make room for a client.
     let _stream = connection.begin_stream();
@@ -65,12 +68,15 @@ async fn exchange(handle: &Handle, link: &mut Incoming, recipient: Option<GroupK
     let fits = async |bytes| {
         bytes <= STRANGER_BYTES_MAX || request_bytes_max(handle, sender).await.is_some_and(|max| bytes <= max)
     };
-    let received = LinkRequest::from_bytes(link.request(fits).await.ok()?).ok()?;
-    let response = match request(handle, Request::Message { sender, recipient, request: received }).await {
-        Ok(Response::Message(response)) => response,
-        Ok(other) => unreachable!("a message gets a message in response: {other:?}"),
-        Err(why) => LinkResponse::Refused { why: why.to_string() },
-    };
+    let message = link.request(fits).await.ok()?;
+    let version = *message.first()?;
+    let received = LinkRequest::from_bytes(message.slice(1..)).ok()?;
+    let response =
+        match request(handle, Request::Message { sender, recipient, version, request: received }).await {
+            Ok(Response::Message(response)) => response,
+            Ok(other) => unreachable!("a message gets a message in response: {other:?}"),
+            Err(why) => LinkResponse::Refused { why: why.to_string() },
+        };
     link.respond(&response.to_bytes()).await.ok()
 }
 

@@ -31,12 +31,12 @@ impl ConsulState {
 pub(super) fn settings(config: &Settings<Config>) -> consul::Config {
     let connections = crate::net::Clients::connections_max(config);
     consul::Config {
-        agent: config.consul_listen.is_some().then(|| Config::consul_site(config).agent),
+        agent: config.listen_consul.is_some().then(|| Config::consul_site(config).agent),
         datacenter: config.consul_datacenter.clone(),
         dns_user: config.consul_dns_user.clone(),
         limits: Limits {
             records_max: config.txn_keys_max,
-            bytes_max: config.result_size_max,
+            bytes_max: config.consul_result_bytes_max(),
             count_max: config.consul_records_max,
             ..Limits::default()
         },

@@ -47,7 +47,7 @@ impl Host {
             clients: Clients::new(config),
             consul: Rc::default(),
             group_settings: Default::default(),
-            links: Rc::default(),
+            links: Rc::new(Dialler::new(member::groups::base_timeout(config.election_timeout))),
             http: HttpState::default(),
             adapters: RefCell::default(),
         }

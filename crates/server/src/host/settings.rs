@@ -9,6 +9,7 @@ use synod_keyspaces::Retention;
 use synod_runtime::config::Settings;
 use synod_service::member;
 use synod_service::member::maintenance::{self, DiskLimits};
+use synod_service::member::upgrade::AutoFinalize;
 
 pub(super) fn of_member(config: &Settings<Config>, groups: member::groups::Config) -> member::Config {
     let encrypts_peers = config.peer_transport_security.cert_file.is_some()
@@ -61,7 +62,7 @@ fn of_etcd(config: &Settings<Config>) -> ServiceConfig {
         member: config.id(),
         limits: Limits {
             request_bytes_max: bytes,
-            answer_bytes_max: MESSAGE_BYTES_MAX.min(config.answer_size_max as usize),
+            answer_bytes_max: MESSAGE_BYTES_MAX.min(config.response_size_max as usize),
             txn_ops_max: config.txn_ops_max,
             ..Limits::default()
         },
@@ -92,6 +93,11 @@ fn of_maintenance(config: &Config) -> maintenance::Config {
             interval: std::time::Duration::from_secs(1),
         }),
         sweeps: true,
+        auto_finalize: Some(if config.finalizes_upgrades {
+            AutoFinalize::Always
+        } else {
+            AutoFinalize::NewCluster
+        }),
         backup_interval: config.backup_dir.is_some().then_some(config.backup_interval),
     }
 }

@@ -246,7 +246,7 @@ fn unwritable(error: &io::Error) -> Refusal {
 /// Sends the whole snapshot. Returns `Err(None)` if the client has disconnected.
 async fn send_all(member: &Runtime, snapshot: Snapshot, sink: &mut Sink) -> Result<(), Option<Refusal>> {
     let Snapshot { view, context, files, estimate, _place } = snapshot;
-    let wait = member.config.answer_timeout;
+    let wait = member.config.response_timeout;
     let (ask, mut asked) = mpsc::unbounded_channel();
     let (send, mut blobs) = mpsc::channel(BLOBS_MAX);
     let directory = member.config.data_dir.clone();

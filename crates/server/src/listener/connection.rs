@@ -13,8 +13,6 @@ use synod_service::member::Rejection;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// Timeout for detecting a new client's protocol.
-const SNIFF_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for telling a client that the member has not started.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time for which a client of a new or restarted member waits for it. It is rejected then.
@@ -44,11 +42,11 @@ pub(super) struct Port {
 /// Serves a connection until it closes, or must make room for a newer one.
 pub(super) async fn serve(handle: Handle, port: Port, socket: std::net::TcpStream, admitted: Admitted) {
     let Ok(stream) = TcpStream::from_std(socket) else { return };
+    let own_handle = handle.clone();
+    let client = Arc::clone(admitted.client());
+    let serving = Box::pin(async move { _ = serve_client(&own_handle, &port, stream, &client).await });
     // A connection without a request is idle, also before and during its handshake.
-    tokio::select! {
-        () = admitted.must_close() => {}
-        _ = serve_client(&handle, &port, stream, admitted.client()) => {}
-    }
+    handle.executor().run_until(admitted.client(), serving, admitted.must_close()).await;
 }
 
 /// Detects a client's protocol and serves the connection. With TLS, the handshake determines the protocol.
@@ -67,12 +65,12 @@ async fn serve_client(
         Box::pin(reject(port, stream, why.to_string())).await;
         return None;
     }
-    if port.api == Api::Etcd(Audience::Clients) && is_link(&stream).await? {
+    if port.api == Api::Etcd(Audience::Clients) && is_link(&stream, client).await? {
         return Box::pin(crate::groups::serve(handle, stream, client)).await;
     }
     let begun = match &port.tls {
         Some(tls) => Box::pin(secure::begin(handle, tls, stream, client)).await,
-        None => match timeout(SNIFF_TIMEOUT, speaks_http2(&stream)).await {
+        None => match timeout(client.handshake_timeout(), speaks_http2(&stream)).await {
             Ok(Some(is_http2)) => Some((Stream::Plain(stream), is_http2)),
             Ok(None) | Err(_) => None,
         },
@@ -130,9 +128,9 @@ pub(super) async fn reject(port: &Port, stream: TcpStream, why: String) {
 }
 
 /// Returns true if a connection is a link from a group, and `None` if it sends nothing.
-async fn is_link(stream: &TcpStream) -> Option<bool> {
+async fn is_link(stream: &TcpStream, client: &ClientConnection) -> Option<bool> {
     let mut first = [0];
-    let count = timeout(SNIFF_TIMEOUT, stream.peek(&mut first)).await.ok()?.ok()?;
+    let count = timeout(client.handshake_timeout(), stream.peek(&mut first)).await.ok()?.ok()?;
     (count == 1).then_some(first[0] == crate::groups::MARK)
 }
 

@@ -47,8 +47,9 @@ pub(super) async fn serve(handle: &Handle, stream: Stream, caller: Caller, audie
     let reads_bodies = audience != Audience::Monitoring;
     let bounds = http1::Bounds {
         header_bytes_max: HTTP_HEADER_BYTES_MAX,
-        answer_timeout: config.answer_timeout,
+        response_timeout: config.response_timeout,
         idle_timeout: if audience == Audience::Consul { CONSUL_IDLE_TIMEOUT } else { IDLE_TIMEOUT },
+        is_agent: false,
     };
 
     http1::serve(stream, &caller.connection, &policy(config), bounds, async |request, page| {

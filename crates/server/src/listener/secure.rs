@@ -15,8 +15,6 @@ use synod_runtime::tls::{self, PortTls, Stream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Timeout of a TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a client without TLS is told to use it.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// First byte of every TLS connection.
@@ -49,21 +47,15 @@ pub(super) async fn begin(
         }
         accept(tls, socket).await.map(Some)
     };
-    match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-        Ok(Ok(accepted)) => accepted,
-        Ok(Err(error)) => {
-            // Other errors come from clients that only test the port.
-            if let Some(why) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-                let why = tls::explain(why);
-                handle
-                    .clients()
-                    .warnings
-                    .warn(NodeId(0), format!("refused a client from {}: TLS: {why}", address.ip()));
-            }
-            None
-        }
-        Err(_) => None,
-    }
+    let limit = client.handshake_timeout();
+    let why = match timeout(limit, handshake).await {
+        Ok(Ok(accepted)) => return accepted,
+        // Other errors come from clients that only test the port.
+        Ok(Err(error)) => tls::explain(error.get_ref()?.downcast_ref::<rustls::Error>()?),
+        Err(_) => format!("no handshake within {limit:?}. On a slow network, raise election-timeout"),
+    };
+    handle.clients().warnings.warn(NodeId(0), format!("refused a client from {}: TLS: {why}", address.ip()));
+    None
 }
 
 /// Begins the connection of a client while the member has not started. Returns `None` as [`begin`] does.
@@ -89,7 +81,7 @@ async fn explain(handle: &Handle, socket: TcpStream, client: &Arc<ClientConnecti
                 streams_max: 1,
                 message_bytes_max: 0,
                 header_bytes_max: 16 << 10,
-                answer_timeout: EXPLAIN_TIMEOUT,
+                response_timeout: EXPLAIN_TIMEOUT,
                 is_gateway: false,
             };
             let refuse = |_: &str| Err::<(), Refusal>(Refusal::new(Code::FailedPrecondition, USE_TLS));

@@ -18,7 +18,7 @@ use synod_protocols::Time;
 use synod_runtime::os::clock;
 use synod_runtime::task::lock;
 use synod_runtime::warnings::Warnings;
-use synod_service::member::sharing::Pool;
+use synod_service::member::sharing::{self, Client, Pool, Share};
 use synod_service::member::{ConnectionId, Limit};
 use synod_storage::files::file_limit;
 use tokio::sync::{Notify, Semaphore};
@@ -32,6 +32,8 @@ const LOOPBACK_RESERVE: usize = 16;
 const CLOSED_FRACTION: usize = 64;
 /// Pause after a search that found no connection to close.
 const SEARCH_PAUSE: Duration = Duration::from_millis(10);
+/// Time for each step of a client's handshake, unless the election timeout indicates a slower network.
+const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// Estimated memory of an open stream, in bytes.
 const STREAM_BYTES: usize = 4 << 10;
 
@@ -39,6 +41,7 @@ const STREAM_BYTES: usize = 4 << 10;
 pub(crate) struct Clients {
     pub connections_max: usize,
     streams_max: usize,
+    handshake_timeout: Duration,
     pub memory: Arc<Budget>,
     open: Mutex<Open>,
     /// Number of connections that were closed for newer ones.
@@ -111,6 +114,7 @@ impl Clients {
         Arc::new(Clients {
             connections_max: Clients::connections_max(config),
             streams_max: config.client_streams_max as usize,
+            handshake_timeout: HANDSHAKE_TIMEOUT_MIN.max(2 * config.election_timeout),
             memory: Budget::new(config.memory_bytes() as usize),
             open: Mutex::default(),
             closed: Counter::default(),
@@ -253,6 +257,20 @@ impl ClientConnection {
         ConnectionId(self.number)
     }
 
+    /// Returns the time for each step before the first request: the first bytes, TLS, and HTTP/2's preface.
+    pub(crate) fn handshake_timeout(&self) -> Duration {
+        self.all.handshake_timeout
+    }
+
+    /// Returns the account that pays for the work of this connection's front end.
+    pub(super) fn work_account(&self) -> sharing::Account {
+        sharing::Account {
+            share: if self.memory.is_stranger() { Share::Stranger } else { Share::Ordinary },
+            client: self.memory.user().map_or(Client::Address(self.address), Client::User),
+            connection: self.id(),
+        }
+    }
+
     /// Sets the task that drives the connection. It is woken when a response begins to wait for the client.
     pub(crate) fn driven_by(&self, cx: &Context<'_>) {
         match &mut *lock(&self.driver) {
@@ -276,7 +294,7 @@ impl ClientConnection {
         self.all.calls.limits.count(option, message);
     }
 
-    /// Counts and logs that this connection is closed at `answer-timeout`.
+    /// Counts and logs that this connection is closed at `response-timeout`.
     pub(super) fn note_stall(&self) {
         self.note_limit(Limit::AnswerTimeout.name(), "a client has stopped reading");
     }

@@ -10,7 +10,7 @@ mod messages;
 mod pacing;
 mod requests;
 
-pub(crate) use compression::Payload;
+pub(crate) use compression::{Payload, decompress};
 pub(crate) use messages::{Disconnected, Messages};
 pub(crate) use requests::{Requests, StreamedCall};
 
@@ -43,7 +43,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow-control window of a call, in bytes. A client can send this much without having memory for it.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// The window of a connection is never reached, so that calls that wait for memory do not block the others.
@@ -85,7 +84,7 @@ pub(crate) struct Bounds {
     /// Maximum size of a call's headers, in bytes.
     pub(crate) header_bytes_max: usize,
     /// Time after which the connection is closed if the client does not read its answers.
-    pub(crate) answer_timeout: Duration,
+    pub(crate) response_timeout: Duration,
     /// True for a call of the JSON API, whose request has already waited for memory.
     pub(crate) is_gateway: bool,
 }
@@ -127,7 +126,7 @@ pub(crate) async fn serve<M: Copy>(
     let pace = &Pace::new();
     let stream = Paced { stream: Corrected::new(stream), pace };
     let handshake = builder(bounds.streams_max, bounds.header_bytes_max).handshake::<_, Bytes>(stream);
-    let Ok(Ok(mut connection)) = timeout(HANDSHAKE_TIMEOUT, handshake).await else {
+    let Ok(Ok(mut connection)) = timeout(client.handshake_timeout(), handshake).await else {
         return;
     };
     let mut incoming: Vec<Incoming<M>> = Vec::new();
@@ -186,7 +185,7 @@ pub(crate) async fn serve<M: Copy>(
             }
         }
 
-        let closes_at = stall.since(client.memory.progress()).map(|since| since + bounds.answer_timeout);
+        let closes_at = stall.since(client.memory.progress()).map(|since| since + bounds.response_timeout);
         if closes_at.is_some_and(|time| time <= clock::now()) {
             client.note_stall();
             return Poll::Ready(false);

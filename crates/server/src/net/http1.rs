@@ -41,9 +41,11 @@ pub(crate) struct Bounds {
     /// Maximum size of a request's path, query and headers, in bytes. At least 8 KiB.
     pub header_bytes_max: usize,
     /// Time after which the connection is closed if the client does not read its answers.
-    pub answer_timeout: Duration,
+    pub response_timeout: Duration,
     /// Time after which the connection is closed if the client sends no complete headers.
     pub idle_timeout: Duration,
+    /// True for `synod agent`, whose refusals must not recommend the options of a member.
+    pub is_agent: bool,
 }
 
 /// Serves a client connection until it closes. `answer` receives the requests that `policy` allows. Its
@@ -52,7 +54,7 @@ pub(crate) async fn serve(
     stream: Stream,
     client: &Arc<ClientConnection>,
     policy: &Policy,
-    Bounds { header_bytes_max, answer_timeout, idle_timeout }: Bounds,
+    Bounds { header_bytes_max, response_timeout, idle_timeout, is_agent }: Bounds,
     answer: impl AsyncFn(Request<axum::body::Body>, Option<HeaderValue>) -> Response<Content>,
 ) {
     let answer = &answer;
@@ -72,6 +74,7 @@ pub(crate) async fn serve(
             Ok(page) => {
                 within_memory(client, request, async |request| answer(request, page.clone()).await).await
             }
+            Err(refused) if is_agent => text(StatusCode::FORBIDDEN, &refused.to_string()),
             Err(refused) => error(&origin::refusal(&refused)),
         };
         if let Some(LimitReached { option, message }) = response.extensions().get() {
@@ -98,7 +101,7 @@ pub(crate) async fn serve(
         result = serving => if result.is_err_and(|error| error.is_parse_too_large()) {
             client.note_limit(Limit::HttpHeaderSize.name(), "the path, query and headers are too large");
         },
-        () = client.stalls(answer_timeout) => {}
+        () = client.stalls(response_timeout) => {}
     }
 }
 

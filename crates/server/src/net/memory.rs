@@ -48,6 +48,8 @@ pub(super) struct Holder {
     pub paused_until: Mutex<Time>,
     /// Held while a read that had no room is repeated.
     pub rereads: tokio::sync::Mutex<()>,
+    /// Held during a long decompression, so that the client's share does not fill with unfinished ones.
+    pub decompression: tokio::sync::Mutex<()>,
 }
 
 /// The memory of one connection.
@@ -163,8 +165,8 @@ impl Account {
     }
 
     /// Returns the time within which the rest of a request must arrive.
-    pub(super) fn upload_timeout(&self, answer_timeout: Duration) -> Duration {
-        if self.is_stranger() { answer_timeout.min(LOGIN_TIMEOUT) } else { answer_timeout }
+    pub(super) fn upload_timeout(&self, response_timeout: Duration) -> Duration {
+        if self.is_stranger() { response_timeout.min(LOGIN_TIMEOUT) } else { response_timeout }
     }
 
     /// True if the connection may take `bytes` more. Otherwise it should wait.

@@ -230,6 +230,12 @@ pub(crate) fn samples(decoder: &str) -> Vec<Vec<u8>> {
             Request::Multi(vec![Request::Create(Create::new("/a", "data".into(), 0))]).encode(1, &mut frame);
             vec![frame]
         }
+        // Inflating the run of equal bytes in this sample makes a decompression bomb.
+        "gzip" => {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), Default::default());
+            std::io::Write::write_all(&mut encoder, &[0; 8_000]).expect("memory does not fail");
+            vec![encoder.finish().expect("memory does not fail")]
+        }
         "peer frames" => {
             let mut frames = Vec::new();
             put_frame(&mut frames, Kind::Hello, |out| hello().encode(out));

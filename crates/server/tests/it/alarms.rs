@@ -46,6 +46,34 @@ fn clients_activate_and_disarm_alarms() {
 }
 
 #[test]
+fn a_full_cluster_refuses_new_data_from_another_cluster_and_accepts_its_deletions() {
+    let clusters = [Cluster::start(1), Cluster::start(1)];
+    let [here, there] = clusters.each_ref().map(|it| it.endpoint(0));
+    let send = |endpoint: &str, method: &str, path: &str, body: serde_json::Value| {
+        until(path, || {
+            let answer = crate::client::ask(endpoint, method, path, &[], &body.to_string());
+            (answer.status < 300).then(|| answer.json()).filter(|it| it["retry"] != true)
+        })
+    };
+    for endpoint in [&here, &there] {
+        send(endpoint, "PUT", "/v1/keyspaces/bank", json!({"model": "linearizable"}));
+    }
+    let far = json!({"kind": "cluster", "endpoints": [format!("http://{there}")], "keyspace": "bank"});
+    send(&here, "PUT", "/v1/participants/far", far);
+    assert_eq!(alarm(&there, AlarmAction::Activate, 1, NO_SPACE), Ok(vec![1]));
+
+    for participants in [&["far"][..], &["bank", "far"]] {
+        let run = |op: serde_json::Value| {
+            let branches: Vec<_> =
+                participants.iter().map(|name| json!({"participant": name, "work": [op]})).collect();
+            send(&here, "POST", "/v1/transactions", json!({"branches": branches}))
+        };
+        assert_eq!(run(json!({"put": {"key": "a", "value": "1"}}))["code"], "declined");
+        assert_eq!(run(json!({"delete": {"key": "a"}}))["decision"], "commit");
+    }
+}
+
+#[test]
 fn with_etcds_rule_a_state_above_its_quota_refuses_writes_until_the_alarm_is_disarmed() {
     let mut cluster = Cluster::stopped(1);
     cluster.configs[0].quota_backend_bytes = 200_000;

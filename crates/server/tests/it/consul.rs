@@ -17,12 +17,12 @@ on_every_protocol! {
 /// Opens both ports of a member.
 pub(crate) fn open_ports(config: &mut Config) {
     let addresses = local_addresses(2).expect("ports");
-    (config.consul_listen, config.consul_dns_listen) =
+    (config.listen_consul, config.listen_dns) =
         (Some(addresses[0].to_string()), Some(addresses[1].to_string()));
 }
 
 pub(crate) fn address(config: &Config) -> &str {
-    config.consul_listen.as_deref().expect("an open port")
+    config.listen_consul.as_deref().expect("an open port")
 }
 
 /// Returns the code and the records of a DNS answer.
@@ -44,7 +44,7 @@ fn dig_up_to(
     query.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
     let mut packet = vec![0; size.unwrap_or(512).into()];
-    socket.connect(config.consul_dns_listen.as_ref().expect("an open port")).expect("an address");
+    socket.connect(config.listen_dns.as_ref().expect("an open port")).expect("an address");
     socket.set_read_timeout(Some(Duration::from_secs(2))).expect("a timeout");
     let length = until(name, || {
         // This name points to itself, and gets no answer.

@@ -6,9 +6,10 @@ use crate::consul::{address, dig, open_ports, surely};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
-use std::io::{ErrorKind, Read};
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::thread::JoinHandle;
+use std::time::Duration;
 use synod_server::Config;
 use synod_server::agent::{self, AgentConfig};
 use tokio::sync::oneshot;
@@ -36,7 +37,7 @@ impl Agent {
             members,
             node: "app".to_owned(),
             listen: address(&ports).to_owned(),
-            dns_listen: ports.consul_dns_listen.clone().expect("an open port"),
+            dns_listen: ports.listen_dns.clone().expect("an open port"),
             ..AgentConfig::default()
         };
         change(&mut config);
@@ -152,4 +153,29 @@ fn a_slow_heartbeat_stays_open_so_that_its_login_can_finish() {
     let [mut first, _second, _third] = [(); 3].map(|()| member.accept().expect("a heartbeat").0);
     first.set_nonblocking(true).expect("a socket");
     assert_eq!(first.read_to_end(&mut Vec::new()).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+}
+
+#[test]
+fn an_agent_stops_reading_responses_while_its_clients_read_none() {
+    const CLIENTS: usize = 4;
+    let member = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let agent = Agent::start_with(vec![member.local_addr().expect("an address").to_string()], |_| {});
+    let large = vec![0; 48 << 20];
+    let mut clients = Vec::new();
+    let is_buffered = |_| {
+        let mut client = until("the agent", || TcpStream::connect(address(&agent.ports)).ok());
+        client.write_all(b"PUT /v1/txn HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("sent");
+        clients.push(client);
+
+        let is_relayed = |socket: &TcpStream| {
+            let head = BufReader::new(socket).lines().map_while(Result::ok).take_while(|it| !it.is_empty());
+            head.collect::<String>().contains("/v1/txn")
+        };
+        let mut socket = member.incoming().map_while(Result::ok).find(is_relayed).expect("a request");
+        socket.set_write_timeout(Some(Duration::from_secs(1))).expect("a socket");
+        write!(socket, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", large.len())
+            .and_then(|()| socket.write_all(&large))
+            .is_ok()
+    };
+    assert!(!(0..CLIENTS).all(is_buffered));
 }

@@ -12,7 +12,7 @@ use synod_protocols::{Incarnation, NodeId};
 use synod_replica::dedup::{Sender, seal};
 use synod_replica::{Introduction, PeerMessage, Start};
 
-/// Kinds of frames, as in docs/formats.md.
+/// Kinds of frames, as in docs/internals/formats.md.
 const HELLO: u8 = 0;
 const MESSAGE: u8 = 2;
 const VERDICT: u8 = 6;
@@ -65,7 +65,7 @@ fn forge(cluster: &Cluster, cluster_id: u64, from: u64, to: u64) {
     let address = cluster.configs[to as usize - 1].peer_address();
     let mut stream = TcpStream::connect(address).expect("the port is open");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("set");
-    stream.write_all(b"SYNODP\0\x0e").expect("written");
+    stream.write_all(b"SYNODP\0\x0f").expect("written");
     stream.write_all(&frame(HELLO, &hello(cluster_id, from, to))).expect("written");
     assert_eq!(read_frame(&mut stream).0, HELLO, "the hello itself is well formed");
     let (kind, proof) = read_frame(&mut stream);

@@ -16,7 +16,8 @@ use synod_server::{Founders, restore_snapshot};
 /// Sends a request until it has an answer that is not about a busy machine. All repetitions have one key.
 fn send(endpoint: &str, method: &str, path: &str, body: &Value) -> Answer {
     static KEYS: AtomicU64 = AtomicU64::new(0);
-    let key = KEYS.fetch_add(1, Ordering::Relaxed).to_string();
+    // The stored samples have the keys of another process.
+    let key = format!("{endpoint}/{}", KEYS.fetch_add(1, Ordering::Relaxed));
     until(path, || {
         Some(ask(endpoint, method, path, &[("idempotency-key", &key)], &body.to_string()))
             .filter(|it| it.status < 500)
@@ -29,7 +30,7 @@ fn succeed(endpoint: &str, method: &str, path: &str, body: &Value) -> Value {
     answer.json()
 }
 
-fn commit(endpoint: &str, work: &Value) -> Value {
+pub(crate) fn commit(endpoint: &str, work: &Value) -> Value {
     let body = json!({"branches": [{"participant": "bank", "work": work}]});
     let ended = until("it is decided", || {
         Some(succeed(endpoint, "POST", "/v1/transactions", &body)).filter(|it| it["retry"] != true)
@@ -38,11 +39,11 @@ fn commit(endpoint: &str, work: &Value) -> Value {
     ended
 }
 
-fn transfer() -> Value {
+pub(crate) fn transfer() -> Value {
     json!([{"add": {"key": "a", "by": -1}}, {"add": {"key": "z", "by": 1}}])
 }
 
-fn balances(endpoint: &str) -> [i64; 2] {
+pub(crate) fn balances(endpoint: &str) -> [i64; 2] {
     let read = commit(endpoint, &json!([{"get": {"key": "a"}}, {"get": {"key": "z"}}]));
     [0, 1].map(|at| read["answers"]["bank"][at].as_str().expect("a value").parse().expect("a number"))
 }
@@ -101,7 +102,9 @@ fn divided<const N: usize>() -> ([Cluster; N], [String; N]) {
     divided_with(|_| ())
 }
 
-fn divided_with<const N: usize>(change: fn(&mut synod_server::Config)) -> ([Cluster; N], [String; N]) {
+pub(crate) fn divided_with<const N: usize>(
+    change: fn(&mut synod_server::Config),
+) -> ([Cluster; N], [String; N]) {
     let (clusters, endpoints) = start_with(change);
     let first = &endpoints[0];
     endpoints[1..].iter().for_each(|new| add_group(first, &[], new));

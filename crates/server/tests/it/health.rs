@@ -25,7 +25,7 @@ fn finds(endpoint: &str, code: &str, member: Option<&str>) -> bool {
 
 #[test]
 fn every_finding_is_documented_with_its_severity() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/how-to/monitoring.md");
     let text = std::fs::read_to_string(path).expect("the document");
     for kind in FINDINGS {
         assert!(text.contains(&format!("| `{}` | {} |", kind.code, kind.severity)), "{}", kind.code);

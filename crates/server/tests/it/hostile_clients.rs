@@ -109,8 +109,8 @@ fn grpc_calls() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Sends bytes on a new connection, and returns the beginning of the answer.
-fn send(endpoint: &str, bytes: &[u8]) -> Vec<u8> {
+/// Sends bytes on a new connection, and returns the beginning of the answer if it comes within `wait`.
+fn send(endpoint: &str, bytes: &[u8], wait: Duration) -> Vec<u8> {
     let Ok(mut stream) = TcpStream::connect(endpoint) else {
         // All local ports are in use for a moment.
         std::thread::sleep(Duration::from_millis(10));
@@ -119,7 +119,7 @@ fn send(endpoint: &str, bytes: &[u8]) -> Vec<u8> {
     // Ignore errors: the member may close the connection early.
     let _ = stream.write_all(bytes);
     let _ = stream.shutdown(Shutdown::Write);
-    let _ = stream.set_read_timeout(Some(Duration::from_millis(5)));
+    let _ = stream.set_read_timeout(Some(wait));
     let mut answer = vec![0; 4096];
     let read = stream.read(&mut answer).unwrap_or_default();
     answer.truncate(read);
@@ -135,10 +135,13 @@ fn damaged_requests_do_no_harm() {
     let requests = http_requests();
     let calls = grpc_calls();
     until("an intact request is understood", || {
-        send(&endpoint, &requests[0]).starts_with(b"HTTP/1.1 200").then_some(())
+        send(&endpoint, &requests[0], Duration::from_secs(10)).starts_with(b"HTTP/1.1 200").then_some(())
     });
-    damage::decode_damaged("HTTP/1.1", &requests, CONNECTIONS, |request| drop(send(&endpoint, request)));
-    damage::decode_damaged("gRPC", &calls, CONNECTIONS, |call| drop(send(&endpoint, call)));
+    let wait = Duration::from_millis(5);
+    damage::decode_damaged("HTTP/1.1", &requests, CONNECTIONS, |request| {
+        drop(send(&endpoint, request, wait))
+    });
+    damage::decode_damaged("gRPC", &calls, CONNECTIONS, |call| drop(send(&endpoint, call, wait)));
     put_surely(&endpoint, "later", "1");
     until("the member is alive", || page(&endpoint, "/livez").filter(|(status, _)| *status == 200));
     assert_eq!(PANICS.load(Ordering::SeqCst), 0, "see the messages above");

@@ -15,7 +15,7 @@ const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 /// Starts a member with the least memory, and writes values of 1 MiB.
 fn with_mebibytes(count: usize) -> (Cluster, String) {
     let cluster = Cluster::with(1, |config| {
-        (config.memory, config.answer_timeout, config.request_timeout) = (256 << 20, TIMEOUT, CALL);
+        (config.memory, config.response_timeout, config.request_timeout) = (256 << 20, TIMEOUT, CALL);
     });
     let endpoint = cluster.endpoint(0);
     (0..count).for_each(|i| put_surely(&endpoint, &format!("k{i:02}"), &format!("{i:02}").repeat(1 << 19)));

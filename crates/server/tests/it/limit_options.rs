@@ -54,7 +54,7 @@ fn each_label_of_the_refusals_is_documented_and_named_by_its_errors() {
     let labels = metrics.lines().filter_map(|line| line.strip_prefix("synod_limit_refusals_total{limit=\""));
     let labels: Vec<&str> = labels.filter_map(|rest| rest.split('"').next()).collect();
     assert!(Limit::NAMES.iter().all(|name| labels.contains(name)));
-    let guide = include_str!("../../../../docs/configuration.md");
+    let guide = include_str!("../../../../docs/reference/configuration.md");
     let keys: String = guide.lines().filter_map(|row| row.split('|').nth(1)).collect();
     for name in labels.into_iter().filter(|name| *name != "fixed") {
         assert!(keys.contains(&format!("`{name}`")), "{name}");
@@ -132,14 +132,14 @@ fn the_deepest_transaction_is_replicated_and_a_deeper_one_is_refused() {
 #[test]
 fn the_largest_values_are_read_in_pages_within_the_lowest_size_of_answers() {
     let (_cluster, endpoints) =
-        start(1, |config| (config.request_size_max, config.answer_size_max) = (16 << 20, 32 << 20));
+        start(1, |config| (config.request_size_max, config.response_size_max) = (16 << 20, 32 << 20));
     let endpoint = &endpoints[0];
     for (key, bytes) in [("a", (16 << 20) - 16), ("b", (16 << 20) - 16), ("c", 1 << 10)] {
         let put = pb::PutRequest { key: key.into(), value: vec![0; bytes].into(), ..Default::default() };
         until("it is written", || send(endpoint, "KV/Put", &put).ok());
     }
     let all = pb::RangeRequest { key: "a".into(), range_end: "z".into(), ..Default::default() };
-    assert_refused(endpoint, "answer-size-max", || send(endpoint, "KV/Range", &all));
+    assert_refused(endpoint, "response-size-max", || send(endpoint, "KV/Range", &all));
     send(endpoint, "KV/Range", &pb::RangeRequest { limit: 1, ..all }).expect("a page");
 }
 
@@ -242,12 +242,13 @@ fn the_json_api_names_the_option_beside_the_text_of_etcd() {
 
 #[test]
 fn a_body_that_never_arrives_is_counted() {
-    let (_cluster, endpoints) = start(1, |config| config.answer_timeout = std::time::Duration::from_secs(1));
+    let (_cluster, endpoints) =
+        start(1, |config| config.response_timeout = std::time::Duration::from_secs(1));
     let endpoint = &endpoints[0];
     for line in ["POST /v3/kv/put", "POST /v1/transactions"] {
-        let before = refusals(endpoint, "answer-timeout");
+        let before = refusals(endpoint, "response-timeout");
         let mut client = std::net::TcpStream::connect(endpoint).expect("it listens");
         write!(client, "{line} HTTP/1.1\r\nhost: {endpoint}\r\ncontent-length: 9\r\n\r\n").expect("sent");
-        until(line, || (refusals(endpoint, "answer-timeout") > before).then_some(()));
+        until(line, || (refusals(endpoint, "response-timeout") > before).then_some(()));
     }
 }

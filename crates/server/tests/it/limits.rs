@@ -235,7 +235,7 @@ async fn reads_without_reading(endpoint: &str, key: &'static str, count: usize) 
 fn answers_that_clients_do_not_read_are_limited_and_their_memory_is_given_back() {
     let mut cluster = Cluster::stopped(1);
     cluster.configs[0].memory = 256 << 20;
-    cluster.configs[0].answer_timeout = Duration::from_millis(500);
+    cluster.configs[0].response_timeout = Duration::from_millis(500);
     cluster.up(0);
     cluster.leader();
     let endpoint = cluster.endpoint(0);
@@ -270,7 +270,7 @@ async fn unread_response(
 fn snapshots_that_clients_do_not_read_are_ended() {
     const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
     let mut cluster = Cluster::stopped(1);
-    cluster.configs[0].answer_timeout = Duration::from_millis(500);
+    cluster.configs[0].response_timeout = Duration::from_millis(500);
     cluster.up(0);
     cluster.leader();
     let endpoint = cluster.endpoint(0);
@@ -294,7 +294,7 @@ fn snapshots_that_clients_do_not_read_are_ended() {
 #[test]
 fn a_watcher_that_does_not_read_is_disconnected_and_an_idle_one_is_not() {
     let mut cluster = Cluster::stopped(1);
-    cluster.configs[0].answer_timeout = Duration::from_millis(500);
+    cluster.configs[0].response_timeout = Duration::from_millis(500);
     cluster.configs[0].client_connections_max = 4;
     cluster.up(0);
     cluster.leader();
@@ -322,7 +322,7 @@ fn slow_watchers_read_no_further_changes_and_leave_room_for_other_answers() {
     const WATCHERS: u64 = 150;
     let mut cluster = Cluster::stopped(1);
     cluster.configs[0].memory = 2 << 30;
-    cluster.configs[0].answer_timeout = Duration::from_secs(3_600);
+    cluster.configs[0].response_timeout = Duration::from_secs(3_600);
     cluster.up(0);
     let endpoint = cluster.endpoint(0);
     put_surely(&endpoint, "large", &"x".repeat(1 << 20));
@@ -380,7 +380,7 @@ fn a_connection_is_closed_if_its_client_does_not_read_the_answers_over_http() {
     const KEYSPACE: &str = "/v1/keyspaces/log";
     const KEY: &str = "/v1/keyspaces/log/keys/large";
     let mut cluster = Cluster::stopped(1);
-    cluster.configs[0].answer_timeout = Duration::from_millis(500);
+    cluster.configs[0].response_timeout = Duration::from_millis(500);
     cluster.up(0);
     cluster.leader();
     let endpoint = cluster.endpoint(0);
@@ -403,7 +403,7 @@ fn a_connection_is_closed_if_its_client_does_not_read_the_answers_over_http() {
 #[test]
 fn snapshots_and_streams_of_events_are_limited() {
     const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
-    let cluster = Cluster::with(1, |config| config.answer_timeout = TIMEOUT);
+    let cluster = Cluster::with(1, |config| config.response_timeout = TIMEOUT);
     let endpoint = cluster.endpoint(0);
     (0..4).for_each(|_| put_surely(&endpoint, "large", &"x".repeat(1 << 20)));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

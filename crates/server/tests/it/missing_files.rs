@@ -13,7 +13,7 @@ on_every_protocol! {
 }
 
 /// Returns the files and folders below `folder`, relative to `root`.
-fn entries(root: &Path, folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn entries(root: &Path, folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(root.join(folder)).expect("a folder") {
         let path = folder.join(entry.expect("readable").file_name());
@@ -68,14 +68,14 @@ fn a_start_without_any_one_file_deletes_no_data() {
     }
 }
 
-/// Returns true if the member has reported lost data, false if it serves its weak keyspace, and else `None`.
+/// Returns true if the member has reported lost data, false if it serves its weak keyspaces, or else `None`.
 fn is_damaged(cluster: &Cluster) -> Option<bool> {
     if cluster.has_logged("This member does not vote") || cluster.has_logged("no longer serves") {
         return Some(true);
     }
     let is_ready = crate::client::page(&cluster.endpoint(0), "/readyz")?.0 == 200;
-    (is_ready && keyspaces::Api::to(&cluster.endpoint(0)).figures("feed")["status"] == "member")
-        .then_some(false)
+    let serves = |name| keyspaces::Api::to(&cluster.endpoint(0)).figures(name)["status"] == "member";
+    (is_ready && serves("feed") && serves("likes")).then_some(false)
 }
 
 #[test]

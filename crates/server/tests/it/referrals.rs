@@ -13,7 +13,7 @@ use synod_server::{Config, local_addresses};
 use synod_zookeeper::protocol::{ConnectRequest, Create, Request, split_frame};
 
 pub(crate) fn open_zookeeper(config: &mut Config) {
-    config.zookeeper.listen = Some(local_addresses(1).expect("a port")[0].to_string());
+    config.listen_zookeeper = Some(local_addresses(1).expect("a port")[0].to_string());
 }
 
 /// Sends ZooKeeper's handshake and some writes, without waiting for replies.
@@ -22,7 +22,7 @@ fn begin_session(config: &Config, writes: i32) -> TcpStream {
     ConnectRequest { timeout_ms: 40_000, ..Default::default() }.encode(&mut frames);
     (1..=writes).for_each(|xid| Request::Create(Create::new("/a", "".into(), 0)).encode(xid, &mut frames));
     let mut stream =
-        TcpStream::connect(config.zookeeper.listen.as_ref().expect("a port")).expect("it listens");
+        TcpStream::connect(config.listen_zookeeper.as_ref().expect("a port")).expect("it listens");
     stream.write_all(&frames).expect("sent");
     stream
 }
@@ -90,7 +90,7 @@ fn clients_of_consul_are_referred_to_the_first_group() {
     query.edns = Some(Edns::new());
     let query = query.to_vec().expect("a message");
     let framed = [&[0, query.len() as u8], &query[..]].concat();
-    assert!(converse(config.consul_dns_listen.as_ref(), &framed).contains(&first.endpoint(0)));
+    assert!(converse(config.listen_dns.as_ref(), &framed).contains(&first.endpoint(0)));
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn clients_of_zookeeper_get_sessions_only_at_the_first_group() {
     // A timeout on a busy machine closes a connection too.
     until("all replies arrive", || (half_closed(&first.configs[0], 20) == 21).then_some(()));
     assert_eq!(half_closed(&second.configs[0], 1), 0);
-    let status = converse(second.configs[0].zookeeper.listen.as_ref(), b"srvr");
+    let status = converse(second.configs[0].listen_zookeeper.as_ref(), b"srvr");
     assert!(status.contains("not currently serving") && status.contains(&first.endpoint(0)), "{status}");
 }
 

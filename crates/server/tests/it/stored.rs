@@ -1,26 +1,36 @@
-//! Data directories that earlier releases wrote. A member of this release starts on each, and finds all data.
+//! Data directories and backups that earlier releases wrote. This release must find all data in them.
 //!
-//! `stored/` has a folder for each release, with a data directory for each protocol and a summary of its
-//! contents. If the folder of this release is missing, this command writes it. Commit it, and never change it
-//! after the release:
+//! `stored/` has a directory of samples for each release:
+//!
+//! | sample | contents |
+//! |---|---|
+//! | the name of a protocol | a data directory with every data model in its state |
+//! | `log-only` | the same without a state, so that all commands are applied again, and a backup |
+//! | `groups` | the data directories of two groups, and their backup |
+//!
+//! This command writes the samples of a new release, and adds their digest to `stored/DIGESTS`. It never
+//! rewrites those of a listed release. If they can no longer be read, neither can the data of its users.
 //!
 //! ```text
 //! SYNOD_BLESS=1 cargo test --workspace --test it stored
 //! ```
 
-use crate::common::keyspaces::{Api, Session, value};
+mod models;
+
+use crate::backup::{restored, save};
+use crate::common::joining::{add_group, give_secret};
 use crate::common::*;
+use crate::groups::{balances, commit, divided_with, transfer};
 use crate::identity::copy;
-use serde_json::json;
-use std::fmt::Write;
+use crate::missing_files::entries;
+use sha2::{Digest, Sha256};
 use std::fs;
 use std::path::{Path, PathBuf};
-use synod_etcd::proto::etcdserverpb as pb;
-use synod_server::PROTOCOLS;
+use std::time::Duration;
+use synod_server::{Founders, PROTOCOLS, restore_snapshot, verify_snapshot};
 
-/// Revision of the last compaction, and an earlier state that is still readable.
-const COMPACTED: i64 = 10;
-const EARLIER: i64 = 21;
+const SEGMENT_BYTES: u64 = 64 << 10;
+const BACKUP: &str = "backup.snapshot";
 
 pub(crate) fn stored() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/stored")
@@ -31,131 +41,163 @@ pub(crate) fn release() -> &'static str {
     env!("CARGO_PKG_VERSION").rsplit_once('.').expect("three numbers").0
 }
 
-/// Returns a line for each key, at an earlier revision and now.
-fn contents(endpoint: &str) -> String {
-    let mut text = String::new();
-    for revision in [EARLIER, 0] {
-        let key = vec![0].into();
-        let all = pb::RangeRequest { key, range_end: vec![0].into(), revision, ..Default::default() };
-        let response = until("all keys are read", || range(endpoint, &all).ok());
-        let _ = writeln!(text, "revision {revision}");
-        for kv in response.kvs {
-            let _ = writeln!(
-                text,
-                "{} created {} changed {} version {} lease {} value of {} bytes {:08x}",
-                String::from_utf8_lossy(&kv.key),
-                kv.create_revision,
-                kv.mod_revision,
-                kv.version,
-                kv.lease,
-                kv.value.len(),
-                crc32fast::hash(&kv.value)
-            );
-        }
-    }
-    text
-}
-
 pub(crate) fn member(protocol: &str) -> Cluster {
     let mut cluster = Cluster::stopped(1);
     let config = &mut cluster.configs[0];
-    (config.protocol, config.segment_size) = (protocol.to_owned(), 64 << 10);
+    config.protocol = protocol.to_owned();
+    config.segment_size = SEGMENT_BYTES;
+    config.zookeeper.session_timeout_max = Duration::from_secs(86_400);
+    crate::consul::open_ports(config);
+    crate::referrals::open_zookeeper(config);
     cluster
 }
 
-/// Writes the data directory of a member that has used every kind of file.
-fn write(protocol: &str, target: &Path) {
-    let mut cluster = member(protocol);
-    cluster.up(0);
-    let endpoint = cluster.endpoint(0);
-    let lease = pb::LeaseGrantRequest { id: 7, ttl: 1_000_000_000 };
-    let _: pb::LeaseGrantResponse =
-        until("a lease is granted", || call(&endpoint, "/etcdserverpb.Lease/LeaseGrant", &lease, CALL).ok());
-    // More than the log keeps, so that the oldest values are only in the state.
-    for i in 0..30 {
-        put_surely(&endpoint, &format!("k{}", i % 20), &i.to_string().repeat(5_000));
-    }
-    let put = pb::PutRequest { key: "leased".into(), value: "1".into(), lease: 7, ..Default::default() };
-    let _: pb::PutResponse = call(&endpoint, "/etcdserverpb.KV/Put", &put, CALL).expect("put");
-    let delete = pb::DeleteRangeRequest { key: "k3".into(), ..Default::default() };
-    let _: pb::DeleteRangeResponse =
-        call(&endpoint, "/etcdserverpb.KV/DeleteRange", &delete, CALL).expect("deleted");
-    let compaction = pb::CompactionRequest { revision: COMPACTED, physical: false };
-    let _: pb::CompactionResponse =
-        call(&endpoint, "/etcdserverpb.KV/Compact", &compaction, CALL).expect("compacted");
-    fill_feed(&endpoint);
-
-    let summary = contents(&endpoint);
-    cluster.down(0);
-    copy(&cluster.configs[0].data_dir, &target.join("data"));
-    fs::remove_file(target.join("data/LOCK")).expect("removed");
-    fs::write(target.join("contents.txt"), summary).expect("written");
-}
-
-/// Creates a causal keyspace with one key.
-fn fill_feed(endpoint: &str) {
-    let mut api = Api::to(endpoint);
-    let model = json!({ "model": "causal" });
-    let (code, answer) = api.ask("PUT", "/v1/keyspaces/feed", &Session::default(), Some(&model));
-    assert!(code < 300, "{answer}");
-    until("the keyspace has begun", || (api.figures("feed")["status"] == "member").then_some(()));
-    api.put("feed", "a", "1", &mut Session::default()).expect("put");
-}
-
-/// Starts a member on a copy of a stored directory. Compares its contents, and writes to it.
-fn read(protocol: &str, source: &Path) {
-    let mut cluster = member(protocol);
-    copy(&source.join("data"), &cluster.configs[0].data_dir);
-    cluster.up(0);
-    assert_contents(&mut cluster, source);
-}
-
 /// Compares the contents of a running member with a stored directory, writes to it, and restarts it.
-pub(crate) fn assert_contents(cluster: &mut Cluster, source: &Path) {
-    let endpoint = cluster.endpoint(0);
-    let expected = fs::read_to_string(source.join("contents.txt")).expect("the summary");
-    assert_eq!(contents(&endpoint), expected, "{}", source.display());
-    let mut api = Api::to(&endpoint);
-    until("the keyspace has begun", || (api.figures("feed")["status"] == "member").then_some(()));
-    assert_eq!(api.get("feed", "a", &mut Session::default()), value("1"), "{}", source.display());
+pub(crate) fn assert_contents(cluster: &mut Cluster, sample: &Path) {
+    models::verify(cluster, sample);
+    assert_eq!(models::alarm(cluster, "GET")[0]["alarm"], "NOSPACE", "{}", sample.display());
+    models::alarm(cluster, "DEACTIVATE");
 
-    put_surely(&endpoint, "new", "1");
+    put_surely(&cluster.endpoint(0), "new", "1");
     cluster.down(0);
     cluster.up(0);
-    assert_eq!(get_surely(&cluster.endpoint(0), "new"), Some("1".into()), "{}", source.display());
+    assert_eq!(get_surely(&cluster.endpoint(0), "new"), Some("1".into()), "{}", sample.display());
 }
 
-#[test]
-fn stored_data_of_every_release_are_read() {
-    let current = stored().join(release());
-    if std::env::var_os("SYNOD_BLESS").is_some() && !current.exists() {
-        PROTOCOLS.iter().for_each(|protocol| write(protocol, &current.join(protocol)));
+fn write_samples(target: &Path, protocols: &[&str]) {
+    for protocol in protocols {
+        // More than the log keeps, so that the other data models are only in the state.
+        write_member(protocol, 5_000, &target.join(protocol), |_| ());
     }
-    assert!(
-        current.exists(),
-        "{} is missing. Write it, and commit it: SYNOD_BLESS=1 cargo test --workspace --test it stored",
-        current.display()
-    );
-    for release in fs::read_dir(stored()).expect("a directory") {
-        let release = release.expect("readable").path();
-        for protocol in PROTOCOLS {
-            read(protocol, &release.join(protocol));
-        }
-    }
+
+    let sample = target.join("log-only");
+    write_member("raft", 100, &sample, |cluster| save(&cluster.endpoint(0), &sample.join(BACKUP)));
+    fs::remove_dir_all(sample.join("data/state")).expect("removed");
+
+    write_groups(&target.join("groups"));
 }
 
-/// The fuzzer of snapshot files begins with this sample. `SYNOD_BLESS=1` replaces one of an older format.
-#[test]
-fn the_sample_of_a_backup_is_restored() {
-    let sample = stored().with_file_name("etcd").join("synod.snapshot");
-    if std::env::var_os("SYNOD_BLESS").is_some() && synod_server::verify_snapshot(&sample).is_err() {
-        let mut cluster = member("raft");
+fn write_member(protocol: &str, value_bytes: usize, sample: &Path, on_filled: impl FnOnce(&Cluster)) {
+    fs::create_dir_all(sample).expect("a directory");
+    let mut cluster = member(protocol);
+    cluster.up(0);
+    models::fill(&cluster, value_bytes);
+    models::record(&cluster, sample);
+    on_filled(&cluster);
+    models::alarm(&cluster, "ACTIVATE");
+    keep_directory(cluster, &sample.join("data"));
+}
+
+fn write_groups(sample: &Path) {
+    fs::create_dir_all(sample).expect("a directory");
+    let ([first, second], [endpoint, _]) = divided_with(|config| config.segment_size = SEGMENT_BYTES);
+    commit(&endpoint, &transfer());
+    save(&endpoint, &sample.join(BACKUP));
+    keep_directory(first, &sample.join("first"));
+    keep_directory(second, &sample.join("second"));
+}
+
+fn keep_directory(mut cluster: Cluster, target: &Path) {
+    cluster.down(0);
+    copy(&cluster.configs[0].data_dir, target);
+    fs::remove_file(target.join("LOCK")).expect("removed");
+}
+
+/// Writes the small backup with which the fuzzer of snapshot files begins.
+fn write_fuzzer_seed(file: &Path) {
+    let cluster = Cluster::start(1);
+    let endpoint = cluster.endpoint(0);
+    ["a", "b"].into_iter().for_each(|key| put_surely(&endpoint, key, "1"));
+    for (path, body) in [("feed", r#"{"model":"causal"}"#), ("feed/keys/a", r#"{"value":"1"}"#)] {
+        let put = || crate::client::ask(&endpoint, "PUT", &format!("/v1/keyspaces/{path}"), &[], body);
+        until(path, || (put().status < 300).then_some(()));
+    }
+    save(&endpoint, file);
+}
+
+fn read_samples(source: &Path, protocols: &[&str]) {
+    for (protocol, name) in protocols.iter().map(|it| (*it, *it)).chain([("raft", "log-only")]) {
+        let mut cluster = member(protocol);
+        copy(&source.join(name).join("data"), &cluster.configs[0].data_dir);
         cluster.up(0);
-        let endpoint = cluster.endpoint(0);
-        ["a", "b"].into_iter().for_each(|key| put_surely(&endpoint, key, "1"));
-        fill_feed(&endpoint);
-        crate::backup::save(&endpoint, &sample);
+        assert_contents(&mut cluster, &source.join(name));
     }
-    let (cluster, _) = crate::backup::restored("raft", &sample);
+    read_backup(&source.join("log-only"));
+    read_groups(&source.join("groups"));
+}
+
+fn read_backup(sample: &Path) {
+    let mut cluster = member("raft");
+    let config = &cluster.configs[0];
+    verify_snapshot(&sample.join(BACKUP)).expect("it is intact");
+    restore_snapshot(&sample.join(BACKUP), &config.data_dir, Founders::One(&config.members[0]), None, None)
+        .expect("it is restored");
+    cluster.up(0);
+    models::verify(&cluster, sample);
+}
+
+fn read_groups(sample: &Path) {
+    let [first, second] = ["first", "second"].map(|name| {
+        let mut cluster = member("raft");
+        if name == "second" {
+            give_secret(&mut cluster.configs[0]);
+        }
+        copy(&sample.join(name), &cluster.configs[0].data_dir);
+        cluster.up(0);
+        cluster
+    });
+    // Both have new addresses.
+    add_group(&first.endpoint(0), &[], &second.endpoint(0));
+    assert_eq!(balances(&first.endpoint(0)), [-1, 1]);
+
+    let (cluster, _) = restored("raft", &sample.join(BACKUP));
+    assert_eq!(balances(&cluster.endpoint(0)), [-1, 1]);
+}
+
+/// Returns a digest of the names and contents of all files.
+fn digest(samples: &Path) -> String {
+    let mut files = entries(samples, Path::new(""));
+    files.retain(|file| samples.join(file).is_file());
+    files.sort();
+    let mut hash = Sha256::new();
+    for file in files {
+        hash.update(file.to_str().expect("text"));
+        hash.update(Sha256::digest(fs::read(samples.join(file)).expect("a file")));
+    }
+    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[test]
+fn the_samples_of_every_release_are_unchanged_and_readable() {
+    let fuzzer_seed = stored().with_file_name("etcd").join("synod.snapshot");
+    let mut digests = fs::read_to_string(stored().join("DIGESTS")).expect("a file");
+    if !digests.lines().any(|line| line.split(' ').next() == Some(release())) {
+        assert!(
+            std::env::var_os("SYNOD_BLESS").is_some(),
+            "Write the samples of this release: SYNOD_BLESS=1 cargo test --workspace --test it stored"
+        );
+        let samples = stored().join(release());
+        fs::create_dir(&samples).expect("samples are never overwritten");
+        write_samples(&samples, PROTOCOLS);
+        write_fuzzer_seed(&fuzzer_seed);
+        digests += &format!("{} {}\n", release(), digest(&samples));
+        fs::write(stored().join("DIGESTS"), &digests).expect("written");
+    }
+
+    for line in digests.lines() {
+        let (release, expected) = line.split_once(' ').expect("a release and a digest");
+        let samples = stored().join(release);
+        assert_eq!(digest(&samples), expected, "The samples of {release} have changed. Restore them.");
+        read_samples(&samples, PROTOCOLS);
+    }
+    let (cluster, _) = restored("raft", &fuzzer_seed);
     assert_eq!(get_surely(&cluster.endpoint(0), "b"), Some("1".into()));
+}
+
+#[test]
+#[ignore = "only keeps the generator working until the next release"]
+fn new_samples_can_be_written() {
+    let directory = tempfile::tempdir().expect("a directory");
+    write_samples(directory.path(), &["raft"]);
+    read_samples(directory.path(), &["raft"]);
 }

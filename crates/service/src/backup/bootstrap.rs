@@ -7,7 +7,7 @@
 use super::lost_history::{Skip, skip_cluster_ids};
 use crate::Machine;
 use synod_auth::Issuer;
-use synod_keyspaces::processes::{OfflineError, Unfinished};
+use synod_keyspaces::processes::{OfflineError, Unfinished, coordinator_of};
 use synod_keyspaces::{GroupId, GroupKey, Keyspaces, PendingRecovery, Predecessor, Secret};
 use synod_protocols::NodeId;
 use synod_protocols::log::Index;
@@ -17,7 +17,7 @@ use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::model::ModelError;
 use synod_replica::{
     ClusterId, Disk, LogProtocol, ReplicaConfig, Salvage, Salvaged, StartError, StateMachine, Stored,
-    bootstrap_alone, bootstrap_together, skip_member_ids,
+    Versions, bootstrap_alone, bootstrap_together, skip_member_ids,
 };
 
 /// Id of the first member of a restored cluster.
@@ -134,7 +134,7 @@ pub fn restore_etcd(
 /// cluster and the member keep their ids. The log is not changed.
 ///
 /// `key` is the key of the new directory, so that the old members refuse it. The new `secret` ends all
-/// tokens, because a token may stand for writes or a user that are lost.
+/// tokens, because a token may stand for writes or a user that are lost. `versions` are those of the release.
 ///
 /// One of several groups serves only after it has reconciled with the others, which its member does by
 /// itself.
@@ -148,17 +148,20 @@ pub fn recover(
     (key, secret): (Digits, Secret),
     skip: Skip,
     omitted: &Omitted,
+    versions: Versions,
 ) -> Result<(Identity, Salvaged<Machine>), BootstrapError> {
     let record = old.record().ok_or(BootstrapError::NoAddress)?;
     let member = MemberRecord { admission: Admission::Key(key), ..record.clone() };
-    let salvage =
-        Salvage::begin(protocol, ReplicaConfig::for_salvage(old), log, machine, omitted.entries_from);
+    let mut config = ReplicaConfig::for_salvage(old);
+    config.limits.versions = versions;
+    let salvage = Salvage::begin(protocol, config, log, machine, omitted.entries_from);
     let salvaged = salvage.and_then(|salvage| {
         let intact_until = salvage.machine().keyspaces().intact_until();
         salvage.finish(member.to_context(), |machine, metadata| {
             skip.suspend_sagas(machine, &old.charter, metadata)?;
             let skipped = skip.numbers(machine, old.member, metadata)?;
             skip_cluster_ids(protocol, metadata, &old.charter.founders(), skipped);
+            machine.keyspaces_mut().withhold_lost_aborts(coordinator_of(old.charter.cluster), skipped)?;
             let pending = PendingRecovery { intact_until, without: omitted.groups.clone() };
             succeed_group(machine.keyspaces_mut(), old.charter.cluster, secret, pending)?;
             machine.keyspaces_mut().replace_secret(secret);

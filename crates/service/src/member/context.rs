@@ -120,8 +120,16 @@ impl Context<'_> {
         pending: &mut Option<Ticket>,
         request: impl FnOnce() -> Request<Query>,
     ) -> Poll<Result<Outcome<Machine>, ClientError>> {
-        let ticket = *pending.get_or_insert_with(|| self.submit(request()));
-        let outcome = ready!(self.reply(ticket));
+        pending.get_or_insert_with(|| self.submit(request()));
+        self.outcome(pending)
+    }
+
+    /// Waits for the outcome of the request whose ticket is in `pending`, and then empties that.
+    pub(super) fn outcome(
+        &mut self,
+        pending: &mut Option<Ticket>,
+    ) -> Poll<Result<Outcome<Machine>, ClientError>> {
+        let outcome = ready!(self.reply(pending.expect("the request was submitted")));
         *pending = None;
         Poll::Ready(match outcome {
             Outcome::Failed(error) => Err(error),
@@ -139,29 +147,57 @@ impl Context<'_> {
     /// A client's command first waits for the window of proposals, where other kinds of requests overtake it.
     /// It fails with [`ClientError::Busy`] if that takes too long, and is dropped if the call ends.
     pub(super) fn submit(&mut self, request: Request<Query>) -> Ticket {
-        self.submit_for(self.task.id, request)
+        self.submit_as(self.task.id, request, Duration::ZERO)
     }
 
-    /// Same as [`Context::submit`], but another task gets the reply, even if the command is dropped.
-    pub(super) fn submit_for(&mut self, receiver: TaskId, request: Request<Query>) -> Ticket {
-        self.submit_as(receiver, request, Duration::ZERO)
-    }
-
-    /// Same as [`Context::submit_for`], for a command whose execution takes this much additional work.
+    /// Same as [`Context::submit`], for a command whose execution takes this much additional work. `receiver`
+    /// gets the reply, even if the command is dropped.
     pub(super) fn submit_as(&mut self, receiver: TaskId, request: Request<Query>, work: Duration) -> Ticket {
+        if request.command().is_some() && !is_job(self.task.id) {
+            return self.submit_in_turn(receiver, request, work);
+        }
         let ticket = self.tasks.ticket(Some(receiver));
-        let admitted = match request.command() {
-            Some(command) if !is_job(self.task.id) => {
-                let work = work + Proposal::work_of(command);
-                self.task.record.work += work;
-                let proposal =
-                    Proposal { ticket, request, work, submitted: self.now, expires: self.queue_deadline() };
-                self.tasks.window.offer(&self.task.account, self.task.id, proposal).map(|it| it.request)
-            }
-            _ => Some(request),
-        };
-        self.out.requests.extend(admitted.map(|request| (ticket, request)));
+        self.out.requests.push((ticket, request));
         ticket
+    }
+
+    /// Same as [`Context::submit_as`], but the command waits for the window even if this task is a job.
+    pub(super) fn submit_in_turn(
+        &mut self,
+        receiver: TaskId,
+        request: Request<Query>,
+        work: Duration,
+    ) -> Ticket {
+        let ticket = self.tasks.ticket(Some(receiver));
+        let work = work + request.command().map_or(Duration::ZERO, Proposal::work_of);
+        self.task.record.work += work;
+        let expires = self.queue_deadline();
+        let proposal = Proposal { ticket, request: Some(request), work, submitted: self.now, expires };
+        let admitted = self.tasks.window.offer(&self.task.account, self.task.id, proposal);
+        self.out.requests.extend(admitted.and_then(|it| it.request).map(|request| (ticket, request)));
+        ticket
+    }
+
+    /// Waits for a turn in the window of proposals, for a command that a job will submit in the same run.
+    /// Fails with [`ClientError::Busy`] at the time `expires`.
+    pub(super) fn window_turn(
+        &mut self,
+        pending: &mut Option<Ticket>,
+        work: Duration,
+        expires: Time,
+    ) -> Poll<Result<(), ClientError>> {
+        let ticket = *pending.get_or_insert_with(|| {
+            let ticket = self.tasks.ticket(Some(self.task.id));
+            let turn = Proposal { ticket, request: None, work, submitted: self.now, expires };
+            self.task.has_window_turn =
+                self.tasks.window.offer(&self.task.account, self.task.id, turn).is_some();
+            ticket
+        });
+        if mem::take(&mut self.task.has_window_turn) {
+            self.tasks.close_ticket(ticket);
+            return Poll::Ready(Ok(()));
+        }
+        self.outcome(pending).map_ok(drop)
     }
 
     /// Waits for the reply with this ticket.

@@ -1,7 +1,7 @@
 //! Names of the limits that apply to all APIs. Each data model names its own.
 
 synod_replica::limits! {
-    AnswerTimeout = "answer-timeout",
+    AnswerTimeout = "response-timeout",
     Connections = "client-connections-max",
     DiskReserve = "disk-reserve",
     EventBacklog = "event-backlog-max",

@@ -28,6 +28,7 @@ pub mod session;
 pub mod sharing;
 mod tasks;
 pub mod transactions;
+pub mod upgrade;
 pub mod zookeeper;
 
 pub use interface::{
@@ -140,6 +141,7 @@ impl Member {
             activity: activity::Activity::default(),
         };
         members::publish(&config, &mut tasks);
+        upgrade::start(&config, &mut tasks);
         Member { config, services, tasks, conditions: Conditions::default(), inputs: Vec::new() }
     }
 
@@ -221,7 +223,7 @@ impl Member {
             services.logins.end_turn(polled.state.id, tasks);
 
             let began = mem::replace(&mut stopwatch, env.stopwatch());
-            tasks.charge(&mut polled.state, &turn, stopwatch.since(began));
+            tasks.charge(&mut polled.state, turn, stopwatch.since(began));
             match progress {
                 Poll::Ready(()) => tasks.remove(&polled.state, out),
                 Poll::Pending => tasks.put_back(polled),

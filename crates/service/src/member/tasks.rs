@@ -34,7 +34,7 @@ pub(super) struct Tasks {
     tickets: BTreeMap<Ticket, TaskId>,
     tickets_issued: u64,
 
-    /// Tasks that need no turn: jobs, and calls whose poll frees memory.
+    /// Tasks that need no turn: jobs, and calls whose poll frees memory or the window.
     urgent: VecDeque<TaskId>,
     turns: FairQueue,
     long_steps: FairQueue,
@@ -63,6 +63,8 @@ struct Run {
     /// Work of calls.
     work: Duration,
     has_made_long_step: bool,
+    /// Account of the last turn. It pays for the jobs that its call has woken.
+    last_turn: Option<Account>,
 }
 
 struct Entry {
@@ -118,6 +120,7 @@ pub(super) struct TaskState {
     pub place: Option<Place>,
     /// Its working memory, in bytes.
     pub held: usize,
+    pub has_window_turn: bool,
     pub needs_admission: bool,
     pub audit: Option<AuditResult>,
     pub is_cancelled: bool,
@@ -189,6 +192,7 @@ impl Tasks {
 
     pub(super) fn begin_run(&mut self, now: Time) {
         self.run = Run { now, ..Run::default() };
+        self.window.begin_run();
     }
 
     pub(super) fn insert_call(
@@ -291,7 +295,13 @@ impl Tasks {
             match result {
                 Ok(proposal) => {
                     self.count_wait(id, proposal.submitted);
-                    out.requests.push((proposal.ticket, proposal.request));
+                    match proposal.request {
+                        Some(request) => out.requests.push((proposal.ticket, request)),
+                        None => {
+                            self.close_ticket(proposal.ticket);
+                            self.deliver(id, Priority::Urgent, |task| task.has_window_turn = true);
+                        }
+                    }
                 }
                 Err(expired) => self.refuse(expired),
             }
@@ -324,17 +334,25 @@ impl Tasks {
     }
 
     /// Charges a task for its poll, which has taken the time `measured`.
-    pub(super) fn charge(&mut self, task: &mut TaskState, turn: &Turn, measured: Duration) {
+    pub(super) fn charge(&mut self, task: &mut TaskState, turn: Turn, measured: Duration) {
         let work = measured.max(POLL_WORK) + mem::take(&mut task.charged);
         task.record.work += work;
         match turn {
-            Turn::Urgent => {}
+            Turn::Urgent if !is_job(task.id) => self.turns.charge(&task.account, measured),
+            Turn::Urgent => {
+                if let Some(account) = &self.run.last_turn {
+                    self.turns.charge(account, measured);
+                    self.run.work += measured;
+                }
+            }
             Turn::Short(account) => {
-                self.turns.charge(account, work);
+                self.turns.charge(&account, work);
                 self.run.work += work;
+                self.run.last_turn = Some(account);
             }
             Turn::Long(account) => {
-                self.long_steps.charge(account, work);
+                self.long_steps.charge(&account, work);
+                self.run.last_turn = Some(account);
                 self.run.work += work;
                 self.run.has_made_long_step = true;
                 self.rests_until = self.run.now + self.run.work + work.min(REST_MAX);

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use synod_protocols::{Wire, wire_format};
+use synod_replica::Versions;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::{Context, DataModel, ModelError, ModelId, SharedMap, Table};
 
@@ -56,6 +57,10 @@ impl DataModel for Locks {
 
     fn reload(&mut self) -> Result<(), ModelError> {
         self.0.reload()
+    }
+
+    fn required_version(command: &Bytes) -> Option<u8> {
+        Command::from_bytes(command.slice(1..)).ok().map(|_| Versions::FIRST)
     }
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Self::Response, ModelError> {

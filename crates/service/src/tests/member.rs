@@ -123,6 +123,43 @@ fn a_waiting_command_is_never_proposed_after_its_client_has_given_up() {
 }
 
 #[test]
+fn few_short_commands_that_read_much_are_proposed_at_a_time() {
+    use synod_consul::api::{ENDPOINTS, Endpoint, Site};
+    let mut host = Host::new();
+    host.set_consul_keys(0..3_000);
+    for key in 1..=33_u8 {
+        let put =
+            pb::PutRequest { key: vec![key].into(), value: vec![0; 100_000].into(), ..Default::default() };
+        host.apply(Command::Put(put).encode());
+    }
+    let agent = synod_consul::Agent {
+        node: "n1".into(),
+        address: "::1".into(),
+        ttl_ms: 0,
+        role: synod_consul::Role::Member { id: NodeId(1), port: 1 },
+    };
+    let site = Site { agent, datacenter: "dc1".into(), limits: Default::default() };
+    let delete_tree = || {
+        let (position, rest) = Endpoint::find("DELETE", "/v1/kv/").unwrap();
+        let request = synod_consul::api::Request::new(&site, (rest, "recurse"), Bytes::new(), &|| 1).unwrap();
+        let (operation, _) = ENDPOINTS[position].parse(&request).unwrap().split();
+        Request::Consul(consul::Request::Http { route: ROUTE, target: String::new(), operation })
+    };
+    let delete_range = || {
+        let all = pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: true };
+        let rpc = Rpc::of("/etcdserverpb.KV/DeleteRange").unwrap();
+        Request::Etcd(etcd::Request::new(rpc, Some(all.encode_to_vec().into())))
+    };
+
+    host.is_stalled = true;
+    for (request, proposed) in [(&delete_tree as &dyn Fn() -> Request, 1), (&delete_range, 10)] {
+        host.member = Member::new(Config::new(ClusterId(1), NodeId(1)));
+        (1..=20).for_each(|id| host.call(id, None, request()));
+        assert_eq!(take(&mut host.out.requests).len(), proposed);
+    }
+}
+
+#[test]
 fn a_call_that_has_waited_for_most_of_its_time_is_not_begun() {
     let mut host = Host::new();
     host.run();
@@ -223,6 +260,23 @@ fn a_list_does_not_share_a_read_that_lacks_an_earlier_write() {
     host.list_consul_keys(2, None);
     let answers = host.consul_answers();
     assert_eq!([1, 2].map(|id| answers[&id].result.as_ref().unwrap().len()), [3_000, 3_001]);
+}
+
+#[test]
+fn a_client_with_all_blocking_queries_does_not_keep_another_from_blocking() {
+    let mut host = Host::new();
+    let mut config = Config::new(ClusterId(1), NodeId(1));
+    config.consul.blocking_max = 32;
+    host.member = Member::new(config);
+    let seen = Some(synod_consul::Index(99));
+    (1..=33).for_each(|id| host.list_consul_keys(id, seen));
+    host.caller.address = Some(([192, 0, 2, 1], 1).into());
+    host.list_consul_keys(34, seen);
+    (0..100).for_each(|_| host.run());
+    assert!(matches!(
+        host.out.outputs[..],
+        [(TaskId(33), Output::End(Ok(Response::Consul(consul::Response::TooManyQueries))))]
+    ));
 }
 
 /// Consul's keys.

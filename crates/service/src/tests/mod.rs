@@ -5,6 +5,7 @@
 mod cluster;
 mod locks;
 mod member;
+mod versions;
 
 use crate::ModelMachine;
 use crate::alarms::Alarms;

@@ -22,11 +22,10 @@ const LARGE_BYTES: usize = 256 << 10;
 
 #[test]
 fn commands_of_etcd_are_bounded() {
-    use synod_etcd::proto::etcdserverpb::auth_change::Change;
     use synod_etcd::proto::etcdserverpb::request_op::Request;
     use synod_etcd::proto::etcdserverpb::*;
     use synod_etcd::proto::synodpb::LeaseExpire;
-    use synod_etcd::{Command, CommandLimits, change_entry, limited_entry};
+    use synod_etcd::{Command, CommandLimits, limited_entry};
 
     let limits =
         CommandLimits { txn_cost_max: RECORDS_MAX, result_bytes_max: RESULT_BYTES_MAX, ..Default::default() };
@@ -70,8 +69,56 @@ fn commands_of_etcd_are_bounded() {
         Command::LeaseExpire(LeaseExpire { ids: vec![1; N], grants: vec![1; N], ..Default::default() }),
     ];
     state.check(LINEAR, commands.map(entry));
-    let user = AuthUserAddRequest { name: "u".repeat(LARGE_BYTES), ..Default::default() };
-    state.check(LINEAR, [change_entry(Change::UserAdd(user))]);
+}
+
+#[test]
+fn changes_of_users_are_bounded() {
+    use synod_etcd::change_entry;
+    use synod_etcd::proto::authpb::Permission;
+    use synod_etcd::proto::etcdserverpb::auth_change::Change;
+    use synod_etcd::proto::etcdserverpb::*;
+
+    let add_user =
+        |name| Change::UserAdd(AuthUserAddRequest { name, password: "hash".into(), ..Default::default() });
+    let add_role = |name| Change::RoleAdd(AuthRoleAddRequest { name });
+    let grant = |user: &str, role: &str| {
+        Change::UserGrantRole(AuthUserGrantRoleRequest { user: user.into(), role: role.into() })
+    };
+    let permit = |key: String| {
+        let perm = Some(Permission { key: key.into(), ..Default::default() });
+        Change::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: "all".into(), perm })
+    };
+    // All users have one role, which has a permission for each of them.
+    let mut state = State::new();
+    let first = [add_user("root".into()), grant("root", "root"), add_role("all".into())];
+    let others = names().flat_map(|name| [add_user(name.clone()), grant(&name, "all"), permit(name)]);
+    first.into_iter().chain(others).for_each(|change| drop(state.apply(change_entry(change))));
+    assert!(state.0.users().revision() > 3 * N as u64);
+
+    let long = || "x".repeat(LARGE_BYTES);
+    let changes = [
+        Change::Enable(Default::default()),
+        Change::Disable(Default::default()),
+        add_user(long()),
+        Change::UserDelete(AuthUserDeleteRequest { name: "k1".into() }),
+        Change::UserChangePassword(AuthUserChangePasswordRequest {
+            name: "k1".into(),
+            password: long(),
+            ..Default::default()
+        }),
+        grant("root", "all"),
+        Change::UserRevokeRole(AuthUserRevokeRoleRequest { name: "k1".into(), role: "all".into() }),
+        add_role(long()),
+        Change::RoleDelete(AuthRoleDeleteRequest { role: "all".into() }),
+        permit("new".into()),
+        permit(long()),
+        Change::RoleRevokePermission(AuthRoleRevokePermissionRequest {
+            role: "all".into(),
+            key: "k1".into(),
+            ..Default::default()
+        }),
+    ];
+    state.check(LINEAR, changes.map(change_entry));
 }
 
 #[test]

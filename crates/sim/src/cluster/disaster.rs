@@ -6,6 +6,7 @@ use super::node::{Fate, Membership};
 use crate::engine::queue::Due;
 use synod_keyspaces::Secret;
 use synod_protocols::Rng;
+use synod_replica::Versions;
 use synod_replica::identity::Digits;
 use synod_replica::map::AnyMap;
 use synod_replica::{Salvaged, StateMachine};
@@ -41,6 +42,7 @@ impl Cluster<'_> {
             keys,
             skip,
             &Omitted::default(),
+            Versions::SUPPORTED,
         )?;
         salvaged.machine.persisted(Salvaged::TICKET);
 

@@ -17,6 +17,9 @@ use synod_replica::model::SharedMap;
 
 /// Duration of the probe of a log that settles, in election timeouts.
 const PROBE_ELECTIONS: u64 = 20;
+/// Election timeouts within which a healthy group answers a command without a timeout. A member waits for up
+/// to 16 of them before it sends a lost command again.
+const UNTIMED_ELECTIONS: u64 = 30;
 
 impl Cluster<'_> {
     /// Runs the rest of the script, lets the cluster settle, and returns the outcome.
@@ -77,9 +80,15 @@ impl Cluster<'_> {
         }
 
         let committed = self.logs.committed();
+        let mut healthy_since = self.run.now;
         while self.violations.is_empty() && !self.run.is_over() {
             self.maybe_probe();
             let mut unfinished = self.unfinished(&committed);
+            if unfinished.is_some() {
+                healthy_since = self.run.now;
+            } else {
+                unfinished = self.check_untimed_commands(healthy_since.max(self.elected_at));
+            }
             self.each_workload(|workload, cluster| {
                 let own = workload.unfinished(cluster);
                 unfinished = unfinished.take().or(own);
@@ -95,6 +104,25 @@ impl Cluster<'_> {
             self.advance(self.run.now + 5 * script.election.0);
         }
         None
+    }
+
+    /// Describes the oldest command without a timeout that still waits, and reports it if it is overdue.
+    fn check_untimed_commands(&mut self, healthy_since: u64) -> Option<String> {
+        let oldest_of = |index: u8| {
+            let node = self.node(index);
+            // A member that abstains receives no entries, so it never learns the outcome.
+            node.replica().filter(|replica| replica.log_status().role != Role::Abstaining)?;
+            let untimed = node.services.as_ref()?.tickets.values().filter(|request| !request.has_timeout);
+            untimed.map(|request| (request.since, index)).min()
+        };
+        let (since, index) = self.known_members(0).into_iter().filter_map(oldest_of).min()?;
+
+        let sent = crate::report::outcome::seconds(since);
+        let why = format!("n{} has not answered a command from {sent}", index + 1);
+        if self.run.now - since.max(healthy_since) > UNTIMED_ELECTIONS * self.run.script.election.0 {
+            self.violation("request timeout", why.clone());
+        }
+        Some(why)
     }
 
     /// Sends writes unless one has succeeded.

@@ -88,6 +88,9 @@ impl Describe for Packet {
 
 impl Cluster<'_> {
     pub(super) fn call_group(&mut self, from: u8, ticket: Ticket, call: LinkCall) {
+        if self.node(from).is_muted {
+            return;
+        }
         let to = machine_at(&call.endpoint);
         if !self.node(to).is_up() && !self.run.network.is_cut(from, to) {
             let refused = Completion::Link(Err("connection refused".to_owned()));
@@ -148,6 +151,7 @@ impl Cluster<'_> {
                 let message = groups::Request::Message {
                     sender: call.sender,
                     recipient: call.recipient,
+                    version: call.version,
                     request: call.request.clone(),
                 };
                 (Caller::default(), Request::Link(message))

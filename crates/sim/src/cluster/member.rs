@@ -48,9 +48,15 @@ pub(super) struct Services {
     has_inputs: bool,
     /// Virtual time of the next [`Due::Member`].
     pub(super) runs_at: u64,
-    /// Virtual time of each request that the replica has not answered. `None` if it has no timeout.
-    pub(super) tickets: BTreeMap<Ticket, Option<u64>>,
+    /// Requests that the replica has not answered.
+    pub(super) tickets: BTreeMap<Ticket, Unanswered>,
     pub(super) disk: DiskMeter,
+}
+
+pub(super) struct Unanswered {
+    /// Virtual time of the request.
+    pub(super) since: u64,
+    pub(super) has_timeout: bool,
 }
 
 /// An event of a call, for its client.
@@ -359,7 +365,7 @@ impl Cluster<'_> {
                 .tell(machine, Input::Reply(Reply { ticket, outcome: Outcome::Failed(ClientError::Busy) }));
         }
         let has_timeout = !matches!(request, synod_replica::Request::UntimedCommand(_));
-        services.tickets.insert(ticket, has_timeout.then_some(self.run.now));
+        services.tickets.insert(ticket, Unanswered { since: self.run.now, has_timeout });
         self.enqueue(machine, synod_replica::Input::Client { ticket, request });
     }
 

@@ -17,6 +17,7 @@ mod logs;
 mod member;
 pub(crate) mod node;
 mod operator;
+pub(crate) mod releases;
 mod repairs;
 mod requests;
 pub(crate) mod settings;
@@ -406,6 +407,9 @@ impl<'a> Cluster<'a> {
         self.report_log_violations(index);
         if let Some(why) = fatal {
             let text = format!("n{} stops: {why}", index + 1);
+            if why.contains(synod_replica::versions::NOT_UNDERSTOOD) {
+                self.violation("upgrades", text.clone());
+            }
             self.run.mark("crash", || format!("n{} stops", index + 1));
             self.run.show(&Event::Note { text });
             self.crash(index);

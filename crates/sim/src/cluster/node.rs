@@ -2,6 +2,7 @@
 
 use super::clocks::{WallClock, years_off};
 use super::member::Services;
+use super::releases::Release;
 use crate::engine::{MachineState, NEVER};
 use crate::host::disk::{CrashReport, SimDisk};
 use crate::host::map::SimMap;
@@ -60,8 +61,12 @@ pub(crate) struct Node {
     pub(crate) installed_at: Option<u64>,
     pub(crate) membership: Membership,
     pub(crate) fate: Fate,
+    /// Release of its next start.
+    pub(crate) release: Release,
     /// True while no script can restart it.
     pub(super) is_unplugged: bool,
+    /// True if its requests to other groups are lost.
+    pub(crate) is_muted: bool,
     /// Storage of the state machine.
     pub(crate) map: SimMap,
 
@@ -135,7 +140,9 @@ impl Node {
             installed_at: None,
             membership: if is_founder { Membership::Founder } else { Membership::Absent },
             fate: Fate::Member,
+            release: Release::newest(script),
             is_unplugged: false,
+            is_muted: false,
             map: SimMap::new(),
 
             state: MachineState::new(origin),
@@ -282,6 +289,7 @@ impl Node {
                 snapshot_part_bytes: script.limits.part_bytes as usize,
                 compare_interval: script.verify.map(millis),
                 scrub_interval: script.verify.map(millis),
+                versions: self.release.versions(),
                 ..ReplicaLimits::default()
             },
             seed: dice(script.seed, Purpose::Incarnation, index.into(), 0, self.state.incarnation.into())
@@ -293,6 +301,7 @@ impl Node {
         };
         let mut machine = Machine::open(AnyMap::new(self.map.clone()))
             .map_err(|error| StartError::Machine(error.to_string()))?;
+        self.release.emulate(&mut machine);
         machine.store_mut().record_events(self.group == 0 && script.needs_all_changes());
         let local = self.state.clock.at(now);
         let cluster = config.cluster;

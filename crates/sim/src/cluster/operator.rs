@@ -122,6 +122,9 @@ impl Cluster<'_> {
             Meaning::Again if self.is_settling && self.is_transfer_to_learner(change) => {
                 format!("`{change}` is refused: it is a learner")
             }
+            Meaning::Again if self.lacks_transferee(change) => {
+                format!("`{change}` is refused: there is no other voter")
+            }
             Meaning::Again => {
                 let again = self.run.now + self.run.script.election.0;
                 return self.run.queue.push(again, Due::Operator { attempt });
@@ -149,7 +152,19 @@ impl Cluster<'_> {
 
     fn is_transfer_to_learner(&self, change: OperatorChange) -> bool {
         let OperatorChange::TransferLeadership(Some(member)) = change else { return false };
-        self.node(member.0 - 1).replica().is_some_and(|replica| replica.log_status().role == Role::Learner)
+        self.is_learner(member.0 - 1)
+    }
+
+    fn lacks_transferee(&self, change: OperatorChange) -> bool {
+        let (OperatorChange::TransferLeadership(None), Some(leader)) = (change, self.leader()) else {
+            return false;
+        };
+        let mut members = self.known_members(self.node(leader).group).into_iter();
+        members.all(|index| index == leader || self.is_learner(index))
+    }
+
+    fn is_learner(&self, index: u8) -> bool {
+        self.node(index).replica().is_some_and(|replica| replica.log_status().role == Role::Learner)
     }
 
     fn on_change_done(&mut self, change: OperatorChange) {

@@ -102,7 +102,13 @@ impl Cluster<'_> {
 
     /// Looks for states that were not repaired, at the end of a run with progress and comparisons.
     pub(super) fn check_repairs(&mut self) {
-        let damaged = self.nodes.iter().position(|node| node.is_up() && node.map.needs_repair());
+        let lost: Vec<u8> =
+            (0..self.run.script.logs()).filter(|group| self.is_beyond_repair(*group)).collect();
+        for group in &lost {
+            self.require_alarms(*group);
+        }
+        let is_overdue = |node: &Node| node.is_up() && node.map.needs_repair() && !lost.contains(&node.group);
+        let damaged = self.nodes.iter().position(is_overdue);
         if let Some(index) = damaged.filter(|_| self.run.script.verify.is_some()) {
             self.violation("repair", format!("n{} has not repaired its state", index + 1));
         }

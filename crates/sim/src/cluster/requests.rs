@@ -9,7 +9,7 @@ use crate::engine::queue::Due;
 use crate::script::dice::{Purpose, dice};
 use std::hash::Hasher;
 use synod_etcd::{Command, Refusal, service};
-use synod_replica::Outcome;
+use synod_replica::{ClientError, Outcome};
 use synod_service::member::{FIRST_TICKET, Rejection, Request, Response, etcd};
 
 /// Timeout of a client operation, in election timeouts.
@@ -54,17 +54,21 @@ impl Cluster<'_> {
             return;
         }
         let index = self.clients.operations[operation as usize].member;
-        let Node { state, resumed_at, services, .. } = &self.nodes[usize::from(index)];
-        let oldest =
-            services.as_ref().and_then(|services| services.tickets.values().flatten().copied().min());
-        let since = oldest.unwrap_or(self.run.now);
-        let waited = state.clock.passed(since.max(*resumed_at), self.run.now);
-        if !state.paused && waited > u64::from(REQUEST_ELECTIONS) * self.run.script.election.0 {
+        let requests = self.node(index).services.iter().flat_map(|services| services.tickets.values());
+        let oldest = requests.filter(|request| request.has_timeout).map(|request| request.since).min();
+        let timeout = u64::from(REQUEST_ELECTIONS) * self.run.script.election.0;
+        if oldest.is_some_and(|since| self.time_awake(index, since) > timeout) {
             let why = format!("n{} did not answer a request within its timeout", index + 1);
             self.violation("request timeout", why);
         }
         self.end_operation(operation, Ending::Unknown("no answer"));
         self.client_is_free(client, operation);
+    }
+
+    /// Returns the nanoseconds on a member's clock since a virtual time, or since its last pause.
+    pub(crate) fn time_awake(&self, index: u8, since: u64) -> u64 {
+        let Node { state, resumed_at, .. } = self.node(index);
+        if state.paused { 0 } else { state.clock.passed(since.max(*resumed_at), self.run.now) }
     }
 
     /// Returns the first suitable member of the first group from `wanted` on. Clients try the next member if
@@ -108,6 +112,10 @@ impl Cluster<'_> {
             self.each_workload(|workload, cluster| workload.on_reply(cluster, index, &reply));
         }
         if reply.ticket >= FIRST_TICKET {
+            if matches!(reply.outcome, Outcome::Failed(ClientError::UnknownCommand)) {
+                let why = format!("n{} cannot decode a command of its own services", index + 1);
+                self.violation("valid requests are accepted", why);
+            }
             self.on_member_reply(index, reply);
         } else if reply.ticket.0 < SUBMITTED_FROM
             && let Some(attempt) = operator::attempt_of(reply.ticket)

@@ -24,7 +24,12 @@ pub(crate) fn address(index: u8) -> String {
 
 /// Returns the endpoints of a group's initial members.
 pub(crate) fn endpoints(script: &Script, group: u8) -> Vec<String> {
-    script.founders(group).map(|index| format!("http://{}", address(index))).collect()
+    script.founders(group).map(endpoint).collect()
+}
+
+/// Returns the endpoint of a machine.
+pub(crate) fn endpoint(index: u8) -> String {
+    format!("http://{}", address(index))
 }
 
 /// Returns the machine behind an endpoint.

@@ -10,7 +10,7 @@ impl Serialize for Member {
     }
 }
 
-/// An event of a run. `docs/scripts.md` describes the JSON form.
+/// An event of a run. `docs/reference/scripts.md` describes the JSON form.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "k", rename_all = "lowercase")]
 pub enum Event<'a> {

@@ -21,7 +21,8 @@ pub struct Trace {
     left_out: u64,
 }
 
-/// The fields of an event's line that determine the state after it. `docs/scripts.md` describes all fields.
+/// The fields of an event's line that determine the state after it. `docs/reference/scripts.md` describes all
+/// fields.
 #[derive(Debug, Deserialize)]
 pub struct Facts {
     /// Virtual time, in nanoseconds.

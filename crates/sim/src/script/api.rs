@@ -20,10 +20,12 @@ pub enum Api {
     /// Transactions across groups, some of which lose their majority and are recovered. That loses writes, so
     /// it runs without other clients.
     Recovery,
+    /// An operator who upgrades and rolls back members, and then finalizes the upgrade.
+    Upgrades,
 }
 
 impl Api {
-    /// All APIs that can run together.
+    /// The APIs that a random script may draw.
     pub const ALL: &[Api] =
         &[Api::Locks, Api::Consul, Api::ZooKeeper, Api::Keyspaces, Api::Ranges, Api::Greedy];
 
@@ -37,6 +39,7 @@ impl Api {
             Api::Ranges => "ranges",
             Api::Greedy => "greedy",
             Api::Recovery => "recovery",
+            Api::Upgrades => "upgrades",
         }
     }
 }
@@ -45,7 +48,7 @@ impl std::str::FromStr for Api {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Api, Invalid> {
-        let all = || Api::ALL.iter().copied().chain([Api::Recovery]);
+        let all = || Api::ALL.iter().copied().chain([Api::Recovery, Api::Upgrades]);
         all().find(|api| api.name() == text).ok_or_else(|| {
             let names: Vec<_> = all().map(Api::name).collect();
             Invalid(format!("there is no API `{text}`; use one of {}", names.join(", ")))

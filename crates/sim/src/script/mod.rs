@@ -2,7 +2,7 @@
 //!
 //! A script and the version of this crate determine a run completely. The text is canonical: settings with
 //! default values are not printed, so equal scripts print the same text. It is short enough for a URL.
-//! `docs/scripts.md` documents the language, and `parse.rs` parses it.
+//! `docs/reference/scripts.md` documents the language, and `parse.rs` parses it.
 
 mod api;
 pub(crate) mod dice;

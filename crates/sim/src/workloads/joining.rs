@@ -7,7 +7,7 @@
 
 use super::http::{Answer, Request};
 use super::{MS, ranges, rng_of, setup};
-use crate::cluster::settings::{GROUP_SECRET, endpoints};
+use crate::cluster::settings::{GROUP_SECRET, endpoint, endpoints};
 use crate::cluster::{Cluster, Output, Workload, etcd_call, etcd_result, root};
 use crate::report::situations::situations;
 use crate::script::dice::pick;
@@ -81,8 +81,10 @@ impl Joining {
         }
 
         let is_wrong = !self.invited.contains_key(&group) && self.rng.chance(1, 3);
+        // All initial members may have been removed by now.
+        let current: Vec<String> = cluster.known_members(group).into_iter().map(endpoint).collect();
         let add = AddGroup {
-            members: endpoints(cluster.run.script, group),
+            members: if current.is_empty() { endpoints(cluster.run.script, group) } else { current },
             clock_error_max_us: Some(self.clock_error.as_micros() as u64),
             secret: Some(if is_wrong { GROUP_SECRET.to_uppercase() } else { GROUP_SECRET.to_owned() }),
         };

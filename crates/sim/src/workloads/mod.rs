@@ -17,6 +17,7 @@ mod outage;
 mod ranges;
 mod recovery;
 pub(crate) mod setup;
+mod upgrades;
 mod zookeeper;
 
 use crate::cluster::{Cluster, Workload, situations};
@@ -63,6 +64,7 @@ pub(crate) fn situations(apis: &[Api], only: Option<Fault>) -> Vec<Situation> {
         Api::ZooKeeper => zookeeper::ALL.to_vec(),
         Api::Keyspaces => [keyspaces::ALL, clocks::ALL].concat(),
         Api::Greedy => greedy::ALL.to_vec(),
+        Api::Upgrades => upgrades::ALL.to_vec(),
         Api::Ranges => [ranges::ALL, joining::ALL, situations::IN_GROUPS].concat(),
     };
     match (only, apis) {
@@ -89,6 +91,7 @@ fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
         Api::Greedy => Box::new(greedy::Greedy::new(script)),
         Api::Ranges => Box::new(ranges::Ranges::new(script)),
         Api::Recovery => Box::new(recovery::Recoveries::new(script)),
+        Api::Upgrades => Box::new(upgrades::Upgrades::new(script)),
     }
 }
 

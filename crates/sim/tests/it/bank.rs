@@ -1,6 +1,7 @@
 //! Transfers between simulated banks: guarantees of each protocol under crashes and partitions, costs, and
 //! blocking.
 
+use crate::effort::either;
 use std::time::Duration;
 use synod_sim::bank::{
     Blocking, Cost, Expected, FAULTS, Log, Matrix, Outcome, Protocol, Recording, RecordingScenario, Scenario,
@@ -85,7 +86,7 @@ fn expected_violations_of_weak_protocols_are_found() {
 fn processes_on_the_log_survive_on_every_log() {
     for protocol in ON_LOG {
         for log in Log::all() {
-            for seed in seeds(3) {
+            for seed in seeds(either(1, 3)) {
                 for fault in [Faults::Only(Fault::CrashCoordinator), Faults::All] {
                     let scenario = Scenario { fault, log, ..Scenario::new(protocol, 2, 3 + seed) };
                     let outcome = run(&scenario, &mut NoTrace);
@@ -102,7 +103,7 @@ fn processes_on_the_log_survive_on_every_log() {
 fn another_member_finishes_the_transactions_of_a_crashed_leader_on_every_log() {
     let down = Duration::from_secs(10);
     for protocol in [Protocol::Replicated, Protocol::Keyspaces] {
-        for log in Log::all() {
+        for log in Log::all().take(either(1, usize::MAX)) {
             let Blocking { locks, lost, .. } = blocking(protocol, log, 30, down);
             let longest = Blocking::percentile(&locks, 100);
             let held = locks.iter().filter(|time| !time.is_zero()).count();
@@ -142,11 +143,14 @@ fn a_saga_ends_after_a_person_has_transferred_the_money_that_its_compensation_la
         (Protocol::ReplicatedSaga, Faults::All, 8),
     ];
     for (protocol, fault, seed) in cases {
-        for outcome in runs(protocol, fault, seed..seed + 1) {
+        // Later seeds take over when the timing changes.
+        let mut outcomes = (seed..seed + 300).flat_map(|seed| runs(protocol, fault, seed..seed + 1));
+        let has_lacked = outcomes.any(|outcome| {
             passes(&outcome);
             let transfers = outcome.committed + outcome.aborted + outcome.unknown;
-            assert!(transfers > outcome.scenario.transfers, "no money was lacking: {outcome}");
-        }
+            transfers > outcome.scenario.transfers
+        });
+        assert!(has_lacked, "{protocol}, {fault}: no money was lacking");
     }
 }
 

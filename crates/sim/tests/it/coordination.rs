@@ -1,12 +1,11 @@
 //! Locks with leases, and watches, under random faults. The checker judges them like those of real processes.
 
+use crate::effort::{protocols, seeds};
 use synod_check::answer::Answer;
 use synod_check::history::{History, Operation, Outcome, Reply};
 use synod_check::judge::judge;
 use synod_check::linearizable::Limits;
 use synod_sim::{NoTrace, Script, Span, Swarm};
-
-const PROTOCOLS: [&str; 4] = ["raft", "multi-paxos", "zab", "viewstamped"];
 
 /// True if a client was elected, and got a fencing token. The history has only the first campaign of a lease.
 fn is_acquired(operation: &Operation) -> bool {
@@ -17,20 +16,14 @@ fn is_acquired(operation: &Operation) -> bool {
     &*operation.call.op == "acquire" && token
 }
 
-/// Returns a number from the environment.
-fn setting(name: &str, usual: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
-}
-
 /// A longer campaign:
-/// `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test --workspace --test it locks_leases`.
+/// `SYNOD_THOROUGH=1 SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test --workspace --test it locks_leases`.
 #[test]
 fn locks_leases_and_watches_keep_their_guarantees_under_random_faults() {
-    let first = setting("SYNOD_SEED", 0);
-    let count = setting("SYNOD_SEEDS", 12);
-    for protocol in PROTOCOLS {
+    let seeds = seeds(2, 12);
+    for protocol in protocols("multi-paxos") {
         let mut acquired = 0;
-        for seed in first..first + count {
+        for seed in seeds.clone() {
             let swarm = Swarm { protocol: protocol.into(), until: Span::secs(4), ..Swarm::default() };
             let script = Script {
                 clients: None,
@@ -40,10 +33,10 @@ fn locks_leases_and_watches_keep_their_guarantees_under_random_faults() {
                 ..synod_sim::swarm(seed, &swarm)
             };
             let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
-            assert!(outcome.passed(), "replay: SYNOD_SEED={seed} SYNOD_SEEDS=1\n{outcome}");
+            assert!(outcome.passed(), "replay: SYNOD_THOROUGH=1 SYNOD_SEED={seed} SYNOD_SEEDS=1\n{outcome}");
             acquired += outcome.coordination.operations.iter().filter(|found| is_acquired(found)).count();
         }
-        assert!(acquired as u64 > count, "{protocol}: {acquired}");
+        assert!(acquired as u64 > seeds.end - seeds.start, "{protocol}: {acquired}");
     }
 }
 

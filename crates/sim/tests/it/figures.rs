@@ -1,5 +1,6 @@
-//! Bounds for the figures in docs/measurements.md, for each protocol and any seeds.
+//! Bounds for the figures in docs/reference/measurements.md, for each protocol and any seeds.
 
+use crate::effort::{either, protocols, with_protocols};
 use synod_sim::costs::{Costs, costs};
 use synod_sim::failover::{Failovers, Loss, failovers, script};
 use synod_sim::{PROTOCOLS, UnknownProtocol};
@@ -28,7 +29,7 @@ fn a_command_costs_one_round_trip_and_one_sync_in_sequence_at_the_least() {
 
 #[test]
 fn many_commands_share_messages_and_syncs() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("raft") {
         let Costs { alone, together, .. } = costs(protocol, 3, 500).expect("the protocol is known");
         assert!(together.syncs < alone.syncs / 5.0, "{protocol}: {together:?}");
         assert!(together.messages < alone.messages, "{protocol}: {together:?}");
@@ -42,14 +43,18 @@ fn one_member_sends_nothing() {
 }
 
 fn lost(protocol: &str, loss: Loss, threads: usize) -> Failovers {
-    failovers(protocol, 5, loss, 0..12, threads, &|| {}).expect("the protocol is known")
+    failovers(protocol, 5, loss, 0..either(3, 12), threads, &|| {}).expect("the protocol is known")
 }
 
 #[test]
 fn every_protocol_finds_another_leader() {
-    for (protocol, loss) in PROTOCOLS.iter().flat_map(|protocol| Loss::ALL.map(|loss| (protocol, loss))) {
+    for (protocol, loss) in with_protocols(Loss::ALL) {
         let found = lost(protocol, loss, 2);
-        assert_eq!((found.times.len(), found.failed.as_slice()), (12, [].as_slice()), "{protocol} {loss}");
+        assert_eq!(
+            (found.times.len(), found.failed.as_slice()),
+            (either(3, 12), [].as_slice()),
+            "{protocol} {loss}"
+        );
         // An election takes at least one round trip.
         assert!(found.percentile(0) > Some(2_000_000), "{protocol} {loss}: {found:?}");
     }
@@ -58,7 +63,7 @@ fn every_protocol_finds_another_leader() {
 #[test]
 fn silence_takes_an_election_timeout_and_a_broken_connection_does_not() {
     let election = script("raft", 5, Loss::Hang, 0).election.0;
-    for protocol in PROTOCOLS {
+    for protocol in protocols("viewstamped") {
         let crash = lost(protocol, Loss::Crash, 1);
         let hang = lost(protocol, Loss::Hang, 1);
         assert!(crash.percentile(50) < hang.percentile(50), "{protocol}: {crash:?} {hang:?}");

@@ -1,8 +1,10 @@
 //! A simulated cluster of several groups.
 
+use crate::effort::{either, seeds};
+use crate::swarm::with_api;
 use synod_sim::group_costs::{Cost, contention, cost};
 use synod_sim::script::{Outage, OutageKind};
-use synod_sim::{Api, Failure, NoTrace, PROTOCOLS, Script, Swarm};
+use synod_sim::{Api, Failure, NoTrace, PROTOCOLS, Script, Span, Swarm};
 
 #[test]
 fn transactions_stay_serializable_while_ranges_move_under_all_faults() {
@@ -19,12 +21,13 @@ fn transactions_stay_serializable_while_ranges_move_under_all_faults() {
         "range moved during a backup",
         "group served a client after it had joined",
     ];
-    crate::swarm::with_api(Api::Ranges, 8, &required);
+    let common = ["transaction committed across groups", "range moved"];
+    with_api(Api::Ranges, Span::secs(10), seeds(1, 8), either(&common[..], &required[..]));
 }
 
 #[test]
 fn the_cost_of_a_transaction_does_not_grow_with_the_groups() {
-    for groups in [3, 16] {
+    for groups in [3, either(5, 16)] {
         assert_eq!(cost(groups, 1), Cost { messages: 0, syncs: 1, first_group_entries: 0 });
         assert_eq!(cost(groups, 2), Cost { messages: 4, syncs: 6, first_group_entries: 0 });
     }
@@ -47,13 +50,14 @@ fn a_recovered_group_reports_all_that_it_has_lost() {
         "survivor lacked an acknowledged write",
         "half-applied transaction reported",
     ];
-    crate::swarm::with_api(Api::Recovery, 6, &required);
+    let common = ["first group recovered", "additional group recovered"];
+    with_api(Api::Recovery, Span::secs(10), seeds(2, 6), either(&common[..], &required[..]));
 }
 
 #[test]
 fn the_failure_of_a_group_does_not_harm_the_clients_of_the_others() {
-    // Every kind occurs once, half of them with two groups.
-    (4..12).for_each(|seed| passes(&Outage::script(seed, PROTOCOLS)));
+    // In a thorough run every kind occurs once, half of them with two groups.
+    either(8..10, 4..12).for_each(|seed| passes(&Outage::script(seed, PROTOCOLS)));
 }
 
 #[test]

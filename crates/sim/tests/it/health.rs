@@ -1,6 +1,7 @@
 //! Readiness, the diagnosis, and leadership transfers under slow and hung disks.
 
-use synod_sim::{NoTrace, Outcome, PROTOCOLS, Situation};
+use crate::effort::{protocols, with_protocols};
+use synod_sim::{NoTrace, Outcome, Situation};
 
 const HUNG: &str = "member with a hung disk was not ready";
 const HANDED_OVER: &str = "leader with a slow disk handed over";
@@ -26,7 +27,7 @@ fn slow(target: &str) -> String {
 
 #[test]
 fn a_member_is_not_ready_while_its_disk_hangs() {
-    for (protocol, target) in PROTOCOLS.iter().flat_map(|it| [(it, "leader"), (it, "follower")]) {
+    for (protocol, target) in with_protocols(["leader", "follower"]) {
         let outcome = run(protocol, &format!("at 1s disk {target} stall 3s"));
         assert!(has(&outcome, HUNG) && has(&outcome, "hung disk recovered"), "{protocol}, {target}");
     }
@@ -34,7 +35,7 @@ fn a_member_is_not_ready_while_its_disk_hangs() {
 
 #[test]
 fn a_slow_leader_hands_over_but_the_leadership_does_not_circle() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("viewstamped") {
         // The fault follows the leadership, so each of the three members gets one turn.
         let outcome = run(protocol, &slow("leader"));
         assert!(has(&outcome, HANDED_OVER) && !has(&outcome, HUNG), "{protocol}");
@@ -45,7 +46,7 @@ fn a_slow_leader_hands_over_but_the_leadership_does_not_circle() {
 #[test]
 fn slow_disks_and_a_brief_stall_of_all_members_change_nothing() {
     let faults = ["n1", "n2", "n3"].map(|name| format!("{}at 3s disk {name} stall 300ms\n", slow(name)));
-    for protocol in PROTOCOLS {
+    for protocol in protocols("zab") {
         let outcome = run(protocol, &faults.concat());
         assert!(!has(&outcome, HANDED_OVER) && !has(&outcome, HUNG), "{protocol}");
     }

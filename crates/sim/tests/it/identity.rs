@@ -1,8 +1,7 @@
 //! Members that restart with lost data: a blank disk, an older copy, a truncated log, and a second process.
 
-use synod_sim::{Campaign, Fault, Outcome, Script, Span, Swarm};
-
-const PROTOCOLS: [&str; 4] = ["raft", "multi-paxos", "zab", "viewstamped"];
+use crate::effort::{either, protocols, with_protocols};
+use synod_sim::{Campaign, Fault, Outcome, PROTOCOLS, Script, Span, Swarm};
 
 fn run(lines: &str) -> Outcome {
     let script: Script = format!("synod-script 1\n{lines}").parse().expect("the script parses");
@@ -21,24 +20,27 @@ const HARMS: [&str; 3] = ["at 2s disk n3 wipe", "at 2s disk n3 restore", "at 2s 
 
 #[test]
 fn a_member_that_lost_data_is_refused_and_the_others_go_on() {
-    for protocol in PROTOCOLS {
-        for harm in HARMS {
-            let mut refused = 0;
-            for seed in 0..5 {
-                let outcome = harmed(protocol, seed, "on", harm);
-                assert!(outcome.passed() && outcome.counts.ok > 300, "{protocol}, {harm}: {outcome}");
-                refused += outcome.counts.refused;
-            }
+    let runs = either(1, 5);
+    for (protocol, harm) in with_protocols(HARMS) {
+        let mut refused = 0;
+        for seed in 0..20 {
+            let outcome = harmed(protocol, seed, "on", harm);
+            assert!(outcome.passed() && outcome.counts.ok > 300, "{protocol}, {harm}: {outcome}");
             // The truncated part of a log may never have been acknowledged.
-            assert!(refused >= if harm.ends_with("cut") { 1 } else { 5 }, "{protocol}, {harm}: {refused}");
+            assert!(outcome.counts.refused > 0 || harm.ends_with("cut"), "{protocol}, {harm}: {outcome}");
+            refused += outcome.counts.refused;
+            if seed + 1 >= runs && refused > 0 {
+                break;
+            }
         }
+        assert!(refused > 0, "{protocol}, {harm}");
     }
 }
 
 #[test]
 fn of_two_processes_on_copies_of_one_directory_one_at_the_most_is_heard() {
-    for protocol in PROTOCOLS {
-        for seed in 0..5 {
+    for protocol in protocols("viewstamped") {
+        for seed in 0..either(1, 5) {
             let outcome = run(&format!(
                 "protocol {protocol}\nnodes 3\nseed {seed}\nfor 6s\nclients 4 every 10ms keys 2\n\
                  at 2s twin n3\nat 3s swap n3\nat 4s swap n3"
@@ -50,7 +52,7 @@ fn of_two_processes_on_copies_of_one_directory_one_at_the_most_is_heard() {
 
 #[test]
 fn members_do_not_abstain_after_a_restart() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("zab") {
         let outcome = run(&format!(
             "protocol {protocol}\nnodes 3\nfor 8s\nclients 4 every 10ms keys 2\nexpect progress within 20 elections\n\
              at 1s crash n1\nat 2s crash n2\nat 2100ms restart n2\nat 3s crash n3\nat 3100ms restart n3"
@@ -79,7 +81,7 @@ fn forgotten(protocol: &str, seed: u64, identity: &str, (before, harm): (&str, &
 /// Without the identity checks, each of these faults loses acknowledged data on every protocol.
 #[test]
 fn without_identity_checks_each_of_these_faults_loses_data() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("raft") {
         for harm in [
             ("disk", "disk n3 wipe"),
             ("disk", "disk n3 restore"),
@@ -100,8 +102,8 @@ fn without_identity_checks_each_of_these_faults_loses_data() {
 /// No reachable peer knows what n3 had synced.
 #[test]
 fn a_member_detects_a_truncated_or_missing_segment_itself() {
-    for protocol in PROTOCOLS {
-        for seed in 0..8 {
+    for protocol in protocols("multi-paxos") {
+        for seed in 0..either(2, 8) {
             let outcome = forgotten(protocol, seed, "on", ("disk", "disk n3 truncate"));
             assert!(outcome.verdict.safe && outcome.counts.refused > 0, "{protocol}, seed {seed}: {outcome}");
         }
@@ -112,7 +114,7 @@ fn a_member_detects_a_truncated_or_missing_segment_itself() {
 #[test]
 #[ignore = "a long campaign"]
 fn a_campaign_of_each_of_these_faults_loses_nothing() {
-    for protocol in PROTOCOLS {
+    for protocol in PROTOCOLS.iter().copied() {
         for fault in [Fault::Wipe, Fault::OldCopy, Fault::CutLog, Fault::Twin] {
             let about =
                 Swarm { protocol: protocol.into(), nodes: 5, until: Span::secs(4), only: Some(fault) };

@@ -1,26 +1,26 @@
 //! Reads beside transactions and sagas, also on the keyspaces of two clusters.
 
-use synod_sim::{Api, Campaign, Lines, NoTrace, Script, Situation, Swarm, run};
+use crate::effort::{either, reach, seeds};
+use crate::swarm::{situations_of, with_api};
+use synod_sim::{Api, Lines, NoTrace, Script, Span, run};
 
 /// Too rare for a short campaign, so it has a script of its own.
 const ABORT_BY_LOCK: &str = "transaction aborted by a lock";
 
 #[test]
 fn random_faults_violate_no_invariant_and_reach_the_common_situations() {
-    let listed =
-        Campaign { apis: vec![Api::Keyspaces], ..Campaign::new(Swarm::default(), 0..0) }.situations();
-    let common: Vec<_> = listed.iter().map(|it| it.0).filter(|name| *name != ABORT_BY_LOCK).collect();
-    crate::swarm::with_api(Api::Keyspaces, 20, &common);
+    let mut listed = situations_of(Api::Keyspaces);
+    listed.retain(|name| *name != ABORT_BY_LOCK);
+    let common = vec!["transaction committed across clusters", "saga done", "saga compensated"];
+    with_api(Api::Keyspaces, Span::secs(10), seeds(2, 20), &either(common, listed));
 }
 
 #[test]
 fn transactions_on_slow_links_abort_for_locks_without_a_violation() {
-    let text = "synod-script 1\nseed 0\nnodes 3\nremote-cluster\nfor 12s\napi keyspaces\nlatency 50ms..80ms\n\
+    let text = "synod-script 1\nnodes 3\nremote-cluster\nfor 12s\napi keyspaces\nlatency 50ms..80ms\n\
                 at 9s recover";
     let script: Script = text.parse().expect("it parses");
-    let outcome = run(&script, &mut NoTrace).expect("it is known");
-    assert!(outcome.passed(), "{outcome}");
-    assert_eq!(outcome.situations.missing(&[Situation(ABORT_BY_LOCK)]), []);
+    reach(0..1, &[ABORT_BY_LOCK], |seed| Script { seed, ..script.clone() });
 }
 
 #[test]

@@ -1,13 +1,12 @@
 //! Leases of clients under random faults, including clock drift and pauses.
 
-use synod_sim::{NoTrace, Script, Span, Swarm};
-
-const PROTOCOLS: [&str; 4] = ["raft", "multi-paxos", "zab", "viewstamped"];
+use crate::effort::protocols;
+use synod_sim::{NoTrace, PROTOCOLS, Script, Span, Swarm};
 
 #[test]
 #[ignore = "a long campaign"]
 fn no_lease_ends_early_or_late_under_random_faults() {
-    for protocol in PROTOCOLS {
+    for protocol in PROTOCOLS.iter().copied() {
         let mut ended = 0;
         for seed in 0..25 {
             let swarm = Swarm { protocol: protocol.into(), until: Span::secs(4), ..Swarm::default() };
@@ -24,7 +23,7 @@ fn no_lease_ends_early_or_late_under_random_faults() {
 
 #[test]
 fn a_lease_outlives_a_pause_of_the_leader_and_a_fast_clock() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("viewstamped") {
         let text = format!(
             "synod-script 1\nprotocol {protocol}\nnodes 3\nfor 12s\nleases 5\n\
              expect progress within 20 elections\nat 1s clock all rate 1.001\nat 2s pause leader\n\
@@ -40,7 +39,7 @@ fn a_lease_outlives_a_pause_of_the_leader_and_a_fast_clock() {
 
 #[test]
 fn forced_timeouts_shorten_a_lease_only_by_the_jumps_of_the_clock() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("raft") {
         for nodes in [1, 3] {
             let mut text = format!("synod-script 1\nprotocol {protocol}\nnodes {nodes}\nfor 6s\nleases 12\n");
             text += "at 2100ms timeout leader\nat 2101ms timeout leader\nat 2102ms timeout leader\n";

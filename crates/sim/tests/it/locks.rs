@@ -1,21 +1,13 @@
 //! Both kinds of locks, and Consul's blocking queries, under random faults.
 
-use synod_sim::{Api, NoTrace, PROTOCOLS, Situation, Situations, Span, Swarm, paused_holder};
+use crate::effort::seeds;
+use crate::swarm::with_api;
+use synod_sim::{Api, NoTrace, Span, Swarm, paused_holder};
 
-/// Runs a short campaign on all protocols. `.ci/nightly` runs a long one, which requires all situations.
+/// Runs a short campaign. `.ci/nightly` runs a long one, which requires all situations.
 fn campaign(api: Api, expected: &[&'static str]) {
-    let mut situations = Situations::default();
-    for seed in 0..12 {
-        let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()];
-        let swarm = Swarm { protocol: protocol.to_owned(), nodes: 3, until: Span::secs(5), only: None };
-        let script = synod_sim::service_swarm(seed, &swarm, &[api]).script;
-        let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
-        assert!(outcome.passed(), "{outcome}\nreplay this script with `synod sim`:\n{script}");
-        situations.add(&outcome.situations);
-    }
     let common = ["lock acquired after a lock-delay", "write of an earlier holder refused"];
-    let expected: Vec<_> = expected.iter().copied().chain(common).map(Situation).collect();
-    assert!(situations.missing(&expected).is_empty(), "{situations}");
+    with_api(api, Span::secs(5), seeds(2, 12), &[expected, &common].concat());
 }
 
 #[test]

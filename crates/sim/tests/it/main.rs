@@ -2,6 +2,7 @@
 
 mod bank;
 mod coordination;
+mod effort;
 mod figures;
 mod flp;
 mod golden_trace;
@@ -18,6 +19,7 @@ mod services;
 mod space;
 mod swarm;
 mod topologies;
+mod upgrades;
 mod watches;
 mod weak;
 mod world;

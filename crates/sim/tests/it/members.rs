@@ -1,6 +1,7 @@
 //! Membership changes under faults, and reads under a lease.
 
-use synod_sim::{Campaign, Fault, Linearizable, NoTrace, Outcome, Script, Span, Swarm};
+use crate::effort::{either, protocols};
+use synod_sim::{Campaign, Fault, Linearizable, NoTrace, Outcome, PROTOCOLS, Script, Span, Swarm};
 
 fn run(lines: &str) -> Outcome {
     let script: Script =
@@ -9,9 +10,6 @@ fn run(lines: &str) -> Outcome {
 }
 
 const BUSY: &str = "for 8s\nclients 3 every 20ms keys 3\nexpect progress within 15 elections";
-
-/// Protocols that support membership changes.
-const CHANGING: [&str; 4] = ["raft", "multi-paxos", "zab", "viewstamped"];
 
 /// Protocols that support reads under a lease.
 const LEASED: [&str; 2] = ["raft", "viewstamped"];
@@ -23,7 +21,7 @@ fn done(outcome: &Outcome) -> Vec<&str> {
 
 #[test]
 fn a_cluster_grows_and_shrinks_while_it_serves() {
-    for protocol in CHANGING {
+    for protocol in PROTOCOLS {
         let outcome = run(&format!(
             "protocol {protocol}\nnodes 3\n{BUSY}\nat 1s add n4\nat 1500ms add n5\nat 2s remove n1\nat 2500ms remove n2"
         ));
@@ -34,7 +32,7 @@ fn a_cluster_grows_and_shrinks_while_it_serves() {
 
 #[test]
 fn a_cluster_of_one_becomes_one_of_three() {
-    for protocol in CHANGING {
+    for protocol in protocols("multi-paxos") {
         let outcome =
             run(&format!("protocol {protocol}\nnodes 1\n{BUSY}\nat 1s add n2\nat 1s add n3\nat 3s crash n1"));
         assert!(outcome.passed(), "{outcome}");
@@ -44,7 +42,7 @@ fn a_cluster_of_one_becomes_one_of_three() {
 
 #[test]
 fn a_member_must_catch_up_within_the_required_time_after_its_start() {
-    for protocol in CHANGING {
+    for protocol in protocols("zab") {
         // n4 starts at 1.2 s, when the membership has its key. Its disk never completes a write.
         let until = |time: &str| {
             run(&format!(
@@ -78,7 +76,7 @@ fn a_learner_votes_only_once_it_is_promoted() {
 
 #[test]
 fn leadership_is_handed_over_by_name_in_every_protocol() {
-    for protocol in synod_sim::PROTOCOLS {
+    for protocol in PROTOCOLS {
         let outcome = run(&format!(
             "protocol {protocol}\n{BUSY}\nat 1s transfer n3\nat 2s transfer n1\nat 3s transfer n4"
         ));
@@ -97,8 +95,15 @@ fn leadership_is_handed_over_by_name_in_every_protocol() {
 }
 
 #[test]
+fn a_transfer_without_another_voter_does_not_block_later_changes() {
+    let outcome = run("nodes 1\nfor 2s\nsettle 10s\nat 1s transfer\nat 1s add n2");
+    assert!(outcome.passed(), "{outcome}");
+    assert_eq!(done(&outcome), ["add n2: done"]);
+}
+
+#[test]
 fn a_lost_disk_comes_back_under_a_new_name() {
-    for protocol in CHANGING {
+    for protocol in protocols("viewstamped") {
         let outcome = run(&format!(
             "protocol {protocol}\nnodes 3\n{BUSY}\nat 1s disk n2 wipe\nat 1500ms restart n2\nat 2s remove n2\nat 2s add n4\nat 4s crash n1"
         ));
@@ -118,7 +123,7 @@ fn a_change_that_waits_for_a_quorum_is_made_when_there_is_one() {
 
 #[test]
 fn reads_rest_on_leases_only_where_a_script_says_so() {
-    for protocol in LEASED {
+    for protocol in either(&LEASED[..1], &LEASED[..]) {
         let run = |more: &str| run(&format!("protocol {protocol}\n{BUSY}{more}"));
         let without = run("");
         let with = run("\nlease 1%");
@@ -166,7 +171,7 @@ fn a_clock_that_is_slower_than_its_leases_allow_serves_a_stale_read() {
 #[test]
 #[ignore = "a long campaign"]
 fn changing_members_keep_their_promises() {
-    for protocol in CHANGING {
+    for protocol in PROTOCOLS.iter().copied() {
         for only in [Fault::Churn, Fault::Replaced] {
             let swarm = Swarm {
                 protocol: protocol.into(),

@@ -1,6 +1,6 @@
 //! Repairs of logs and states, with every protocol.
 
-use synod_protocols::catalogue::REPLICATED_LOGS;
+use crate::effort::protocols;
 use synod_sim::{NoTrace, Outcome};
 
 /// Runs three members under load, whose logs are compacted several times a second.
@@ -25,7 +25,7 @@ fn run(protocol: &str, seed: u64, lines: &str) -> Outcome {
 
 /// The simulator checks that no wrong state is left at the end of a run with progress.
 fn assert_repaired(lines: &str) {
-    for protocol in REPLICATED_LOGS {
+    for protocol in protocols("raft") {
         let outcome = run(protocol, 1, lines);
         assert_eq!(outcome.verdict.live, Some(true), "{protocol}: {outcome}");
     }
@@ -77,14 +77,14 @@ fn a_wrong_write_is_outvoted_after_a_power_loss() {
 
 #[test]
 fn members_that_have_all_lost_their_states_raise_the_alarm() {
-    for protocol in REPLICATED_LOGS {
+    for protocol in protocols("zab") {
         assert_eq!(run(protocol, 1, "verify 200ms\nat 1500ms disk all lose-state").verdict.live, None);
     }
 }
 
 #[test]
 fn members_that_are_all_damaged_repair_each_other_or_raise_the_alarm() {
-    for (seed, protocol) in (1..).zip(REPLICATED_LOGS) {
+    for (seed, protocol) in (1..).zip(protocols("multi-paxos")) {
         run(protocol, seed, "verify 200ms\nmvcc 1\nat 1s disk all damage-state");
     }
 }
@@ -96,7 +96,7 @@ fn damaged_members_take_turns_to_lead_and_raise_the_alarm_if_no_log_reaches_the_
         at 1300ms disk n1 lose-state
         at 1300ms disk n2 lose-state
         at 1500ms restart n3";
-    for protocol in REPLICATED_LOGS {
+    for protocol in protocols("viewstamped") {
         let outcome = run(protocol, 1, lines);
         assert_eq!(outcome.verdict.live, None, "{protocol}");
         // The first election, the crash and the first transfer of each damaged member explain only four.

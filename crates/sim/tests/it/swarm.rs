@@ -1,8 +1,7 @@
 //! Random faults from seeds. Safety must always hold, and progress must return when the faults end.
 
-use synod_sim::{
-    Api, Campaign, CampaignReport, Fault, NoTrace, PROTOCOLS, Situation, Situations, Span, Swarm,
-};
+use crate::effort::{either, protocol_of, reach};
+use synod_sim::{Api, Campaign, CampaignReport, Fault, NoTrace, Span, Swarm};
 
 fn campaign(nodes: u8, seeds: std::ops::Range<u64>) -> CampaignReport {
     run(&settings(nodes, None, seeds))
@@ -11,16 +10,17 @@ fn campaign(nodes: u8, seeds: std::ops::Range<u64>) -> CampaignReport {
 /// Runs scripts with the clients of `api`, and requires situations. The protocols take turns.
 ///
 /// `SYNOD_SEEDS=200` runs more seeds. `.ci/nightly` runs a long campaign, which requires all situations.
-pub(crate) fn with_api(api: Api, seeds: u64, required: &[&'static str]) {
-    let mut situations = Situations::default();
-    for seed in 0..std::env::var("SYNOD_SEEDS").map_or(seeds, |text| text.parse().expect("a number")) {
-        let protocol = PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned();
-        let swarm = Swarm { protocol, nodes: 3, ..Swarm::default() };
-        situations
-            .add(&run(&Campaign { apis: vec![api], ..Campaign::new(swarm, seed..seed + 1) }).situations);
-    }
-    let required: Vec<_> = required.iter().copied().map(Situation).collect();
-    assert_eq!(situations.missing(&required), [], "\n{situations}");
+pub(crate) fn with_api(api: Api, until: Span, seeds: std::ops::Range<u64>, required: &[&'static str]) {
+    reach(seeds, required, |seed| {
+        let swarm = Swarm { protocol: protocol_of(seed).to_owned(), nodes: 3, until, only: None };
+        synod_sim::service_swarm(seed, &swarm, &[api]).script
+    });
+}
+
+/// Returns the situations that a long campaign with the clients of `api` must reach.
+pub(crate) fn situations_of(api: Api) -> Vec<&'static str> {
+    let campaign = Campaign { apis: vec![api], ..Campaign::new(Swarm::default(), 0..0) };
+    campaign.situations().iter().map(|situation| situation.0).collect()
 }
 
 fn settings(nodes: u8, only: Option<Fault>, seeds: std::ops::Range<u64>) -> Campaign {
@@ -36,7 +36,7 @@ fn run(campaign: &Campaign) -> CampaignReport {
     report
 }
 
-/// `.ci/nightly` runs 1,000 seeds for each protocol.
+/// `.ci/nightly` runs 600 seeds for each protocol.
 #[test]
 #[ignore = "a long campaign"]
 fn five_members_keep_their_promises() {
@@ -70,8 +70,8 @@ fn three_members_keep_their_promises() {
 
 #[test]
 fn one_two_four_and_seven_members_keep_their_promises() {
-    for (nodes, seeds) in [(1, 2000..2008), (2, 2100..2108), (4, 2200..2208), (7, 2300..2306)] {
-        campaign(nodes, seeds);
+    for (nodes, first) in [(1, 2000), (2, 2100), (4, 2200), (7, 2300)] {
+        campaign(nodes, first..first + either(1, 8));
     }
 }
 

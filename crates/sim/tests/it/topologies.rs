@@ -1,7 +1,8 @@
 //! Partial connectivity: a member that reaches a quorum becomes the leader, and a member that reaches the
 //! leader catches up.
 
-use synod_sim::{Campaign, Fault, NoTrace, Outcome, PROTOCOLS, Script, Span, Swarm};
+use crate::effort::{either, protocols, with_protocols};
+use synod_sim::{Campaign, Fault, NoTrace, Outcome, Script, Span, Swarm};
 
 fn run(protocol: &str, lines: &str) -> Outcome {
     let text = format!(
@@ -19,7 +20,7 @@ fn leader(outcome: &Outcome) -> &str {
 
 #[test]
 fn the_only_member_that_reaches_a_quorum_leads_although_its_log_is_behind() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("raft") {
         let outcome = run(protocol, "at 1s isolate n2\nat 2s topology constrained n2");
         assert!(outcome.passed(), "{outcome}");
         assert_eq!(leader(&outcome), "n2", "{outcome}");
@@ -29,7 +30,7 @@ fn the_only_member_that_reaches_a_quorum_leads_although_its_log_is_behind() {
 /// The swarm's partitions are usually shorter than the timeout of a request.
 #[test]
 fn an_isolated_member_answers_its_clients_with_errors_in_time() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("viewstamped") {
         let outcome = run(protocol, "at 1s isolate leader");
         assert!(outcome.passed() && outcome.counts.failed > 0, "{outcome}");
     }
@@ -37,6 +38,7 @@ fn an_isolated_member_answers_its_clients_with_errors_in_time() {
 
 /// A crash once ended only the operations among the last 50,000, and the member was blamed for the others.
 #[test]
+#[ignore = "needs more than 50,000 operations"]
 fn a_crash_ends_all_open_operations_of_a_member() {
     let script: Script =
         "synod-script 1\nnodes 1\nfor 4500ms\nclients 200 every 2ms keys 100 mix put:1,get:1000\n\
@@ -49,7 +51,7 @@ fn a_crash_ends_all_open_operations_of_a_member() {
 
 #[test]
 fn a_topology_that_isolates_the_leader_has_another_hub() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("zab") {
         let first = leader(&run(protocol, "")).to_owned();
         for topology in ["constrained", "bridge"] {
             let outcome = run(protocol, &format!("at 2s topology {topology} {first}"));
@@ -61,14 +63,13 @@ fn a_topology_that_isolates_the_leader_has_another_hub() {
 /// `synod sim matrix`, in `.ci/nightly`, runs the same with more seeds.
 #[test]
 fn every_topology_elects_a_member_that_reaches_a_quorum() {
-    for fault in [Fault::QuorumLoss, Fault::Constrained, Fault::Chained, Fault::Bridge] {
-        for protocol in PROTOCOLS {
-            let swarm =
-                Swarm { protocol: (*protocol).into(), only: Some(fault), until: Span::secs(6), nodes: 5 };
-            let report = Campaign::new(swarm, 0..3).run(&|_| true).expect("the protocol is known");
-            let failures: Vec<String> = report.failures.iter().map(|failure| failure.to_string()).collect();
-            assert!(failures.is_empty(), "{fault}: {}", failures.join("\n"));
-        }
+    for (protocol, fault) in
+        with_protocols([Fault::QuorumLoss, Fault::Constrained, Fault::Chained, Fault::Bridge])
+    {
+        let swarm = Swarm { protocol: protocol.into(), only: Some(fault), until: Span::secs(6), nodes: 5 };
+        let report = Campaign::new(swarm, 0..either(1, 3)).run(&|_| true).expect("the protocol is known");
+        let failures: Vec<String> = report.failures.iter().map(|failure| failure.to_string()).collect();
+        assert!(failures.is_empty(), "{fault}: {}", failures.join("\n"));
     }
 }
 

@@ -1,14 +1,13 @@
 //! Clients that watch all keys, under random faults and after snapshots.
 
+use crate::effort::{either, protocols};
 use synod_sim::{NoTrace, Script, Span, Swarm};
-
-const PROTOCOLS: [&str; 4] = ["raft", "multi-paxos", "zab", "viewstamped"];
 
 #[test]
 fn watchers_miss_and_repeat_nothing_under_random_faults() {
-    for protocol in PROTOCOLS {
+    for protocol in protocols("zab") {
         let mut watched = 0;
-        for seed in 0..20 {
+        for seed in 0..either(3, 20) {
             let swarm = Swarm { protocol: protocol.into(), until: Span::secs(4), ..Swarm::default() };
             let script = Script { watchers: 5, ..synod_sim::swarm(seed, &swarm) };
             assert_eq!(script.to_string().parse(), Ok(script.clone()));
@@ -16,7 +15,7 @@ fn watchers_miss_and_repeat_nothing_under_random_faults() {
             assert!(outcome.passed(), "{outcome}");
             watched += outcome.counts.watched;
         }
-        assert!(watched > 1_000, "{protocol}: {watched}");
+        assert!(watched > either(50, 1_000), "{protocol}: {watched}");
     }
 }
 

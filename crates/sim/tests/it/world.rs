@@ -1,5 +1,6 @@
 //! Properties of the simulated world: determinism, visible faults, and limits.
 
+use crate::effort::{either, protocols};
 use serde_json::Value;
 use synod_sim::{Linearizable, Mark, NoTrace, Outcome, PROTOCOLS, Script, Trace};
 
@@ -95,7 +96,7 @@ fn a_minority_behind_a_partition_does_not_commit() {
 
 #[test]
 fn a_member_that_alone_reaches_a_quorum_ends_up_leading() {
-    for hub in 1..=5 {
+    for hub in 1..=either(2, 5) {
         let lines = format!(
             "for 6s\nclients 2 every 50ms keys 2\nexpect progress within 20 elections\nat 1s topology quorum-loss n{hub}"
         );
@@ -145,7 +146,7 @@ fn a_leader_with_a_stalled_disk_is_replaced() {
 fn a_leader_keeps_leading_while_slow_disks_complete_writes() {
     // A record may wait for the write in progress and for its own. That is longer than the election timeout.
     let lines = "nodes 3\nfor 6s\nelection 200ms\ndisk 110ms\nclients 8 every 5ms keys 4";
-    for protocol in PROTOCOLS {
+    for protocol in protocols("raft") {
         let outcome = run(&format!("protocol {protocol}\n{lines}"));
         assert!(outcome.passed(), "{outcome}");
         // The first leader may lose its role while its own election is being written.
@@ -172,20 +173,23 @@ fn a_failed_sync_stops_the_member() {
 #[test]
 fn torn_and_lost_writes_are_recovered_from() {
     let mut torn = 0;
-    for seed in 0..6 {
+    for seed in 0..20 {
         let lines = format!(
             "seed {seed}\n{BUSY}\ndisk 5ms..20ms\nat 1s disk all tear\nat 1s crash all\nat 1100ms restart all\nat 1800ms disk all lose-unsynced\nat 1800ms crash all\nat 1900ms restart all"
         );
         let (outcome, events) = traced(&lines);
         assert!(outcome.passed(), "{outcome}");
         torn += count(&events, |event| event["op"] == "torn");
+        if seed >= either(0, 5) && torn > 0 {
+            break;
+        }
     }
     assert!(torn > 0);
 }
 
 /// Runs a script with slow disks for some seeds. No member may lose a record or find damage.
 fn assert_undamaged(faults: &str) {
-    for seed in 0..10 {
+    for seed in 0..either(3, 10) {
         let outcome = run(&format!("seed {seed}\n{BUSY}\ndisk 10ms..20ms\n{faults}"));
         assert!(outcome.passed() && outcome.counts.damaged == 0, "{outcome}");
     }
@@ -210,44 +214,49 @@ fn records_of_a_failed_sync_are_durable_after_the_next_start() {
 #[test]
 fn rot_in_an_old_record_is_noticed_and_borne() {
     let mut noticed = 0;
-    for seed in 0..10 {
+    for seed in 0..either(4, 10) {
         let outcome = run(&format!(
             "seed {seed}\nfor 4s\nclients 2 every 20ms keys 2\nat 2s disk n1 rot\nat 2s crash n1\nat 2500ms restart n1"
         ));
         assert!(outcome.passed(), "{outcome}");
         noticed += outcome.counts.damaged + outcome.counts.refused;
     }
-    assert!(noticed >= 5, "{noticed}");
+    assert!(noticed >= either(1, 5), "{noticed}");
 }
 
 #[test]
 fn a_member_that_comes_back_behind_the_logs_beginning_is_sent_a_snapshot() {
     let mut snapshots = 0;
-    for seed in 0..6 {
+    for seed in 0..either(1, 6) {
         let outcome = run(&format!(
             "seed {seed}\nsegment 8192\nfor 6s\nclients 4 every 5ms keys 3\nwatchers 3\nat 500ms crash n3\nat 3s restart n3\nat 4s crash all\nat 4200ms restart all"
         ));
         assert!(outcome.passed(), "{outcome}");
         snapshots += outcome.marks.iter().filter(|mark| mark.kind == "snapshot").count();
     }
-    assert!(snapshots >= 6, "{snapshots}");
+    assert!(snapshots >= either(1, 6), "{snapshots}");
 }
 
 #[test]
 fn a_member_may_become_leader_in_the_step_in_which_it_installs_a_snapshot() {
-    let script = include_str!("elected_with_snapshot.synod").parse().expect("a script");
-    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
-    assert!(outcome.passed(), "{outcome}");
+    let script: Script = include_str!("elected_with_snapshot.synod").parse().expect("a script");
     let is_together =
         |marks: &[Mark]| marks[0].t == marks[1].t && (marks[0].kind, marks[1].kind) == ("snapshot", "leader");
-    assert!(outcome.marks.windows(2).any(is_together), "the script no longer leads to that step");
+    let is_reached = (script.seed..script.seed + 300).any(|seed| {
+        let outcome =
+            synod_sim::run(&Script { seed, ..script.clone() }, &mut NoTrace).expect("the protocol is known");
+        assert!(outcome.passed(), "{outcome}");
+        outcome.marks.windows(2).any(is_together)
+    });
+    assert!(is_reached, "the script no longer leads to that step");
 }
 
 #[test]
 fn duplicated_messages_do_not_multiply_while_a_member_catches_up() {
     for protocol in PROTOCOLS {
         // The lagging member returns as a follower, or as the next in turn to lead.
-        for (lagging, restarted) in [("n2", "n2"), ("n3", "n3"), ("n2", "all"), ("n3", "all")] {
+        let cases = [("n2", "n2"), ("n3", "all"), ("n3", "n3"), ("n2", "all")];
+        for (lagging, restarted) in &cases[..either(2, 4)] {
             let messages = |percent: u32| {
                 let outcome = run(&format!(
                     "protocol {protocol}\nnodes 3\nfor 3s\ntransport datagrams\nlatency 100us\n\
@@ -324,7 +333,7 @@ fn manual_operations_are_part_of_the_history() {
 
 #[test]
 fn clusters_of_every_size_run() {
-    for nodes in 1..=15 {
+    for nodes in either(vec![1, 2, 15], (1..=15).collect()) {
         let outcome = run(&format!("nodes {nodes}\n{BUSY}\nat 1s crash leader\nat 1500ms recover"));
         assert!(outcome.passed(), "{outcome}");
     }

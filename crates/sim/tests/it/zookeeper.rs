@@ -1,32 +1,37 @@
 //! ZooKeeper's service under random faults.
 
-use synod_sim::{Api, Campaign, NoTrace, PROTOCOLS, Situation, Situations, Span, Swarm};
+use crate::effort::{either, protocol_of, reach, seeds};
+use crate::swarm::{situations_of, with_api};
+use synod_sim::{Api, Script, Span};
 
 #[test]
 fn zookeeper_keeps_its_order_watches_and_sessions_with_each_protocol() {
-    let mut reached = Situations::default();
-    let mut listed = Vec::new();
-    for (protocol, first) in PROTOCOLS.iter().zip((0..).step_by(10)) {
-        let swarm = Swarm { protocol: (*protocol).into(), nodes: 3, until: Span::secs(5), only: None };
-        let campaign = Campaign { apis: vec![Api::ZooKeeper], ..Campaign::new(swarm, first..first + 5) };
-        let report = campaign.run(&|_| true).expect("the protocol is known");
-        assert!(report.failures.is_empty(), "{}", report.failures[0]);
-        reached.add(&report.situations);
-        listed = campaign.situations();
-    }
-    assert_eq!(reached.missing(&listed), []);
+    let common =
+        vec!["read followed a sync", "session moved to another member", "expiry of a session deleted nodes"];
+    let required = either(common, situations_of(Api::ZooKeeper));
+    with_api(Api::ZooKeeper, Span::secs(5), seeds(4, 20), &required);
+}
+
+#[test]
+fn a_member_that_is_cut_off_closes_its_connections_and_later_learns_the_outcomes_of_their_writes() {
+    reach(seeds(1, 12), &["member without a leader closed a connection"], |seed| {
+        let script = format!(
+            "synod-script 1\nprotocol {}\nnodes 3\nseed {seed}\nfor 3s\nelection 50ms\nheartbeat 15ms\n\
+             api zookeeper\nsettle 1m\nat 700ms isolate leader",
+            protocol_of(seed)
+        );
+        script.parse().expect("it parses")
+    });
 }
 
 #[test]
 fn users_run_beside_every_api() {
     let script = "synod-script 1\nnodes 3\nfor 3s\nusers 2\napi locks consul zookeeper keyspaces\nsettle 1m";
-    let outcome =
-        synod_sim::run(&script.parse().expect("it parses"), &mut NoTrace).expect("the protocol is known");
-    assert!(outcome.passed(), "{outcome}");
+    let script: Script = script.parse().expect("it parses");
     let expected = [
         "request denied after a revocation",
         "client of ZooKeeper refused without a valid login",
         "saga done",
     ];
-    assert_eq!(outcome.situations.missing(&expected.map(Situation)), []);
+    reach(1..2, &expected, |seed| Script { seed, ..script.clone() });
 }

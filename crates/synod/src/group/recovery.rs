@@ -1,23 +1,34 @@
-//! `synod group recovery` and `synod group decide`.
+//! `synod group recovery` and `synod group resolve`.
 
 use super::report;
+use crate::txn;
 use clap::Args;
 use http::Method;
 use synod_api::groups::Span;
-use synod_api::recovery::{AffectedTransaction, DecideTransaction, Recovery, RecoveryReport, RecoveryState};
+use synod_api::recovery::{
+    AffectedKey, AffectedTransaction, DecideTransaction, OrphanedTransaction, Recovery, RecoveryReport,
+    RecoveryState,
+};
 use synod_api::transactions::Decision;
 use synod_cli::api;
 use synod_cli::arguments::Cluster;
 use synod_cli::failure::Done;
 
-/// Options of `synod group decide`.
+/// Options of `synod group resolve`.
 #[derive(Args, Debug)]
-pub struct GroupDecide {
+#[command(group(clap::ArgGroup::new("decision").required(true)))]
+pub struct GroupResolve {
     /// Id of the transaction, as in `synod group recovery`
     pub id: String,
-    /// Final outcome for all participants that wait for it
-    #[arg(value_name = "commit|abort")]
-    pub decision: Decision,
+    /// Commit it at all participants that are waiting for the outcome
+    #[arg(long, group = "decision")]
+    pub commit: bool,
+    /// Abort it at all participants that are waiting for the outcome
+    #[arg(long, group = "decision")]
+    pub abort: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
     #[command(flatten)]
     pub cluster: Cluster,
 }
@@ -35,13 +46,24 @@ pub fn show(cluster: &Cluster) -> Done {
     let mut lines = vec![format!("Group {} {state}", recovery.group)];
     lines.extend(section("It waits for:", recovery.waits_for.iter().cloned()));
     lines.extend(recovery.report.iter().flat_map(losses));
+    lines.extend(section(
+        "Unknown outcome, locked until `synod group resolve`. Another system may have committed its part:",
+        recovery.orphans.iter().map(orphan),
+    ));
     report(cluster, &recovery, &lines.join("\n"))
 }
 
-pub fn decide(GroupDecide { id, decision, cluster }: &GroupDecide) -> Done {
-    let request = DecideTransaction { transaction: id.clone(), decision: *decision };
+pub fn resolve(GroupResolve { id, commit, abort, yes, cluster }: &GroupResolve) -> Done {
+    assert_ne!(commit, abort, "clap requires exactly one");
+    let decision = if *commit { Decision::Commit } else { Decision::Abort };
+    if !yes {
+        eprintln!("Warning: this {decision}s {id} and cannot be undone. Read `synod group recovery` first.");
+        txn::confirm(id)?;
+    }
+
+    let request = DecideTransaction { transaction: id.clone(), decision };
     let recovery: Recovery = api::send(cluster, Method::POST, "/v1/recovery/decisions", &request)?;
-    report(cluster, &recovery, &format!("{id}: {decision}. Its participants learn that within seconds"))
+    report(cluster, &recovery, &format!("Resolved transaction {id}: {decision}."))
 }
 
 fn losses(report: &RecoveryReport) -> Vec<String> {
@@ -66,17 +88,19 @@ fn losses(report: &RecoveryReport) -> Vec<String> {
         ),
         section("Committed, and completed after the recovery:", transactions(Some(Decision::Commit), true)),
         section(
-            "Unknown outcome, locked until `synod group decide`. All participants can commit:",
+            "Unknown outcome, locked until `synod group resolve`. All participants can commit:",
             transactions(None, true),
         ),
         section(
-            "Unknown outcome, locked until `synod group decide`. A commit may be half applied:",
+            "Unknown outcome, locked until `synod group resolve`. A commit may be half applied:",
             transactions(None, false),
         ),
     ];
     let others = match report.exhaustive {
         true => "\nNo other transaction between groups is half applied.",
-        false => "\nOther transactions on these ranges may be half applied too: see docs/group-recovery.md.",
+        false => {
+            "\nOther transactions on these ranges may be half applied too: see docs/how-to/group-recovery.md."
+        }
     };
     sections.into_iter().flatten().chain([others.to_owned()]).collect()
 }
@@ -95,6 +119,17 @@ fn span(Span { keyspace, start, end }: &Span) -> String {
 }
 
 fn transaction(affected: &AffectedTransaction) -> String {
-    let keys: Vec<String> = affected.keys.iter().map(|it| format!("{} {:?}", it.keyspace, it.key)).collect();
-    format!("{}  {}", affected.transaction, keys.join(", "))
+    format!("{}  {}", affected.transaction, keys(&affected.keys))
+}
+
+fn orphan(orphan: &OrphanedTransaction) -> String {
+    let participants = orphan.participants.join(", ");
+    format!("{}  prepared at {participants}  {}", orphan.transaction, keys(&orphan.keys))
+        .trim_end()
+        .to_owned()
+}
+
+fn keys(keys: &[AffectedKey]) -> String {
+    let shown: Vec<String> = keys.iter().map(|it| format!("{} {:?}", it.keyspace, it.key)).collect();
+    shown.join(", ")
 }

@@ -32,7 +32,8 @@ Examples:
   # Only the nodes of one application
   synod import zookeeper 127.0.0.1:2181/kafka
   # With ACLs, as ZooKeeper's super user
-  synod import zookeeper 127.0.0.1:2181 --digest super --password-file super.txt
+  synod import zookeeper 127.0.0.1:2181 --digest-user super \\
+      --password-file super.txt
 
 First stop the clients that use these nodes. With a path, other applications
 can keep running on both sides, and the subtree appears when it is verified.
@@ -45,7 +46,7 @@ Exit codes:
   0  the copy is complete and verified
   1  the source has changed, a node is unreadable, or the cluster has refused
   2  the options are invalid
-  3  the source or the cluster did not answer";
+  3  the source or the cluster did not respond";
 
 /// Size of the nodes in one log entry in bytes, unless a single node is larger.
 const STEP_BYTES_MAX: usize = 128 << 10;
@@ -65,16 +66,15 @@ pub enum ImportCommand {
 /// Options of `synod import zookeeper`.
 #[derive(Args, Debug)]
 pub struct ImportZooKeeper {
-    /// Client port of one ZooKeeper server, and the path of the subtree. With https:// before it, the options
-    /// for TLS apply
+    /// Address of one ZooKeeper server, and the path of the subtree. Prefix it with https:// for TLS
     #[arg(value_name = "HOST:PORT[/PATH]")]
     pub source: String,
-    /// User of the scheme `digest` at the source, who may read all nodes and their ACLs
+    /// User for a `digest` login at the source. It must be able to read all nodes and their ACLs
     #[arg(long, value_name = "NAME")]
-    pub digest: Option<String>,
-    /// The same for a login with SASL DIGEST-MD5
-    #[arg(long, value_name = "NAME", conflicts_with = "digest")]
-    pub sasl: Option<String>,
+    pub digest_user: Option<String>,
+    /// User for a SASL DIGEST-MD5 login at the source
+    #[arg(long, value_name = "NAME", conflicts_with = "digest_user")]
+    pub sasl_user: Option<String>,
     #[command(flatten)]
     pub password: PasswordSource,
     #[command(flatten)]
@@ -86,12 +86,12 @@ pub fn run(ImportCommand::ZooKeeper(options): &ImportCommand) -> Done {
     let address = options.source[..options.source.len() - path.len()].trim_end_matches('/');
     let root = format!("/{}", path.trim_end_matches('/'));
     let password = options.password.read().map_err(|error| Failure::Usage(error.to_string()))?;
-    let login = match (options.digest.as_deref(), options.sasl.as_deref(), password) {
+    let login = match (options.digest_user.as_deref(), options.sasl_user.as_deref(), password) {
         (None, None, None) => Login::Anonymous,
         (Some(user), _, Some(password)) => Login::Digest { user, password },
         (_, Some(user), Some(password)) => Login::Sasl { user, password },
         _ => {
-            let text = "Use --digest or --sasl together with --password-file or --password-env.";
+            let text = "Use --digest-user or --sasl-user together with --password-file or --password-env.";
             return Err(Failure::Usage(text.into()));
         }
     };
@@ -119,7 +119,7 @@ pub fn run(ImportCommand::ZooKeeper(options): &ImportCommand) -> Done {
     let warnings = [
         (ephemerals, "Ephemeral nodes, which are left out", "Their clients may still use the source."),
         (system, "Nodes below /zookeeper, which are left out", "Quotas do not apply here."),
-        (sasl_acls, "Nodes whose ACL has the scheme sasl", "Their users need `synod user add --sasl`."),
+        (sasl_acls, "Nodes whose ACL has the scheme sasl", "Their users need `synod user create --sasl`."),
         (
             foreign_acls,
             "Nodes whose ACL has an unsupported scheme",
@@ -181,8 +181,7 @@ impl Import<'_> {
         let found = self.read_copy().await?;
         if found != expected {
             return Err(Failure::No(format!(
-                "The copy of {} nodes differs from the source's {}. Check the cluster with `synod verify \
-                 --cluster`.",
+                "The copy of {} nodes differs from the source's {}. Check the cluster with `synod verify`.",
                 found.count, expected.count
             )));
         }

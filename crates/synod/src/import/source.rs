@@ -173,7 +173,7 @@ pub(super) fn changed(what: &str) -> Failure {
 fn unreadable(path: &str, why: impl Display) -> Failure {
     Failure::No(format!(
         "Cannot read {path} at the source: {why}. Log in as its owner or as ZooKeeper's super user, with \
-         --digest or --sasl."
+         --digest-user or --sasl-user."
     ))
 }
 

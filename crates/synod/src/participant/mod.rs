@@ -2,6 +2,7 @@
 
 mod test;
 
+use crate::table;
 use clap::{Args, Subcommand};
 use http::Method;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ Examples:
   synod participant add ledger --password-env LEDGER_PASSWORD \\
       --postgres postgres://synod@127.0.0.1:5432/ledger
   # A keyspace of another cluster
-  synod participant add bank3 --cluster 127.0.0.1:2679 --keyspace bank3
+  synod participant add bank3 --remote-cluster 127.0.0.1:2679 --keyspace bank3
   # An HTTP service for sagas. With --two-phase, it takes part in transactions too
   synod participant add shop --http http://127.0.0.1:8080/saga
   synod participant list
@@ -31,13 +32,13 @@ of its options.";
 /// Subcommands of `synod participant`.
 #[derive(Subcommand, Debug)]
 pub enum ParticipantCommand {
-    /// Register an external system under a name
+    /// Add an external participant, or update its address and credentials
     Add(Box<ParticipantAdd>),
     /// List the external participants
     List(Cluster),
     /// Remove an external participant that no open transaction needs
     Remove(ParticipantRemove),
-    /// Check that an HTTP service tolerates repeated, late and concurrent requests; needs no cluster
+    /// Test, without a cluster, that an HTTP service tolerates duplicate, late and concurrent requests
     #[command(after_help = test::HELP)]
     Test(test::ParticipantTest),
 }
@@ -51,32 +52,26 @@ pub struct ParticipantAdd {
     /// PostgreSQL database that allows prepared transactions: postgres://USER@HOST/DATABASE
     #[arg(long, group = "kind", value_name = "URL")]
     pub postgres: Option<String>,
-    /// Client addresses of another Synod cluster
-    #[arg(
-        long = "cluster",
-        group = "kind",
-        value_name = "ENDPOINTS",
-        value_delimiter = ',',
-        requires = "keyspace"
-    )]
-    pub other: Vec<String>,
-    /// Keyspace of the other cluster
-    #[arg(long, requires = "other")]
+    /// Client addresses of a remote Synod cluster, separated by commas
+    #[arg(long, group = "kind", value_name = "HOST:PORT", value_delimiter = ',', requires = "keyspace")]
+    pub remote_cluster: Vec<String>,
+    /// Keyspace in the remote cluster
+    #[arg(long, value_name = "NAME", requires = "remote_cluster")]
     pub keyspace: Option<String>,
-    /// HTTP service that recognises a repeated request by its Idempotency-Key
+    /// HTTP service that deduplicates requests by their Idempotency-Key
     #[arg(long, group = "kind", value_name = "URL")]
     pub http: Option<String>,
-    /// Let the service take part in two-phase commit too
+    /// Use the service in two-phase commit as well as in sagas
     #[arg(long, requires = "http")]
     pub two_phase: bool,
     #[command(flatten)]
     pub service: ServiceCredentials,
-    /// User of the other cluster, if it checks permissions
-    #[arg(long, value_name = "NAME", requires = "other")]
-    pub cluster_user: Option<String>,
+    /// User in the remote cluster, if it has authentication enabled
+    #[arg(long, value_name = "NAME", requires = "remote_cluster")]
+    pub remote_user: Option<String>,
     #[command(flatten)]
     pub password: PasswordSource,
-    /// Show the member's certificate to this participant if it asks for one
+    /// Present the member's certificate if this participant requests mTLS
     #[arg(long)]
     pub member_certificate: bool,
     #[command(flatten)]
@@ -86,13 +81,13 @@ pub struct ParticipantAdd {
 /// Credentials for an HTTP service.
 #[derive(Args, Debug)]
 pub struct ServiceCredentials {
-    /// Header of every request to the service, with its value in a variable; may be repeated
+    /// Header to send with every request, and the environment variable with its value; can be repeated
     #[arg(long, value_name = "HEADER=VARIABLE")]
     pub header_env: Vec<String>,
     /// Client certificate for the service, in PEM format
     #[arg(long, value_name = "FILE", requires = "service_key")]
     pub service_cert: Option<PathBuf>,
-    /// Private key of that certificate
+    /// Private key of --service-cert
     #[arg(long, value_name = "FILE", requires = "service_cert")]
     pub service_key: Option<PathBuf>,
 }
@@ -124,7 +119,7 @@ impl ServiceCredentials {
 pub struct ParticipantRemove {
     /// Name of the participant
     pub name: String,
-    /// Also remove an unreachable database or service. Aborted transactions may stay prepared in it
+    /// Remove the participant even if it is unreachable. Aborted transactions may stay prepared there
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
@@ -146,7 +141,7 @@ fn add(options: &ParticipantAdd) -> Done {
     let answer = api::send(&options.cluster, Method::PUT, &path, &form)?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("{} is registered: {}", options.name, described(&answer)),
+        false => println!("Added participant {}: {}.", options.name, described(&answer)),
     }
     Ok(())
 }
@@ -161,9 +156,7 @@ fn list(cluster: &Cluster) -> Done {
     if all.is_empty() {
         println!("There are no external participants. `synod participant add` registers one.");
     }
-    for one in all {
-        println!("{:<16} {}", one.name, described(one));
-    }
+    table::print(["name", "system"], all.iter().map(|one| [one.name.clone(), described(one)]));
     Ok(())
 }
 
@@ -172,7 +165,7 @@ fn remove(options: &ParticipantRemove) -> Done {
     let answer: Participant = api::call(&options.cluster, Method::DELETE, &path)?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("{} is removed", options.name),
+        false => println!("Removed participant {}.", options.name),
     }
     Ok(())
 }
@@ -202,12 +195,12 @@ fn form(options: &ParticipantAdd) -> Result<Registration, String> {
         return Ok(Registration::Postgres { url, member_certificate, identity: String::new() });
     }
 
-    if password.is_some() != options.cluster_user.is_some() {
+    if password.is_some() != options.remote_user.is_some() {
         return Err(
-            "A login at another cluster needs --cluster-user, and --password-env or --password-file.".into(),
+            "A login at another cluster needs --remote-user, and --password-env or --password-file.".into()
         );
     }
-    let endpoints = options.other.iter().map(|endpoint| match endpoint.contains("://") {
+    let endpoints = options.remote_cluster.iter().map(|endpoint| match endpoint.contains("://") {
         true => endpoint.clone(),
         false => format!("http://{endpoint}"),
     });
@@ -215,7 +208,7 @@ fn form(options: &ParticipantAdd) -> Result<Registration, String> {
         endpoints: endpoints.collect(),
         keyspace: options.keyspace.clone().unwrap_or_default(),
         found: None,
-        user: options.cluster_user.clone(),
+        user: options.remote_user.clone(),
         password,
         reply_token: String::new(),
         member_certificate,

@@ -121,9 +121,9 @@ pub fn run(options: &ParticipantTest) -> Done {
     }
     match results.iter().filter(|(_, broken)| broken.is_some()).count() {
         0 => Ok(()),
-        count => {
-            Err(Failure::No(format!("Broken rules: {count}. See \"HTTP services\" in docs/transactions.md.")))
-        }
+        count => Err(Failure::No(format!(
+            "Broken rules: {count}. The rules are in docs/reference/participants.md."
+        ))),
     }
 }
 

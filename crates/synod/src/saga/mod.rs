@@ -4,7 +4,7 @@ mod parameters;
 mod plan;
 
 use crate::keys::Fencing;
-use crate::{ops, txn};
+use crate::{ops, table, txn};
 use clap::{Args, Subcommand};
 use http::Method;
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_api::sagas::{
-    ResolveStep, Saga, SagaAccepted, SagaEvent, SagaPage, SagaRequest, SagaState, StepState, Work,
+    ResolveStep, Saga, SagaAccepted, SagaEvent, SagaPage, SagaRequest, SagaState, StepState, StepStatus, Work,
 };
 use synod_cli::api::{self, print_json, segment};
 use synod_cli::arguments::Cluster;
@@ -26,8 +26,8 @@ Examples:
   # Report errors in the file, without a cluster
   synod saga check examples/transfer.toml
   # Create its accounts, and run it
-  synod keyspace create bank1 --model linearizable
-  synod keyspace create bank2 --model linearizable
+  synod keyspace create bank1 --consistency linearizable
+  synod keyspace create bank2 --consistency linearizable
   synod txn run --at bank1 'put ann 500' --at bank2 'put bob 0'
   synod saga run examples/transfer.toml --wait
   # With another value for one of the file's parameters
@@ -36,11 +36,14 @@ Examples:
   synod saga show s1
   # Compensate the steps that are done
   synod saga cancel s1
-  # Continue with a step that waits for a person
-  synod saga resume s1 --step ship
-  # Find sagas that need an operator, and end a step whose service is lost
+  # Start a step that has `waits-for-person`
+  synod saga approve s1 --step ship
+  # Retry a stuck step once its service is repaired, or resolve it manually
   synod saga list --state stuck
-  synod saga resolve s1 --step ship --done --yes";
+  synod saga retry s1
+  synod saga resolve s1 --step ship --done --yes
+  # Let a saga continue after the cluster was restored from a backup
+  synod saga resume s1";
 
 /// Maximum number of sagas that one request lists.
 const PAGE_MAX: usize = 1_000;
@@ -51,22 +54,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time without contact to the cluster while waiting for a saga.
 const UNSEEN_MAX: Duration = Duration::from_secs(30);
 
+const RESUME_ADVICE: &str = "Let the saga go forward only if no service has compensated one of its steps.";
+
 /// Subcommands of `synod saga`.
 #[derive(Subcommand, Debug)]
 pub enum SagaCommand {
-    /// Run the saga in a file
+    /// Run a saga from a file
     Run(SagaRun),
-    /// Check the saga in a file without a cluster
+    /// Check a saga's file for errors, without a cluster
     Check(SagaCheck),
     /// List sagas, newest first
     List(SagaList),
     /// Show the steps of a saga, their failed attempts, and interventions
     Show(SagaName),
-    /// Compensate the completed steps of a saga; refused once its pivot, the point of no return, has started
-    Cancel(SagaCancel),
-    /// Continue a restored saga or a step that waits for a person, or retry an unfinished step at once
-    Resume(SagaResume),
-    /// End an unfinished action or compensation without its service; this can lose money
+    /// Cancel a saga and compensate its completed steps, unless its pivot (the point of no return) has
+    /// started
+    Cancel(SagaDecision),
+    /// Start a step that waits for approval
+    Approve(SagaStep),
+    /// Retry a stuck or failing step now
+    Retry(SagaStep),
+    /// Resume a saga after a restore or a recovery
+    Resume(SagaDecision),
+    /// Resolve a step manually without contacting its service, which can leave data inconsistent
     Resolve(SagaResolve),
 }
 
@@ -75,13 +85,13 @@ pub enum SagaCommand {
 pub struct SagaRun {
     /// TOML file with the saga
     pub file: PathBuf,
-    /// Wait until the saga ends or waits for a person
+    /// Wait until the saga finishes, needs approval or is stuck
     #[arg(long)]
     pub wait: bool,
-    /// Value of one of the file's parameters; may be repeated
+    /// Set one of the file's parameters; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// Key of the saga; a repetition gets the first saga [default: a random one]
+    /// Key that makes the command safe to retry: a retry returns the first saga [default: random]
     #[arg(long, value_name = "KEY", value_parser = txn::idempotency_key)]
     pub idempotency_key: Option<String>,
     #[command(flatten)]
@@ -98,7 +108,7 @@ pub struct SagaCheck {
     /// Print the saga as the API's JSON
     #[arg(long)]
     pub json: bool,
-    /// Value of one of the file's parameters; may be repeated
+    /// Set one of the file's parameters; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
 }
@@ -106,23 +116,23 @@ pub struct SagaCheck {
 /// Options of `synod saga list`.
 #[derive(Args, Debug)]
 pub struct SagaList {
-    /// Only sagas in this state; `stuck` ones need an operator
+    /// List only sagas in this state. A `stuck` saga needs an operator
     #[arg(long, value_parser = SAGA_FILTERS)]
     pub state: Option<String>,
-    /// Only sagas with this name
+    /// List only sagas with this name
     #[arg(long)]
     pub name: Option<String>,
-    /// Only sagas with a step at this keyspace or service
+    /// List only sagas with a step at this keyspace or service
     #[arg(long, value_name = "NAME")]
     pub service: Option<String>,
-    /// Only sagas that this user has started
+    /// List only sagas started by this user
     #[arg(long, value_name = "USER")]
     pub started_by: Option<String>,
-    /// Only sagas older than this one
+    /// List only sagas older than this one
     #[arg(long, value_name = "SAGA")]
     pub after: Option<String>,
     /// Maximum number of sagas
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "NUMBER", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
     #[command(flatten)]
     pub cluster: Cluster,
@@ -132,21 +142,21 @@ pub struct SagaList {
 #[derive(Args, Debug)]
 #[command(group(clap::ArgGroup::new("result").required(true)))]
 pub struct SagaResolve {
-    /// Name of the saga, as in s1
+    /// Id of the saga, such as s1
     pub id: String,
     /// Step to resolve
     #[arg(long)]
     pub step: String,
-    /// The action has taken effect: continue the saga
+    /// Record that the action took effect, and continue the saga
     #[arg(long, group = "result")]
     pub done: bool,
-    /// The step has no effect, and never will: compensate the other steps
+    /// Record that the step has no effect and never will, and compensate the other steps
     #[arg(long, group = "result")]
     pub undone: bool,
     /// Output of the step for later steps
     #[arg(long, value_name = "JSON", conflicts_with = "undone", value_parser = str::parse::<Value>)]
     pub output: Option<Value>,
-    /// Resolve without asking for confirmation
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
@@ -156,16 +166,16 @@ pub struct SagaResolve {
 /// Name of a saga.
 #[derive(Args, Debug)]
 pub struct SagaName {
-    /// Name of the saga, as in s1
+    /// Id of the saga, such as s1
     pub id: String,
     #[command(flatten)]
     pub cluster: Cluster,
 }
 
-/// Options of `synod saga cancel`.
+/// Options of `synod saga cancel` and `synod saga resume`.
 #[derive(Args, Debug)]
-pub struct SagaCancel {
-    /// Name of the saga, as in s1
+pub struct SagaDecision {
+    /// Id of the saga, such as s1
     pub id: String,
     /// Do not ask for confirmation if the saga was restored from a backup
     #[arg(long)]
@@ -174,12 +184,12 @@ pub struct SagaCancel {
     pub cluster: Cluster,
 }
 
-/// Options of `synod saga resume`.
+/// Options of `synod saga approve` and `synod saga retry`.
 #[derive(Args, Debug)]
-pub struct SagaResume {
-    /// Name of the saga, as in s1
+pub struct SagaStep {
+    /// Id of the saga, such as s1
     pub id: String,
-    /// Step to continue with [default: the one that waits, unless the saga is paused after a restore]
+    /// Name of the step [default: the only one to which the command applies]
     #[arg(long)]
     pub step: Option<String>,
     /// Do not ask for confirmation if the saga was restored from a backup
@@ -189,6 +199,14 @@ pub struct SagaResume {
     pub cluster: Cluster,
 }
 
+/// Reason for sending a step's request now. The API has one route for both, but a retry must never start a
+/// step that nobody has approved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StepAction {
+    Approve,
+    Retry,
+}
+
 pub fn run(command: &SagaCommand) -> Done {
     match command {
         SagaCommand::Run(options) => begin(options),
@@ -196,6 +214,8 @@ pub fn run(command: &SagaCommand) -> Done {
         SagaCommand::List(options) => list(options),
         SagaCommand::Show(options) => show(options),
         SagaCommand::Cancel(options) => cancel(options),
+        SagaCommand::Approve(options) => continue_step(options, StepAction::Approve),
+        SagaCommand::Retry(options) => continue_step(options, StepAction::Retry),
         SagaCommand::Resume(options) => resume(options),
         SagaCommand::Resolve(options) => resolve(options),
     }
@@ -235,7 +255,7 @@ fn check(options: &SagaCheck) -> Done {
             false => format!("after {}", after.join(", ")),
         };
         let pivot = if step.pivot { ", pivot: no compensation after this step" } else { "" };
-        let person = if step.waits_for_person { ", waits for a person" } else { "" };
+        let person = if step.waits_for_person { ", waits for approval" } else { "" };
         println!("  {:<27} {order}{person}{pivot}", "");
     }
     Ok(())
@@ -258,7 +278,7 @@ fn begin(options: &SagaRun) -> Done {
     if !options.wait {
         match cluster.json {
             true => print_json(&answer),
-            false => println!("{id} has started. `synod saga show {id}` shows its progress."),
+            false => println!("Started saga {id}. `synod saga show {id}` shows its progress."),
         }
         return Ok(());
     }
@@ -269,11 +289,11 @@ fn begin(options: &SagaRun) -> Done {
     }
     match saga.state {
         SagaState::Done => Ok(()),
-        SagaState::Paused => {
-            Err(Failure::No(format!("{id} waits for a person. Continue with `synod saga resume {id}`.")))
+        SagaState::Paused if !saga.stuck => {
+            Err(Failure::No(format!("{id} waits for approval. Continue with `synod saga approve {id}`.")))
         }
-        SagaState::Running | SagaState::Compensating => {
-            Err(Failure::No(format!("{id} is stuck, and is still retried. See `synod saga resolve --help`.")))
+        SagaState::Paused | SagaState::Running | SagaState::Compensating => {
+            Err(Failure::No(format!("{id} is stuck. `synod saga --help` shows how to continue.")))
         }
         SagaState::Compensated => {
             Err(Failure::No(format!("{id} failed. Its completed steps were compensated.")))
@@ -327,15 +347,11 @@ fn list(options: &SagaList) -> Done {
     if all.is_empty() {
         println!("There are no such sagas. `synod saga run FILE` starts one.");
     }
-    for saga in &all {
-        println!(
-            "{:<8} {:<20} {:<13} {}",
-            saga.saga,
-            saga.name,
-            saga.state,
-            saga.why.as_deref().unwrap_or_default()
-        );
-    }
+    let rows = all.iter().map(|saga| {
+        let reason = saga.why.clone().unwrap_or_default();
+        [saga.saga.clone(), saga.name.clone(), state_name(saga).to_owned(), reason]
+    });
+    table::print(["saga", "name", "state", "reason"], rows);
     after
         .into_iter()
         .for_each(|after| eprintln!("There may be more: repeat the command with --after {after}."));
@@ -351,9 +367,14 @@ fn show(options: &SagaName) -> Done {
     Ok(())
 }
 
+/// Returns the state as the console shows it: a saga that needs an operator is stuck.
+fn state_name(saga: &Saga) -> &'static str {
+    if saga.stuck { "stuck" } else { saga.state.name() }
+}
+
 /// Formats a saga with one line per step.
 fn drawn(saga: &Saga) -> String {
-    let mut out = format!("{}  {}  {}", saga.saga, saga.name, saga.state);
+    let mut out = format!("{}  {}  {}", saga.saga, saga.name, state_name(saga));
     if let Some(why) = &saga.why {
         let _ = write!(out, ": {why}");
     }
@@ -415,11 +436,11 @@ fn confirm_restored(saga: &Saga, advice: &str, is_confirmed: bool) -> Done {
     if !saga.restored {
         return Ok(());
     }
-    eprintln!("{}\nWARNING: steps may have run or been compensated after the backup.\n{advice}", drawn(saga));
+    eprintln!("{}\nWarning: steps may have run or been compensated after the backup.\n{advice}", drawn(saga));
     if is_confirmed { Ok(()) } else { txn::confirm(&saga.saga) }
 }
 
-fn cancel(options: &SagaCancel) -> Done {
+fn cancel(options: &SagaDecision) -> Done {
     let advice = "Cancel the saga only if no service has executed its pivot, which cannot be compensated.";
     confirm_restored(&fetch(&options.cluster, &options.id)?, advice, options.yes)?;
 
@@ -427,31 +448,35 @@ fn cancel(options: &SagaCancel) -> Done {
     let answer: SagaAccepted = api::call(&options.cluster, Method::POST, &path)?;
     match options.cluster.json {
         true => print_json(&answer),
-        false => println!("{0} is being compensated. `synod saga show {0}` shows its progress.", options.id),
+        false => println!("Cancelled saga {0}. `synod saga show {0}` shows its compensation.", options.id),
     }
     Ok(())
 }
 
-fn resume(options: &SagaResume) -> Done {
-    let saga = fetch(&options.cluster, &options.id)?;
-    let advice = "Let the saga go forward only if no service has compensated one of its steps.";
-    confirm_restored(&saga, advice, options.yes)?;
+fn continue_step(SagaStep { id, step, yes, cluster }: &SagaStep, action: StepAction) -> Done {
+    let saga = fetch(cluster, id)?;
+    let step = select_step(&saga, step.as_deref(), action).map_err(Failure::No)?;
+    confirm_restored(&saga, RESUME_ADVICE, *yes)?;
 
-    let step = match &options.step {
-        Some(step) => step.clone(),
-        None if saga.restored => return resume_restored(options, &saga),
-        None => waiting(&saga).map_err(Failure::No)?,
-    };
-    let path = format!("/v1/sagas/{}/steps/{}/resume", segment(&options.id), segment(&step));
-    let answer: SagaAccepted = api::call(&options.cluster, Method::POST, &path)?;
-    match options.cluster.json {
-        true => print_json(&answer),
-        false => println!("{} continues with {step}", options.id),
+    let path = format!("/v1/sagas/{}/steps/{}/resume", segment(id), segment(step));
+    let answer: SagaAccepted = api::call(cluster, Method::POST, &path)?;
+    match action {
+        _ if cluster.json => print_json(&answer),
+        StepAction::Approve => println!("Approved step {step} of saga {id}."),
+        StepAction::Retry => println!("Retried step {step}. `synod saga show {id}` shows the result."),
     }
     Ok(())
 }
 
-fn resume_restored(SagaResume { id, cluster, .. }: &SagaResume, saga: &Saga) -> Done {
+fn resume(SagaDecision { id, yes, cluster }: &SagaDecision) -> Done {
+    let saga = fetch(cluster, id)?;
+    if !saga.restored {
+        return Err(Failure::No(format!(
+            "{id} is not suspended by a restore. Use `synod saga approve` or `synod saga retry`."
+        )));
+    }
+    confirm_restored(&saga, RESUME_ADVICE, *yes)?;
+
     let answer: SagaAccepted =
         api::call(cluster, Method::POST, &format!("/v1/sagas/{}/resume", segment(id)))?;
     if cluster.json {
@@ -459,12 +484,9 @@ fn resume_restored(SagaResume { id, cluster, .. }: &SagaResume, saga: &Saga) -> 
         return Ok(());
     }
 
-    println!("{id} is resumed.");
-    for step in saga.steps.iter().filter(|step| step.state == StepState::Paused) {
-        let name = &step.name;
-        println!(
-            "{name} still waits for a person: `synod saga resume {id} --step {name}` continues with it."
-        );
+    println!("Resumed saga {id}.");
+    for name in steps_for(&saga, StepAction::Approve) {
+        println!("{name} still waits for `synod saga approve {id} --step {name}`.");
     }
     Ok(())
 }
@@ -477,7 +499,7 @@ fn resolve(options: &SagaResolve) -> Done {
     };
     eprint!("{}", drawn(&fetch(cluster, id)?));
     eprintln!(
-        "\nWARNING: this marks {step} as {result} without asking its service. Check the service's data\n\
+        "\nWarning: this marks {step} as {result} without asking its service. Check the service's data\n\
          first, and make sure that it executes no late request for this step."
     );
     if !options.yes {
@@ -487,29 +509,39 @@ fn resolve(options: &SagaResolve) -> Done {
     let answer: SagaAccepted = api::send(cluster, Method::POST, &path, &request)?;
     match cluster.json {
         true => print_json(&answer),
-        false => println!("{step} of {id} is resolved as {result}"),
+        false => println!("Resolved step {step} of saga {id} as {result}."),
     }
     Ok(())
 }
 
-/// Returns the only step that waits for a person. Fails if there is none, or more than one.
-fn waiting(saga: &Saga) -> Result<String, String> {
-    let in_state = |states: &[StepState]| -> Vec<&str> {
-        saga.steps.iter().filter(|step| states.contains(&step.state)).map(|step| step.name.as_str()).collect()
-    };
-    let mut names = in_state(&[StepState::Paused]);
-    if names.is_empty() && saga.stuck {
-        names = in_state(&[StepState::Started, StepState::Undoing]);
-    }
+/// Returns the named step if the action applies to it, or without a name the only such step.
+fn select_step<'a>(saga: &'a Saga, wanted: Option<&str>, action: StepAction) -> Result<&'a str, String> {
+    let mut names = steps_for(saga, action);
+    names.retain(|name| wanted.is_none_or(|wanted| wanted == *name));
+
     let id = &saga.saga;
+    let verb = if action == StepAction::Approve { "approve" } else { "retry" };
+    let named = wanted.map(|name| format!(" `{name}`")).unwrap_or_default();
     match names[..] {
-        [one] => Ok(one.to_owned()),
-        [] => Err(format!("No step of {id} waits for a person. To retry a step now, name it with --step.")),
-        _ => Err(format!(
-            "Several steps of {id} wait for a person. Choose one with --step: {}.",
-            names.join(", ")
-        )),
+        [one] => Ok(one),
+        [] => Err(format!("{id} has no step{named} to {verb}. See `synod saga show {id}`.")),
+        _ => Err(format!("{id} has several steps to {verb}. Choose one with --step: {}.", names.join(", "))),
     }
+}
+
+/// Returns the names of the steps to which an action applies.
+fn steps_for(saga: &Saga, action: StepAction) -> Vec<&str> {
+    let applies = |step: &&StepStatus| {
+        let is_start =
+            |event: &SagaEvent| event.event == "started" && event.step.as_ref() == Some(&step.name);
+        let has_started = step.attempts > 0 || saga.history.iter().any(is_start);
+        match step.state {
+            StepState::Paused if !has_started => action == StepAction::Approve,
+            StepState::Paused | StepState::Started | StepState::Undoing => action == StepAction::Retry,
+            _ => false,
+        }
+    };
+    saga.steps.iter().filter(applies).map(|step| step.name.as_str()).collect()
 }
 
 #[cfg(test)]
@@ -539,12 +571,24 @@ mod tests {
     }
 
     #[test]
-    fn the_step_that_waits_need_not_be_named_if_there_is_one() {
-        assert_eq!(waiting(&saga()).as_deref(), Ok("ship"));
-        let mut both = saga();
-        both.steps[0].state = StepState::Paused;
-        assert!(waiting(&both).expect_err("two").contains("take, ship"));
-        both.steps.clear();
-        assert!(waiting(&both).is_err());
+    fn a_step_is_either_approved_or_retried() {
+        let mut saga = saga();
+        saga.steps[0].state = StepState::Paused;
+        assert_eq!(select_step(&saga, None, StepAction::Approve), Ok("ship"));
+        assert_eq!(select_step(&saga, None, StepAction::Retry), Ok("take"));
+        assert!(select_step(&saga, Some("ship"), StepAction::Retry).is_err());
+    }
+
+    #[test]
+    fn one_of_several_steps_must_be_named() {
+        let mut saga = saga();
+        saga.steps.iter_mut().for_each(|step| step.state = StepState::Started);
+        assert!(select_step(&saga, None, StepAction::Retry).expect_err("two").contains("take, ship"));
+        assert_eq!(select_step(&saga, Some("ship"), StepAction::Retry), Ok("ship"));
+    }
+
+    #[test]
+    fn a_saga_that_needs_an_operator_is_shown_as_stuck() {
+        assert!(drawn(&Saga { stuck: true, ..saga() }).starts_with("s1  transfer  stuck:"));
     }
 }

@@ -36,7 +36,8 @@ impl Options {
         for (key, texts) in &self.0 {
             let Some(option) = find(key) else {
                 return Err(Failure::Usage(format!(
-                    "`{key}` is not an option. Correct or remove it: docs/configuration.md lists all keys."
+                    "`{key}` is not an option. Correct or remove it: docs/reference/configuration.md lists \
+                     all keys."
                 )));
             };
             option.set(config, texts).map_err(|error| Failure::Usage(format!("{key}: {error}")))?;
@@ -115,6 +116,13 @@ fn argument(Declaration { about, .. }: &'static Declaration) -> Arg {
         .help(short_help(about))
         .long_help(long_help(about))
         .hide_short_help(!about.is_common);
+    let argument = match about.flag.as_str() {
+        "listen-consul" => argument.alias("consul-listen"),
+        "listen-dns" => argument.alias("consul-dns-listen"),
+        "listen-zookeeper" => argument.alias("zookeeper-listen"),
+        "listen-zookeeper-tls" => argument.alias("zookeeper-listen-tls"),
+        _ => argument,
+    };
     match about.arity {
         Arity::Switch => argument.num_args(0..=1).require_equals(true).default_missing_value("true"),
         Arity::Single => argument,

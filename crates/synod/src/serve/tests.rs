@@ -132,19 +132,7 @@ fn the_members_of_a_demo_inherit_no_tls_options() {
 
 #[test]
 fn the_reference_is_up_to_date() {
-    const BEGIN: &str = "<!-- Generated from crates/server/src/config. Do not edit. -->\n";
-    const END: &str = "\n<!-- End of the generated part. -->";
-
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
-    let document = std::fs::read_to_string(path).expect("the document");
-    let (before, rest) = document.split_once(BEGIN).expect("the first marker");
-    let (_, after) = rest.split_once(END).expect("the second marker");
-    let expected = format!("{before}{BEGIN}{}{END}{after}", reference());
-    if std::env::var_os("SYNOD_BLESS").is_some() {
-        std::fs::write(path, expected).expect("written");
-    } else {
-        assert!(document == expected, "run SYNOD_BLESS=1 cargo test --workspace --lib reference");
-    }
+    crate::reference::assert_up_to_date("configuration.md", "crates/server/src/config", &reference());
 }
 
 fn reference() -> String {
@@ -166,6 +154,6 @@ fn row(about: &About) -> String {
     let mut description = vec![about.help.to_owned()];
     description.extend(matches!(about.arity, Arity::List(_)).then(|| "A list.".to_owned()));
     description.extend(about.range.as_ref().map(|range| format!("Range: {range}.")));
-    description.extend(about.see.map(|document| format!("[Details]({document}).")));
+    description.extend(about.see.map(|document| format!("[Details](../{document}).")));
     format!("| `{key}`<br>`--{flag}`<br>`{variable}` | {default} | {} |\n", description.join(" "))
 }

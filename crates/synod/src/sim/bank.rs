@@ -161,7 +161,7 @@ fn matrix(options: &Bank) -> Done {
     };
     let cells = with_progress(|watch| matrix.run(watch));
     match options.json {
-        true => println!("{}", serde_json::to_string_pretty(&cells).map_err(|e| Failure::No(e.to_string()))?),
+        true => println!("{}", serde_json::to_string(&cells).map_err(|e| Failure::No(e.to_string()))?),
         false => print_matrix(&matrix, &cells),
     }
     let unexpected = cells.iter().filter(|cell| !cell.as_expected).count();
@@ -197,7 +197,7 @@ fn print_matrix(matrix: &Matrix, cells: &[Cell]) {
     }
 }
 
-/// Prints the tables of docs/transactions.md.
+/// Prints the tables of docs/internals/commit-protocols.md.
 fn figures(log: Log) {
     println!(
         "without faults, until the client knows the outcome: messages of the banks, message delays, \

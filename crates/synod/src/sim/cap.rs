@@ -31,7 +31,7 @@ pub struct CapOptions {
     /// Latency of each message
     #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = parse_duration)]
     pub delay: Duration,
-    /// Print the figures as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -48,7 +48,7 @@ pub fn run(options: &CapOptions) -> Done {
     let all: Vec<Cap> = Level::ALL.into_iter().map(|level| cap(level, &what)).collect();
     match options.json {
         true => {
-            let text = serde_json::to_string_pretty(&all).map_err(|e| Failure::No(e.to_string()))?;
+            let text = serde_json::to_string(&all).map_err(|e| Failure::No(e.to_string()))?;
             println!("{text}");
         }
         false => table(&all, &what),

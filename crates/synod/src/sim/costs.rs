@@ -9,7 +9,7 @@ use synod_sim::costs::{COMMANDS_MAX, Cost, Costs, VALUE_BYTES, costs};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # The tables of docs/measurements.md
+  # The tables of docs/reference/measurements.md
   synod sim costs
   synod sim costs --protocol raft,zab --nodes 7 --json";
 
@@ -27,7 +27,7 @@ pub struct CostsOptions {
     #[arg(long, value_name = "NUMBER", default_value_t = 2000,
           value_parser = clap::value_parser!(u32).range(1..=i64::from(COMMANDS_MAX)))]
     pub commands: u32,
-    /// Print the figures as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

@@ -11,7 +11,7 @@ use synod_sim::failover::{Failovers, Loss, failovers, script};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # The table of docs/measurements.md
+  # The table of docs/reference/measurements.md
   synod sim failover
   synod sim failover --protocol raft --nodes 3 --seeds 100";
 
@@ -38,7 +38,7 @@ pub struct Failover {
     /// Number of threads [default: the number of cores]
     #[arg(long, value_name = "NUMBER")]
     pub threads: Option<usize>,
-    /// Print the figures as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

@@ -47,7 +47,7 @@ pub struct MatrixOptions {
     /// File for the table, in Markdown
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// Print the cells as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

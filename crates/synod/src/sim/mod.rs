@@ -34,7 +34,7 @@ Examples:
   # Transactions across groups in every run, beside other clients at random
   synod sim --api ranges --seeds 4
 
-  # The script of a run, which you can change: see docs/scripts.md
+  # The script of a run, which you can change: see docs/reference/scripts.md
   synod sim --nodes 5 --seed 7 --swarm --print-script > run.synod
   synod sim --script run.synod --json";
 
@@ -138,10 +138,11 @@ pub struct Run {
     /// Inject random faults of all kinds, or of one kind only, as in --swarm=crash-leader
     #[arg(long, value_name = "FAULT", num_args = 0..=1, require_equals = true)]
     pub swarm: Option<Option<Fault>>,
-    /// APIs whose clients are in every run: zookeeper, consul, locks, keyspaces, ranges or greedy
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    /// APIs that every run uses, separated by commas: zookeeper, consul, locks, keyspaces, ranges, greedy or
+    /// upgrades
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub api: Vec<Api>,
-    /// Script to run instead of the options above: see docs/scripts.md
+    /// Script to run instead of the options above: see docs/reference/scripts.md
     #[arg(long, value_name = "FILE")]
     pub script: Option<PathBuf>,
 }

@@ -12,8 +12,8 @@ use synod_sim::{Faults, Lines, NoTrace, Trace};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  synod sim weak --level causal --seeds 100
-  synod sim weak --level eventual --kind set --faults partition --story
+  synod sim weak --consistency causal --seeds 100
+  synod sim weak --consistency eventual --kind set --faults partition --story
   synod sim weak --matrix";
 
 /// Default number of seeds per cell.
@@ -23,7 +23,7 @@ const SEEDS: u64 = 40;
 #[derive(Args, Debug)]
 pub struct Weak {
     /// Consistency level: linearizable, sequential, causal or eventual
-    #[arg(long, value_name = "LEVEL", default_value = "causal")]
+    #[arg(long = "consistency", value_name = "LEVEL", default_value = "causal")]
     pub level: Level,
     /// Number of nodes, from 2 to 9
     #[arg(long, value_name = "NUMBER", default_value_t = 3,
@@ -144,7 +144,7 @@ fn matrix(options: &Weak) -> Done {
     };
     let cells = with_progress(|watch| matrix.run(watch));
     match options.json {
-        true => println!("{}", serde_json::to_string_pretty(&cells).map_err(|e| Failure::No(e.to_string()))?),
+        true => println!("{}", serde_json::to_string(&cells).map_err(|e| Failure::No(e.to_string()))?),
         false => print_matrix(&matrix, &cells),
     }
     let unexpected = cells.iter().filter(|cell| !cell.as_expected).count();

@@ -5,7 +5,7 @@ use std::process::Command;
 
 fn demo(arguments: &[&str]) -> Value {
     let output = Command::new(env!("CARGO_BIN_EXE_synod"))
-        .args(["demo", "bank", "--json", "--for", "9s", "--kill-every", "2500ms"])
+        .args(["demo", "bank", "--json", "--for", "9s", "--kill-interval", "2500ms"])
         .args(arguments)
         .output()
         .expect("synod runs");

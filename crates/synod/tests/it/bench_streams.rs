@@ -26,7 +26,7 @@ fn synod(endpoints: &str, arguments: &str) -> (Option<i32>, Value, String) {
 
 fn assert_all_events_arrive(endpoints: &str) {
     let is_idle =
-        |load: &Value| load["puts"]["operations"] == 0 || load["events"]["events_per_second"] == 0.0;
+        |load: &Value| load["puts"]["operations"] == 0 || load["events"]["events-per-second"] == 0.0;
     let (code, found, why) = again_if_idle(
         || measure(endpoints, WATCHERS),
         |(code, found, _)| *code == Some(3) || found["loads"].as_array().into_iter().flatten().any(is_idle),
@@ -42,8 +42,8 @@ fn assert_all_events_arrive(endpoints: &str) {
     assert_eq!(kinds, [(true, false), (false, true), (false, false)], "{found}");
     for events in loads.iter().map(|load| &load["events"]).filter(|events| !events.is_null()) {
         let latency = |quantile: &str| events["latency"][quantile].as_f64().expect("a latency");
-        assert!(events["events_per_second"].as_f64() > Some(0.0), "{found}");
-        assert!(latency("p50_us") > 0.0 && latency("p999_us") >= latency("p50_us"), "{found}");
+        assert!(events["events-per-second"].as_f64() > Some(0.0), "{found}");
+        assert!(latency("p50-us") > 0.0 && latency("p999-us") >= latency("p50-us"), "{found}");
     }
     for puts in loads.iter().map(|load| &load["puts"]).filter(|puts| !puts.is_null()) {
         assert!(puts["operations"].as_u64() > Some(0), "{found}");
@@ -59,7 +59,7 @@ fn assert_leases_stay(endpoints: &str) {
     assert_eq!(found["lost"], 0, "{found}");
     // Each is renewed every two seconds.
     assert!(found["renewals"].as_u64() >= Some(60), "{found}");
-    assert!(found["servers"][0]["processor_share"].is_number(), "{found}");
+    assert!(found["servers"][0]["processor-share"].is_number(), "{found}");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn unusable_options_and_endpoints_are_refused() {
     let nobody = "127.0.0.1:1";
     for (command, code, expected) in [
         ("bench leases --ttl 1s", 2, "use at least 3s"),
-        ("bench watchers --value-bytes 7", 2, "use at least 8"),
+        ("bench watchers --value-size 7", 2, "use at least 8"),
         ("bench leases --leases 5", 3, nobody),
     ] {
         let (found, _, why) = synod(nobody, command);

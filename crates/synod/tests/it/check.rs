@@ -103,7 +103,7 @@ fn an_undecided_history_exits_with_2_and_names_the_limit() {
     let searched = history("1")
         + "{\"event\":\"invoke\",\"id\":2,\"client\":\"eve\",\"op\":\"cas\",\"expect\":1,\"value\":1}\n{\"event\":\"ok\",\"id\":2,\"value\":true}\n";
     let (code, out, _) =
-        check(&[&folder.holding("h", &searched), "--memory-mib", "0", "--model", "linearizable"]);
+        check(&[&folder.holding("h", &searched), "--memory-max", "0MiB", "--model", "linearizable"]);
     assert_eq!(code, 2, "{out}");
     assert!(out.contains("memory limit"), "{out}");
     assert!(out.contains("unknown: linearizable was required"), "{out}");
@@ -114,16 +114,16 @@ fn limits_that_stop_a_check_are_named_by_their_option() {
     let folder = Folder::new("limits");
     let hard =
         concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/histories/causal-and-not-sequential.jsonl");
-    let (code, out, _) = check(&[hard, "--model", "causal-memory", "--time", "0s"]);
+    let (code, out, _) = check(&[hard, "--model", "causal-memory", "--time-max", "0s"]);
     assert_eq!(code, 2, "{out}");
-    assert!(out.contains("of `--time` ran out"), "{out}");
+    assert!(out.contains("of `--time-max` ran out"), "{out}");
     let large = HEADER.to_owned()
         + &(0..8_000)
             .map(|id| WRITE.replace("\"id\":0", &format!("\"id\":{id}")).replace("alice", &format!("c{id}")))
             .collect::<String>();
-    let (code, out, _) = check(&[&folder.holding("large", &large), "--memory-mib", "1"]);
+    let (code, out, _) = check(&[&folder.holding("large", &large), "--memory-max", "1MiB"]);
     assert_eq!(code, 2, "{out}");
-    assert!(out.contains("of `--memory-mib 1` was reached while reading"), "{out}");
+    assert!(out.contains("of `--memory-max 1MiB` was reached while reading"), "{out}");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn invalid_options_exit_with_3_and_name_the_valid_values() {
         (vec![fine.as_str(), "--require", "perfect"], "linearizable, sequential"),
         (vec![fine.as_str(), "--model", "perfect"], "linearizable, sequential"),
         (vec![fine.as_str(), "--object", "teapot"], "register, kv"),
-        (vec![fine.as_str(), "--time", "soon"], "--time"),
+        (vec![fine.as_str(), "--time-max", "soon"], "--time-max"),
         (vec![fine.as_str(), "--object", "queue"], "operation of a queue"),
         (vec![], "<FILE>"),
         (vec!["/nowhere/at/all"], "Cannot read /nowhere/at/all"),
@@ -315,7 +315,14 @@ fn a_history_without_a_successful_operation_is_undecided() {
 fn the_time_limit_ends_a_check_whose_input_never_ends() {
     let folder = Folder::new("silent");
     let mut child = Command::new(env!("CARGO_BIN_EXE_synod"))
-        .args(["check", "-", "--time", "100ms", "--junit", &folder.holding("out.xml", "an earlier report")])
+        .args([
+            "check",
+            "-",
+            "--time-max",
+            "100ms",
+            "--junit",
+            &folder.holding("out.xml", "an earlier report"),
+        ])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -323,7 +330,7 @@ fn the_time_limit_ends_a_check_whose_input_never_ends() {
     let _open = child.stdin.take();
     let output = child.wait_with_output().expect("synod ends");
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stdout).contains("of `--time` ran out while reading"));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("of `--time-max` ran out while reading"));
     assert!(folder.read("out.xml").contains("errors=\"1\""));
 }
 

@@ -20,7 +20,7 @@ fn synod(demo: &Demo, arguments: &[&str], endpoints: Option<&str>) -> (i32, Stri
 fn the_demo_names_the_page_and_a_command_that_shows_the_other_addresses() {
     let folder = tempfile::tempdir().expect("a folder");
     let demo = Command::new(env!("CARGO_BIN_EXE_synod"))
-        .args(["demo", "--nodes", "1", "--any-ports", "--page", "127.0.0.1:0"])
+        .args(["demo", "--nodes", "1", "--any-ports", "--listen-page", "127.0.0.1:0"])
         .current_dir(folder.path())
         .env("XDG_STATE_HOME", folder.path())
         .stdout(Stdio::piped())
@@ -53,6 +53,9 @@ fn clients_find_the_demo_and_two_clusters_have_two_tables() {
     assert_eq!(synod(&one, &["put", "greeting", "hello"], None).0, 0);
     assert_eq!(one.synod(&["get", "greeting"]), (0, "hello\n".into()));
     assert_eq!(other.synod(&["get", "greeting"]).0, 1, "the other demo has a state folder of its own");
+    let (code, out, _) = synod(&one, &["health", "--timeout", "60s"], None);
+    assert!(code == 0 && one.endpoints.split(',').all(|endpoint| out.contains(endpoint)), "{out}");
+    assert_eq!(synod(&one, &["health"], Some("127.0.0.1:1")).0, 1, "the variable comes before the demo");
 
     let both = format!("{},{}", one.endpoints, other.endpoints);
     let (code, out, err) = synod(&one, &["status"], Some(&both));
@@ -82,10 +85,10 @@ fn a_benchmark_deletes_its_keys_and_no_others() {
 #[test]
 fn a_benchmark_can_leave_its_keys() {
     let demo = Demo::start("bench-keep");
-    let load = ["bench", "--keys", "1", "--keep", "--clients", "4", "--for", "300ms", "--warmup", "0s"];
+    let load = ["bench", "--keys", "1", "--keep-keys", "--clients", "4", "--for", "300ms", "--warmup", "0s"];
     demo.eventually("a measurement", || {
         // A run without an answer in its time fails, and may leave a key too.
-        demo.surely(&["del", "--prefix", "sb-"]);
+        demo.surely(&["delete", "--prefix", "sb-"]);
         (demo.synod(&load).0 == 0).then_some(())
     });
     let (code, out) = demo.synod(&["get", "--prefix", "sb-", "--json"]);
@@ -123,7 +126,7 @@ fn a_demo_runs_on_without_a_member_that_lost_its_data() {
     let folder = tempfile::tempdir().expect("a folder");
     let run = || {
         let demo = Command::new(env!("CARGO_BIN_EXE_synod"))
-            .args(["demo", "--json", "--any-ports", "--page", "127.0.0.1:0", "--data-dir"])
+            .args(["demo", "--json", "--any-ports", "--listen-page", "127.0.0.1:0", "--data-dir"])
             .arg(folder.path().join("data"))
             .env("XDG_STATE_HOME", folder.path().join("state"))
             .stdout(Stdio::piped())

@@ -135,6 +135,39 @@ fn containers_advertise_their_addresses_and_not_the_wildcard() {
     assert!(redirects > 0);
 }
 
+#[test]
+fn a_pod_with_an_empty_volume_replaces_its_member() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let ports = ports(3);
+    let mut containers: Vec<_> = (0..3).map(|member| Container::new(folder.path(), member, &ports)).collect();
+    containers.iter_mut().for_each(Container::start);
+    containers.iter().for_each(|container| container.wait_for(&readiness()));
+
+    let pod = &mut containers[0];
+    pod.stop();
+    std::fs::remove_dir_all(&pod.variables["SYNOD_DATA_DIR"]).expect("deleted");
+    let begun = Instant::now();
+    while pod.check(&readiness()).0 != Some(0) {
+        assert!(begun.elapsed() < TIMEOUT, "the pod has not joined");
+        // Like Kubernetes, restart it if it has given up during the election.
+        if pod.process.as_mut().is_none_or(|process| process.try_wait().expect("a status").is_some()) {
+            pod.process = Some(pod.command(&as_pod()).stderr(Stdio::null()).spawn().expect("it starts"));
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+#[test]
+fn a_pod_does_not_bootstrap_unless_kubernetes_has_recorded_it() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let (code, printed) = Container::new(folder.path(), 0, &ports(1)).check(&as_pod());
+    assert_eq!(code, Some(3), "{printed}");
+}
+
+fn as_pod() -> [String; 3] {
+    ["/synod", "serve", "--bootstrap-config-map=synod-bootstrap"].map(String::from)
+}
+
 /// Gives a container a certificate that does not name 127.0.0.1.
 fn use_tls(container: &mut Container, folder: &Path, needs_certificates: bool) {
     let certs = folder.join("certs").display().to_string();

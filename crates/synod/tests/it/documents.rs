@@ -2,6 +2,9 @@
 //!
 //! The commands are extracted from the texts, so a new one is run without being listed here. [`SPECIAL`]
 //! lists the exceptions. The test fails if an exception has no command any more.
+//!
+//! `SYNOD_DOCUMENTS=locks.md,reference/` selects the sources whose names contain one of these texts. Their
+//! commands may then lack keys or files that other documents create. `tutorials.rs` runs the tutorials.
 
 use crate::support::{Demo, NO_ANSWER};
 use std::collections::HashSet;
@@ -36,7 +39,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod replay", Not("needs a recording; recording.rs runs it")),
     ("synod verify n1.data", Not("needs a stopped member; verify.rs runs it")),
     // Other commands add members that never start.
-    ("synod verify --cluster", With("", &[0, 3])),
+    ("synod verify", With("", &[0, 3])),
     ("synod import zookeeper", Not("needs ZooKeeper; zookeeper_tools runs it")),
     ("synod recover", Not("needs a stopped member; members.rs runs it")),
     ("synod snapshot restore --from-etcd", Not("needs a snapshot of etcd; members.rs runs it")),
@@ -45,9 +48,9 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod member promote", Not("needs a learner that has caught up; members.rs runs it")),
     ("synod auth enable", Not("would lock the other commands out; users.rs runs it")),
     // The documents have it twice, and the second time the user exists.
-    ("synod user add root", With("", &[0, 1])),
+    ("synod user create root", With("", &[0, 1])),
     ("synod group add 10", Not("needs a second cluster; groups.rs runs it")),
-    ("synod group decide", With("", &[1])),
+    ("synod group resolve", With("", &[1])),
     ("synod test groups", Not("starts nine processes; `.ci/nightly` runs it")),
     ("synod watch", Not("runs until Ctrl-C; waiting.rs runs it")),
     ("synod txn resolve", Not("needs a transaction in doubt; txn.rs runs it")),
@@ -56,7 +59,9 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod txn run --at bank1 'expect owner none", With("", &[0, 1])),
     ("synod saga cancel", Not("needs an unfinished saga; saga.rs runs it")),
     ("synod saga resolve", Not("needs a stuck saga; the server's tests resolve one")),
-    ("synod saga resume", Not("needs a saga that waits for a person; saga.rs runs it")),
+    ("synod saga approve", Not("needs a saga that waits for approval; saga.rs runs it")),
+    ("synod saga retry", Not("needs a stuck saga; command_line.rs runs it")),
+    ("synod saga resume", Not("needs a restored saga; the console's tests run it")),
     ("synod saga run examples/booking.toml", Not("needs an HTTP service; saga.rs runs it")),
     ("synod participant add ledger", Not("needs PostgreSQL; txn.rs runs it")),
     ("synod participant add bank3", Not("needs a second cluster; bench_transfers.rs does the same")),
@@ -105,6 +110,9 @@ const SHORT: [(&str, &str); 3] = [("--seeds", "2"), ("--for", "1s"), ("--idle", 
 const TOOLS: [&str; 10] =
     ["cargo", "cd", "bash", "curl", "etcdctl", "for", "date", "export", "mkdir", "source"];
 
+/// Pages that only repeat the help and the descriptions in the code.
+const GENERATED: [&str; 3] = ["commands.md", "http-routes.md", "metrics.md"];
+
 /// Time limit of one command in seconds. Busy machines need much of it.
 const LIMIT_S: &str = "300";
 
@@ -115,7 +123,7 @@ struct Found {
     text: String,
 }
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the repository")
 }
 
@@ -299,7 +307,10 @@ fn all() -> Vec<Found> {
         let name = path.strip_prefix(&root).expect("below the root").display().to_string();
         let commands = match path.extension().and_then(|extension| extension.to_str()) {
             // Its console blocks are run by keyspaces.rs, which compares their output.
-            Some("md") if name == "docs/http-api.md" => in_markdown(&text.replace("```console", "```other")),
+            Some("md") if name == "docs/reference/http-api.md" => {
+                in_markdown(&text.replace("```console", "```other"))
+            }
+            Some("md") if GENERATED.iter().any(|page| path.ends_with(page)) => Vec::new(),
             Some("md") => in_markdown(&text),
             Some("toml" | "rs") => in_comments(&text),
             _ => Vec::new(),
@@ -361,13 +372,13 @@ const PREPARED: [&str; 7] = [
     "synod sim --nodes 3 --for 5s --history history.jsonl",
     "cp history.jsonl file.jsonl",
     "synod sim --nodes 3 --for 5s --print-script > run.synod",
-    "synod keyspace create accounts --model linearizable",
+    "synod keyspace create accounts --consistency linearizable",
     "synod put mode on --keyspace accounts",
 ];
 
 /// Returns a command that runs a script for at most [`LIMIT_S`] seconds. There is no limit on macOS, which
 /// has no `timeout`.
-fn bash(script: &str) -> Command {
+pub(crate) fn bash(script: &str) -> Command {
     let words: &[&str] = match cfg!(target_os = "macos") {
         true => &["bash", "-c"],
         false => &["timeout", LIMIT_S, "bash", "-c"],
@@ -477,7 +488,10 @@ fn is_alone(command: &str) -> bool {
     let alone = ["sim", "check", "shrink", "flp", "lab", "man", "completions"];
     let name = command.strip_prefix("synod ").and_then(|rest| rest.split_whitespace().next());
     let has_own_nodes = name == Some("test") && !command.contains("--endpoints");
-    has_own_nodes || matches!(treatment(command).1, Not(_)) || name.is_some_and(|name| alone.contains(&name))
+    has_own_nodes
+        || command.ends_with(" --help")
+        || matches!(treatment(command).1, Not(_))
+        || name.is_some_and(|name| alone.contains(&name))
 }
 
 #[test]
@@ -491,8 +505,12 @@ fn every_command_of_the_documents_works() {
         let is_used = all.iter().any(|found| treatment(&found.text).0 == *beginning);
         assert!(is_used, "no command begins with `{beginning}`: remove it from SPECIAL");
     }
+    let selection = std::env::var("SYNOD_DOCUMENTS").unwrap_or_default();
+    let is_selected = |found: &Found| selection.split(',').any(|part| found.source.contains(part));
+    assert!(all.iter().any(is_selected), "SYNOD_DOCUMENTS={selection} selects no command");
     let to_run = all
         .into_iter()
+        .filter(is_selected)
         .filter(|found| found.text.starts_with("synod ") || !matches!(treatment(&found.text).1, Not(_)));
     // Commands that use the shared cluster run in order. The others run beside them, each once.
     let (alone, shared): (Vec<Found>, Vec<Found>) = to_run.partition(|found| is_alone(&found.text));
@@ -539,7 +557,7 @@ fn the_example_of_cert_starts_a_cluster() {
 }
 
 /// Replaces the loopback addresses with these ports, in one pass: a new port may begin like an old one.
-fn with_addresses(text: &str, ports: [&str; 6], addresses: &[String]) -> String {
+pub(crate) fn with_addresses(text: &str, ports: [&str; 6], addresses: &[String]) -> String {
     const HOST: &str = "127.0.0.1:";
     let mut parts = text.split(HOST);
     let first = parts.next().unwrap_or_default().to_owned();
@@ -585,10 +603,7 @@ fn run_example(command: &str) {
     let out = String::from_utf8_lossy(&output.stdout);
     let err = String::from_utf8_lossy(&output.stderr);
     let _ = std::fs::remove_dir_all(&folder);
-    assert!(
-        out.contains("greeting is written") && out.matches("hello\n").count() == 2,
-        "{script}\n{out}\n{err}"
-    );
+    assert!(out.contains("Wrote greeting") && out.matches("hello\n").count() == 2, "{script}\n{out}\n{err}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The commands that produce the figures in docs/measurements.md, with small counts.
+//! The commands that produce the figures in docs/reference/measurements.md, with small counts.
 
 use serde_json::Value;
 use std::process::{Command, Output};

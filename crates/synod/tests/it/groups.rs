@@ -1,4 +1,4 @@
-//! `synod group`, `synod range`, and the example of docs/groups.md.
+//! `synod group`, `synod range`, and the example of docs/how-to/groups.md.
 
 use crate::support::Demo;
 use std::process::Command;
@@ -7,7 +7,7 @@ use synod_server::{Config, Server, local_addresses};
 #[test]
 fn the_example_of_the_guide_works() {
     let demo = Demo::with_options("groups", &["--groups", "3", "--nodes", "1"]);
-    let guide = include_str!("../../../../docs/groups.md");
+    let guide = include_str!("../../../../docs/how-to/groups.md");
     let example = guide.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("an example");
     let mut printed = String::new();
     for line in example.lines() {
@@ -20,7 +20,7 @@ fn the_example_of_the_guide_works() {
             output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
         });
     }
-    assert!(printed.contains("two-phase") && printed.contains("removed group 2"), "{printed}");
+    assert!(printed.contains("two-phase") && printed.contains("Removed group 2"), "{printed}");
     assert!(demo.surely(&["txn", "run", "--at", "accounts", "get zoe"]).contains("100"));
 
     let folder = tempfile::tempdir().expect("a folder");
@@ -35,6 +35,6 @@ fn the_example_of_the_guide_works() {
     };
     let _new = demo.eventually("the member starts", || Server::start(config.clone()).ok());
     let add = ["group", "add", &free[1].to_string(), "--secret-file", &secret.to_string_lossy()];
-    demo.eventually("it is added", || demo.synod(&add).1.starts_with("added group 4").then_some(()));
-    assert!(demo.surely(&["group", "keep", "4"]).starts_with("group 4 stays"));
+    demo.eventually("it is added", || demo.synod(&add).1.starts_with("Added group 4").then_some(()));
+    assert!(demo.surely(&["group", "keep", "4"]).starts_with("Kept group 4"));
 }

@@ -1,4 +1,4 @@
-//! Keyspaces on the command line, and the examples of docs/http-api.md.
+//! Keyspaces on the command line, and the examples of docs/reference/http-api.md.
 
 use crate::support::Demo;
 use serde_json::{Value, json};
@@ -55,8 +55,11 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     for (name, model) in
         [("names", "linearizable"), ("config", "sequential"), ("feed", "causal"), ("cache", "eventual")]
     {
-        says(&["keyspace", "create", name, "--model", model], &format!("keyspace {name}, {model}"));
-        says(&["put", "k", "a b/c", "--keyspace", name], &format!("{name}/k is written"));
+        says(
+            &["keyspace", "create", name, "--consistency", model],
+            &format!("Created keyspace {name} ({model})."),
+        );
+        says(&["put", "k", "a b/c", "--keyspace", name], &format!("Wrote {name}/k."));
         let get = ["get", "k", "--keyspace", name, "--consistency", "eventual", "--endpoints", endpoints[0]];
         demo.eventually("the key at the first member", || (all(&get).1 == "a b/c").then_some(()));
     }
@@ -65,9 +68,9 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     assert_eq!(list["keyspaces"].as_array().map(Vec::len), Some(4));
 
     // Of two conditional writes, one succeeds.
-    says(&["put", "ada", "one", "--keyspace", "names", "--if-absent"], "names/ada is written");
+    says(&["put", "ada", "one", "--keyspace", "names", "--if-absent"], "Wrote names/ada.");
     refused(&["put", "ada", "two", "--keyspace", "names", "--if-absent"], 1, "does not match \"if\"");
-    says(&["put", "ada", "two", "--keyspace", "names", "--if", "one"], "names/ada is written");
+    says(&["put", "ada", "two", "--keyspace", "names", "--if", "one"], "Wrote names/ada.");
     says(&["get", "ada", "--keyspace", "names"], "two");
 
     // A file carries the session from member to member.
@@ -100,7 +103,7 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     for value in ["2", "-5"] {
         says(
             &["put", "n", value, "--keyspace", "cache", "--kind", "counter", "--endpoints", endpoints[0]],
-            "cache/n is written",
+            "Wrote cache/n.",
         );
     }
     says(&["get", "n", "--keyspace", "cache", "--kind", "counter", "--endpoints", endpoints[0]], "-3");
@@ -162,15 +165,15 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     refused(&["get", "k", "--keyspace", "none"], 1, "no keyspace or participant `none`");
     refused(&["put", "n", "many", "--keyspace", "feed", "--kind", "counter"], 2, "which a counter needs");
     refused(&["get", "k", "--consistency", "causal"], 2, "--keyspace");
-    refused(&["keyspace", "create", "x", "--model", "strong"], 2, "strong");
-    refused(&["keyspace", "drop", "names"], 1, "contains keys");
+    refused(&["keyspace", "create", "x", "--consistency", "strong"], 2, "strong");
+    refused(&["keyspace", "delete", "names"], 1, "contains keys");
     std::fs::write(folder.0.join("diary"), "dear diary").expect("written");
     refused(&["get", "k", "--keyspace", "feed", "--session", "./diary"], 2, "was not changed");
     let (code, _, err) = at("127.0.0.1:1", &["get", "k", "--keyspace", "feed", "--timeout", "300ms"]);
     assert_eq!(code, 3, "{err}");
-    says(&["del", "k", "--keyspace", "names"], "names/k is deleted");
+    says(&["delete", "k", "--keyspace", "names"], "Deleted names/k.");
     refused(&["get", "k", "--keyspace", "names"], 1, "There is no key");
-    says(&["keyspace", "drop", "names", "--force"], "dropped names");
+    says(&["keyspace", "delete", "names", "--force"], "Deleted keyspace names.");
 }
 
 /// Returns the commands in the console blocks of a document, each with its output.
@@ -209,7 +212,7 @@ fn the_commands_of_the_document_have_the_documented_output() {
     }
     let demo = Demo::steady("http-document");
     let folder = Folder::new("http-document-files");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/http-api.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/http-api.md");
     let mut document = std::fs::read_to_string(path).expect("the document");
     for (member, endpoint) in demo.endpoints.split(',').enumerate() {
         document = document.replace(&format!("127.0.0.1:2379{}", member + 1), endpoint);

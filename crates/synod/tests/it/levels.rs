@@ -1,4 +1,4 @@
-//! `synod bench --level`: the load generator on a keyspace of each consistency level.
+//! `synod bench --consistency`: the load generator on a keyspace of each consistency level.
 
 use crate::support::{Demo, again_if_idle};
 use serde_json::Value;
@@ -26,7 +26,7 @@ fn measure(demo: &Demo, options: &str) {
 fn each_level_is_measured_in_a_keyspace_of_its_own() {
     let demo = Demo::steady("bench-levels");
     for level in ["linearizable", "sequential", "causal", "eventual"] {
-        measure(&demo, &format!("--level {level} --keep"));
+        measure(&demo, &format!("--consistency {level} --keep-keys"));
         let keyspaces = demo.surely(&["keyspace", "list", "--json"]);
         assert!(keyspaces.replace(' ', "").contains(&format!(r#""model":"{level}""#)), "{keyspaces}");
     }
@@ -35,6 +35,6 @@ fn each_level_is_measured_in_a_keyspace_of_its_own() {
 #[test]
 fn reads_are_measured_and_the_keyspace_is_deleted() {
     let demo = Demo::steady("bench-level-reads");
-    measure(&demo, "--level sequential --reads 100");
+    measure(&demo, "--consistency sequential --reads 100");
     demo.eventually("it is deleted", || (!demo.surely(&["keyspace", "list"]).contains("sb-")).then_some(()));
 }

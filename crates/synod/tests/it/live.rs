@@ -110,9 +110,9 @@ fn our_own_client_commands_work_and_exit_as_documented() {
     for key in ["f", "f1", "f11", "f2", "f3"] {
         assert_eq!(run(&["put", key, "x"]).0, 0);
     }
-    assert_eq!(run(&["del", "--prefix", "f", "--batch", "2"]), (0, "deleted 5\n".into()));
-    assert_eq!(run(&["del", "--prefix", "f", "--batch", "0"]).0, 2);
-    assert_eq!(run(&["del", "greeting"]), (0, "deleted 1\n".into()));
+    assert_eq!(run(&["delete", "--prefix", "f", "--batch", "2"]), (0, "Deleted 5 keys.\n".into()));
+    assert_eq!(run(&["delete", "--prefix", "f", "--batch", "0"]).0, 2);
+    assert_eq!(run(&["delete", "greeting"]), (0, "Deleted 1 key.\n".into()));
     demo.eventually("a table with one leader", || {
         let (code, status) = run(&["status"]);
         // "leader" appears twice: as a column title, and as the role of one member.

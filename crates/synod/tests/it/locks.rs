@@ -18,7 +18,7 @@ struct Holder {
 
 impl Holder {
     fn start(demo: &Demo, options: &str) -> Holder {
-        Holder::run(demo, &format!("lock --timeout 60s {options}"), HOLD)
+        Holder::run(demo, &format!("lock run --timeout 60s {options}"), HOLD)
     }
 
     /// Runs a script below `synod` with these arguments.
@@ -93,11 +93,11 @@ fn readers_share_a_lock_across_a_leader_kill_and_the_writer_gets_a_higher_token(
     assert!(readers.iter().all(|reader| reader.sequencer(&demo).starts_with("job:shared:1:")));
     let writer = Holder::start(&demo, "job --ttl 5m --label writer");
     writer.says(&demo, "Waiting for the lock");
-    assert_eq!(answer(&demo, &["lock", "job", "--shared", "--wait", "0s", "--", "true"]).0, 1);
-    demo.eventually("a list", || demo.surely(&["lock", "--list"]).ends_with("  writer\n").then_some(()));
+    assert_eq!(answer(&demo, &["lock", "run", "job", "--shared", "--wait-max", "0s", "--", "true"]).0, 1);
+    demo.eventually("a list", || demo.surely(&["lock", "list"]).ends_with("  writer\n").then_some(()));
     demo.act("kill", &demo.leader());
     for reader in &mut readers {
-        let check = ["lock", "--check", &reader.sequencer(&demo)];
+        let check = ["lock", "check", &reader.sequencer(&demo)];
         assert_eq!(answer(&demo, &check), (0, "valid: job, shared, generation 1\n".into()));
         assert!(!writer.output().contains("holds"));
         reader.signal(Signal::TERM);
@@ -106,8 +106,8 @@ fn readers_share_a_lock_across_a_leader_kill_and_the_writer_gets_a_higher_token(
         assert_eq!(answer(&demo, &check).0, 1);
     }
     assert!(writer.sequencer(&demo).starts_with("job:exclusive:2:"));
-    assert_eq!(answer(&demo, &["lock", "job", "--wait", "100ms", "--", "true"]).0, 1);
-    assert_eq!(answer(&demo, &["lock", "other", "--", "sh", "-c", "exit 7"]).0, 7);
+    assert_eq!(answer(&demo, &["lock", "run", "job", "--wait-max", "100ms", "--", "true"]).0, 1);
+    assert_eq!(answer(&demo, &["lock", "run", "other", "--", "sh", "-c", "exit 7"]).0, 7);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_command_is_suspended_in_jeopardy_and_then_resumed_or_killed() {
     });
     let mut holder = survivor.expect("a lock survives the restart of all members");
     holder.says(&demo, "Safe: ");
-    let check = ["lock", "--check", &holder.sequencer(&demo)];
+    let check = ["lock", "check", &holder.sequencer(&demo)];
     holder.signal(Signal::STOP);
     demo.eventually("the lock is lost", || (answer(&demo, &check).0 == 1).then_some(()));
     holder.signal(Signal::CONT);
@@ -145,11 +145,11 @@ fn a_command_is_suspended_in_jeopardy_and_then_resumed_or_killed() {
 fn no_process_outlives_a_killed_holder() {
     let demo = Demo::start("lock-guard");
     for (words, script) in [
-        ("lock plain", HOLD),
+        ("lock run plain", HOLD),
         ("elect boss", HOLD),
-        ("lock orphan", "sleep 600 & echo holds $!"),
-        ("lock other-group", "setsid sh -c 'echo holds $$; exec sleep 600' & wait"),
-        ("lock signalled", "trap '' TERM HUP; kill 0; kill -HUP 0; sleep 600 & echo holds $!; wait"),
+        ("lock run orphan", "sleep 600 & echo holds $!"),
+        ("lock run other-group", "setsid sh -c 'echo holds $$; exec sleep 600' & wait"),
+        ("lock run signalled", "trap '' TERM HUP; kill 0; kill -HUP 0; sleep 600 & echo holds $!; wait"),
     ] {
         let holder = Holder::run(&demo, &format!("{words} --ttl 5m"), script);
         holder.reaches(&demo, "S");
@@ -162,8 +162,8 @@ fn no_process_outlives_a_killed_holder() {
 fn the_lock_is_held_until_the_whole_process_group_has_ended() {
     let demo = Demo::start("lock-group");
     let script = "sh -c 'trap \"\" TERM; echo holds $$ $SYNOD_SEQUENCER; exec sleep 600' & wait";
-    let mut holder = Holder::run(&demo, "lock job --timeout 60s --ttl 5m", script);
-    let check = ["lock", "--check", &holder.sequencer(&demo)];
+    let mut holder = Holder::run(&demo, "lock run job --timeout 60s --ttl 5m", script);
+    let check = ["lock", "check", &holder.sequencer(&demo)];
     holder.signal(Signal::TERM);
     holder.says(&demo, "`bash` has ended");
     holder.signal(Signal::USR1);
@@ -183,7 +183,7 @@ fn an_interactive_command_has_the_terminal_and_job_control() {
     let demo = Demo::start("lock-terminal");
     let output = Command::new("python3")
         .args(["-c", include_str!("lock_terminal.py")])
-        .env("LOCK", concat!(env!("CARGO_BIN_EXE_synod"), " lock job --timeout 60s --ttl 5m --"))
+        .env("LOCK", concat!(env!("CARGO_BIN_EXE_synod"), " lock run job --timeout 60s --ttl 5m --"))
         .env("SYNOD_ENDPOINTS", &demo.endpoints)
         .output()
         .expect("Python runs");
@@ -195,7 +195,7 @@ fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
     let demo = Demo::start("sequencers");
     let null = &Value::Null;
     demo.make_keyspaces(&["one", "two", "bank1", "bank2"]);
-    demo.surely(&["keyspace", "create", "feed", "--model", "causal"]);
+    demo.surely(&["keyspace", "create", "feed", "--consistency", "causal"]);
     let request = json!({"ttl-ms": 3_600_000, "lock-delay-ms": 60_000});
     let claim = |key| ask(&demo, "POST /v1/locks/a%2Fb/claims", &[("idempotency-key", key)], &request).1;
     let held = claim("first");
@@ -212,7 +212,7 @@ fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
     let txn = "txn|run|--at|one|put t VALUE|--at|two|put t VALUE";
     let two_phase = format!("{txn}|--route|two-phase");
     let writes =
-        ["del|k", "put|k|VALUE", "del|k|--keyspace|one", "put|k|VALUE|--keyspace|one", txn, &two_phase];
+        ["delete|k", "put|k|VALUE", "delete|k|--keyspace|one", "put|k|VALUE|--keyspace|one", txn, &two_phase];
     let once = "txn|run|--at|one|put once 1|--idempotency-key|once";
     for write in writes.into_iter().chain([once]) {
         assert_eq!(fenced(&write.replace("VALUE", "valid")).0, 0, "{write}");

@@ -153,13 +153,13 @@ impl Cluster {
         let printed = self.ok(&["member", "list", "--json"]);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let members = printed["members"].as_array().expect("a list");
-        members.iter().map(|member| (text(&member["name"]), text(&member["part"]))).collect()
+        members.iter().map(|member| (text(&member["name"]), text(&member["role"]))).collect()
     }
 
     /// Adds a member, starts it, and waits until it votes.
     fn grow(&mut self) -> String {
         let (peers, clients) = addresses();
-        let printed = self.ok(&["member", "add", &peers, "--clients", &clients, "--json"]);
+        let printed = self.ok(&["member", "add", &peers, "--client-address", &clients, "--json"]);
         let name = printed["added"].as_str().expect("a name").to_owned();
         self.joined.push(format!("{name}={peers},{clients}"));
         self.tokens.insert(name.clone(), printed["token"].as_str().expect("a token").to_owned());
@@ -198,7 +198,7 @@ impl Cluster {
         let endpoints = self.clients.lock().expect("no panic").clone();
         for endpoint in &endpoints {
             self.eventually("everything is everywhere", |cluster| {
-                let get = ["get", "--serializable", "--prefix", "w/", "--json", "--endpoints", endpoint];
+                let get = ["get", "--allow-stale", "--prefix", "w/", "--json", "--endpoints", endpoint];
                 let (code, out, _) = cluster.synod(&get);
                 (code == 0 && out.matches("w/").count() as u64 >= acknowledged).then_some(())
             });
@@ -414,7 +414,7 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
     cluster.ok(&["put", "a", "1", "--json"]);
     let first = cluster.clients.lock().expect("no panic")[0].clone();
     cluster.eventually("n1 has it", |cluster| {
-        let (code, out, _) = cluster.synod(&["get", "a", "--serializable", "--endpoints", &first]);
+        let (code, out, _) = cluster.synod(&["get", "a", "--allow-stale", "--endpoints", &first]);
         (code == 0 && out.trim() == "1").then_some(())
     });
     for name in ["n1", "n2", "n3"] {

@@ -25,7 +25,7 @@ fn a_closed_output_does_not_stop_a_command() {
         "sim costs --protocol raft --nodes 3 --commands 20",
         "sim failover --protocol raft --nodes 3 --seeds 2",
         "sim weak --seed 7 --story",
-        "sim weak --level eventual --seeds 2",
+        "sim weak --consistency eventual --seeds 2",
         "sim cap --calm 2s --partition 1s",
         "bench --help",
     ] {

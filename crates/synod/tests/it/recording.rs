@@ -93,7 +93,7 @@ fn a_recording_opens_on_the_page() {
     let folder = folder("opened");
     let tape = recording(&folder);
     let mut replay = Command::new(env!("CARGO_BIN_EXE_synod"));
-    replay.args(["replay", "--page", "127.0.0.1:0"]).arg(&tape).stdout(Stdio::piped());
+    replay.args(["replay", "--listen-page", "127.0.0.1:0"]).arg(&tape).stdout(Stdio::piped());
     let mut replay = Killed(replay.spawn().expect("it starts"));
     // Keep the pipe open until the end of the test, so that the command can print.
     let mut printed = BufReader::new(replay.0.stdout.take().expect("a pipe")).lines();

@@ -84,16 +84,16 @@ impl Groups {
 fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
     let groups = Groups::start();
     for (arguments, words) in [
-        ("role add reader", ""),
+        ("role create reader", ""),
         ("role grant reader store --prefix greeting --read", ""),
-        ("user add client --password-file password", ""),
+        ("user create client --password-file password", ""),
         ("user grant-role client reader", ""),
-        ("user add root --password-file password", ""),
+        ("user create root --password-file password", ""),
         ("user grant-role root root", ""),
         ("auth enable", ""),
         ("user list", "client"),
-        ("keyspace create bank --model linearizable", ""),
-        ("keyspace create notes --model causal", ""),
+        ("keyspace create bank --consistency linearizable", ""),
+        ("keyspace create notes --consistency causal", ""),
         ("put a 1 --keyspace notes", ""),
         ("range split bank m", ""),
         ("range move bank z --to 2", ""),
@@ -103,7 +103,7 @@ fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
         ("saga list", ""),
         ("participant list", ""),
         ("lease list", ""),
-        ("watch greeting --from 1 --count 1", "hello"),
+        ("watch greeting --revision 1 --limit 1", "hello"),
         ("group list", &groups.addresses[0][1]),
         ("member list", &groups.addresses[1][1]),
         ("status", "leader"),
@@ -111,7 +111,7 @@ fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
     ] {
         groups.expect(1, &format!("{arguments} {ROOT}"), (0, words));
     }
-    groups.expect(1, &format!("lock job {ROOT} -- echo held"), (0, "held"));
+    groups.expect(1, &format!("lock run job {ROOT} -- echo held"), (0, "held"));
     groups.expect(1, &format!("elect job {ROOT} -- echo leads"), (0, "leads"));
     groups.expect(1, "get greeting", (0, "hello"));
     groups.expect(1, "put greeting forged", (1, "permission denied"));

@@ -251,12 +251,12 @@ fn a_saga_is_done_or_undone_and_can_wait_for_a_person() {
     assert_eq!(saga["state"], "paused", "{saga}");
     assert_eq!(balances(), ["300", "100"], "the window in which money is missing");
     let id = saga["saga"].as_str().expect("a name");
-    let (code, out) = demo.synod(&["saga", "resume", id]);
+    let (code, out) = demo.synod(&["saga", "approve", id]);
     assert!([0, UNKNOWN_OUTCOME].contains(&code), "{out}");
     demo.eventually("the saga's end", || {
         let (_, out) = demo.synod(&["saga", "show", id, "--json"]);
         if code == UNKNOWN_OUTCOME && out.contains("\"paused\"") {
-            demo.synod(&["saga", "resume", id]);
+            demo.synod(&["saga", "approve", id]);
         }
         out.contains("\"done\"").then_some(()).filter(|()| balances() == ["300", "200"])
     });
@@ -271,7 +271,7 @@ fn a_saga_is_done_or_undone_and_can_wait_for_a_person() {
     let unknown = Written::new("unknown", &text.replace("\"bank2\"", "\"bank7\""));
     let (code, _) = known(&["saga", "run", unknown.path()]);
     assert_eq!(code, 1, "there is no service bank7");
-    let (code, _) = known(&["saga", "resume", id, "--step", "give"]);
+    let (code, _) = known(&["saga", "approve", id, "--step", "give"]);
     assert_eq!(code, 1, "nothing waits any more");
     assert_eq!(balances(), ["300", "200"]);
 }

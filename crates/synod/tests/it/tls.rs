@@ -84,9 +84,9 @@ fn all_kinds_of_commands_use_tls() {
     let leases = ["bench", "leases", "--leases", "4", "--for", "200ms"];
     let large = "x".repeat(100_000);
     let cases: [(&[&str], &str); 8] = [
-        (&["put", "a", &large], "a is written"),
+        (&["put", "a", &large], "Wrote a"),
         (&["get", "a"], &large),
-        (&["keyspace", "create", "space", "--model", "linearizable"], "space"),
+        (&["keyspace", "create", "space", "--consistency", "linearizable"], "space"),
         (&["status"], "leader"),
         (&["member", "list"], &member.address),
         (&load, "ops/s"),
@@ -138,8 +138,8 @@ fn members_use_tls_to_databases_and_other_clusters() {
             synod(folder, &[command, &["--endpoints", endpoint], &IDENTITY].concat());
         assert!(code == 0, "{command:?}: {printed}{error}");
     };
-    run(&there, &["keyspace", "create", "bank", "--model", "linearizable"]);
-    let add = ["participant", "add", "bank", "--cluster", &there, "--keyspace", "bank"];
+    run(&there, &["keyspace", "create", "bank", "--consistency", "linearizable"]);
+    let add = ["participant", "add", "bank", "--remote-cluster", &there, "--keyspace", "bank"];
     let (code, _, error) = synod(folder, &[&add[..], &["--endpoints", &here], &IDENTITY].concat());
     assert!(code == 1 && error.contains("certificate"), "it is shown only on request: {error}");
     run(&here, &[&add[..], &["--member-certificate"]].concat());

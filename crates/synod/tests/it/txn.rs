@@ -28,7 +28,7 @@ fn invalid_options_are_refused_before_a_request_is_sent() {
             "cannot be used with",
         ),
         (&["participant", "add", "p"], "--postgres"),
-        (&["participant", "add", "p", "--cluster", "127.0.0.1:1"], "--keyspace"),
+        (&["participant", "add", "p", "--remote-cluster", "127.0.0.1:1"], "--keyspace"),
         (
             &[
                 "participant",
@@ -131,7 +131,7 @@ fn a_transfer_happens_at_both_banks_or_at_none() {
 
     // A client gets its answer at the decision, and the transaction is open until all participants know it.
     demo.eventually("no open transaction", || {
-        let out = demo.surely(&["txn", "list", "--open", "--json"]);
+        let out = demo.surely(&["txn", "list", "--state", "open", "--json"]);
         parsed(&out)["transactions"].as_array()?.is_empty().then_some(())
     });
 
@@ -208,7 +208,7 @@ fn a_keyspace_in_doubt_is_resolved_manually_and_heuristic_damage_is_shown() {
     for (number, decision, balance) in [(1, "--commit", "110"), (2, "--abort", "110")] {
         let id = txn(number).to_string();
         order(&demo, "bank1", prepare(number, "a"));
-        let (code, list) = demo.synod(&["txn", "list", "--open"]);
+        let (code, list) = demo.synod(&["txn", "list", "--state", "open"]);
         assert!(code == 0 && list.contains(&id) && list.contains("IN DOUBT bank1 (in doubt for "), "{list}");
         let (code, drawn) = demo.synod(&["txn", "show", &id]);
         assert_eq!(code, 0, "{drawn}");
@@ -229,19 +229,19 @@ fn a_keyspace_in_doubt_is_resolved_manually_and_heuristic_damage_is_shown() {
             demo.synod_said(&["txn", "resolve", &id, "--participant", "bank2", decision, "--yes"]);
         assert!(code == 1 && printed.contains("is in doubt at bank1, and not at bank2"), "{printed}");
         let (code, _, printed) = demo.synod_said(&resolve);
-        assert!(code == 2 && printed.contains("WARNING") && printed.contains("add --yes"), "{printed}");
+        assert!(code == 2 && printed.contains("Warning") && printed.contains("add --yes"), "{printed}");
         let (_, shown) = demo.synod(&["txn", "show", &id, "--json"]);
         assert_eq!(parsed(&shown)["in-doubt"], true, "{shown}");
 
         let (code, out, printed) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
         assert!(
             code == 0
-                && printed.contains("WARNING")
+                && printed.contains("Warning")
                 && printed.contains("Ask the operators of the coordinator first"),
             "{printed}"
         );
         assert!(
-            out.contains("resolved manually") && out.contains("if the coordinator decides otherwise"),
+            out.contains("Resolved transaction") && out.contains("if the coordinator decides otherwise"),
             "{out}"
         );
         assert_eq!(read("a"), balance);
@@ -249,8 +249,8 @@ fn a_keyspace_in_doubt_is_resolved_manually_and_heuristic_damage_is_shown() {
         let (code, _, printed) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
         assert!(code == 1 && printed.contains("was resolved manually already"), "{printed}");
     }
-    let (_, open) = demo.synod(&["txn", "list", "--open"]);
-    assert_eq!(open, "No transaction is open.\n");
+    let (_, open) = demo.synod(&["txn", "list", "--state", "open"]);
+    assert_eq!(open, "There are no open transactions.\n");
     let (code, _, printed) =
         demo.synod_said(&["txn", "resolve", "n9.9.9", "--participant", "bank1", "--abort", "--yes"]);
     assert!(code == 1 && printed.contains("there is no open transaction"), "{printed}");
@@ -305,7 +305,7 @@ fn a_database_in_doubt_is_found_and_resolved_manually() {
         runtime
             .block_on(async { server.connect("ledger").await.batch_execute(&sql).await.expect("prepared") });
         let id = txn(number).to_string();
-        let (code, list) = demo.synod(&["txn", "list", "--open"]);
+        let (code, list) = demo.synod(&["txn", "list", "--state", "open"]);
         assert!(code == 0 && list.contains(&id) && list.contains("IN DOUBT ledger (in doubt for "), "{list}");
         let (code, drawn) = demo.synod(&["txn", "show", &id]);
         assert!(code == 0 && drawn.contains(r#"locks "rows of accounts""#), "{drawn}");
@@ -314,10 +314,10 @@ fn a_database_in_doubt_is_found_and_resolved_manually() {
         assert_eq!(code, 1, "the row is locked: {printed}");
         let resolve = ["txn", "resolve", &id, "--participant", "ledger", decision];
         let (code, _, printed) = demo.synod_said(&resolve);
-        assert!(code == 2 && printed.contains("WARNING") && printed.contains("add --yes"), "{printed}");
+        assert!(code == 2 && printed.contains("Warning") && printed.contains("add --yes"), "{printed}");
         assert_eq!(balance(), if number == 1 { 1_000 } else { 993 }, "nothing was done");
         let (code, out, _) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
-        assert!(code == 0 && out.contains("resolved manually"), "{out}");
+        assert!(code == 0 && out.contains("Resolved transaction"), "{out}");
         assert_eq!(balance(), left);
         let (code, _, printed) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
         assert!(code == 1 && printed.contains("was resolved manually already"), "{printed}");

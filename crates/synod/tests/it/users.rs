@@ -14,7 +14,7 @@ fn add_user(demo: &Demo, name: &str, role: &str) {
     let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("password");
     std::fs::write(&file, "secret\n").expect("written");
-    run(demo, &format!("user add {name} --role {role} --password-file {}", file.display()));
+    run(demo, &format!("user create {name} --role {role} --password-file {}", file.display()));
 }
 
 #[test]
@@ -39,24 +39,24 @@ fn commands_need_a_user_once_permissions_are_checked() {
     assert!(code == 1 && error.contains("a colon") && !error.contains("secret"), "{code} {error}");
     assert_eq!(demo.synod(&["get", "k", "--user", "root:secret"]), (0, "1\n".to_owned()));
     assert_eq!(demo.synod(&["snapshot", "save", &file, "--user", "root:secret"]).0, 0);
-    let lock = ["lock", "job", "--user", "root:secret", "--", "echo", "locked"];
+    let lock = ["lock", "run", "job", "--user", "root:secret", "--", "echo", "locked"];
     assert_eq!(demo.synod(&lock), (0, "locked\n".to_owned()));
     assert_eq!(demo.synod(&["get", "--prefix", "job/", "--user", "root:secret"]).1, "", "it was given back");
-    let (code, _, error) = demo.synod_said(&["lock", "job", "--", "echo", "locked"]);
+    let (code, _, error) = demo.synod_said(&["lock", "run", "job", "--", "echo", "locked"]);
     assert!(code == 1 && error.contains("set --user or SYNOD_USER"), "{code} {error}");
-    let watch = ["watch", "k", "--from", "1", "--count", "1", "--user", "root:secret"];
+    let watch = ["watch", "k", "--revision", "1", "--limit", "1", "--user", "root:secret"];
     assert!(demo.synod(&watch).1.ends_with(" put k 1\n"));
     run(&demo, "status --user root:secret");
     run(&demo, "member list --user root:secret");
     // The command outlasts its lease, which is renewed as the user.
-    run(&demo, "lock job --ttl 4s --user root:secret -- sleep 5");
+    run(&demo, "lock run job --ttl 4s --user root:secret -- sleep 5");
 }
 
 #[test]
 fn a_role_from_the_command_line_decides_about_keyspaces_and_transactions() {
     let demo = Demo::steady("roles");
-    run(&demo, "keyspace create till --model linearizable");
-    run(&demo, "role add teller");
+    run(&demo, "keyspace create till --consistency linearizable");
+    run(&demo, "role create teller");
     run(&demo, "role grant teller keyspace till --prefix a/ --read --write");
     run(&demo, "role grant teller transactions --write");
     run(&demo, "role grant teller store --only k --read");

@@ -15,12 +15,12 @@ fn damage_is_found_in_a_running_cluster_and_in_a_stopped_directory() {
     let demo = Demo::steady("verify");
     demo.surely(&["put", "k", "v"]);
     let one = demo.endpoints.split(',').next().expect("an endpoint");
-    let output = demo.surely(&["verify", "--cluster", "--endpoints", one]);
+    let output = demo.surely(&["verify", "--endpoints", one]);
     assert_eq!(output.trim(), "n1  intact\nn2  intact\nn3  intact");
 
     let data_dir = demo.data_dir("n2");
     damage(&data_dir.join("log/00000001.log"));
-    let (code, output, _) = demo.synod_said(&["verify", "--cluster", "--timeout", "60s"]);
+    let (code, output, _) = demo.synod_said(&["verify", "--timeout", "60s"]);
     assert!(code == 1 && output.contains("n2  repaired") && output.contains("n3  intact"), "{output}");
     demo.eventually("a finding", || demo.synod(&["status"]).1.contains("n2 has repaired").then_some(()));
 
@@ -31,6 +31,6 @@ fn damage_is_found_in_a_running_cluster_and_in_a_stopped_directory() {
     damage(&data_dir.join("state/root-a"));
     let (code, output, _) = demo.synod_said(&arguments);
     assert!(code == 1 && output.contains("root-a"), "{output}");
-    let (code, output, _) = demo.synod_said(&["verify", "--cluster", "--timeout", "2s"]);
+    let (code, output, _) = demo.synod_said(&["verify", "--timeout", "2s"]);
     assert!(code == 3 && output.contains("n2  unknown"), "{output}");
 }

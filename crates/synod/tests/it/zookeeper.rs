@@ -114,9 +114,9 @@ impl Single {
                 trusted_ca_file: file("ca.pem"),
                 ..Security::default()
             },
+            listen_zookeeper: Some(self.addresses[0].clone()),
+            listen_zookeeper_tls: Some(self.addresses[1].clone()),
             zookeeper: ZooKeeperConfig {
-                listen: Some(self.addresses[0].clone()),
-                listen_tls: Some(self.addresses[1].clone()),
                 session_timeout_min: hour,
                 session_timeout_max: hour,
                 ..ZooKeeperConfig::default()
@@ -161,9 +161,9 @@ fn authentication_admits_only_users_with_the_role() {
         let mut secure = secure_session(single.folder.path(), &single.addresses[1]).await;
         let acl = vec![Acl { permissions: Acl::ALL, id: Id::new("x509", "CN=client") }];
         ok(&mut secure, Request::Create(Create { acl, ..Create::new("/own", "".into(), 0) })).await;
-        single.run("role add zookeeper");
+        single.run("role create zookeeper");
         for user in ["root --role root", "client --role zookeeper", "other"] {
-            single.run(&format!("user add {user} --password-file password"));
+            single.run(&format!("user create {user} --password-file password"));
         }
         single.run("auth enable");
         assert!(anonymous.call(get("/")).await.is_err());

@@ -1,10 +1,11 @@
-//! The temporary keyspace of `synod bench --level`.
+//! The temporary keyspace of `synod bench --consistency`.
 
 use http::Method;
 use std::time::{Duration, Instant};
 use synod_api::keyspaces::{CreateKeyspace, Keyspace, Write, Written};
 use synod_bench::Options;
 use synod_cli::api::{Session, insist};
+use synod_cli::arguments::Login;
 use synod_cli::failure::{Done, Failure};
 use synod_cli::runtime::block_on;
 
@@ -17,10 +18,10 @@ pub fn name(options: &Options) -> &str {
 
 /// Creates the keyspace, and returns the endpoints that accept its writes. For a level on the log, that is
 /// only the leader, because the other members redirect.
-pub fn create(options: &Options, level: &str) -> Result<Vec<String>, Failure> {
+pub fn create(options: &Options, login: &Login, level: &str) -> Result<Vec<String>, Failure> {
     let path = format!("/v1/keyspaces/{}", name(options));
     block_on(async {
-        let mut session = Session::new(&options.endpoints, 0, TIMEOUT);
+        let mut session = Session::for_user(login, &options.endpoints, TIMEOUT)?;
         session.send::<Keyspace>(Method::PUT, &path, &CreateKeyspace { model: level.to_owned() }).await?;
 
         let probe = format!("{path}/keys/probe");
@@ -36,8 +37,8 @@ pub fn create(options: &Options, level: &str) -> Result<Vec<String>, Failure> {
     })
 }
 
-pub fn delete(options: &Options) -> Done {
+pub fn delete(options: &Options, login: &Login) -> Done {
     let path = format!("/v1/keyspaces/{}?force=true", name(options));
-    block_on(Session::new(&options.endpoints, 0, TIMEOUT).call(Method::DELETE, &path, None))?;
+    block_on(Session::for_user(login, &options.endpoints, TIMEOUT)?.call(Method::DELETE, &path, None))?;
     Ok(())
 }

@@ -1,18 +1,19 @@
 //! `synod bench kubernetes`: conditional updates and lists in pages, in the forms that an API server sends.
 
 use super::processes::{Meter, Processes, check};
-use super::{KEY_BEGINNING, call, delete_keys, name_keys_if_interrupted, refused};
+use super::{KEY_BEGINNING, call, connect, delete_keys, log_in, name_keys_if_interrupted, refused};
 use crate::prefix::random_prefix;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::try_join_all;
+use http::HeaderValue;
 use serde::Serialize;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
-use synod_bench::{Histogram, Latency, Options};
-use synod_cli::arguments::Endpoints;
+use synod_bench::{Histogram, Latency, Options, VALUE_BYTES_MAX};
+use synod_cli::arguments::{Endpoints, Login, size};
 use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc::{self, Connection, NoAnswer};
+use synod_cli::grpc::{Connection, NoAnswer};
 use synod_cli::progress::Progress;
 use synod_cli::runtime::block_on;
 use synod_etcd::prefix_end;
@@ -27,7 +28,7 @@ use synod_server::parse_duration;
 pub const EXAMPLE: &str = "\
 Examples:
   synod bench kubernetes
-  synod bench kubernetes --keys 10000 --page 100 --json
+  synod bench kubernetes --keys 10000 --limit 100 --json
 
 It creates the keys, updates random ones if their revision is unchanged, and then
 lists all of them, with each page at the next member. It checks every answer, and
@@ -41,17 +42,18 @@ const KEY_DIGITS: usize = 8;
 pub struct BenchKubernetes {
     #[command(flatten)]
     pub at: Endpoints,
+    #[command(flatten)]
+    pub login: Login,
     /// Number of keys
     #[arg(long, value_name = "NUMBER", default_value_t = 100_000,
           value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub keys: u32,
-    /// Length of a value in bytes
-    #[arg(long, value_name = "NUMBER", default_value_t = 1_500,
-          value_parser = clap::value_parser!(u32).range(..=16 << 20))]
-    pub value_bytes: u32,
-    /// Number of keys in a page of the list; 0 reads all in one response
+    /// Size of a value, such as 256 or 4KiB
+    #[arg(long, value_name = "SIZE", default_value_t = 1_500, value_parser = size)]
+    pub value_size: usize,
+    /// Maximum number of keys in each page of the list, or 0 for all
     #[arg(long, value_name = "NUMBER", default_value_t = 500)]
-    pub page: u32,
+    pub limit: u32,
     /// Number of connections that write, each with one request in progress
     #[arg(long, value_name = "NUMBER", default_value_t = 64,
           value_parser = clap::value_parser!(u32).range(1..=1_000))]
@@ -61,11 +63,11 @@ pub struct BenchKubernetes {
     pub span: Duration,
     /// Keep the keys at the end
     #[arg(long)]
-    pub keep: bool,
+    pub keep_keys: bool,
     /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -99,18 +101,25 @@ struct Writer {
 
 pub fn run(options: &BenchKubernetes) -> Done {
     check(&options.server_pids)?;
+    if options.value_size > VALUE_BYTES_MAX {
+        return Err(Failure::Usage(format!("--value-size is too large: use at most {VALUE_BYTES_MAX}.")));
+    }
+    let token = block_on(log_in(&options.login, &options.at.endpoints))?;
     let prefix = random_prefix(KEY_BEGINNING);
-    name_keys_if_interrupted(prefix.clone());
+    let keys = Options {
+        endpoints: options.at.endpoints.clone(),
+        key_bytes: prefix.len() + KEY_DIGITS,
+        key_prefix: prefix.clone(),
+        value_bytes: options.value_size,
+        ..Options::default()
+    };
+    name_keys_if_interrupted(&keys);
+
     let bar = Progress::new(options.keys.into(), "keys");
-    let reports = block_on(Run { options, prefix: &prefix, latencies: RefCell::default(), bar }.measure());
-    if !options.keep {
-        delete_keys(&Options {
-            endpoints: options.at.endpoints.clone(),
-            key_bytes: prefix.len() + KEY_DIGITS,
-            key_prefix: prefix,
-            value_bytes: options.value_bytes as usize,
-            ..Options::default()
-        });
+    let reports =
+        block_on(Run { options, prefix: &prefix, latencies: RefCell::default(), bar }.measure(token));
+    if !options.keep_keys {
+        delete_keys(&keys, &options.login);
     }
     let reports = reports.map_err(|why| Failure::Unreachable(format!("The benchmark has failed: {why}")))?;
     match options.json {
@@ -121,11 +130,12 @@ pub fn run(options: &BenchKubernetes) -> Done {
 }
 
 impl Run<'_> {
-    async fn measure(self) -> Result<[Report; 3], NoAnswer> {
+    async fn measure(self, token: Option<HeaderValue>) -> Result<[Report; 3], NoAnswer> {
         let BenchKubernetes { at, keys, clients, .. } = self.options;
         let mut writers = Vec::new();
         for (first, endpoint) in (0..*clients.min(keys)).zip(at.endpoints.iter().cycle()) {
-            let connection = grpc::connect(endpoint).await.map_err(|why| format!("{endpoint}: {why}"))?;
+            let connection =
+                connect(endpoint, token.clone()).await.map_err(|why| format!("{endpoint}: {why}"))?;
             let keys = (first..*keys).step_by(*clients as usize).map(|number| (number, 0)).collect();
             writers.push(Writer { connection, keys, rng: Rng::new(first.into()) });
         }
@@ -181,7 +191,7 @@ impl Run<'_> {
     ) -> Result<(), NoAnswer> {
         let (number, revision) = &mut keys[place];
         let key = self.key(*number);
-        let mut value = vec![0; self.options.value_bytes as usize];
+        let mut value = vec![0; self.options.value_size];
         value.chunks_exact_mut(8).for_each(|word| word.copy_from_slice(&rng.next().to_le_bytes()));
         let only = |request| vec![RequestOp { request: Some(request) }];
         let txn = TxnRequest {
@@ -209,7 +219,7 @@ impl Run<'_> {
     /// Reads all keys at the revision of the first page.
     async fn list(&self, writers: &mut [Writer]) -> Result<(), NoAnswer> {
         let range_end = prefix_end(self.prefix.as_bytes());
-        let limit = self.options.page.into();
+        let limit = self.options.limit.into();
         let mut request = RangeRequest { key: self.key(0), range_end, limit, ..RangeRequest::default() };
         let mut listed = 0;
         let members = self.options.at.endpoints.len().min(writers.len());

@@ -4,8 +4,9 @@
 //! spread evenly, so any part of the interval costs the same.
 
 use super::processes::{Meter, Processes, check};
-use super::{call, refused};
+use super::{call, connect, log_in, refused};
 use clap::Args;
+use http::HeaderValue;
 use serde::Serialize;
 use std::cell::{Cell, RefCell};
 use std::collections::{HashSet, VecDeque};
@@ -13,7 +14,7 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_bench::{Histogram, Latency};
-use synod_cli::arguments::Endpoints;
+use synod_cli::arguments::{Endpoints, Login};
 use synod_cli::failure::{Done, Failure};
 use synod_cli::grpc::{self, Connection, NoAnswer};
 use synod_cli::progress::Progress;
@@ -49,6 +50,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct BenchLeases {
     #[command(flatten)]
     pub at: Endpoints,
+    #[command(flatten)]
+    pub login: Login,
     /// Number of leases
     #[arg(long, value_name = "NUMBER", default_value_t = 100_000,
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -69,13 +72,14 @@ pub struct BenchLeases {
     /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
 
 /// Results of the measurement.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 struct Report {
     leases: u32,
     ttl_seconds: u64,
@@ -101,6 +105,7 @@ struct Stream {
 
 /// All leases of the benchmark.
 struct Leases {
+    token: Option<HeaderValue>,
     ttl: Duration,
     /// Number of leases that were not granted yet.
     ungranted: Cell<u32>,
@@ -131,6 +136,7 @@ pub fn run(options: &BenchLeases) -> Done {
 async fn measure(options: &BenchLeases) -> Result<Report, Failure> {
     let streams = options.connections.min(options.leases);
     let leases = Rc::new(Leases {
+        token: log_in(&options.login, &options.at.endpoints).await?,
         ttl: options.ttl,
         // Each stream begins with a lease of its own.
         ungranted: Cell::new(options.leases - streams),
@@ -155,7 +161,9 @@ async fn measure(options: &BenchLeases) -> Result<Report, Failure> {
     keepers.shutdown().await;
     leases.bar.set_message("revocation");
     let ids = Rc::new(RefCell::new(leases.ids()));
-    call_concurrently(options, |endpoint| revoke(Rc::clone(&ids), endpoint)).await?;
+    // The first token may have expired during a long measurement.
+    let token = log_in(&options.login, &options.at.endpoints).await?;
+    call_concurrently(options, |endpoint| revoke(Rc::clone(&ids), endpoint, token.clone())).await?;
     Ok(report)
 }
 
@@ -181,7 +189,8 @@ async fn measure_renewals(options: &BenchLeases, leases: &Rc<Leases>) -> Result<
     let processes = meter.read();
     let latencies = leases.latencies.take();
 
-    let listed: LeaseLeasesResponse = grpc::call(
+    let listed: LeaseLeasesResponse = grpc::call_by(
+        &options.login,
         &options.at.endpoints,
         LIST_TIMEOUT,
         "/etcdserverpb.Lease/LeaseLeases",
@@ -230,7 +239,7 @@ impl Leases {
 
     /// Grants leases on one connection until there are enough, and distributes them over the streams.
     async fn grant_all(&self, endpoint: &str) -> Result<(), NoAnswer> {
-        let mut connection = grpc::connect(endpoint).await?;
+        let mut connection = connect(endpoint, self.token.clone()).await?;
         while let Some(ungranted) = self.ungranted.get().checked_sub(1) {
             self.ungranted.set(ungranted);
             let id = self.grant(&mut connection).await?;
@@ -256,7 +265,7 @@ impl Leases {
     /// Opens a stream with a new lease, and renews the leases of the stream until its connection fails.
     async fn keep_alive(&self, number: usize, endpoint: &str) -> Result<Infallible, NoAnswer> {
         let stream = &self.streams[number];
-        let mut connection = grpc::connect(endpoint).await?;
+        let mut connection = connect(endpoint, self.token.clone()).await?;
         let first = LeaseKeepAliveRequest { id: self.grant(&mut connection).await? };
         stream.borrow_mut().renewing.push_back((Instant::now(), first.id));
         let (mut requests, mut answers) =
@@ -311,8 +320,12 @@ impl Stream {
 }
 
 /// Revokes leases on one connection until none is left. Ignores those that have ended.
-async fn revoke(ids: Rc<RefCell<Vec<i64>>>, endpoint: String) -> Result<(), NoAnswer> {
-    let mut connection = grpc::connect(&endpoint).await?;
+async fn revoke(
+    ids: Rc<RefCell<Vec<i64>>>,
+    endpoint: String,
+    token: Option<HeaderValue>,
+) -> Result<(), NoAnswer> {
+    let mut connection = connect(&endpoint, token).await?;
     loop {
         let Some(id) = ids.borrow_mut().pop() else { return Ok(()) };
         let request = LeaseRevokeRequest { id };
@@ -369,6 +382,7 @@ mod tests {
         let now = Instant::now();
         let waiting = ids.iter().map(|id| (now, *id)).collect();
         Leases {
+            token: None,
             ttl: Duration::from_secs(3),
             ungranted: Cell::new(0),
             streams: vec![RefCell::new(Stream { waiting, renewing: VecDeque::new() })],

@@ -8,6 +8,7 @@ use synod_cli::failure::Failure;
 
 /// Resource usage of a process during a measurement.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Process {
     pub pid: u32,
     /// CPU time per second: 1 is a whole processor. `None` if the process has ended.

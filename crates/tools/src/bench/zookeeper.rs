@@ -4,6 +4,7 @@ use bytes::Bytes;
 use std::io;
 use std::time::Duration;
 use synod_bench::Options;
+use synod_cli::arguments::Login;
 use synod_cli::failure::{Done, Failure};
 use synod_cli::progress::Progress;
 use synod_cli::runtime::block_on;
@@ -19,25 +20,25 @@ const PIPELINED: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates the node of the prefix, and one for each key.
-pub(super) fn create_nodes(options: &Options) -> Done {
+pub(super) fn create_nodes(options: &Options, login: &Login) -> Done {
     options.check().map_err(super::not_run)?;
     let mut rng = Rng::new(options.seed);
     let creations = [parent(options)].into_iter().chain(paths(options)).map(|path| {
         let data: Bytes = (0..options.value_bytes).map(|_| rng.next() as u8).collect();
         Request::Create(Create::new(&path, data, Create::PERSISTENT))
     });
-    block_on(apply(options, creations)).map_err(|why| {
+    block_on(apply(options, login, creations)).map_err(|why| {
         Failure::Unreachable(format!(
-            "Cannot create the nodes below {} ({why}). Set --endpoints to the ports for ZooKeeper's clients.",
+            "Cannot create the nodes below {} ({why}). Check --user and the ZooKeeper ports in --endpoints.",
             parent(options)
         ))
     })
 }
 
-pub(super) fn delete_nodes(options: &Options) -> Done {
+pub(super) fn delete_nodes(options: &Options, login: &Login) -> Done {
     let deletions =
         paths(options).chain([parent(options)]).map(|path| Request::Delete { path, version: ANY_VERSION });
-    block_on(apply(options, deletions))
+    block_on(apply(options, login, deletions))
         .map_err(|why| Failure::Unreachable(format!("Cannot delete the nodes ({why}).")))
 }
 
@@ -50,8 +51,13 @@ fn paths(options: &Options) -> impl Iterator<Item = String> {
     (0..options.key_space).map(move |number| format!("/{}{number:0digits$}", options.key_prefix))
 }
 
-async fn apply(options: &Options, mut writes: impl Iterator<Item = Request>) -> io::Result<()> {
+async fn apply(
+    options: &Options,
+    login: &Login,
+    mut writes: impl Iterator<Item = Request>,
+) -> io::Result<()> {
     let mut session = Session::open(&options.endpoints[0], TIMEOUT).await?;
+    session.authenticate(login).await?;
     let progress = Progress::new(options.key_space + 1, "nodes");
     let length = MULTI_BYTES.div_ceil(CREATE_BYTES + options.key_bytes + options.value_bytes);
     loop {

@@ -22,7 +22,7 @@ Examples:
   synod demo bank
 
 The client commands, such as `synod status` and `synod put`, use the latest
-demo that runs, unless --endpoints or SYNOD_ENDPOINTS names another cluster.";
+running demo, unless --endpoints or SYNOD_ENDPOINTS names another cluster.";
 
 /// Default address of the page.
 const PAGE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8411);
@@ -36,14 +36,14 @@ pub struct Demo {
     /// Directory for the members' data, which is kept between runs
     #[arg(long, value_name = "DIR", env = "SYNOD_DEMO_DATA_DIR", default_value = "synod-data")]
     pub data_dir: PathBuf,
-    /// Address of the page; if the default port is in use, another one is chosen
-    #[arg(long, value_name = "HOST:PORT", default_value_t = PAGE)]
+    /// Listen address of the page. If the default port is in use, another one is chosen
+    #[arg(long = "listen-page", value_name = "HOST:PORT", default_value_t = PAGE)]
     pub page: SocketAddr,
     /// Number of members, from 1 to 9
     #[arg(long, value_name = "NUMBER", default_value_t = 3,
           value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX))]
     pub nodes: u64,
-    /// Number of groups, from 1 to 4, each with that many members
+    /// Number of groups, from 1 to 4, each with --nodes members
     #[arg(long, value_name = "NUMBER", default_value_t = 1,
           value_parser = clap::value_parser!(u64).range(1..=groups::GROUPS_MAX))]
     pub groups: u64,

@@ -38,7 +38,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use synod_cli::arguments::{TlsOptions, protocol};
+use synod_cli::arguments::{Login, TlsOptions, protocol};
 use synod_cli::progress::Progress;
 use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_server::parse_duration;
@@ -81,7 +81,7 @@ Faults:
   groups:    also cut-group
   only with --faults: power-loss, power-loss-all, clock
 
-docs/checking.md describes them, and recipes.
+docs/how-to/testing.md describes them, and recipes.
 
 Exit codes:
   0  valid: the required model holds. That is --require, or else the model
@@ -90,24 +90,25 @@ Exit codes:
   2  inconclusive: too few operations succeeded, a fault was missing or had no
      effect, no write succeeded after the last fault, the final reads failed,
      the test was interrupted, or the check reached a limit
-  3  the options are invalid, or the system did not start or answer";
+  3  the options are invalid, or the system did not start or respond";
 
 /// Options of `synod test`.
 #[derive(Args, Debug)]
-#[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --dir]")))]
+#[command(mut_arg("html", |html| html.help("File for the report [default: report.html in --out]")))]
+#[command(mut_arg("user", |user| user.help("User and password for the Synod or etcd cluster at --endpoints")))]
 pub struct Test {
     /// System to test: synod, groups, etcd, consul, postgres, zookeeper, or a recipe FILE.toml [default with
     /// --endpoints: etcd]
     #[arg(required_unless_present = "endpoints")]
     target: Option<String>,
-    /// Additional arguments for each node's program
+    /// Additional arguments for each node's binary
     #[arg(last = true)]
     arguments: Vec<String>,
-    /// Operations of the clients; see below
+    /// Workload of the clients, from the list below
     #[arg(long, value_name = "NAME")]
     workload: Option<String>,
     /// Faults, separated by commas, or none [default: see below]
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     faults: Vec<String>,
     /// Duration of each fault. One that disables the leader lasts at least until a failover, for up to 60s
     /// [default: about 3s, and 1s for kills]
@@ -135,8 +136,8 @@ pub struct Test {
     /// Number of nodes, from 1 to 9 [default: 3 for synod, etcd, zookeeper and consul]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u8).range(1..=targets::NODES_MAX as i64))]
     nodes: Option<u8>,
-    /// Program of the nodes [default: etcd, java, consul or postgres from PATH, or this program]
-    #[arg(long, value_name = "FILE")]
+    /// Binary that the nodes run [default: etcd, java, consul or postgres from PATH, or this binary]
+    #[arg(long = "binary", value_name = "FILE")]
     program: Option<PathBuf>,
     /// Consensus protocol of synod: raft, multi-paxos, zab or viewstamped [default: raft]
     #[arg(long, value_name = "NAME", value_parser = protocol)]
@@ -150,6 +151,8 @@ pub struct Test {
           conflicts_with_all = ["faults", "rounds", "nodes", "program", "protocol", "arguments",
                                 "fault_duration", "fault_interval", "aim"])]
     endpoints: Vec<String>,
+    #[command(flatten)]
+    login: Login,
     /// Shell command that injects faults, with the nodes in SYNOD_ENDPOINTS. It starts after a quarter of the
     /// time, and its output becomes notes in the history
     #[arg(long, value_name = "COMMAND")]
@@ -166,15 +169,15 @@ pub struct Test {
     timeout: Duration,
     /// New directory for the report, the history, and the nodes' logs and data [default: a temporary one,
     /// from which the data is deleted]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long = "out", alias = "dir", value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// File for the history, which is written during the run [default: history.jsonl in --dir]
+    /// File for the history, which is written during the run [default: history.jsonl in --out]
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
     #[command(flatten)]
     judging: Judging,
     #[command(flatten)]
-    #[allow(dead_code, reason = "`client::tls` reads them before the command starts")]
+    #[allow(dead_code, reason = "`tls::configure` reads them before the command starts")]
     tls: TlsOptions,
 }
 
@@ -279,7 +282,7 @@ impl Files {
         let directory = options.dir.clone().unwrap_or_else(temporary);
         let directory =
             fs::create_dir(&directory).and_then(|()| directory.canonicalize()).map_err(|error| {
-                format!("Cannot create {}: {error}. Choose a new directory with --dir.", directory.display())
+                format!("Cannot create {}: {error}. Choose a new directory with --out.", directory.display())
             })?;
         let history = options.history.clone().unwrap_or_else(|| directory.join("history.jsonl"));
         let report = options.judging.html.clone().unwrap_or_else(|| directory.join("report.html"));

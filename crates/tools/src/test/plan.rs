@@ -10,6 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::time::Duration;
 use synod_check::judge::Consistency;
+use synod_cli::arguments::Login;
 
 /// Minimum duration of the load without `--for` and `--rounds`.
 pub const TIME_DEFAULT: Duration = Duration::from_secs(30);
@@ -34,6 +35,8 @@ pub struct Plan {
     pub required: Consistency,
     /// Nodes of a running system. Empty if the test starts the nodes.
     pub running: Vec<Endpoint>,
+    /// User of a running system. Nodes that the test starts have no users.
+    pub login: Login,
     pub nodes: usize,
     pub clients: usize,
     pub faults: Vec<Fault>,
@@ -65,6 +68,8 @@ impl Plan {
         let endpoint =
             |address: &String| Endpoint { name: without_secrets(address), address: address.clone() };
         let running: Vec<Endpoint> = options.endpoints.iter().map(endpoint).collect();
+        let login = if running.is_empty() { Login::default() } else { options.login.clone() };
+        login.name_and_password().map_err(|why| format!("{why}."))?;
 
         let mut nodes = running.len();
         let mut faults = Vec::new();
@@ -114,6 +119,7 @@ impl Plan {
             target,
             workload,
             running,
+            login,
             nodes,
             faults,
             time,

@@ -254,7 +254,8 @@ impl Run<'_> {
     fn client(&self, number: usize, endpoints: &[Endpoint], shared: &Rc<Shared>) -> Box<dyn Client> {
         let rng = Rng::new(keyed(self.plan.seed, 1, number as u64));
         let actor = Actor { name: format!("c{number}"), rng, shared: shared.clone() };
-        (self.plan.workload.client)(actor, Route::new(endpoints, number, self.options.timeout))
+        let route = Route::new(endpoints, number, self.options.timeout).with_login(self.plan.login.clone());
+        (self.plan.workload.client)(actor, route)
     }
 }
 

@@ -4,7 +4,7 @@ mod commands;
 
 use super::admission::{Admission, SASL_FAILED};
 use super::interface::Purpose;
-use super::reads::{Count, Reader};
+use super::reads::{Count, Reader, with_watch};
 use super::renewal::Renewal;
 use super::{
     Answered, Client, ConnectionId, ConnectionInfo, DISCONNECTED, Output, Progress, ReplicaRequest, Reply,
@@ -15,7 +15,7 @@ use crate::limits::Limit;
 use crate::protocol::{
     Acl, ConnectRequest, ConnectResponse, ErrorCode, Event, Request, Response, SessionId, Zxid, opcode,
 };
-use crate::tree::{Change, DETACHED, Failure, limit_of, separate};
+use crate::tree::{Change, DETACHED, Failure, LIST_PART_BYTES, LongList, limit_of, separate};
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 use std::collections::VecDeque;
@@ -101,6 +101,8 @@ enum State {
     Synced,
     /// The count at the head has begun.
     Counting(Count),
+    /// The long list of children at the head has begun.
+    Listing(LongList),
 }
 
 /// A request without a reply. It is decoded only when it runs, because it may then be many times as large.
@@ -254,6 +256,11 @@ impl Connection {
         self.output.unsent_bytes()
     }
 
+    pub(super) fn long_read_bytes(&self) -> Option<usize> {
+        let State::Listing(list) = &self.state else { return None };
+        Some(list.bytes() + 2 * LIST_PART_BYTES)
+    }
+
     pub(super) fn is_closing(&self) -> bool {
         self.closing.is_some()
     }
@@ -369,7 +376,7 @@ impl Connection {
     pub(super) fn is_runnable(&self, turn: &Turn<'_>) -> bool {
         let has_work = match (&self.state, self.queue.front()) {
             (State::Greeted(_), _) => true,
-            (State::Idle | State::Synced | State::Counting(_), Some(head)) => {
+            (State::Idle | State::Synced | State::Counting(_) | State::Listing(_), Some(head)) => {
                 self.renewal.covers(head.arrived)
             }
             _ => false,
@@ -406,6 +413,8 @@ impl Connection {
             (State::Greeted(request), _) => self.connect(request.clone(), turn),
             (_, None) => unreachable!("the connection is runnable"),
             (_, Some(head)) if self.admission.is_denied() && !precedes_login(head.opcode) => {
+                // The next request must not continue the parts of this one.
+                self.state = State::Idle;
                 self.conclude(Zxid(0), Err(ErrorCode::NO_AUTH), turn);
             }
             (_, Some(head)) if opcode::is_write(head.opcode) => self.propose_writes(has_room, turn),
@@ -464,6 +473,14 @@ impl Connection {
                 return Ok(());
             };
             result
+        } else if let Request::GetChildren { path, with_stat, .. } = request {
+            let mut list = if let State::Listing(list) = state { Some(list) } else { None };
+            let Some(result) = reader.list(path, *with_stat, list.as_mut()).transpose() else {
+                self.state = State::Listing(list.unwrap_or_default());
+                turn.work_bytes += STEP_BYTES;
+                return Ok(());
+            };
+            with_watch(self.id, request, result, reader.turn)
         } else {
             reader.execute(request)
         };

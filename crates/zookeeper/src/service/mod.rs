@@ -195,6 +195,13 @@ impl Service {
         }
     }
 
+    /// Names the client of a connection. All connections of a client have one share of the watches.
+    pub fn set_client(&mut self, id: ConnectionId, client: &str) {
+        if self.connections.all.contains_key(&id) {
+            self.shared.watches.set_client(id, client);
+        }
+    }
+
     fn wake(&mut self, id: ConnectionId) -> Option<&mut Connection> {
         let connection = self.connections.all.get_mut(&id)?;
         self.connections.ready.insert(id);
@@ -375,6 +382,11 @@ impl Service {
     /// Returns the size of a connection's requests without a reply, in bytes.
     pub fn queued_bytes(&self, id: ConnectionId) -> usize {
         self.connections.all.get(&id).map_or(0, |connection| connection.queued_bytes)
+    }
+
+    /// Returns the memory that a connection needs for the next step of a long read, in bytes, if it has one.
+    pub fn long_read_bytes(&self, id: ConnectionId) -> Option<usize> {
+        self.connections.all.get(&id)?.long_read_bytes()
     }
 
     /// True if the connection has a session, and may use the tree.

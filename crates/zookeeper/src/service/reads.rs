@@ -5,8 +5,11 @@ use super::{ConnectionId, Turn};
 use crate::limits::Limit;
 use crate::path;
 use crate::protocol::{Acl, ErrorCode, Event, EventKind, Request, Response, SessionId, SetWatches, opcode};
-use crate::tree::{Failure, Lookups, separate};
+use crate::tree::{Failure, LIST_PART_BYTES, LongList, Lookups, separate};
 use std::collections::BTreeMap;
+
+/// Maximum memory of the results of a `multiRead`, in bytes. It is atomic, so it cannot yield.
+const MULTI_READ_BYTES_MAX: u64 = 4 << 20;
 
 /// A connection during a read.
 pub(super) struct Reader<'a, 'b> {
@@ -78,15 +81,37 @@ impl Reader<'_, '_> {
         Ok(Some(Response::Count(i32::try_from(total).unwrap_or(i32::MAX))))
     }
 
+    /// Lists children, without setting a watch. Returns `None` if that needs a further part. `list` is `None`
+    /// in the first step, which keeps nothing, because the host has not provided memory yet.
+    pub(super) fn list(
+        &mut self,
+        path: &str,
+        with_stat: bool,
+        list: Option<&mut LongList>,
+    ) -> Result<Option<Response>, Failure> {
+        let tree = self.turn.tree;
+        let bytes_max = self.turn.config.limits.result_bytes_max;
+        let node = self.lookups.permitted(Acl::READ, path)?;
+        // Another connection may have put a long list into the cache meanwhile.
+        let at_once_bytes = if list.is_some() { 0 } else { bytes_max.min(LIST_PART_BYTES as u64) };
+        let names = match (tree.children(path, &node, at_once_bytes), list) {
+            (Err(Failure::Limit(_)), Some(list)) => tree.children_part(path, &node, bytes_max, list)?,
+            (Err(Failure::Limit(_)), None) if at_once_bytes < bytes_max => None,
+            (names, _) => Some(names?),
+        };
+        Ok(names.map(|names| Response::Children(names, with_stat.then(|| node.stat()))))
+    }
+
     fn multi_read(&mut self, operations: &[Request]) -> Result<Response, Failure> {
         let mut results = Vec::new();
         let mut bytes = 0;
+        let bytes_max = self.turn.config.limits.result_bytes_max.min(MULTI_READ_BYTES_MAX);
         for operation in operations {
             // As in ZooKeeper, these reads set no watches.
-            let result = separate(self.lookups.execute(operation, self.turn.config.limits.result_bytes_max))?;
+            let result = separate(self.lookups.execute(operation, bytes_max))?;
             bytes += result.as_ref().map_or(0, Response::bytes);
             let is_large = (bytes + self.lookups.acl_bytes) as u64 > self.turn.config.limits.result_bytes_max;
-            if is_large || result == Err(ErrorCode::MARSHALLING) {
+            if is_large || bytes as u64 > bytes_max || result == Err(ErrorCode::MARSHALLING) {
                 return Err(Limit::ReplySize.into());
             }
             results.push(result);

@@ -26,17 +26,31 @@ pub(super) struct Watches {
     /// Watchers of each path, for each bit of [`Kinds`]. So a change visits only the watches that it fires.
     by_kind: [BTreeMap<Rc<str>, BTreeSet<ConnectionId>>; 4],
     by_connection: BTreeMap<ConnectionId, Owned>,
+    /// Memory of each client that has watches, in bytes.
+    by_client: BTreeMap<Rc<str>, usize>,
     bytes: usize,
 }
 
 #[derive(Debug, Default)]
 struct Owned {
+    client: Rc<str>,
     paths: BTreeMap<Rc<str>, Kinds>,
     bytes: usize,
 }
 
 impl Watches {
-    /// Adds a watch of one kind, unless it exists.
+    /// Counts a connection's watches for another client.
+    pub(super) fn set_client(&mut self, id: ConnectionId, client: &str) {
+        let owned = self.by_connection.entry(id).or_default();
+        refund(&mut self.by_client, &owned.client, owned.bytes);
+        owned.client = client.into();
+        if owned.bytes > 0 {
+            *self.by_client.entry(client.into()).or_default() += owned.bytes;
+        }
+    }
+
+    /// Adds a watch of one kind, unless it exists. A client may use three quarters of what the others have
+    /// left, so a newcomer always finds room.
     pub(super) fn add(
         &mut self,
         id: ConnectionId,
@@ -49,10 +63,14 @@ impl Watches {
         }
         let owned = self.by_connection.entry(id).or_default();
         let bytes = WATCH_BYTES + path.len();
-        if self.bytes + bytes > bytes_max || owned.bytes + bytes > bytes_max / CONNECTION_SHARE {
+        let of_client = self.by_client.get(&owned.client).copied().unwrap_or(0);
+        let for_client = bytes_max.saturating_sub(self.bytes - of_client) / 4 * 3;
+        if of_client + bytes > for_client || owned.bytes + bytes > bytes_max / CONNECTION_SHARE {
             return Err(Limit::Watches);
         }
-        (self.bytes, owned.bytes) = (self.bytes + bytes, owned.bytes + bytes);
+        self.by_client.insert(Rc::clone(&owned.client), of_client + bytes);
+        self.bytes += bytes;
+        owned.bytes += bytes;
         let watchers = self.by_kind[kind.ilog2() as usize].entry(path.into());
         *owned.paths.entry(Rc::clone(watchers.key())).or_default() |= kind;
         watchers.or_default().insert(id);
@@ -74,12 +92,16 @@ impl Watches {
         if *has == 0 {
             owned.paths.remove(path);
         }
-        owned.bytes -= bits(removed).count() * (WATCH_BYTES + path.len());
+        let bytes = bits(removed).count() * (WATCH_BYTES + path.len());
+        owned.bytes -= bytes;
+        refund(&mut self.by_client, &owned.client, bytes);
         self.remove_watcher(id, path, removed);
     }
 
     pub(super) fn remove_all(&mut self, id: ConnectionId) {
-        for (path, kinds) in self.by_connection.remove(&id).unwrap_or_default().paths {
+        let Some(owned) = self.by_connection.remove(&id) else { return };
+        refund(&mut self.by_client, &owned.client, owned.bytes);
+        for (path, kinds) in owned.paths {
             self.remove_watcher(id, &path, kinds);
         }
     }
@@ -136,6 +158,14 @@ impl Watches {
                 self.by_kind[bit].remove(path);
             }
         }
+    }
+}
+
+fn refund(by_client: &mut BTreeMap<Rc<str>, usize>, client: &str, bytes: usize) {
+    let Some(held) = by_client.get_mut(client) else { return };
+    *held -= bytes;
+    if *held == 0 {
+        by_client.remove(client);
     }
 }
 

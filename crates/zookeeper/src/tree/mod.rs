@@ -19,9 +19,11 @@ mod sessions;
 mod store;
 
 pub(crate) use changes::{Change, Changes};
+pub(crate) use children::LongList;
 pub(crate) use layout::Record;
 pub use layout::{CONTAINER_DELAY, PREFIX};
 pub(crate) use lookups::Lookups;
+pub(crate) use reads::LIST_PART_BYTES;
 pub use sessions::SessionInfo;
 
 use crate::command::{Applied, Command, TAG, Written};
@@ -38,6 +40,7 @@ use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use synod_protocols::Wire;
 use synod_replica::DigestTask;
+use synod_replica::Versions;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, ModelId, SharedMap, Table};
 
@@ -134,6 +137,15 @@ impl DataModel for Tree {
         self.changes.iter_mut().for_each(Changes::lose);
         self.table.reload()?;
         self.load()
+    }
+
+    fn required_version(command: &Bytes) -> Option<u8> {
+        if let Command::Write { frames, .. } = Command::from_log(command)?.ok()? {
+            for frame in frames {
+                Request::decode(frame).ok()?;
+            }
+        }
+        Some(Versions::FIRST)
     }
 
     fn apply(&mut self, context: &Context, command: Bytes) -> Result<Applied, ModelError> {

@@ -1,7 +1,7 @@
 //! Reads of the applied state.
 
 use super::layout::{self, Data, EPHEMERALS, Record, corrupt, numbered_key};
-use super::{Failure, Tree};
+use super::{Failure, LongList, Tree};
 use crate::command::Node;
 use crate::limits::Limit;
 use crate::path;
@@ -12,6 +12,8 @@ use synod_replica::model::ModelError;
 
 /// Number of nodes in one part of a count.
 const COUNT_PART_NODES: u64 = 4_096;
+/// Memory of the names in one part of a list of children, in bytes.
+pub(crate) const LIST_PART_BYTES: usize = 128 << 10;
 
 /// Receives the rest of a key after the prefix, and its value. Returns true to continue.
 type Visit<'a> = &'a mut dyn FnMut(&[u8], &Bytes) -> Result<bool, ModelError>;
@@ -155,6 +157,34 @@ impl Tree {
         }
         self.child_cache.borrow_mut().insert(path, &names);
         Ok(names)
+    }
+
+    /// Reads a part of the [children](Tree::children), and returns all of them after the last part.
+    pub(crate) fn children_part(
+        &self,
+        path: &str,
+        record: &Record,
+        bytes_max: u64,
+        list: &mut LongList,
+    ) -> Result<Option<Vec<String>>, Failure> {
+        self.child_cache.borrow_mut().follow(path, list);
+        let after = layout::child_key(path, list.names.last().map_or("", String::as_str));
+        let mut part_bytes = 0;
+        self.scan(&layout::child_key(path, ""), &after, &mut |name, _| {
+            part_bytes += size_of::<String>() + name.len();
+            list.text_bytes += name.len();
+            list.names.push(layout::text(name)?.to_owned());
+            Ok(part_bytes < LIST_PART_BYTES)
+        })?;
+
+        if record.children * size_of::<String>() as u64 + list.text_bytes as u64 > bytes_max {
+            return Err(Limit::ReplySize.into());
+        } else if part_bytes >= LIST_PART_BYTES {
+            return Ok(None);
+        }
+        let names = std::mem::take(list).finish();
+        self.child_cache.borrow_mut().insert(path, &names);
+        Ok(Some(names))
     }
 
     /// Counts a part of the nodes below the children of `path`, which is not the root. `after` is empty for

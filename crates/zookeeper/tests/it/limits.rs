@@ -3,7 +3,7 @@
 use crate::member::*;
 use synod_replica::ClientError;
 use synod_zookeeper::protocol::*;
-use synod_zookeeper::service::{Config, Reply};
+use synod_zookeeper::service::{Config, Progress, Reply};
 use synod_zookeeper::{Limit, Limits};
 
 fn member(limits: Limits) -> Member {
@@ -74,4 +74,60 @@ fn the_end_of_a_session_with_too_many_events_closes_a_watcher() {
     member.run(owner, &[Request::Close]);
     assert_eq!(member.tree.node_count(), 4);
     assert!(member.closed.contains_key(&watcher));
+}
+
+#[test]
+fn a_long_list_yields_and_has_the_changes_between_its_parts() {
+    // The second number of changes overflows the journal.
+    for count in [1, 450] {
+        let mut member = Member::new();
+        let reader = member.connect();
+        let writer = member.connect();
+        let path = |number: usize| format!("/p/{number:04}{}", "x".repeat(10_000));
+        member.run(writer, &[create("/p", 0)]);
+        member.run(writer, &[Request::Multi((1..=50).map(|number| create(&path(number), 0)).collect())]);
+        let mut changes = vec![create(&path(0), 0), delete(&path(2)), delete(&path(50))];
+        changes.extend((0..count).map(|number| create(&path(100 + number), 0)));
+        member.send(writer, &[Request::Multi(changes)]);
+
+        member.service.on_frame(
+            member.now,
+            reader,
+            frame(|out| list("/p").encode(opcode::GET_CHILDREN, out)),
+        );
+        for _ in 0..3 {
+            let progress = member.service.serve(member.now, &member.tree, reader, true, &mut Vec::new());
+            assert!(matches!(progress, Ok(Progress::Runnable)));
+        }
+        assert!(member.service.long_read_bytes(reader) > Some(400_000));
+        member.answer_all();
+
+        let numbers = [0, 1].into_iter().chain(3..50).chain(100..100 + count);
+        let names = Vec::from_iter(numbers.map(|number| path(number).split_off(3)));
+        assert!(member.run(reader, &[Request::Ping])[0] == names.join(","));
+    }
+}
+
+#[test]
+fn a_multi_read_cannot_repeat_a_list_or_a_value_without_end() {
+    let mut member = Member::new();
+    let id = member.connect();
+    member.run(id, &[create(&format!("/{}", "x".repeat(60_000)), 0)]);
+    member.run(id, &[set("/", &"x".repeat(60_000))]);
+    for read in [list("/"), get("/")] {
+        let replies = member.run(id, &[Request::MultiRead(vec![read; 100])]);
+        assert_eq!(replies, [ErrorCode::MARSHALLING.to_string()]);
+    }
+}
+
+#[test]
+fn a_client_with_many_connections_leaves_watches_to_others() {
+    let mut member = Member::with(Config { watch_bytes_max: 4_000, ..Config::default() });
+    let mut can_watch = |client| {
+        let id = member.connect();
+        member.service.set_client(id, client);
+        member.run(id, &[watch_all()]) == ["ok"]
+    };
+    assert_eq!((0..30).filter(|_| can_watch("greedy")).count(), 14);
+    assert!(can_watch("modest"));
 }

@@ -43,8 +43,8 @@ pub use paging::{Pager, RangeQuery, Slice};
 pub(crate) use parts::{Assembly, Parts, participant_in};
 pub use receipts::{Collection, ReceiptBatch};
 pub use recovery::{
-    Affected, Evidence, Fence, PendingRecovery, Predecessor, Reconciliation, Recovery, RecoveryCommand,
-    RecoveryReport, Succession, WrittenKey,
+    Affected, Evidence, Fence, Orphan, PendingRecovery, Predecessor, Reconciliation, Recovery,
+    RecoveryCommand, RecoveryReport, Succession, WrittenKey,
 };
 pub(super) use transfer::{Budget, Changed};
 pub use transfer::{Chunk, Cursor, Transfer};

@@ -36,6 +36,8 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 pub(in crate::transactions) struct Groups {
     /// See [`TransactionConfig::nonce`](crate::transactions::TransactionConfig::nonce).
     pub(in crate::transactions) nonce: u64,
+    /// See [`TransactionConfig::group_timeout`](crate::transactions::TransactionConfig::group_timeout).
+    pub(in crate::transactions) timeout: Duration,
     pub(in crate::transactions) clock: VersionClock,
     pub(in crate::transactions) endpoints: Vec<String>,
     pub(in crate::transactions) is_full: bool,

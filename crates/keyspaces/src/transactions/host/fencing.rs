@@ -129,7 +129,12 @@ impl TransactionHost {
         let ticket = self.next_ticket();
         self.fencing.checks.insert(ticket, purpose);
         let command = Command::Groups { command: GroupCommand::Raise { to: Version(0) } };
-        context.out.proposals.push(Proposal { id: ProposalId(Proposer::Check(ticket)), command, guard });
+        context.out.proposals.push(Proposal {
+            id: ProposalId(Proposer::Check(ticket)),
+            command,
+            guard,
+            cost: 0,
+        });
     }
 
     /// Handles the result of a check. It is `None` if the entry has failed.

@@ -2,7 +2,7 @@
 
 use super::super::interface::{Abort, Ended, HostError, Proposal, ProposalId, Proposer, Response};
 use super::super::participant_name;
-use super::super::plan::{Planned, Transaction, plan};
+use super::super::plan::{Planned, Transaction, cost_of, plan};
 use super::super::queue::{Blocker, Job, Need, Owner, Recipient};
 use super::super::steps::{KeyspaceStep, Next};
 use super::fencing::stale;
@@ -93,10 +93,14 @@ impl TransactionHost {
         let id = self.next_ticket();
         self.queue.waiting.insert(id, job);
         let need = self.maybe_start(id, false, context);
-        if self.queue.waiting_count() > self.limits.waiting_max
-            && let Some(job) = self.queue.waiting.remove(&id)
-        {
-            return self.fail(job, HostError::Busy(Limit::Waiting), context);
+        if self.queue.waiting_count() > self.limits.waiting_max {
+            let refused = self.newest_troubled_job().unwrap_or(id);
+            if let Some(job) = self.queue.waiting.remove(&refused) {
+                self.fail(job, HostError::Busy(Limit::Waiting), context);
+            }
+            if refused == id {
+                return;
+            }
         }
         self.queue.line_up(id, None, need);
     }
@@ -172,7 +176,13 @@ impl TransactionHost {
                 let command =
                     self.timed(Command::Execute { branches: job.branches(), once: job.once() }, context);
                 let guard = job.work.guard.clone();
-                context.out.proposals.push(Proposal { id: ProposalId(Proposer::Job(id)), command, guard });
+                let cost = job.work.keys.iter().map(|(_, ops)| cost_of(ops)).sum();
+                context.out.proposals.push(Proposal {
+                    id: ProposalId(Proposer::Job(id)),
+                    command,
+                    guard,
+                    cost,
+                });
                 self.queue.running.insert(id, job);
             }
             Route::TwoPhase => {

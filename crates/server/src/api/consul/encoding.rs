@@ -1,19 +1,38 @@
 //! Encoding of results. Large ones are encoded on another thread, so that they delay no other connection.
 
+use crate::net::Account;
 use std::sync::Arc;
-use synod_consul::Response;
 use synod_consul::api::{Reply, View, is_large};
+use synod_consul::{Item, Response};
+use synod_service::member::Limit;
 use synod_service::member::consul::SharedAnswer;
-use tokio::sync::Mutex;
+use synod_service::member::sharing::Pool;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::spawn_blocking;
 
 /// Maximum number of views whose replies an answer keeps. Further ones are encoded for each call.
 const VIEWS_MAX: usize = 4;
+/// Size from which results are encoded one at a time, in bytes.
+const HUGE_BYTES: usize = 4 << 20;
+
+/// Permits for encoding large results, for all threads. An encoding continues when its client disconnects,
+/// and then counts for no client.
+static LARGE: Semaphore = Semaphore::const_new(4);
+/// The same for huge results, so that the others do not wait for them.
+static HUGE: Semaphore = Semaphore::const_new(1);
 
 type Encodings = Arc<Mutex<Vec<(View, Reply)>>>;
 
-pub(super) async fn render(view: View, result: Response) -> Reply {
-    run(result.as_deref().is_ok_and(is_large), move || view.reply(&result)).await
+/// Encodes the result of a change, unless its client has far too many others.
+pub(super) async fn render(view: View, result: Response, memory: &Arc<Account>) -> Reply {
+    let is_large = result.as_deref().is_ok_and(is_large);
+    let bytes: usize = result.iter().flatten().map(Item::bytes).sum();
+    if is_large && memory.is_exhausted(Pool::Responses, bytes) {
+        let why = "The change was made, but its result was dropped: this client has too many unread ones";
+        return Reply::text(500, why).at(Limit::Memory.name());
+    }
+    let _charge = memory.charge(Pool::Responses, bytes);
+    run(is_large, bytes, move || view.reply(&result)).await
 }
 
 /// Encodes an answer once for all calls with the same view.
@@ -26,6 +45,7 @@ pub(super) async fn render_shared(view: View, answer: Arc<SharedAnswer>) -> Repl
     }
 
     let is_large = answer.is_large;
+    let bytes = answer.bytes;
     let encode = move || {
         let reply = view.reply(&answer.result);
         if encodings.len() < VIEWS_MAX {
@@ -33,13 +53,18 @@ pub(super) async fn render_shared(view: View, answer: Arc<SharedAnswer>) -> Repl
         }
         reply
     };
-    run(is_large, encode).await
+    run(is_large, bytes, encode).await
 }
 
-async fn run(is_large: bool, encode: impl FnOnce() -> Reply + Send + 'static) -> Reply {
+async fn run(is_large: bool, bytes: usize, encode: impl FnOnce() -> Reply + Send + 'static) -> Reply {
     if !is_large {
         return encode();
     }
-    let encoded = spawn_blocking(encode).await;
-    encoded.unwrap_or(Reply::text(500, "This member is stopping: a change may have taken effect"))
+    let permits = if bytes < HUGE_BYTES { &LARGE } else { &HUGE };
+    let permit = permits.acquire().await.expect("nobody closes it");
+    let encoding = spawn_blocking(move || {
+        let _permit = permit;
+        encode()
+    });
+    encoding.await.unwrap_or(Reply::text(500, "This member is stopping: a change may have taken effect"))
 }

@@ -58,6 +58,9 @@ fn of_replica(error: ClientError) -> Reply {
         ClientError::TooLarge => {
             Reply::text(413, "The request is too large: split it").at(Limit::RequestSize.name())
         }
+        ClientError::UnknownCommand => {
+            Reply::text(501, "The cluster does not support this request yet: see `synod status`")
+        }
         ClientError::DiskFull => no_space(SpaceLimit::DiskReserve),
         _ => Reply::text(500, "No cluster leader"),
     }

@@ -32,7 +32,7 @@ pub(crate) async fn answer(
     // The box is freed before a query blocks.
     let submitted = Box::pin(submit(handle, caller, mount, request)).await;
     let response = match submitted {
-        Ok(submitted) => submitted.finish().await,
+        Ok(submitted) => submitted.finish(caller).await,
         Err(reply) => response(reply),
     };
 
@@ -67,8 +67,9 @@ async fn submit(
     let (position, rest) = Endpoint::find(head.method.as_str(), relayed_path.unwrap_or(path))?;
     let route = ENDPOINTS[position].route();
     let bytes_max = config.request_size_max as usize;
-    let mut upload =
-        Upload::begin(body, &caller.connection, bytes_max, config.answer_timeout).await.map_err(reply_of)?;
+    let mut upload = Upload::begin(body, &caller.connection, bytes_max, config.response_timeout)
+        .await
+        .map_err(reply_of)?;
     if head.headers.contains_key(SEQUENCER) {
         let why = "Consul's API cannot depend on a sequencer: use check-session in a transaction";
         return Err(Reply::text(400, why));
@@ -124,7 +125,7 @@ async fn submit(
 
 impl Submitted {
     /// Keeps the call open until its result is encoded, because the member counts its memory until then.
-    async fn finish(self) -> http::Response<Content> {
+    async fn finish(self, caller: &Caller) -> http::Response<Content> {
         let result = match self.call.next().await {
             Output::Part(member::Response::Consul(result))
             | Output::End(Ok(member::Response::Consul(result))) => result,
@@ -137,7 +138,9 @@ impl Submitted {
             (Response::Read(result, freshness), Rendering::View(view)) => {
                 return with_freshness(response(render_shared(view, result).await), freshness);
             }
-            (Response::Written(result), Rendering::View(view)) => render(view, result).await,
+            (Response::Written(result), Rendering::View(view)) => {
+                render(view, result, &caller.connection.memory).await
+            }
             (Response::Cluster(cluster), Rendering::Description(description)) => {
                 description.reply(&self.site, &cluster)
             }
@@ -193,7 +196,7 @@ pub(crate) fn response(reply: Reply) -> http::Response<Content> {
     response
 }
 
-fn reply_of(error: ApiError) -> Reply {
+pub(crate) fn reply_of(error: ApiError) -> Reply {
     Reply { limit: error.limit, ..Reply::text(error.status.as_u16(), error.message) }
 }
 

@@ -1,4 +1,5 @@
-//! The front end of etcd's v3 API. `docs/etcd-api.md` lists what is supported and where Synod differs.
+//! The front end of etcd's v3 API. `docs/reference/etcd-api.md` lists what is supported and where Synod
+//! differs.
 
 pub(crate) mod gateway;
 mod streams;
@@ -35,7 +36,7 @@ pub(crate) async fn serve(
         streams_max: config.client_streams_max,
         message_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
         header_bytes_max: HEADER_BYTES_MAX,
-        answer_timeout: config.answer_timeout,
+        response_timeout: config.response_timeout,
         is_gateway,
     };
     let take = |call: Accepted<Rpc>| match call {
@@ -90,7 +91,7 @@ impl Writer<'_> {
         let sent = match response {
             Response::Refused(refusal) => return Err(Some(refusal)),
             Response::Message(part, _) if self.is_long_read => {
-                return self.messages.send_part(part, self.handle.config().answer_timeout).await;
+                return self.messages.send_part(part, self.handle.config().response_timeout).await;
             }
             Response::Message(message, _) => self.messages.respond(&message).await,
             Response::Notice(notice) => self.messages.send(&notice).await,

@@ -11,7 +11,6 @@ use synod_auth::{Login, Proof};
 use synod_etcd::proto::etcdserverpb::WatchResponse;
 use synod_etcd::service::{Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX};
 use synod_etcd::{Code, Refusal};
-use synod_runtime::task::spawn_connection;
 use synod_service::member::etcd::{Request, Response};
 use synod_service::member::sharing::Pool;
 use synod_service::member::{self, Message};
@@ -34,10 +33,11 @@ struct Stream<'a> {
 /// Starts a call.
 pub(super) fn open(handle: &Handle, call: StreamedCall<Rpc>, caller: &Caller) {
     let StreamedCall { method: rpc, requests, responses, deadline, needs_leader, token } = call;
+    let client = &caller.connection;
     let caller = caller_of(caller, token.as_ref(), deadline);
-    let handle = handle.clone();
-    spawn_connection(async move {
-        let writer = Writer { handle: &handle, messages: responses, is_long_read: false };
+    let own_handle = handle.clone();
+    handle.executor().spawn(client, async move {
+        let writer = Writer { handle: &own_handle, messages: responses, is_long_read: false };
         let meter = requests.meter();
         let mut stream = Stream { rpc, caller, needs_leader, requests, writer };
         let ending = tokio::select! {

@@ -8,10 +8,10 @@ use crate::handle::{Call, Handle};
 use crate::net::Caller;
 use crate::net::grpc::{self, Payload, Responder};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use synod_etcd::Refusal;
 use synod_etcd::service::Rpc;
 use synod_protocols::Time;
-use synod_runtime::task::spawn_connection;
 use synod_service::member;
 use synod_service::member::etcd::{Request, Response};
 
@@ -20,37 +20,35 @@ const QUICK: [&str; 2] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"];
 
 pub(super) fn begin(handle: &Handle, call: grpc::Call<Rpc>, caller: &Caller) {
     let grpc::Call { method: rpc, payload, responder, deadline, session, sequencer, token } = call;
+    let client = &caller.connection;
     let caller = caller_of(caller, token.as_ref(), deadline);
-    let message = match payload.unpack_if_cheap() {
-        Ok(message) => message,
-        Err(refusal) => return responder.refuse(&refusal),
-    };
     let request = Request {
         session: session.map(|token| String::from_utf8_lossy(token.as_bytes()).into_owned()),
         sequencer: sequencer.map(|sequencer| Bytes::copy_from_slice(sequencer.as_bytes())),
-        ..Request::new(rpc, message)
+        ..Request::new(rpc, payload.plain())
     };
 
     if request.message.is_none() {
-        spawn_connection(decompress(handle.clone(), caller, request, payload, responder));
+        handle.executor().spawn(client, decompress(handle.clone(), caller, request, payload, responder));
     } else if QUICK.contains(&rpc.route.name) {
         handle.submit(caller, member::Request::Etcd(request), move |output, call| {
             match Received::from(output) {
                 Received { response, is_last: true } => respond(responder, response),
-                first => drop(spawn_connection(finish(call, Some(first), responder, deadline))),
+                first => {
+                    let handle = call.handle().clone();
+                    handle
+                        .executor()
+                        .spawn(&responder.connection(), finish(call, Some(first), responder, deadline));
+                }
             }
         });
     } else {
-        spawn_connection(finish(
-            handle.open(caller, member::Request::Etcd(request)),
-            None,
-            responder,
-            deadline,
-        ));
+        let call = handle.open(caller, member::Request::Etcd(request));
+        handle.executor().spawn(client, finish(call, None, responder, deadline));
     }
 }
 
-/// Makes a call whose message is large after its decompression.
+/// Makes a call whose message is compressed.
 async fn decompress(
     handle: Handle,
     caller: member::Caller,
@@ -60,6 +58,12 @@ async fn decompress(
 ) {
     let connection = responder.connection();
     let unpacked = within(caller.deadline, async {
+        if responder.abandoned().now_or_never().is_some() {
+            return Err(Refusal::CANCELLED);
+        }
+        if let Some(message) = payload.unpack_if_small()? {
+            return Ok(message);
+        }
         let _turn = connection.decompression.lock().await;
         tokio::select! {
             biased;

@@ -24,8 +24,6 @@ use tokio::time::{Instant, timeout};
 const BUFFER_BYTES: usize = 8 << 10;
 /// Interval at which a connection without memory checks again.
 const MEMORY_PAUSE: Duration = Duration::from_millis(100);
-/// Time within which a client must send its first four bytes.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a client can read the last reply. A socket that is closed with unread data may lose it.
 const LINGER: Duration = Duration::from_millis(500);
 
@@ -34,7 +32,8 @@ pub(crate) async fn serve(handle: &Handle, stream: Stream, caller: Caller) {
     let subject = stream.subject();
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut first = [0; 4];
-    let Ok(Ok(_)) = timeout(GREETING_TIMEOUT, reader.read_exact(&mut first)).await else { return };
+    let limit = caller.connection.handshake_timeout();
+    let Ok(Ok(_)) = timeout(limit, reader.read_exact(&mut first)).await else { return };
 
     // Ignore errors of the socket: the client has left.
     if first.iter().all(u8::is_ascii_lowercase) {
@@ -101,9 +100,9 @@ impl Connection<'_> {
     }
 
     /// Waits until more may be read. The client's pings are not read meanwhile, so empty messages keep its
-    /// session alive. They end after `answer-timeout`, because the client may have died.
+    /// session alive. They end after `response-timeout`, because the client may have died.
     async fn pause(&self) {
-        let end = Instant::now() + self.call.handle().config().answer_timeout;
+        let end = Instant::now() + self.call.handle().config().response_timeout;
         while self.must_pause() {
             if timeout(MEMORY_PAUSE, self.replied.notified()).await.is_err() && Instant::now() < end {
                 self.call.send(Message::Frames(Vec::new()));
@@ -182,7 +181,7 @@ async fn send(handle: &Handle, writer: &mut WriteHalf<Stream>, bytes: &[u8]) -> 
         writer.write_all(bytes).await?;
         writer.flush().await
     };
-    timeout(handle.config().answer_timeout, sent).await.inspect_err(|_| {
+    timeout(handle.config().response_timeout, sent).await.inspect_err(|_| {
         let limits = &handle.clients().calls.limits;
         limits.count(AnswerTimeout.name(), "ZooKeeper's API: a client has stopped reading");
     })?

@@ -62,8 +62,8 @@ fn configuration(handle: &Handle) -> String {
         address.as_deref().and_then(|address| address.rsplit(':').next()).unwrap_or("-1").to_owned()
     };
     let lines = [
-        ("clientPort", port(&options.listen)),
-        ("secureClientPort", port(&options.listen_tls)),
+        ("clientPort", port(&handle.config().listen_zookeeper)),
+        ("secureClientPort", port(&handle.config().listen_zookeeper_tls)),
         ("dataDir", handle.config().data_dir.display().to_string()),
         ("maxClientCnxns", handle.clients().connections_max.to_string()),
         ("minSessionTimeout", options.session_timeout_min.as_millis().to_string()),

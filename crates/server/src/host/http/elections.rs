@@ -19,7 +19,8 @@ const CAUSES: [&str; 6] = ["transfer", "disconnected", "silent", "stepped-down",
 const RESULT_MICROS_MAX: i64 = 500_000;
 
 /// A member's elections, and the time of its clock. All times are microseconds since 1970.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Report {
     elections: Vec<Election>,
     time_us: i64,

@@ -101,7 +101,7 @@ impl Body {
         }
 
         let now = clock::now();
-        let timeout = self.memory.account().upload_timeout(self.bounds.answer_timeout);
+        let timeout = self.memory.account().upload_timeout(self.bounds.response_timeout);
         let expiry = *self.incomplete_since.get_or_insert(now) + timeout;
         if self.is_large() && !self.memory.may_grow(0) {
             return if now < expiry {

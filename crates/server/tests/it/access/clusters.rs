@@ -134,9 +134,9 @@ fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
     else {
         panic!("{envelope:?}")
     };
-    // The coordinator's next incarnation presumes that this transaction has aborted.
+    // The coordinator has no record of this transaction.
     let txn = TxnId { number: 1_000, ..txn };
-    let work = vec![KeyOp::Put { key: "a2".into(), value: None }].to_bytes();
+    let work = vec![KeyOp::Put { key: "a2".into(), value: Some("2".into()) }].to_bytes();
     envelope.messages = vec![Message::Prepare {
         stamp,
         txn,
@@ -157,7 +157,15 @@ fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
     );
     one.configs[0].data_dir = recovered;
     one.up(0);
+    // The lost history may have committed the transaction, so only the operator can end it.
+    let orphans = json!([{"transaction": txn.to_string(), "participants": ["far"], "keys": []}]);
+    let root = here.user("root");
+    until("it is listed", || (root.get("/v1/recovery").json()["orphans"] == orphans).then_some(()));
+    assert_eq!(open(), 1);
+    let decision = json!({"transaction": txn.to_string(), "decision": "commit"});
+    assert_eq!(root.status("POST", "/v1/recovery/decisions", &decision), 200);
     until("the doubt has ended", || (open() == 0).then_some(()));
+    assert_eq!(there.get("/v1/keyspaces/bank/keys/a2").json()["value"], "2");
 
     let participant = NodeId(envelope.participant.0 + 1);
     let other = Envelope { to: To::Coordinator, participant, messages: Vec::new(), ..envelope.clone() };

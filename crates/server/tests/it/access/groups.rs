@@ -69,11 +69,11 @@ fn call_as_stranger(endpoint: &str, request: &LinkRequest) -> std::io::Result<Li
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut socket = tokio::net::TcpStream::connect(endpoint).await?;
-        socket.write_all(&[0, 1]).await?;
+        socket.write_all(&[0, 2]).await?;
         socket.read_u16().await?;
         let mut link = KeyPair::from_seed(&[7; 32]).expect("a key").connect(socket, None).await?;
 
-        let request = request.to_bytes();
+        let request = [&[synod_replica::Versions::FIRST][..], &request.to_bytes()[..]].concat();
         link.write_u32(request.len() as u32).await?;
         link.write_all(&request).await?;
         link.flush().await?;

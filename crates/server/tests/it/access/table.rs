@@ -205,6 +205,7 @@ fn routes() -> Vec<Case> {
         http("POST /v1/groups/{group}/keep", null(), Root),
         http("GET /v1/recovery", null(), Root),
         http("POST /v1/recovery/decisions", json!({}), Root),
+        http("POST /v1/upgrade/finalize", null(), Root),
         http("POST /v1/ranges", json!({}), Root),
         http("PUT /v1/balancer", json!({}), Root),
         http("GET /v1/participants", null(), Root),

@@ -65,7 +65,7 @@ fn backups_during_moves_have_each_transfer_with_its_idempotency_key() {
     }
 }
 
-/// The steps of docs/groups.md.
+/// The steps of docs/how-to/groups.md.
 #[test]
 fn a_restored_cluster_above_its_quota_spreads_to_new_groups() {
     let (old, [first, _]) = divided();
@@ -275,4 +275,20 @@ fn a_truncated_scan_says_where_to_continue() {
             );
         }
     }
+}
+
+#[test]
+fn a_keyspace_in_several_groups_declines_the_transaction_of_another_cluster() {
+    let (_groups, [first, _]) = divided();
+    let (_cluster, [other]) = start();
+    let far = json!({"kind": "cluster", "endpoints": [format!("http://{first}")], "keyspace": "bank"});
+    until("it is registered", || {
+        (send(&other, "PUT", "/v1/participants/far", &far).status < 300).then_some(())
+    });
+
+    let body = json!({"branches": [{"participant": "far", "work": transfer()}]}).to_string();
+    until("it is declined", || {
+        (ask(&other, "POST", "/v1/transactions", &[], &body).json()["code"] == "declined").then_some(())
+    });
+    assert_eq!(balances(&first), [0, 0]);
 }

@@ -5,6 +5,38 @@ use crate::external::web::Served;
 use std::sync::Arc;
 use synod_protocols::Rng;
 
+/// The participant `shop`, which votes only when it is allowed to.
+pub(super) struct SlowShop {
+    _served: Served,
+    is_asked: Arc<AtomicBool>,
+    pub(super) may_vote: Arc<AtomicBool>,
+}
+
+impl SlowShop {
+    pub(super) fn register(first: &str) -> SlowShop {
+        let is_asked = Arc::new(AtomicBool::new(false));
+        let may_vote = Arc::new(AtomicBool::new(false));
+        let shared = [&is_asked, &may_vote].map(Arc::clone);
+        let shop = Served::start(move |request| {
+            let [is_asked, may_vote] = shared.clone();
+            async move {
+                while request.path == "/prepare" && !may_vote.load(Ordering::Relaxed) {
+                    is_asked.store(true, Ordering::Relaxed);
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                Some((200, None, r#"{"prepared": []}"#.to_owned()))
+            }
+        });
+        succeed(
+            first,
+            "PUT",
+            "/v1/participants/shop",
+            &json!({"kind": "http", "url": shop.url, "two-phase": true}),
+        );
+        SlowShop { _served: shop, is_asked, may_vote }
+    }
+}
+
 fn read(endpoint: &str, rest: &str) -> Value {
     succeed(endpoint, "GET", &format!("/v1/keyspaces/bank/keys{rest}"), &Value::Null)
 }
@@ -32,6 +64,28 @@ fn work_for_a_dead_group_is_refused_and_pages_of_other_ranges_are_served() {
         let whole = format!("/v1/keyspaces/bank/keys?consistency={level}");
         assert_eq!(ask(&first, "GET", &whole, &[], "").status, 503);
     }
+}
+
+#[test]
+fn work_for_a_troubled_group_gives_up_its_place_in_a_full_queue() {
+    let (_clusters, [first, second]) = divided_with(|config| {
+        config.http_api.waiting_max = 1;
+        config.http_api.timeout_max = Duration::from_secs(600);
+    });
+    post_fault(&second, r#"{"clock-ahead-ms": 3600000}"#);
+    let work = json!([{"add": {"key": "z", "by": 1}}]);
+    let doomed =
+        json!({"timeout-ms": 600_000, "branches": [{"participant": "bank", "work": work}]}).to_string();
+    std::thread::scope(|scope| {
+        // The outcome of forwarded work is unknown. Other errors mean that it has not got that far.
+        let is_displaced =
+            || (ask(&first, "POST", "/v1/transactions", &[], &doomed).status == 504).then_some(());
+        let client = scope.spawn(move || until("it is displaced", is_displaced));
+        until("a read has taken its place", || {
+            assert_eq!(read(&first, "/a")["value"], "0");
+            client.is_finished().then_some(())
+        });
+    });
 }
 
 #[test]
@@ -74,25 +128,7 @@ fn a_removal_and_a_move_wait_for_space_instead_of_filling_their_target() {
 #[test]
 fn a_move_waits_for_a_slow_transaction_without_freezing_its_range() {
     let (_clusters, [first, _]) = divided();
-    let is_asked = Arc::new(AtomicBool::new(false));
-    let may_vote = Arc::new(AtomicBool::new(false));
-    let shared = [&is_asked, &may_vote].map(Arc::clone);
-    let shop = Served::start(move |request| {
-        let [is_asked, may_vote] = shared.clone();
-        async move {
-            while request.path == "/prepare" && !may_vote.load(Ordering::Relaxed) {
-                is_asked.store(true, Ordering::Relaxed);
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            Some((200, None, r#"{"prepared": []}"#.to_owned()))
-        }
-    });
-    succeed(
-        &first,
-        "PUT",
-        "/v1/participants/shop",
-        &json!({"kind": "http", "url": shop.url, "two-phase": true}),
-    );
+    let shop = SlowShop::register(&first);
     let slow = json!({"timeout-ms": 60_000, "branches": [
         {"participant": "bank", "work": [{"add": {"key": "a", "by": 1}}]},
         {"participant": "shop", "work": [{}]},
@@ -100,12 +136,12 @@ fn a_move_waits_for_a_slow_transaction_without_freezing_its_range() {
 
     std::thread::scope(|scope| {
         scope.spawn(|| succeed(&first, "POST", "/v1/transactions", &slow));
-        until("the shop is asked", || is_asked.load(Ordering::Relaxed).then_some(()));
+        until("the shop is asked", || shop.is_asked.load(Ordering::Relaxed).then_some(()));
         begin_move(&first, "a", 2);
         waits_for(&first, "/moving", "transaction");
         commit(&first, &json!([{"put": {"key": "b", "value": "meanwhile"}}]));
         waits_for(&first, "/moving", "transaction");
-        may_vote.store(true, Ordering::Relaxed);
+        shop.may_vote.store(true, Ordering::Relaxed);
     });
     move_range(&first, "a", 2);
     assert_eq!(read(&first, "/b")["value"], "meanwhile");

@@ -1,5 +1,6 @@
 //! The recovery of one group, and the backup of the others.
 
+use super::isolation::SlowShop;
 use super::*;
 use std::path::{Path, PathBuf};
 use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -66,6 +67,38 @@ fn a_group_reports_the_commit_that_its_survivor_lacks_and_fences_its_old_members
     restart_with(group, &rival);
     recovery_until(&second, |it| it["waits-for"].to_string().contains("another recovery"));
     assert_refuses_clients(&second);
+}
+
+#[test]
+fn a_commit_is_completed_after_first_its_coordinator_and_then_its_participant_have_lost_it() {
+    let (mut clusters, [first, second]) = divided();
+    let shop = SlowShop::register(&first);
+    let before = recovered(&mut clusters[0], "new", &Omitted::default());
+    clusters[0].up(0);
+    balances(&first);
+
+    let slow = json!({"timeout-ms": 60_000, "branches": [
+        {"participant": "bank", "work": transfer()},
+        {"participant": "shop", "work": [{}]},
+    ]});
+    let prepared = std::thread::scope(|scope| {
+        scope.spawn(|| succeed(&first, "POST", "/v1/transactions", &slow));
+        until("only the shop has yet to vote", || {
+            let list = succeed(&first, "GET", "/v1/transactions", &Value::Null);
+            (list["transactions"][0]["waits-for"] == json!(["shop"])).then_some(())
+        });
+        clusters[1].down(0);
+        shop.may_vote.store(true, Ordering::Relaxed);
+        let prepared = recovered(&mut clusters[1], "new", &Omitted::default());
+        clusters[1].up(0);
+        prepared
+    });
+    assert_eq!(balances(&second), [-1, 1]);
+
+    restart_with(&mut clusters[0], &before);
+    recovery_until(&first, |it| it["state"] == "recovered");
+    restart_with(&mut clusters[1], &prepared);
+    assert_eq!(balances(&second), [0, 1]);
 }
 
 #[test]

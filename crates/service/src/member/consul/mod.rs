@@ -12,8 +12,9 @@ mod writes;
 pub use synod_consul::agent::{ProbeRequest, ProbeResult};
 
 use super::tasks::Tasks;
-use super::{Call, Context, Job, Rejection, TaskId};
+use super::{Call, Client, Context, Job, Rejection, TaskId};
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
@@ -40,7 +41,8 @@ pub struct Config {
     pub limits: Limits,
     /// Number of records that a long list reads in one step.
     pub part_records: u64,
-    /// Maximum number of blocking queries that wait. Additional ones get [`Response::TooManyQueries`].
+    /// Maximum number of blocking queries that wait. Additional ones get [`Response::TooManyQueries`],
+    /// unless their client has few.
     pub blocking_max: usize,
     /// Time for which a request waits for a leader. Clients know only one member, which must hide elections.
     pub election_wait: Duration,
@@ -143,6 +145,8 @@ pub struct Freshness {
 /// State that the tasks of this service share.
 pub struct Consul {
     waiters: Waiters<TaskId>,
+    /// Number of each client's open queries that have blocked.
+    blocked: BTreeMap<Client, usize>,
     lists: lists::Lists,
     leader_lost_at: Option<Time>,
     /// The job of the member's own agent.
@@ -158,6 +162,7 @@ impl Consul {
         let agent = config.consul.agent.as_ref().filter(|_| !config.groups.is_further_group);
         Consul {
             waiters: Waiters::default(),
+            blocked: BTreeMap::new(),
             lists: lists::Lists::default(),
             leader_lost_at: None,
             agent: agent.map(|agent| tasks.spawn(agent::OwnAgent::new(agent, &config.consul))),

@@ -6,13 +6,17 @@
 use super::lists::{self, Wanted};
 use super::retry::Retry;
 use super::{Freshness, Response, SharedAnswer, read_state, respond};
-use crate::member::{self, Call, CatchUp, Check, Context, Policy, Rejection, Room};
+use crate::member::{self, Call, CatchUp, Check, Client, Context, Policy, Rejection, Room};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use synod_auth::{Auth, AuthError, Route};
 use synod_consul::api::Read;
 use synod_consul::{Index, Listing, Query, WaiterId, dns};
 use synod_protocols::Time;
+
+/// A client with less than this fraction of the blocking queries may exceed their limit by the same fraction.
+/// Otherwise one client could take all of them.
+const MODEST_FRACTION: usize = 16;
 
 pub(super) struct ReadCall {
     route: Route,
@@ -22,6 +26,8 @@ pub(super) struct ReadCall {
     deadline: Option<Time>,
     /// True if the next result is returned even if it has not changed.
     is_last: bool,
+    /// The client for which the query counts, once it has blocked.
+    client: Option<Client>,
     stage: Stage,
 }
 
@@ -44,8 +50,25 @@ impl ReadCall {
             local,
             deadline: None,
             is_last,
+            client: None,
             stage: Stage::CatchingUp(Retry::default()),
         }
+    }
+
+    /// Registers the query as waiting, unless there are too many.
+    fn block(&mut self, cx: &mut Context<'_>) -> Option<WaiterId> {
+        let client = cx.client().clone();
+        let consul = &mut cx.services.consul;
+        let reserve = cx.config.consul.blocking_max / MODEST_FRACTION;
+        let is_modest = consul.blocked.get(&client).is_none_or(|count| *count < reserve);
+        if consul.waiters.len() >= cx.config.consul.blocking_max + if is_modest { reserve } else { 0 } {
+            return None;
+        }
+        if self.client.is_none() {
+            *consul.blocked.entry(client.clone()).or_default() += 1;
+            self.client = Some(client);
+        }
+        Some(consul.waiters.insert(&self.read.query, cx.task.id))
     }
 }
 
@@ -77,13 +100,10 @@ impl Call for ReadCall {
                     Stage::CatchingUp(Retry::default())
                 }
                 Stage::Reading => match ready!(self.local.poll(cx, &self.read.query, seen))? {
-                    None => {
-                        let waiters = &mut cx.services.consul.waiters;
-                        if waiters.len() >= cx.config.consul.blocking_max {
-                            return respond(Response::TooManyQueries);
-                        }
-                        Stage::Blocked(waiters.insert(&self.read.query, cx.task.id))
-                    }
+                    None => match self.block(cx) {
+                        Some(waiter) => Stage::Blocked(waiter),
+                        None => return respond(Response::TooManyQueries),
+                    },
                     Some(answer) if answer.is_large => {
                         self.local.leave(cx);
                         cx.send(member::Response::Consul(response(cx, answer)));
@@ -111,6 +131,11 @@ impl Call for ReadCall {
     fn close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let Stage::Blocked(waiter) = &self.stage {
             cx.services.consul.waiters.remove(waiter);
+        }
+        if let Some(client) = self.client.take()
+            && let Some(count @ 2..) = cx.services.consul.blocked.remove(&client)
+        {
+            cx.services.consul.blocked.insert(client, count - 1);
         }
         self.local.leave(cx);
         Poll::Ready(())

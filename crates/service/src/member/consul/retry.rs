@@ -1,5 +1,6 @@
 //! Requests to the replica that outlast an election.
 
+use crate::member::sharing::work_of_keys;
 use crate::member::{Context, Rejection};
 use crate::{Machine, Query};
 use std::task::{Poll, ready};
@@ -24,12 +25,15 @@ pub(super) struct Retry {
 impl Retry {
     /// Waits until this member has all writes that were acknowledged before the first poll.
     pub(super) fn barrier(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Rejection>> {
-        self.poll(cx, true, &|| Request::Read(Query::Reached)).map_ok(drop).map_err(Rejection::Behind)
+        self.poll(cx, true, &|cx| cx.submit(Request::Read(Query::Reached)))
+            .map_ok(drop)
+            .map_err(Rejection::Behind)
     }
 
     /// Renews a lease. Returns false if it has ended.
     pub(super) fn renew(&mut self, cx: &mut Context<'_>, lease: i64) -> Poll<Result<bool, Rejection>> {
-        let outcome = self.poll(cx, true, &|| Request::Lease { model: Consul::ID, lease, renews: true });
+        let outcome =
+            self.poll(cx, true, &|cx| cx.submit(Request::Lease { model: Consul::ID, lease, renews: true }));
         outcome.map_ok(|outcome| matches!(outcome, Outcome::Lease(Some(_)))).map_err(Rejection::Behind)
     }
 
@@ -42,13 +46,13 @@ impl Retry {
         users_revision: Option<u64>,
     ) -> Poll<Result<synod_consul::Response, Rejection>> {
         let limits = cx.config.consul.limits;
-        let request = || {
-            Request::Command(
-                Proposal { command: command.clone(), users_revision, author: author.clone(), limits }
-                    .to_log(),
-            )
+        let submit = |cx: &mut Context<'_>| {
+            let work = work_of_keys(cx.state().consul().cost(command, author));
+            let proposal =
+                Proposal { command: command.clone(), users_revision, author: author.clone(), limits };
+            cx.submit_as(cx.id(), Request::Command(proposal.to_log()), work)
         };
-        match ready!(self.poll(cx, false, &request))? {
+        match ready!(self.poll(cx, false, &submit))? {
             Outcome::Applied { response: crate::Response::Consul(response), .. } => Poll::Ready(Ok(response)),
             other => unreachable!("a command gets the response of its model: {other:?}"),
         }
@@ -65,7 +69,7 @@ impl Retry {
         &mut self,
         cx: &mut Context<'_>,
         is_idempotent: bool,
-        request: &dyn Fn() -> Request<Query>,
+        submit: &dyn Fn(&mut Context<'_>) -> Ticket,
     ) -> Poll<Result<Outcome<Machine>, ClientError>> {
         let deadline = *self.deadline.get_or_insert(cx.now + cx.config.consul.election_wait);
         let result = loop {
@@ -79,7 +83,8 @@ impl Retry {
                 ready!(cx.until(time));
                 self.retries_at = None;
             }
-            match ready!(cx.request(&mut self.ticket, request)) {
+            self.ticket.get_or_insert_with(|| submit(cx));
+            match ready!(cx.outcome(&mut self.ticket)) {
                 Err(ClientError::NoLeader) if cx.now < deadline => {}
                 Err(ClientError::Timeout) if cx.now < deadline && is_idempotent => {}
                 result => break result,

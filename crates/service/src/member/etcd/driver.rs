@@ -4,11 +4,10 @@ use super::administration::Administration;
 use super::watch::read_history;
 use super::{PART_BYTES, Response, close_stream, with_service};
 use crate::member::logins::Hashing;
-use crate::member::sharing::work_of_bytes;
+use crate::member::sharing::{work_of_bytes, work_of_keys};
 use crate::member::{Completion, Context, Effect, Room, SpaceLimit};
 use crate::{Query, etcd_reply, etcd_request};
 use std::task::{Poll, ready};
-use std::time::Duration;
 use synod_auth::Password;
 use synod_etcd::service::{self, Call, Freshness, Reply, Step};
 use synod_etcd::{Refusal, kv};
@@ -17,8 +16,6 @@ use synod_replica::{Outcome, StateMachine};
 
 /// Minimum size of a response that needs room, in bytes. The number of calls bounds smaller ones.
 const COUNTED_BYTES_MIN: usize = 256;
-/// Estimated work for each key that a transaction visits when it is applied.
-const KEY_WORK: Duration = Duration::from_micros(1);
 
 pub(super) struct Driver {
     pub call: Call,
@@ -111,7 +108,7 @@ impl Driver {
                 Wait::Query(ticket, Some(Box::new(query)))
             }
             Step::Request(request) => {
-                let work = KEY_WORK * u32::try_from(self.call.cost()).unwrap_or(u32::MAX);
+                let work = work_of_keys(self.call.cost());
                 Wait::Reply(cx.submit_as(cx.id(), etcd_request(request), work))
             }
             Step::Hash(password) => Wait::Hash(Password(password), Hashing::default()),

@@ -4,7 +4,7 @@ use super::export::{self, FetchPart};
 use super::joining::{self, Acceptance};
 use super::link::{LinkError, LinkRequest, LinkResponse, Request, Response, key_pair};
 use super::{GroupRejection, is_further, layout, own_key, read_clock, reads, recovery, suspension, users};
-use crate::member::{self, Call, CatchUp, Context, Needs, Policy, Rejection, session};
+use crate::member::{self, Call, CatchUp, Context, Needs, Policy, Rejection, session, upgrade};
 use bytes::Bytes;
 use std::task::{Poll, ready};
 use synod_auth::{Access, Route};
@@ -39,8 +39,8 @@ impl Call for HostCall {
                 let layout = layout(cx).filter(|it| it.live_groups().any(|group| group.key == *key));
                 Response::Sender(layout.map(|it| it.keyspaces.len()))
             }
-            Request::Message { sender, recipient, request } => {
-                let result = ready!(self.incoming.poll(cx, *sender, *recipient, request));
+            Request::Message { sender, recipient, version, request } => {
+                let result = ready!(self.incoming.poll(cx, *sender, *recipient, *version, request));
                 Response::Message(result.unwrap_or_else(|why| LinkResponse::Refused { why: why.to_string() }))
             }
             Request::Export { group, failures, request } => {
@@ -56,6 +56,7 @@ impl Call for HostCall {
 struct Incoming {
     ticket: Option<Ticket>,
     acceptance: Option<Acceptance>,
+    following: upgrade::Following,
 }
 
 impl Incoming {
@@ -64,13 +65,20 @@ impl Incoming {
         cx: &mut Context<'_>,
         sender: GroupKey,
         recipient: Option<GroupKey>,
+        version: u8,
         request: &LinkRequest,
     ) -> Poll<Result<LinkResponse, LinkError>> {
         // Joining changes both the key and the layout, so the checks below apply only before it.
         if let Some(acceptance) = &mut self.acceptance {
+            ready!(self.following.poll(cx, version))?;
             return acceptance.poll(cx);
         }
 
+        // The diagnosis must reach a group that cannot follow.
+        let needs_version = !matches!(request, LinkRequest::Health);
+        if needs_version && version > cx.replica.newest_version() {
+            return Poll::Ready(Err(LinkError::Outdated { member: "it".to_owned(), version }));
+        }
         if cx.services.groups.is_cut_off {
             return Poll::Ready(Err(LinkError::Refused("a fault has cut this member off")));
         }
@@ -103,6 +111,10 @@ impl Incoming {
             return Poll::Ready(Err(LinkError::NoKey));
         }
 
+        if needs_version && group.as_ref().is_some_and(|it| it.state != GroupState::Removed) {
+            ready!(self.following.poll(cx, version))?;
+        }
+
         Poll::Ready(match (request, group) {
             (LinkRequest::Deliver { to, envelopes }, Some(group)) => Ok(deliver(cx, &group, *to, envelopes)),
             (_, Some(group)) if group.state == GroupState::Removed => Err(LinkError::Removed(group.id)),
@@ -115,7 +127,15 @@ impl Incoming {
                 Ok(LinkResponse::Identity { key: own_key(cx)? })
             }
             (LinkRequest::Join { invitation, proof }, _) => {
-                ready!(self.acceptance.insert(Acceptance::new(cx, sender, invitation, proof)?).poll(cx))
+                let acceptance = self.acceptance.insert(Acceptance::new(cx, sender, invitation, proof)?);
+                upgrade::check_members(cx, version)?;
+                ready!(self.following.poll(cx, version))?;
+                ready!(acceptance.poll(cx))
+            }
+            (LinkRequest::Supports { version }, Some(_)) => {
+                ready!(cx.barrier(&mut self.ticket))?;
+                upgrade::check_members(cx, u8::try_from(*version).unwrap_or(u8::MAX))?;
+                Ok(LinkResponse::Supported { newest: upgrade::newest_in_group(cx).into() })
             }
             (LinkRequest::Read { query }, Some(_)) => reads::serve(cx, query),
             (LinkRequest::Clock, Some(_)) => Ok(LinkResponse::Clock {

@@ -29,6 +29,8 @@ pub enum Request {
         sender: GroupKey,
         /// The key that this side has proven, if any.
         recipient: Option<GroupKey>,
+        /// The [version](synod_replica::versions) of the sender's group.
+        version: u8,
         /// The request.
         request: LinkRequest,
     },
@@ -77,6 +79,8 @@ pub struct LinkCall {
     pub private: PrivateKey,
     /// The key that the other member must prove. With `None`, anybody may respond.
     pub recipient: Option<GroupKey>,
+    /// This group's [version](synod_replica::versions), whose formats the request may use.
+    pub version: u8,
     /// The request.
     pub request: LinkRequest,
 }
@@ -133,6 +137,11 @@ pub enum LinkRequest {
     },
     /// Asks for the key of a cluster that is about to join.
     Identify,
+    /// Checks that all members of the group support a [version](synod_replica::versions).
+    Supports {
+        /// The version.
+        version: u64,
+    },
 }
 
 wire_format!(enum LinkRequest {
@@ -145,6 +154,7 @@ wire_format!(enum LinkRequest {
     6 => CopyUsers { copy },
     7 => Identify,
     30 => Read { query },
+    40 => Supports { version },
     100 => Announce { succession, endpoints },
     101 => Evidence,
 });
@@ -224,6 +234,11 @@ pub enum LinkResponse {
     },
     /// The group's log has the users.
     Copied,
+    /// All members of the group support the version.
+    Supported {
+        /// The newest version that any of them supports.
+        newest: u64,
+    },
 }
 
 wire_format!(enum LinkResponse {
@@ -238,6 +253,7 @@ wire_format!(enum LinkResponse {
     8 => Identity { key },
     9 => Copied,
     30 => Read { slice, has_leader },
+    40 => Supported { newest },
     100 => Announced { own },
     101 => Evidence { evidence, users, time },
     102 => Fenced,
@@ -272,6 +288,17 @@ pub enum LinkError {
     /// A member or the log has given a response of the wrong kind.
     #[error("a response does not match its request: run the same release of Synod in all groups")]
     Unexpected,
+    /// A member runs a release that is too old.
+    #[error("{member} does not support format version {version}: upgrade it")]
+    Outdated {
+        /// Name of the member.
+        member: String,
+        /// The version.
+        version: u8,
+    },
+    /// The member with this name may run a release that is too old.
+    #[error("{0} is not connected, so its release is unknown: start it, or remove it")]
+    UnknownRelease(String),
     /// The log has refused a change.
     #[error(transparent)]
     Layout(#[from] synod_keyspaces::LayoutError),
@@ -302,12 +329,14 @@ impl Rpc {
         request: LinkRequest,
         timeout: Duration,
     ) -> Rpc {
+        let version = cx.replica.version();
         let ticket = key_pair(cx).map(|(sender, private)| {
             cx.start(Effect::Link(LinkCall {
                 endpoint: endpoint.to_owned(),
                 sender,
                 private,
                 recipient,
+                version,
                 request,
             }))
         });

@@ -41,6 +41,15 @@ use synod_replica::clock::Clock;
 /// Number of rounds without a response from any of its members after which the first group is unreachable.
 const SILENT_ROUNDS_MAX: u32 = 3;
 
+/// Minimum of the [`base_timeout`]. A group that elects quickly may still be far from the others.
+const BASE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Returns the time from which all timeouts between groups derive. It follows the election timeout, because
+/// operators raise that for a slow network or disk.
+pub fn base_timeout(election_timeout: Duration) -> Duration {
+    election_timeout.max(BASE_TIMEOUT_MIN)
+}
+
 /// Settings for a cluster with several groups.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -65,14 +74,22 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Config {
+        Config::new(BASE_TIMEOUT_MIN)
+    }
+}
+
+impl Config {
+    /// Returns the default settings for a member with this election timeout.
+    pub fn new(election_timeout: Duration) -> Config {
+        let timeout = base_timeout(election_timeout);
         Config {
             is_further_group: false,
             secret: None,
             round_interval: Duration::from_secs(1),
-            clock_timeout: Duration::from_millis(500),
+            clock_timeout: timeout / 2,
             clock_tolerance: None,
-            call_timeout: Duration::from_secs(1),
-            join_timeout: Duration::from_secs(15),
+            call_timeout: timeout,
+            join_timeout: timeout * 15,
             users_bytes_max: 1 << 20,
         }
     }

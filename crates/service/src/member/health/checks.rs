@@ -40,6 +40,8 @@ pub(super) fn check(facts: &Facts) -> Found {
     check_transactions(&facts.work, &mut found);
     check_groups(&facts.work, &mut found);
     found.extend(check_recovery(&facts.work));
+    // A member that is behind may only lack the entry that has finalized the upgrade.
+    found.extend(facts.pending_upgrade.clone().filter(|_| facts.is_ready()).map(|it| (UPGRADE_PENDING, it)));
     found
 }
 
@@ -266,6 +268,7 @@ mod tests {
         expect(RANGE_FROZEN, |it| it.work.frozen_for = DAY);
         expect(MOVES_UNDONE, |it| it.work.moves_undone = 4);
         expect(REMOVAL_SLOW, |it| it.work.draining_for = DAY);
+        expect(UPGRADE_PENDING, |it| it.pending_upgrade = Some(String::new()));
         expect(USERS_STALE, |it| it.work.lacks_users = true);
     }
 }

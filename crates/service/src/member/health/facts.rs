@@ -4,7 +4,7 @@ use super::progress::Stall;
 use super::trends::{Increase, Latency, Streak, Total};
 use crate::member::groups::{GroupRejection, suspension};
 use crate::member::maintenance::{BackupStats, Measurement};
-use crate::member::{Context, SpaceLimit};
+use crate::member::{Context, SpaceLimit, upgrade};
 use std::time::Duration;
 use synod_api::monitoring::Certificate;
 use synod_keyspaces::GroupState;
@@ -40,6 +40,7 @@ pub(super) struct Facts {
     pub unready: Option<Readiness>,
     pub stall: Option<Stall>,
     pub repair_cause: Option<String>,
+    pub pending_upgrade: Option<String>,
     pub disk: DiskFacts,
     pub load: LoadFacts,
     pub clock: ClockFacts,
@@ -141,6 +142,7 @@ impl Collector {
             unready: Some(cx.replica.readiness()).filter(|it| *it != Readiness::Ready),
             stall: cx.services.health.progress.stall(),
             repair_cause: cx.replica.repair_status().cause,
+            pending_upgrade: upgrade::pending(cx),
             disk: self.disk(cx, &host),
             load: self.load(cx, &host),
             clock: clock(cx),
@@ -202,7 +204,8 @@ impl Collector {
                 .draining
                 .follow(cx.now, group.is_some_and(|it| it.state == GroupState::Draining)),
             suspension: suspension(cx),
-            undecided: keyspaces.recovery().undecided().count(),
+            undecided: keyspaces.recovery().undecided().count()
+                + keyspaces.recovery().undecided_orphans().count(),
             lacks_users: cx.services.groups.lacks_users(cx.state()),
         }
     }

@@ -1,4 +1,4 @@
-//! The kinds of findings. docs/monitoring.md lists the condition of each.
+//! The kinds of findings. docs/how-to/monitoring.md lists the condition of each.
 
 use synod_api::diagnosis::Finding;
 use synod_api::diagnosis::Severity::{self, Critical, Info, Warning};
@@ -86,7 +86,7 @@ kinds! {
         code: "corrupt",
         severity: Critical,
         title: "{member} has damaged data that it cannot repair",
-        remedy: "Keep all data directories, and follow \"The alarm CORRUPT\" in docs/integrity.md.",
+        remedy: "Keep all data directories, and follow \"The CORRUPT alarm\" in docs/how-to/integrity.md.",
     }
     LOG_DAMAGED {
         code: "log-damaged",
@@ -124,14 +124,14 @@ kinds! {
         code: "saga-stuck",
         severity: Critical,
         title: "Sagas are stuck",
-        remedy: "Run `synod saga list --state stuck`. Repair the service and resume the steps, or resolve \
+        remedy: "Run `synod saga list --state stuck`. Repair the service and retry the steps, or resolve \
             them.",
     }
     TRANSACTION_STUCK {
         code: "transaction-stuck",
         severity: Critical,
         title: "A transaction does not end, and holds its locks",
-        remedy: "Run `synod txn list --open` to find the participant that it waits for.",
+        remedy: "Run `synod txn list --state open` to find the participant that it waits for.",
     }
     TRANSACTION_DAMAGED {
         code: "transaction-damaged",
@@ -269,6 +269,13 @@ kinds! {
         severity: Warning,
         title: "The removal of group {group} does not end",
         remedy: "Run `synod group list`. Another group needs room for its ranges.",
+    }
+    UPGRADE_PENDING {
+        code: "upgrade-pending",
+        severity: Info,
+        title: "The upgrade of group {group} is not finalized",
+        remedy: "When all members of all groups run the new release, run `synod upgrade finalize`. Until \
+            then, you can roll back.",
     }
     LEADERSHIP_DECLINED {
         code: "leadership-declined",

@@ -193,6 +193,32 @@ impl Context<'_, '_> {
         &mut self,
         request: transactions::Request,
     ) -> Wait<Result<transactions::Response, HostError>> {
+        let transactions::Request::Run(transaction) = request else { return self.hand_over(request) };
+        let work = member::sharing::work_of_keys(transaction.cost().max(1));
+        let began = self.now;
+        let expires = self.queue_deadline().min(began + transaction.timeout.min(COORDINATOR_TIMEOUT) / 4 * 3);
+        let mut transaction = Some(transaction);
+        let mut turn = None;
+        let mut running = None;
+
+        Wait::new(move |cx| {
+            if running.is_none() {
+                ready!(cx.window_turn(&mut turn, work, expires))?;
+            }
+            let response = running.get_or_insert_with(|| {
+                let mut transaction = transaction.take().expect("it begins once");
+                // The wait counts against the timeout, but a late poll must not make that invalid.
+                transaction.timeout -= cx.now.min(expires).since(began);
+                cx.hand_over(transactions::Request::Run(transaction))
+            });
+            response.poll(cx)
+        })
+    }
+
+    fn hand_over(
+        &mut self,
+        request: transactions::Request,
+    ) -> Wait<Result<transactions::Response, HostError>> {
         use transactions::Request::{ListTransactions, Page, Reports, Run, Stats};
         let is_query = matches!(request, ListTransactions | Reports | Stats { .. });
         let deadline = (!matches!(request, Run(_) | Page(_))).then(|| self.now + COORDINATOR_TIMEOUT);

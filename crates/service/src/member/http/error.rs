@@ -177,6 +177,11 @@ impl From<ClientError> for ApiError {
                 ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(Limit::Fixed.name())
             }
             ClientError::Timeout => ApiError::unknown_outcome("no response in time"),
+            ClientError::UnknownCommand => conflict(
+                "refused",
+                "the cluster does not support this request, so nothing was done: check `synod status` for a \
+                 pending upgrade",
+            ),
             ClientError::Change(why) => conflict("refused", format!("the membership was not changed: {why}")),
             ClientError::Unsupported => {
                 conflict("refused", "the consensus protocol of this cluster does not support this request")

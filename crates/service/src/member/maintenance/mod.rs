@@ -32,6 +32,8 @@ pub struct Config {
     pub sweeps: bool,
     /// Time between two scheduled backups.
     pub backup_interval: Option<Duration>,
+    /// Upgrades that are finalized without an operator.
+    pub auto_finalize: Option<super::upgrade::AutoFinalize>,
 }
 
 /// Work on the host's files.

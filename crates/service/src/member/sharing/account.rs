@@ -24,7 +24,8 @@ pub enum Client {
 
 /// A kind of work. While several kinds are waiting, each gets a part that is proportional to its weight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::member) enum Share {
+pub enum Share {
+    /// All other requests.
     #[default]
     Ordinary,
     /// Work that one change causes for many calls, and calls that have yielded.
@@ -43,9 +44,12 @@ pub(in crate::member) enum Share {
 
 /// A call's place in the fair queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::member) struct Account {
+pub struct Account {
+    /// The kind of work.
     pub share: Share,
+    /// The client within that share.
     pub client: Client,
+    /// The connection within that client.
     pub connection: ConnectionId,
 }
 

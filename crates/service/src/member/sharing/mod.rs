@@ -3,8 +3,9 @@
 //! Each call has an *account*: its share, its [`Client`] and its connection.
 //!
 //! - **Work** is ordered by a fair queue of accounts. The member's thread, its long steps, the window of
-//!   proposals and the password hashes each have one. An account is charged for the work that was really
-//!   done, and a queue never waits for an idle account, so a lone client can use the whole member.
+//!   proposals, the password hashes and each thread of the host's front ends have one. An account is charged
+//!   for the work that was really done, and a queue never waits for an idle account, so a lone client can use
+//!   the whole member.
 //! - **Memory** cannot be taken back, so each client must leave a part of it free: see [`Usage`].
 //!
 //! All of this happens before a command is proposed, so it never changes the result of a log entry.
@@ -15,11 +16,11 @@ mod queue;
 mod waiting;
 mod window;
 
-pub use account::Client;
+pub use account::{Account, Client, Share};
 pub use memory::{Pool, Usage};
+pub use queue::FairQueue;
 
-pub(super) use account::{Account, Share};
-pub(super) use queue::{FairQueue, QUANTUM};
+pub(super) use queue::QUANTUM;
 pub(super) use waiting::{CHECK_INTERVAL, Place, RoomWaiters};
 pub(super) use window::{Proposal, Window};
 
@@ -59,4 +60,9 @@ pub(super) struct Record {
 /// Returns the estimated work of encoding and sending this many bytes, which the member cannot measure.
 pub(super) fn work_of_bytes(bytes: usize) -> Duration {
     Duration::from_nanos(bytes as u64)
+}
+
+/// Returns the estimated work of a command that visits this many keys when it is applied.
+pub(super) fn work_of_keys(keys: u64) -> Duration {
+    Duration::from_micros(keys)
 }

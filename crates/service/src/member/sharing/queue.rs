@@ -17,7 +17,7 @@ const DEBT_MAX: Duration = Duration::from_millis(200);
 
 /// Tasks that wait for one resource.
 #[derive(Default)]
-pub(in crate::member) struct FairQueue {
+pub struct FairQueue {
     shares: Round<Share, Round<Client, Round<ConnectionId, Line>>>,
     len: usize,
 }
@@ -46,11 +46,13 @@ struct Line {
 }
 
 impl FairQueue {
-    pub(in crate::member) fn is_empty(&self) -> bool {
+    /// True if no task waits.
+    pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(in crate::member) fn push(&mut self, account: &Account, task: TaskId) {
+    /// Adds a task behind the others of its connection.
+    pub fn push(&mut self, account: &Account, task: TaskId) {
         self.enter(account).others.push_back(task);
     }
 
@@ -60,7 +62,7 @@ impl FairQueue {
     }
 
     /// Takes the next task, with the account to [charge](FairQueue::charge) for it.
-    pub(in crate::member) fn pop(&mut self) -> Option<(Account, TaskId)> {
+    pub fn pop(&mut self) -> Option<(Account, TaskId)> {
         self.len = self.len.checked_sub(1)?;
         let (share, clients) = self.shares.serve();
         let (client, connections) = clients.serve();
@@ -69,12 +71,12 @@ impl FairQueue {
         Some((Account { share, client, connection }, task.expect("each level counts its tasks")))
     }
 
-    /// Charges an account for its turn.
-    pub(in crate::member) fn charge(&mut self, account: &Account, work: Duration) {
-        if let Some(clients) = self.shares.charge(&account.share, work)
-            && let Some(connections) = clients.charge(&account.client, work)
-        {
-            connections.charge(&account.connection, work);
+    /// Charges an account for its turn, or for work that could not wait for one.
+    pub fn charge(&mut self, account: &Account, work: Duration) {
+        if !work.is_zero() {
+            let clients = self.shares.flow(account.share, account.share.weight()).charge(work);
+            let connections = clients.flow(account.client.clone(), 1).charge(work);
+            connections.flow(account.connection, 1).charge(work);
         }
     }
 
@@ -86,13 +88,18 @@ impl FairQueue {
 }
 
 impl<K: Clone + Ord, Q: Default> Round<K, Q> {
-    /// Counts one more task of a flow. A new flow joins at the end, so new flows cannot starve old ones.
-    fn enter(&mut self, key: K, weight: u32) -> &mut Q {
-        let flow = self.flows.entry(key).or_insert_with_key(|key| {
+    /// Returns a flow. A new one joins at the end, so new flows cannot starve old ones.
+    fn flow(&mut self, key: K, weight: u32) -> &mut Flow<Q> {
+        self.flows.entry(key).or_insert_with_key(|key| {
             self.order.push_back(key.clone());
             let quantum = nanos(QUANTUM * weight);
             Flow { credit: quantum, quantum, len: 0, inner: Q::default() }
-        });
+        })
+    }
+
+    /// Counts one more task of a flow.
+    fn enter(&mut self, key: K, weight: u32) -> &mut Q {
+        let flow = self.flow(key, weight);
         flow.len += 1;
         &mut flow.inner
     }
@@ -116,11 +123,12 @@ impl<K: Clone + Ord, Q: Default> Round<K, Q> {
         flow.len -= 1;
         (key, &mut flow.inner)
     }
+}
 
-    fn charge(&mut self, key: &K, work: Duration) -> Option<&mut Q> {
-        let flow = self.flows.get_mut(key)?;
-        flow.credit = (flow.credit - nanos(work.min(DEBT_MAX))).max(-nanos(DEBT_MAX));
-        Some(&mut flow.inner)
+impl<Q> Flow<Q> {
+    fn charge(&mut self, work: Duration) -> &mut Q {
+        self.credit = (self.credit - nanos(work.min(DEBT_MAX))).max(-nanos(DEBT_MAX));
+        &mut self.inner
     }
 }
 
@@ -163,6 +171,16 @@ mod tests {
         let mut flows = Vec::from(["a", "b", "c", "d"].map(|user| flow(Share::Ordinary, user)));
         flows.push(flow(Share::Renewal, "a"));
         assert_eq!(percentages(&flows), [17, 17, 17, 17, 33]);
+    }
+
+    #[test]
+    fn work_without_a_turn_delays_the_next_turn_of_its_client() {
+        let mut queue = FairQueue::default();
+        let cancelling = account(Share::Ordinary, "a", 1);
+        queue.charge(&cancelling, QUANTUM * 10);
+        queue.push(&cancelling, TaskId(1));
+        queue.push(&account(Share::Ordinary, "b", 2), TaskId(2));
+        assert_eq!(queue.pop().unwrap().1, TaskId(2));
     }
 
     #[test]

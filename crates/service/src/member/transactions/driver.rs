@@ -3,6 +3,7 @@
 use super::{
     Credentials, Envelope, ParticipantEffect, ParticipantEvent, PeerError, Remote, To, registration,
 };
+use crate::member::sharing::work_of_keys;
 use crate::member::{self, Context, Effect, Job, groups};
 use crate::{Machine, Response};
 use std::collections::BTreeMap;
@@ -13,7 +14,8 @@ use synod_api::participants::Registration;
 use synod_auth::Scope;
 use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
 use synod_keyspaces::transactions::{
-    Input, Notice, Outbox, ProposalId, TransactionConfig, TransactionHost, admitted, participant_name,
+    Input, Notice, Outbox, Proposal, ProposalId, TransactionConfig, TransactionHost, admitted,
+    participant_name,
 };
 use synod_keyspaces::{Executed, GroupId, KeyspaceId, MustRun, Version};
 use synod_protocols::commit::{self, Decision, Message, Refusal, TxnId, Vote};
@@ -25,6 +27,9 @@ use synod_replica::{Change, Outcome, Reply, Request};
 const GRACE: Duration = Duration::from_secs(1);
 /// Pause between the attempts of a leader with a wrong clock to hand the leadership over.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
+
+/// Cost from which an entry waits for the window of proposals, unless its call has just done so.
+const QUEUED_COST_MIN: u64 = 500;
 
 #[derive(Default)]
 pub(super) struct Driver {
@@ -181,6 +186,7 @@ impl Driver {
                 cluster: cx.config.cluster,
                 member: cx.config.id,
                 nonce: cx.env.random(),
+                group_timeout: groups::base_timeout(cx.config.election_timeout),
                 work_bytes_max,
                 limits,
                 retention,
@@ -194,11 +200,12 @@ impl Driver {
         if cx.state().keyspaces().membership().is_some() {
             host.set_wall_clock(groups::read_clock(cx));
         }
+        let has_had_turn = matches!(input, Input::Client { .. });
         let mut out = Outbox::default();
         host.step(cx.now, input, cx.replica.applied(), cx.state().keyspaces(), &mut out);
 
         for proposal in out.proposals {
-            self.proposals.insert(cx.submit(Request::Command(proposal.to_log())), proposal.id);
+            self.proposals.insert(propose(cx, &proposal, has_had_turn), proposal.id);
         }
         out.messages.into_iter().for_each(|message| route(cx, message));
         out.envelopes.into_iter().for_each(|(group, envelope)| groups::send_envelope(cx, group, envelope));
@@ -230,6 +237,21 @@ impl Leadership {
         }
         cx.wake_at(self.sweeps_at);
     }
+}
+
+/// Submits an entry. Steps of sagas, retries and forwarded work have no call here, so the costly ones among
+/// them share the window as one client.
+fn propose(cx: &mut Context<'_>, proposal: &Proposal, has_had_turn: bool) -> Ticket {
+    let request = Request::Command(proposal.to_log());
+    let work = work_of_keys(proposal.cost);
+    if !has_had_turn && proposal.cost >= QUEUED_COST_MIN {
+        return cx.submit_in_turn(cx.id(), request, work);
+    }
+    let ticket = cx.submit(request);
+    if has_had_turn {
+        cx.tasks.window.occupy(ticket, work);
+    }
+    ticket
 }
 
 fn on_event(cx: &mut Context<'_>, event: ParticipantEvent) {

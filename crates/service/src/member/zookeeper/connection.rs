@@ -21,6 +21,8 @@ pub(super) struct Connection {
     /// `None` until the connection is admitted.
     id: Option<ConnectionId>,
     logins: Logins,
+    /// The client that the service knows.
+    client: member::Client,
     /// Frames for which the service has no room yet.
     backlog: VecDeque<Bytes>,
     backlog_weight: usize,
@@ -52,6 +54,10 @@ impl Call for Connection {
         self.pass_inputs(cx, id);
         let mut end = self.send_outputs(cx, id, true);
         if end.is_pending() {
+            if self.client != *cx.client() {
+                self.client = cx.client().clone();
+                cx.services.zookeeper.service.set_client(id, &self.client.to_string());
+            }
             self.step(cx, id)?;
             end = self.send_outputs(cx, id, false);
         }
@@ -125,6 +131,12 @@ impl Connection {
 
     /// Runs some requests, and arranges for the next step.
     fn step(&self, cx: &mut Context<'_>, id: ConnectionId) -> Result<(), Rejection> {
+        if let Some(bytes) = cx.services.zookeeper.service.long_read_bytes(id)
+            && (cx.hold(bytes).is_pending() || cx.long_step().is_pending())
+        {
+            return Ok(());
+        }
+
         let has_room = cx.has_room(Room::Stream);
         let tree = &cx.replica.machine().models().zookeeper;
         let zookeeper = &mut cx.services.zookeeper;
@@ -136,8 +148,9 @@ impl Connection {
         }
         outputs.into_iter().for_each(|output| execute(cx, output));
 
-        if !matches!(progress, Ok(Progress::NeedsRoom)) {
-            // Ends an earlier wait, which lets the next call look for room.
+        let is_reading = cx.services.zookeeper.service.long_read_bytes(id).is_some();
+        if !is_reading && (cx.task.held > 0 || !matches!(progress, Ok(Progress::NeedsRoom))) {
+            // Ends a long read or an earlier wait, which lets the next call look for room.
             cx.release();
         }
         let can_continue = match progress {
@@ -240,7 +253,7 @@ fn on_violation(cx: &mut Context<'_>, id: ConnectionId, violation: Violation) {
     match violation {
         Violation::LongFrame if service.is_admitted(id) => service.close_at(id, Limit::RequestSize),
         Violation::LongFrame => service.close(id, "the client has sent a long frame, or another protocol"),
-        Violation::Stalled => service.close(id, "the client has not read a reply within answer-timeout"),
+        Violation::Stalled => service.close(id, "the client has not read a reply within response-timeout"),
     }
     cx.tasks.wake(cx.services.zookeeper.job);
 }

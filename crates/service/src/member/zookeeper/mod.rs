@@ -9,6 +9,7 @@ mod summary;
 
 pub use summary::Summary;
 
+use super::sharing::work_of_keys;
 use super::tasks::Tasks;
 use super::{Call, Context, Job, Notice, SpaceLimit, TaskId};
 use crate::{zookeeper_reply, zookeeper_request};
@@ -19,10 +20,10 @@ use std::task::Poll;
 use synod_protocols::Time;
 use synod_protocols::log::Ticket;
 use synod_replica::ClientError;
-use synod_zookeeper::Limit;
 use synod_zookeeper::service::{
     Conditions, ConnectionId, Output, ReplicaRequest, Reply, Service, Token, is_ordinary,
 };
+use synod_zookeeper::{Command, Limit};
 
 /// Maximum [weight](frame_weight) of the frames without a reply. The front end then stops reading.
 pub const WINDOW_BYTES: usize = 1 << 20;
@@ -175,7 +176,10 @@ fn execute(cx: &mut Context<'_>, output: Output) {
                 cx.services.zookeeper.service.on_reply(token, Reply::Failed(ClientError::DiskFull));
                 return cx.tasks.wake(cx.services.zookeeper.job);
             };
-            let ticket = cx.submit_for(cx.services.zookeeper.job, zookeeper_request(request));
+            let cost =
+                if let ReplicaRequest::Propose(command) = &request { Command::cost(command) } else { 0 };
+            let ticket =
+                cx.submit_as(cx.services.zookeeper.job, zookeeper_request(request), work_of_keys(cost));
             cx.services.zookeeper.tokens.insert(ticket, token);
         }
         Output::Refused(limit) => {

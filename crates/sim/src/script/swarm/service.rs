@@ -65,6 +65,9 @@ pub fn service_swarm(seed: u64, swarm: &Swarm, required: &[Api]) -> Drawn {
     if seed % 10 == 7 && script.nodes > 2 && swarm.only.is_none() {
         begin_with_ailing_disks(script, pick(rng, &[Target::Leader, Target::Follower]));
     }
+    if seed % 10 == 4 && script.groups == 1 && !script.has_keyspaces() && swarm.only.is_none() {
+        begin_with_shortage(script);
+    }
     if drawn.faults.contains(&Fault::Full) {
         add_shortages(&mut drawn.script, rng);
     }
@@ -126,7 +129,7 @@ fn draw_workloads(script: &mut Script, rng: &mut Rng) {
             Api::Locks | Api::Consul | Api::ZooKeeper => 3,
             Api::Keyspaces => 5,
             Api::Ranges => 7,
-            Api::Greedy | Api::Recovery => continue,
+            Api::Greedy | Api::Recovery | Api::Upgrades => continue,
         };
         script.apis.extend(rng.chance(1, rarity * one_in).then_some(api));
     }
@@ -137,7 +140,8 @@ fn draw_workloads(script: &mut Script, rng: &mut Rng) {
 }
 
 fn draw_topology(script: &mut Script, rng: &mut Rng) {
-    if script.apis.contains(&Api::Ranges) || rng.chance(1, 10) {
+    let one_in = if script.apis.contains(&Api::Upgrades) { 2 } else { 10 };
+    if script.apis.contains(&Api::Ranges) || rng.chance(1, one_in) {
         script.groups = pick(rng, &[2, 3, 3, 3]);
     }
     script.has_remote_cluster = script.apis.contains(&Api::Keyspaces) && rng.chance(3, 4);
@@ -223,6 +227,17 @@ fn begin_with_snapshot(script: &mut Script) {
     Timed::sort(&mut script.actions);
     script.until.0 += end.0;
     script.segment = SEGMENT_BYTES_MIN;
+}
+
+/// Takes all members to a limit of space, before all other faults. Random shortages are mostly too brief for
+/// an alarm, and for small writes to use up their allowance.
+fn begin_with_shortage(script: &mut Script) {
+    let [low, end] = [4, 24].map(|elections| Span(elections * script.election.0));
+    script.actions.iter_mut().for_each(|timed| timed.at.0 += end.0);
+    script.actions.push(Timed { at: low, action: Action::Disk(Target::All, DiskAction::Low) });
+    script.actions.push(Timed { at: end, action: Action::Disk(Target::All, DiskAction::Clear) });
+    Timed::sort(&mut script.actions);
+    script.until.0 += end.0;
 }
 
 /// Slows the leader's disk down, and then lets a disk hang, before all other faults. Random faults of disks

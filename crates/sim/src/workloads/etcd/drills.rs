@@ -4,7 +4,7 @@
 //! Each drill assumes that the cluster is lost at this moment. It bootstraps a cluster of one member on a
 //! spare machine, from the last backup or from a copy of a member's files. The old cluster does not notice
 //! that, so a run has many drills, in the middle of its faults. The checks are the promises of
-//! `docs/operations.md`:
+//! `docs/how-to/disaster-recovery.md`:
 //!
 //! - A backup has every entry that any member had applied when it was requested.
 //! - A restored cluster has the keys, leases and history of the backup.
@@ -166,6 +166,7 @@ impl Etcd {
             (SPARE_KEY, secret),
             skip,
             &Default::default(),
+            member.release.versions(),
         ) {
             Err(BootstrapError::Blank) if (revision, stored) == (1, 0) => return Ok(()),
             Err(BootstrapError::NoAddress) if !cluster.run.script.identity => return Ok(()),

@@ -69,6 +69,10 @@ pub(super) fn check_reports(cluster: &mut Cluster<'_>, writes: &[Write]) -> Resu
                 ));
             }
         }
+        let is_uncovered = |key: &&Key| !reports.iter().any(|report| key.is_in(&report.ranges));
+        if write.is_applied && missing.iter().any(is_uncovered) {
+            return Err(("a recovery guesses no abort", format!("{keys:?} had committed: {reports:?}")));
+        }
         if keys.iter().any(|key| key.exists) {
             let is_same =
                 |it: &Affected| it.keys.iter().any(|named| keys.iter().any(|key| key.key == named.key));

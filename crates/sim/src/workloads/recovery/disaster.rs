@@ -3,7 +3,7 @@
 use super::{DURING_MOVE, FIRST_RECOVERED, OTHER_RECOVERED, RETIRED, Write};
 use crate::cluster::Cluster;
 use crate::script::dice::pick;
-use crate::workloads::MS;
+use crate::workloads::{MS, setup};
 use synod_keyspaces::{Keyspaces, Version};
 use synod_protocols::Rng;
 
@@ -12,6 +12,8 @@ pub(super) struct Disaster {
     survivor: u8,
     others: Vec<u8>,
     old_members: OldMembers,
+    /// The move that was open at the time of the recovery.
+    open_move: Option<Version>,
     stage: Stage,
     /// Virtual time at which the stage ends at the earliest.
     due: u64,
@@ -28,6 +30,8 @@ enum OldMembers {
 enum Stage {
     Healthy,
     Lagging,
+    /// The majority still commits, but cannot tell the other groups.
+    Muted,
     Down,
     /// Has the highest version that any client has seen before the recovery.
     Reconciling(Version),
@@ -53,6 +57,7 @@ impl Disaster {
                 survivor: others.remove(rng.below(others.len() as u64) as usize),
                 others,
                 old_members,
+                open_move: None,
                 stage: Stage::Healthy,
                 due: cluster.run.now + rng.between(300, 1_200) * MS,
             }
@@ -75,12 +80,17 @@ impl Disaster {
                     self.enter(Stage::Lagging, now + pick(rng, &[0, 60, 150, 400, 1_200]) * MS);
                 }
             }
-            Stage::Lagging => {
+            Stage::Lagging if self.old_members == OldMembers::StayDown && rng.chance(2, 3) => {
+                self.others.iter().for_each(|index| cluster.nodes[usize::from(*index)].is_muted = true);
+                self.enter(Stage::Muted, now + 150 * MS);
+            }
+            Stage::Lagging | Stage::Muted => {
                 cluster.set_power(self.survivor, false);
                 self.set_power_of_others(cluster, self.old_members == OldMembers::KeepRunning);
                 self.enter(Stage::Down, now + rng.between(1, 700) * MS);
             }
             Stage::Down => {
+                self.open_move = setup::layout(cluster).and_then(|it| Some(it.moving.as_ref()?.id));
                 let recovered = cluster.recover_group(self.survivor, rng);
                 cluster.require("a group can be recovered", recovered.map_err(|why| why.to_string()));
                 cluster.set_power(self.survivor, true);
@@ -120,6 +130,9 @@ impl Disaster {
         if state.has_version(seen) || state.version() < seen {
             let why = format!("group {} would answer a read at {seen}", self.group + 1);
             cluster.violation("a snapshot has one answer", why);
+        } else if state.own_move().is_some_and(|moving| Some(moving.id) == self.open_move) {
+            let why = format!("group {} continues a move whose progress it may have lost", self.group + 1);
+            cluster.violation("a recovery ends open moves", why);
         }
         cluster.run.reach(if self.group == 0 { FIRST_RECOVERED } else { OTHER_RECOVERED });
         self.stage = Stage::Over;

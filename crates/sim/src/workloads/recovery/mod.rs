@@ -7,14 +7,16 @@
 //! | invariant | checked |
 //! |---|---|
 //! | at most one group serves a key | after each applied entry |
+//! | a recovered group serves nothing before it has reconciled | for each read |
 //! | a recovered group refuses the versions of its lost history | when it resumes |
-//! | an acknowledged write is missing only where a report says that it may be | after the faults |
+//! | it continues no move from before its recovery | when it resumes |
+//! | an acknowledged or visible write is missing only where a report says that it may be | after the faults |
 //! | a half-applied transaction is in a report, if the reports are exhaustive | after the faults |
 //! | old members that reach another group retire | after the faults |
 //! | all ranges accept writes, and no lock, move or unowned key remains | after the faults |
 //!
-//! The operator commits each undecided transaction whose client was told so. So a guessed abort shows as a
-//! missing write.
+//! The operator commits each undecided transaction that was acknowledged, or visible to readers. So a guessed
+//! abort shows as a missing write.
 
 mod audit;
 mod disaster;
@@ -33,6 +35,7 @@ use synod_api::groups::{ChangeRange, RangeAction};
 use synod_api::recovery::DecideTransaction;
 use synod_api::transactions::Decision;
 use synod_etcd::proto::etcdserverpb::AuthRoleAddRequest;
+use synod_keyspaces::reads::Keys;
 use synod_keyspaces::{Affected, Model};
 use synod_protocols::Rng;
 use synod_protocols::commit::KeyOp;
@@ -71,6 +74,8 @@ pub(super) struct Recoveries {
     disasters: Option<Vec<Disaster>>,
     writes: Vec<Write>,
     open: BTreeMap<TaskId, usize>,
+    /// Reads that were sent to a member before it had reconciled.
+    early_reads: BTreeSet<TaskId>,
     /// Position of the first write after the faults.
     last_writes: Option<usize>,
     owners: audit::Owners,
@@ -88,6 +93,8 @@ struct Place {
 struct Write {
     places: BTreeSet<Place>,
     commit: Option<Ended>,
+    /// True if a group had one of its keys while the client waited.
+    is_applied: bool,
 }
 
 const fn place(keyspace: usize, anchor: usize) -> Place {
@@ -115,6 +122,7 @@ impl Recoveries {
             disasters: None,
             writes: Vec::new(),
             open: BTreeMap::new(),
+            early_reads: BTreeSet::new(),
             last_writes: None,
             owners: Default::default(),
             open_work: OpenWork::default(),
@@ -146,6 +154,20 @@ impl Recoveries {
         }
     }
 
+    /// Reads all ranges at the members that are reconciling. These reads need no other group.
+    fn read_early(&mut self, cluster: &mut Cluster<'_>) {
+        for member in 0..cluster.nodes.len() as u8 {
+            if !is_reconciling(cluster, member) {
+                continue;
+            }
+            for place in PLACES {
+                let mut read = Request::read(place.keyspace, &Keys::One(place.anchor.into()), None);
+                read.headers.consistency = Some(Model::Eventual.to_string());
+                self.early_reads.insert(read.send(cluster, member));
+            }
+        }
+    }
+
     fn write(&mut self, cluster: &mut Cluster<'_>, member: u8, places: BTreeSet<Place>) {
         let number = self.writes.len();
         let mut work = BTreeMap::<&str, Vec<KeyOp>>::new();
@@ -158,7 +180,7 @@ impl Recoveries {
             }
         }
         self.open.insert(Request::run(&transaction(work, 600)).send(cluster, member), number);
-        self.writes.push(Write { places, commit: None });
+        self.writes.push(Write { places, commit: None, is_applied: false });
     }
 
     /// Decides the lost outcomes by asking the clients. Returns a group that has any.
@@ -166,7 +188,7 @@ impl Recoveries {
         let decision = |affected: &Affected| {
             let transaction = affected.txn.to_string();
             let mut commits = self.writes.iter().filter_map(|write| write.commit.as_ref());
-            let is_committed = commits.any(|commit| commit.txn == transaction);
+            let is_committed = commits.any(|commit| commit.txn == transaction) || self.was_applied(affected);
             let is_harmless = affected.is_whole && affected.txn.number.is_multiple_of(2);
             let decision = if is_committed || is_harmless { Decision::Commit } else { Decision::Abort };
             Request::post("/v1/recovery/decisions", &DecideTransaction { transaction, decision })
@@ -181,6 +203,26 @@ impl Recoveries {
             }
             !requests.is_empty()
         })
+    }
+
+    fn observe_writes(&mut self, cluster: &Cluster<'_>) {
+        for state in (0..cluster.run.script.groups).filter_map(|group| cluster.state_of(group)) {
+            let state = state.keyspaces();
+            for &number in self.open.values() {
+                let value = |place: &Place| {
+                    let space = state.registry().keyspace(place.keyspace)?;
+                    state.value(space.id, place.key(number).as_bytes()).expect("the map is in memory")
+                };
+                let write = &mut self.writes[number];
+                write.is_applied |= write.places.iter().find_map(value).is_some();
+            }
+        }
+    }
+
+    fn was_applied(&self, affected: &Affected) -> bool {
+        let applied = self.writes.iter().enumerate().filter(|(_, write)| write.is_applied);
+        let mut keys = applied.flat_map(|(number, write)| write.places.iter().map(move |it| it.key(number)));
+        keys.any(|key| affected.keys.iter().any(|named| key == named.key))
     }
 
     fn last_write(&mut self, cluster: &mut Cluster<'_>) -> Option<String> {
@@ -212,16 +254,22 @@ impl Workload for Recoveries {
         for disaster in disasters {
             disaster.advance(cluster, &self.writes, &mut self.rng);
         }
+        self.observe_writes(cluster);
         if cluster.has_faults() {
             self.load(cluster);
+            self.read_early(cluster);
         }
     }
 
-    fn on_output(&mut self, cluster: &mut Cluster<'_>, _: u8, call: TaskId, output: Output) {
+    fn on_output(&mut self, cluster: &mut Cluster<'_>, index: u8, call: TaskId, output: Output) {
         if matches!(output, Output::Part(_) | Output::End(Ok(member::Response::Etcd(_)))) {
             return;
         }
         let answer = Answer::receive(cluster, call, output);
+        if self.early_reads.remove(&call) && answer.page().is_some() && is_reconciling(cluster, index) {
+            cluster
+                .violation("a recovered group reconciles first", format!("n{} has served a read", index + 1));
+        }
         match self.open.remove(&call) {
             Some(number) => self.writes[number].commit = answer.ended().filter(|it| it.abort.is_none()),
             None => self.open_work.on_answer(call, &answer),
@@ -250,6 +298,10 @@ impl Workload for Recoveries {
             report(cluster, checked);
         }
     }
+}
+
+fn is_reconciling(cluster: &Cluster<'_>, member: u8) -> bool {
+    cluster.node(member).trusted().is_some_and(|it| it.machine().keyspaces().recovery().pending.is_some())
 }
 
 /// Takes the next step towards a range in each group. Returns true when that is done.

@@ -100,6 +100,7 @@ impl Workload for ZooKeeper {
     fn begin(&mut self, cluster: &mut Cluster<'_>) {
         (0..self.clients.len()).for_each(|client| self.network.alarms.set(cluster, 1, Alarm::Client(client)));
         self.network.alarms.set(cluster, 1, Alarm::Import);
+        self.network.alarms.set(cluster, 1, Alarm::Silence);
         if cluster.run.script.users > 0 {
             self.network.alarms.set(cluster, 1, Alarm::Logins);
         }
@@ -124,6 +125,10 @@ impl Workload for ZooKeeper {
             Alarm::Import => {
                 importer.act(cluster, ledger.zxid());
                 network.alarms.set(cluster, cluster.run.script.election.0 / 2, Alarm::Import);
+            }
+            Alarm::Silence => {
+                network.check_silence(cluster);
+                network.alarms.set(cluster, cluster.run.script.election.0, Alarm::Silence);
             }
             Alarm::Logins => {
                 logins.act(cluster, ledger);

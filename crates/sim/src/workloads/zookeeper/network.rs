@@ -3,7 +3,7 @@
 //! A connection keeps the order of its frames, and sometimes delays them for long. So the requests of a
 //! connection can arrive after its client has moved to another member.
 
-use super::{CLOSED_BY_IMPORT, CLOSED_BY_SNAPSHOT, CLOSED_WITHOUT_LEADER, Cluster};
+use super::{CLOSED_BY_IMPORT, CLOSED_BY_SNAPSHOT, CLOSED_WITHOUT_LEADER, Cluster, OBSERVER_ELECTIONS};
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 use synod_protocols::Rng;
@@ -11,6 +11,10 @@ use synod_protocols::Rng;
 use crate::cluster::{Alarms, Output, root};
 use synod_service::member::{Message, Request, Response, TaskId, zookeeper};
 use synod_zookeeper::protocol::{Zxid, split_frame};
+
+/// Election timeouts within which a member closes a silent connection. The last request may take one session
+/// timeout to renew the session for another one.
+const SILENT_ELECTIONS: u64 = 2 * OBSERVER_ELECTIONS + 2;
 
 /// Number of a connection.
 pub(super) type LinkId = TaskId;
@@ -29,6 +33,8 @@ pub(super) enum Alarm {
     Logins,
     /// The operator continues an import.
     Import,
+    /// The connections are checked for silence.
+    Silence,
 }
 
 pub(super) struct Network {
@@ -40,6 +46,9 @@ pub(super) struct Network {
 /// A connection. In both directions, `None` is its end.
 #[derive(Default)]
 struct Link {
+    member: u8,
+    /// Virtual time of the last frame at the member. `None` before the handshake ends, and after the close.
+    active_at: Option<u64>,
     to_member: VecDeque<Option<Vec<u8>>>,
     to_client: VecDeque<Option<Frame>>,
 }
@@ -54,7 +63,7 @@ impl Network {
         let subject = (cluster.run.script.users > 0).then(|| "CN=root".to_owned());
         let caller = if subject.is_some() { root() } else { Default::default() };
         let link = cluster.call(member, caller, Request::ZooKeeper(zookeeper::Request::Connect { subject }));
-        self.links.insert(link, Link::default());
+        self.links.insert(link, Link { member, ..Link::default() });
         link
     }
 
@@ -73,7 +82,10 @@ impl Network {
     }
 
     pub(super) fn on_arrival(&mut self, cluster: &mut Cluster<'_>, link: LinkId) {
-        match self.link(link).to_member.pop_front().expect("each write has one alarm") {
+        let Link { to_member, active_at, .. } = self.link(link);
+        let bytes = to_member.pop_front().expect("each write has one alarm");
+        *active_at = (active_at.is_some() && bytes.is_some()).then_some(cluster.run.now);
+        match bytes {
             Some(bytes) => cluster.send_message(link, Message::Frames(frames(&bytes).collect())),
             None => cluster.cancel(link, 0),
         }
@@ -106,7 +118,22 @@ impl Network {
         self.respond(cluster, link, None);
     }
 
+    /// Checks that members close silent connections. Writes have no timeout, so nothing else ends the wait of
+    /// a client whose member is cut off.
+    pub(super) fn check_silence(&mut self, cluster: &mut Cluster<'_>) {
+        let limit = SILENT_ELECTIONS * cluster.run.script.election.0;
+        for Link { member, active_at, .. } in self.links.values_mut() {
+            // Delays of the simulated work do not shrink on a fast clock.
+            let silence = |since| cluster.time_awake(*member, since).min(cluster.run.now - since);
+            if active_at.take_if(|since| silence(*since) > limit).is_some() {
+                let why = format!("n{} neither answers nor closes a connection of ZooKeeper", *member + 1);
+                cluster.violation("request timeout", why);
+            }
+        }
+    }
+
     fn respond(&mut self, cluster: &mut Cluster<'_>, link: LinkId, frame: Option<Frame>) {
+        self.link(link).active_at = frame.is_some().then_some(cluster.run.now);
         self.link(link).to_client.push_back(frame);
         self.deliver_later(cluster, Alarm::AtClient(link));
     }

@@ -138,7 +138,7 @@ impl Scenario {
     pub fn command(&self) -> String {
         let Scenario { level, kind, members, fault, seed, .. } = self;
         format!(
-            "synod sim weak --level {level} --kind {kind} --nodes {members} --faults {fault} --seed {seed}"
+            "synod sim weak --consistency {level} --kind {kind} --nodes {members} --faults {fault} --seed {seed}"
         )
     }
 

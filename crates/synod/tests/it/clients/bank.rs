@@ -58,7 +58,7 @@ async fn check(groups: &str) {
 
     // Each operation is a transaction on the whole bank, so linearizable means strictly serializable.
     let output = Command::new(SYNOD)
-        .args(["check", shown, "--model", "linearizable", "--time", "10m"])
+        .args(["check", shown, "--model", "linearizable", "--time-max", "10m"])
         .output()
         .expect("it runs");
     print!("{}", String::from_utf8_lossy(&output.stdout));

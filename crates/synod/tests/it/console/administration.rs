@@ -46,9 +46,9 @@ fn an_operator_manages_users_and_downloads_a_backup_that_can_be_restored() {
     let user = "[data-row='user ann']";
     let role = "[data-row='role app']";
     for (within, button, values) in [
-        ("", "Add a role", &[("name", "app")][..]),
+        ("", "Create a role", &[("name", "app")][..]),
         (role, "Grant a permission", &[("prefix", "app/"), ("access", "READWRITE")]),
-        ("", "Add a user", &[("name", "ann"), ("password", PASSWORD)]),
+        ("", "Create a user", &[("name", "ann"), ("password", PASSWORD)]),
         (user, "Grant a role", &[("role", "app")]),
     ] {
         press(&mut page, within, button);

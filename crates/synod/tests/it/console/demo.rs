@@ -44,7 +44,7 @@ fn the_console_outlives_the_killed_leader_and_its_clients_stay_linearizable() {
 fn a_flipped_bit_is_repaired_and_an_isolated_member_is_causal_but_not_linearizable() {
     let Some(browser) = Browser::start() else { return };
     let demo = Demo::start("console-faults");
-    demo.surely(&["keyspace", "create", "feed", "--model", "causal"]);
+    demo.surely(&["keyspace", "create", "feed", "--consistency", "causal"]);
     let mut page = open(&browser, &demo);
     press(&mut page, "[data-member=n2]", "Flip a bit");
     shows(&mut page, "[data-finding=repaired]", "n2");

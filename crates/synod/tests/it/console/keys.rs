@@ -42,7 +42,7 @@ fn a_read_only_user_sees_only_permitted_keys_and_changes_nothing() {
 fn hostile_keys_stay_text_and_an_edit_never_overwrites_an_unseen_change() {
     let Some(browser) = Browser::start() else { return };
     let cluster = Cluster::start(1);
-    cluster.synod("keyspace create bank --model linearizable");
+    cluster.synod("keyspace create bank --consistency linearizable");
     let mut page = cluster.open(&browser, 0, "root");
     let key = format!("-$(touch hacked){MARKUP}");
     for (space, option) in [("", ""), ("bank", "--keyspace bank")] {
@@ -70,7 +70,7 @@ fn hostile_keys_stay_text_and_an_edit_never_overwrites_an_unseen_change() {
         shows(&mut page, ".panel", "This key does not exist");
     }
     assert!(!cluster.folder.path().join("hacked").exists());
-    let cut = page.evaluate(r"import('./dialog.js').then(({ cli }) => cli('del', ['greeting\0x']))");
+    let cut = page.evaluate(r"import('./dialog.js').then(({ cli }) => cli('delete', ['greeting\0x']))");
     assert!(cut.to_string().contains("# No command"), "{cut}");
     assert_unharmed(&mut page);
     let parses = "(() => { try { document.body.innerHTML = 'x'; return true } catch { return false } })()";

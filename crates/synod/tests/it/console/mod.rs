@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use synod_browser::{Browser, Page};
 use synod_server::tls::Security;
-use synod_server::{Config, Server, ZooKeeperConfig, local_addresses};
+use synod_server::{Config, Server, local_addresses};
 
 /// Text that runs a script if it is parsed as markup.
 const MARKUP: &str = "<img src=x onerror=window.hacked=1>";
@@ -47,10 +47,7 @@ impl Cluster {
                 .map(|i| format!("n{}={},{}", i + 1, peers[i], clients[i]).parse().expect("a member"))
                 .collect(),
             data_dir: path.join(format!("n{i}")),
-            zookeeper: ZooKeeperConfig {
-                listen: (i == 1).then(|| zookeeper.clone()),
-                ..ZooKeeperConfig::default()
-            },
+            listen_zookeeper: (i == 1).then(|| zookeeper.clone()),
             election_timeout: Duration::from_secs(3),
             client_transport_security: Security {
                 cert_file: Some(path.join("certs/member.pem")),
@@ -62,12 +59,12 @@ impl Cluster {
         cluster.members = (1..=count).map(|i| Some(Server::start(config(i)).expect("it starts"))).collect();
         for command in [
             "put greeting hello",
-            "role add reader",
+            "role create reader",
             "role grant reader store --prefix public/ --read",
             "role grant reader sagas --read",
-            "user add reader --password-file password",
+            "user create reader --password-file password",
             "user grant-role reader reader",
-            "user add root --password-file password",
+            "user create root --password-file password",
             "user grant-role root root",
             "auth enable",
         ] {

@@ -9,7 +9,7 @@ use synod_server::participants::{Envelope, MESSAGES_PATH, RemoteKeyspace, To};
 fn the_console_and_the_command_line_warn_before_a_restored_saga_continues() {
     let Some(browser) = Browser::start() else { return };
     let mut cluster = Cluster::start(1);
-    cluster.synod("keyspace create bank --model linearizable");
+    cluster.synod("keyspace create bank --consistency linearizable");
     let plan = "name = 'order'\n[[step]]\nname = 'pay'\nservice = 'bank'\naction = 'put ann 100'\n\
         compensation = 'delete ann'\nwaits-for-person = true";
     std::fs::write(cluster.folder.path().join("saga.toml"), plan).expect("written");
@@ -53,7 +53,7 @@ fn the_console_and_the_command_line_warn_before_a_restored_saga_continues() {
 fn an_operator_resolves_a_stuck_saga_and_a_transaction_in_doubt_through_a_follower() {
     let Some(browser) = Browser::start() else { return };
     let cluster = Cluster::start(3);
-    cluster.synod("keyspace create bank --model linearizable");
+    cluster.synod("keyspace create bank --consistency linearizable");
     let plan = json!(format!("add \"{MARKUP}\" 1"));
     let plan = format!(
         "name = 'order'\n[[step]]\nname = 'pay'\nservice = 'bank'\npivot = true\naction = 'put ann 100'\n\

@@ -64,7 +64,7 @@ impl Demo {
     fn start_with(name: &str, election_timeout: &str, options: &[&str]) -> Demo {
         let folder = std::env::temp_dir().join(format!("synod-{name}-{}", std::process::id()));
         let mut process = Command::new(env!("CARGO_BIN_EXE_synod"))
-            .args(["demo", "--json", "--any-ports", "--page", "127.0.0.1:0", "--data-dir"])
+            .args(["demo", "--json", "--any-ports", "--listen-page", "127.0.0.1:0", "--data-dir"])
             .arg(&folder)
             .args(options)
             .env("XDG_STATE_HOME", folder.join("state"))

@@ -1,7 +1,11 @@
 //! The steps with which installers and runbooks recover and change a cluster of etcd.
 
 use super::Machine;
+use std::io::Write;
 use std::net::{TcpListener, TcpStream};
+use synod_launcher::{Process, Signal};
+use synod_power_loss::{Files, STRACE_OPTIONS, parse};
+use synod_protocols::Rng;
 
 const PAIR: &str = "--initial-cluster n0=http://127.0.0.1:$P0,n1=http://127.0.0.1:$P1";
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/it/etcd");
@@ -68,8 +72,10 @@ fn the_last_survivor_saves_a_stale_snapshot_and_is_recovered_only_once() {
 #[test]
 fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
     let Some(mut machine) = Machine::with_pair() else { return };
-    machine
-        .eventually(&at(0, "synod keyspace create notes --model causal || synod keyspace list | grep notes"));
+    machine.eventually(&at(
+        0,
+        "synod keyspace create notes --consistency causal || synod keyspace list | grep notes",
+    ));
     machine.eventually(&at(0, "synod put --keyspace notes b also; synod snapshot save backup"));
     machine.kill(2);
     machine.run(0, &restore(0, "backup", PAIR));
@@ -85,7 +91,66 @@ fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
         machine.eventually(&at(number, "synod get a | grep kept; synod get --keyspace notes b | grep also"));
         machine.run(0, &format!("cd d{number}; test -f member; ls replaced-1/KEY replaced-2/member/snap/db"));
     }
-    machine.eventually(&at(1, "synod member list | grep n0; synod verify --cluster"));
+    machine.eventually(&at(1, "synod member list | grep n0; synod verify"));
+}
+
+/// Interrupts the adoption at a sample of its syncs, or with `SYNOD_SEEDS` at each of them.
+#[test]
+fn restored_members_keep_all_data_after_a_kill_or_a_power_loss_during_their_adoption() {
+    let Some(mut machine) = synod_skip::has("strace").then(Machine::with_pair).flatten() else { return };
+    machine.eventually(&at(0, "synod snapshot save backup"));
+    machine.eventually(&at(0, "synod put a later"));
+    machine.kill(2);
+    for number in 0..2 {
+        machine.run(0, &restore(number, "backup", PAIR));
+    }
+    // Logs are mostly preallocated space, which would be copied for each crash.
+    machine.run(0, "truncate -s 64K d?/member/wal/* d?/log/*.log; mkdir data; mv d0 d1 data; cp -r data old");
+    let commands = [0, 1]
+        .map(|it| format!("SYNOD_SEGMENT_SIZE=64KiB {}", member(it, &format!("--data-dir data/d{it}"))));
+    let check = |machine: &Machine| {
+        for number in 0..2 {
+            machine.eventually(&at(number, "synod get a | grep kept"));
+        }
+        let compare = "cmp old/$d/$file data/$d/replaced-*/$file";
+        machine
+            .run(0, &format!("for d in d0 d1; do for file in KEY member/snap/db; do {compare}; done; done"));
+    };
+
+    let home = machine.path("").canonicalize().expect("it exists");
+    let root = home.join("data");
+    let mut files = Files::load(&root, &home).expect("small directories");
+    // A signal ends the first `wait`.
+    let both = format!("trap : TERM; {} & wait; wait", commands.join(" & "));
+    let mut strace = machine.shell(r#"exec strace "$@""#);
+    strace.arg("sh").args(STRACE_OPTIONS).args(["--output", "trace", "sh", "-c", &both]);
+    let mut traced = Process::start_group(&mut strace, Some(&machine.path("log"))).expect("it starts");
+    check(&machine);
+    traced.signal(Signal::TERM).expect("the members run");
+    traced.wait().expect("the members end");
+    let trace = std::fs::read(machine.path("trace")).expect("a trace");
+    let calls = parse(&trace[..], &root).expect("a valid trace");
+
+    let is_sync = |at: &usize| calls[*at].synced_path().is_some_and(|path| path.starts_with(&root));
+    let syncs = Vec::from_iter((0..calls.len()).filter(is_sync));
+    let step = if std::env::var_os("SYNOD_SEEDS").is_some() { 1 } else { syncs.len() / 8 };
+    let mut rng = Rng::new(std::env::var("SYNOD_SEED").map_or(0, |seed| seed.parse().expect("a number")));
+    let mut applied = 0;
+    for &sync in syncs.iter().step_by(step) {
+        calls[applied..sync].iter().for_each(|call| files.apply(call));
+        applied = sync;
+        // A kill keeps all unsynced changes.
+        let kept_percent = 50 * rng.below(3);
+        eprintln!("keeps {kept_percent} % before call {sync}, which syncs {:?}", calls[sync].synced_path());
+        let mut crashed = files.clone();
+        crashed.lose_power_with_atomic_renames(&mut || rng.chance(kept_percent, 100));
+        crashed.write_to(&root).expect("written");
+
+        machine.run(0, ": >log");
+        commands.iter().for_each(|command| machine.start(command));
+        check(&machine);
+        machine.kill(2);
+    }
 }
 
 #[test]
@@ -155,4 +220,16 @@ fn the_time_for_a_handshake_follows_the_election_timeout_and_failures_are_logged
     let _silent_peer = TcpListener::bind(address(0)).expect("the port is free");
     let _silent_caller = TcpStream::connect(address(1)).expect("the member listens");
     machine.eventually("grep 'cannot connect to n0 .*within 3s' log; grep 'connection from .*within 3s' log");
+}
+
+#[test]
+fn the_time_for_the_tls_handshake_of_a_client_follows_the_election_timeout_too() {
+    let Some(mut machine) = synod_skip::has("curl").then(Machine::new) else { return };
+    machine
+        .start(&member(0, "--auto-tls --listen-client-urls https://127.0.0.1:$P3 --election-timeout 5500"));
+    machine.eventually("curl -fk https://127.0.0.1:$P3/readyz");
+
+    let mut client = TcpStream::connect(format!("127.0.0.1:{}", machine.ports[3].1)).expect("it listens");
+    client.write_all(&[22]).expect("the first byte of TLS is sent");
+    machine.eventually("grep 'refused a client .*within 11s' log");
 }

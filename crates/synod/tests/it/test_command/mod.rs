@@ -65,7 +65,7 @@ fn run_until(first_s: u64, words: &str, more: &[&str], enough: impl Fn(&Ended) -
 /// True if `synod test` can use namespaces here. Otherwise reports that the test is skipped.
 fn has_namespaces() -> bool {
     // The directory exists, so nothing starts.
-    let errors = run("synod --faults partition --dir docs", &[]).errors;
+    let errors = run("synod --faults partition --out docs", &[]).errors;
     let is_missing = errors.contains("needs network namespaces");
     if is_missing {
         synod_skip::missing(errors.trim());
@@ -153,7 +153,7 @@ fn invalid_options_exit_with_3_and_leave_no_folder() {
         ("", "<TARGET>"),
         ("mysql", "zookeeper, or a recipe"),
         ("missing.toml", "Cannot read missing.toml"),
-        ("etcd --program no-such-program", "Cannot find the program `no-such-program`"),
+        ("etcd --binary no-such-program", "Cannot find the program `no-such-program`"),
         ("synod --workload chess", "register, kv, revisions"),
         ("synod --clients 0", "--clients"),
         ("synod --fault-interval 0s", "--fault-interval"),
@@ -163,7 +163,7 @@ fn invalid_options_exit_with_3_and_leave_no_folder() {
         ("synod --workload keyspace-causal --faults lost-disk", "There is no fault"),
         ("synod --endpoints 127.0.0.1:1 --faults compact", "cannot be used with"),
         ("postgres --endpoints 127.0.0.1:1", "is a URL"),
-        ("synod --dir docs", "Choose a new directory"),
+        ("synod --out docs", "Choose a new directory"),
         ("synod --html no/such/folder.html", "Cannot write"),
     ] {
         let ended = run(words, &[]);
@@ -175,7 +175,7 @@ fn invalid_options_exit_with_3_and_leave_no_folder() {
 #[test]
 fn the_help_and_the_documents_name_every_workload_and_fault() {
     let help = Command::new(env!("CARGO_BIN_EXE_synod")).args(["test", "--help"]).output().expect("it runs");
-    let document = include_str!("../../../../../docs/checking.md");
+    let document = include_str!("../../../../../docs/how-to/testing.md");
     for (words, before) in [("synod --workload x", "one of "), ("synod --faults x", "Choose from ")] {
         let errors = run(words, &[]).errors;
         for name in errors.trim_end_matches(['.', '\n']).split_once(before).expect("a list").1.split(", ") {

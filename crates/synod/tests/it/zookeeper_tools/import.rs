@@ -51,7 +51,7 @@ fn an_import_keeps_data_stats_acls_and_counters() {
     block_on(async {
         assert_empty(&target).await;
         let mut old = as_ann(&source, paths.map(|path| create(path, 0)).into_iter().chain(changes)).await;
-        let arguments = format!("{} --digest ann --password-env PASSWORD", source.address);
+        let arguments = format!("{} --digest-user ann --password-env PASSWORD", source.address);
         let (code, output) = import(&target, &arguments);
         assert!(code == 0 && output.contains("1207 nodes") && output.contains("left out: 1."), "{output}");
 
@@ -115,13 +115,13 @@ fn a_subtree_is_imported_while_other_applications_use_both_sides() {
         let acl = vec![Acl { permissions: Acl::ALL, id: Id::new("sasl", "kafka") }];
         ok(&mut kafka, Request::SetAcl { path: "/kafka/topic".into(), acl, version: ANY_VERSION }).await;
         for server in [&source, &target] {
-            assert_eq!(server.run("user add kafka --sasl --password-env PASSWORD --timeout 60s").0, 0);
+            assert_eq!(server.run("user create kafka --sasl --password-env PASSWORD --timeout 60s").0, 0);
         }
 
         assert_eq!(import(&target, &format!("{}/kafka", source.address)).0, 1);
         let address = changing_before_the_last_pass(source.address.clone(), create("/kafka2", 0));
         let (code, output) =
-            import(&target, &format!("{address}/kafka --sasl kafka --password-env PASSWORD"));
+            import(&target, &format!("{address}/kafka --sasl-user kafka --password-env PASSWORD"));
         assert!(code == 0 && output.contains("2 nodes"), "{output}");
 
         let list = Request::GetChildren { path: "/".into(), watch: false, with_stat: false };

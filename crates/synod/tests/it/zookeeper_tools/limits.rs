@@ -80,7 +80,7 @@ fn each_limit_follows_its_option_and_is_counted() {
                 vec![create(&path(65_520), 0), create(&path(65_521), 0)],
                 Some(ErrorCode::BAD_ARGUMENTS),
             ),
-            ("result-size-max", vec![reads(70), reads(129)], Some(ErrorCode::MARSHALLING)),
+            ("result-size-max", vec![reads(15), reads(17)], Some(ErrorCode::MARSHALLING)),
             ("watchers-max", (0..5).map(watch).collect(), quota),
             ("delete-buffer", vec![create("/e", Create::EPHEMERAL_SEQUENTIAL); (32 << 10) / 140 + 1], quota),
             ("leases-max", vec![Request::Create(ttl); 51], quota),

@@ -37,11 +37,11 @@ impl Server {
     fn synod_with(options: &str) -> Server {
         Server::start(|folder, [address, endpoint, peers]| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_synod"));
-            command.args(["serve", "--until-stdin-closes", "--name", "n1", "--zookeeper-listen", address]);
+            command.args(["serve", "--until-stdin-closes", "--name", "n1", "--listen-zookeeper", address]);
             command.arg(format!("--member=n1={peers},{endpoint}")).current_dir(folder);
             // A busy machine must not end the only leader's term, a request or a session.
             let settings = folder.join("synod.toml");
-            let times = "election-timeout = '5s'\nrequest-timeout = '120s'\nanswer-timeout = '1h'\n\
+            let times = "election-timeout = '5s'\nrequest-timeout = '120s'\nresponse-timeout = '1h'\n\
                          zookeeper.session-timeout-min = '1h'\nzookeeper.session-timeout-max = '1h'";
             std::fs::write(&settings, format!("{times}\n{options}")).expect("written");
             command.arg("--config").arg(settings);
@@ -172,8 +172,8 @@ fn sasl_is_enabled_for_one_password_of_one_user() {
     };
     block_on(async {
         assert!(log_in("ann", "secret").await.is_none());
-        run("user add root --password-env PASSWORD --role root");
-        run("user add ann --password-env PASSWORD --sasl");
+        run("user create root --password-env PASSWORD --role root");
+        run("user create ann --password-env PASSWORD --sasl");
         run("auth enable");
         assert!(log_in("root", "secret").await.is_none() && log_in("ann", "wrong").await.is_none());
         let mut session = log_in("ann", "secret").await.expect("accepted");

@@ -83,7 +83,7 @@ pub struct BenchTransfers {
     /// Directory for the clusters' data, on the disk to measure [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

@@ -3,14 +3,15 @@
 //! Each change is a put with a revision of its own. So a watcher has received everything exactly once if its
 //! revisions increase and their number is the number of changes. Each value begins with the time of its put.
 
-use crate::bench::{call, refused};
+use crate::bench::{call, connect, refused};
 use bytes::Bytes;
+use http::HeaderValue;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 use synod_bench::Histogram;
-use synod_cli::grpc::{self, NoAnswer};
+use synod_cli::grpc::NoAnswer;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use synod_etcd::proto::etcdserverpb::{
@@ -28,6 +29,7 @@ pub const STAMP_BYTES: usize = size_of::<u64>();
 #[derive(Debug)]
 pub struct Plan {
     pub endpoints: Vec<String>,
+    pub token: Option<HeaderValue>,
     /// Beginning of all watched keys.
     pub prefix: Bytes,
     pub watchers: u64,
@@ -118,7 +120,7 @@ impl Delivery {
 
     /// Creates watchers on one connection, and receives their events until the connection fails.
     pub async fn watch(&self, endpoint: &str, watchers: usize) -> Result<Infallible, NoAnswer> {
-        let connection = grpc::connect(endpoint).await?;
+        let connection = connect(endpoint, self.plan.token.clone()).await?;
         let key = self.plan.prefix.clone();
         let range_end = prefix_end(&self.plan.prefix);
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
@@ -178,8 +180,8 @@ impl Delivery {
 
     /// Changes watched keys, one after the other, until the given time. `writer` is this client's number.
     pub async fn write(&self, writer: u32, until: Instant) -> Result<(), NoAnswer> {
-        let Plan { endpoints, interval, writers, .. } = &self.plan;
-        let mut connection = grpc::connect(&endpoints[writer as usize % endpoints.len()]).await?;
+        let Plan { endpoints, token, interval, writers, .. } = &self.plan;
+        let mut connection = connect(&endpoints[writer as usize % endpoints.len()], token.clone()).await?;
         let mut due = Instant::now() + *interval * writer;
         while due.max(Instant::now()) < until {
             if due > Instant::now() {
@@ -218,6 +220,7 @@ mod tests {
     fn delivery(watchers: u64) -> Delivery {
         Delivery::new(Plan {
             endpoints: Vec::new(),
+            token: None,
             prefix: Bytes::from_static(b"w/"),
             watchers,
             writers: 1,

@@ -6,7 +6,9 @@
 mod delivery;
 
 use super::processes::{Meter, Processes, check};
-use super::{KEY_BEGINNING, KEY_BYTES_MIN, delete_keys, name_keys_if_interrupted, not_run, tls_of};
+use super::{
+    KEY_BEGINNING, KEY_BYTES_MIN, credential, delete_keys, name_keys_if_interrupted, not_run, tls_of,
+};
 use crate::prefix::random_prefix;
 use clap::Args;
 use delivery::{Delivery, Plan, STAMP_BYTES};
@@ -15,7 +17,7 @@ use serde_json::json;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_bench::{Latency, Limit, Options, Report};
-use synod_cli::arguments::Endpoints;
+use synod_cli::arguments::{Endpoints, Login, size};
 use synod_cli::failure::{Done, Failure};
 use synod_cli::progress::Progress;
 use synod_cli::runtime::block_on;
@@ -46,6 +48,8 @@ const SETTLING: Duration = Duration::from_millis(200);
 pub struct BenchWatchers {
     #[command(flatten)]
     pub at: Endpoints,
+    #[command(flatten)]
+    pub login: Login,
     /// Number of watchers, all of the same prefix
     #[arg(long, value_name = "NUMBER", default_value_t = 10_000,
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -71,13 +75,13 @@ pub struct BenchWatchers {
     /// Warm-up time before each load
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     pub warmup: Duration,
-    /// Length of a value in bytes, at least 8
-    #[arg(long, value_name = "NUMBER", default_value_t = 256)]
-    pub value_bytes: usize,
+    /// Size of a value, at least 8 bytes
+    #[arg(long, value_name = "SIZE", default_value_t = 256, value_parser = size)]
+    pub value_size: usize,
     /// Process ids of the servers, whose CPU time is reported
     #[arg(long = "server-pid", value_name = "PID", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -95,6 +99,7 @@ struct Row {
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
 struct Events {
     events_per_second: f64,
     /// From the start of the put until a watcher has received the event.
@@ -126,31 +131,33 @@ struct Run<'a> {
 
 pub fn run(options: &BenchWatchers) -> Done {
     check(&options.server_pids)?;
-    if options.value_bytes < STAMP_BYTES {
-        let text = format!("--value-bytes {} is too short: use at least {STAMP_BYTES}.", options.value_bytes);
+    if options.value_size < STAMP_BYTES {
+        let text = format!("--value-size {} is too short: use at least {STAMP_BYTES}.", options.value_size);
         return Err(Failure::Usage(text));
     }
-    let puts = Options {
+    let mut puts = Options {
         endpoints: options.at.endpoints.clone(),
         tls: tls_of(synod_bench::Api::Etcd, &options.at.endpoints)?,
         clients: options.clients,
-        key_bytes: KEY_BYTES_MIN.into(),
+        key_bytes: KEY_BYTES_MIN,
         key_prefix: random_prefix(KEY_BEGINNING),
-        value_bytes: options.value_bytes,
+        value_bytes: options.value_size,
         limit: Limit::Time(options.span),
         warmup: options.warmup,
         ..Options::default()
     };
     puts.check().map_err(not_run)?;
-    name_keys_if_interrupted(puts.key_prefix.clone());
+    puts.credential = credential(&puts, &options.login)?;
+    name_keys_if_interrupted(&puts);
     let delivery = Rc::new(Delivery::new(Plan {
         endpoints: options.at.endpoints.clone(),
+        token: puts.credential.as_ref().and_then(|token| token.0.parse().ok()),
         // The other keys have a digit after their prefix.
         prefix: format!("{}w/", puts.key_prefix).into(),
         watchers: options.watchers.into(),
         writers: options.writers,
         interval: options.rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate),
-        value_bytes: options.value_bytes,
+        value_bytes: options.value_size,
     }));
     let bar = Progress::new(1 + WATCHED.len() as u64, "loads");
     let run = Run { options, puts, delivery, bar };
@@ -159,7 +166,7 @@ pub fn run(options: &BenchWatchers) -> Done {
     let watched = block_on(async { LocalSet::new().run_until(run.measure_watched()).await });
     let Run { puts, delivery, bar, .. } = run;
     drop(bar);
-    delete_keys(&puts);
+    delete_keys(&puts, &options.login);
     let mut rows = vec![first];
     rows.extend(watched?);
     print(options, &delivery, &rows);
@@ -263,7 +270,7 @@ fn print(options: &BenchWatchers, delivery: &Delivery, rows: &[Row]) {
     if options.json {
         let json = json!({
             "watchers": options.watchers, "connections": options.connections, "rate": options.rate,
-            "value_bytes": options.value_bytes, "changes": changes, "events": received, "missing": missing,
+            "value-bytes": options.value_size, "changes": changes, "events": received, "missing": missing,
             "repeated": repeated, "loads": rows,
         });
         println!("{json}");

@@ -72,7 +72,7 @@ pub struct DemoBank {
     #[arg(long = "for", value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
     pub span: Duration,
     /// Transfers per second of all clients together
-    #[arg(long, value_name = "NUMBER", default_value_t = 40,
+    #[arg(long = "rate", value_name = "NUMBER", default_value_t = 40,
           value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub transfers_per_second: u32,
     /// Number of clients, each with one transfer in progress
@@ -88,7 +88,7 @@ pub struct DemoBank {
     pub kill: Kill,
     /// Interval between two kills
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_duration)]
-    pub kill_every: Duration,
+    pub kill_interval: Duration,
     /// Use sagas instead of transactions, so that readers see unfinished transfers
     #[arg(long)]
     pub saga: bool,
@@ -101,7 +101,7 @@ pub struct DemoBank {
     /// Directory for the cluster's data [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Print the outcome as one line of JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -227,7 +227,7 @@ fn spawn_tasks(options: &DemoBank, seed: u64, context: &Context) -> Vec<JoinHand
         tokio::task::spawn_local(tasks::monitor(context.clone())),
     ];
     if options.kill != Kill::Nobody {
-        let kill = tasks::kill(context.clone(), killer, options.kill, options.kill_every);
+        let kill = tasks::kill(context.clone(), killer, options.kill, options.kill_interval);
         spawn_tasks.push(tokio::task::spawn_local(kill));
     }
     spawn_tasks.extend((0..usize::from(options.clients)).map(|number| {

@@ -242,14 +242,14 @@ pub fn of(options: &Test) -> Result<Rc<dyn Target>, String> {
     }
 }
 
-/// Finds the program of `--program`, or else `name`, in `PATH` and in additional directories.
+/// Finds the program of `--binary`, or else `name`, in `PATH` and in additional directories.
 fn program(options: &Test, name: &Path, directories: Vec<PathBuf>) -> Result<PathBuf, String> {
     let name = options.program.as_deref().unwrap_or(name);
     if !options.endpoints.is_empty() {
         return Ok(name.to_owned());
     }
     programs::find(name, directories).ok_or_else(|| {
-        format!("Cannot find the program `{}`. Install it, or name its file with --program.", name.display())
+        format!("Cannot find the program `{}`. Install it, or name its file with --binary.", name.display())
     })
 }
 

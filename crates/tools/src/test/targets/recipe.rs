@@ -25,15 +25,16 @@ const PLACEHOLDERS: [&str; 10] =
 pub fn target(options: &Test) -> Result<Rc<dyn Target>, String> {
     let path = Path::new(options.target());
     if options.program.is_some() {
-        return Err("A recipe names its own programs. Remove --program.".into());
+        return Err("A recipe names its own programs. Remove --binary.".into());
     }
     let read = || {
         let text = io::read_to_string(File::open(path)?.take(RECIPE_BYTES_MAX as u64 + 1))?;
         io::Result::Ok((text, std::path::absolute(path)?))
     };
     let (text, file) = read().map_err(|error| format!("Cannot read {}: {error}.", path.display()))?;
-    let recipe = parse(&text)
-        .map_err(|why| format!("{}: {}\nSee Recipes in docs/checking.md.", path.display(), why.trim_end()))?;
+    let recipe = parse(&text).map_err(|why| {
+        format!("{}: {}\nSee Recipes in docs/how-to/testing.md.", path.display(), why.trim_end())
+    })?;
     Ok(Rc::new(Recipe { directory: file.parent().unwrap_or(&file).display().to_string(), ..recipe }))
 }
 

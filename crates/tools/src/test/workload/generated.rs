@@ -1,6 +1,6 @@
 //! Random operations on registers, keys, lists and accounts, for any system.
 //!
-//! The operations are those of `docs/history-format.md`.
+//! The operations are those of `docs/reference/history-format.md`.
 
 use super::{Actor, Client, KEYS, RequestError, Route, Shared, Workload, decoded};
 use crate::test::wait::{Boxed, eventually};

@@ -1,11 +1,12 @@
 //! Synod's keyspaces and transactions, over HTTP.
 
 use super::generated::{self, Driver, Mix};
-use super::{RequestError, Route, Workload, decoded};
+use super::{Endpoint, RequestError, Route, Workload, decoded};
 use crate::test::wait::Boxed;
 use http::Method;
 use litemap::LiteMap;
 use serde_json::{Value, json};
+use std::time::Duration;
 use synod_check::history::{Call, Header, Reply};
 use synod_check::judge::Consistency;
 use synod_cli::api::{CallError, Session, new_key};
@@ -106,8 +107,7 @@ impl Driver for Keyspaces {
             let path = format!("/v1/keyspaces/{}/keys", self.names[0]);
             let mut states = Vec::new();
             for endpoint in &self.route.endpoints {
-                let mut session =
-                    Session::new(std::slice::from_ref(&endpoint.address), 0, self.route.timeout);
+                let mut session = session(&self.route, endpoint, self.route.timeout);
                 let Ok(answer) = session.read(&path).await else { return false };
                 states.push(answer["keys"].clone());
             }
@@ -130,7 +130,7 @@ impl Keyspaces {
     async fn call(&mut self, method: Method, path: &str, body: Option<Value>) -> Result<Value, RequestError> {
         let session = self.sessions[usize::from(method != Method::GET)].get_or_insert_with(|| {
             let timeout = self.route.timeout * if self.repeats { REPEAT_TIMEOUTS } else { 1 };
-            Session::new(std::slice::from_ref(&self.route.node().address), 0, timeout)
+            session(&self.route, self.route.node(), timeout)
         });
         session.show(self.token.clone());
         let result = match self.repeats && method == Method::POST {
@@ -222,6 +222,11 @@ impl Keyspaces {
     fn keyspace_of(&self, key: &str) -> &str {
         &self.names[usize::from(key.as_bytes().last().copied().unwrap_or(0)) % self.names.len()]
     }
+}
+
+fn session(route: &Route, node: &Endpoint, timeout: Duration) -> Session {
+    Session::for_user(&route.login, std::slice::from_ref(&node.address), timeout)
+        .expect("the plan has validated the login")
 }
 
 fn put(key: &str, value: String) -> (&'static str, Value) {

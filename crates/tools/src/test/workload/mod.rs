@@ -23,6 +23,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_check::history::{Call, Header, History, Operation, Outcome, Reply};
 use synod_check::judge::Consistency;
+use synod_cli::arguments::Login;
 use synod_protocols::rng::Rng;
 
 /// Number of keys of the workloads with several keys, without locks.
@@ -162,6 +163,7 @@ pub struct Route {
     pub is_pinned: bool,
     /// Timeout of a request.
     timeout: Duration,
+    login: Login,
 }
 
 impl Route {
@@ -169,7 +171,11 @@ impl Route {
     pub fn new(endpoints: &[Endpoint], number: usize, timeout: Duration) -> Route {
         let at = number % endpoints.len();
         let is_pinned = number / endpoints.len() % 2 == 1;
-        Route { endpoints: endpoints.to_vec(), at, is_pinned, timeout }
+        Route { endpoints: endpoints.to_vec(), at, is_pinned, timeout, login: Login::default() }
+    }
+
+    pub fn with_login(self, login: Login) -> Route {
+        Route { login, ..self }
     }
 
     fn node(&self) -> &Endpoint {

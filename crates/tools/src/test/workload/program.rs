@@ -116,7 +116,7 @@ impl Program {
         let message = self.shared.fatal.get_or_init(|| {
             format!(
                 "The client program `{}` {problem}. It must answer each line with one such as \
-                 {{\"event\":\"ok\",\"value\":1}}: see Recipes in docs/checking.md.",
+                 {{\"event\":\"ok\",\"value\":1}}: see Recipes in docs/how-to/testing.md.",
                 self.command[0]
             )
         });

@@ -220,11 +220,13 @@ impl Nodes {
     async fn connect(&mut self) -> Result<Session, RequestError> {
         let connected =
             Session::connect(&self.route.node().address, self.route.timeout, &self.handshake).await;
-        connected.map_err(|why| self.route.fail_over(why))?.ok_or_else(|| {
+        let mut session = connected.map_err(|why| self.route.fail_over(why))?.ok_or_else(|| {
             self.handshake =
                 ConnectRequest { last_zxid: self.handshake.last_zxid, ..ConnectRequest::default() };
             RequestError::definite("the session has expired")
-        })
+        })?;
+        let logged_in = session.authenticate(&self.route.login).await;
+        logged_in.map(|()| session).map_err(|why| self.route.fail_over(why))
     }
 
     fn path(&self, name: &str) -> String {

@@ -45,8 +45,8 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map.
     pub fn evidence(&self, membership: &Membership, recovered: &Group) -> Result<Evidence, ModelError> {
-        let undecided = self.recovery.undecided().map(|it| it.txn);
-        let mut remembered: Vec<TxnId> = self.open_commits()?.into_keys().chain(undecided).collect();
+        let reported = self.recovery.report.iter().flat_map(|it| &it.transactions).map(|it| it.txn);
+        let mut remembered: Vec<TxnId> = self.open_commits()?.into_keys().chain(reported).collect();
         remembered.sort_unstable();
         let mut branches = self.open_branches()?;
         branches.retain(|branch| branch.txn.coordinator == recovered.coordinator);

@@ -132,7 +132,7 @@ impl Keyspaces {
     }
 
     /// Returns some of the keys that a prepared transaction writes in this group.
-    pub(super) fn written_keys(&self, txn: TxnId) -> Vec<WrittenKey> {
+    pub fn written_keys(&self, txn: TxnId) -> Vec<WrittenKey> {
         let shortened = |(space, key): (KeyspaceId, &str)| {
             let beginning = (0..=KEY_BYTES_MAX.min(key.len())).rev().find_map(|end| key.get(..end));
             WrittenKey { space, key: beginning.unwrap_or_default().to_owned() }

@@ -11,11 +11,12 @@
 //! wrong after a loss: the coordinator may have lost the record, or dropped it after an acknowledgement that
 //! the participant has lost. So the group keeps a list of the [`Affected`] transactions, and
 //! [corrects](Keyspaces::correct_presumed_abort) their aborts. If no group knows an outcome, the transaction
-//! stays in doubt until the operator decides.
+//! stays in doubt until the operator decides. So does one with an [external] participant or coordinator.
 //!
 //! A suspended group still fences others and sends evidence, so several groups can recover at the same time.
 
 mod evidence;
+mod external;
 mod fence;
 mod ledger;
 mod outcomes;
@@ -23,6 +24,7 @@ mod ownership;
 mod reconciliation;
 
 pub use evidence::Evidence;
+pub use external::Orphan;
 pub use fence::{Fence, Predecessor, Succession};
 pub use ledger::WrittenKey;
 pub use outcomes::Affected;
@@ -32,7 +34,7 @@ use super::{GroupId, GroupKey, LayoutError};
 use crate::state::{Keyspaces, Version, decode};
 use synod_protocols::commit::{Decision, Message, TxnId};
 use synod_protocols::log::Index;
-use synod_protocols::{Wire, wire_format};
+use synod_protocols::{NodeId, Wire, wire_format};
 use synod_replica::model::ModelError;
 
 const RECOVERY_KEY: &[u8] = b"f";
@@ -59,6 +61,11 @@ pub enum RecoveryCommand {
     },
     /// Suspends these members for good, because their group was recovered without them.
     Retire,
+    /// Lists transactions as [`Orphan`]s.
+    ListOrphans {
+        /// The aborts that the leader has withheld, each with its participant.
+        withheld: Vec<(TxnId, NodeId)>,
+    },
 }
 
 wire_format!(enum RecoveryCommand {
@@ -66,6 +73,7 @@ wire_format!(enum RecoveryCommand {
     2 => Reconcile { reconciliation },
     3 => Decide { txn, decision },
     4 => Retire,
+    5 => ListOrphans { withheld },
 });
 
 /// A recovery that has yet to reconcile with the other groups.
@@ -94,12 +102,28 @@ pub struct Recovery {
     inherited: Vec<TxnId>,
     /// One for each group that was ever recovered.
     fences: Vec<Fence>,
+    /// `None` until the first recovery.
+    suspects: Option<external::Suspects>,
+    /// In the order in which they were listed.
+    orphans: Vec<Orphan>,
 }
 
-wire_format!(struct Recovery { succession, pending, report, is_retired, inherited, fences });
+wire_format!(struct Recovery {
+    succession, pending, report, is_retired, inherited, fences, suspects, orphans
+});
 
 impl Recovery {
-    /// Returns the transactions that wait for the operator's decision.
+    /// True if this state continues that of a survivor.
+    pub fn has_lost_history(&self) -> bool {
+        self.suspects.is_some()
+    }
+
+    /// Returns the transactions with other systems that wait for the operator's decision.
+    pub fn undecided_orphans(&self) -> impl Iterator<Item = &Orphan> {
+        self.orphans.iter().filter(|it| it.decision.is_none())
+    }
+
+    /// Returns the transactions of the report that wait for the operator's decision.
     pub fn undecided(&self) -> impl Iterator<Item = &Affected> {
         self.report.iter().flat_map(|report| &report.transactions).filter(|it| it.decision.is_none())
     }
@@ -112,6 +136,10 @@ impl Recovery {
     /// Returns the version of a commit that its coordinator may have forgotten.
     pub(crate) fn commit_version(&self, txn: TxnId) -> Option<Version> {
         self.affected(txn).filter(|it| it.decision == Some(Decision::Commit)).map(|it| it.version)
+    }
+
+    fn orphan(&self, txn: TxnId) -> Option<&Orphan> {
+        self.orphans.iter().find(|it| it.txn == txn)
     }
 
     fn affected(&self, txn: TxnId) -> Option<&Affected> {
@@ -155,18 +183,29 @@ impl Keyspaces {
         self.install(membership.coordinator, membership.layout)
     }
 
-    /// Returns the message to deliver in place of one that may presume an abort.
-    pub(crate) fn correct_presumed_abort(&self, mut message: Message) -> Option<Message> {
-        if let Message::Decide { txn, decision, .. } = &mut message
-            && *decision == Decision::Abort
-            && let Some(affected) = self.recovery.affected(*txn)
-        {
-            *decision = affected.decision?;
+    /// Returns the message to deliver to `to` in place of one that may presume an abort.
+    pub(crate) fn correct_presumed_abort(&self, to: NodeId, mut message: Message) -> Option<Message> {
+        match &mut message {
+            Message::Decide { txn, decision, .. } if *decision == Decision::Abort => {
+                if let Some(affected) = self.recovery.affected(*txn) {
+                    *decision = affected.decision?;
+                } else if let Some(orphan) = self.recovery.orphan(*txn)
+                    && GroupId::of_participant(to).is_none()
+                {
+                    *decision = orphan.decision?;
+                } else if self.is_suspect(*txn, to) {
+                    return None;
+                }
+            }
+            // A keyspace that has lost its vote would tell the others that the transaction has aborted.
+            Message::Tell { txn, .. }
+                if self.recovery.affected(*txn).is_some() || self.is_suspect(*txn, to) =>
+            {
+                return None;
+            }
+            _ => {}
         }
-        // A keyspace that has lost its vote would tell the others that the transaction has aborted.
-        let is_hearsay =
-            matches!(message, Message::Tell { txn, .. } if self.recovery.affected(txn).is_some());
-        (!is_hearsay).then_some(message)
+        Some(message)
     }
 
     /// True while no unowned key may be removed. A transaction from before the recovery may have been
@@ -181,22 +220,29 @@ impl Keyspaces {
         index: Index,
         command: RecoveryCommand,
     ) -> Result<Result<(), LayoutError>, ModelError> {
-        let Some(membership) = self.membership().cloned() else { return Ok(Err(LayoutError::SingleGroup)) };
-        let result = match command {
-            RecoveryCommand::Fence { fence } => self.fence(index, membership, fence)?,
+        let result = match (command, self.membership().cloned()) {
+            (RecoveryCommand::ListOrphans { withheld }, _) => {
+                withheld.into_iter().for_each(|(txn, participant)| self.maybe_list_orphan(txn, participant));
+                Ok(())
+            }
+            (RecoveryCommand::Decide { txn, decision }, Some(membership))
+                if self.recovery.affected(txn).is_some() =>
+            {
+                self.decide_lost(index, &membership, txn, decision)?
+            }
+            (RecoveryCommand::Decide { txn, decision }, _) => self.decide_orphan(index, txn, decision)?,
+            (_, None) => return Ok(Err(LayoutError::SingleGroup)),
+            (RecoveryCommand::Fence { fence }, Some(membership)) => self.fence(index, membership, fence)?,
             // The first group was recovered after it had sent this layout, and has not seen it.
-            RecoveryCommand::Reconcile { reconciliation }
+            (RecoveryCommand::Reconcile { reconciliation }, _)
                 if self.recovery.is_fenced_layout(&reconciliation.layout) =>
             {
                 Err(LayoutError::Fenced)
             }
-            RecoveryCommand::Reconcile { reconciliation } => {
+            (RecoveryCommand::Reconcile { reconciliation }, Some(membership)) => {
                 self.reconcile(index, &membership, reconciliation).map(Ok)?
             }
-            RecoveryCommand::Decide { txn, decision } => {
-                self.decide_lost(index, &membership, txn, decision)?
-            }
-            RecoveryCommand::Retire => {
+            (RecoveryCommand::Retire, _) => {
                 self.recovery.is_retired = true;
                 Ok(())
             }

@@ -149,6 +149,7 @@ impl Keyspaces {
         // The lost history has answered reads at the earlier versions differently.
         report.resumed_at = self.tick();
         self.skip_versions(report.resumed_at);
+        self.recovery.orphans.retain(|orphan| report.transactions.iter().all(|it| it.txn != orphan.txn));
         self.recovery.report = Some(report);
         self.recovery.inherited = self.prepared.transactions().collect();
         Ok(())

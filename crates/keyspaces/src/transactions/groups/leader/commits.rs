@@ -4,8 +4,8 @@
 use super::{Context, TransactionHost};
 use crate::processes::{self, ProcessMessage};
 use crate::state::Timing;
-use crate::transactions::admitted;
 use crate::transactions::groups::Message as GroupMessage;
+use crate::transactions::{adds_data, admitted};
 use crate::{Command, Entry, GroupId, GroupState, KeyspaceId, ProcessId, Step, Version};
 use synod_protocols::commit::{Decision, KeyOp, Message, Refusal, Stamp, Vote};
 use synod_protocols::{NodeId, Wire};
@@ -66,9 +66,10 @@ impl TransactionHost {
             self.queue.end_contender(txn, from);
         }
         let version = match message {
-            // Without a version, all have acknowledged the commit.
+            // Without a version, all have acknowledged the commit. One that only a recovery's report has is
+            // still needed, because its participant may be recovered later and lose it.
             Message::Decide { txn, decision: Decision::Commit, .. } => {
-                context.state.decided_version(txn).ok()??
+                context.state.decided_version(txn).ok()?.or(context.state.recovery().commit_version(txn))?
             }
             Message::Prepare { txn, .. } => {
                 let job = self.processes.ticket_of(txn).and_then(|id| self.queue.running.get(&id));
@@ -183,10 +184,6 @@ fn answer_for_absent(message: &Message) -> Option<Message> {
         }
         _ => return None,
     })
-}
-
-pub(super) fn adds_data(op: &KeyOp) -> bool {
-    op.writes() && !matches!(op, KeyOp::Put { value: None, .. })
 }
 
 pub(super) fn unavailable(why: String) -> Vote {

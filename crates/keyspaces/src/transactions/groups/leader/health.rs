@@ -8,10 +8,11 @@
 //!
 //! Safety does not depend on any of this, because a coordinator may always abort an undecided transaction.
 
-use super::commits::{adds_data, unavailable};
+use super::commits::unavailable;
 use super::{Context, TransactionHost};
 use crate::processes::{self, ProcessMessage};
 use crate::state::Parts;
+use crate::transactions::adds_data;
 use crate::transactions::groups::{Message, Trouble};
 use crate::transactions::interface::{HostError, ProposalId, Proposer};
 use crate::transactions::queue::Job;
@@ -20,15 +21,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_protocols::Time;
 use synod_protocols::commit::{self, Coordinator, Phase};
+use synod_protocols::log::Ticket;
 
 /// Interval of heartbeats. A change is announced at once.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// Time without a heartbeat after which a group is unreachable.
-const SILENCE_MAX: Duration = Duration::from_millis(1_250);
-/// Time that an entry may take. The group is then slow until one of its entries is faster.
-const ENTRY_TIME_MAX: Duration = Duration::from_secs(1);
-/// Duration of a trouble after which work no longer waits for its end.
-const GRACE: Duration = Duration::from_secs(2);
+/// Time beyond the configured timeout after which a group without heartbeats is unreachable.
+const SILENCE_MARGIN: Duration = Duration::from_millis(250);
+/// Duration of a trouble after which work no longer waits for its end, in configured timeouts.
+const GRACE_TIMEOUTS: u32 = 2;
 /// Interval at which waiting work is routed again.
 const RECHECK: Duration = Duration::from_millis(50);
 
@@ -37,7 +37,7 @@ const RECHECK: Duration = Duration::from_millis(50);
 pub(super) struct Health {
     pub(super) log: LogSpeed,
     peers: BTreeMap<GroupId, Peer>,
-    /// The troubled groups, each with the time at which it was last healthy.
+    /// The troubled groups, each with the time until which work waits for it.
     troubles: BTreeMap<GroupId, (Trouble, Time)>,
     beats_at: Time,
 }
@@ -52,7 +52,8 @@ struct Peer {
     told: Option<Option<Trouble>>,
 }
 
-/// The speed of this group's log, measured on one entry at a time.
+/// The speed of this group's log, measured on one entry at a time. After an entry that exceeds the configured
+/// timeout, the group is slow until one is faster.
 #[derive(Debug, Default)]
 pub(super) struct LogSpeed {
     sample: Option<(ProposalId, Time)>,
@@ -87,7 +88,7 @@ impl Health {
     ) -> Result<bool, HostError> {
         match self.troubles.get(&group).filter(|(trouble, _)| matters(*trouble)) {
             None => Ok(true),
-            Some(&(_, since)) if now < since + GRACE => Ok(false),
+            Some(&(_, grace_end)) if now < grace_end => Ok(false),
             Some(&(trouble, _)) => Err(HostError::GroupDown(group, trouble)),
         }
     }
@@ -101,9 +102,9 @@ impl Health {
     }
 
     /// Records the condition of a group. Returns true if it has a new trouble.
-    fn note(&mut self, now: Time, group: GroupId, trouble: Option<Trouble>) -> bool {
-        let (old, since) = self.troubles.remove(&group).unzip();
-        self.troubles.extend(trouble.map(|trouble| (group, (trouble, since.unwrap_or(now)))));
+    fn note(&mut self, grace_end: Time, group: GroupId, trouble: Option<Trouble>) -> bool {
+        let (old, earlier) = self.troubles.remove(&group).unzip();
+        self.troubles.extend(trouble.map(|trouble| (group, (trouble, earlier.unwrap_or(grace_end)))));
         trouble.is_some() && trouble != old
     }
 }
@@ -125,13 +126,15 @@ impl TransactionHost {
     ) {
         let log = &mut self.groups.leading.health.log;
         if let Some((_, since)) = log.sample.take_if(|(id, _)| *id == proposal) {
-            log.is_slow = Some(is_disk_full || now.since(since) >= ENTRY_TIME_MAX);
+            log.is_slow = Some(is_disk_full || now.since(since) >= self.groups.timeout);
         }
     }
 
     /// Sends the heartbeats that are due, and updates the troubles.
     pub(super) fn poll_health(&mut self, context: &mut Context<'_>) {
         let now = context.now;
+        let silence_max = self.groups.timeout + SILENCE_MARGIN;
+        let grace_end = now + self.groups.timeout * GRACE_TIMEOUTS;
         let health = &mut self.groups.leading.health;
         let Some(Membership { own, layout, .. }) = context.state.division().filter(|it| it.is_live()) else {
             return health.troubles.clear();
@@ -143,7 +146,7 @@ impl TransactionHost {
         }
         self.groups.wake_at(self.groups.leading.health.beats_at);
         let own_trouble = self.examine_own_group(is_due, context);
-        self.groups.leading.health.note(now, *own, own_trouble);
+        self.groups.leading.health.note(grace_end, *own, own_trouble);
 
         for group in layout.live_groups().map(|it| it.id).filter(|id| id != own) {
             let health = &mut self.groups.leading.health;
@@ -151,14 +154,14 @@ impl TransactionHost {
             let is_measured = health.log.is_slow.is_some();
             let peer = health.peer(now, group);
             // A group is told that it is not heard, because a partition may be one-way.
-            let silence = (now >= peer.heard_at + SILENCE_MAX).then_some(Trouble::Unreachable);
+            let silence = (now >= peer.heard_at + silence_max).then_some(Trouble::Unreachable);
             let its_trouble = silence.or(peer.heard);
             let trouble = silence.or(own_trouble);
             if is_measured && (peer.told.replace(trouble) != Some(trouble) || is_due) {
                 self.send(group, Message::Heartbeat { trouble }, context);
             }
             // A full group refuses work promptly by itself.
-            if self.groups.leading.health.note(now, group, its_trouble)
+            if self.groups.leading.health.note(grace_end, group, its_trouble)
                 && let Some(trouble) = its_trouble.filter(|it| *it != Trouble::Full)
                 && (trouble != Trouble::Slow || self.groups.leading.health.is_stalled(group))
             {
@@ -207,9 +210,24 @@ impl TransactionHost {
         Ok(is_ready)
     }
 
+    /// Returns a job that waits for a troubled group. In a full queue, it gives its place to other work.
+    pub(in crate::transactions) fn newest_troubled_job(&self) -> Option<Ticket> {
+        let troubles = &self.groups.leading.health.troubles;
+        if troubles.is_empty() {
+            return None;
+        }
+        let is_troubled = |job: &Job| match (&job.routing.gathering, job.routing.forwarded) {
+            (Some(snapshot), _) => snapshot.missing.work.keys().any(|group| troubles.contains_key(group)),
+            (None, Some(home)) => troubles.contains_key(&home),
+            // Only `await_groups` keeps other writes away.
+            (None, None) => !job.is_reading(),
+        };
+        self.queue.waiting.iter().rfind(|(_, job)| job.routing.is_away && is_troubled(job)).map(|(id, _)| *id)
+    }
+
     fn examine_own_group(&mut self, is_due: bool, context: &mut Context<'_>) -> Option<Trouble> {
         let log = &mut self.groups.leading.health.log;
-        if log.sample.is_some_and(|(_, since)| context.now.since(since) >= ENTRY_TIME_MAX) {
+        if log.sample.is_some_and(|(_, since)| context.now.since(since) >= self.groups.timeout) {
             log.is_slow = Some(true);
         }
         let is_slow = log.is_slow;

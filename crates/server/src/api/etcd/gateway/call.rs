@@ -12,7 +12,6 @@ use std::sync::Arc;
 use synod_etcd::service::Rpc;
 use synod_etcd::{Code, Refusal};
 use synod_http::grpc::{Answers, Connection, Limits, NoAnswer, frame_encoded};
-use synod_runtime::task::spawn_connection;
 use synod_service::member::Limit;
 use synod_service::member::sharing::Pool;
 use tokio::sync::OwnedSemaphorePermit;
@@ -49,9 +48,10 @@ impl Responses {
         let memory = caller.connection.memory.charge(Pool::Responses, 0);
         let (near, far) = tokio::io::duplex(CONNECTION_BYTES);
         // As in etcd, calls of the JSON API need a token, also with a certificate.
-        let caller = caller.without_certificate();
+        let own_caller = caller.without_certificate();
         let own_handle = handle.clone();
-        spawn_connection(async move { etcd::serve(&own_handle, far, &caller, true).await });
+        let serving = async move { etcd::serve(&own_handle, far, &own_caller, true).await };
+        handle.executor().spawn(&caller.connection, serving);
         let stream_window = if is_stream(method) { STREAM_WINDOW_BYTES } else { WINDOW_BYTES };
         // The member limits its answers itself.
         let limits = Limits { stream_window, connection_window: WINDOW_BYTES, message_max: usize::MAX };

@@ -12,7 +12,7 @@ pub(crate) mod schema;
 use crate::handle::Handle;
 use crate::net::grpc::add_reason;
 use crate::net::http1::{ApiError, Content, body_bytes_max, respond, text};
-use crate::net::{Account, Caller, Upload, out_of_memory};
+use crate::net::{Caller, ClientConnection, Upload, out_of_memory};
 use axum::body::Body;
 use call::Responses;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderValue};
@@ -20,7 +20,6 @@ use http::{Method, Request, Response, StatusCode};
 use serde_json::json;
 use std::sync::Arc;
 use synod_etcd::{Code, Refusal};
-use synod_runtime::task::spawn_connection;
 use synod_service::member::Limit;
 use synod_service::member::sharing::Pool;
 use tokio::sync::mpsc;
@@ -55,7 +54,7 @@ async fn forward(
 ) -> Result<Response<Content>, Refusal> {
     let (head, incoming) = request.into_parts();
     let config = handle.config();
-    let upload = Upload::begin(incoming, &caller.connection, body_bytes_max(config), config.answer_timeout);
+    let upload = Upload::begin(incoming, &caller.connection, body_bytes_max(config), config.response_timeout);
     let mut upload = upload.await.map_err(unreadable)?;
     if upload.is_large()
         && let Err(refusal) = call::admit_large(handle, caller, method, &head.headers).await
@@ -69,11 +68,11 @@ async fn forward(
     let requests = convert::run(body.len(), move || schema::requests(&body, method, values_max)).await?;
     if let Some(streamed) = range::streamed_method(method, &requests) {
         let responses = Responses::to(handle, caller, &streamed, &head.headers, requests).await?;
-        return range::join(responses, method, Arc::clone(&caller.connection)).await;
+        return range::join(handle, responses, method, &caller.connection).await;
     }
     let mut responses = Responses::to(handle, caller, method, &head.headers, requests).await?;
     if method.is_server_streaming() {
-        return Ok(stream(responses, method, Arc::clone(&caller.connection.memory)).await);
+        return Ok(stream(handle, responses, method, &caller.connection).await);
     }
     let message = responses.next().await?.unwrap_or_default();
     let json = convert::run(message.len(), move || schema::response(message, method)).await?;
@@ -102,15 +101,17 @@ fn refused(refusal: &Refusal) -> Response<Content> {
 
 /// Responds with one line for each message of a call.
 async fn stream(
+    handle: &Handle,
     mut responses: Responses,
     method: &'static prost_reflect::MethodDescriptor,
-    memory: Arc<Account>,
+    client: &Arc<ClientConnection>,
 ) -> Response<Content> {
     // As in etcd, the call's first message determines the status.
     let first = next_line(&mut responses, method).await;
     let status = first.as_ref().err().map_or(StatusCode::OK, |refusal| http_status(refusal.code));
     let (sender, receiver) = mpsc::channel(LINES_MAX);
-    spawn_connection(async move {
+    let memory = Arc::clone(&client.memory);
+    handle.executor().spawn(client, async move {
         let forward = async {
             let mut next = first;
             loop {

@@ -2,6 +2,7 @@
 
 use super::call::Responses;
 use super::{convert, schema};
+use crate::handle::Handle;
 use crate::net::ClientConnection;
 use crate::net::http1::{Content, respond};
 use bytes::Bytes;
@@ -12,7 +13,6 @@ use std::sync::Arc;
 use synod_etcd::Refusal;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use synod_etcd::service::decode;
-use synod_runtime::task::spawn_connection;
 use synod_service::member::sharing::Pool;
 use tokio::sync::mpsc;
 
@@ -29,29 +29,31 @@ pub(super) fn streamed_method(method: &MethodDescriptor, requests: &[Bytes]) -> 
 
 /// Responds with the joined parts. If the call fails after the first one, the JSON is incomplete.
 pub(super) async fn join(
+    handle: &Handle,
     mut responses: Responses,
     range: &'static MethodDescriptor,
-    client: Arc<ClientConnection>,
+    client: &Arc<ClientConnection>,
 ) -> Result<Response<Content>, Refusal> {
     let mut part = next_part(&mut responses).await?;
     if part.header.is_some() {
         return Ok(respond(StatusCode::OK, "application/json", to_json(part, range).await?));
     }
     let (sender, receiver) = mpsc::channel(1);
+    let memory = Arc::clone(&client.memory);
     let sending = async move {
         let mut before = BEFORE_PAIRS;
         loop {
             let is_last = part.header.is_some();
             let permit = sender.reserve().await.ok()?;
             let text = to_piece(before, part, range).await.ok()?;
-            permit.send(client.memory.unread(Pool::LongReads, text.into()));
+            permit.send(memory.unread(Pool::LongReads, text.into()));
             if is_last {
                 return Some(());
             }
             (before, part) = (",", next_part(&mut responses).await.ok()?);
         }
     };
-    spawn_connection(async move { _ = sending.await });
+    handle.executor().spawn(client, async move { _ = sending.await });
     Ok(respond(StatusCode::OK, "application/json", String::new()).map(|_| Content::stream(receiver)))
 }
 

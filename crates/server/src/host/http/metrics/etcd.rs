@@ -1,5 +1,5 @@
-//! Metrics under etcd's names, for dashboards and alerts that were made for etcd. docs/migrating-from-etcd.md
-//! lists those whose meaning differs.
+//! Metrics under etcd's names, for dashboards and alerts that were made for etcd.
+//! docs/how-to/migrating-from-etcd.md lists those whose meaning differs.
 
 use crate::engine::InFiles;
 use crate::host::Runtime;
@@ -23,7 +23,7 @@ pub(super) fn write(member: &Runtime, disk_bytes: (u64, u64), out: &mut Metrics)
 fn write_process(out: &mut Metrics) {
     out.counter(
         "process_cpu_seconds_total",
-        "Processor time of all threads.",
+        "CPU time of all threads.",
         clock::processor_time().as_secs_f64(),
     );
     if let Some((open, limit)) = descriptors() {

@@ -43,7 +43,11 @@ pub(super) fn write(member: &Runtime, reports: &Reports, out: &mut Metrics) {
         "Moves that this leader of the first group has completed.",
         services.transactions.moves_completed,
     );
-    out.counter("synod_moves_undone_total", "Moves that it has undone.", services.transactions.moves_undone);
+    out.counter(
+        "synod_moves_undone_total",
+        "Moves that this leader has undone.",
+        services.transactions.moves_undone,
+    );
 
     let error = layout.map_or(0.0, |it| it.clock_error_us as f64 / 1e6);
     let clock = layout.map_or_else(|| member.wall_clock(), |_| services.groups.clock());
@@ -82,10 +86,10 @@ fn write_reports(layout: Option<&Layout>, reports: &Reports, out: &mut Metrics) 
     by_group("synod_group_ranges", "Ranges of the group.", &|id| {
         Some(layout?.ranges.iter().filter(|range| range.group == id).count() as u64)
     });
-    by_group("synod_group_bytes", "Size of its measured ranges.", &|id| {
+    by_group("synod_group_bytes", "Size of the group's measured ranges.", &|id| {
         Some(report(id)?.usage.iter().map(|range| range.bytes).sum())
     });
-    by_group("synod_group_load", "Operations per second on them.", &|id| {
+    by_group("synod_group_load", "Operations per second on the group's ranges.", &|id| {
         Some(report(id)?.usage.iter().map(|range| range.load).sum())
     });
     by_group("synod_move_copied_bytes", "Progress of the move to the group.", &|id| {

@@ -1,4 +1,4 @@
-//! Metrics that show where writes lose time. docs/operations.md explains how to read them.
+//! Metrics that show where writes lose time. docs/how-to/performance.md explains how to read them.
 
 use crate::host::Runtime;
 use std::time::Duration;
@@ -38,8 +38,8 @@ fn write_threads(out: &mut Metrics) {
             out.sample(name, &[("thread", thread)], time(times).as_secs_f64());
         }
     };
-    counter("synod_thread_cpu_seconds_total", "Processor time of a thread.", |times| times.running);
-    let help = "Time for which a thread waited for a processor.";
+    counter("synod_thread_cpu_seconds_total", "CPU time of a thread.", |times| times.running);
+    let help = "Time for which a thread waited for a CPU.";
     counter("synod_thread_cpu_wait_seconds_total", help, |times| times.waiting);
 }
 

@@ -225,7 +225,8 @@ fn write_state(member: &Runtime, disk_bytes: u64, out: &mut Metrics) {
     );
 }
 
-/// Adds everything that can use much memory, with its limit. docs/configuration.md has the same list.
+/// Adds everything that can use much memory, with its limit. docs/reference/configuration.md has the same
+/// list.
 fn write_memory(member: &Runtime, out: &mut Metrics) {
     let status = member.status();
     let config = &member.config;

@@ -13,7 +13,7 @@ pub(super) fn write(work: &Stats, out: &mut Metrics) {
     );
     out.gauge(
         "synod_transactions_oldest_seconds",
-        "Time for which this leader has known the oldest of them, at least.",
+        "Age of the oldest open transaction, counted from when this leader learned of it.",
         work.oldest.as_secs_f64(),
     );
     out.gauge("synod_sagas_open", "Unfinished sagas.", work.sagas);

@@ -18,7 +18,7 @@ pub(super) fn write(member: &Runtime, out: &mut Metrics) {
     out.gauge("synod_zookeeper_ephemerals", "Ephemeral nodes in the tree.", ephemerals);
     out.gauge("synod_zookeeper_sessions", "Sessions in the cluster.", tree.sessions().len());
     out.gauge("synod_zookeeper_connections", "Connections at this member.", service.connections().len());
-    out.gauge("synod_zookeeper_watches", "Watches of these connections.", watches);
+    out.gauge("synod_zookeeper_watches", "Watches at this member.", watches);
     out.gauge("synod_zookeeper_queued_requests", "Requests without a reply.", queued);
     out.counter("synod_zookeeper_requests_total", "Answered requests, including pings.", stats.replies);
     out.counter("synod_zookeeper_writes_total", "Answered writes.", stats.writes);

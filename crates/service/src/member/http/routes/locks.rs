@@ -1,4 +1,4 @@
-//! Locks, claims and sequencers. `docs/locks.md` is the guide.
+//! Locks, claims and sequencers. `docs/how-to/locks.md` is the guide.
 //!
 //! Every member serves these routes. The lock `NAME` has the permissions of the prefix `NAME/` in the etcd
 //! store, as etcd's lock of that name has.

@@ -9,9 +9,9 @@ use crate::member::transactions::{self, Envelope, RemoteKeyspace, To, registrati
 use std::time::Duration;
 use synod_api::participants::CommitMessages;
 use synod_keyspaces::processes::{COORDINATOR_MIN, coordinator_of};
-use synod_keyspaces::transactions::{admitted, check_op};
+use synod_keyspaces::transactions::{adds_data, admitted, check_op};
 use synod_keyspaces::{Command, Contact, KeyspaceId, Limit};
-use synod_protocols::commit::{Decision, KeyOp, Message, one_line};
+use synod_protocols::commit::{Decision, KeyOp, Message, Outcome, Refusal, TxnId, Vote, one_line};
 use synod_protocols::{NodeId, Wire};
 
 /// Maximum time for which a request waits for responses. Later ones are sent as separate requests.
@@ -83,8 +83,54 @@ fn deliver_to_keyspace(
 
     let space = keyspace(cx, own, coordinator, receiver)?;
     cx.note_history_gap(&receiver.name);
-    store_contact(cx, space, envelope)?
-        .then(move |cx, ()| exchange(cx, coordinator, NodeId(space.0), messages))
+    let to = NodeId(space.0);
+    store_contact(cx, space, envelope)?.then(move |cx, spread| {
+        match (spread, cx.require_space(Growth::Data)) {
+            (Some(reason), _) => exchange_declining(cx, coordinator, to, messages, reason, |_| true),
+            (None, Err(shortage)) => {
+                exchange_declining(cx, coordinator, to, messages, shortage.message, grows)
+            }
+            (None, Ok(())) => exchange(cx, coordinator, to, messages),
+        }
+    })
+}
+
+/// Exchanges messages with a keyspace, but omits the work of those that are declined. The keyspace then
+/// aborts the transaction, unless an earlier copy of the message has already done the work. An error would
+/// leave a one-phase transaction open for ever, because its coordinator cannot rule out such a copy.
+fn exchange_declining(
+    cx: &mut Context<'_, '_>,
+    from: NodeId,
+    to: NodeId,
+    mut messages: Vec<Message>,
+    reason: String,
+    is_declined: fn(&Message) -> bool,
+) -> Handled<Vec<Message>> {
+    let refused: Vec<TxnId> =
+        messages.iter_mut().filter(|it| is_declined(it)).filter_map(remove_work).collect();
+    exchange(cx, from, to, messages)?.map(move |_, mut responses| {
+        for response in &mut responses {
+            if let Message::Vote { txn, vote: Vote::No { why } }
+            | Message::Finished { txn, outcome: Outcome::Aborted { why } } = response
+                && refused.contains(txn)
+            {
+                *why = Refusal::Declined { why: reason.clone() };
+            }
+        }
+        Ok(responses)
+    })
+}
+
+fn grows(message: &Message) -> bool {
+    checked_work(message).is_ok_and(|ops| ops.iter().any(adds_data))
+}
+
+/// Removes a message's work if it has any, and then returns its transaction.
+fn remove_work(message: &mut Message) -> Option<TxnId> {
+    let (Message::Prepare { txn, work, .. } | Message::OnePhase { txn, work, .. }) = message else {
+        return None;
+    };
+    work.take().map(|_| *txn)
 }
 
 fn deliver_to_coordinator(
@@ -122,10 +168,15 @@ fn exchange(
     Ok(Wait::new(move |cx| transactions::poll_messages(cx, deadline).map(Ok)))
 }
 
-/// Stores the coordinator's endpoints durably, before the keyspace promises anything to it.
-fn store_contact(cx: &mut Context<'_, '_>, space: KeyspaceId, envelope: &Envelope) -> Handled<()> {
+/// Stores the coordinator's endpoints durably, before the keyspace promises anything to it. Returns the
+/// refusal of a keyspace that has ranges in other groups.
+fn store_contact(
+    cx: &mut Context<'_, '_>,
+    space: KeyspaceId,
+    envelope: &Envelope,
+) -> Handled<Option<String>> {
     if envelope.messages.iter().all(|message| matches!(message, Message::Decide { .. })) {
-        return done(());
+        return done(None);
     }
     let contact = Contact {
         participant: envelope.participant,
@@ -134,7 +185,7 @@ fn store_contact(cx: &mut Context<'_, '_>, space: KeyspaceId, envelope: &Envelop
         user: cx.user().to_owned(),
     };
     match cx.state().keyspaces().contact(space, envelope.coordinator)? {
-        Some(known) if known == contact => return done(()),
+        Some(known) if known == contact => return done(None),
         Some(_) => {}
         None => {
             let count = cx.state().keyspaces().count_contacts(space)?;
@@ -143,7 +194,10 @@ fn store_contact(cx: &mut Context<'_, '_>, space: KeyspaceId, envelope: &Envelop
         }
     }
     let command = Command::Contact { space, coordinator: envelope.coordinator, contact };
-    change_registry(cx, &command)?.map(|_, result| Ok(result.map(drop)?))
+    change_registry(cx, &command)?.map(|_, result| match result {
+        Err(why @ synod_keyspaces::Refusal::Spread(_)) => Ok(Some(why.to_string())),
+        result => Ok(result.map(|_| None)?),
+    })
 }
 
 fn is_keyspace(cx: &Context<'_, '_>, id: NodeId) -> bool {

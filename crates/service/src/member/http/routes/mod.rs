@@ -12,6 +12,7 @@ mod recovery;
 mod sagas;
 mod store;
 mod transactions;
+mod upgrade;
 mod zookeeper;
 
 pub use groups::REPORT_AGE_MAX;
@@ -52,6 +53,7 @@ pub(super) static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
         groups::routes,
         recovery::routes,
         store::routes,
+        upgrade::routes,
         zookeeper::routes,
     ];
     areas.into_iter().flat_map(|routes| routes()).collect()

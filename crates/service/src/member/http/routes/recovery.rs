@@ -8,7 +8,7 @@ use synod_api::recovery::{self as api, AffectedKey, AffectedTransaction, DecideT
 use synod_api::transactions::Decision;
 use synod_keyspaces::transactions::participant_name;
 use synod_keyspaces::{
-    Affected, Command, GroupId, RecoveryCommand, RecoveryReport, Registry, Span, WrittenKey,
+    Affected, Command, GroupId, Orphan, RecoveryCommand, RecoveryReport, Registry, Span, WrittenKey,
 };
 use synod_protocols::{NodeId, commit};
 
@@ -54,15 +54,22 @@ fn describe(cx: &Context<'_, '_>) -> api::Recovery {
     let state = match suspension(cx) {
         Some(GroupRejection::Fenced) => RecoveryState::Fenced,
         Some(_) => RecoveryState::Reconciling,
-        None if report.is_some() => RecoveryState::Recovered,
+        None if keyspaces.recovery().has_lost_history() => RecoveryState::Recovered,
         None => RecoveryState::None,
     };
     let report = report.filter(|_| state == RecoveryState::Recovered);
+    let registry = keyspaces.registry();
+    let orphan = |it: &Orphan| api::OrphanedTransaction {
+        transaction: it.txn.to_string(),
+        participants: it.participants.iter().map(|id| participant_name(registry, *id)).collect(),
+        keys: describe_keys(&keyspaces.written_keys(it.txn), registry),
+    };
     api::Recovery {
         group: keyspaces.membership().map_or(GroupId::FIRST, |it| it.own).0,
         state,
         waits_for: cx.services.groups.recovery_obstacles.clone(),
-        report: report.map(|report| describe_report(report, keyspaces.registry())),
+        report: report.map(|report| describe_report(report, registry)),
+        orphans: keyspaces.recovery().undecided_orphans().map(orphan).collect(),
     }
 }
 
@@ -72,15 +79,11 @@ fn describe_report(report: &RecoveryReport, registry: &Registry) -> api::Recover
         start: span.start.clone(),
         end: span.end.clone(),
     };
-    let key = |WrittenKey { space, key }: &WrittenKey| AffectedKey {
-        keyspace: participant_name(registry, NodeId(space.0)),
-        key: key.clone(),
-    };
     let transaction = |it: &Affected| AffectedTransaction {
         transaction: it.txn.to_string(),
         decision: it.decision.map(in_api),
         whole: it.is_whole,
-        keys: it.keys.iter().map(key).collect(),
+        keys: describe_keys(&it.keys, registry),
     };
     api::RecoveryReport {
         intact_until: report.intact_until.to_string(),
@@ -90,4 +93,12 @@ fn describe_report(report: &RecoveryReport, registry: &Registry) -> api::Recover
         transactions: report.transactions.iter().map(transaction).collect(),
         exhaustive: report.is_exhaustive,
     }
+}
+
+fn describe_keys(keys: &[WrittenKey], registry: &Registry) -> Vec<AffectedKey> {
+    let key = |WrittenKey { space, key }: &WrittenKey| AffectedKey {
+        keyspace: participant_name(registry, NodeId(space.0)),
+        key: key.clone(),
+    };
+    keys.iter().map(key).collect()
 }

@@ -33,7 +33,7 @@ const PEER_SECRET: &str = "peer.secret";
 /// Exit code of a member whose data directory is refused.
 const REFUSED: i32 = 4;
 /// APIs with a port of their own: the beginning of their workloads' names, and the variable of the port.
-const APIS: &[(&str, &str)] = &[("zookeeper-", "SYNOD_ZOOKEEPER_LISTEN"), ("consul-", "SYNOD_CONSUL_LISTEN")];
+const APIS: &[(&str, &str)] = &[("zookeeper-", "SYNOD_LISTEN_ZOOKEEPER"), ("consul-", "SYNOD_LISTEN_CONSUL")];
 
 /// # Errors
 /// The binary is not installed.

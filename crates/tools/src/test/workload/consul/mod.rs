@@ -180,14 +180,15 @@ impl Connection {
         if self.http.address() != address {
             self.http = client_of(&address);
         }
-        let answer =
-            match timeout(self.route.timeout, self.http.ask(&Method::PUT, path, &[], body.to_string())).await
-            {
-                Ok(Ok(answer)) => answer,
-                Ok(Err(NoAnswer::NotSent(why))) => return Err(self.route.fail_over(why).into_definite()),
-                Ok(Err(NoAnswer::Lost(why))) => return Err(self.route.fail_over(why)),
-                Err(_) => return Err(self.route.fail_over("timeout")),
-            };
+        let basic = self.route.login.basic().expect("the plan has validated the login");
+        let header = basic.as_deref().map(|value| ("authorization", value));
+        let request = self.http.ask(&Method::PUT, path, header.as_slice(), body.to_string());
+        let answer = match timeout(self.route.timeout, request).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(NoAnswer::NotSent(why))) => return Err(self.route.fail_over(why).into_definite()),
+            Ok(Err(NoAnswer::Lost(why))) => return Err(self.route.fail_over(why)),
+            Err(_) => return Err(self.route.fail_over("timeout")),
+        };
         match (answer.status, serde_json::from_slice(&answer.body)) {
             (StatusCode::OK, Ok(answer)) => Ok(Some(answer)),
             (StatusCode::CONFLICT, Ok(_)) => Ok(None),

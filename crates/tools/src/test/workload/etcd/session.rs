@@ -1,8 +1,9 @@
 //! A client's session with the members: one connection, which moves to another member after a failure.
 
 use crate::test::workload::{RequestError, Route};
+use http::HeaderValue;
 use prost::Message;
-use synod_cli::grpc::{self, Connection, UNAVAILABLE, Watching};
+use synod_cli::grpc::{self, CallError, Connection, UNAVAILABLE, Watching};
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
@@ -11,18 +12,21 @@ use tokio::time::timeout;
 
 /// gRPC codes of requests that were refused and had no effect. Other codes, such as `Unavailable` and
 /// `DeadlineExceeded`, may also mean that a member lost track of a request in progress.
-const REFUSED: [u32; 8] = [3, 5, 7, 8, 9, 11, 12, 16];
+const REFUSED: [u32; 8] = [3, 5, 7, 8, 9, 11, 12, UNAUTHENTICATED];
+const UNAUTHENTICATED: u32 = 16;
 
 /// A client's session with the members.
 pub struct Session {
     pub route: Route,
     connection: Option<Connection>,
+    /// Result of the latest login, which has no token if none is needed.
+    token: Option<Option<HeaderValue>>,
 }
 
 impl Session {
     /// Creates a session; the first call connects.
     pub fn new(route: Route) -> Session {
-        Session { route, connection: None }
+        Session { route, connection: None, token: None }
     }
 
     /// # Errors
@@ -57,7 +61,8 @@ impl Session {
         method: &str,
         request: &Request,
     ) -> Result<Response, RequestError> {
-        let connection = match self.connection.take() {
+        let token = self.token().await?;
+        let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => match timeout(self.route.timeout, grpc::connect(&self.route.node().address)).await {
                 Ok(Ok(connection)) => connection,
@@ -65,14 +70,19 @@ impl Session {
                 Err(_) => return Err(self.fail_over("no connection before the timeout").into_definite()),
             },
         };
+        connection.token = token;
         let answer = timeout(self.route.timeout, connection.call(method, request)).await;
         self.connection = Some(connection);
+        if matches!(answer, Ok(Ok(Err((UNAUTHENTICATED, _))))) {
+            // etcd forgets its tokens when it restarts.
+            self.token = None;
+        }
         match answer {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err((UNAVAILABLE, message)))) => Err(self.fail_over(message)),
             Ok(Ok(Err((code, message)))) => Err(RequestError {
                 is_definite: REFUSED.contains(&code),
-                message: format!("{message} (gRPC code {code})"),
+                message: CallError::refused(code, message).to_string(),
             }),
             Ok(Err(error)) => Err(self.fail_over(error)),
             // The connection stays, so that a paused member finds the next request as soon as it resumes.
@@ -86,7 +96,8 @@ impl Session {
     /// # Errors
     /// As [`Session::call`].
     pub async fn watch(&mut self, request: &WatchCreateRequest) -> Result<Watching, RequestError> {
-        match timeout(self.route.timeout, Watching::open(&self.route.node().address, None, request)).await {
+        let token = self.token().await?;
+        match timeout(self.route.timeout, Watching::open(&self.route.node().address, token, request)).await {
             Ok(Ok(watching)) => Ok(watching),
             Ok(Err(error)) => Err(self.fail_over(error).into_definite()),
             Err(_) => Err(self.fail_over("no watch before the timeout").into_definite()),
@@ -103,5 +114,15 @@ impl Session {
     pub fn fail_over(&mut self, why: impl std::fmt::Display) -> RequestError {
         self.connection = None;
         self.route.fail_over(why)
+    }
+
+    /// Returns the user's token, and logs in first if necessary.
+    async fn token(&mut self) -> Result<Option<HeaderValue>, RequestError> {
+        if self.token.is_none() {
+            let member = [self.route.node().address.clone()];
+            let token = grpc::authenticate(&self.route.login, &member, self.route.timeout).await;
+            self.token = Some(token.map_err(|why| self.fail_over(why).into_definite())?);
+        }
+        Ok(self.token.clone().flatten())
     }
 }
