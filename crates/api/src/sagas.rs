@@ -35,7 +35,7 @@ pub struct Step {
     /// True if the saga can no longer be compensated once this step is done.
     #[serde(default)]
     pub pivot: bool,
-    /// True if the step starts only when somebody resumes it.
+    /// True if the step starts only when somebody approves it.
     #[serde(default)]
     pub waits_for_person: bool,
     /// Time after which an attempt without a response has failed.

@@ -317,7 +317,7 @@ names!(
         /// A participant has voted yes, and waits for the decision.
         Prepared = "prepared",
         /// Resolved manually, and not yet confirmed by the coordinator.
-        ByHand = "by-hand",
+        Heuristic = "heuristic",
         /// The outcome at a participant contradicts the coordinator's decision.
         Damaged = "damaged",
     }
@@ -370,7 +370,7 @@ names!(
         /// It waits for the decision.
         Prepared = "prepared",
         /// Resolved manually, and not yet confirmed by the coordinator.
-        ByHand = "by-hand",
+        Heuristic = "heuristic",
         /// Its outcome contradicts the coordinator's decision.
         Damaged = "damaged",
     }

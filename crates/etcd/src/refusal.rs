@@ -90,7 +90,7 @@ pub struct Refusal {
 }
 
 synod_replica::limits! {
-    AnswerCompactions = "answer-compactions-max",
+    ResponseCompactions = "response-compactions-max",
     AnswerSize = "response-size-max",
     AuthNameSize = "auth-name-size-max",
     AuthQuota = "auth-quota",

@@ -35,7 +35,7 @@ pub struct Limits {
     pub answer_bytes_max: usize,
     /// Number of compactions that the revision of a range in progress survives. Then its read fails, so that
     /// a slow client cannot fill the disk. Default 8.
-    pub answer_compactions_max: u32,
+    pub response_compactions_max: u32,
     /// Maximum number of operations in each list of a transaction, plus those in nested transactions.
     /// Default: 128, as in etcd.
     pub txn_ops_max: usize,
@@ -48,7 +48,7 @@ impl Default for Limits {
             key_bytes_max: KEY_BYTES_MAX,
             txn_depth_max: TXN_DEPTH_MAX,
             answer_bytes_max: MESSAGE_BYTES_MAX,
-            answer_compactions_max: 8,
+            response_compactions_max: 8,
             txn_ops_max: 128,
         }
     }

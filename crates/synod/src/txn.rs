@@ -389,7 +389,7 @@ fn branch_state(one: &Transaction, branch: &BranchStatus) -> String {
     match branch.state {
         BranchState::Prepared if one.in_doubt => format!("in doubt for {age}"),
         BranchState::Prepared => format!("prepared for {age}"),
-        BranchState::ByHand => format!("{here} manually, not confirmed"),
+        BranchState::Heuristic => format!("{here} manually, not confirmed"),
         BranchState::Damaged => {
             format!("DAMAGE: {here}, but the decision was {}", branch.decided.map_or("?", Decision::name))
         }
@@ -399,7 +399,7 @@ fn branch_state(one: &Transaction, branch: &BranchStatus) -> String {
 /// Formats the time that a transaction has been waiting. Empty if it does not wait.
 fn age(one: &Transaction) -> String {
     match one.state {
-        TransactionState::ByHand | TransactionState::Damaged => String::new(),
+        TransactionState::Heuristic | TransactionState::Damaged => String::new(),
         _ => duration(one.age_ms),
     }
 }
@@ -470,7 +470,7 @@ fn drawn(one: &Transaction) -> String {
             "  IN DOUBT: a participant has promised to commit, and waits for the coordinator's decision with \
              its locks.\n"
         }
-        (false, TransactionState::ByHand) => {
+        (false, TransactionState::Heuristic) => {
             "  resolved manually: the coordinator's decision is not known yet\n"
         }
         (false, _) => "  not in doubt\n",
@@ -529,7 +529,7 @@ fn not_to_be_resolved(one: &Transaction, participant: &str) -> Option<String> {
     match (one.in_doubt, one.state) {
         (true, _) if doubtful.contains(&participant) => None,
         (true, _) => Some(format!("is in doubt at {}, and not at {participant}", doubtful.join(", "))),
-        (false, TransactionState::ByHand | TransactionState::Damaged) => {
+        (false, TransactionState::Heuristic | TransactionState::Damaged) => {
             Some("was resolved manually already".into())
         }
         (false, state) => Some(format!("is not in doubt but {state}, and ends automatically")),
@@ -627,7 +627,7 @@ mod tests {
             "participants": ["bank1", "ledger"],
             "locks": [], "waits-for": [], "age-ms": 0, "in-doubt": false, "damage": true,
             "branches": [{"participant": "bank1", "state": "damaged", "here": "commit", "decided": "abort"},
-                {"participant": "ledger", "state": "by-hand", "here": "abort"}]}))
+                {"participant": "ledger", "state": "heuristic", "here": "abort"}]}))
     }
 
     #[test]

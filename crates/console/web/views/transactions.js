@@ -78,7 +78,7 @@ function detail(transaction) {
     id,
     [
       isInDoubt && badge('in doubt', 'warning'),
-      badge(state === 'by-hand' ? 'resolved manually' : state, damage ? 'bad' : 'plain'),
+      badge(state === 'heuristic' ? 'resolved manually' : state, damage ? 'bad' : 'plain'),
     ],
     damage &&
       notice(

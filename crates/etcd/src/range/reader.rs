@@ -133,7 +133,7 @@ impl<M: OrderedMap> Store<M> {
     ) -> Result<RangeProgress, Error<M::Error>> {
         if !self.pins.has(&reader.at) {
             if reader.survey.is_none() {
-                let limit = (*reader.at < self.meta.compacted).then_some(Limit::AnswerCompactions.name());
+                let limit = (*reader.at < self.meta.compacted).then_some(Limit::ResponseCompactions.name());
                 return Err(Refusal { limit, ..Refusal::READ_INTERRUPTED }.into());
             }
             *reader = self.begin_range(&reader.request, reader.sorted_bytes_max, reader.compactions_max)?;

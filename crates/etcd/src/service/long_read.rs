@@ -93,7 +93,7 @@ impl LongRead {
                 let reader = cx.store.begin_range(
                     range,
                     command_limits.result_bytes_max,
-                    limits.answer_compactions_max,
+                    limits.response_compactions_max,
                 )?;
                 Box::new(Reader::Range(reader, *framing))
             }

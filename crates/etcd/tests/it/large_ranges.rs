@@ -134,7 +134,7 @@ fn a_read_fails_after_many_compactions_and_never_mixes_revisions() {
             delete_and_compact(store);
         }
     });
-    assert_eq!(found, Err(Refusal::READ_INTERRUPTED.at(synod_etcd::Limit::AnswerCompactions).into()));
+    assert_eq!(found, Err(Refusal::READ_INTERRUPTED.at(synod_etcd::Limit::ResponseCompactions).into()));
 }
 
 #[test]

@@ -112,7 +112,7 @@ impl TransactionStatus {
 /// State of a transaction of which only prepared participants are known, not its coordinator.
 const PREPARED: &str = "prepared";
 /// State of a transaction that an operator has decided at a participant.
-const HEURISTIC: &str = "by-hand";
+const HEURISTIC: &str = "heuristic";
 /// State of a transaction that an operator has decided differently from its coordinator.
 const DAMAGED: &str = "damaged";
 /// All states in which a transaction can be shown.

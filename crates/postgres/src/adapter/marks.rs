@@ -5,7 +5,7 @@
 //! from a session whose connection was lost: PostgreSQL makes the second one wait for the first. The mark of
 //! an abort is written afterwards.
 //!
-//! A **note** is a row of `synod_by_hand`. It records a manual resolution that the coordinator has not
+//! A **note** is a row of `synod_heuristics`. It records a manual resolution that the coordinator has not
 //! confirmed.
 //!
 //! A **fence** is a row of `synod_coordinators`. It contains the coordinator's latest incarnation and its
@@ -26,7 +26,7 @@ CREATE TABLE IF NOT EXISTS synod_coordinators (
 CREATE TABLE IF NOT EXISTS synod_transactions (
   coordinator bigint, participant bigint, epoch bigint, number bigint, committed boolean NOT NULL, detail bytea NOT NULL,
   ended timestamptz NOT NULL DEFAULT now(), PRIMARY KEY (coordinator, participant, epoch, number));
-CREATE TABLE IF NOT EXISTS synod_by_hand (
+CREATE TABLE IF NOT EXISTS synod_heuristics (
   coordinator bigint, participant bigint, epoch bigint, number bigint, committed boolean NOT NULL, contradicted boolean NOT NULL,
   noted timestamptz NOT NULL DEFAULT now(), PRIMARY KEY (coordinator, participant, epoch, number));";
 
@@ -38,7 +38,7 @@ SELECT c.epoch, c.floor_epoch, c.floor_number, t.committed, t.detail, p.gid IS N
 FROM (VALUES (1)) AS one
 LEFT JOIN synod_coordinators c ON c.coordinator = $1 AND c.participant = $2
 LEFT JOIN synod_transactions t ON t.coordinator = $1 AND t.participant = $2 AND t.epoch = $3 AND t.number = $4
-LEFT JOIN synod_by_hand n ON n.coordinator = $1 AND n.participant = $2 AND n.epoch = $3 AND n.number = $4
+LEFT JOIN synod_heuristics n ON n.coordinator = $1 AND n.participant = $2 AND n.epoch = $3 AND n.number = $4
 LEFT JOIN pg_prepared_xacts p ON p.gid = $5 AND p.database = current_database()";
 
 /// Raises the fence and deletes the marks below the new floor, atomically.
@@ -76,15 +76,15 @@ ON CONFLICT DO NOTHING";
 
 /// Writes a note. Returns a row if that changed anything.
 const NOTE: &str = "\
-INSERT INTO synod_by_hand AS n VALUES ($1, $2, $3, $4, $5, $6)
+INSERT INTO synod_heuristics AS n VALUES ($1, $2, $3, $4, $5, $6)
 ON CONFLICT (coordinator, participant, epoch, number) DO UPDATE SET contradicted = true
   WHERE excluded.contradicted AND NOT n.contradicted
 RETURNING contradicted";
 const FORGET_NOTE: &str = "\
-DELETE FROM synod_by_hand
+DELETE FROM synod_heuristics
 WHERE coordinator = $1 AND participant = $2 AND epoch = $3 AND number = $4 AND NOT contradicted";
 const NOTES: &str = "\
-SELECT coordinator, epoch, number, committed, contradicted FROM synod_by_hand WHERE participant = $1 ORDER BY noted";
+SELECT coordinator, epoch, number, committed, contradicted FROM synod_heuristics WHERE participant = $1 ORDER BY noted";
 
 /// Key of a transaction's branch in the tables.
 #[derive(Clone, Copy, Debug)]

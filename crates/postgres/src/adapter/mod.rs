@@ -373,7 +373,7 @@ SELECT p.gid, extract(epoch FROM now() - p.prepared)::float8, array(
   JOIN pg_class c ON c.oid = l.relation
   WHERE holder.transactionid = p.transaction AND holder.granted AND holder.pid IS NULL AND l.locktype = 'relation'
     AND l.mode NOT IN ('AccessShareLock', 'SIReadLock') AND c.relkind IN ('r', 'p')
-    AND c.relname NOT IN ('synod_transactions', 'synod_coordinators', 'synod_by_hand')
+    AND c.relname NOT IN ('synod_transactions', 'synod_coordinators', 'synod_heuristics')
   ORDER BY 1)
 FROM pg_prepared_xacts p WHERE p.database = current_database() AND p.gid LIKE 'synod/%' ORDER BY p.prepared";
 

@@ -164,7 +164,7 @@ impl Postgres {
             failure if failure.is(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 RegistrationError::Permission(format!(
                     "{}. Grant this user SELECT, INSERT, UPDATE and DELETE on synod_transactions, \
-                 synod_coordinators and synod_by_hand",
+                 synod_coordinators and synod_heuristics",
                     words(failure)
                 ))
             }
@@ -206,7 +206,7 @@ async fn check_server(session: &Session) -> Result<(), RegistrationError> {
 
 async fn make_tables(session: &Session) -> Result<(), RegistrationError> {
     let sql = "SELECT to_regclass('synod_transactions') IS NOT NULL AND to_regclass('synod_coordinators') IS NOT NULL \
-               AND to_regclass('synod_by_hand') IS NOT NULL";
+               AND to_regclass('synod_heuristics') IS NOT NULL";
     let row = session.within(session.client().query_one(sql, &[])).await;
     let are_there = row.and_then(|row| row.try_get::<_, bool>(0).map_err(|error| Failure::of(&error)));
     if are_there.map_err(|failure| RegistrationError::Reach(words(failure)))? {

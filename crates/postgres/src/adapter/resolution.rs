@@ -1,6 +1,6 @@
 //! Heuristic decisions: manual resolution of prepared transactions, and detection of heuristic damage.
 //!
-//! A manual resolution is recorded in the database as a **note**, a row of `synod_by_hand`. It is a guess, so
+//! A manual resolution is recorded in the database as a **note**, a row of `synod_heuristics`. It is a guess, so
 //! it is never given as an answer to other participants. Instead, the adapter asks the coordinator for its
 //! decision. If that agrees, the note is deleted before anything is acknowledged. Otherwise the note is
 //! marked as damage: the transaction is no longer atomic.

@@ -65,7 +65,7 @@ options! {
             /// File with a secret that all members share, instead of peer certificates.
             peer_secret_file: Option<PathBuf> = None, common, see("how-to/tls.md");
             /// File with the secret that `synod group add` needs. It bootstraps an additional group of
-            /// another cluster, and appends `.further-group` to `cluster`. Clients are rejected until the
+            /// another cluster, and appends `.additional-group` to `cluster`. Clients are rejected until the
             /// group is added.
             group_secret_file: Option<PathBuf> = None, see("how-to/groups.md#adding-and-removing-groups");
         }

@@ -10,7 +10,7 @@ use synod_runtime::tls::read_secret;
 use synod_service::member::groups::{self, GroupSecret};
 use synod_storage::DirectoryError;
 
-const NAME_SUFFIX: &str = ".further-group";
+const NAME_SUFFIX: &str = ".additional-group";
 
 /// Reason why the file with a group's secret cannot be used. It names the file, and never its content.
 #[derive(Debug, thiserror::Error)]

@@ -305,7 +305,7 @@ fn a_restored_cluster_that_has_only_a_lock_does_not_join() {
     save(&endpoints[0], &file);
     let (_new, new) = waiting_group(|config| {
         let founder = Founders::One(&config.members[0]);
-        let name = Some("synod.further-group");
+        let name = Some("synod.additional-group");
         restore_snapshot(&file, &config.data_dir, founder, name, None).expect("restored");
     });
     until("it refuses", || invite(&first, &new).text.contains("have keys or users").then_some(()));

@@ -52,7 +52,7 @@ fn a_slow_client_needs_little_memory_and_sees_one_revision() {
         pb::CompactionRequest { revision: deleted.header.expect("a header").revision, physical: false };
     let _: pb::CompactionResponse =
         call(&endpoint, "/etcdserverpb.KV/Compact", &compaction, CALL).expect("compacted");
-    assert!(figure(&endpoint, "synod_unread_answer_bytes") < 7 << 20);
+    assert!(figure(&endpoint, "synod_unread_response_bytes") < 7 << 20);
     assert!(is_complete(&slow.next(), 12));
     until("the history is removed", || (figure(&endpoint, "synod_state_sweeping") == 0).then_some(()));
 }

@@ -245,7 +245,9 @@ fn answers_that_clients_do_not_read_are_limited_and_their_memory_is_given_back()
         let begun = runtime.block_on(reads_without_reading(&endpoint, "large", 60));
         assert!((1..=18).contains(&begun), "{begun} answers of 1 MiB exceed the share of a connection");
     }
-    until("the memory is given back", || (figure(&endpoint, "synod_unread_answer_bytes") == 0).then_some(()));
+    until("the memory is given back", || {
+        (figure(&endpoint, "synod_unread_response_bytes") == 0).then_some(())
+    });
     assert_eq!(get_surely(&endpoint, "large").map(|value| value.len()), Some(1 << 20));
 }
 
@@ -287,7 +289,9 @@ fn snapshots_that_clients_do_not_read_are_ended() {
         stream(&endpoint, SNAPSHOT, &pb::SnapshotRequest::default(), TIMEOUT).ok()
     });
     assert!(parts.iter().map(|part| part.blob.len()).sum::<usize>() > 1 << 20);
-    until("the memory is given back", || (figure(&endpoint, "synod_unread_answer_bytes") == 0).then_some(()));
+    until("the memory is given back", || {
+        (figure(&endpoint, "synod_unread_response_bytes") == 0).then_some(())
+    });
     drop(unread);
 }
 
@@ -311,7 +315,9 @@ fn a_watcher_that_does_not_read_is_disconnected_and_an_idle_one_is_not() {
     until("the one that does not read is disconnected", || {
         (figure(&endpoint, "etcd_debugging_mvcc_watcher_total") == 1).then_some(())
     });
-    until("the memory is given back", || (figure(&endpoint, "synod_unread_answer_bytes") == 0).then_some(()));
+    until("the memory is given back", || {
+        (figure(&endpoint, "synod_unread_response_bytes") == 0).then_some(())
+    });
     put_surely(&endpoint, "idle", "no more");
     assert_eq!(idle.values(1)[0].1, "no more");
     drop((unread, others));
@@ -397,7 +403,9 @@ fn a_connection_is_closed_if_its_client_does_not_read_the_answers_over_http() {
     unread.write_all(requests.as_bytes()).expect("sent");
     // The other connection is that of the question.
     until("it is closed", || (figure(&endpoint, "synod_client_connections") == 1).then_some(()));
-    until("the memory is given back", || (figure(&endpoint, "synod_unread_answer_bytes") == 0).then_some(()));
+    until("the memory is given back", || {
+        (figure(&endpoint, "synod_unread_response_bytes") == 0).then_some(())
+    });
 }
 
 #[test]

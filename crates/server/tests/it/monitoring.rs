@@ -60,7 +60,7 @@ fn memory_use_is_shown_with_its_limits() {
         "synod_log_memory_bytes",
         "synod_request_buffer_bytes",
         "synod_incoming_request_bytes",
-        "synod_unread_answer_bytes",
+        "synod_unread_response_bytes",
         "synod_recent_change_bytes",
     ] {
         let used = figure(name);

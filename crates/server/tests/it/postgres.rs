@@ -852,7 +852,7 @@ fn missing_privileges_are_named_at_registration() {
             matches!(&refusal, RegistrationError::Permission(why) if why.contains("SELECT, INSERT")),
             "{refusal}"
         );
-        let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON synod_transactions, synod_coordinators, synod_by_hand TO guest";
+        let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON synod_transactions, synod_coordinators, synod_heuristics TO guest";
         client.batch_execute(grant).await.expect("granted");
         adapter(&guest, ONE).register().await.expect("now it may");
     });

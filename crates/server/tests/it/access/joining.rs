@@ -37,7 +37,7 @@ fn a_cluster_that_strangers_could_administer_never_joins() {
     open.down(0);
     give_secret(&mut open.configs[0]);
     let refusal = open.try_up(0).expect_err("the secret comes too late").to_string();
-    assert!(refusal.contains("synod.further-group"), "{refusal}");
+    assert!(refusal.contains("synod.additional-group"), "{refusal}");
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_waiting_group_serves_only_monitoring_also_after_a_restart_without_its_secre
     cluster.configs[0].group_secret_file = None;
     let refusal = cluster.try_up(0).expect_err("it is not an ordinary cluster").to_string();
     assert!(refusal.contains("--group-secret-file"), "{refusal}");
-    cluster.configs[0].cluster = "synod.further-group".into();
+    cluster.configs[0].cluster = "synod.additional-group".into();
     cluster.up(0);
     cluster.leader();
     let answer = |name: &str| match name.split(' ').collect::<Vec<_>>()[..] {

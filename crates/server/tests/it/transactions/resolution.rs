@@ -90,10 +90,10 @@ fn a_transaction_in_doubt_is_listed_and_resolved_manually() {
         expected += money;
         assert_eq!(value(&there[0], "bank2", "y"), json!(expected.to_string()));
         let shown = without_ages(show(&there[0], txn).json());
-        assert_eq!((&shown["state"], &shown["in-doubt"]), (&json!("by-hand"), &json!(false)), "{shown}");
+        assert_eq!((&shown["state"], &shown["in-doubt"]), (&json!("heuristic"), &json!(false)), "{shown}");
         assert_eq!(
             shown["branches"],
-            json!([{"participant": "bank2", "state": "by-hand", "here": decision.to_string()}])
+            json!([{"participant": "bank2", "state": "heuristic", "here": decision.to_string()}])
         );
         assert_eq!(shown["locks"], json!([]));
         let again = resolve(&there[0], txn, "bank2", decision);
@@ -246,7 +246,7 @@ fn transactions_in_doubt_at_a_database_are_listed_with_locks_and_resolved() {
         let shown = show(endpoint, txn).json();
         assert_eq!(
             shown["branches"],
-            json!([{"participant": "ledger", "state": "by-hand", "here": decision.to_string()}]),
+            json!([{"participant": "ledger", "state": "heuristic", "here": decision.to_string()}]),
             "{shown}"
         );
     }

@@ -265,7 +265,7 @@ fn write_memory(member: &Runtime, out: &mut Metrics) {
             calls.clients.memory.usage(&[Pool::Requests]),
         ),
         (
-            "synod_unread_answer_bytes",
+            "synod_unread_response_bytes",
             "Memory of unread responses and of long reads.",
             calls.clients.memory.usage(&[Pool::Responses, Pool::LongReads, Pool::Changes]),
         ),

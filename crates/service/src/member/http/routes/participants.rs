@@ -46,7 +46,7 @@ routes!(
     /// other Synod clusters. HTTP services take part in sagas, and with `two-phase` in transactions.
     /// Addresses and credentials can change at any time, and responses omit the secrets. Registration tests
     /// if a database supports prepared transactions, and creates the tables `synod_transactions`,
-    /// `synod_coordinators` and `synod_by_hand` in it.
+    /// `synod_coordinators` and `synod_heuristics` in it.
     #[route(
         "PUT /v1/participants/{participant}",
         Access::Admin,

@@ -341,12 +341,12 @@ fn describe(status: TransactionStatus) -> api::Transaction {
 }
 
 fn describe_branch(BranchStatus { participant, state }: BranchStatus) -> api::BranchStatus {
-    use api::BranchState::{ByHand, Damaged, Prepared};
+    use api::BranchState::{Damaged, Heuristic, Prepared};
     let branch = |state| api::BranchStatus { participant, state, age_ms: None, here: None, decided: None };
     match state {
         BranchState::Prepared { age } => api::BranchStatus { age_ms: Some(millis(age)), ..branch(Prepared) },
         BranchState::HeuristicDecision { here } => {
-            api::BranchStatus { here: Some(in_api(here)), ..branch(ByHand) }
+            api::BranchStatus { here: Some(in_api(here)), ..branch(Heuristic) }
         }
         BranchState::Damaged { here, decided } => api::BranchStatus {
             here: Some(here.map_or(BranchOutcome::Lost, in_api)),
