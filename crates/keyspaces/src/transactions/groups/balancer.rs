@@ -6,7 +6,7 @@
 //! Load plays no part. Busy keys are often used together, and separating them would turn transactions of one
 //! entry into two-phase commits.
 
-use super::{Report, Usage};
+use super::{MoveWait, Report, Usage};
 use crate::{Change, GroupId, GroupState, KeyspaceId, Layout, RANGES_MAX};
 
 /// Gap between two groups that is tolerated, in bytes. A group with less room than that tolerates less.
@@ -66,6 +66,10 @@ pub fn can_drain<'a>(
     id: GroupId,
     report: impl Fn(GroupId) -> Option<&'a Report>,
 ) -> bool {
+    if layout.moving.is_some() {
+        // A target can fill up after the move has begun.
+        return !matches!(report(id).and_then(|report| report.waits_for), Some(MoveWait::Space { .. }));
+    }
     let groups = measure(layout, report).unwrap_or_default();
     let group = groups.iter().find(|group| group.id == id && !group.ranges.is_empty());
     group.is_none_or(|group| drain(layout, group, &targets(&groups)).is_some())
@@ -231,6 +235,19 @@ mod tests {
         layout.change(Change::Drain { group: GroupId(2) }).unwrap();
         assert_eq!(settle(&mut layout, 4_096, &[400, KEYS, 400]), [0, KEYS, 0]);
         assert_eq!(settle(&mut layout, 4_096, &[400, KEYS, 700])[1], 0);
+    }
+
+    #[test]
+    fn a_removal_waits_for_space_if_its_target_fills_up_during_the_move() {
+        let mut layout = layout(2);
+        layout.ranges[0].group = GroupId(2);
+        layout.change(Change::Drain { group: GroupId(2) }).unwrap();
+        layout.change(Change::Move { space: KeyspaceId(1), key: String::new(), to: GroupId::FIRST }).unwrap();
+
+        let mut report = Report::default();
+        assert!(can_drain(&layout, GroupId(2), |_| Some(&report)));
+        report.waits_for = Some(MoveWait::Space { needed: 1, room: 0 });
+        assert!(!can_drain(&layout, GroupId(2), |_| Some(&report)));
     }
 
     #[test]

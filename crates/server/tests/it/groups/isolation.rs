@@ -115,6 +115,8 @@ fn a_removal_and_a_move_wait_for_space_instead_of_filling_their_target() {
     }
     let is_measured = |place: usize| layout(&first)["groups"][place]["bytes"].as_u64() > Some(18 << 16);
     until("both are measured", || (is_measured(0) && is_measured(1)).then_some(()));
+    // A group's room is measured separately, each second, and these writes took half of it in less than that.
+    std::thread::sleep(Duration::from_secs(3));
 
     succeed(&first, "DELETE", "/v1/groups/2", &Value::Null);
     waits_for(&first, "/groups/1", "space");

@@ -225,13 +225,13 @@ fn describe_divided(layout: &Layout, registry: &Registry, reports: &[LastReport]
     }
 }
 
-/// Describes what the removal of a group waits for, apart from moves.
+/// Describes what the removal of a group waits for, apart from copying.
 fn obstacle<'a>(
     layout: &'a Layout,
     id: GroupId,
     report: impl Fn(GroupId) -> Option<&'a Report>,
 ) -> Option<String> {
-    if layout.moving.is_none() && !can_drain(layout, id, &report) {
+    if !can_drain(layout, id, &report) {
         return Some(format!(
             "space, because its data does not fit into the healthy other groups: free some space there, \
              raise their quotas, add a group, or run `synod group keep {}`",
