@@ -408,9 +408,13 @@ impl Responder {
         Arc::clone(self.request.connection())
     }
 
-    /// Decompresses the call's message when its client has the memory.
+    /// Decompresses the call's message when its client has the memory, unless the call is abandoned first.
     pub(crate) async fn unpack(&mut self, payload: &Payload) -> Result<Bytes, Refusal> {
-        payload.unpack(&mut self.request.memory).await
+        tokio::select! {
+            biased;
+            _ = poll_fn(|cx| self.respond.poll_reset(cx)) => Err(Refusal::CANCELLED),
+            message = payload.unpack(&mut self.request.memory) => message,
+        }
     }
 
     /// Waits until the client cancels the call or disconnects.

@@ -253,12 +253,20 @@ impl Charge {
 
     /// True if a request may grow by `bytes`, because there is room or it has got an overdraft.
     pub(crate) fn may_grow(&mut self, bytes: usize) -> bool {
-        self.overdraft.is_some() || self.account.has_room(self.pool, bytes) || self.begin_overdraft()
+        self.overdraft.is_some() || self.account.has_room(self.pool, bytes) || self.begin_overdraft(0)
     }
 
     /// Waits until the request [may grow](Charge::may_grow).
     pub(crate) async fn room(&mut self, bytes: usize) {
         while !self.may_grow(bytes) {
+            sleep(ROOM_PAUSE).await;
+        }
+    }
+
+    /// Waits until a complete request may be decompressed. An overdraft is reserved for that, because the
+    /// requests in the queue behind it may hold all others.
+    pub(super) async fn room_to_decompress(&mut self, bytes: usize) {
+        while !(self.may_grow(bytes) || self.begin_overdraft(1)) {
             sleep(ROOM_PAUSE).await;
         }
     }
@@ -272,13 +280,14 @@ impl Charge {
         self.account.counters(&self.payer, self.pool).into_iter().for_each(|it| change(it, self.bytes));
     }
 
-    fn begin_overdraft(&mut self) -> bool {
+    /// `reserved` is the number of overdrafts that it may take beyond the limits.
+    fn begin_overdraft(&mut self, reserved: usize) -> bool {
         let payer = self.account.payer();
         let total_max = if payer.is_stranger { CLIENT_OVERDRAFTS_MAX } else { OVERDRAFTS_MAX };
-        if !payer.client.overdrafts.increment_below(CLIENT_OVERDRAFTS_MAX) {
+        if !payer.client.overdrafts.increment_below(CLIENT_OVERDRAFTS_MAX + reserved) {
             return false;
         }
-        if !self.account.budget.total(&payer).overdrafts.increment_below(total_max) {
+        if !self.account.budget.total(&payer).overdrafts.increment_below(total_max + reserved) {
             payer.client.overdrafts.subtract(1);
             return false;
         }
@@ -317,6 +326,7 @@ impl Drop for Unread {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
 
     const MIB: usize = 1 << 20;
 
@@ -350,6 +360,16 @@ mod tests {
         }
         drop(requests);
         assert_eq!(account.budget.usage(&[Pool::Requests]).0, 0);
+    }
+
+    #[tokio::test]
+    async fn a_decompression_does_not_wait_for_the_overdrafts_of_uploads() {
+        let [account] = accounts();
+        let mut requests = Vec::from_iter((0..20).map(|_| account.charge(Pool::Requests, MIB)));
+        let _uploads = Vec::from_iter(requests.extract_if(.., |it| it.may_grow(1)));
+
+        assert!(requests[0].room_to_decompress(MIB).now_or_never().is_some());
+        assert!(requests[1].room_to_decompress(MIB).now_or_never().is_none());
     }
 
     #[test]

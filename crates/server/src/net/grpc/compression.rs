@@ -54,7 +54,7 @@ impl Payload {
         encoding.check()?;
         let client = memory.account().client();
         let _turn = client.decompression.lock().await;
-        memory.room(self.plain_bytes_max).await;
+        memory.room_to_decompress(self.plain_bytes_max).await;
 
         let fixed_bytes = memory.bytes();
         let mut gzip = Gzip::new(&self.bytes, self.plain_bytes_max);
