@@ -155,3 +155,16 @@ fn an_orphan_beyond_the_limit_stays_in_doubt_until_another_is_decided() {
         decide(&mut log, own(10), Decision::Abort);
     }
 }
+
+#[test]
+fn many_orphans_displace_neither_a_decision_nor_those_of_another_participant() {
+    let (mut log, _) = recover(Log::new().0);
+    let list = |withheld| Command::Recovery { command: RecoveryCommand::ListOrphans { withheld } };
+    log.apply(&list(vec![(own(7), DATABASE)]));
+    decide(&mut log, own(7), Decision::Commit);
+
+    let flood = (10..2_000).map(|number| (own(number), NodeId(DATABASE.0 + 1)));
+    log.apply(&list(flood.chain([(own(7), DATABASE), (own(8), DATABASE)]).collect()));
+    assert!(!undecided(&log).contains(&own(7)));
+    assert!(undecided(&log).contains(&own(8)));
+}

@@ -29,9 +29,12 @@ pub struct Orphan {
 wire_format!(struct Orphan { txn, decision, participants });
 
 impl Orphan {
-    /// Maximum number of orphans. A new one replaces the oldest that is decided, or else stays in doubt
-    /// without being listed until there is room.
-    pub(crate) const LISTED_MAX: usize = 1_024;
+    /// Maximum number of undecided orphans that were first reported by the same participant. Others stay in
+    /// doubt without being listed until there is room. Decided ones are kept, because a participant may ask
+    /// at any later time, and only an administrator can add to them.
+    pub(crate) const LISTED_MAX: usize = 256;
+    /// The same for all participants together.
+    const ALL_LISTED_MAX: usize = 1_024;
     /// Maximum number of participants that are named for an orphan. The others get its decision too.
     const PARTICIPANTS_MAX: usize = 16;
 }
@@ -96,7 +99,12 @@ impl Keyspaces {
             Some(Orphan { participants, .. }) => {
                 participants.len() < Orphan::PARTICIPANTS_MAX && !participants.contains(&participant)
             }
-            None => recovery.undecided_orphans().count() < Orphan::LISTED_MAX,
+            None => {
+                let own =
+                    recovery.undecided_orphans().filter(|it| it.participants.first() == Some(&participant));
+                own.count() < Orphan::LISTED_MAX
+                    && recovery.undecided_orphans().count() < Orphan::ALL_LISTED_MAX
+            }
         };
         is_missing && recovery.affected(txn).is_none() && self.is_suspect(txn, participant)
     }
@@ -109,11 +117,6 @@ impl Keyspaces {
         match orphans.iter_mut().find(|it| it.txn == txn) {
             Some(orphan) => orphan.participants.push(participant),
             None => orphans.push(Orphan { txn, decision: None, participants: vec![participant] }),
-        }
-        if orphans.len() > Orphan::LISTED_MAX
-            && let Some(decided) = orphans.iter().position(|it| it.decision.is_some())
-        {
-            orphans.remove(decided);
         }
     }
 
