@@ -3,7 +3,7 @@
 use super::{
     Credentials, Envelope, ParticipantEffect, ParticipantEvent, PeerError, Remote, To, registration,
 };
-use crate::member::sharing::work_of_keys;
+use crate::member::sharing::{self, work_of_keys};
 use crate::member::{self, Context, Effect, Job, groups};
 use crate::{Machine, Response};
 use std::collections::BTreeMap;
@@ -242,15 +242,16 @@ impl Leadership {
 /// Submits an entry. Steps of sagas, retries and forwarded work have no call here, so the costly ones among
 /// them share the window as one client.
 fn propose(cx: &mut Context<'_>, proposal: &Proposal, has_had_turn: bool) -> Ticket {
-    let request = Request::Command(proposal.to_log());
+    let command = proposal.to_log();
+    let replication = sharing::Proposal::work_of(&command);
+    let request = Request::Command(command);
     let work = work_of_keys(proposal.cost);
     if !has_had_turn && proposal.cost >= QUEUED_COST_MIN {
         return cx.submit_in_turn(cx.id(), request, work);
     }
     let ticket = cx.submit(request);
-    if has_had_turn {
-        cx.tasks.window.occupy(ticket, work);
-    }
+    // The entries of two-phase commit count too, so that their backlog waits in the window and not in the log.
+    cx.tasks.window.occupy(ticket, work.max(replication));
     ticket
 }
 
