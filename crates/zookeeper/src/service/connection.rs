@@ -392,7 +392,10 @@ impl Connection {
     /// True if the head of the queue may leave much output unsent.
     fn needs_room(&self, turn: &Turn<'_>) -> Result<bool, ModelError> {
         let Some(head) = self.queue.front().filter(|_| self.attachment.is_some()) else { return Ok(false) };
-        if self.unsent_bytes() >= SMALL_BYTES {
+        if matches!(self.state, State::Listing(_)) {
+            // It holds its memory already, and other long reads may be waiting for that.
+            return Ok(false);
+        } else if self.unsent_bytes() >= SMALL_BYTES {
             return Ok(true);
         } else if self.admission.is_denied() || opcode::is_write(head.opcode) {
             return Ok(false);

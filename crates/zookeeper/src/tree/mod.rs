@@ -142,7 +142,10 @@ impl DataModel for Tree {
     fn required_version(command: &Bytes) -> Option<u8> {
         if let Command::Write { frames, .. } = Command::from_log(command)?.ok()? {
             for frame in frames {
-                Request::decode(frame).ok()?;
+                let (_, request) = Request::decode(frame).ok()?;
+                if matches!(request, Request::Unsupported(_)) {
+                    return None;
+                }
             }
         }
         Some(Versions::FIRST)
