@@ -29,6 +29,7 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: Swatinem/rust-cache@v2
         with: { cache-on-failure: true }
       - uses: mamba-org/setup-micromamba@v2

@@ -46,9 +46,8 @@ enum Claim {
 pub(super) fn prepare(config: &mut Config, config_map: &str) -> Done {
     let directory = synod_server::prepare_directory(config).map_err(super::failure)?;
     if !directory.is_blank {
-        if is_first(config) {
-            claim_in_background(config_map.to_owned(), directory.public_key);
-        }
+        // After a restore, the ConfigMap may be missing, and the first pod may have no data.
+        claim_in_background(config_map.to_owned(), directory.public_key);
         return Ok(());
     }
 
