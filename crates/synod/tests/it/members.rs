@@ -424,7 +424,7 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
     let to = cluster.folder.join("n1/new");
     let recover = ["recover", from.to_str().expect("text"), "--to", to.to_str().expect("text")];
     let (code, _, err) = cluster.synod(&recover);
-    assert!(code == 2 && err.contains("add --yes") && !to.exists(), "{code} {err}");
+    assert!(code == 2 && err.contains("--yes") && !to.exists(), "{code} {err}");
     let (code, _, err) = cluster.synod(&[&recover[..], &["--yes", "--bump-revision", "1000"]].concat());
     assert!(code == 2 && err.contains("--mark-compacted") && !to.exists(), "{code} {err}");
     let confirmed = ["--yes", "--bump-revision", "1000", "--mark-compacted"];

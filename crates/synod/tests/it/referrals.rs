@@ -116,5 +116,5 @@ fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
     groups.expect(1, "get greeting", (0, "hello"));
     groups.expect(1, "put greeting forged", (1, "permission denied"));
     groups.expect(1, "snapshot save stolen", (1, "permission denied"));
-    groups.expect(1, &format!("group remove 2 {ROOT}"), (0, "removed"));
+    groups.expect(1, &format!("group remove 2 {ROOT}"), (0, "Removed"));
 }

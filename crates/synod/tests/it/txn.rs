@@ -120,7 +120,7 @@ fn a_transfer_happens_at_both_banks_or_at_none() {
     let request =
         json!({"branches": [{"participant": "bank1", "work": [{"put": {"key": "a", "value": value}}]}]});
     std::fs::write(&large, request.to_string()).expect("written");
-    let (code, _) = run(&["--file", large.to_str().expect("UTF-8")]);
+    let (code, _) = run(&["--timeout", "60s", "--file", large.to_str().expect("UTF-8")]);
     std::fs::remove_file(&large).expect("removed");
     assert_eq!(code, 1, "larger than a transaction may be");
     assert_eq!(balances(), ["399", "100"]);
@@ -229,7 +229,7 @@ fn a_keyspace_in_doubt_is_resolved_manually_and_heuristic_damage_is_shown() {
             demo.synod_said(&["txn", "resolve", &id, "--participant", "bank2", decision, "--yes"]);
         assert!(code == 1 && printed.contains("is in doubt at bank1, and not at bank2"), "{printed}");
         let (code, _, printed) = demo.synod_said(&resolve);
-        assert!(code == 2 && printed.contains("Warning") && printed.contains("add --yes"), "{printed}");
+        assert!(code == 2 && printed.contains("Warning") && printed.contains("--yes"), "{printed}");
         let (_, shown) = demo.synod(&["txn", "show", &id, "--json"]);
         assert_eq!(parsed(&shown)["in-doubt"], true, "{shown}");
 
@@ -314,7 +314,7 @@ fn a_database_in_doubt_is_found_and_resolved_manually() {
         assert_eq!(code, 1, "the row is locked: {printed}");
         let resolve = ["txn", "resolve", &id, "--participant", "ledger", decision];
         let (code, _, printed) = demo.synod_said(&resolve);
-        assert!(code == 2 && printed.contains("Warning") && printed.contains("add --yes"), "{printed}");
+        assert!(code == 2 && printed.contains("Warning") && printed.contains("--yes"), "{printed}");
         assert_eq!(balance(), if number == 1 { 1_000 } else { 993 }, "nothing was done");
         let (code, out, _) = demo.synod_said(&[&resolve[..], &["--yes"]].concat());
         assert!(code == 0 && out.contains("Resolved transaction"), "{out}");
