@@ -25,6 +25,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 const CALL_BITS: u32 = 54;
 /// Maximum number of a handle's batches that the member has not taken. The next one grows meanwhile.
 const BATCHES_MAX: usize = 2;
+/// Capacity that an idle call keeps for its outputs. Its client is not charged for more.
+const IDLE_QUEUE_LEN: usize = 4;
 
 /// A thread's connection to the member.
 #[derive(Clone)]
@@ -234,6 +236,7 @@ impl Call {
                 unreachable!("an open call has a queue")
             };
             let Some(delivery) = queue.pop_front() else {
+                queue.shrink_to(IDLE_QUEUE_LEN);
                 *waker = Some(cx.waker().clone());
                 return Poll::Pending;
             };

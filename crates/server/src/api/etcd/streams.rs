@@ -71,12 +71,17 @@ impl Stream<'_> {
 
     async fn watch(&mut self, call: Call) -> Ending {
         let mut is_open = true;
-        let mut watchers = self.writer.messages.connection().memory.charge(Pool::Streams, 0);
-        let mut untaken = 0;
+        let memory = &self.writer.messages.connection().memory;
+        let mut watchers = memory.charge(Pool::Streams, 0);
+        let mut backlog = memory.charge(Pool::Requests, 0);
+        let mut untaken: usize = 0;
         let mut untaken_bytes = 0;
         loop {
+            // The charge of the stream itself covers one request, so it can always continue.
+            backlog.set(untaken.saturating_sub(1) * CALL_BYTES);
+            let untaken_max = if memory.has_room(Pool::Requests, CALL_BYTES) { UNTAKEN_MAX } else { 1 };
             // A large request is charged only until the next one is read.
-            let has_room = untaken < UNTAKEN_MAX && untaken_bytes < SMALL_MESSAGE_BYTES_MAX;
+            let has_room = untaken < untaken_max && untaken_bytes < SMALL_MESSAGE_BYTES_MAX;
             tokio::select! {
                 request = self.requests.next(), if is_open && has_room => match request? {
                     Some(payload) => {
