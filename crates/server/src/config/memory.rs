@@ -20,17 +20,15 @@ impl Config {
 
     /// Scales down the limits that were left at their defaults, if the budget is small.
     pub(crate) fn fit_to_memory(&mut self) {
-        let memory = self.memory_bytes().min(DEFAULT_MAX);
+        let memory = self.memory_bytes();
         let default = Config::default();
-        let fit =
-            |value: u64, default: u64| if value == default { value * memory / DEFAULT_MAX } else { value };
-        self.delete_buffer = fit(self.delete_buffer, default.delete_buffer);
+        self.delete_buffer = fit(memory, self.delete_buffer, default.delete_buffer);
         for (count, default) in [
             (&mut self.client_connections_max, default.client_connections_max),
             (&mut self.watchers_max, default.watchers_max),
             (&mut self.leases_max, default.leases_max),
         ] {
-            *count = fit(*count as u64, default as u64) as usize;
+            *count = fit(memory, *count as u64, default as u64) as usize;
         }
     }
 
@@ -50,11 +48,9 @@ impl Config {
     }
 
     /// Returns the limit on a result of Consul's API. Its JSON needs several times as much memory, so a small
-    /// budget halves the default.
+    /// budget scales the default down.
     pub(crate) fn consul_result_bytes_max(&self) -> u64 {
-        let is_default = self.result_size_max == Config::default().result_size_max;
-        let is_small = self.memory_bytes() < 1_024 * MIB;
-        if is_default && is_small { self.result_size_max / 2 } else { self.result_size_max }
+        fit(self.memory_bytes(), self.result_size_max, Config::default().result_size_max)
     }
 
     /// Returns the replica's limit on waiting requests. It is above what clients have memory for.
@@ -66,6 +62,11 @@ impl Config {
     pub(crate) fn replica_buffer_bytes(&self) -> u64 {
         (self.memory_bytes() / 8).clamp(64 * MIB, 1_024 * MIB)
     }
+}
+
+/// Scales a limit down to a small budget, unless the operator has set it.
+fn fit(memory: u64, value: u64, default: u64) -> u64 {
+    if value == default { value * memory.min(DEFAULT_MAX) / DEFAULT_MAX } else { value }
 }
 
 /// Returns the default budget. A container's limit is meant for the member, whereas a machine is shared.
