@@ -22,8 +22,9 @@ use synod_replica::model::ModelError;
 /// that is known only afterwards.
 const LOADED_BYTES_MAX: usize = 32 << 20;
 
-/// Size that a scanned pair counts besides its key and value, in bytes. It bounds the work for tiny pairs.
-const PAIR_OVERHEAD_BYTES: usize = 128;
+/// Size that a scanned pair counts besides its key and value, in bytes. It limits the work to about 100,000
+/// pairs, like that of the other data models.
+const PAIR_OVERHEAD_BYTES: usize = 320;
 
 /// Size that a scan counts for each deletion in the same work, in bytes, because it may have to pass them
 /// all.

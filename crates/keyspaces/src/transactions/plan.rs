@@ -64,7 +64,7 @@ impl Transaction {
     }
 
     /// True if the transaction only reads a snapshot of this cluster's keyspaces. It then stores nothing.
-    fn is_snapshot(&self, registry: &Registry) -> bool {
+    pub fn is_snapshot(&self, registry: &Registry) -> bool {
         plan(registry, self.clone(), &Limits::HIGHEST, usize::MAX)
             .is_ok_and(|planned| planned.route == Route::Snapshot)
     }

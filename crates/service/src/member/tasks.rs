@@ -21,6 +21,11 @@ use synod_replica::{ClientError, Outcome, Reply, StateMachine};
 const POLL_WORK: Duration = Duration::from_micros(2);
 /// Maximum time for which long steps give way to short requests after each step.
 const REST_MAX: Duration = Duration::from_millis(10);
+/// Duration from which a job's work for a long step is followed by a pause, even if this member has no other
+/// requests. Those of its peers need several runs too.
+const OVERLONG_STEP: Duration = Duration::from_millis(20);
+/// Maximum length of that pause. Below it, the pause is as long as the work.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Size from which a command's result does not wait for a turn, in bytes. Only the front end counts its
 /// memory.
 const LARGE_RESULT_BYTES: usize = 16 << 10;
@@ -49,6 +54,8 @@ pub(super) struct Tasks {
     run_work_max: Duration,
     /// Time until which long steps give way to short requests.
     rests_until: Time,
+    /// End of the pause after an overlong step.
+    pauses_until: Time,
 
     timers: BTreeSet<(Time, TaskId)>,
     indexes: BTreeSet<(Index, TaskId)>,
@@ -183,6 +190,7 @@ impl Tasks {
             run: Run::default(),
             run_work_max: config.run_work,
             rests_until: Time::ZERO,
+            pauses_until: Time::ZERO,
             timers: BTreeSet::new(),
             indexes: BTreeSet::new(),
             leader_followers: BTreeSet::new(),
@@ -343,6 +351,11 @@ impl Tasks {
                 if let Some(account) = &self.run.last_turn {
                     self.turns.charge(account, measured);
                     self.run.work += measured;
+                    if self.run.has_made_long_step && measured >= OVERLONG_STEP {
+                        self.long_steps.charge(account, measured);
+                        self.pauses_until = self.run.now + self.run.work + measured.min(PAUSE_MAX);
+                        self.rests_until = self.pauses_until;
+                    }
                 }
             }
             Turn::Short(account) => {
@@ -501,7 +514,7 @@ impl Tasks {
     /// A command passes the host's thread several times, and must not meet a long step each time. So while
     /// there are commands, long steps leave half of the time free.
     fn next_long_step(&self) -> Time {
-        if self.window.is_idle() { Time::ZERO } else { self.rests_until }
+        if self.window.is_idle() { self.pauses_until } else { self.rests_until }
     }
 
     /// Tells a call that its command was never proposed.
@@ -543,4 +556,25 @@ fn keep_earliest<T: Copy + Ord>(
         queue.remove(&(later, id));
     }
     queue.insert((wanted, id));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_steps_pause_after_one_has_kept_a_job_busy() {
+        let work = Duration::from_millis(100);
+        let mut tasks = Tasks::new(sharing::Config::default());
+        let mut call = TaskState::default();
+        let mut job = TaskState { id: TaskId(FIRST_JOB), ..TaskState::default() };
+        tasks.charge(&mut call, Turn::Long(Account::default()), Duration::ZERO);
+        tasks.charge(&mut job, Turn::Urgent, work);
+        assert!(tasks.long_step(&mut call).is_pending());
+
+        tasks.begin_run(Time::ZERO + work * 3 / 2);
+        assert!(tasks.next_turn().is_none());
+        tasks.begin_run(Time::ZERO + work * 5 / 2);
+        assert!(tasks.next_turn().is_some());
+    }
 }

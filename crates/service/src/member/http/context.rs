@@ -22,6 +22,9 @@ use synod_replica::{ClientError, Outcome};
 /// Timeout of requests to the coordinator and the orchestrator, except for transactions, which have their
 /// own.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
+/// Cost from which the read of a snapshot is a long step, in visited keys. The window of proposals does not
+/// bound such reads, because they have no entry.
+const LONG_READ_COST_MIN: u64 = 5_000;
 
 /// A request with the member that executes it.
 pub(super) struct Context<'a, 'm> {
@@ -194,7 +197,9 @@ impl Context<'_, '_> {
         request: transactions::Request,
     ) -> Wait<Result<transactions::Response, HostError>> {
         let transactions::Request::Run(transaction) = request else { return self.hand_over(request) };
-        let work = member::sharing::work_of_keys(transaction.cost().max(1));
+        let cost = transaction.cost();
+        let work = member::sharing::work_of_keys(cost.max(1));
+        let is_long_read = cost >= LONG_READ_COST_MIN && transaction.is_snapshot(self.state().registry());
         let began = self.now;
         let expires = self.queue_deadline().min(began + transaction.timeout.min(COORDINATOR_TIMEOUT) / 4 * 3);
         let mut transaction = Some(transaction);
@@ -203,7 +208,12 @@ impl Context<'_, '_> {
 
         Wait::new(move |cx| {
             if running.is_none() {
-                ready!(cx.window_turn(&mut turn, work, expires))?;
+                if !is_long_read {
+                    ready!(cx.window_turn(&mut turn, work, expires))?;
+                } else if cx.long_step().is_pending() {
+                    ready!(cx.until(expires));
+                    return Poll::Ready(Err(ClientError::Busy.into()));
+                }
             }
             let response = running.get_or_insert_with(|| {
                 let mut transaction = transaction.take().expect("it begins once");
