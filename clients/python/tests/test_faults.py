@@ -100,5 +100,7 @@ class Bank(unittest.TestCase):
             client.result()
 
         # Each operation is a transaction on the whole bank, so linearizable means strictly serializable.
-        if subprocess.run(["synod", "check", history, "--model", "linearizable", "--time-max", "10m"]).returncode:
+        if subprocess.run(
+            ["synod", "check", history, "--model", "linearizable", "--time-max", "10m"]
+        ).returncode:
             self.fail(f"Repeat with: synod check {shutil.copy(history, tempfile.mkdtemp())}")
