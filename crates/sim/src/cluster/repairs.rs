@@ -2,10 +2,11 @@
 
 use super::node::Node;
 use super::{Cluster, situations};
+use crate::host::map::SimMap;
 use crate::report::event::Event;
 use crate::script::StateFault;
 use crate::script::dice::{Purpose, dice};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use synod_replica::{IntegrityEvent, RepairSource};
 
 impl Cluster<'_> {
@@ -33,6 +34,7 @@ impl Cluster<'_> {
                 } else {
                     member.has_state_fault || member.has_lost_data
                 };
+                member.map.on_quarantined();
                 self.nodes[usize::from(index)].damaged_at = replica.applied().0;
                 self.run.reach(if has_diverged {
                     situations::DIVERGENCE_FOUND
@@ -67,16 +69,22 @@ impl Cluster<'_> {
     }
 
     /// True if no source of a repair is left: all current members have a damaged state and a compacted log,
-    /// and no two have found their damage at the same index, where their ranges could be combined.
+    /// and no two can combine their ranges. That needs copies of the same index whose damage does not overlap.
     pub(super) fn is_beyond_repair(&self, group: u8) -> bool {
-        let mut indexes = BTreeSet::new();
-        self.current_members(group).all(|(_, member)| {
+        let mut copies: BTreeMap<u64, Vec<&SimMap>> = BTreeMap::new();
+        for (_, member) in self.current_members(group) {
             let Some(replica) = &member.host.replica else { return false };
-            member.map.is_damaged()
-                && replica.repair_status().is_running
-                && replica.log_status().base.0 > 0
-                && (member.map.is_lost() || indexes.insert(member.damaged_at))
-        })
+            if !member.map.is_damaged()
+                || !replica.repair_status().is_running
+                || replica.log_status().base.0 == 0
+            {
+                return false;
+            }
+            if !member.map.is_lost() {
+                copies.entry(member.damaged_at).or_default().push(&member.map);
+            }
+        }
+        copies.values().all(|copies| copies.len() == 1 || SimMap::have_common_damage(copies))
     }
 
     /// Returns the members with their indexes, except those that lag too far to catch up from any log.

@@ -10,7 +10,7 @@ use crate::script::StateFault;
 use bytes::Bytes;
 use damage::{BadPairs, Detector, Unreadable};
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::Hasher;
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -58,6 +58,7 @@ struct Storage {
     staged: WriteBatch,
     staging_polls: u64,
     bad: BadPairs,
+    quarantined_keys: BTreeSet<Bytes>,
     detector: Detector,
 }
 
@@ -144,6 +145,23 @@ impl SimMap {
     /// True if all pairs are unreadable.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(self.0.borrow().bad, BadPairs::All)
+    }
+
+    /// True if a range of keys is unreadable in all of these copies. A bad pair hides everything since the
+    /// pair before it. So different pairs can hide the same range, if only some copies have swept one of them.
+    pub(crate) fn have_common_damage(copies: &[&SimMap]) -> bool {
+        let copies = Vec::from_iter(copies.iter().map(|copy| copy.0.borrow()));
+        let hides = |copy: &Storage, key: &Bytes| {
+            copy.quarantined_keys.range(key.clone()..).next().is_some_and(|next| copy.bad.contains(next))
+        };
+        let mut keys = copies.iter().flat_map(|copy| &copy.quarantined_keys);
+        keys.any(|key| copies.iter().all(|copy| hides(copy, key)))
+    }
+
+    /// Records the keys at the start of a repair, which may then revert and reapply commits.
+    pub(crate) fn on_quarantined(&self) {
+        let storage = &mut *self.0.borrow_mut();
+        storage.quarantined_keys = storage.map.iter().map(|(key, _)| key.clone()).collect();
     }
 
     /// Lets all reads succeed while `is_hidden`, so that checkers neither meet damage nor reveal it.
@@ -385,6 +403,20 @@ mod tests {
         assert_ne!(a.digest(), b.digest());
         put(&mut b, "x", "1");
         assert_eq!(a.digest(), b.digest());
+    }
+
+    #[test]
+    fn damage_to_different_pairs_overlaps_only_if_a_copy_lacks_the_earlier_one() {
+        let copy = |keys: &[&'static str], bad: &'static str| {
+            let mut map = SimMap::new();
+            keys.iter().for_each(|key| put(&mut map, key, ""));
+            map.0.borrow_mut().bad = BadPairs::Keys([Bytes::from(bad)].into());
+            map.on_quarantined();
+            map
+        };
+        let unswept = copy(&["a", "b"], "a");
+        assert!(!SimMap::have_common_damage(&[&unswept, &copy(&["a", "b"], "b")]));
+        assert!(SimMap::have_common_damage(&[&unswept, &copy(&["b"], "b")]));
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl BadPairs {
         !self.is_empty() && map.iter().any(|(key, _)| self.contains(key) && !StoredChange::is_swept(key))
     }
 
-    fn contains(&self, key: &[u8]) -> bool {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
         !matches!(self, BadPairs::Keys(bad) if !bad.contains(key))
     }
 }
