@@ -184,7 +184,7 @@ impl Transactions {
             rng: rng_of(script, Api::Keyspaces, 0),
             clients: (0..READERS + WRITERS).map(|_| Client::default()).collect(),
             open: BTreeMap::new(),
-            updates: Updates::default(),
+            updates: Updates::new(script.groups > 1),
             unanswered: Vec::new(),
             sagas: Vec::new(),
             shops: [Shop::new(), Shop::new()],

@@ -34,6 +34,7 @@ pub(super) struct Updates {
     all: Vec<Update>,
     /// The known updates of each keyspace.
     known: [View; KEYSPACES.len()],
+    has_groups: bool,
 }
 
 struct Update {
@@ -82,6 +83,10 @@ impl View {
 }
 
 impl Updates {
+    pub(super) fn new(has_groups: bool) -> Updates {
+        Updates { has_groups, ..Updates::default() }
+    }
+
     /// Registers an update, and returns its number.
     pub(super) fn begin(&mut self, keyspaces: Vec<usize>, counter: Option<&'static str>) -> usize {
         let predecessors = self.known.iter().flat_map(|view| view.updates.iter().copied()).collect();
@@ -141,7 +146,9 @@ impl Updates {
         if let Some(what) = self.missing(&read.keys, session, &shown).filter(|_| level != Model::Eventual) {
             return Err(violation("sessions never go back", what));
         }
-        if matches!(read.keys, Keys::Page { .. }) {
+        // An eventual read asks the owner of each range separately.
+        let is_snapshot = level != Model::Eventual || !self.has_groups;
+        if is_snapshot && matches!(read.keys, Keys::Page { .. }) {
             self.check_counters(pairs).map_err(|what| violation("changes are applied once", what))?;
             if let Some(what) = self.gap(read.keyspace, &shown).filter(|_| level != Model::Eventual) {
                 return Err(violation("pages respect the order of commits", what));
