@@ -45,15 +45,14 @@ impl StoredChange {
     /// Decodes a pair of one of the two tables.
     ///
     /// # Errors
-    /// A description of the damage.
-    pub fn decode(key: &Bytes, record: &Bytes) -> Result<StoredChange, &'static str> {
-        let damage = |Damage(what): Damage| what;
+    /// If the key or the record is malformed.
+    pub fn decode(key: &Bytes, record: &Bytes) -> Result<StoredChange, Damage> {
         if key.first() == Some(&CURRENT) {
-            return Ok(Self::put(user_key(key), Version::decode(record).map_err(damage)?));
+            return Ok(Self::put(user_key(key), Version::decode(record)?));
         }
-        let (prefix, stamp) = split_version_key(key).map_err(damage)?;
-        let key = unescape_version_prefix(prefix).map_err(damage)?;
-        Ok(match Record::decode(record).map_err(damage)? {
+        let (prefix, stamp) = split_version_key(key)?;
+        let key = unescape_version_prefix(prefix)?;
+        Ok(match Record::decode(record)? {
             Record::Live(version) => Self::put(key, version),
             Record::Tombstone => StoredChange {
                 revision: Revision(stamp.main),

@@ -35,9 +35,17 @@ const LIVE_LARGE: u8 = 2;
 /// Format 1 is the same without large values.
 const META_FORMAT: u8 = 2;
 
-/// Description of invalid stored data.
+/// Stored data that cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Damage(pub(crate) &'static str);
+pub struct Damage(pub(crate) &'static str);
+
+impl std::fmt::Display for Damage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0)
+    }
+}
+
+impl std::error::Error for Damage {}
 
 /// Position of a change: its revision, and its index within the revision, from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

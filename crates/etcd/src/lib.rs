@@ -109,7 +109,7 @@ pub use export::{Readable, StoredChange};
 pub use granting::LEASE_TTL_MAX;
 pub use hash::HashReader;
 pub use history::HistoryReader;
-pub use layout::{CURRENT, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, prefix_end};
+pub use layout::{CURRENT, Damage, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, prefix_end};
 pub use range::{RangeProgress, RangeReader};
 pub use refusal::{Code, Error, Limit, Refusal};
 pub use store::{Revision, Store};
