@@ -262,10 +262,8 @@ fn texts(svg: &str) -> Vec<(f64, f64, f64)> {
 fn labels_in_the_picture_do_not_overlap() {
     let many: String = (1..=9)
         .map(|at| {
-            let (key, next) = (
-                format!("\"a key with a long name {at}\""),
-                format!("\"a key with a long name {}\"", at % 9 + 1),
-            );
+            let key = format!("\"a key with a long name {at}\"");
+            let next = format!("\"a key with a long name {}\"", at % 9 + 1);
             format!(
                 "{{:process 1, :type :ok, :value [[:r {key} []] [:append {next} 1]]}}\n\
                  {{:process :nemesis, :type :info, :f :kill, :value \"member {at} of the cluster\"}}\n"

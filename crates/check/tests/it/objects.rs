@@ -632,7 +632,8 @@ fn banks_with_stale_reads_agree_with_brute_force() {
     let unknown = Bank::of(&Recorder::new(unknown).finish()).expect("a bank");
     let mut counts = Counts::default();
     for seed in 0..3_000 {
-        let (random, call) = (&mut Random(seed), &|random: &mut Random, _| bank_call(random, 3, 2));
+        let random = &mut Random(seed);
+        let call = &|random: &mut Random, _| bank_call(random, 3, 2);
         let mut history = simulated(&known, header.clone(), random, (3, 10), true, call, &bank_answer);
         corrupt(random, &mut history, &|_| header.initial.clone());
         agree(&known, &history, &mut counts);

@@ -347,8 +347,12 @@ fn requests_about_sagas_beyond_the_limit_are_refused_at_once() {
     let mut leader = host(2);
     log.run(&mut leader, Input::Role { leads: true }, usize::MAX);
     let ask = |ticket| {
-        let (saga, by, what) = (saga::SagaId(1), String::new(), saga::Intervention::Cancel);
-        Input::Saga(saga::Request::Intervene { ticket: Ticket(ticket), saga, by, what })
+        Input::Saga(saga::Request::Intervene {
+            ticket: Ticket(ticket),
+            saga: saga::SagaId(1),
+            by: String::new(),
+            what: saga::Intervention::Cancel,
+        })
     };
     let limit = hosted::HELD_MAX as u64 + 1;
     for ticket in 0..limit {

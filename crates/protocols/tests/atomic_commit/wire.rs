@@ -21,7 +21,8 @@ fn round_trips<T: Wire + PartialEq + Debug>(values: impl IntoIterator<Item = T>)
 }
 
 fn messages() -> Vec<Message> {
-    let (txn, stamp) = (txn(), Stamp { epoch: 3, floor: txn() });
+    let txn = txn();
+    let stamp = Stamp { epoch: 3, floor: txn };
     let addresses = vec![NodeId(10), NodeId(11)];
     let peers = vec![Peer { id: NodeId(2), incarnation: 1 }];
     let work = Bytes::from_static(b"work");

@@ -103,7 +103,8 @@ fn all_kinds_of_commands_use_tls() {
 #[test]
 fn a_service_gets_its_own_client_certificate() {
     let folder = tempfile::tempdir().expect("a directory");
-    let (folder, member) = (folder.path(), start_with_tls(folder.path()));
+    let folder = folder.path();
+    let member = start_with_tls(folder);
     // The member is its own service, because it requires a certificate.
     let url = format!("https://{}", member.address);
     let run = |command: &[&str]| synod(folder, &[command, &["--endpoints", &url], &IDENTITY].concat());

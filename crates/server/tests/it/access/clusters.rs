@@ -118,7 +118,8 @@ fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
     let pair = Pair::start();
     // A proxy learns the token, so that the test can send a message that the coordinator has forgotten.
     let (seen, sent) = std::sync::mpsc::channel();
-    let (hq, behind) = (pair.there.user("hq"), pair.there.user("hq"));
+    let hq = pair.there.user("hq");
+    let behind = pair.there.user("hq");
     let proxy = Proxy::open(move |request| {
         let method = if request.body.is_empty() { "GET" } else { "POST" };
         let answer =
