@@ -139,7 +139,13 @@ impl Campaign {
                 let mut report = report.lock().expect("no thread panics holding it");
                 report.add(self, &outcome);
                 report.pairs.add(&drawn);
-                let progress = Progress { done: report.runs, total, failures, steps: report.counts.steps };
+                let progress = Progress {
+                    done: report.runs,
+                    total,
+                    failures,
+                    last_failed_seed: report.failures.last().map(|failure| failure.seed),
+                    steps: report.counts.steps,
+                };
                 drop(report);
                 if !watch(progress) || (self.stop_at_first && failures > 0) {
                     stop.store(true, Ordering::Relaxed);
@@ -167,6 +173,8 @@ pub struct Progress {
     pub total: u64,
     /// Number of failed runs.
     pub failures: u64,
+    /// Seed of the latest failure in the report, so that it can be replayed while the campaign continues.
+    pub last_failed_seed: Option<u64>,
     /// Number of protocol steps in the completed runs.
     pub steps: u64,
 }

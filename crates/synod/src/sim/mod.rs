@@ -313,7 +313,12 @@ fn campaign(options: &Sim, count: u64) -> Done {
         bar.set_length(progress.total);
         bar.set_position(progress.done);
         let rate = progress.steps as f64 / start.elapsed().as_secs_f64() / 1e6;
-        bar.set_message(format!("{rate:.2} million steps per second, {} failures", progress.failures));
+        let latest =
+            progress.last_failed_seed.map_or(String::new(), |seed| format!(" (latest: seed {seed})"));
+        bar.set_message(format!(
+            "{rate:.2} million steps per second, {} failures{latest}",
+            progress.failures
+        ));
         true
     });
     drop(bar);
