@@ -67,6 +67,11 @@ fn the_wrong_clocks_of_a_large_group_do_not_outvote_a_small_one() {
 }
 
 #[test]
+fn a_group_that_is_removed_while_its_clocks_are_disputed_keeps_its_leader() {
+    passes(&include_str!("removed_with_wrong_clocks.synod").parse().expect("a script"));
+}
+
+#[test]
 #[ignore = "a long campaign"]
 fn no_outage_of_any_group_harms_the_others() {
     let seeds = std::env::var("SYNOD_SEEDS").map_or(160, |text| text.parse().expect("a number"));

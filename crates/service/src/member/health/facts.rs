@@ -212,7 +212,8 @@ impl Collector {
 }
 
 fn clock(cx: &Context<'_>) -> ClockFacts {
-    let error_us_max = cx.state().keyspaces().division().map(|it| it.layout.clock_error_us);
+    let division = cx.state().keyspaces().division().filter(|it| it.is_live());
+    let error_us_max = division.map(|it| it.layout.clock_error_us);
     let clock = if error_us_max.is_some() { cx.services.groups.clock() } else { cx.env.wall_clock() };
     let is_wrong = clock.status().is_wrong();
     let sample = clock.sample();

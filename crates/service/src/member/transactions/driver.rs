@@ -169,9 +169,11 @@ impl Driver {
     }
 
     /// Transfers the leadership if this member's clock is wrong. Only leaders use their clocks.
+    ///
+    /// A removed group would do that forever, because the others no longer confirm its clocks.
     fn maybe_hand_over(&mut self, cx: &mut Context<'_>) {
-        let has_groups = cx.state().keyspaces().division().is_some();
-        if has_groups && cx.now >= self.hands_over_at && self.host(cx).has_wrong_clock() {
+        let uses_clock = cx.state().keyspaces().division().is_some_and(|it| it.is_live());
+        if uses_clock && cx.now >= self.hands_over_at && self.host(cx).has_wrong_clock() {
             self.hands_over_at = cx.now + HANDOVER_PAUSE;
             let warning = "this leader refuses work and tries to step down, because its clock is wrong";
             cx.notify(member::Notice::Warning(warning.to_owned()));
