@@ -162,6 +162,7 @@ impl Batch {
             match ready!(rpc.poll(cx)) {
                 Ok(LinkResponse::Delivered) => return Poll::Ready(Ok(position)),
                 Ok(LinkResponse::NotLeader) => {}
+                Ok(LinkResponse::Fenced) => self.failure = LinkError::Refused("they have fenced this member"),
                 Ok(_) => self.failure = LinkError::Unexpected,
                 Err(why) => self.failure = why,
             }
