@@ -15,7 +15,7 @@
 use super::groups::{Budget, Changed};
 use super::{Elapsed, KeyspaceId, Keyspaces, Version, decode};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
@@ -208,6 +208,28 @@ impl Keyspaces {
             Some(_) => return Ok(()),
         };
         self.keep_outcome(&key, receipt);
+        Ok(())
+    }
+
+    /// Removes the receipts of transactions that were stored after a version, so that a retry runs again.
+    pub(super) fn remove_receipts(
+        &mut self,
+        txns: &BTreeSet<TxnId>,
+        after: Version,
+    ) -> Result<(), ModelError> {
+        for queue in [QUEUE, INTERNAL_QUEUE] {
+            let mut from = after.key(queue);
+            while let Some((place, entry)) = self.first(queue, &from)? {
+                from = [&place[..], &[0]].concat();
+                if let Expiring::Receipt { key } = decode(entry)?
+                    && let Some(Receipt::Transaction { outcome }) = self.receipt(&key)?
+                    && outcome.txn.is_some_and(|txn| txns.contains(&txn))
+                {
+                    self.table.remove(&receipt_key(&key.id));
+                    self.table.remove(&place);
+                }
+            }
+        }
         Ok(())
     }
 

@@ -250,6 +250,13 @@ impl Prepared {
         branches.flat_map(|(space, branch)| branch.writes.iter().map(|op| (*space, op.key())))
     }
 
+    /// Handles the end of a commit. Only one that a recovery has revoked is still prepared by then.
+    pub(super) fn forget_commit(&mut self, txn: TxnId) {
+        if let Some(promise) = self.0.get_mut(&txn) {
+            promise.is_committed = false;
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -260,6 +267,9 @@ impl Prepared {
         let ProcessId::Keyspace(space) = process else {
             let is_decisive = process == ProcessId::Coordinator && !self.0.is_empty();
             let record = is_decisive.then(|| CoordinatorRecord::from_bytes(record).ok())??;
+            if let CoordinatorRecord::Ended { txn } = record {
+                self.forget_commit(txn);
+            }
             let CoordinatorRecord::Committed { txn, .. } = record else { return None };
             let was_committed = std::mem::replace(&mut self.0.get_mut(&txn)?.is_committed, true);
             return (!was_committed).then_some((txn, None));

@@ -135,6 +135,10 @@ impl Keyspaces {
         Ok(self.table.get(&saga_key(OPEN, saga))?.is_some())
     }
 
+    pub(super) fn has_open_sagas(&self) -> Result<bool, ModelError> {
+        Ok(self.first(OPEN, OPEN)?.is_some())
+    }
+
     /// Stores the orchestrator's records of one log entry. Returns those that belong into its journal.
     pub(super) fn store_saga_records(
         &mut self,

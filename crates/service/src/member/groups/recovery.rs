@@ -16,6 +16,7 @@ use synod_keyspaces::{
     Command, Evidence, Fence, Group, GroupId, GroupKey, GroupState, RecoveryCommand, Succession, Version,
 };
 use synod_protocols::Time;
+use synod_protocols::commit::Decision;
 use synod_protocols::log::Ticket;
 use synod_replica::clock::ClockStatus;
 use synod_replica::{Outcome, Request};
@@ -227,7 +228,8 @@ impl Reconciler {
         cx.services.groups.recovery_obstacles.clear();
         let recovery = cx.state().keyspaces().recovery();
         if let (Stage::Applying(_), Some(report)) = (&self.stage, &recovery.report) {
-            let half_applied = report.transactions.iter().filter(|it| it.decision.is_some() && !it.is_whole);
+            let half_applied =
+                report.transactions.iter().filter(|it| it.decision == Some(Decision::Commit) && !it.is_whole);
             let text = format!(
                 "this group is recovered, and serves again. Incomplete ranges: {}. Transactions that may \
                  be half applied: {}. Transactions that need your decision: {}. See `synod group recovery`",

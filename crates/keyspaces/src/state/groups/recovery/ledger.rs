@@ -6,7 +6,7 @@
 
 use crate::state::{GroupId, KeyspaceId, Keyspaces, ProcessId, Version, decode};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use synod_protocols::commit::{ParticipantRecord, TxnId};
 use synod_protocols::{NodeId, Wire, wire_format};
@@ -119,13 +119,22 @@ impl Keyspaces {
         self.remove_all(LEDGERS)
     }
 
+    pub(super) fn remove_from_ledgers(&mut self, txns: &BTreeSet<TxnId>) -> Result<(), ModelError> {
+        let groups: Vec<GroupId> =
+            self.membership().iter().flat_map(|it| &it.layout.groups).map(|group| group.id).collect();
+        for group in groups {
+            for (slot, commit) in self.slots(group)? {
+                if txns.contains(&commit.txn) {
+                    self.table.remove(&slot);
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn ledger(&self, group: GroupId) -> Result<Ledger, ModelError> {
-        let mut stored = Vec::new();
-        self.table.scan_from(&head_key(group), &slot_key(group, 0), &mut |_, value| {
-            stored.push(value.clone());
-            ControlFlow::Continue(())
-        })?;
-        let mut commits = stored.into_iter().map(decode).collect::<Result<Vec<SharedCommit>, _>>()?;
+        let mut commits: Vec<SharedCommit> =
+            self.slots(group)?.into_iter().map(|(_, commit)| commit).collect();
         commits.sort_by_key(|commit| commit.txn);
         let complete_after = self.ledger_head(group)?.overwritten.max(self.recovery.resumed_at());
         Ok(Ledger { commits, complete_after })
@@ -138,6 +147,16 @@ impl Keyspaces {
             WrittenKey { space, key: beginning.unwrap_or_default().to_owned() }
         };
         self.prepared.writes_of(txn).take(KEYS_MAX).map(shortened).collect()
+    }
+
+    /// Returns the commits in a ledger, each with its key in the table.
+    fn slots(&self, group: GroupId) -> Result<Vec<(Bytes, SharedCommit)>, ModelError> {
+        let mut stored = Vec::new();
+        self.table.scan_from(&head_key(group), &slot_key(group, 0), &mut |slot, value| {
+            stored.push((slot, value.clone()));
+            ControlFlow::Continue(())
+        })?;
+        stored.into_iter().map(|(slot, value)| Ok((slot, decode(value)?))).collect()
     }
 
     fn add_to_ledger(&mut self, group: GroupId, commit: &SharedCommit) -> Result<(), ModelError> {

@@ -3,6 +3,10 @@
 //! - A transaction has **committed** if any group has a record of that.
 //! - It has **aborted** if a group that would have such a record has none, and is not in doubt either.
 //! - Otherwise its outcome is **unknown**. Its client may have been told that it has committed.
+//!
+//! The survivor's own record of a commit is the exception, because its log may end with entries that never
+//! reached a quorum. A later leader has then presumed an abort. If a participant has acted on that, the
+//! commit is *revoked*, since completing it would apply half of a transaction that no client has seen.
 
 use super::evidence::{Evidence, OpenBranch};
 use super::ledger::{Ledger, WrittenKey};
@@ -55,6 +59,8 @@ pub(super) struct Inquiry<'a> {
     pub(super) evidence: &'a BTreeMap<GroupId, Evidence>,
     /// The group's own ledgers.
     pub(super) ledgers: BTreeMap<GroupId, Ledger>,
+    /// Version after which the group's own commits may lack a quorum.
+    pub(super) intact_until: Version,
 }
 
 impl Inquiry<'_> {
@@ -67,13 +73,15 @@ impl Inquiry<'_> {
                 continue;
             }
 
+            let is_revoked = self.has_aborted_elsewhere(txn, &traces)?;
+            let commit = traces.commit.filter(|_| !is_revoked);
             let expected = || traces.expected.iter().flatten().copied();
             let is_whole = traces.expected.is_some() && expected().all(|id| self.has_work(txn, &traces, id));
             let external = expected().filter(|id| self.is_external(*id));
             affected.push(Affected {
                 txn,
-                decision: traces.commit.map(|_| Decision::Commit),
-                version: traces.commit.unwrap_or_default(),
+                decision: if is_revoked { Some(Decision::Abort) } else { commit.map(|_| Decision::Commit) },
+                version: commit.unwrap_or_default(),
                 is_whole,
                 waiting: traces.prepared.iter().copied().chain(external).collect(),
                 keys: traces.keys.iter().cloned().collect(),
@@ -143,6 +151,31 @@ impl Inquiry<'_> {
             // A lost coordinator gives no answer, but all transactions of a removed one count as aborted.
             None => group.state != GroupState::Removed,
         }
+    }
+
+    /// True if this group has recorded a commit that another group has aborted, and nobody has applied.
+    fn has_aborted_elsewhere(&self, txn: TxnId, traces: &Traces) -> Result<bool, ModelError> {
+        let Some(version) = traces.commit.filter(|it| traces.is_recorded && *it > self.intact_until) else {
+            return Ok(false);
+        };
+        // It may be the step of a saga, whose mark names no transaction and so cannot be revoked.
+        if self.state.has_open_sagas()? || self.evidence.values().any(|it| !it.ledger.find(txn).is_empty()) {
+            return Ok(false);
+        }
+
+        let would_remember = |it: &Evidence| !it.is_suspended && it.ledger.complete_after < version;
+        let mut has_aborted = false;
+        for id in traces.expected.iter().flatten() {
+            let is_prepared = traces.prepared.contains(id);
+            match GroupId::of_participant(*id) {
+                Some((group, _)) if self.evidence.get(&group).is_some_and(would_remember) => {
+                    has_aborted |= !is_prepared;
+                }
+                None if is_prepared || self.is_external(*id) => {}
+                _ => return Ok(false),
+            }
+        }
+        Ok(has_aborted)
     }
 
     /// True if a participant has applied its work, or can still apply it.

@@ -8,7 +8,7 @@ use crate::state::groups::decision_key;
 use crate::state::{
     Group, GroupId, GroupState, Keyspaces, Layout, LayoutError, Membership, Span, Transfer, Version,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use synod_protocols::commit::{CoordinatorRecord, Decision, TxnId};
 use synod_protocols::log::Index;
 use synod_protocols::{Wire, wire_format};
@@ -101,7 +101,14 @@ impl Keyspaces {
 
         let ledgers = layout.groups.iter().map(|group| Ok((group.id, self.ledger(group.id)?)));
         let ledgers = ledgers.collect::<Result<_, ModelError>>()?;
-        let inquiry = Inquiry { state: self, coordinator: *coordinator, layout, evidence, ledgers };
+        let inquiry = Inquiry {
+            state: self,
+            coordinator: *coordinator,
+            layout,
+            evidence,
+            ledgers,
+            intact_until: pending.intact_until,
+        };
         let mut transactions = inquiry.affected()?;
         let open = self.open_commits()?;
         // The report is one log entry, so it names only as many finished transactions as one ledger has.
@@ -142,9 +149,10 @@ impl Keyspaces {
         self.raise(report.resumed_at);
         self.continue_with(membership, *layout)?;
 
-        let is_own_commit =
+        self.revoke_commits(&report)?;
+        let is_own_decision =
             |it: &&Affected| it.txn.coordinator == membership.coordinator && it.decision.is_some();
-        self.resume_commits(index, report.transactions.iter().filter(is_own_commit))?;
+        self.resume_commits(index, report.transactions.iter().filter(is_own_decision))?;
 
         // The lost history has answered reads at the earlier versions differently.
         report.resumed_at = self.tick();
@@ -201,15 +209,28 @@ impl Keyspaces {
         Ok(())
     }
 
-    /// Makes the coordinator send these commits to exactly the participants that wait for them.
+    /// Removes the effects of the survivor's commits that a new report lists as aborted.
+    fn revoke_commits(&mut self, report: &RecoveryReport) -> Result<(), ModelError> {
+        let aborted = report.transactions.iter().filter(|it| it.decision == Some(Decision::Abort));
+        let revoked: BTreeSet<TxnId> = aborted.map(|it| it.txn).collect();
+        if revoked.is_empty() {
+            return Ok(());
+        }
+        revoked.iter().for_each(|txn| self.prepared.forget_commit(*txn));
+        self.remove_from_ledgers(&revoked)?;
+        self.remove_receipts(&revoked, report.intact_until)
+    }
+
+    /// Makes the coordinator send these commits to exactly the participants that wait for them, and forget
+    /// the revoked ones.
     fn resume_commits<'a>(
         &mut self,
         index: Index,
         commits: impl Iterator<Item = &'a Affected>,
     ) -> Result<(), ModelError> {
         let mut records = Vec::new();
-        for &Affected { txn, version, ref waiting, .. } in commits {
-            if waiting.is_empty() {
+        for &Affected { txn, decision, version, ref waiting, .. } in commits {
+            if waiting.is_empty() || decision == Some(Decision::Abort) {
                 self.table.remove(&decision_key(txn));
                 records.push(CoordinatorRecord::Ended { txn }.to_bytes());
                 continue;
