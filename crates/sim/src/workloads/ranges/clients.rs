@@ -56,6 +56,7 @@ impl Workload for Ranges {
                 self.begin_transaction(cluster, Kind::Update, ops);
             }
             Alarm::Operate => self.operate(cluster),
+            Alarm::Unmute => super::operator::set_muted(cluster, false),
         }
     }
 

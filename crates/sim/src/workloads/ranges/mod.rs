@@ -124,6 +124,7 @@ enum Alarm {
     GiveUp(TaskId),
     Backup(usize),
     Operate,
+    Unmute,
 }
 
 /// A request, with all its repetitions.

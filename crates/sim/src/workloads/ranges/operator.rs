@@ -13,12 +13,13 @@ use super::{index_of, state};
 use crate::cluster::Cluster;
 use crate::host::map::SimMap;
 use crate::report::situations::Situation;
-use crate::script::Script;
 use crate::script::dice::pick;
+use crate::script::{Api, Script};
 use crate::workloads::MS;
 use crate::workloads::clocks::FAR;
 use crate::workloads::clocks::are_misleading;
 use crate::workloads::http::Request;
+use crate::workloads::rng_of;
 use crate::workloads::setup::{self, layout};
 use std::time::Duration;
 use synod_api::groups::{ChangeRange, RangeAction};
@@ -35,12 +36,16 @@ const DOWNTIME: u64 = 100 * MS;
 /// Time for which a whole group stays down. The first group takes it for dead meanwhile.
 const OUTAGE: u64 = 4_000 * MS;
 
+/// Time for which the groups cannot reach each other after a freeze. It exceeds the wait of a frozen range.
+const SILENCE: u64 = 600 * MS;
+
 pub(super) struct Operator {
     /// Lead of the first layout. A single group follows the log's time, which may have been wrong.
     pub(super) first_lead_us: Option<u64>,
     /// False if the cluster begins and ends with one group.
     pub(super) is_always_divided: bool,
     has_crashes: bool,
+    has_silences: bool,
     has_data: bool,
     /// True to drop keyspaces, false to take backups. The two exclude each other.
     pub(super) has_drops: bool,
@@ -65,6 +70,7 @@ impl Operator {
             has_data: false,
             is_always_divided: is_always_divided(script),
             has_crashes: script.has_crashes(),
+            has_silences: rng_of(script, Api::Ranges, 5).chance(1, 4),
             has_drops: rng.chance(1, 3),
             seen: (0..script.groups).map(|_| Seen::default()).collect(),
         }
@@ -200,6 +206,11 @@ impl Ranges {
             && cluster.has_faults()
             && self.phase == Phase::Load
             && !steps.is_empty();
+        // Random faults rarely delay a transaction just when its range is frozen.
+        if may_crash && self.operator.has_silences && steps.contains(&CRASH_FROZEN) && self.rng.chance(1, 3) {
+            set_muted(cluster, true);
+            return self.alarms.set(cluster, SILENCE, Alarm::Unmute);
+        }
         if let Some(leader) =
             cluster.leader_of(index_of(group)).filter(|_| may_crash && self.rng.chance(1, 8))
         {
@@ -254,6 +265,12 @@ pub(crate) fn leftover(cluster: &Cluster<'_>) -> Option<String> {
         });
         wrong.map(|range| format!("{} disagrees about {range:?}", group.id))
     })
+}
+
+/// Cuts or heals the links between all groups.
+pub(super) fn set_muted(cluster: &mut Cluster<'_>, is_muted: bool) {
+    cluster.note(|| format!("the links between the groups are {}", if is_muted { "cut" } else { "healed" }));
+    cluster.nodes.iter_mut().for_each(|node| node.is_muted = is_muted);
 }
 
 /// Requests a change of the layout.
