@@ -13,13 +13,12 @@ use super::{index_of, state};
 use crate::cluster::Cluster;
 use crate::host::map::SimMap;
 use crate::report::situations::Situation;
+use crate::script::Script;
 use crate::script::dice::pick;
-use crate::script::{Api, Script};
 use crate::workloads::MS;
 use crate::workloads::clocks::FAR;
 use crate::workloads::clocks::are_misleading;
 use crate::workloads::http::Request;
-use crate::workloads::rng_of;
 use crate::workloads::setup::{self, layout};
 use std::time::Duration;
 use synod_api::groups::{ChangeRange, RangeAction};
@@ -45,7 +44,6 @@ pub(super) struct Operator {
     /// False if the cluster begins and ends with one group.
     pub(super) is_always_divided: bool,
     has_crashes: bool,
-    has_silences: bool,
     has_data: bool,
     /// True to drop keyspaces, false to take backups. The two exclude each other.
     pub(super) has_drops: bool,
@@ -70,7 +68,6 @@ impl Operator {
             has_data: false,
             is_always_divided: is_always_divided(script),
             has_crashes: script.has_crashes(),
-            has_silences: rng_of(script, Api::Ranges, 5).chance(1, 4),
             has_drops: rng.chance(1, 3),
             seen: (0..script.groups).map(|_| Seen::default()).collect(),
         }
@@ -207,7 +204,7 @@ impl Ranges {
             && self.phase == Phase::Load
             && !steps.is_empty();
         // Random faults rarely delay a transaction just when its range is frozen.
-        if may_crash && self.operator.has_silences && steps.contains(&CRASH_FROZEN) && self.rng.chance(1, 3) {
+        if may_crash && steps.contains(&CRASH_FROZEN) && self.rng.chance(1, 3) {
             set_muted(cluster, true);
             return self.alarms.set(cluster, SILENCE, Alarm::Unmute);
         }
