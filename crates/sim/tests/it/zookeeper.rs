@@ -2,7 +2,7 @@
 
 use crate::effort::{either, protocol_of, reach, seeds};
 use crate::swarm::{situations_of, with_api};
-use synod_sim::{Api, Script, Span};
+use synod_sim::{Api, NoTrace, Script, Span, Swarm, service_swarm};
 
 #[test]
 fn zookeeper_keeps_its_order_watches_and_sessions_with_each_protocol() {
@@ -34,4 +34,12 @@ fn users_run_beside_every_api() {
         "saga done",
     ];
     reach(1..2, &expected, |seed| Script { seed, ..script.clone() });
+}
+
+#[test]
+fn clocks_that_use_up_the_whole_timeout_leave_no_promise_about_a_session() {
+    let swarm = Swarm { protocol: "raft".to_owned(), nodes: 5, until: Span::secs(10), only: None };
+    let script = service_swarm(208_231_355, &swarm, &[]).script;
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    assert!(outcome.passed(), "{outcome}");
 }

@@ -29,7 +29,7 @@ pub(super) struct Client {
     /// The session, and the zxid of the last reply.
     handshake: ConnectRequest,
     /// Time for which the session must last after a request that is answered.
-    trust: u64,
+    trust: i64,
     watches: Watches,
     connection: Option<Connection>,
     /// Member of the last successful handshake.
@@ -233,7 +233,7 @@ impl Client {
         response: ConnectResponse,
     ) -> Checked {
         let old = self.handshake.session;
-        let until = connection.opened_at + self.trust;
+        let until = connection.opened_at.saturating_add_signed(self.trust);
         if response.timeout_ms == 0 {
             run.reach(SESSION_REFUSED);
             self.forget_session();
@@ -297,7 +297,7 @@ impl Client {
             return Ok(());
         }
         (connection.answered, self.served_at) = (Some(request), run.now);
-        ledger.trust(self.handshake.session, sent_at + self.trust)
+        ledger.trust(self.handshake.session, sent_at.saturating_add_signed(self.trust))
     }
 }
 
@@ -343,14 +343,16 @@ fn has_changed(written: &Written) -> bool {
 }
 
 /// Returns two thirds of a timeout, as ZooKeeper's clients assume. Fast clocks shorten the whole, and slow
-/// ones lengthen the third that is the members' margin.
-fn trust(script: &Script, timeout: u64) -> u64 {
+/// ones lengthen the third that is the members' margin. If that leaves less than nothing, a member may respond
+/// although the session has just expired.
+fn trust(script: &Script, timeout: u64) -> i64 {
     const NORMAL: u64 = 1_000_000;
     let rates = script.actions.iter().filter_map(|timed| match timed.action {
         Action::Clock(_, ClockFault::Rate(rate)) => Some(rate.0),
         _ => None,
     });
-    guaranteed(script, timeout).saturating_sub(timeout / 3 / rates.fold(NORMAL, u64::min) * NORMAL)
+    let margin = timeout / 3 / rates.fold(NORMAL, u64::min) * NORMAL;
+    guaranteed(script, timeout) as i64 - margin as i64
 }
 
 fn malformed(why: Malformed) -> (&'static str, String) {
