@@ -36,7 +36,7 @@ fn write_unreachable(f: &mut Formatter<'_>, tried: &[(String, String)]) -> Resul
     tried.iter().try_for_each(|(endpoint, why)| write!(f, "\n  {endpoint}: {why}"))?;
     write!(
         f,
-        "\nIf the cluster is running, `synod status` shows its problems. Otherwise `synod` starts a demo. Set \
-         --endpoints or SYNOD_ENDPOINTS for another cluster."
+        "\nIf the cluster is running, `synod status` shows its problems. Otherwise `synod` starts a demo. \
+         Set --endpoints or SYNOD_ENDPOINTS for another cluster."
     )
 }

@@ -343,8 +343,8 @@ fn has_changed(written: &Written) -> bool {
 }
 
 /// Returns two thirds of a timeout, as ZooKeeper's clients assume. Fast clocks shorten the whole, and slow
-/// ones lengthen the third that is the members' margin. If that leaves less than nothing, a member may respond
-/// although the session has just expired.
+/// ones lengthen the third that is the members' margin. If that leaves less than nothing, a member may
+/// respond although the session has just expired.
 fn trust(script: &Script, timeout: u64) -> i64 {
     const NORMAL: u64 = 1_000_000;
     let rates = script.actions.iter().filter_map(|timed| match timed.action {
