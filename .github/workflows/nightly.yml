@@ -34,8 +34,6 @@ jobs:
         with: { cache-on-failure: true }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
-      - uses: taiki-e/install-action@v2
-        with: { tool: cargo-deny }
       - run: .ci/tools --nightly
       - name: Run every fourth part
         shell: bash
