@@ -6,7 +6,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use synod_api::keyspaces::{Condition, CreateKeyspace, Write};
 use synod_api::transactions::TransactionList;
-use synod_keyspaces::{Keyspaces, Layout, Model};
+use synod_keyspaces::{GroupId, GroupState, Keyspaces, Layout, Model};
 use synod_protocols::saga::{Saga, SagaId};
 use synod_service::Machine;
 use synod_service::member::TaskId;
@@ -97,9 +97,8 @@ impl OpenWork {
                 .and_then(|it| it.keyspaces().saga_below(SagaId(u64::MAX), true).ok()?);
             match saga {
                 Some(saga) => Some(format!("the saga {saga} of group {} is open", group + 1)),
-                None => {
-                    (!idle.contains(&group)).then(|| format!("group {} has open transactions", group + 1))
-                }
+                None if idle.contains(&group) || was_removed_while_waiting(cluster, group) => None,
+                None => Some(format!("group {} has open transactions", group + 1)),
             }
         })
     }
@@ -110,4 +109,13 @@ impl OpenWork {
         let is_removed = answer.code() == Some("other-group");
         self.idle.extend(self.asked.remove(&call).filter(|_| is_empty || is_removed));
     }
+}
+
+/// True if a group was added and removed again before it received a layout that contains it. Nobody sends it
+/// one afterwards, so it refuses all clients forever, and has never had a transaction.
+fn was_removed_while_waiting(cluster: &Cluster<'_>, group: u8) -> bool {
+    let entry = layout(cluster).and_then(|layout| layout.group(GroupId(u64::from(group) + 1)));
+    let membership = cluster.state_of(group).and_then(|state| state.keyspaces().membership());
+    entry.is_some_and(|it| it.state == GroupState::Removed)
+        && membership.is_some_and(|it| it.own == GroupId(0))
 }

@@ -77,6 +77,11 @@ fn a_group_that_is_removed_while_its_clocks_are_disputed_keeps_its_leader() {
 }
 
 #[test]
+fn a_group_may_be_removed_before_it_learns_that_it_was_added() {
+    passes(&include_str!("removed_while_waiting.synod").parse().expect("a script"));
+}
+
+#[test]
 #[ignore = "a long campaign"]
 fn no_outage_of_any_group_harms_the_others() {
     let seeds = std::env::var("SYNOD_SEEDS").map_or(160, |text| text.parse().expect("a number"));
