@@ -50,6 +50,12 @@ pub(super) fn combine<'a>(
     others: impl Iterator<Item = &'a Finding>,
 ) -> Diagnosis {
     let mut findings = Vec::from_iter(own.findings.iter().chain(others).cloned());
+    // The other remedies would bring the old group back, and its majority could then accept writes.
+    let is_fenced = |finding: &Finding| finding.code == MEMBER_FENCED.code;
+    if own.findings.iter().any(is_fenced) {
+        findings.retain(is_fenced);
+    }
+
     findings.sort_by_cached_key(|it| {
         let position = ALL.iter().position(|kind| kind.code == it.code);
         (it.severity, position, it.code.clone(), it.group, it.member.clone())
@@ -203,6 +209,13 @@ mod tests {
         let hung = Report { cannot_vote: true, ..waiting.clone() };
         assert_eq!(diagnose([Some(&waiting), Some(&waiting), Some(&hung)]), "critical no-leader");
         assert_eq!(diagnose([Some(&waiting), Some(&hung), Some(&hung)]), "critical no-quorum");
+    }
+
+    #[test]
+    fn a_fenced_member_does_not_advise_to_start_its_peers() {
+        let findings = vec![MEMBER_FENCED.finding(GroupId::FIRST, "n1", "")];
+        let fenced = Report { findings, lacks_leader: true, ..Report::default() };
+        assert_eq!(diagnose([Some(&fenced), None, None]), "critical member-fenced n1");
     }
 
     #[test]
