@@ -2,7 +2,7 @@
 
 use super::node::REQUEST_ELECTIONS;
 use crate::script::dice::{Purpose, dice, pick};
-use crate::script::{Api, Script, WallClocks};
+use crate::script::{Api, Delay, Script, WallClocks};
 use std::time::Duration;
 use synod_consul::{Agent, Role};
 use synod_keyspaces::Retention;
@@ -16,6 +16,8 @@ pub(crate) const GROUP_SECRET: &str = "the secret of all simulated groups";
 /// Versions expire within a run. Outcomes do not, because clients rely on their keys.
 pub(crate) const RETENTION: Retention =
     Retention { versions: Duration::from_millis(500), outcomes: Duration::from_secs(3_600) };
+/// Work that the window of proposals counts for a small command.
+const COMMAND_WORK: Duration = Duration::from_micros(5);
 
 /// Returns the address at which a machine serves clients.
 pub(crate) fn address(index: u8) -> String {
@@ -49,6 +51,9 @@ pub(super) fn member_config(script: &Script, index: u8, cluster: ClusterId, id: 
     config.groups = groups_config(script, group);
     config.maintenance.disk = super::space::limits(script);
     config.maintenance.sweeps = config.maintenance.disk.is_some();
+    if script.protocol == "multi-paxos" {
+        config.sharing.window_work = config.sharing.window_work.min(multi_paxos_window(script));
+    }
     if group > 0 {
         return config;
     }
@@ -62,13 +67,24 @@ pub(super) fn member_config(script: &Script, index: u8, cluster: ClusterId, id: 
     if script.apis.contains(&Api::Greedy) {
         // About 20 polls in a run, and 16 commands in the window.
         config.sharing.run_work = Duration::from_micros(40);
-        config.sharing.window_work = Duration::from_micros(80);
+        config.sharing.window_work = COMMAND_WORK * 16;
     }
     if script.apis.contains(&Api::Consul) {
         config.consul = consul_config(id, election);
         config.consul.part_records = config.etcd.part_entries as u64 / 2;
     }
     config
+}
+
+/// Returns a window of proposals that Multi-Paxos can commit within an election timeout.
+///
+/// It commits at most α entries per sync, and a script's α is far smaller than the server's. On a slow disk,
+/// the server's window would therefore let a backlog of many seconds into the log.
+fn multi_paxos_window(script: &Script) -> Duration {
+    let (Delay::Fixed(sync) | Delay::Uniform(_, sync) | Delay::LogNormal { median: sync, .. }) = script.disk;
+    let syncs = script.election.0.div_ceil(sync.0.max(1));
+    let commands = syncs.saturating_mul(script.limits.alpha.into());
+    COMMAND_WORK * u32::try_from(commands).unwrap_or(u32::MAX)
 }
 
 fn groups_config(script: &Script, group: u8) -> groups::Config {

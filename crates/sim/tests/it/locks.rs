@@ -46,3 +46,10 @@ fn a_swarm_with_slow_disks_has_the_bandwidth_for_the_clients_of_an_api() {
         assert!(outcome.passed(), "{outcome}\nreplay this script with `synod sim`:\n{script}");
     }
 }
+
+#[test]
+fn the_backlog_of_an_outage_does_not_delay_the_recovery_of_multi_paxos_on_slow_disks() {
+    let script = include_str!("backlog_on_slow_disks.synod").parse().expect("a script");
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    assert!(outcome.passed(), "{outcome}");
+}
