@@ -9,6 +9,7 @@ use synod_keyspaces::Retention;
 use synod_protocols::NodeId;
 use synod_replica::ClusterId;
 use synod_service::member::groups::GroupSecret;
+use synod_service::member::sharing::COMMAND_WORK;
 use synod_service::member::{Config, consul, groups, maintenance};
 
 /// The secret with which all groups join.
@@ -16,8 +17,6 @@ pub(crate) const GROUP_SECRET: &str = "the secret of all simulated groups";
 /// Versions expire within a run. Outcomes do not, because clients rely on their keys.
 pub(crate) const RETENTION: Retention =
     Retention { versions: Duration::from_millis(500), outcomes: Duration::from_secs(3_600) };
-/// Work that the window of proposals counts for a small command.
-const COMMAND_WORK: Duration = Duration::from_micros(5);
 
 /// Returns the address at which a machine serves clients.
 pub(crate) fn address(index: u8) -> String {

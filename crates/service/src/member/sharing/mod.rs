@@ -19,6 +19,7 @@ mod window;
 pub use account::{Account, Client, Share};
 pub use memory::{Pool, Usage};
 pub use queue::FairQueue;
+pub use window::COMMAND_WORK;
 
 pub(super) use queue::QUANTUM;
 pub(super) use waiting::{CHECK_INTERVAL, Place, RoomWaiters};

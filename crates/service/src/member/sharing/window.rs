@@ -17,7 +17,7 @@ use synod_protocols::log::Ticket;
 use synod_replica::Request;
 
 /// Estimated work of replicating and applying an empty command.
-const COMMAND_WORK: Duration = Duration::from_micros(5);
+pub const COMMAND_WORK: Duration = Duration::from_micros(5);
 /// Number of times that a member sends or writes the bytes of a command.
 const COPIES: u32 = 4;
 
