@@ -211,6 +211,13 @@ fn the_writes_of_forty_clients_that_gave_up_are_put_in_order() {
     assert_decided(Run { versions: false, ..PROBE }, 20);
 }
 
+/// Five writes can create a key, and only the last gap shows that one of them had to come first.
+#[test]
+fn restarts_try_each_candidate_first() {
+    let verdict = verdict(&history(Run { seed: 208_230_973, ..PROBE }));
+    assert!(verdict.is_yes(), "{verdict}");
+}
+
 #[test]
 fn later_pauses_may_use_the_writes_that_earlier_ones_left() {
     assert_decided(Run { pauses: 10, impatient: 90, ..PROBE }, 2);

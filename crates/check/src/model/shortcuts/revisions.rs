@@ -14,12 +14,11 @@
 //! another order (Gomes, Selman and Kautz 1998). After too many steps, the general search takes over.
 
 use std::collections::HashMap;
-use std::hash::Hasher;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use super::gaps::{Gaps, Optional};
 use super::sort_by_time;
 use crate::model::{Effect, Entry, Etcd, EtcdAnswer, EtcdOp, EtcdState, Held, NEVER, Shortcut};
-use rustc_hash::FxHasher;
 
 /// Maximum number of steps, in the unit of [`Gaps::cost`]. The first success at a revision is not counted.
 const STEPS_MAX: u64 = 1 << 26;
@@ -398,11 +397,10 @@ impl<'a> Walk<'a> {
         };
         let mut candidates: Vec<u32> = (0..self.optional.len() as u32).filter(may).collect();
         if self.effort.round > 0 {
-            sort_by_time(&mut candidates, |write| {
-                let mut hasher = FxHasher::default();
-                [write as usize, self.effort.round, 0].into_iter().for_each(|word| hasher.write_usize(word));
-                hasher.finish()
-            });
+            // A linear hash such as FxHash would only rotate one order, and some candidates would hardly ever
+            // come before their neighbours.
+            let hasher = BuildHasherDefault::<DefaultHasher>::default();
+            candidates.sort_by_cached_key(|write| hasher.hash_one((write, self.effort.round)));
         }
         Level { gap: Some(gap), candidates, next: 0, before: Vec::new() }
     }
