@@ -14,6 +14,7 @@ use super::{Server, create, java, login, ok};
 use crate::support::TIMEOUT;
 use bytes::Bytes;
 use std::collections::HashMap;
+use std::io;
 use synod_cli::runtime::block_on;
 use synod_cli::zookeeper::{Reply, Session};
 use synod_protocols::Rng;
@@ -42,7 +43,8 @@ fn synod_answers_random_calls_like_zookeeper() {
     for seed in first..first + count {
         let mut calls = Calls { rng: Rng::new(seed), root: format!("/{seed}"), is_old };
         let steps: Vec<Step> = (0..STEPS).map(|_| calls.step()).collect();
-        let [expected, found] = [&real, &synod].map(|server| block_on(play(server, &calls.root, &steps)));
+        let expected = block_on(play(&real, &calls.root, &steps, Pipelining::UntilSetAcl));
+        let found = block_on(play(&synod, &calls.root, &steps, Pipelining::Whole));
         if let Some(at) = (0..STEPS).find(|at| expected[*at] != found[*at]) {
             steps
                 .iter()
@@ -76,8 +78,34 @@ enum Step {
     Close(usize),
 }
 
+/// The requests of a pipeline that are sent together.
+#[derive(Clone, Copy)]
+enum Pipelining {
+    Whole,
+    /// Waits for the reply to each `setACL`. ZooKeeper 3.8.0 checks later writes against the old ACL until
+    /// the new one is committed, so its replies would depend on timing.
+    UntilSetAcl,
+}
+
+impl Pipelining {
+    async fn send(self, session: &mut Session, requests: &[Request]) -> io::Result<Vec<Reply>> {
+        let is_last =
+            |request: &Request| matches!((self, request), (Pipelining::UntilSetAcl, Request::SetAcl { .. }));
+        let mut replies = Vec::new();
+        for part in requests.split_inclusive(is_last) {
+            replies.extend(session.pipeline(part).await?);
+        }
+        Ok(replies)
+    }
+}
+
 /// Returns the replies of each step, and the events of all clients.
-async fn play(server: &Server, root: &str, steps: &[Step]) -> Vec<(Vec<Reply>, Vec<(usize, Event)>)> {
+async fn play(
+    server: &Server,
+    root: &str,
+    steps: &[Step],
+    pipelining: Pipelining,
+) -> Vec<(Vec<Reply>, Vec<(usize, Event)>)> {
     let mut sessions = Vec::new();
     let mut numbers = Numbers::default();
     let mut results = Vec::new();
@@ -89,7 +117,7 @@ async fn play(server: &Server, root: &str, steps: &[Step]) -> Vec<(Vec<Reply>, V
     for step in steps {
         zxids.extend(sessions.iter().map(Session::zxid).max());
         let replies = match step {
-            Step::Pipeline(client, requests) => sessions[*client].pipeline(requests).await,
+            Step::Pipeline(client, requests) => pipelining.send(&mut sessions[*client], requests).await,
             Step::Reconnect(client, watches, age) => {
                 let moved = Session::connect(&server.address, TIMEOUT, &sessions[*client].handshake()).await;
                 sessions[*client] = moved.expect("a reply").expect("the session continues");
