@@ -271,6 +271,14 @@ impl Keyspaces {
         Ok(self.head(ProcessId::Keyspace(space))?.resolution)
     }
 
+    /// True if a keyspace is in doubt, or a participant of one of its commits has not acknowledged it yet.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn is_in_transaction(&self, space: KeyspaceId) -> Result<bool, ModelError> {
+        Ok(self.resolution(space)? == Resolution::InDoubt || self.is_in_open_commit(space)?)
+    }
+
     /// Processes that the leader must run even without new requests, each with its current incarnation.
     ///
     /// These are keyspaces with open transactions, and coordinators and orchestrators that ever ran.

@@ -374,7 +374,7 @@ impl Keyspaces {
             if let Some(refusal) = self.prepare_drop(space.clone(), *force)? {
                 return Ok(Err(refusal));
             }
-            if self.resolution(id)? == Resolution::InDoubt || self.is_in_open_commit(id)? {
+            if self.is_in_transaction(id)? {
                 return Ok(Err(Refusal::InTransaction(name.clone())));
             }
             if !force && !self.values(id, b"", b"", 1)?.is_empty() {

@@ -163,7 +163,8 @@ fn a_retry_gets_the_first_outcome_whatever_has_happened_to_its_keyspaces() {
     let first = &endpoints[0];
     let replace = |name: &str, model: &str| {
         let path = format!("/v1/keyspaces/{name}");
-        send(first, "DELETE", &format!("{path}?force=true"), &Value::Null);
+        let dropped = send(first, "DELETE", &format!("{path}?force=true"), &Value::Null);
+        assert!([200, 404].contains(&dropped.status), "{dropped:?}");
         succeed(first, "PUT", &path, &json!({"model": model}));
     };
     let work = json!([{"put": {"key": "z", "value": "paid"}}]);

@@ -337,6 +337,25 @@ fn a_restarted_coordinator_aborts_undecided_transactions() {
 }
 
 #[test]
+fn a_keyspace_or_participant_can_be_removed_right_after_a_commit() {
+    let (_one, here) = named("here", 1);
+    let (_other, there) = named("there", 1);
+    banks(&here[0], &there, &urls(&there));
+    let commit_and_remove = |path: &str| {
+        assert_eq!(run(&here[0], &payment(1)).json()["decision"], "commit");
+        let removed = surely(&here[0], "DELETE", path, &Value::Null);
+        assert_eq!(removed.status, 200, "{removed:?}");
+    };
+
+    for _ in 0..5 {
+        commit_and_remove("/v1/keyspaces/bank1?force=true");
+        bank(&here[0], "bank1", &["x"]);
+        commit_and_remove("/v1/participants/far");
+        assert_eq!(register(&here[0], "far", &urls(&there), "bank2").status, 201);
+    }
+}
+
+#[test]
 fn a_deleted_keyspace_acknowledges_a_repeated_commit() {
     let (_other, there) = named("there", 1);
     bank(&there[0], "bank2", &["y"]);

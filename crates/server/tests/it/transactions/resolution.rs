@@ -140,6 +140,16 @@ fn a_transaction_in_doubt_is_listed_and_resolved_manually() {
 }
 
 #[test]
+fn a_keyspace_in_doubt_is_not_deleted() {
+    let (_cluster, there) = named("there", 1);
+    bank(&there[0], "bank2", &["y"]);
+    let orders = Orders { coordinator: GONE, participant: NodeId(7), reply: NOBODY.into() };
+    orders.post(&there[0], prepare(GONE, 1, 1));
+    let refused = surely(&there[0], "DELETE", "/v1/keyspaces/bank2?force=true", &Value::Null);
+    assert_eq!(refused.code(), "keyspace-in-transaction", "{refused:?}");
+}
+
+#[test]
 fn heuristic_damage_is_detected_after_a_restart() {
     let (mut one, here) = named("here", 1);
     let (mut other, there) = named("there", 1);

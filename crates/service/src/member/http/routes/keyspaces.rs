@@ -6,10 +6,11 @@ use synod_api::keyspaces::{self as api, CreateKeyspace, KeyspaceList};
 use synod_keyspaces::{Command, Done, Keyspace, Limit, Model, NAME_BYTES_MAX, Refusal, Secret};
 use synod_protocols::{NodeId, Time};
 
-/// Time in which all groups must close a keyspace, or send more of its receipts. Otherwise it is not dropped.
-const CLOSE_WAIT: Duration = Duration::from_secs(3);
-/// Interval at which a drop checks if they have.
-const CLOSE_POLL: Duration = Duration::from_millis(10);
+/// Time that a removal waits for transactions to end, and for all groups to close a keyspace or to send more
+/// of its receipts.
+pub(super) const REMOVAL_WAIT: Duration = Duration::from_secs(3);
+/// Interval at which it checks if they have.
+pub(super) const REMOVAL_POLL: Duration = Duration::from_millis(10);
 
 pub(super) const KEYSPACE: Parameter = Parameter::path("keyspace", "Name of the keyspace.", "feed");
 pub(super) const FORCE: Parameter = Parameter::query("force", "Deletes the keyspace with all of its keys.")
@@ -73,7 +74,7 @@ routes!(
     fn delete(cx: &mut Context<'_, '_>) -> Handled<api::Keyspace> {
         let force = is_forced(cx)?;
         let space = find(cx, &cx.segment(&KEYSPACE))?;
-        let deadline = cx.now + CLOSE_WAIT;
+        let deadline = cx.now + REMOVAL_WAIT;
         if force || space.model.is_on_log() {
             return drop_keyspace(cx, space, force, deadline);
         }
@@ -129,6 +130,9 @@ pub(super) fn change_registry(cx: &mut Context<'_, '_>, command: &Command) -> Ha
 }
 
 /// Drops a keyspace. With several groups, the first command only begins to close it.
+///
+/// A client learns of a commit before the participants acknowledge it, so even a transaction that has
+/// returned can delay the drop.
 fn drop_keyspace(
     cx: &mut Context<'_, '_>,
     space: Keyspace,
@@ -142,7 +146,9 @@ fn drop_keyspace(
         loop {
             if let Some(pending) = &mut proposal {
                 match ready!(pending.poll(cx))? {
-                    Err(Refusal::Closing(..)) if cx.now < deadline => proposal = None,
+                    Err(Refusal::Closing(..) | Refusal::InTransaction(_)) if cx.now < deadline => {
+                        proposal = None;
+                    }
                     result => return Poll::Ready(Ok(describe_changed(result?))),
                 }
             }
@@ -150,10 +156,11 @@ fn drop_keyspace(
             let state = cx.state().keyspaces();
             let before = std::mem::replace(&mut collection, state.transfer().collection.clone());
             if before.is_some() && before != collection {
-                deadline = cx.now + CLOSE_WAIT;
+                deadline = cx.now + REMOVAL_WAIT;
             }
-            if state.must_delay_drop(space.id, force) && cx.now < deadline {
-                return cx.poll_again_after(CLOSE_POLL);
+            let must_wait = state.must_delay_drop(space.id, force) || state.is_in_transaction(space.id)?;
+            if must_wait && cx.now < deadline {
+                return cx.poll_again_after(REMOVAL_POLL);
             }
             proposal = Some(change_registry(cx, &command)?);
         }

@@ -1,6 +1,6 @@
 //! Registration of external participants.
 
-use super::keyspaces::{self, change_registry, is_forced, require_room};
+use super::keyspaces::{self, REMOVAL_POLL, REMOVAL_WAIT, change_registry, is_forced, require_room};
 use super::prelude::*;
 use super::transactions::listing;
 use crate::member::transactions::{ParticipantQuery, QueryResult, REPLY_SCHEME, registration};
@@ -167,8 +167,11 @@ fn unfinished_work(
     external: ExternalParticipant,
     force: bool,
 ) -> Handled<Option<String>> {
-    let name = external.name.clone();
-    listing(cx)?.then(move |cx, listing| {
+    let (id, name) = (external.id, external.name.clone());
+    // The client's own last commit may still wait for its acknowledgements.
+    let has_no_commit = move |cx: &Context<'_, '_>| Ok(!cx.state().keyspaces().is_in_transaction(id)?);
+    let commits = Wait::until(cx.now + REMOVAL_WAIT, REMOVAL_POLL, has_no_commit);
+    commits.then(|cx, ()| listing(cx))?.then(move |cx, listing| {
         if let Some(open) =
             listing.transactions.iter().find(|it| it.is_open() && it.participants.contains(&name))
         {
