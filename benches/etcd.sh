@@ -21,6 +21,7 @@ watchers=(--for 5s)
 # With 100,000 leases, etcd 3.5.30 on two cores times out while they are revoked.
 leases=(--leases 20000 --for 20s)
 objects=(--keys 100000)
+large=(--keys 1000 --clients 64)
 load_seconds=600
 row_seconds=60
 pause_seconds=20
@@ -30,6 +31,8 @@ if [ "${1:-}" = --quick ]; then
   watchers=(--watchers 20 --clients 4 --for 200ms --warmup 0s)
   leases=(--leases 20 --ttl 5s --for 200ms --warmup 0s)
   objects=(--keys 1200 --clients 4 --for 200ms)
+  # With 64 clients, etcd may finish no large put in a second.
+  large=(--keys 1000 --clients 2)
   load_seconds=1
   row_seconds=3
   pause_seconds=0
@@ -118,8 +121,8 @@ measure_small_values() { # title
 }
 
 measure_large_values() { # title
-  measure_puts "$1" $((row_seconds / 3)) --clients 64 --outstanding 4 --value-size 100000 --keys 1000
-  measure_puts "$1" $((row_seconds / 3)) --clients 64 --value-size 1400000 --keys 1000
+  measure_puts "$1" $((row_seconds / 3)) "${large[@]}" --outstanding 4 --value-size 100000
+  measure_puts "$1" $((row_seconds / 3)) "${large[@]}" --value-size 1400000
   synod status
 }
 
