@@ -6,11 +6,11 @@ demo:
 
 # The static web site, in target/site.
 site:
-    bash crates/site/build.sh
+    bash crates/page/site/build.sh
 
 # The manual alone, in target/site/manual.
 manual:
-    python3 crates/site/manual/build.py
+    python3 crates/page/site/manual/build.py
 
 # The test command.
 test:

@@ -26,7 +26,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
-      - run: bash crates/site/build.sh
+      - run: bash crates/page/site/build.sh
       - uses: actions/upload-pages-artifact@v4
         with:
           path: target/site

@@ -132,7 +132,7 @@ fn the_members_of_a_demo_inherit_no_tls_options() {
 
 #[test]
 fn the_reference_is_up_to_date() {
-    crate::reference::assert_up_to_date("configuration.md", "crates/server/src/config", &reference());
+    crate::reference::assert_up_to_date("configuration.md", "crates/host/server/src/config", &reference());
 }
 
 fn reference() -> String {

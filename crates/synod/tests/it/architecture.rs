@@ -321,7 +321,7 @@ fn pure_crates_see_no_clock_socket_file_thread_or_unordered_map() {
 
 /// Visits the code of the server's files, with their paths below `src`.
 fn server_sources(mut visit: impl FnMut(&str, &str)) {
-    let folder = root().join("crates/server/src");
+    let folder = root().join("crates/host/server/src");
     sources(&folder, &mut |path, source| {
         let path = path.strip_prefix(&folder).expect("it is in there").to_string_lossy();
         visit(&path, &shipped(source).map(|(_, line)| line).collect::<Vec<_>>().join("\n"));
@@ -374,13 +374,14 @@ fn every_task_of_the_server_is_supervised() {
 
 #[test]
 fn protocols_do_not_link_the_standard_library() {
-    let source = std::fs::read_to_string(root().join("crates/protocols/src/lib.rs")).expect("lib.rs");
-    assert!(source.contains("#![no_std]"), "crates/protocols must be no_std");
+    let source =
+        std::fs::read_to_string(root().join("crates/consensus/protocols/src/lib.rs")).expect("lib.rs");
+    assert!(source.contains("#![no_std]"), "crates/consensus/protocols must be no_std");
 }
 
 #[test]
 fn protocols_do_not_import_each_other() {
-    let folder = root().join("crates/protocols/src");
+    let folder = root().join("crates/consensus/protocols/src");
     let protocols: Vec<String> = std::fs::read_dir(&folder)
         .expect("protocols")
         .filter_map(|entry| {
@@ -413,7 +414,11 @@ fn only_one_crate_reports_skipped_tests() {
     sources(&root, &mut |path, source| {
         let mut names = source.split(|character: char| !character.is_ascii_alphabetic() && character != '_');
         let is_own = names.any(|name| words.iter().any(|word| word == name));
-        assert!(!is_own || path.starts_with(root.join("crates/skip")), "{}: use synod_skip", path.display());
+        assert!(
+            !is_own || path.starts_with(root.join("crates/dev/skip")),
+            "{}: use synod_skip",
+            path.display()
+        );
     });
 }
 

@@ -25,7 +25,7 @@ use How::{Not, With};
 /// Commands that are not simply run and successful, by their beginning. The longest one counts.
 const SPECIAL: &[(&str, How)] = &[
     ("cargo ", Not("builds; the tests and `.ci` do the same")),
-    ("bash crates/site/build.sh", Not("builds the static site; `.ci` does the same")),
+    ("bash crates/page/site/build.sh", Not("builds the static site; `.ci` does the same")),
     ("cd ", Not("builds an example, which has tests of its own")),
     ("synod demo", Not("runs until Ctrl-C; all tests with a cluster start it")),
     ("synod demo bank", Not("takes half a minute; bank.rs runs it")),
@@ -34,7 +34,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod agent", Not("runs until Ctrl-C; consul_agent.rs of the server and `.ci/nightly` run it")),
     ("synod cert", Not("creates files; `the_example_of_cert_starts_a_cluster` and tls.rs run it")),
     ("etcdctl --endpoints=$SYNOD_ENDPOINTS --cacert", Not("needs a cluster with TLS, as above")),
-    ("synod lab", Not("runs until Ctrl-C; crates/lab tests the page")),
+    ("synod lab", Not("runs until Ctrl-C; crates/page/lab tests the page")),
     ("synod lab export", With("", &[0])),
     ("synod replay", Not("needs a recording; recording.rs runs it")),
     ("synod verify n1.data", Not("needs a stopped member; verify.rs runs it")),
@@ -97,7 +97,7 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod sim matrix", With("--seeds 1 --for 1s --faults crash-leader", &[0, 1])),
     ("synod sim bank --matrix", With("--seeds 1", &[0, 1])),
     ("synod sim weak --matrix", With("--seeds 1", &[0, 1])),
-    ("synod sim bank --figures", Not("takes half a minute; crates/sim tests the figures")),
+    ("synod sim bank --figures", Not("takes half a minute; crates/simulation/sim tests the figures")),
     ("synod sim bank --protocol none", With("", &[1])),
     ("synod sim bank --protocol 3pc", With("", &[0, 1])),
     ("synod check examples/histories", With("", &[1])),
@@ -301,7 +301,7 @@ fn all() -> Vec<Found> {
     let mut paths = vec![root.join("README.md")];
     files(&root.join("docs"), &mut paths);
     files(&root.join("examples"), &mut paths);
-    paths.push(root.join("crates/lab/web/course/essay.md"));
+    paths.push(root.join("crates/page/lab/web/course/essay.md"));
     for path in paths {
         let Ok(text) = std::fs::read_to_string(&path) else { continue };
         let name = path.strip_prefix(&root).expect("below the root").display().to_string();

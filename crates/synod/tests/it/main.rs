@@ -1,9 +1,9 @@
 //! Tests of the command line; each runs the program. They share one test binary, since each binary takes a
 //! minute to build.
 
-#[path = "../../../server/tests/it/external/database.rs"]
+#[path = "../../../host/server/tests/it/external/database.rs"]
 mod database;
-#[path = "../../../bench/tests/it/etcd_process.rs"]
+#[path = "../../../testing/bench/tests/it/etcd_process.rs"]
 mod etcd_process;
 mod support;
 

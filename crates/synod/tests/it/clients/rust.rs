@@ -1,6 +1,6 @@
 //! The Rust client. With `--lossy`, the first response to every idempotency key is lost.
 
-#[path = "../../../../client/examples/tour.rs"]
+#[path = "../../../../libraries/client/examples/tour.rs"]
 #[allow(dead_code, reason = "the test replaces `main`")]
 mod tour;
 
@@ -43,9 +43,9 @@ async fn show(client: &Client) -> Result<locks::Lock> {
 
 #[tokio::test]
 async fn the_examples_of_the_readme_take_effect_once_although_responses_are_lost() -> Result<()> {
-    for block in include_str!("../../../../client/README.md").split("```").skip(1).step_by(2) {
+    for block in include_str!("../../../../libraries/client/README.md").split("```").skip(1).step_by(2) {
         let (_, example) = block.split_once('\n').expect("a language");
-        assert!(include_str!("../../../../client/examples/tour.rs").contains(example), "{example}");
+        assert!(include_str!("../../../../libraries/client/examples/tour.rs").contains(example), "{example}");
     }
     let Some(cluster) = Cluster::start(&["--lossy"]) else { return Ok(()) };
     let client = cluster.client();

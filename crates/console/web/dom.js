@@ -1,1 +1,0 @@
-../../lab/web/shell/dom.js

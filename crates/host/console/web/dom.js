@@ -1,0 +1,1 @@
+../../../page/lab/web/shell/dom.js
