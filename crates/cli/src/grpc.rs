@@ -1,6 +1,6 @@
 //! Client of etcd's v3 API: gRPC calls, tried at one endpoint after the other.
 
-pub use synod_http::grpc::{Answers, Connection, NoAnswer, Status};
+pub use synod_http_client::grpc::{Answers, Connection, NoAnswer, Status};
 
 use super::http::{authority, is_secure};
 use super::tls;
@@ -14,7 +14,7 @@ use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use synod_etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest};
 use synod_etcd::{Code, Refusal};
-use synod_http::grpc::{Limits, Requests};
+use synod_http_client::grpc::{Limits, Requests};
 use synod_tls::{Protocol, refusal};
 use tokio::time::{Instant, timeout_at};
 

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use http::header::LOCATION;
 use http::{Method, StatusCode};
 use std::io;
-use synod_http::client::{Connection, Lines, Request};
+use synod_http_client::http1::{Connection, Lines, Request};
 use synod_tls::{Client, Protocol, TlsError, dial};
 
-pub use synod_http::client::{Answer, NoAnswer};
+pub use synod_http_client::http1::{Answer, NoAnswer};
 
 /// Maximum size in bytes of an answer, or of one line of a streaming answer.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

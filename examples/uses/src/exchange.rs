@@ -4,7 +4,7 @@ use serde_json::Value;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
-use synod_http::client::{Connection, Request};
+use synod_http_client::http1::{Connection, Request};
 
 /// Maximum size of an answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;

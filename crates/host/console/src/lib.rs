@@ -2,7 +2,9 @@
 //!
 //! The page is a client of the public API, with the login of its user. So its files contain no data, and
 //! need no login. `docs/how-to/console.md` describes the views, and `docs/internals/console.md` how to add
-//! one.
+//! one. [`origin`] keeps the pages of other sites away from the same ports.
+
+pub mod origin;
 
 use axum::Router;
 use axum::extract::Path;

@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use synod_etcd::proto::etcdserverpb::{PutRequest, PutResponse};
-use synod_http::grpc::{Connection, Limits};
+use synod_http_client::grpc::{Connection, Limits};
 use synod_launcher::Process;
 use synod_server::{Config, MemberAddress, Server, local_addresses};
 use tokio::task::{JoinSet, LocalSet};

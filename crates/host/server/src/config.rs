@@ -85,7 +85,7 @@ impl Config {
         let origins = self
             .allow_origin
             .iter()
-            .filter_map(|text| synod_http::origin::parse_origin(text).err())
+            .filter_map(|text| synod_console::origin::parse_origin(text).err())
             .map(|error| error.to_string());
         problems.extend(origins.map(|why| format!("allow-origin: {why}")));
         if problems.is_empty() { Ok(()) } else { Err(problems) }

@@ -18,7 +18,7 @@ use rustls::{
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use synod_http::client::refusal;
+use synod_http_client::http1::refusal;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 

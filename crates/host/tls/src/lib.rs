@@ -39,7 +39,7 @@ pub use port::{PortTls, accept, client_port};
 pub use secret::{KeyPair, SECRET_BYTES_MIN, read_secret};
 pub use stream::Stream;
 #[cfg(feature = "client")]
-pub use synod_http::client::refusal;
+pub use synod_http_client::http1::refusal;
 pub use unsupported::explain;
 
 use rustls::CipherSuite;

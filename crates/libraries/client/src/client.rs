@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_api::error::{ErrorDetail, ErrorResponse};
 use synod_api::header;
-use synod_http::client::{Answer, NoAnswer};
+use synod_http_client::http1::{Answer, NoAnswer};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// Time after which a silent member is given up for the next one. Members time out after five seconds.
@@ -206,7 +206,7 @@ impl Client {
         };
 
         let Request { method, path, body, wait, .. } = request;
-        let sent = synod_http::client::Request { method, path, headers, body };
+        let sent = synod_http_client::http1::Request { method, path, headers, body };
         let deadline = deadline.min(after(wait.saturating_add(ATTEMPT_TIMEOUT)));
         match timeout_at(deadline, connection.ask(&sent, RESPONSE_BYTES_MAX)).await {
             Ok(Ok((answer, connection))) => {

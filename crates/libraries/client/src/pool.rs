@@ -4,7 +4,7 @@ use crate::{Config, Error, Result};
 use http::Uri;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, io};
-use synod_http::client::Connection;
+use synod_http_client::http1::Connection;
 use synod_tls::{ClientFiles, Protocol, TlsError, dial};
 
 /// Maximum number of idle connections. Additional ones are closed after their request.

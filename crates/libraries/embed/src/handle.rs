@@ -9,12 +9,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use synod_application::entry;
 use synod_protocols::NodeId;
 use synod_protocols::log::{Epoch, Index, MembershipChange, Role};
 use synod_replica::identity::{Admission, MemberRecord};
 use synod_replica::{Change, Request};
 use synod_runtime::config::check_advertised;
+use synod_state_machine::entry;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 
 /// Client of a replica. It can be cloned and sent to any thread. After the replica has stopped, all requests

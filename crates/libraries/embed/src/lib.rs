@@ -13,10 +13,6 @@ pub use error::RequestError;
 pub use handle::{Handle, Pending};
 pub use observe::{Event, Metrics, Status, Subscription, Watch};
 pub use recovery::{Recovered, recover, restore};
-pub use synod_application::{
-    Digest, EncodingError, InvalidRequestId, REQUESTS_REMEMBERED_MAX, RESPONSE_BYTES_REMEMBERED_MAX,
-    RequestId, StateMachine, Version,
-};
 pub use synod_protocols::NodeId;
 pub use synod_protocols::log::{ChangeRefusal, Epoch, Index, MemberPart, Role};
 pub use synod_runtime::Error;
@@ -24,6 +20,10 @@ pub use synod_runtime::config::Start;
 pub use synod_runtime::os::local_addresses;
 pub use synod_runtime::runtime::{MemberInfo, Stop};
 pub use synod_runtime::tls::Security;
+pub use synod_state_machine::{
+    Digest, EncodingError, InvalidRequestId, REQUESTS_REMEMBERED_MAX, RESPONSE_BYTES_REMEMBERED_MAX,
+    RequestId, StateMachine, Version,
+};
 pub use synod_storage::DirectoryError;
 
 use service::EmbeddedService;

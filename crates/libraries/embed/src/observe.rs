@@ -5,9 +5,9 @@ use bytes::Bytes;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
-use synod_application::open_entry;
 use synod_protocols::NodeId;
 use synod_protocols::log::{Epoch, Index, Role};
+use synod_state_machine::open_entry;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 

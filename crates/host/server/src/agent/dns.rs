@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use synod_consul::agent::RelayKind;
 use synod_consul::api::relayed;
-use synod_http::client::Request;
+use synod_http_client::http1::Request;
 use synod_runtime::task::spawn_connection;
 use synod_runtime::tls::Stream;
 use tokio::net::{TcpStream, UdpSocket};

@@ -13,7 +13,7 @@ use synod_consul::agent::{
     Acknowledgement, Heartbeat, HeartbeatResult, ProbeRequest, ProbeResult, Runner, Work,
 };
 use synod_consul::api::relayed;
-use synod_http::client::Request;
+use synod_http_client::http1::Request;
 use synod_protocols::Wire;
 use tokio::time::timeout;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_consul::agent::{Failure, Relay, RelayKind, Timing};
 use synod_consul::api::relayed;
-use synod_http::client::{Answer, Connection, NoAnswer, Request};
+use synod_http_client::http1::{Answer, Connection, NoAnswer, Request};
 use synod_runtime::tls::{Client, Protocol, dial};
 use synod_service::member::sharing::Pool;
 use tokio::time::{Instant, timeout};

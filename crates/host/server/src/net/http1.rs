@@ -18,7 +18,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use synod_http::origin::Policy;
+use synod_console::origin::Policy;
 use synod_runtime::tls::Stream;
 use synod_service::member::Limit;
 use synod_service::member::http::Encoded;

@@ -3,7 +3,7 @@
 use super::http1::ApiError;
 use crate::config::Config;
 use http::StatusCode;
-use synod_http::origin::{Policy, Refused, parse_origin};
+use synod_console::origin::{Policy, Refused, parse_origin};
 
 /// Creates the origin policy of a member.
 pub(crate) fn policy(config: &Config) -> Policy {

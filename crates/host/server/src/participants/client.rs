@@ -7,7 +7,7 @@ use litemap::LiteMap;
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use synod_http::client::{Answer, Connection, Request};
+use synod_http_client::http1::{Answer, Connection, Request};
 use synod_protocols::commit::one_line;
 use synod_runtime::tls::{Identity, Protocol, dial, outgoing};
 

@@ -37,7 +37,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 use synod_api::sagas::Post;
-use synod_http::client::{Answer, Request};
+use synod_http_client::http1::{Answer, Request};
 use synod_keyspaces::transactions::outputs::readable;
 use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Given, Message};

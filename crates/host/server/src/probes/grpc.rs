@@ -4,7 +4,7 @@ use super::{Attempt, Prober};
 use synod_consul::{Status, TlsProbe};
 use synod_etcd::proto::health::health_check_response::ServingStatus;
 use synod_etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
-use synod_http::grpc::{Connection, Limits};
+use synod_http_client::grpc::{Connection, Limits};
 use synod_runtime::tls::Protocol;
 
 /// A valid response has two bytes. One beyond these limits makes the check critical.

@@ -3,7 +3,7 @@
 use super::{Attempt, Prober};
 use http::{StatusCode, Uri};
 use synod_consul::{HttpProbe, Status};
-use synod_http::client::{Answer, Connection, Request};
+use synod_http_client::http1::{Answer, Connection, Request};
 use synod_runtime::tls::Protocol;
 
 /// Maximum number of redirects. With more, the check is critical.

@@ -96,7 +96,7 @@ fn transactions_with_a_false_token_are_not_kept_decoded() {
         ..Default::default()
     };
     let read = Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() });
-    let body = synod_http::grpc::frame(&txn(Request::RequestTxn(txn(Request::RequestTxn(txn(read))))));
+    let body = synod_http_client::grpc::frame(&txn(Request::RequestTxn(txn(Request::RequestTxn(txn(read))))));
     let decoded_bytes = CALLS * 40 * 40 * 40 * size_of::<pb::RequestOp>();
     let call = || async {
         let stream = tokio::net::TcpStream::connect(&endpoint).await.expect("the member listens");

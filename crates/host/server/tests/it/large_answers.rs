@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use prost::Message;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb as pb;
-use synod_http::grpc::{Connection, Limits};
+use synod_http_client::grpc::{Connection, Limits};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";

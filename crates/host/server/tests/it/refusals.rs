@@ -379,7 +379,7 @@ fn a_call_that_arrives_during_a_stop_keeps_no_file_open() {
             // The end of the watch shows that the stop has begun. The connection may close at any time now.
             let _ = watch.trailers().await;
             let request = pb::PutRequest { key: "late".into(), ..Default::default() };
-            let _ = put.send_data(synod_http::grpc::frame(&request), true);
+            let _ = put.send_data(synod_http_client::grpc::frame(&request), true);
             let _ = response.await;
         });
     });

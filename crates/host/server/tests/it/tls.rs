@@ -9,7 +9,7 @@ use rcgen::date_time_ymd;
 use std::path::PathBuf;
 use synod_etcd::proto::authpb::UserAddOptions;
 use synod_etcd::proto::etcdserverpb as pb;
-use synod_http::client::{Connection, Request};
+use synod_http_client::http1::{Connection, Request};
 use synod_server::tls::{Client, ClientFiles, Protocol, Security, dial};
 use synod_server::{Config, Error, Server};
 

@@ -4,8 +4,8 @@ use super::*;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::sync::mpsc;
 use std::thread;
-use synod_application::entry;
 use synod_replica::StateMachine as _;
+use synod_state_machine::entry;
 
 /// Stands for the ticket of a snapshot that has failed.
 const FAILED: Ticket = Ticket(0);

@@ -9,7 +9,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Method};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
-use synod_http::client::{Connection, NoAnswer, Request};
+use synod_http_client::http1::{Connection, NoAnswer, Request};
 use tokio::net::TcpStream;
 
 /// Maximum size of a request, of a response, and of one line of a stream, in bytes.

@@ -4,7 +4,7 @@ use axum::http::Method;
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
-use synod_http::client::{Connection, Request};
+use synod_http_client::http1::{Connection, Request};
 use synod_lab::Lab;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

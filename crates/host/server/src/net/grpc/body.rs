@@ -11,7 +11,7 @@ use std::mem;
 use std::task::{Context, Poll};
 use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
 use synod_etcd::{Code, Refusal};
-use synod_http::grpc::PREFIX_BYTES;
+use synod_http_client::grpc::PREFIX_BYTES;
 use synod_protocols::Time;
 use synod_runtime::os::clock;
 use synod_service::member::Limit;

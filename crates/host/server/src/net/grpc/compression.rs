@@ -10,7 +10,7 @@ use http::HeaderMap;
 use std::io::{self, Write};
 use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
 use synod_etcd::{Code, Limit, Refusal};
-use synod_http::grpc::PREFIX_BYTES;
+use synod_http_client::grpc::PREFIX_BYTES;
 use tokio::task::yield_now;
 
 /// Maximum size of the input for one part of a decompression, in bytes. The library bounds its output.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use synod_etcd::service::Response;
 use synod_etcd::{Code, Refusal};
-use synod_http::grpc::{PREFIX_BYTES, frame, frame_with, prefix};
+use synod_http_client::grpc::{PREFIX_BYTES, frame, frame_with, prefix};
 use synod_runtime::task::spawn_connection;
 use synod_service::member::Limit;
 use synod_service::member::sharing::Pool;

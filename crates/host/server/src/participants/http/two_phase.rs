@@ -18,7 +18,7 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
-use synod_http::client::Request;
+use synod_http_client::http1::Request;
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
 use synod_protocols::saga::Failure;
 use synod_protocols::{NodeId, Wire};

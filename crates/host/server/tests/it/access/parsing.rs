@@ -40,7 +40,7 @@ fn a_large_message_is_decompressed_only_for_a_user() {
 fn the_operations_of_a_transaction_are_counted_before_they_are_decoded() {
     let (_cluster, root) = single();
     let message = [b"\x12\x00".repeat(10_000), vec![0xff]].concat();
-    let answer = root.grpc("/etcdserverpb.KV/Txn", synod_http::grpc::frame_encoded(&message), CALL);
+    let answer = root.grpc("/etcdserverpb.KV/Txn", synod_http_client::grpc::frame_encoded(&message), CALL);
     assert_eq!(answer.expect_err("invalid").message, Refusal::TOO_MANY_OPS.message);
 }
 

@@ -9,7 +9,7 @@ pub mod log;
 pub mod processes;
 pub mod streams;
 
-pub use synod_http::grpc::frame as framed;
+pub use synod_http_client::grpc::frame as framed;
 
 use crate::client::{exchange, page};
 use bytes::{Buf, Bytes, BytesMut};
@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_etcd::proto::etcdserverpb as pb;
-use synod_http::grpc::{Connection, Limits, frame_encoded};
+use synod_http_client::grpc::{Connection, Limits, frame_encoded};
 use synod_server::{Config, Error, MemberAddress, Server, local_addresses};
 use tokio::io::{AsyncRead, AsyncWrite};
 

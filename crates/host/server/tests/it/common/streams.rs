@@ -5,7 +5,7 @@ use prost::Message;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
-use synod_http::grpc::{Answers, Connection, Limits, Requests};
+use synod_http_client::grpc::{Answers, Connection, Limits, Requests};
 use tokio::runtime::{Builder, Runtime};
 
 /// A streamed call on a connection of its own. The connection is served only while a test waits for a

@@ -11,12 +11,12 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_application::{
-    Application, Digest, Execution, RequestId, StateMachine, Version, entry, open_entry,
-};
 use synod_protocols::log::{Index, ReplicatedLog, Role, Ticket, Timing};
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::{ClusterId, DigestTask, InvalidPart, LogProtocol, Part, Request, Stored, WallTime};
+use synod_state_machine::{
+    Application, Digest, Execution, RequestId, StateMachine, Version, entry, open_entry,
+};
 
 /// Number of commands after which a replica restores its own snapshot and continues from it. Each replica
 /// does so after different commands.
@@ -113,7 +113,7 @@ impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
     /// use serde::{Deserialize, Serialize};
     /// use synod_protocols::log::Index;
     /// use synod_protocols::raft::Raft;
-    /// use synod_application::StateMachine;
+    /// use synod_state_machine::StateMachine;
     /// use synod_sim::{Replica, Simulation};
     ///
     /// /// A number that can be added to.

@@ -4,10 +4,10 @@ use crate::report::trace::Trace;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use synod_application::{StateMachine, Version};
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::log::{Index, ReplicatedLog};
 use synod_protocols::with_replicated_log;
+use synod_state_machine::{StateMachine, Version};
 
 fn script(lines: &str) -> Script {
     let head = "synod-script 1\nprotocol single-paxos\nnodes 3\ndisk 2ms\nelection 150ms\nfor 5s\n";

@@ -11,7 +11,7 @@ use prost_reflect::MethodDescriptor;
 use std::sync::Arc;
 use synod_etcd::service::Rpc;
 use synod_etcd::{Code, Refusal};
-use synod_http::grpc::{Answers, Connection, Limits, NoAnswer, frame_encoded};
+use synod_http_client::grpc::{Answers, Connection, Limits, NoAnswer, frame_encoded};
 use synod_service::member::Limit;
 use synod_service::member::sharing::Pool;
 use tokio::sync::OwnedSemaphorePermit;

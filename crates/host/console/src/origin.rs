@@ -2,7 +2,7 @@
 //!
 //! A browser sends a page's requests to any address, including this machine and its network. The page does
 //! not need to read the answer to do harm:
-//! `fetch("http://127.0.0.1:2379/…", {method: "POST", mode: "no-cors"})` is enough to write. This crate
+//! `fetch("http://127.0.0.1:2379/…", {method: "POST", mode: "no-cors"})` is enough to write. This module
 //! rejects two kinds of requests:
 //!
 //! - **Cross-site requests** (CSRF). Browsers mark them with `Origin` or `Sec-Fetch-Site`, which a page
@@ -59,7 +59,7 @@ impl Policy {
     /// As [`Policy::check_local`].
     ///
     /// ```
-    /// # use synod_http::origin::Policy;
+    /// # use synod_console::origin::Policy;
     /// let request = || http::Request::post("/").header("host", "evil.example");
     /// assert!(Policy::default().check_plain(&request().body(())?).is_ok());
     /// let from_page = request().header("origin", "http://evil.example").body(())?;
