@@ -1,12 +1,12 @@
 //! `synod agent`: the Consul agent of an application's machine.
 
+use crate::common::arguments::{Login, TlsOptions};
+use crate::common::failure::{Done, Failure};
+use crate::common::runtime::{asked_to_stop, block_on};
 use crate::serve::Logger;
 use clap::Args;
 use std::process::Command;
 use std::sync::Arc;
-use synod_cli::arguments::{Login, TlsOptions};
-use synod_cli::failure::{Done, Failure};
-use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_server::Config;
 use synod_server::agent::{self, AgentConfig, IpNet};
 

@@ -1,11 +1,11 @@
 //! `synod auth`: turns the checking of permissions on and off.
 
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::grpc;
 use clap::Subcommand;
 use prost::Message;
 use serde_json::json;
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc;
 use synod_etcd::proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthStatusRequest, AuthStatusResponse,
 };

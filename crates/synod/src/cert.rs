@@ -1,5 +1,6 @@
 //! `synod cert`: an authority, and certificates for members and clients.
 
+use crate::common::failure::{Done, Failure};
 use clap::Args;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -11,7 +12,6 @@ use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Example: a cluster on this machine that encrypts all connections, and requires

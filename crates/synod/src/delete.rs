@@ -1,5 +1,11 @@
 //! `synod delete`: deletes a key, or all keys with a prefix, in the etcd store or in a keyspace.
 
+use crate::common::api::{print_json, segment};
+use crate::common::arguments::Cluster;
+use crate::common::delete::{DELETE, in_batches};
+use crate::common::failure::Done;
+use crate::common::grpc;
+use crate::common::runtime::block_on;
 use crate::keys::{Fencing, InKeyspace, KeyspaceClient, api_name};
 use bytes::Bytes;
 use clap::Args;
@@ -7,12 +13,6 @@ use http::Method;
 use serde_json::json;
 use std::num::NonZeroU32;
 use synod_api::keyspaces::Written;
-use synod_cli::api::{print_json, segment};
-use synod_cli::arguments::Cluster;
-use synod_cli::delete::{DELETE, in_batches};
-use synod_cli::failure::Done;
-use synod_cli::grpc;
-use synod_cli::runtime::block_on;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse};
 

@@ -1,14 +1,14 @@
 //! `synod elect`: runs a command once this process is elected.
 
+use crate::common::arguments::{Endpoints, Login};
+use crate::common::failure::{Done, Failure};
+use crate::common::grpc::{self, CallError, Targets, UNAVAILABLE};
+use crate::common::runtime::{asked_to_stop, block_on};
 use crate::holding::{Holding, PAUSE, Renewal, changed, exit, keep, stopped, supervise};
 use clap::Args;
 use http::HeaderValue;
 use std::cell::Cell;
 use std::time::Duration;
-use synod_cli::arguments::{Endpoints, Login};
-use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc::{self, CallError, Targets, UNAVAILABLE};
-use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_etcd::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     LeaseRevokeResponse,

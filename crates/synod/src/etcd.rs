@@ -10,12 +10,12 @@ mod tests;
 
 pub use addresses::InitialCluster;
 
+use crate::common::failure::{Done, Failure};
 use crate::serve::{self, Serve};
 use clap::{Args, FromArgMatches};
 use sources::Given;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use synod_cli::failure::{Done, Failure};
 use synod_replica::identity::shell_word;
 use synod_server::{Config, DataDirectory, ETCD_VERSION, prepare_as_etcd};
 

@@ -1,5 +1,10 @@
 //! `synod get`: reads a key, or all keys with a prefix, from the etcd store or a keyspace.
 
+use crate::common::api::{print_json, segment};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::grpc;
+use crate::common::runtime::block_on;
 use crate::keys::{InKeyspace, KeyspaceClient, api_name};
 use bytes::Bytes;
 use clap::Args;
@@ -7,11 +12,6 @@ use http::Method;
 use serde_json::json;
 use synod_api::Text;
 use synod_api::keyspaces::{Entry, KeyPage, KeyRead, Scalar};
-use synod_cli::api::{print_json, segment};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc;
-use synod_cli::runtime::block_on;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
 

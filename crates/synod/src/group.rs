@@ -2,6 +2,12 @@
 
 mod recovery;
 
+use crate::common::api::{self, Session, print_json};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::http::{endpoint, is_secure};
+use crate::common::progress::Progress;
+use crate::common::runtime::block_on;
 use clap::{Args, Subcommand};
 use http::Method;
 use serde::Serialize;
@@ -9,12 +15,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 use synod_api::groups::{AddGroup, Group, GroupAdded, GroupState, Layout, Move, SetBalancer};
 use synod_api::to_json;
-use synod_cli::api::{self, Session, print_json};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::http::{endpoint, is_secure};
-use synod_cli::progress::Progress;
-use synod_cli::runtime::block_on;
 use synod_server::{GroupSecret, parse_duration};
 
 pub const EXAMPLE: &str = "\

@@ -3,6 +3,10 @@
 //! A health check cannot see the member's options, and must work with any of them. So it finds out whether
 //! the port uses TLS, and only uses paths that need no login.
 
+use crate::common::failure::{Done, Failure};
+use crate::common::http::{Answer, HttpClient, authority};
+use crate::common::running_demos;
+use crate::common::runtime::block_on;
 use clap::Args;
 use http::Method;
 use serde_json::json;
@@ -10,10 +14,6 @@ use std::env;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::http::{Answer, HttpClient, authority};
-use synod_cli::running_demos;
-use synod_cli::runtime::block_on;
 use synod_server::parse_duration;
 use synod_server::tls::{Client, ClientFiles};
 

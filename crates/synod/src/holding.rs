@@ -1,13 +1,13 @@
 //! Code that `synod lock` and `synod elect` share: a program that runs only while a lease certainly lasts.
 //! [`Estimate`] makes the decisions.
 
+use crate::common::failure::{Done, Failure};
 use clap::Args;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
-use synod_cli::failure::{Done, Failure};
 use synod_launcher::{Job, JobEvent};
 use synod_locks::{Estimate, Standing};
 use synod_server::{clock, parse_duration};

@@ -1,14 +1,14 @@
 //! Code that `synod put`, `get` and `delete` share: the options for keyspaces, and requests in a session.
 
+use crate::common::api::{CallError, Session, new_key, segment};
+use crate::common::arguments::Cluster;
+use crate::common::failure::Failure;
 use crate::session_file::{self, Place};
 use clap::{Args, ValueEnum};
 use http::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use synod_api::keyspaces::{KeyPage, KeyRead, Written};
-use synod_cli::api::{CallError, Session, new_key, segment};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::Failure;
 use synod_locks::Sequencer;
 
 /// Keyspace of a key, and consistency of the request.
@@ -55,7 +55,7 @@ impl Fencing {
         let mut session = Session::of(cluster)?;
         let key = key.map_or_else(new_key, str::to_owned);
         session.set_sequencer(self.sequencer());
-        synod_cli::runtime::block_on(session.send_once(Method::POST, path, body, &key))
+        crate::common::runtime::block_on(session.send_once(Method::POST, path, body, &key))
     }
 }
 

@@ -1,13 +1,13 @@
 //! `synod keyspace`: creates, lists and deletes keyspaces.
 
+use crate::common::api::{self, print_json, segment};
+use crate::common::arguments::Cluster;
+use crate::common::failure::Done;
 use crate::keys::{Level, api_name};
 use crate::table;
 use clap::{Args, Subcommand};
 use http::Method;
 use synod_api::keyspaces::{CreateKeyspace, Keyspace, KeyspaceList};
-use synod_cli::api::{self, print_json, segment};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::Done;
 
 pub const EXAMPLE: &str = "\
 Examples:

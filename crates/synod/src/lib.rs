@@ -1,25 +1,24 @@
 //! The command line of Synod.
 //!
 //! `cli` lists the commands. Options and code of each are in the module of the same name:
-//! `synod sim failover` is `sim/failover.rs`. Demos, benchmarks and fault tests are in `synod-tools`, and the
-//! parts that all commands share in `synod-cli`.
+//! `synod member` is `member.rs`. The commands that a production server does not need are in
+//! `tools`, and the parts that all commands share in [`common`]. The crate has no stable interface.
 
-// Only `run` is reachable from outside. Elsewhere `pub` marks the items that a module offers to others.
+// In the private modules, `pub` marks the items that a module offers to others.
 #![allow(unreachable_pub)]
 
 #[macro_use]
-extern crate synod_cli;
+mod out;
 
 mod agent;
 mod auth;
 mod cert;
 mod cli;
+pub mod common;
 mod delete;
 mod development_build;
 mod elect;
 mod etcd;
-#[cfg(feature = "tools")]
-mod flp;
 mod get;
 mod group;
 mod health;
@@ -27,8 +26,6 @@ mod holding;
 mod import;
 mod keys;
 mod keyspace;
-#[cfg(feature = "tools")]
-mod lab;
 mod lease;
 mod lock;
 mod manual;
@@ -41,16 +38,10 @@ mod range;
 mod recover;
 #[cfg(test)]
 mod reference;
-#[cfg(feature = "tools")]
-mod replay;
 mod role;
 mod saga;
 mod serve;
 mod session_file;
-#[cfg(feature = "tools")]
-mod shrink;
-#[cfg(feature = "tools")]
-mod sim;
 mod snapshot;
 mod space;
 mod status;
@@ -64,11 +55,11 @@ mod user;
 mod verify;
 mod watch;
 
+use crate::common::failure::Failure;
 use clap::FromArgMatches;
 use clap::error::ErrorKind;
 use cli::{Cli, Command};
 use std::process::ExitCode;
-use synod_cli::failure::Failure;
 
 /// Runs the command in the arguments of this process, and returns its exit code.
 pub fn run() -> ExitCode {
@@ -133,7 +124,7 @@ fn parse() -> Result<Cli, clap::Error> {
     }
     lock::maybe_insert_run(&mut arguments);
     let matches = cli::command().try_get_matches_from(arguments)?;
-    synod_cli::tls::configure(&matches)
+    crate::common::tls::configure(&matches)
         .map_err(|why| cli::command().error(ErrorKind::ValueValidation, why))?;
     Cli::from_arg_matches(&matches)
 }

@@ -1,5 +1,9 @@
 //! `synod lock`: runs a command while holding a lock, checks a sequencer, or lists the locks.
 
+use crate::common::api::{self, CallError, Session, new_key, segment};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::runtime::{asked_to_stop, block_on};
 use crate::holding::{Holding, PAUSE, exit, keep, stopped, supervise};
 use crate::table;
 use clap::{Args, Subcommand};
@@ -10,10 +14,6 @@ use std::ffi::OsString;
 use std::process::ExitStatus;
 use std::time::Duration;
 use synod_api::locks::{ClaimRequest, ClaimStatus, LockMode, LockPage, Released, ValidSequencer};
-use synod_cli::api::{self, CallError, Session, new_key, segment};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_locks::{Claim, Estimate, Mode, Sequencer, mode_name};
 use synod_server::{clock, parse_duration};
 use tokio::time::{sleep, timeout};

@@ -1,11 +1,11 @@
 //! `synod completions` and `synod man`: shell completions and manual pages, generated from the command line's
 //! definition.
 
+use crate::common::failure::{Done, Failure};
 use clap::{Args, Command};
 use clap_complete::Shell;
 use std::io::Write;
 use std::path::PathBuf;
-use synod_cli::failure::{Done, Failure};
 
 pub const COMPLETIONS_EXAMPLE: &str = "\
 Examples:

@@ -1,14 +1,14 @@
 //! `synod member`: lists and changes the members of a cluster.
 
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::grpc::{self, CallError};
+use crate::common::http::{authority, is_secure};
 use crate::table;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc::{self, CallError};
-use synod_cli::http::{authority, is_secure};
 use synod_etcd::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, StatusRequest, StatusResponse,

@@ -1,10 +1,10 @@
 //! `synod move-leader`: leadership transfer to another member.
 
+use crate::common::arguments::Cluster;
+use crate::common::failure::Done;
 use crate::member::{change, find};
 use clap::Args;
 use serde_json::json;
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::Done;
 use synod_etcd::proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse};
 
 pub const EXAMPLE: &str = "\

@@ -1,5 +1,10 @@
 //! `synod put`: stores a key, in the etcd store or in a keyspace.
 
+use crate::common::api::{print_json, segment};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::grpc;
+use crate::common::runtime::block_on;
 use crate::keys::{Fencing, InKeyspace, KeyspaceClient, Kind, api_name};
 use crate::lease::parse_id;
 use bytes::Bytes;
@@ -9,11 +14,6 @@ use serde_json::json;
 use std::io::Read;
 use synod_api::Text;
 use synod_api::keyspaces::{Condition, Write, Written};
-use synod_cli::api::{print_json, segment};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc;
-use synod_cli::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 use synod_etcd::proto::etcdserverpb::{

@@ -1,13 +1,13 @@
 //! `synod range`: lists, splits, merges and moves the ranges of linearizable keyspaces.
 
+use crate::common::api;
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
 use crate::group::{follow, moving, report, usage};
 use clap::{Args, Subcommand};
 use http::Method;
 use synod_api::groups::{ChangeRange, Layout, RangeAction, Span};
 use synod_api::to_json;
-use synod_cli::api;
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Examples:

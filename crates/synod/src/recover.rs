@@ -1,12 +1,12 @@
 //! `synod recover`: creates a cluster of one member from a surviving data directory, after the majority is
 //! lost.
 
+use crate::common::failure::{Done, Failure};
 use crate::member::option_words;
 use clap::Args;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use synod_cli::failure::{Done, Failure};
 use synod_keyspaces::GroupId;
 use synod_server::{Epoch, Index, MemberAddress, Omitted, Remains, RevisionBump};
 

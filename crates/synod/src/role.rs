@@ -1,12 +1,12 @@
 //! `synod role`: roles and their permissions.
 
 use crate::auth::{call, change, print_names, report};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
 use crate::user::Named;
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
 use synod_etcd::auth::ROOT;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::authpb::permission::Type;

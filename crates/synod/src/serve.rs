@@ -12,13 +12,13 @@ mod tests;
 pub use options::Options;
 
 pub use self::log::Logger;
+use crate::common::failure::{Done, Failure};
+use crate::common::runtime::{asked_to_stop, block_on};
 use clap::{Args, Command};
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::runtime::{asked_to_stop, block_on};
 use synod_server::{Config, Error, Server};
 use tokio::sync::oneshot;
 

@@ -1,13 +1,13 @@
 //! Sessions across several commands of a shell: the session token is kept in a file. A session with a plain
 //! name has its file in the user's state directory.
 
+use crate::common::failure::Failure;
+use crate::common::state_folder;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
-use synod_cli::failure::Failure;
-use synod_cli::state_folder;
 
 /// Maximum size in bytes of a file with a token. A token has up to 16 KiB, and Base64 turns 3 bytes into 4
 /// characters.

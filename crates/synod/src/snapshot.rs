@@ -1,5 +1,9 @@
 //! `synod snapshot`: saves, checks and restores backups.
 
+use crate::common::arguments::{Cluster, protocol};
+use crate::common::failure::{Done, Failure};
+use crate::common::grpc::{self, CallError, NoAnswer, Status, UNAVAILABLE, authenticate};
+use crate::common::runtime::block_on;
 use crate::etcd::InitialCluster;
 use crate::recover::{Revisions, start_command};
 use clap::{Args, Subcommand};
@@ -10,10 +14,6 @@ use std::io::{self, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-use synod_cli::arguments::{Cluster, protocol};
-use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc::{self, CallError, NoAnswer, Status, UNAVAILABLE, authenticate};
-use synod_cli::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use synod_replica::identity::shell_word;
 use synod_server::{Error, Founders, MemberAddress, SnapshotInfo};

@@ -1,12 +1,12 @@
 //! `synod space`: the steps of freeing space that a cluster does not take by itself.
 
+use crate::common::arguments::Cluster;
+use crate::common::failure::Done;
+use crate::common::grpc::{self, CallError};
+use crate::common::runtime::block_on;
 use crate::member::change;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::Done;
-use synod_cli::grpc::{self, CallError};
-use synod_cli::runtime::block_on;
 use synod_etcd::Refusal;
 use synod_etcd::proto::etcdserverpb::alarm_request::AlarmAction;
 use synod_etcd::proto::etcdserverpb::{

@@ -1,17 +1,17 @@
 //! `synod status`: shows the state of every member, and the diagnosis of the cluster.
 
+use crate::common::api::{Session, client_of};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::grpc::{self, CallError};
+use crate::common::running_demos;
+use crate::common::runtime::block_on;
 use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 use synod_api::diagnosis::{Condition, Diagnosis};
 use synod_api::to_json;
-use synod_cli::api::{Session, client_of};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc::{self, CallError};
-use synod_cli::running_demos;
-use synod_cli::runtime::block_on;
 use synod_etcd::proto::etcdserverpb::{MemberListRequest, MemberListResponse, StatusRequest, StatusResponse};
 use synod_replica::Readiness;
 

@@ -1,14 +1,14 @@
 //! `synod top`: shows the busiest clients and keys, and recent slow requests.
 
+use crate::common::api;
+use crate::common::arguments::Cluster;
+use crate::common::failure::Done;
 use clap::{Args, value_parser};
 use http::Method;
 use std::time::Duration;
 use synod_api::activity::{self, Client, MemberLoad, Rates, SlowRequest};
 use synod_api::to_json;
 use synod_api::units::{duration, size};
-use synod_cli::api;
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::Done;
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -1,5 +1,8 @@
 //! `synod txn`: runs transactions, inspects open ones, and resolves those in doubt.
 
+use crate::common::api::{self, print_json, segment};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
 use crate::keys::Fencing;
 use crate::ops;
 use clap::{Args, Subcommand, ValueEnum};
@@ -15,9 +18,6 @@ use synod_api::transactions::{
     ResolveTransaction, ResolvedTransaction, Route as UsedRoute, RouteChoice, Transaction, TransactionList,
     TransactionOutcome, TransactionRequest, TransactionRole, TransactionState,
 };
-use synod_cli::api::{self, print_json, segment};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
 
 pub const EXAMPLE: &str = "\
 Examples:

@@ -1,11 +1,11 @@
 //! `synod upgrade`: the end of a rolling upgrade.
 
+use crate::common::api;
+use crate::common::arguments::Cluster;
+use crate::common::failure::Done;
 use clap::Subcommand;
 use http::Method;
 use synod_api::monitoring::UpgradeFinalized;
-use synod_cli::api;
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::Done;
 
 pub const EXAMPLE: &str = "\
 Example:

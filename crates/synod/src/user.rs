@@ -1,10 +1,10 @@
 //! `synod user`: users, their passwords and their roles.
 
 use crate::auth::{call, change, print_names, report};
+use crate::common::arguments::{Cluster, PasswordSource};
+use crate::common::failure::{Done, Failure};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use synod_cli::arguments::{Cluster, PasswordSource};
-use synod_cli::failure::{Done, Failure};
 use synod_etcd::auth::ROOT;
 use synod_etcd::proto::authpb::UserAddOptions;
 use synod_etcd::proto::etcdserverpb::{

@@ -1,5 +1,11 @@
 //! `synod verify`: checks a stopped data directory, or lets the members of a cluster check themselves.
 
+use crate::common::api::{CallError, Session};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::http::endpoint;
+use crate::common::progress::Progress;
+use crate::common::runtime::block_on;
 use clap::Args;
 use http::Method;
 use serde::de::DeserializeOwned;
@@ -8,12 +14,6 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use synod_api::monitoring::{Checks, Integrity, Status};
-use synod_cli::api::{CallError, Session};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::http::endpoint;
-use synod_cli::progress::Progress;
-use synod_cli::runtime::block_on;
 use synod_server::Verified;
 
 pub const EXAMPLE: &str = "\

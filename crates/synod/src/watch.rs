@@ -1,13 +1,13 @@
 //! `synod watch`: prints the changes of a key, or of all keys with a prefix.
 
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::grpc::{Targets, Watching, authenticate};
+use crate::common::runtime::block_on;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use std::time::Duration;
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::grpc::{Targets, Watching, authenticate};
-use synod_cli::runtime::block_on;
 use synod_etcd::prefix_end;
 use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use synod_etcd::proto::mvccpb::Event;

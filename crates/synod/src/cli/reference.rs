@@ -2,9 +2,9 @@
 
 use super::conventions::{arguments, descendants};
 use super::{EXIT_CODES, GROUPS, command};
+use crate::common::arguments::Cluster;
 use crate::reference::assert_up_to_date;
 use clap::{Arg, Args, Command};
-use synod_cli::arguments::Cluster;
 use synod_server::Config;
 
 #[test]

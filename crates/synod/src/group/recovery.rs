@@ -1,6 +1,9 @@
 //! `synod group recovery` and `synod group resolve`.
 
 use super::report;
+use crate::common::api;
+use crate::common::arguments::Cluster;
+use crate::common::failure::Done;
 use crate::txn;
 use clap::Args;
 use http::Method;
@@ -10,9 +13,6 @@ use synod_api::recovery::{
     RecoveryState,
 };
 use synod_api::transactions::Decision;
-use synod_cli::api;
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::Done;
 
 /// Options of `synod group resolve`.
 #[derive(Args, Debug)]

@@ -5,6 +5,12 @@
 
 mod source;
 
+use crate::common::api::{Session, insist};
+use crate::common::arguments::{Cluster, PasswordSource};
+use crate::common::failure::{Done, Failure};
+use crate::common::progress::Progress;
+use crate::common::runtime::{asked_to_stop, block_on};
+use crate::common::zookeeper::chroot;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
@@ -16,12 +22,6 @@ use source::{Login, Source, Summary};
 use std::hash::{BuildHasher, DefaultHasher, Hasher, RandomState};
 use std::time::{Duration, Instant};
 use synod_api::zookeeper::{ExportPage, ExportRequest, ImportRequest, Imported};
-use synod_cli::api::{Session, insist};
-use synod_cli::arguments::{Cluster, PasswordSource};
-use synod_cli::failure::{Done, Failure};
-use synod_cli::progress::Progress;
-use synod_cli::runtime::{asked_to_stop, block_on};
-use synod_cli::zookeeper::chroot;
 use synod_protocols::Wire;
 use synod_zookeeper::protocol::{FRAME_BYTES_MAX, Stat, Zxid};
 use synod_zookeeper::{ImportStep, Node};

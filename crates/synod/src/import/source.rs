@@ -1,10 +1,10 @@
 //! Reads a subtree of a running ZooKeeper, parents first.
 
 use super::Checksum;
+use crate::common::failure::Failure;
+use crate::common::zookeeper::{Reply, Session};
 use std::fmt::Display;
 use std::time::Duration;
-use synod_cli::failure::Failure;
-use synod_cli::zookeeper::{Reply, Session};
 use synod_zookeeper::protocol::{Acl, ErrorCode, Request, Response, SessionId, Zxid};
 use synod_zookeeper::{Node, is_within};
 

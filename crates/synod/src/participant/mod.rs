@@ -2,15 +2,15 @@
 
 mod test;
 
+use crate::common::api::{self, print_json, segment};
+use crate::common::arguments::{Cluster, PasswordSource};
+use crate::common::failure::{Done, Failure};
+use crate::common::http::authority;
 use crate::table;
 use clap::{Args, Subcommand};
 use http::Method;
 use std::path::{Path, PathBuf};
 use synod_api::participants::{Participant, ParticipantKind, ParticipantList, Registration};
-use synod_cli::api::{self, print_json, segment};
-use synod_cli::arguments::{Cluster, PasswordSource};
-use synod_cli::failure::{Done, Failure};
-use synod_cli::http::authority;
 
 pub const EXAMPLE: &str = "\
 Examples:

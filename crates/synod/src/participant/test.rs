@@ -4,6 +4,9 @@
 //! equals the one that a single, orderly request produces.
 
 use super::ServiceCredentials;
+use crate::common::api::new_key;
+use crate::common::failure::{Done, Failure};
+use crate::common::runtime::block_on;
 use bytes::Bytes;
 use clap::Args;
 use serde::Deserialize;
@@ -13,9 +16,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use synod_cli::api::new_key;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::runtime::block_on;
 use synod_protocols::NodeId;
 use synod_protocols::commit::{self, Decision, Refusal, Stamp, TxnId, Vote, one_line};
 use synod_protocols::saga::{self, Given, Message, SagaId};

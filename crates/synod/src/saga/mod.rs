@@ -3,6 +3,9 @@
 mod parameters;
 mod plan;
 
+use crate::common::api::{self, print_json, segment};
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
 use crate::keys::Fencing;
 use crate::{ops, table, txn};
 use clap::{Args, Subcommand};
@@ -16,9 +19,6 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_api::sagas::{
     ResolveStep, Saga, SagaAccepted, SagaEvent, SagaPage, SagaRequest, SagaState, StepState, StepStatus, Work,
 };
-use synod_cli::api::{self, print_json, segment};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
 use synod_keyspaces::transactions::SAGA_FILTERS;
 
 pub const EXAMPLE: &str = "\

@@ -3,9 +3,9 @@
 //! Values are inserted after the work was parsed. So a value cannot add an operation, a reference to an
 //! output or a segment of a path.
 
+use crate::common::api::segment;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use synod_cli::api::segment;
 
 /// The values of all parameters of a file.
 pub struct Parameters(BTreeMap<String, Value>);

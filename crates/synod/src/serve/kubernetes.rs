@@ -8,6 +8,10 @@
 //! (see [`synod_replica::bootstrap`]), and it first *claims* that right by writing the public key of its data
 //! directory to an immutable ConfigMap. A new volume has a new key, so its claim fails.
 
+use crate::common::arguments::Cluster;
+use crate::common::failure::{Done, Failure};
+use crate::common::http::HttpClient;
+use crate::common::runtime::block_on;
 use crate::member::{self, New};
 use clap::{Args, Command, FromArgMatches};
 use http::{Method, StatusCode};
@@ -16,10 +20,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 use std::{env, fs, thread};
-use synod_cli::arguments::Cluster;
-use synod_cli::failure::{Done, Failure};
-use synod_cli::http::HttpClient;
-use synod_cli::runtime::block_on;
 use synod_replica::bootstrap::bootstrap_order;
 use synod_replica::identity::Digits;
 use synod_server::tls::{Client, ClientFiles};
@@ -120,7 +120,7 @@ fn connect(scheme: &str, members: &[&MemberAddress]) -> Result<Cluster, Failure>
         .try_get_matches_from(["synod", "--endpoints", &endpoints.join(",")])
         .map_err(invalid)?;
 
-    synod_cli::tls::configure(&matches).map_err(|error| Failure::Usage(error.to_string()))?;
+    crate::common::tls::configure(&matches).map_err(|error| Failure::Usage(error.to_string()))?;
     Cluster::from_arg_matches(&matches).map_err(invalid)
 }
 

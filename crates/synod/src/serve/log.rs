@@ -1,6 +1,7 @@
 //! Log and audit log of `synod serve`: the subscriber for the `tracing` events of its member.
 
 use super::background::Background;
+use crate::common::failure::Failure;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +11,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
-use synod_cli::failure::Failure;
 use synod_server::{AUDIT_TARGET, Config, LogFormat};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};

@@ -1,9 +1,9 @@
 //! Reads a member's options from flags, variables and a file, according to [`Config::options`].
 
+use crate::common::failure::{Done, Failure};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use std::collections::BTreeMap;
 use std::path::Path;
-use synod_cli::failure::{Done, Failure};
 use synod_server::{About, Arity, Config, Declaration, MemberAddress};
 use toml::{Table, Value};
 

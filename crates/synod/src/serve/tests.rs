@@ -126,7 +126,7 @@ fn only_variables_that_nothing_uses_are_reported() {
 #[cfg(feature = "tools")]
 fn the_members_of_a_demo_inherit_no_tls_options() {
     for about in options().filter(|about| about.key.contains("security") || about.key.contains("secret")) {
-        assert!(synod_tools::is_tls_variable(&about.variable), "{}", about.variable);
+        assert!(crate::tools::supervisor::is_tls_variable(&about.variable), "{}", about.variable);
     }
 }
 

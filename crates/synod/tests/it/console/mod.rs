@@ -207,7 +207,7 @@ fn axe_reports_nothing_serious_and_no_view_is_wider_than_the_screen() {
     let mut page = cluster.open(&browser, 0, "root");
     add_examples(&mut page);
     transactions::leave_in_doubt(&mut page, "bank1");
-    synod_cli::runtime::block_on(zookeeper::add_nodes(&cluster));
+    synod::common::runtime::block_on(zookeeper::add_nodes(&cluster));
     page.evaluate(&format!("{axe}; 0"));
     let views = [
         ("cluster", "#health"),

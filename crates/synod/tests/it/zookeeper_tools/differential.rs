@@ -15,8 +15,8 @@ use crate::support::TIMEOUT;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::io;
-use synod_cli::runtime::block_on;
-use synod_cli::zookeeper::{Reply, Session};
+use synod::common::runtime::block_on;
+use synod::common::zookeeper::{Reply, Session};
 use synod_protocols::Rng;
 use synod_zookeeper::digest_id;
 use synod_zookeeper::protocol::{

@@ -2,8 +2,8 @@
 
 use super::{Server, assert_empty, create, login, ok};
 use crate::support::TIMEOUT;
-use synod_cli::runtime::block_on;
-use synod_cli::zookeeper::Session;
+use synod::common::runtime::block_on;
+use synod::common::zookeeper::Session;
 use synod_zookeeper::digest_id;
 use synod_zookeeper::protocol::{ANY_VERSION, Acl, ConnectRequest, Create, ErrorCode, Id, Request, Response};
 use tokio::net::{TcpListener, TcpStream};

@@ -4,8 +4,8 @@ use super::{Server, assert_empty, create, login, ok};
 use crate::support::{TIMEOUT, exchange};
 use crate::zookeeper::get;
 use std::time::Instant;
-use synod_cli::runtime::block_on;
-use synod_cli::zookeeper::Session;
+use synod::common::runtime::block_on;
+use synod::common::zookeeper::Session;
 use synod_zookeeper::protocol::*;
 
 const HIGHEST: &str = "request-size-max = '16MiB'\nzookeeper.request-size-max = '16MiB'\n\

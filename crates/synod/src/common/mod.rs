@@ -1,0 +1,39 @@
+//! The options, connections, output and exit codes that all commands share. It is public for their tests.
+//!
+//! [`grpc`] calls etcd's API, and [`api`] calls Synod's own through the library `synod-client`.
+
+#![allow(missing_docs, reason = "only the commands use these items, and they have clear names")]
+
+pub mod api;
+pub mod arguments;
+pub mod delete;
+pub mod failure;
+pub mod grpc;
+pub mod http;
+pub mod progress;
+pub mod running_demos;
+pub mod runtime;
+pub mod state_folder;
+pub mod tls;
+pub mod zookeeper;
+
+use std::fmt::{Formatter, Result};
+
+/// Writes the error of a request that may or may not have been carried out.
+fn write_unknown(f: &mut Formatter<'_>, why: &str) -> Result {
+    write!(
+        f,
+        "The outcome is unknown ({why}). Check whether the request was carried out before you retry it."
+    )
+}
+
+/// Writes the error of a request that no member has carried out.
+fn write_unreachable(f: &mut Formatter<'_>, tried: &[(String, String)]) -> Result {
+    write!(f, "No member could serve the request, and nothing was changed:")?;
+    tried.iter().try_for_each(|(endpoint, why)| write!(f, "\n  {endpoint}: {why}"))?;
+    write!(
+        f,
+        "\nIf the cluster is running, `synod status` shows its problems. Otherwise `synod` starts a demo. \
+         Set --endpoints or SYNOD_ENDPOINTS for another cluster."
+    )
+}

@@ -1,0 +1,465 @@
+//! `synod check`: decides which consistency models a recorded history satisfies.
+
+mod unpack;
+
+use crate::common::arguments::size;
+use clap::Args;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+use synod_check::answer::Answer;
+use synod_check::history::History;
+use synod_check::judge::{self, Consistency, Criteria, Judgement, NOTHING_SUCCEEDED, Object};
+use synod_check::linearizable::{Limits, OUT_OF_MEMORY, STOPPED};
+use synod_check::report::{self, counted};
+use synod_check::stream::{FollowLimits, Follower, Standing};
+use synod_check::{BYTES_MAX, Error, ReadLimits, import, picture};
+use synod_server::parse_duration;
+
+pub const EXAMPLE: &str = "\
+Examples:
+  # Record a history, and check it against all models
+  synod test synod --workload keyspace-linearizable --faults none --for 2s \\
+    --history history.jsonl
+  synod check history.jsonl
+  # One model, with a page that explains a violation
+  synod check history.jsonl --model linearizable --html why.html
+  # In CI
+  synod check history.jsonl --require sequential --junit report.xml
+  # While the history is being recorded
+  synod check history.jsonl --follow --idle 1s
+
+Formats: Synod's JSON lines (docs/reference/history-format.md);
+history.edn and history.txt
+of Jepsen and Maelstrom, the same in JSON, and Jepsen's logs; Porcupine's
+key-value logs; lines of the form r(key,value,session,txn); dbcop's JSON. Files
+may be compressed with gzip or zstd. Models: docs/how-to/checking.md.
+
+Exit codes:
+  0  the required model holds: --require, or else --model, or else the
+     strongest model of the object (eventual for a set or a counter with final
+     reads)
+  1  it does not hold
+  2  undecided: a limit of time or memory was reached, or the history shows too
+     little, for example because no operation succeeded
+  3  the input or the options are invalid";
+
+/// Exit code if the required model holds.
+const VALID: u8 = 0;
+
+pub(crate) const INVALID: u8 = 1;
+
+pub(crate) const UNKNOWN: u8 = 2;
+
+/// Exit code if the input or the flags cannot be used. `main` returns it for flags that clap rejects.
+pub const UNUSABLE: u8 = 3;
+
+/// Polling interval of a followed file.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time after `--time-max` in which a check can still end by itself. Then its last result is reported.
+const STOP_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Counting anomalies ends after `--time-max` divided by this.
+const COUNTING_DIVISOR: u32 = 20;
+
+/// Stack of the thread that reads and judges, as large as that of a main thread.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Options of `synod check`.
+#[derive(Args, Debug)]
+#[command(mut_arg("time", |time| time.alias("time")))]
+pub struct Check {
+    /// File with the history; - for standard input. The format is detected from the content
+    pub file: PathBuf,
+    /// Check only this model, such as linearizable, sequential, causal or serializable [default: all]
+    #[arg(long, value_name = "MODEL")]
+    pub model: Option<String>,
+    /// Type of the object in the history, such as kv, queue or list-append [default: guessed from the
+    /// operations]
+    #[arg(long, value_name = "OBJECT")]
+    pub object: Option<String>,
+    #[command(flatten)]
+    pub judging: Judging,
+    /// Check linearizability while the file grows, in bounded memory
+    #[arg(long, conflicts_with_all = ["model", "object", "require", "json", "junit", "html", "time"])]
+    pub follow: bool,
+    /// Time without new lines after which --follow ends [default: never]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "follow")]
+    pub idle: Option<Duration>,
+}
+
+/// Requirements, limits and reports of a check.
+#[derive(Args, Clone, Debug)]
+pub struct Judging {
+    /// Model that is decided first and determines the exit code
+    #[arg(long, value_name = "MODEL")]
+    pub require: Option<String>,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+    /// File for a JUnit report
+    #[arg(long, value_name = "FILE")]
+    pub junit: Option<PathBuf>,
+    /// HTML file for an explanation with a diagram
+    #[arg(long, value_name = "FILE")]
+    pub html: Option<PathBuf>,
+    /// Time limit for reading the history and checking all its models
+    #[arg(long = "time-max", value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    pub time: Duration,
+    /// Memory limit of the history and its check
+    #[arg(long, value_name = "SIZE", default_value = "2GiB", value_parser = size)]
+    pub memory_max: usize,
+}
+
+/// Judges the history and returns the exit code.
+pub fn run(options: &Check) -> ExitCode {
+    let judged = if options.follow { follow(options) } else { check(options) };
+    ExitCode::from(judged.unwrap_or_else(|problem| {
+        eprintln!("synod: {problem}");
+        UNUSABLE
+    }))
+}
+
+/// Opens a file, or standard input if the path is `-`.
+fn open(path: &Path) -> Result<Box<dyn BufRead>, String> {
+    if path.as_os_str() == "-" {
+        return Ok(Box::new(BufReader::new(std::io::stdin())));
+    }
+    let file = File::open(path).map_err(|error| format!("Cannot read {}: {error}.", path.display()))?;
+    Ok(Box::new(BufReader::with_capacity(1 << 20, file)))
+}
+
+/// Latest result of the thread that reads and judges.
+enum Progress {
+    /// Reason why no model was decided.
+    Undecided(String),
+    Judged {
+        history: Arc<History>,
+        format: String,
+        judgement: Judgement,
+        started: Instant,
+    },
+}
+
+/// Reads and judges on another thread, so that neither a silent pipe nor a long step exceeds `--time-max`.
+fn check(options: &Check) -> Result<u8, String> {
+    let judging = &options.judging;
+    let began = Instant::now();
+    let model = named(options.model.as_deref(), "model", Consistency::named, Consistency::names)?;
+    let object = named(options.object.as_deref(), "object", Object::named, Object::names)?;
+    // Reports a mistake in the flags before a long file is read.
+    let required = required(judging)?.or(model);
+    let subject = Subject { shown: options.file.display().to_string(), object, model, ..Subject::default() };
+    let (sender, results) = channel();
+    let work = {
+        let file = options.file.clone();
+        let subject = subject.clone();
+        let judging = judging.clone();
+        move || read_and_judge(&file, &subject, &judging, began, &sender)
+    };
+    let worker = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
+    let worker = worker.map_err(|error| format!("Cannot start a thread: {error}."))?;
+    let mut latest = Progress::Undecided(format!("{STOPPED} while reading"));
+    loop {
+        match results.recv_timeout(judging.time.saturating_add(STOP_TIMEOUT).saturating_sub(began.elapsed()))
+        {
+            Ok(progress) => latest = progress,
+            Err(RecvTimeoutError::Timeout) => break,
+            Err(RecvTimeoutError::Disconnected) => {
+                worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+                break;
+            }
+        }
+    }
+    match latest {
+        Progress::Undecided(why) => {
+            undecided(&subject.shown, &naming_limits(&why, judging), judging, required)
+        }
+        Progress::Judged { history, format, judgement, started } => {
+            let subject = Subject { format: Some(format), ..subject };
+            let decision = conclude(&history, judgement, &subject, judging, started)?;
+            // The program ends now. Freeing a long history piece by piece would only delay that.
+            std::mem::forget(history);
+            Ok(decision.print(judging))
+        }
+    }
+}
+
+fn read_and_judge(
+    file: &Path,
+    subject: &Subject,
+    judging: &Judging,
+    began: Instant,
+    results: &Sender<Progress>,
+) -> Result<(), String> {
+    // Ignore send errors: the receiver has stopped waiting.
+    let send = |progress| drop(results.send(progress));
+    let input = unpack::unpacked(open(file)?, unpack::UNPACKED_BYTES_MAX);
+    let input = input.map_err(|error| format!("{}: {error}", subject.shown))?;
+    let limits = ReadLimits { bytes_max: judging.memory_max, ..ReadLimits::default() };
+    let (history, format) = match import::any(input, limits) {
+        Ok((history, format)) => (Arc::new(history), format!("{format:?}").to_lowercase()),
+        Err(Error::TooLarge { line, limit: BYTES_MAX, .. }) => {
+            send(Progress::Undecided(format!("line {line}: {OUT_OF_MEMORY} while reading")));
+            return Ok(());
+        }
+        Err(error) => return Err(format!("{}: {error}", subject.shown)),
+    };
+    send(Progress::Undecided(format!("{STOPPED} before the first verdict")));
+    let started = Instant::now();
+    let mut progress = |judgement| {
+        send(Progress::Judged { history: history.clone(), format: format.clone(), judgement, started })
+    };
+    judged(&history, subject, judging, began, &mut progress).map(progress)
+}
+
+/// Tells that a limit was reached before there was a judgement, and returns the exit code.
+fn undecided(shown: &str, why: &str, judging: &Judging, required: Option<Consistency>) -> Result<u8, String> {
+    // The reports of an earlier run must not stay.
+    write(judging.html.as_deref(), || {
+        picture::page(shown, &format!("<p>unknown: {}", report::escaped(why)))
+    })?;
+    write(judging.junit.as_deref(), || report::junit_undecided(shown, why))?;
+    if judging.json {
+        print_text(&format!(
+            "{}\n",
+            serde_json::json!({"unknown": format!("{shown}: {why}"), "exit": UNKNOWN})
+        ));
+        return Ok(UNKNOWN);
+    }
+    print_text(&format!("{shown}: {why}\n"));
+    if let Some(required) = required {
+        print_text(&format!("unknown: {required} was required\n"));
+    }
+    Ok(UNKNOWN)
+}
+
+pub(crate) fn required(judging: &Judging) -> Result<Option<Consistency>, String> {
+    named(judging.require.as_deref(), "model", Consistency::named, Consistency::names)
+}
+
+/// Description of a history, and what to decide about it.
+#[derive(Clone, Default)]
+pub struct Subject {
+    /// Name of the history in reports.
+    pub shown: String,
+    /// Format of the file, if the history was read from one.
+    pub format: Option<String>,
+    /// Object that the history is of. `None`: take it from the header, or guess.
+    pub object: Option<Object>,
+    /// The only model to decide. `None`: all models of the object.
+    pub model: Option<Consistency>,
+    /// Reason why the history cannot show that a model holds. It can still show a violation.
+    pub inconclusive: Option<String>,
+}
+
+/// A judgement with its exit code and its reports.
+pub struct Decision {
+    /// Verdicts for all models.
+    pub judgement: Judgement,
+    /// Exit code.
+    pub code: u8,
+    /// Report for `--json`.
+    pub json: serde_json::Value,
+    /// Report for people.
+    pub text: String,
+}
+
+impl Decision {
+    /// Prints the report, and returns the exit code.
+    fn print(self, judging: &Judging) -> u8 {
+        print_text(&if judging.json { format!("{}\n", self.json) } else { self.text });
+        self.code
+    }
+}
+
+/// Judges a history, and writes the files of `--junit` and `--html`.
+pub(crate) fn decide(history: &History, asked: &Subject, judging: &Judging) -> Result<Decision, String> {
+    let began = Instant::now();
+    conclude(history, judged(history, asked, judging, began, &mut drop)?, asked, judging, began)
+}
+
+/// Decides the models and counts the anomalies. `progress` receives the judgement before each further step.
+fn judged(
+    history: &History,
+    asked: &Subject,
+    judging: &Judging,
+    began: Instant,
+    progress: &mut dyn FnMut(Judgement),
+) -> Result<Judgement, String> {
+    let criteria = Criteria { object: asked.object, model: asked.model, required: required(judging)? };
+    if history.operations.is_empty() {
+        return Err(nothing(&asked.shown, history.events() as u64));
+    }
+    let limits =
+        Limits { bytes_max: judging.memory_max.saturating_sub(history.bytes()), ..Limits::default() };
+    let until = |end: Duration| move || began.elapsed() >= end;
+    // The anomalies of the required model are counted before the other models can use up the time.
+    let mut anomalies: Option<judge::Anomalies> = None;
+    let mut count = |judgement: &mut Judgement, progress: &mut dyn FnMut(Judgement)| {
+        if anomalies.is_none() && judgement.verdict().is_some_and(|finding| finding.answer.is_no()) {
+            progress(judgement.clone());
+            let end = judging.time.min(began.elapsed() + judging.time / COUNTING_DIVISOR);
+            judgement.count_anomalies(history, &limits, &mut until(end));
+            anomalies = judgement.anomalies.take();
+        }
+        judgement.anomalies.clone_from(&anomalies);
+    };
+    let mut step = |mut judgement: Judgement| {
+        count(&mut judgement, progress);
+        progress(judgement);
+    };
+    let judgement = judge::decide(history, criteria, &limits, &mut until(judging.time), Some(&mut step));
+    let mut judgement = judgement.map_err(|error| format!("{}: {error}", asked.shown))?;
+    count(&mut judgement, progress);
+    Ok(judgement)
+}
+
+/// Creates the reports of a judgement, and writes those that are files.
+fn conclude(
+    history: &History,
+    mut judgement: Judgement,
+    Subject { shown, format, inconclusive, .. }: &Subject,
+    judging: &Judging,
+    started: Instant,
+) -> Result<Decision, String> {
+    let millis = started.elapsed().as_secs_f64() * 1e3;
+    let required = judgement.required;
+    if let Some(why) = inconclusive {
+        judgement.mark_inconclusive(why);
+    }
+    for finding in &mut judgement.findings {
+        if let Answer::Unknown(why) = &mut finding.answer {
+            *why = naming_limits(why, judging);
+        }
+    }
+    let (code, verdict) = match judgement.verdict().map(|finding| &finding.answer) {
+        Some(Answer::Yes(_)) => (VALID, "valid"),
+        Some(Answer::No(_)) => (INVALID, "invalid"),
+        Some(Answer::Unknown(_)) | None => (UNKNOWN, "unknown"),
+    };
+    write(judging.html.as_deref(), || picture::html(history, &judgement, shown))?;
+    write(judging.junit.as_deref(), || report::junit(&judgement, shown, &[required]))?;
+    let mut json = report::json(history, &judgement);
+    json["file"] = shown.as_str().into();
+    json["format"] = format.as_deref().into();
+    json["millis"] = millis.into();
+    json["exit"] = code.into();
+    let models = report::text(&judgement);
+    let text =
+        format!("{shown}: {models}{verdict}: {required} was required ({millis:.1} ms after reading)\n");
+    Ok(Decision { judgement, code, json, text })
+}
+
+/// Names the option of each limit that stopped a check.
+fn naming_limits(why: &str, judging: &Judging) -> String {
+    let time = format!("the {:?} of `--time-max` ran out", judging.time);
+    let memory = format!("the memory limit of `--memory-max {}MiB` was reached", judging.memory_max >> 20);
+    why.replace(STOPPED, &time).replace(OUT_OF_MEMORY, &memory)
+}
+
+/// Error for a history without operations, which would satisfy every model.
+fn nothing(shown: &str, events: u64) -> String {
+    format!("{shown}: the history has no operations (events read: {events}). Check its recorder.")
+}
+
+/// Prints, and ignores errors: a closed pipe (`| head`) does not change the verdict.
+fn print_text(text: &str) {
+    let _ = std::io::stdout().lock().write_all(text.as_bytes());
+}
+
+fn named<T, N: Iterator<Item = &'static str>>(
+    name: Option<&str>,
+    what: &str,
+    of: fn(&str) -> Option<T>,
+    names: fn() -> N,
+) -> Result<Option<T>, String> {
+    let Some(name) = name else { return Ok(None) };
+    let known =
+        || format!("There is no {what} {name:?}. Use one of {}.", names().collect::<Vec<_>>().join(", "));
+    of(name).map(Some).ok_or_else(known)
+}
+
+/// Writes a report if its option is set.
+fn write(path: Option<&Path>, text: impl FnOnce() -> String) -> Result<(), String> {
+    let Some(path) = path else { return Ok(()) };
+    std::fs::write(path, text()).map_err(|error| format!("Cannot write {}: {error}.", path.display()))
+}
+
+/// Converts a line of a followed file to text.
+fn text<'a>(shown: &str, line: &'a [u8]) -> Result<&'a str, String> {
+    let problem = "a line is not UTF-8 text. --follow does not read compressed files";
+    std::str::from_utf8(line).map_err(|error| format!("{shown}: {problem} ({error})."))
+}
+
+/// Follows a file while it grows, or standard input until it ends.
+fn follow(options: &Check) -> Result<u8, String> {
+    let shown = options.file.display().to_string();
+    let mut input = open(&options.file)?;
+    let mut follower = Follower::new(FollowLimits::default());
+    let mut partial = Vec::new();
+    let mut quiet_since = Instant::now();
+    let mut last_report = Instant::now();
+    let stdin = options.file.as_os_str() == "-";
+    while follower.standing() == Standing::Yes {
+        let bound = ReadLimits::default().line_bytes_max;
+        let read = input.by_ref().take(bound).read_until(b'\n', &mut partial);
+        let read = read.map_err(|error| format!("{shown}: {error}"))?;
+        if partial.len() as u64 >= bound {
+            return Err(format!("{shown}: a line is longer than {bound} bytes."));
+        }
+        if partial.last() == Some(&b'\n') {
+            follower.line(text(&shown, &partial)?).map_err(|error| format!("{shown}: {error}"))?;
+            partial.clear();
+        }
+        if read > 0 {
+            quiet_since = Instant::now();
+            continue;
+        }
+        if stdin || options.idle.is_some_and(|idle| quiet_since.elapsed() >= idle) {
+            break;
+        }
+        if last_report.elapsed() >= Duration::from_secs(5) {
+            last_report = Instant::now();
+            let operations = counted(follower.operations(), "operation");
+            match follower.waits_at() {
+                None => eprintln!("{shown}: {operations}, linearizable so far"),
+                Some(line) => eprintln!(
+                    "{shown}: {operations}, linearizable before line {line}, which has no outcome yet"
+                ),
+            }
+        }
+        std::thread::sleep(FOLLOW_INTERVAL);
+    }
+    if !partial.is_empty() {
+        follower.last_line(text(&shown, &partial)?).map_err(|error| format!("{shown}: {error}"))?;
+    }
+    follower.finish();
+    let operations = counted(follower.operations(), "operation");
+    if follower.invoked() == 0 {
+        return Err(nothing(&shown, follower.events()));
+    }
+    Ok(match follower.standing() {
+        Standing::Yes if follower.succeeded() == 0 => {
+            print_text(&format!("{shown}: {operations}, unknown: {NOTHING_SUCCEEDED}\n"));
+            UNKNOWN
+        }
+        Standing::Yes => {
+            print_text(&format!("{shown}: {operations}, linearizable\n"));
+            VALID
+        }
+        Standing::No { line, words } => {
+            print_text(&format!("{shown}: line {line}: not linearizable: {words}\n"));
+            INVALID
+        }
+        Standing::Unknown { line, words } => {
+            print_text(&format!("{shown}: line {line}: unknown: {words}; linearizable until there\n"));
+            UNKNOWN
+        }
+    })
+}

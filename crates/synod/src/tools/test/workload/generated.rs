@@ -1,0 +1,304 @@
+//! Random operations on registers, keys, lists and accounts, for any system.
+//!
+//! The operations are those of `docs/reference/history-format.md`.
+
+use super::{Actor, Client, KEYS, RequestError, Route, Shared, Workload, decoded};
+use crate::tools::test::wait::{Boxed, eventually};
+use litemap::LiteMap;
+use serde_json::{Map, Value, json};
+use std::rc::Rc;
+use std::time::Duration;
+use synod_check::history::{Call, Header, Reply};
+use synod_check::judge::Consistency;
+
+/// Number of lists in use at the same time.
+const LISTS: u64 = 3;
+/// Appends after which a new list replaces the oldest, which keeps reads short. Failed appends count, too.
+const APPENDS_MAX: u64 = 40;
+const ACCOUNTS: u64 = 6;
+const BALANCE: i64 = 100;
+const AMOUNT_MAX: u64 = 40;
+
+/// A client's connection to one kind of system.
+pub trait Driver {
+    fn route(&mut self) -> &mut Route;
+
+    /// Creates the run's data, with the header's `initial`. A late repetition must change nothing.
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>>;
+
+    /// Carries out an operation at most once, within the route's timeout for each request.
+    fn execute<'a>(&'a mut self, call: &'a Call) -> Boxed<'a, Result<Reply, RequestError>>;
+
+    /// True if the final reads may begin. A system with asynchronous replication must converge first.
+    fn has_converged(&mut self) -> Boxed<'_, bool> {
+        Box::pin(async { true })
+    }
+
+    /// Deletes the run's data.
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>>;
+}
+
+/// A mix of operations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mix {
+    /// One key: read, write, compare-and-set.
+    Register,
+    /// Get and put, which all causal models cover.
+    GetPut,
+    /// Get, put, delete, compare-and-set.
+    Kv,
+    /// The same, with etcd's ranges and transactions. Only revisions can order these.
+    #[serde(skip)]
+    Revisions,
+    /// Transactions that append to lists and read them.
+    Append,
+    /// Transfers between accounts, and reads of all balances.
+    Bank,
+}
+
+impl Mix {
+    /// Returns the workload of this mix, which requires the strongest model of its object.
+    pub fn workload(self, driver: impl Fn(Route, Rc<Shared>) -> Box<dyn Driver> + 'static) -> Workload {
+        let (name, object, changes): (_, _, &[&str]) = match self {
+            Mix::Register => ("register", "register", &["write", "cas"]),
+            Mix::GetPut => ("get-put", "kv", &["put"]),
+            Mix::Kv => ("kv", "kv", &["put", "cas"]),
+            Mix::Revisions => ("revisions", "etcd", &["put", "cas"]),
+            Mix::Append => ("append", "list-append", &["txn"]),
+            Mix::Bank => ("bank", "bank", &["transfer"]),
+        };
+        let model =
+            if self == Mix::Append { Consistency::StrictSerializable } else { Consistency::Linearizable };
+        let client = move |actor: Actor, route| -> Box<dyn Client> {
+            let driver = driver(route, actor.shared.clone());
+            Box::new(Generator { mix: self, actor, driver, seen: Map::new() })
+        };
+        Workload { name, object, model, changes, client: Box::new(client) }
+    }
+}
+
+/// True if an operation changes nothing.
+pub fn is_read(call: &Call) -> bool {
+    match &*call.op {
+        "txn" => call.more.contains_key("ops") && steps(call).all(|(_, appended)| appended.is_none()),
+        op => ["read", "get", "range"].contains(&op),
+    }
+}
+
+/// Returns a transaction of [`Mix::Append`].
+pub fn txn(steps: Vec<Value>) -> Call {
+    with(Call::new("txn"), [("ops", steps.into())])
+}
+
+/// Returns the steps of a transaction of [`Mix::Append`]: a list, and the value if the step appends one.
+pub fn steps(call: &Call) -> impl Iterator<Item = (&str, Option<&Value>)> {
+    let steps = call.more.get("ops").and_then(Value::as_array).into_iter().flatten();
+    steps.map(|step| (step[1].as_str().unwrap_or_default(), (step[0] == "append").then_some(&step[2])))
+}
+
+/// Returns the lists of a transaction, each once.
+pub fn lists(call: &Call) -> Vec<&str> {
+    let mut lists: Vec<&str> = steps(call).map(|(list, _)| list).collect();
+    lists.sort_unstable();
+    lists.dedup();
+    lists
+}
+
+/// Applies a transaction to its [`lists`], which are `stored` as JSON. Returns the reply, and the new
+/// contents of the lists that have changed.
+pub fn apply<'a>(call: &'a Call, stored: &[Option<&[u8]>]) -> (Reply, LiteMap<&'a str, String>) {
+    let contents = stored.iter().map(|bytes| bytes.map(elements).unwrap_or_default());
+    let mut lists: LiteMap<&str, Vec<Value>> = lists(call).into_iter().zip(contents).collect();
+    let mut changed = LiteMap::new();
+    let answers = steps(call).map(|(list, appended)| {
+        let values = lists.entry(list).or_default();
+        let Some(value) = appended else { return json!(["r", list, values]) };
+        values.push(value.clone());
+        changed.insert(list, json!(values).to_string());
+        json!(["append", list, value])
+    });
+    (Reply::value(answers.collect::<Value>()), changed)
+}
+
+/// Returns the names of all accounts.
+pub fn accounts() -> Vec<String> {
+    (0..ACCOUNTS).map(|number| format!("a{number}")).collect()
+}
+
+/// The arguments of a transfer of [`Mix::Bank`].
+pub struct Transfer<'a> {
+    pub from: &'a str,
+    pub to: &'a str,
+    pub amount: i64,
+}
+
+pub fn transfer(call: &Call) -> Transfer<'_> {
+    let account = |field: &str| call.more[field].as_str().expect("an account has a name");
+    let amount = call.more["amount"].as_i64().expect("an amount is a number");
+    Transfer { from: account("from"), to: account("to"), amount }
+}
+
+struct Generator {
+    mix: Mix,
+    actor: Actor,
+    driver: Box<dyn Driver>,
+    /// Last value seen of each key; a compare-and-set expects it.
+    seen: Map<String, Value>,
+}
+
+impl Client for Generator {
+    fn route(&mut self) -> &mut Route {
+        self.driver.route()
+    }
+
+    fn prepare<'a>(&'a mut self, header: &'a mut Header) -> Boxed<'a, Result<(), RequestError>> {
+        if self.mix == Mix::Bank {
+            header.initial = accounts().into_iter().map(|name| (name, BALANCE)).collect();
+            header.more.insert("overdraft".into(), false.into());
+        }
+        self.driver.prepare(header)
+    }
+
+    fn step(&mut self) -> Boxed<'_, bool> {
+        let call = match self.mix {
+            Mix::Register | Mix::GetPut | Mix::Kv | Mix::Revisions => self.on_keys(),
+            Mix::Append => self.on_lists(),
+            Mix::Bank => self.on_accounts(),
+        };
+        Box::pin(self.run(call, false))
+    }
+
+    fn finish(&mut self, timeout: Duration) -> Boxed<'_, bool> {
+        let reads: Vec<Call> = match self.mix {
+            Mix::Register | Mix::Bank => vec![Call::new("read")],
+            Mix::GetPut | Mix::Kv | Mix::Revisions => (0..KEYS).map(|at| Call::get(&key(at))).collect(),
+            Mix::Append => {
+                (0..self.oldest_list() + LISTS).map(|at| txn(vec![json!(["r", list(at), null])])).collect()
+            }
+        };
+        Box::pin(async move {
+            let has_converged = eventually(timeout, async || self.driver.has_converged().await).await;
+            for read in reads {
+                if !eventually(timeout, async || self.run(read.clone(), true).await).await {
+                    return false;
+                }
+            }
+            has_converged
+        })
+    }
+
+    fn clean_up(&mut self) -> Boxed<'_, Result<(), RequestError>> {
+        self.driver.clean_up()
+    }
+}
+
+impl Generator {
+    async fn run(&mut self, call: Call, is_final: bool) -> bool {
+        let node = self.driver.route().node().name.clone();
+        let work = async {
+            let result = self.driver.execute(&call).await;
+            if is_read(&call) { result.map_err(RequestError::into_definite) } else { result }
+        };
+        let recorded = if is_final { call.clone().into_final() } else { call.clone() };
+        let Some(reply) = self.actor.shared.record(&self.actor.name, &node, recorded, work).await else {
+            return false;
+        };
+        let seen = match &*call.op {
+            "read" | "get" => reply.value,
+            "cas" if reply.value == Some(Value::Bool(true)) => call.value,
+            _ => None,
+        };
+        self.seen.extend(seen.map(|value| (call.key.as_deref().unwrap_or_default().to_owned(), value)));
+        true
+    }
+
+    fn on_keys(&mut self) -> Call {
+        let Actor { rng, shared, .. } = &mut self.actor;
+        let number = rng.below(KEYS);
+        let name = if self.mix == Mix::Register { String::new() } else { key(number) };
+        let seen = self.seen.get(&name).cloned().unwrap_or_default();
+        match (self.mix, rng.below(100)) {
+            (Mix::Register, 0..45) => Call::new("read"),
+            (Mix::Register, 45..75) => Call { value: Some(shared.fresh().into()), ..Call::new("write") },
+            (Mix::Register, _) => Call { key: None, ..Call::cas("", seen, shared.fresh()) },
+            (Mix::Revisions, 0..10) => {
+                with(Call { key: Some(key(0).into()), ..Call::new("range") }, [("end", key(KEYS - 1).into())])
+            }
+            (Mix::Revisions, 10..20) => {
+                let compared = match seen {
+                    Value::Null => json!([[name, "create", "=", 0]]),
+                    seen => json!([[name, "value", "=", seen]]),
+                };
+                let names = [name, key((number + rng.between(1, KEYS - 1)) % KEYS)];
+                let puts = names.iter().map(|name| json!(["put", name, shared.fresh()])).collect();
+                let gets = names.iter().map(|name| json!(["get", name])).collect();
+                with(Call::new("txn"), [("compare", compared), ("then", puts), ("else", gets)])
+            }
+            (_, 0..45) => Call::get(&name),
+            (Mix::GetPut, _) | (_, 45..75) => Call::put(&name, shared.fresh()),
+            (_, 75..80) => Call::delete(&name),
+            _ => Call::cas(&name, seen, shared.fresh()),
+        }
+    }
+
+    fn oldest_list(&self) -> u64 {
+        self.actor.shared.latest.get() / APPENDS_MAX
+    }
+
+    fn on_lists(&mut self) -> Call {
+        let oldest = self.oldest_list();
+        let Actor { rng, shared, .. } = &mut self.actor;
+        let steps = (0..rng.between(1, 4)).map(|_| {
+            let list = list(oldest + rng.below(LISTS));
+            if rng.chance(1, 2) { json!(["r", list, null]) } else { json!(["append", list, shared.fresh()]) }
+        });
+        txn(steps.collect())
+    }
+
+    fn on_accounts(&mut self) -> Call {
+        let rng = &mut self.actor.rng;
+        if rng.chance(1, 3) {
+            return Call::new("read");
+        }
+        let from = rng.below(ACCOUNTS);
+        let to = (from + rng.between(1, ACCOUNTS - 1)) % ACCOUNTS;
+        let [from, to] = [from, to].map(|number| accounts()[number as usize].as_str().into());
+        let amount = rng.between(1, AMOUNT_MAX).into();
+        with(Call::new("transfer"), [("from", from), ("to", to), ("amount", amount)])
+    }
+}
+
+pub fn key(number: u64) -> String {
+    format!("k{number}")
+}
+
+fn list(number: u64) -> String {
+    format!("l{number}")
+}
+
+fn with<const N: usize>(mut call: Call, fields: [(&str, Value); N]) -> Call {
+    call.more.extend(fields.map(|(name, value)| (name.to_owned(), value)));
+    call
+}
+
+/// Decodes a stored list. A damaged one becomes an element that nobody appended, which the checker reports.
+fn elements(stored: &[u8]) -> Vec<Value> {
+    match decoded(stored) {
+        Value::Array(elements) => elements,
+        _ => vec![String::from_utf8_lossy(stored).into()],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_list_is_not_read_as_an_empty_one() {
+        assert_eq!(elements(b"[1,2]"), [1, 2]);
+        for damaged in ["[1,", "", "7", "null"] {
+            assert_eq!(elements(damaged.as_bytes()), [damaged]);
+        }
+    }
+}
