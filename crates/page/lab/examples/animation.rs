@@ -2,7 +2,7 @@
 //!
 //! `cargo run -p synod-lab --example animation URL > docs/images/election.svg`
 
-use synod_browser::Browser;
+use synod_testkit::browser::Browser;
 
 fn main() -> Result<(), &'static str> {
     let url =

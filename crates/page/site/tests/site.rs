@@ -12,8 +12,8 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use synod_browser::{Browser, Page};
 use synod_lab::{Api, LESSONS};
+use synod_testkit::browser::{Browser, Page};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 

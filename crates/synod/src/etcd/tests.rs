@@ -129,7 +129,7 @@ fn of_several_urls_the_one_for_other_machines_counts() {
 
 #[test]
 fn every_flag_of_the_installed_etcd_has_a_rule() {
-    if !synod_skip::has("etcd") {
+    if !synod_testkit::has("etcd") {
         return;
     }
     let help = std::process::Command::new("etcd").arg("--help").output().expect("etcd runs");

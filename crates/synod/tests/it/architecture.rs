@@ -415,8 +415,8 @@ fn only_one_crate_reports_skipped_tests() {
         let mut names = source.split(|character: char| !character.is_ascii_alphabetic() && character != '_');
         let is_own = names.any(|name| words.iter().any(|word| word == name));
         assert!(
-            !is_own || path.starts_with(root.join("crates/dev/skip")),
-            "{}: use synod_skip",
+            !is_own || path.starts_with(root.join("crates/dev/testkit")),
+            "{}: use synod_testkit",
             path.display()
         );
     });

@@ -496,7 +496,7 @@ fn is_alone(command: &str) -> bool {
 
 #[test]
 fn every_command_of_the_documents_works() {
-    if !synod_skip::has("curl") | !synod_skip::has("etcdctl") | !synod_skip::has("python3") {
+    if !synod_testkit::has("curl") | !synod_testkit::has("etcdctl") | !synod_testkit::has("python3") {
         return;
     }
     let all = all();
@@ -591,7 +591,7 @@ fn run_example(command: &str) {
     // A reader continues when the cluster has started.
     let wait = "\nuntil synod put ready yes > /dev/null 2>&1; do sleep 0.2; done\nsynod put greeting";
     let script = script.replace("\nsynod put greeting", wait);
-    let etcdctl = if synod_skip::has("etcdctl") { "" } else { "etcdctl() { synod get greeting; }\n" };
+    let etcdctl = if synod_testkit::has("etcdctl") { "" } else { "etcdctl() { synod get greeting; }\n" };
     let script = format!("trap 'kill $(jobs -p)' EXIT\n{etcdctl}{script}");
     let path = std::env::var("PATH").unwrap_or_default();
     let output = bash(&script)

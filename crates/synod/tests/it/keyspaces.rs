@@ -207,7 +207,7 @@ fn is_like(text: &str, expected: &str) -> bool {
 
 #[test]
 fn the_commands_of_the_document_have_the_documented_output() {
-    if !synod_skip::has("curl") {
+    if !synod_testkit::has("curl") {
         return;
     }
     let demo = Demo::steady("http-document");

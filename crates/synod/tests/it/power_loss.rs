@@ -24,7 +24,7 @@ use synod_protocols::Rng;
 /// members' threads, so a failed run keeps its files.
 #[test]
 fn members_keep_acknowledged_writes_after_a_power_loss() {
-    if !synod_skip::has("strace") {
+    if !synod_testkit::has("strace") {
         return;
     }
     let probe = Command::new("strace").args(STRACE_OPTIONS).arg("true").output().expect("strace starts");

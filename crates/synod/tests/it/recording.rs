@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
-use synod_browser::Browser;
+use synod_testkit::browser::Browser;
 
 /// Log entries of the recorded member: one that begins the term, and three puts.
 const ENTRIES: u64 = 4;

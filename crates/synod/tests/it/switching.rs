@@ -65,7 +65,7 @@ impl Machine {
 
     /// Creates an authority and some certificates. Returns `None` without the tools.
     fn with_certificates() -> Option<Machine> {
-        let machine = (synod_skip::has("openssl") & synod_skip::has("curl")).then(Machine::new)?;
+        let machine = (synod_testkit::has("openssl") & synod_testkit::has("curl")).then(Machine::new)?;
         let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/certificates.sh");
         machine.run(0, &format!("sh '{fixtures}'"));
         Some(machine)
@@ -143,7 +143,7 @@ fn etcd_cannot_start_on_any_directory_of_synod() {
         assert!(machine.path(directory).join("member").is_file(), "{directory}");
     }
 
-    if synod_skip::has("etcd") {
+    if synod_testkit::has("etcd") {
         let etcd = "rm etcd; ! etcd --data-dir served --listen-peer-urls http://127.0.0.1:$P0 \
             --listen-client-urls http://127.0.0.1:$P1 --advertise-client-urls http://127.0.0.1:$P1";
         let text = machine.run(0, etcd);
@@ -183,7 +183,7 @@ fn unsupported_certificates_are_named() {
     ["usual", "ca"].iter().for_each(|name| machine.eventually(&curl(name)));
     for (name, message) in [("p521", "the curve P-521"), ("v1", "the certificate has X.509 version 1")] {
         if name == "v1" && !machine.run(0, "openssl x509 -in v1.crt -text").contains("Version: 1") {
-            return synod_skip::unavailable("this OpenSSL cannot issue X.509 version 1. Use 3.0");
+            return synod_testkit::unavailable("this OpenSSL cannot issue X.509 version 1. Use 3.0");
         }
         let text = machine.run(2, &format!("{} --data-dir other", with_tls(name)));
         assert!(text.contains(&format!("{name}.crt: {message}")), "{text}");

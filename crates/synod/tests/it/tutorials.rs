@@ -35,14 +35,14 @@ fn a_transfer_from_python_happens_exactly_once() {
 
 #[test]
 fn etcd_is_replaced_and_put_back() {
-    if synod_skip::has("etcd") && synod_skip::has("etcdctl") {
+    if synod_testkit::has("etcd") && synod_testkit::has("etcdctl") {
         follow("replace-etcd", None, &[NO_ANSWER]);
     }
 }
 
 #[test]
 fn the_test_of_a_database_finds_its_bug() {
-    if synod_skip::has("python3") {
+    if synod_testkit::has("python3") {
         // On a busy machine, a short run can miss the bug (0) or be inconclusive (2).
         follow("test-your-database", None, &[0, 2]);
     }

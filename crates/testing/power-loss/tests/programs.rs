@@ -27,7 +27,7 @@ struct Run {
 
 impl Run {
     fn of(script: &str) -> Option<Run> {
-        if !synod_skip::has("strace") || !synod_skip::has("python3") {
+        if !synod_testkit::has("strace") || !synod_testkit::has("python3") {
             return None;
         }
         let directory = tempfile::tempdir().expect("a directory");
@@ -142,7 +142,7 @@ fn invisible_writes_are_an_error_even_if_they_were_overwritten() {
 fn io_uring_is_an_error() {
     let Some(run) = Run::of("new('a', b'%d' % libc().syscall(425, 1, bytes(120)))") else { return };
     if run.read("a") == "-1" {
-        return synod_skip::unavailable("io_uring is disabled. Set kernel.io_uring_disabled=0.");
+        return synod_testkit::unavailable("io_uring is disabled. Set kernel.io_uring_disabled=0.");
     }
     assert!(matches!(run.lose_power(&[]), Err(Error::AsynchronousIo(_))));
 }

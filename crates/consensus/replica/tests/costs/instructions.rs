@@ -43,7 +43,7 @@ fn a_put_takes_as_many_instructions_as_it_did() {
     if cfg!(debug_assertions) {
         panic!("the figures are those of an optimised build: add --release");
     }
-    if !synod_skip::has("valgrind") {
+    if !synod_testkit::has("valgrind") {
         return;
     }
     let mut record = Record::new(&["instructions"]);

@@ -38,8 +38,8 @@ impl SmallDisk {
         let reason =
             format!("`mount` failed ({why}). Run the tests as a superuser who may mount file systems");
         match rustix::process::geteuid().is_root() {
-            true => synod_skip::missing(&reason),
-            false => synod_skip::unavailable(&reason),
+            true => synod_testkit::missing(&reason),
+            false => synod_testkit::unavailable(&reason),
         }
         None
     }

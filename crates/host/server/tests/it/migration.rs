@@ -193,7 +193,7 @@ fn the_whole_history_of_a_running_etcd_is_restored() {
 
 #[test]
 fn the_whole_history_of_a_running_cluster_moves_back_to_etcd() {
-    if !synod_skip::has("etcdctl") {
+    if !synod_testkit::has("etcdctl") {
         return;
     }
     let Some(mut both) = Both::start() else { return };

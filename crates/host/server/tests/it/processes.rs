@@ -137,7 +137,7 @@ fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> (bool, String) {
 
 #[test]
 fn etcdctl_works() {
-    if !synod_skip::has("etcdctl") {
+    if !synod_testkit::has("etcdctl") {
         return;
     }
     let processes = Processes::start("raft", 3);

@@ -367,7 +367,7 @@ fn a_read_does_not_load_a_whole_index_or_filter_that_is_too_large_for_the_cache(
         map.commit(writes).expect("commits");
         map.store_all().expect("stores");
         let Some(before) = read_bytes() else {
-            return synod_skip::unavailable("/proc/thread-self/io is missing. Use a kernel that has it");
+            return synod_testkit::unavailable("/proc/thread-self/io is missing. Use a kernel that has it");
         };
         (0..100).for_each(|number| assert!(map.get(&key(number * 17)).expect("reads").is_some()));
         let each = (read_bytes().expect("it counts") - before) / 100;

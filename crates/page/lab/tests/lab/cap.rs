@@ -3,7 +3,7 @@
 use crate::host::Served;
 use crate::page::open;
 use serde_json::{Value, json};
-use synod_browser::{Browser, Page};
+use synod_testkit::browser::{Browser, Page};
 
 const QUICK: &str = "#cap&m=3&cut=2&d=10&seed=1";
 

@@ -3,7 +3,7 @@
 use crate::host::Served;
 use crate::page::with_puppet;
 use serde_json::json;
-use synod_browser::{Browser, Page};
+use synod_testkit::browser::{Browser, Page};
 
 /// All parts of the course in order, and what the reader does in each after the prediction.
 pub(crate) const PARTS: &[(&str, &[&str])] = &[

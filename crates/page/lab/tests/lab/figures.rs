@@ -4,7 +4,7 @@ use crate::course::{Hand, IS_EXPLAINED, activate, open, wait_for_part};
 use crate::host::Served;
 use crate::page::hold;
 use serde_json::json;
-use synod_browser::{Browser, Page};
+use synod_testkit::browser::{Browser, Page};
 
 /// Opens a scene, and answers its question.
 fn enter(page: &mut Page, place: &str) {

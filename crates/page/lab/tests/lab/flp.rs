@@ -2,7 +2,7 @@
 
 use crate::course::{self, Hand, IS_EXPLAINED, activate};
 use crate::host::Served;
-use synod_browser::{Browser, Page};
+use synod_testkit::browser::{Browser, Page};
 
 /// Delivers a message that keeps both decisions possible, or else lets the proposers time out in turn.
 const SAFE_STEP: &str = "(() => { \

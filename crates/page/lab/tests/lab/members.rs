@@ -40,7 +40,7 @@ fn the_history_of_a_keyspace_is_checked_against_its_model() {
         if view["operations"].as_array().is_some_and(|all| all.len() == 2 && all[1]["end"] == 40) {
             break view;
         }
-        assert!(start.elapsed() < synod_browser::TIMEOUT, "{view}");
+        assert!(start.elapsed() < synod_testkit::browser::TIMEOUT, "{view}");
     };
     let of = |view: &Value, model: &str| {
         let models = view["judgement"]["models"].as_array().expect("models");

@@ -3,8 +3,8 @@
 use crate::host::Served;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
-use synod_browser::{Browser, Page};
 use synod_lab::{ActionError, LiveAction, LiveCluster, LiveDescription, LiveNode, LiveVerb};
+use synod_testkit::browser::{Browser, Page};
 use tokio::sync::broadcast;
 
 pub(crate) const READY: &str =

@@ -2,8 +2,8 @@
 
 use crate::host::Served;
 use crate::page::{READY, open, other_run, text_of};
-use synod_browser::Browser;
 use synod_lab::{export, simulate};
+use synod_testkit::browser::Browser;
 
 const SCRIPT: &str = "synod-script 1\nprotocol zab\nnodes 3\nseed 4\nfor 3s\nclients 2 every 200ms keys 2 mix put:1,get:1\nat 1s crash leader\n";
 

@@ -6,7 +6,7 @@ use crate::course::{Hand, IS_EXPLAINED, PARTS, activate, open, wait_for_part};
 use crate::host::Served;
 use crate::page::with_puppet;
 use std::ops::Range;
-use synod_browser::{Browser, Page};
+use synod_testkit::browser::{Browser, Page};
 
 const READER: &str = include_str!("reader.js");
 

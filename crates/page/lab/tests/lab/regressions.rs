@@ -3,7 +3,7 @@
 use crate::host::Served;
 use crate::page::{READY, open, other_run, text_of};
 use serde_json::{Value, json};
-use synod_browser::{Browser, Page};
+use synod_testkit::browser::{Browser, Page};
 
 /// A run that loses its leader at 2.5 s, and the next leader at 3 s.
 const TWO_LOSSES: &str = "synod-script+1~protocol+raft~nodes+5~seed+7~for+8s~latency+20ms..60ms~election+500ms~\

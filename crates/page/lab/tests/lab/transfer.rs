@@ -2,7 +2,7 @@
 
 use crate::host::Served;
 use crate::page::open;
-use synod_browser::{Browser, Page};
+use synod_testkit::browser::{Browser, Page};
 
 fn ends(page: &mut Page, rung: &str, kind: &str) {
     page.wait_for(

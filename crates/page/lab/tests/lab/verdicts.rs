@@ -3,7 +3,7 @@
 use crate::host::Served;
 use crate::page::open;
 use serde_json::json;
-use synod_browser::{Browser, Page};
+use synod_testkit::browser::{Browser, Page};
 
 /// Examples of the chapter, with the expected verdict at each of the four levels.
 const EXAMPLES: [(&str, &str); 8] = [

@@ -9,7 +9,7 @@ pub(crate) fn has_python_with(packages: &[&str]) -> bool {
     let check = format!("import {imports}; assert sys.version_info >= (3, 11)");
     let is_ready = python().args(["-c", &check]).output().is_ok_and(|output| output.status.success());
     if !is_ready {
-        synod_skip::missing(&format!(
+        synod_testkit::missing(&format!(
             "Python 3.11 or one of {packages:?} is missing. Install packages with pip"
         ));
     }
@@ -40,7 +40,7 @@ fn the_barrier_works_on_sqlite() {
 
 #[test]
 fn the_barrier_works_on_postgres() {
-    let has_server = Path::new("/usr/lib/postgresql").exists() || synod_skip::has("initdb");
+    let has_server = Path::new("/usr/lib/postgresql").exists() || synod_testkit::has("initdb");
     if has_server && has_python_with(&["psycopg"]) {
         unittest("test_barrier.Postgres");
     }

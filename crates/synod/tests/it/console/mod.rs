@@ -12,9 +12,9 @@ use crate::support::TIMEOUT;
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use synod_browser::{Browser, Page};
 use synod_server::tls::Security;
 use synod_server::{Config, Server, local_addresses};
+use synod_testkit::browser::{Browser, Page};
 
 /// Text that runs a script if it is parsed as markup.
 const MARKUP: &str = "<img src=x onerror=window.hacked=1>";

@@ -4,7 +4,7 @@ use super::{Cluster, MARKUP, PASSWORD, api, assert_unharmed, count, go, press, s
 use crate::zookeeper_tools::{create, try_session};
 use synod::common::runtime::block_on;
 use synod::common::zookeeper::Session;
-use synod_browser::Browser;
+use synod_testkit::browser::Browser;
 use synod_zookeeper::protocol::{Create, Request};
 
 /// Creates nodes below `/app`. Returns the session that owns one of them.

@@ -263,7 +263,7 @@ pub struct Etcdctl {
 
 /// Returns etcd's own client for these endpoints, if it is installed.
 pub fn etcdctl_or_skip(endpoints: &str) -> Option<Etcdctl> {
-    synod_skip::has("etcdctl").then(|| Etcdctl { endpoints: endpoints.into() })
+    synod_testkit::has("etcdctl").then(|| Etcdctl { endpoints: endpoints.into() })
 }
 
 impl Etcdctl {

@@ -37,7 +37,7 @@ fn restore(number: usize, snapshot: &str, flags: &str) -> String {
 impl Machine {
     /// Starts two members with the key `a`. Returns `None` without etcd's tools.
     fn with_pair() -> Option<Machine> {
-        let mut machine = synod_skip::has("etcdctl").then(Machine::new)?;
+        let mut machine = synod_testkit::has("etcdctl").then(Machine::new)?;
         (0..2).for_each(|number| machine.start(&member(number, PAIR)));
         machine.eventually(&at(0, "synod put a kept"));
         Some(machine)
@@ -97,7 +97,7 @@ fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
 /// Interrupts the adoption at a sample of its syncs, or with `SYNOD_SEEDS` at each of them.
 #[test]
 fn restored_members_keep_all_data_after_a_kill_or_a_power_loss_during_their_adoption() {
-    let Some(mut machine) = synod_skip::has("strace").then(Machine::with_pair).flatten() else { return };
+    let Some(mut machine) = synod_testkit::has("strace").then(Machine::with_pair).flatten() else { return };
     machine.eventually(&at(0, "synod snapshot save backup"));
     machine.eventually(&at(0, "synod put a later"));
     machine.kill(2);
@@ -155,7 +155,8 @@ fn restored_members_keep_all_data_after_a_kill_or_a_power_loss_during_their_adop
 
 #[test]
 fn a_restored_directory_is_refused_once_etcd_has_run_on_it() {
-    let Some(mut machine) = (synod_skip::has("etcd") & synod_skip::has("etcdctl")).then(Machine::new) else {
+    let Some(mut machine) = (synod_testkit::has("etcd") & synod_testkit::has("etcdctl")).then(Machine::new)
+    else {
         return;
     };
     let alone =
@@ -174,7 +175,7 @@ fn a_restored_directory_is_refused_once_etcd_has_run_on_it() {
 
 #[test]
 fn a_member_that_is_down_is_listed_with_its_latest_name_and_all_its_urls() {
-    let Some(mut machine) = synod_skip::has("curl").then(Machine::with_pair).flatten() else { return };
+    let Some(mut machine) = synod_testkit::has("curl").then(Machine::with_pair).flatten() else { return };
     machine.kill(1);
     machine.start(&member(1, "--name other --advertise-client-urls http://a:1,https://b:2"));
     machine
@@ -197,7 +198,7 @@ fn a_removed_member_leaves_its_emptied_directory_empty() {
 
 #[test]
 fn automatic_tls_serves_peers_and_clients_of_both_address_families() {
-    let Some(mut machine) = synod_skip::has("curl").then(Machine::new) else { return };
+    let Some(mut machine) = synod_testkit::has("curl").then(Machine::new) else { return };
     for number in 0..2 {
         let flags =
             format!("{PAIR} --auto-tls --peer-auto-tls --listen-client-urls http://0.0.0.0:$P{}", number + 3);
@@ -224,7 +225,7 @@ fn the_time_for_a_handshake_follows_the_election_timeout_and_failures_are_logged
 
 #[test]
 fn the_time_for_the_tls_handshake_of_a_client_follows_the_election_timeout_too() {
-    let Some(mut machine) = synod_skip::has("curl").then(Machine::new) else { return };
+    let Some(mut machine) = synod_testkit::has("curl").then(Machine::new) else { return };
     machine
         .start(&member(0, "--auto-tls --listen-client-urls https://127.0.0.1:$P3 --election-timeout 5500"));
     machine.eventually("curl -fk https://127.0.0.1:$P3/readyz");

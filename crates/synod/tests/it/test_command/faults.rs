@@ -25,7 +25,7 @@ fn without_namespaces_a_default_partition_is_left_out_and_a_requested_one_is_an_
 
 #[test]
 fn without_namespaces_relays_partition_nodes_that_accept_an_address_for_each_peer() {
-    if synod_skip::has("python3") {
+    if synod_testkit::has("python3") {
         let words = format!("{EXAMPLE} --no-namespaces --faults partition -- --cache");
         run_until(4, &words, &[], |ended| ended.code == 1);
     }
@@ -48,7 +48,7 @@ fn a_fault_of_the_leader_lasts_until_another_node_takes_over() {
 
 #[test]
 fn a_power_loss_reveals_that_postgres_does_not_sync() {
-    if !synod_skip::has("strace") || crate::database::binaries().is_none() {
+    if !synod_testkit::has("strace") || crate::database::binaries().is_none() {
         return;
     }
     let words = "postgres --faults power-loss --rate 60";
@@ -64,7 +64,7 @@ fn a_power_loss_reveals_that_postgres_does_not_sync() {
 
 #[test]
 fn a_mapped_file_makes_a_power_loss_inconclusive_unless_it_is_scratch() {
-    if !synod_skip::has("strace") || !synod_skip::has("python3") {
+    if !synod_testkit::has("strace") || !synod_testkit::has("python3") {
         return;
     }
     for (more, code, expected) in [("", 2, "store.db-shm"), ("scratch = ['store.db-shm']", 0, "holds")] {
@@ -75,7 +75,7 @@ fn a_mapped_file_makes_a_power_loss_inconclusive_unless_it_is_scratch() {
 
 #[test]
 fn a_clock_jump_counts_only_if_the_node_sees_it() {
-    if !cfg!(target_os = "linux") || !synod_skip::has("faketime") || !synod_skip::has("python3") {
+    if !cfg!(target_os = "linux") || !synod_testkit::has("faketime") || !synod_testkit::has("python3") {
         return;
     }
     let (_file, words) = recipe("while sleep 0.2; do date +%s; done & STORE", "CLIENT", "faults = ['clock']");
@@ -90,7 +90,7 @@ fn a_clock_jump_counts_only_if_the_node_sees_it() {
 
 #[test]
 fn even_a_daemon_ends_with_an_interrupted_or_killed_test() {
-    if !has_namespaces() || !synod_skip::has("python3") {
+    if !has_namespaces() || !synod_testkit::has("python3") {
         return;
     }
     let seconds = format!("900.{}", std::process::id());

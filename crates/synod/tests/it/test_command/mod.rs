@@ -68,7 +68,7 @@ fn has_namespaces() -> bool {
     let errors = run("synod --faults partition --out docs", &[]).errors;
     let is_missing = errors.contains("needs network namespaces");
     if is_missing {
-        synod_skip::missing(errors.trim());
+        synod_testkit::missing(errors.trim());
     }
     !is_missing
 }

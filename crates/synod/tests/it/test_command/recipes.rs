@@ -25,7 +25,7 @@ pub(super) fn recipe(node: &str, client: &str, more: &str) -> (NamedTempFile, St
 
 #[test]
 fn the_example_is_valid() {
-    if synod_skip::has("python3") {
+    if synod_testkit::has("python3") {
         run(&format!("{EXAMPLE} --workload register --faults kill-all --rounds 1 --clients 3"), &[])
             .expect(0, "holds");
     }
@@ -33,7 +33,7 @@ fn the_example_is_valid() {
 
 #[test]
 fn a_partition_reveals_the_stale_reads_of_a_cache_and_the_report_shows_them() {
-    if !synod_skip::has("python3") {
+    if !synod_testkit::has("python3") {
         return;
     }
     let ended =
@@ -48,7 +48,7 @@ fn a_partition_reveals_the_stale_reads_of_a_cache_and_the_report_shows_them() {
 
 #[test]
 fn a_lost_disk_of_the_only_node_is_a_violation() {
-    if synod_skip::has("python3") {
+    if synod_testkit::has("python3") {
         let (_file, words) = recipe("STORE", "CLIENT", "faults = ['lost-disk']");
         run_until(3, &words, &[], |ended| ended.code == 1).expect(1, "linearizable, does not hold");
     }
@@ -56,7 +56,7 @@ fn a_lost_disk_of_the_only_node_is_a_violation() {
 
 #[test]
 fn a_node_that_does_not_restart_is_a_violation_and_its_log_is_escaped() {
-    if !synod_skip::has("python3") {
+    if !synod_testkit::has("python3") {
         return;
     }
     let (_file, words) =
@@ -71,7 +71,7 @@ fn a_partition_of_nodes_that_exchange_no_traffic_is_never_valid() {
     let more = "nodes = 2\nfaults = ['partition']";
     let (_file, words) = recipe("true", "CLIENT", more);
     run(&words, &[]).expect(3, "does not use {host}");
-    if synod_skip::has("python3") {
+    if synod_testkit::has("python3") {
         // Each node is a store of its own, and the only client stays with the first.
         let (file, _) = recipe("STORE", "CLIENT", more);
         let words = format!("{} --clients 1 --timeout 60s", file.path().display());
@@ -81,7 +81,7 @@ fn a_partition_of_nodes_that_exchange_no_traffic_is_never_valid() {
 
 #[test]
 fn faulty_programs_are_errors_and_not_verdicts() {
-    if !synod_skip::has("python3") {
+    if !synod_testkit::has("python3") {
         return;
     }
     for (node, client, expected) in [
@@ -97,7 +97,7 @@ fn faulty_programs_are_errors_and_not_verdicts() {
 
 #[test]
 fn ctrl_c_during_a_pause_leaves_a_report_and_no_process_or_data() {
-    if !synod_skip::has("python3") {
+    if !synod_testkit::has("python3") {
         return;
     }
     let (_file, words) = recipe("echo {port}; STORE; true", "CLIENT", "");

@@ -9,7 +9,7 @@ const ETCD_WORKLOADS: [&str; 9] =
     ["register", "kv", "revisions", "append", "bank", "lock", "served-lock", "watch", "lease"];
 
 fn etcd() -> Option<Etcd> {
-    synod_skip::has("etcd").then(|| Etcd::start("http", &[]))?
+    synod_testkit::has("etcd").then(|| Etcd::start("http", &[]))?
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn locks_leases_and_watches_keep_their_guarantees_under_kills_pauses_and_partiti
 
 #[test]
 fn a_member_of_etcd_is_partitioned_and_replaced() {
-    if !synod_skip::has("etcd") || !has_namespaces() {
+    if !synod_testkit::has("etcd") || !has_namespaces() {
         return;
     }
     let ended = run("etcd --workload lock --rounds 1 --rate 60 --faults partition,member", &[]);
@@ -88,13 +88,13 @@ fn a_member_of_etcd_is_partitioned_and_replaced() {
 
 /// True if the installed etcd is Debian 12's, whose bugs are known.
 fn has_faulty_etcd() -> bool {
-    if !synod_skip::has("etcd") {
+    if !synod_testkit::has("etcd") {
         return false;
     }
     let version = Command::new("etcd").arg("--version").output().expect("it runs").stdout;
     let is_faulty = version.starts_with(b"etcd Version: 3.4.23\n");
     if !is_faulty {
-        synod_skip::unavailable("etcd is not release 3.4.23. Put that one first in PATH.");
+        synod_testkit::unavailable("etcd is not release 3.4.23. Put that one first in PATH.");
     }
     is_faulty
 }

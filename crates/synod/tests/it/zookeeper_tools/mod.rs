@@ -51,7 +51,7 @@ impl Server {
 
     fn zookeeper() -> Option<Server> {
         if !Path::new(DEBIAN_JAR).exists() && std::env::var_os("CLASSPATH").is_none() {
-            synod_skip::not_installed("zookeeper");
+            synod_testkit::not_installed("zookeeper");
             return None;
         }
         Some(Server::start(|folder, [address, ..]| {

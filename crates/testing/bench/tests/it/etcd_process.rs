@@ -26,7 +26,7 @@ impl Etcd {
     ///
     /// If etcd is not installed, reports that the test is skipped and returns `None`.
     pub(crate) fn start(scheme: &str, options: &[&str]) -> Option<Self> {
-        if !synod_skip::has("etcd") {
+        if !synod_testkit::has("etcd") {
             return None;
         }
         let began = Instant::now();

@@ -16,7 +16,7 @@ fn folder(name: &str) -> Option<PathBuf> {
     if folder.is_dir() {
         return Some(folder);
     }
-    synod_skip::unavailable(&format!(
+    synod_testkit::unavailable(&format!(
         "the published histories `{name}` are missing. Set SYNOD_HISTORIES to the folder that contains them"
     ));
     None

@@ -18,7 +18,7 @@ fn block(language: &str) -> String {
 
 /// Runs a program in an empty folder, and judges the file `history` that it writes.
 fn records(tool: &str, arguments: &[&str], file: &str, program: &str) {
-    if !synod_skip::has(tool) {
+    if !synod_testkit::has(tool) {
         return;
     }
     let folder: PathBuf = std::env::temp_dir().join(format!("synod-recorder-{tool}-{}", std::process::id()));

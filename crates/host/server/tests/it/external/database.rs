@@ -32,7 +32,7 @@ pub fn binaries() -> Option<PathBuf> {
     let found = folders.into_iter().find(|folder| folder.join("initdb").exists());
     let found = found.map(|folder| folder.join("initdb").canonicalize().expect("it exists"));
     if found.is_none() {
-        synod_skip::not_installed("initdb");
+        synod_testkit::not_installed("initdb");
     }
     found.and_then(|initdb| initdb.parent().map(Path::to_owned))
 }

@@ -79,7 +79,7 @@ struct Chromium {
 impl Chromium {
     fn start() -> Option<Chromium> {
         let Some(program) = find() else {
-            synod_skip::not_installed("chromium");
+            crate::not_installed("chromium");
             return None;
         };
         let profile =
@@ -151,7 +151,7 @@ fn find() -> Option<PathBuf> {
         return Some(named.into());
     }
     let names = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
-    names.into_iter().find_map(synod_skip::find)
+    names.into_iter().find_map(crate::find)
 }
 
 fn unique() -> u128 {

@@ -4,6 +4,8 @@
 //! harness hides what it printed with `eprintln!`. These functions write to standard error directly, which
 //! the harness does not capture. Call them on the test's own thread: its name is the name of the test.
 
+pub mod browser;
+
 use std::io::Write;
 use std::path::PathBuf;
 

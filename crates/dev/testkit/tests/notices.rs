@@ -10,8 +10,8 @@ const NEED: &str = "SYNOD_SKIP_TEST_NEEDS";
 #[test]
 fn subject() {
     match std::env::var(NEED).as_deref() {
-        Ok("kernel") => synod_skip::unavailable("the kernel is too old. Use a newer one"),
-        Ok(program) => assert_eq!(synod_skip::has(program), program != "etcdctl"),
+        Ok("kernel") => synod_testkit::unavailable("the kernel is too old. Use a newer one"),
+        Ok(program) => assert_eq!(synod_testkit::has(program), program != "etcdctl"),
         Err(_) => {}
     }
 }
