@@ -8,7 +8,6 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tungstenite::protocol::Role;
 use tungstenite::{Message, WebSocket};
@@ -26,29 +25,23 @@ const UNUSED_FEATURES: &str = "InitialWebUI,MediaRouter,OptimizationHints,Preloa
     SpareRendererForSitePerProcess,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,WebUIOmniboxPopup,\
     WebUIReloadButton";
 
-/// The process that the running tests share. Starting one takes as long as a short test.
-static SHARED: Mutex<Weak<Chromium>> = Mutex::new(Weak::new());
-
-/// A browser with its own windows, storage and cache. Dropping it closes its pages.
+/// A browser with empty storage and cache. Dropping it closes its pages.
 pub struct Browser {
-    chromium: Arc<Chromium>,
+    chromium: Chromium,
     /// The connection that owns the context.
     _owner: Page,
     context: Value,
 }
 
 impl Browser {
-    /// Opens a browser. If Chromium is not installed, reports that the test is skipped and returns `None`.
+    /// Opens a browser. Fails the test if Chromium is not installed.
     ///
     /// `SYNOD_CHROMIUM` sets the path of the program.
-    pub fn start() -> Option<Browser> {
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        let chromium = shared.upgrade().or_else(|| Chromium::start().map(Arc::new))?;
-        *shared = Arc::downgrade(&chromium);
-        drop(shared);
+    pub fn start() -> Browser {
+        let chromium = Chromium::start();
         let mut owner = chromium.connect();
         let mut created = owner.call("Target.createBrowserContext", json!({ "disposeOnDetach": true }));
-        Some(Browser { chromium, _owner: owner, context: created["browserContextId"].take() })
+        Browser { chromium, _owner: owner, context: created["browserContextId"].take() }
     }
 
     /// Opens a new page of this size in CSS pixels.
@@ -62,7 +55,7 @@ impl Browser {
         for domain in ["Page.enable", "Runtime.enable", "Log.enable", "Network.enable"] {
             page.call(domain, json!({}));
         }
-        // The windows of other tests must not take the focus.
+        // One page must not take the focus from another.
         page.call("Emulation.setFocusEmulationEnabled", json!({ "enabled": true }));
         page.resize(width, height);
         page
@@ -77,11 +70,8 @@ struct Chromium {
 }
 
 impl Chromium {
-    fn start() -> Option<Chromium> {
-        let Some(program) = find() else {
-            crate::not_installed("chromium");
-            return None;
-        };
+    fn start() -> Chromium {
+        let program = find().unwrap_or_else(|| crate::not_installed("Chromium"));
         let profile =
             std::env::temp_dir().join(format!("synod-chromium-{}-{}", std::process::id(), unique()));
         std::fs::create_dir_all(&profile).expect("a folder for the profile");
@@ -105,7 +95,7 @@ impl Chromium {
             .expect("Chromium says where its DevTools listen");
         // Keep reading: Chromium would block once the pipe is full.
         std::thread::spawn(move || lines.for_each(drop));
-        Some(Chromium { child, profile, address })
+        Chromium { child, profile, address }
     }
 
     /// Opens a connection that is not attached to a page yet.

@@ -7,7 +7,7 @@ use synod_testkit::browser::Browser;
 fn main() -> Result<(), &'static str> {
     let url =
         std::env::args().nth(1).ok_or("The address is missing. Pass the one that `synod lab` prints.")?;
-    let browser = Browser::start().ok_or("Chromium is missing. Install it, or set SYNOD_CHROMIUM.")?;
+    let browser = Browser::start();
     let mut page = browser.page(820, 590);
     page.prefer("prefers-color-scheme", "light");
     page.open(&format!("{url}#figure/5/1"));

@@ -113,16 +113,16 @@ const FRAMES: &str = "new Promise((done) => {
     requestAnimationFrame(draw);
 })";
 
-/// Opens the site. `None` if there is no browser.
-fn open() -> Option<(Host, Browser, Page)> {
+/// Opens the site.
+fn open() -> (Host, Browser, Page) {
     assert!(Path::new(SITE).is_dir(), "the site is not built: run `bash crates/page/site/build.sh`");
-    let browser = Browser::start()?;
+    let browser = Browser::start();
     let host = Host::start();
     let mut page = browser.page(1440, 900);
     page.call("Page.addScriptToEvaluateOnNewDocument", json!({ "source": STOPWATCH }));
     page.open(&host.url);
     page.wait_for("the first run", READY);
-    Some((host, browser, page))
+    (host, browser, page)
 }
 
 /// The site, and the native code that must give the same answers.
@@ -179,7 +179,7 @@ fn the_site_answers_as_the_server_does() {
 {"event":"invoke","id":1,"client":"b","time":20,"op":"get","key":"x"}
 {"event":"ok","id":1,"time":30,"value":null}
 "#;
-    let Some((_host, _browser, page)) = open() else { return };
+    let (_host, _browser, page) = open();
     let mut pair = Pair { page, native: Api::new(|| Duration::ZERO) };
 
     let until = 5_000_000_000_u64;
@@ -209,7 +209,7 @@ fn the_site_answers_as_the_server_does() {
 #[test]
 #[ignore = "needs the built site"]
 fn a_visitor_crashes_the_leader_and_the_others_elect_a_new_one() {
-    let Some((_host, _browser, mut page)) = open() else { return };
+    let (_host, _browser, mut page) = open();
     // The first picture does not need the simulator. This answer does.
     ask(&mut page, "GET", "/api/live", "");
     page.click(".node.leader .disc");
@@ -227,7 +227,7 @@ fn a_visitor_crashes_the_leader_and_the_others_elect_a_new_one() {
 #[test]
 #[ignore = "needs the built site"]
 fn the_first_picture_does_not_wait_for_the_simulator() {
-    let Some((_host, _browser, mut page)) = open_below(STALLED_PATH) else { return };
+    let (_host, _browser, mut page) = open_below(STALLED_PATH);
     page.click(".node.leader .disc");
     page.wait_for("the notice", "document.querySelector('.run-says').textContent.startsWith('Simulating')");
     page.assert_clean();
@@ -262,7 +262,7 @@ fn every_view_of_the_site_opens() {
         ("learn/6", "#learn .node.leader"),
         ("learn/11", "#learn [href='install.html']"),
     ];
-    let Some((_host, _browser, mut page)) = open() else { return };
+    let (_host, _browser, mut page) = open();
     for (address, element) in VIEWS {
         page.evaluate(&format!("location.hash = '{address}'"));
         page.wait_for(address, &format!("document.querySelector({})?.checkVisibility()", json!(element)));
@@ -276,7 +276,7 @@ fn every_view_of_the_site_opens() {
 #[test]
 #[ignore = "needs the built site"]
 fn the_chapter_draws_all_its_figures() {
-    let Some((_host, _browser, mut page)) = open() else { return };
+    let (_host, _browser, mut page) = open();
     page.evaluate("location.hash = 'chapter'");
     let figures = page.wait_for("the text", "document.querySelectorAll('.chapter .figure').length");
     // Each figure has a timeout of its own.
@@ -291,7 +291,7 @@ fn the_chapter_draws_all_its_figures() {
 #[test]
 #[ignore = "needs the built site"]
 fn a_run_reports_its_progress_and_ends_with_its_worker_when_cancelled() {
-    let Some((_host, _browser, mut page)) = open() else { return };
+    let (_host, _browser, mut page) = open();
     let (status, header) = ask(&mut page, "POST", "/api/run", "synod-script 1\nprotocol raft\nfor 1s\n");
     assert_eq!(status, 200, "{header}");
     let header: Value = serde_json::from_str(&header).expect("a header");
@@ -320,7 +320,7 @@ fn a_run_reports_its_progress_and_ends_with_its_worker_when_cancelled() {
 #[test]
 #[ignore = "needs the built site"]
 fn the_site_opens_without_a_network_and_says_how_to_install_synod() {
-    let Some((host, _browser, mut page)) = open() else { return };
+    let (host, _browser, mut page) = open();
     page.wait_for("the service worker", "navigator.serviceWorker.ready.then(() => true)");
     drop(host);
     page.reload();
@@ -336,7 +336,7 @@ fn the_site_opens_without_a_network_and_says_how_to_install_synod() {
 #[test]
 #[ignore = "needs the built site"]
 fn the_landing_view_leads_to_the_manual_and_its_search_finds_common_terms() {
-    let Some((host, _browser, mut page)) = open() else { return };
+    let (host, _browser, mut page) = open();
     page.click(".landing-more [href='manual/index.html']");
     page.wait_for("the manual", "document.title.includes('Synod manual')");
     for term in ["bootstrap", "mTLS", "RBAC", "troubleshooting"] {
@@ -346,11 +346,11 @@ fn the_landing_view_leads_to_the_manual_and_its_search_finds_common_terms() {
 }
 
 /// Opens the site at another path of the host.
-fn open_below(path: &str) -> Option<(Host, Browser, Page)> {
-    let (host, browser, mut page) = open()?;
+fn open_below(path: &str) -> (Host, Browser, Page) {
+    let (host, browser, mut page) = open();
     page.open(&host.url.replace(PATH, path));
     page.wait_for(path, &format!("location.pathname === '{path}' && {READY}"));
-    Some((host, browser, page))
+    (host, browser, page)
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn files_of_different_versions_are_not_stored_together() {
             if (!installing) done(active ? 'activated' : 'redundant');
             else installing.onstatechange = () => done(installing.state);
         }))";
-    let Some((_host, _browser, mut page)) = open_below(MIXED_PATH) else { return };
+    let (_host, _browser, mut page) = open_below(MIXED_PATH);
     assert_eq!(page.evaluate(INSTALLED), "redundant");
 }
 
@@ -369,7 +369,7 @@ fn files_of_different_versions_are_not_stored_together() {
 #[ignore = "needs the built site"]
 fn a_reload_shows_the_new_version() {
     const REGISTRATION: &str = "navigator.serviceWorker.getRegistration()";
-    let Some((_host, _browser, mut page)) = open_below(UPDATED_PATH) else { return };
+    let (_host, _browser, mut page) = open_below(UPDATED_PATH);
     page.wait_for("the first version", "navigator.serviceWorker.ready.then(() => true)");
     page.reload();
     page.wait_for(

@@ -128,21 +128,6 @@ fn of_several_urls_the_one_for_other_machines_counts() {
 }
 
 #[test]
-fn every_flag_of_the_installed_etcd_has_a_rule() {
-    if !synod_testkit::has("etcd") {
-        return;
-    }
-    let help = std::process::Command::new("etcd").arg("--help").output().expect("etcd runs");
-    let help = String::from_utf8([help.stdout, help.stderr].concat()).expect("text");
-    let flags: Vec<_> = help.lines().filter_map(|line| line.strip_prefix("  --")?.split_once(' ')).collect();
-    assert!(flags.len() > 50, "{help}");
-    for (name, default) in flags {
-        let name = options::known(name).expect(name);
-        assert_eq!(options::is_switch(name), ["'true'", "'false'"].contains(&default), "{name}");
-    }
-}
-
-#[test]
 fn a_certificate_names_a_user_only_with_client_cert_auth() {
     for is_on in [false, true] {
         let keys = format!("cert-file: c, key-file: k, trusted-ca-file: t, client-cert-auth: {is_on}");

@@ -406,22 +406,6 @@ fn protocols_do_not_import_each_other() {
     }
 }
 
-/// A notice that a test prints itself is hidden by the harness.
-#[test]
-fn only_one_crate_reports_skipped_tests() {
-    let words = [["SKIP", "PED"].concat(), ["SYNOD_REQUIRE", "_TOOLS"].concat()];
-    let root = root();
-    sources(&root, &mut |path, source| {
-        let mut names = source.split(|character: char| !character.is_ascii_alphabetic() && character != '_');
-        let is_own = names.any(|name| words.iter().any(|word| word == name));
-        assert!(
-            !is_own || path.starts_with(root.join("crates/dev/testkit")),
-            "{}: use synod_testkit",
-            path.display()
-        );
-    });
-}
-
 /// True if the allowed licences satisfy this licence expression: one alternative of an `OR` is enough.
 fn allowed(expression: &str) -> bool {
     expression

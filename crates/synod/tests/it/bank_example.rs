@@ -1,6 +1,6 @@
 //! The example in `examples/bank`, and `synod participant test` with faulty copies of its service.
 
-use crate::clients::{self, has_python_with, package};
+use crate::clients::{self, package, require_python_with};
 use serde_json::Value;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -22,16 +22,14 @@ fn python(script: &str, arguments: &[&str]) -> String {
 
 #[test]
 fn the_example_transfers_by_two_phase_commit_and_by_a_saga() {
-    if has_python_with(&["urllib3"]) {
-        assert!(python("run.py", &[]).contains("ann has 300 at north, and bob has 200 at south"));
-    }
+    require_python_with(&["urllib3"]);
+    assert!(python("run.py", &[]).contains("ann has 300 at north, and bob has 200 at south"));
 }
 
 #[test]
 fn each_order_takes_effect_once_while_members_banks_and_clients_are_killed() {
-    if has_python_with(&["urllib3"]) {
-        assert!(python("orders.py", &["--orders", "200"]).contains("exactly once"));
-    }
+    require_python_with(&["urllib3"]);
+    assert!(python("orders.py", &["--orders", "200"]).contains("exactly once"));
 }
 
 /// A process that is killed when it is dropped.
@@ -77,9 +75,7 @@ fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn participant_test_names_the_rule_that_a_service_breaks() {
-    if !has_python_with(&["urllib3"]) {
-        return;
-    }
+    require_python_with(&["urllib3"]);
     // The check for a duplicate and the effect are in two transactions.
     let gap = "db = self._connection; db.commit(); SERVER.lock.release(); __import__('time').sleep(0.05); \
         SERVER.lock.acquire(); db.execute('BEGIN'); return Response(self._advance";

@@ -74,7 +74,7 @@ fn watchers_and_leases_are_measured_on_synod_and_nothing_is_left() {
 
 #[test]
 fn watchers_and_leases_are_measured_on_etcd() {
-    let Some(etcd) = Etcd::start("http", &[]) else { return };
+    let etcd = Etcd::start("http", &[]);
     // Waits for the election.
     let (code, _, why) = synod(&etcd.endpoint, "put ready yes --timeout 30s");
     assert_eq!(code, Some(0), "{why}");

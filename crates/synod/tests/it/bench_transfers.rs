@@ -24,7 +24,7 @@ fn rows(printed: &str) -> Vec<Value> {
 async fn transfers_are_measured_between_keyspaces_clusters_and_databases() {
     let mut servers = Vec::new();
     for bank in ["bank1", "bank2"] {
-        let Some(server) = Server::start(&["max_prepared_transactions=50"]) else { return };
+        let server = Server::start(&["max_prepared_transactions=50"]);
         server.create_bank(bank, &[]).await;
         servers.push((server, bank));
     }

@@ -496,9 +496,9 @@ fn is_alone(command: &str) -> bool {
 
 #[test]
 fn every_command_of_the_documents_works() {
-    if !synod_testkit::has("curl") | !synod_testkit::has("etcdctl") | !synod_testkit::has("python3") {
-        return;
-    }
+    synod_testkit::require("curl");
+    synod_testkit::require("etcdctl");
+    synod_testkit::require("python3");
     let all = all();
     assert!(all.len() > 150, "only {} commands were found", all.len());
     for (beginning, _) in SPECIAL {
@@ -580,6 +580,7 @@ fn an_address_is_replaced_only_once() {
 
 /// Runs the example in the help of a command. It starts three members, writes a key, and reads it twice.
 fn run_example(command: &str) {
+    synod_testkit::require("etcdctl");
     let text = help(&[command]);
     let script = in_block(text.lines(), "  ").join("\n");
     let addresses = synod_server::local_addresses(6).expect("free ports");
@@ -591,8 +592,7 @@ fn run_example(command: &str) {
     // A reader continues when the cluster has started.
     let wait = "\nuntil synod put ready yes > /dev/null 2>&1; do sleep 0.2; done\nsynod put greeting";
     let script = script.replace("\nsynod put greeting", wait);
-    let etcdctl = if synod_testkit::has("etcdctl") { "" } else { "etcdctl() { synod get greeting; }\n" };
-    let script = format!("trap 'kill $(jobs -p)' EXIT\n{etcdctl}{script}");
+    let script = format!("trap 'kill $(jobs -p)' EXIT\n{script}");
     let path = std::env::var("PATH").unwrap_or_default();
     let output = bash(&script)
         .current_dir(&folder)

@@ -207,9 +207,7 @@ fn is_like(text: &str, expected: &str) -> bool {
 
 #[test]
 fn the_commands_of_the_document_have_the_documented_output() {
-    if !synod_testkit::has("curl") {
-        return;
-    }
+    synod_testkit::require("curl");
     let demo = Demo::steady("http-document");
     let folder = Folder::new("http-document-files");
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/http-api.md");

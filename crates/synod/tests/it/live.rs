@@ -1,12 +1,12 @@
 //! Fault tolerance of the demo: real processes, etcd's own client and `kill -9`. No acknowledged write may be
 //! lost.
 
-use crate::support::{Demo, etcdctl_or_skip};
+use crate::support::{Demo, Etcdctl};
 
 #[test]
 fn etcdctl_works_through_the_death_of_a_minority_and_is_refused_by_one() {
     let demo = Demo::start("minority");
-    let Some(etcdctl) = etcdctl_or_skip(&demo.endpoints) else { return };
+    let etcdctl = Etcdctl::new(&demo.endpoints);
     assert_eq!(etcdctl.ok(&["put", "greeting", "hello"]), "OK\n");
     assert_eq!(etcdctl.ok(&["get", "greeting"]), "greeting\nhello\n");
     etcdctl.ok(&["put", "user/1", "ann"]);
@@ -45,7 +45,7 @@ fn etcdctl_works_through_the_death_of_a_minority_and_is_refused_by_one() {
 #[test]
 fn everything_is_there_after_all_processes_were_killed_at_once() {
     let demo = Demo::start("power");
-    let Some(etcdctl) = etcdctl_or_skip(&demo.endpoints) else { return };
+    let etcdctl = Etcdctl::new(&demo.endpoints);
     for i in 0..50 {
         etcdctl.ok(&["put", &format!("key/{i:02}"), &format!("value {i}")]);
     }

@@ -177,9 +177,7 @@ fn the_lock_is_held_until_the_whole_process_group_has_ended() {
 
 #[test]
 fn an_interactive_command_has_the_terminal_and_job_control() {
-    if !synod_testkit::has("python3") {
-        return;
-    }
+    synod_testkit::require("python3");
     let demo = Demo::start("lock-terminal");
     let output = Command::new("python3")
         .args(["-c", include_str!("lock_terminal.py")])

@@ -1,7 +1,7 @@
 //! Membership changes while clients write. The members are real processes with small log segments, so that
 //! logs are truncated and new members need snapshots.
 
-use crate::support::{TIMEOUT, etcdctl_or_skip};
+use crate::support::{Etcdctl, TIMEOUT};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -457,12 +457,11 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
     assert_eq!(cluster.ok(&["snapshot", "status", &file, "--json"]), saved);
     let (code, _, err) = cluster.synod(&["snapshot", "save", &file]);
     assert!(code == 2 && err.contains("exists already"), "{code} {err}");
-    if let Some(etcdctl) = etcdctl_or_skip(&cluster.endpoints()) {
-        etcdctl.ok(&["snapshot", "save", &again]);
-        assert_eq!(cluster.ok(&["snapshot", "status", &again, "--json"])["revision"], saved["revision"]);
-        let status = etcdctl.ok(&["snapshot", "status", &file, "--write-out=json"]);
-        assert!(status.contains(&format!(r#""revision":{},"#, saved["revision"])), "{status}");
-    }
+    let etcdctl = Etcdctl::new(&cluster.endpoints());
+    etcdctl.ok(&["snapshot", "save", &again]);
+    assert_eq!(cluster.ok(&["snapshot", "status", &again, "--json"])["revision"], saved["revision"]);
+    let status = etcdctl.ok(&["snapshot", "status", &file, "--write-out=json"]);
+    assert!(status.contains(&format!(r#""revision":{},"#, saved["revision"])), "{status}");
     let (code, _, err) = cluster.synod(&["snapshot", "save", &path("c"), "--endpoints", "127.0.0.1:1"]);
     assert_eq!(code, 3, "{err}");
     assert!(!cluster.folder.join("c.part").exists() && !cluster.folder.join("c").exists());
@@ -511,7 +510,7 @@ fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
 
 fn etcdctl_changes_the_members_and_moves_the_leader(protocol: &str) {
     let mut cluster = Cluster::start(protocol, "etcdctl", 1);
-    let Some(etcdctl) = etcdctl_or_skip(&cluster.endpoints()) else { return };
+    let etcdctl = Etcdctl::new(&cluster.endpoints());
     let (peers, clients) = addresses();
     let added = etcdctl.ok(&["member", "add", "n2", "--learner", &format!("--peer-urls=http://{peers}")]);
     assert!(added.contains("Member") && added.contains("added to cluster"), "{added}");
@@ -526,7 +525,7 @@ fn etcdctl_changes_the_members_and_moves_the_leader(protocol: &str) {
         let _ = cluster.synod(&["member", "promote", "2"]);
     }
     cluster.clients.lock().expect("no panic").push(clients);
-    let both = etcdctl_or_skip(&cluster.endpoints()).expect("it was there a moment ago");
+    let both = Etcdctl::new(&cluster.endpoints());
     // On a busy machine, a transfer can take longer than its timeout. Then it is repeated.
     cluster.eventually("n2 leads", |cluster| {
         (cluster.leader()? == "n2"

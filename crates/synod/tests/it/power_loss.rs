@@ -24,9 +24,7 @@ use synod_protocols::Rng;
 /// members' threads, so a failed run keeps its files.
 #[test]
 fn members_keep_acknowledged_writes_after_a_power_loss() {
-    if !synod_testkit::has("strace") {
-        return;
-    }
+    synod_testkit::require("strace");
     let probe = Command::new("strace").args(STRACE_OPTIONS).arg("true").output().expect("strace starts");
     assert!(probe.status.success(), "strace cannot trace: {}", String::from_utf8_lossy(&probe.stderr));
 

@@ -89,7 +89,7 @@ fn the_recording_of_a_killed_member_has_what_it_acknowledged() {
 
 #[test]
 fn a_recording_opens_on_the_page() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let folder = folder("opened");
     let tape = recording(&folder);
     let mut replay = Command::new(env!("CARGO_BIN_EXE_synod"));

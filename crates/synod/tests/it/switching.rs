@@ -63,12 +63,14 @@ impl Machine {
         self.members.push(self.shell(&format!("exec env {command}")).stdout(log).spawn().expect("a shell"));
     }
 
-    /// Creates an authority and some certificates. Returns `None` without the tools.
-    fn with_certificates() -> Option<Machine> {
-        let machine = (synod_testkit::has("openssl") & synod_testkit::has("curl")).then(Machine::new)?;
+    /// Creates an authority and some certificates.
+    fn with_certificates() -> Machine {
+        synod_testkit::require("openssl");
+        synod_testkit::require("curl");
+        let machine = Machine::new();
         let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/certificates.sh");
         machine.run(0, &format!("sh '{fixtures}'"));
-        Some(machine)
+        machine
     }
 }
 
@@ -90,6 +92,24 @@ fn unit(member: usize) -> String {
         member + 3,
         member + 6
     )
+}
+
+#[test]
+fn every_flag_of_the_installed_etcd_is_known_and_takes_a_value_as_in_etcd() {
+    synod_testkit::require("etcd");
+    let help = Command::new("etcd").arg("--help").output().expect("etcd runs");
+    let help = String::from_utf8([help.stdout, help.stderr].concat()).expect("text");
+    let flags: Vec<_> = help.lines().filter_map(|line| line.strip_prefix("  --")?.split_once(' ')).collect();
+    assert!(flags.len() > 50, "{help}");
+
+    let machine = Machine::new();
+    for (name, default) in flags {
+        // A switch takes no value, so the word after it is the first one that is refused.
+        let is_switch = ["'true'", "'false'"].contains(&default);
+        let refused = if is_switch { "first" } else { "second" };
+        let text = machine.run(2, &format!("etcd --{name} first second"));
+        assert!(text.contains(&format!("\"{refused}\" is not a flag")), "{name}: {text}");
+    }
 }
 
 #[test]
@@ -143,13 +163,12 @@ fn etcd_cannot_start_on_any_directory_of_synod() {
         assert!(machine.path(directory).join("member").is_file(), "{directory}");
     }
 
-    if synod_testkit::has("etcd") {
-        let etcd = "rm etcd; ! etcd --data-dir served --listen-peer-urls http://127.0.0.1:$P0 \
+    synod_testkit::require("etcd");
+    let etcd = "rm etcd; ! etcd --data-dir served --listen-peer-urls http://127.0.0.1:$P0 \
             --listen-client-urls http://127.0.0.1:$P1 --advertise-client-urls http://127.0.0.1:$P1";
-        let text = machine.run(0, etcd);
-        assert!(text.contains("not a directory"), "{text}");
-        machine.run(0, "test -f served/member; synod verify served");
-    }
+    let text = machine.run(0, etcd);
+    assert!(text.contains("not a directory"), "{text}");
+    machine.run(0, "test -f served/member; synod verify served");
 
     // Without the file, etcd has started. An import of its empty store would be the wrong advice.
     machine.run(0, "rm served/member; mkdir -p served/member/wal");
@@ -177,13 +196,13 @@ fn curl(name: &str) -> String {
 
 #[test]
 fn unsupported_certificates_are_named() {
-    let Some(mut machine) = Machine::with_certificates() else { return };
+    let mut machine = Machine::with_certificates();
     // One self-signed certificate can serve all purposes.
     machine.start(&with_tls("ca"));
     ["usual", "ca"].iter().for_each(|name| machine.eventually(&curl(name)));
     for (name, message) in [("p521", "the curve P-521"), ("v1", "the certificate has X.509 version 1")] {
         if name == "v1" && !machine.run(0, "openssl x509 -in v1.crt -text").contains("Version: 1") {
-            return synod_testkit::unavailable("this OpenSSL cannot issue X.509 version 1. Use 3.0");
+            return synod_testkit::skip("this OpenSSL cannot issue X.509 version 1. Use 3.0");
         }
         let text = machine.run(2, &format!("{} --data-dir other", with_tls(name)));
         assert!(text.contains(&format!("{name}.crt: {message}")), "{text}");
@@ -203,7 +222,7 @@ fn versions_and_cipher_suites_of_tls_are_restricted() {
             &suite("128-GCM-SHA256"),
         ),
     ] {
-        let Some(mut machine) = Machine::with_certificates() else { return };
+        let mut machine = Machine::with_certificates();
         machine.start(&format!("{} {option}", with_tls("usual")));
         machine.eventually(&format!("{} {accepted}", curl("usual")));
         machine.run(0, &format!("! {} {refused}", curl("usual")));

@@ -156,7 +156,7 @@ fn members_use_tls_to_databases_and_other_clusters() {
     let certificate = format!("ssl_cert_file={}", file("member.pem"));
     let key = format!("ssl_key_file={}", file("member.key"));
     let settings = ["max_prepared_transactions=8", "ssl=on", &certificate, &key];
-    let Some(database) = database::Server::start(&settings) else { return };
+    let database = database::Server::start(&settings);
     let url = format!("{}?sslmode=verify-full", database.url("postgres"));
     run(&here, &["participant", "add", "ledger", "--postgres", &url]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("an event loop");

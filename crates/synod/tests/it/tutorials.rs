@@ -8,7 +8,7 @@
 //! | a block of `text` | is expected in the output of the previous commands. `…` matches anything in a line |
 //! | any other block | is saved under the name in its first line |
 
-use crate::clients::{has_python_with, package};
+use crate::clients::{package, require_python_with};
 use crate::documents::{bash, root, with_addresses};
 use crate::support::{Demo, NO_ANSWER};
 use std::os::unix::fs::symlink;
@@ -28,24 +28,22 @@ fn a_secure_cluster_refuses_other_keys_and_survives_a_crash() {
 
 #[test]
 fn a_transfer_from_python_happens_exactly_once() {
-    if has_python_with(&["urllib3"]) {
-        follow("python-transfer", Some(&Demo::steady("tutorial")), &[]);
-    }
+    require_python_with(&["urllib3"]);
+    follow("python-transfer", Some(&Demo::steady("tutorial")), &[]);
 }
 
 #[test]
 fn etcd_is_replaced_and_put_back() {
-    if synod_testkit::has("etcd") && synod_testkit::has("etcdctl") {
-        follow("replace-etcd", None, &[NO_ANSWER]);
-    }
+    synod_testkit::require("etcd");
+    synod_testkit::require("etcdctl");
+    follow("replace-etcd", None, &[NO_ANSWER]);
 }
 
 #[test]
 fn the_test_of_a_database_finds_its_bug() {
-    if synod_testkit::has("python3") {
-        // On a busy machine, a short run can miss the bug (0) or be inconclusive (2).
-        follow("test-your-database", None, &[0, 2]);
-    }
+    synod_testkit::require("python3");
+    // On a busy machine, a short run can miss the bug (0) or be inconclusive (2).
+    follow("test-your-database", None, &[0, 2]);
 }
 
 #[test]

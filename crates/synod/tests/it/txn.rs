@@ -281,7 +281,7 @@ fn a_keyspace_in_doubt_is_resolved_manually_and_heuristic_damage_is_shown() {
 
 #[test]
 fn a_database_in_doubt_is_found_and_resolved_manually() {
-    let Some(server) = Server::start(&["max_prepared_transactions=8"]) else { return };
+    let server = Server::start(&["max_prepared_transactions=8"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(server.create_bank("ledger", &[("a", 1_000)]));
     let balance = || {

@@ -26,10 +26,9 @@ struct Run {
 }
 
 impl Run {
-    fn of(script: &str) -> Option<Run> {
-        if !synod_testkit::has("strace") || !synod_testkit::has("python3") {
-            return None;
-        }
+    fn of(script: &str) -> Run {
+        synod_testkit::require("strace");
+        synod_testkit::require("python3");
         let directory = tempfile::tempdir().expect("a directory");
         let root = directory.path().canonicalize().expect("it exists").join("data");
         fs::create_dir(&root).and_then(|()| fs::write(root.join("old"), "old")).expect("written");
@@ -40,7 +39,7 @@ impl Run {
         let output = command.current_dir(&root).output().expect("it starts");
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
         let trace = fs::read_to_string(root.with_file_name("trace")).expect("a trace");
-        Some(Run { root, files, trace, _directory: directory })
+        Run { root, files, trace, _directory: directory }
     }
 
     fn lose_power(&self, scratch: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
@@ -57,7 +56,7 @@ impl Run {
 /// Asserts the contents of the file `a` after each script and a power loss.
 fn assert_left(cases: &[(&str, &str)]) {
     for (script, expected) in cases {
-        let Some(run) = Run::of(script) else { return };
+        let run = Run::of(script);
         run.lose_power(&[]).expect(script);
         assert_eq!(run.read("a"), *expected, "{script}");
     }
@@ -129,9 +128,7 @@ fn invisible_writes_are_an_error_even_if_they_were_overwritten() {
         "sendfile(f, new('old'), 0, 3)",
         "link('a', '../link')",
     ] {
-        let Some(run) = Run::of(&format!("f = new('a', b'x'); {script}; fsync(f); new('a', b'kept')")) else {
-            return;
-        };
+        let run = Run::of(&format!("f = new('a', b'x'); {script}; fsync(f); new('a', b'kept')"));
         assert!(matches!(run.lose_power(&[]), Err(Error::Untraceable { .. })), "{script}");
         run.lose_power(&["a".into()]).expect("a scratch file is ignored");
         assert_eq!(run.read("a"), "kept");
@@ -140,9 +137,9 @@ fn invisible_writes_are_an_error_even_if_they_were_overwritten() {
 
 #[test]
 fn io_uring_is_an_error() {
-    let Some(run) = Run::of("new('a', b'%d' % libc().syscall(425, 1, bytes(120)))") else { return };
+    let run = Run::of("new('a', b'%d' % libc().syscall(425, 1, bytes(120)))");
     if run.read("a") == "-1" {
-        return synod_testkit::unavailable("io_uring is disabled. Set kernel.io_uring_disabled=0.");
+        return synod_testkit::skip("io_uring is disabled. Set kernel.io_uring_disabled=0.");
     }
     assert!(matches!(run.lose_power(&[]), Err(Error::AsynchronousIo(_))));
 }
@@ -150,7 +147,7 @@ fn io_uring_is_an_error() {
 #[test]
 fn a_write_of_another_process_is_an_error_and_nothing_is_discarded() {
     for name in ["old", "other"] {
-        let Some(run) = Run::of("new('a', b'kept')") else { return };
+        let run = Run::of("new('a', b'kept')");
         fs::write(run.root.join(name), "new").expect("written");
         assert!(matches!(run.lose_power(&[]), Err(Error::ContentMismatch(_) | Error::NameMismatch(_))));
         assert_eq!(run.read("a"), "kept");
@@ -161,7 +158,7 @@ fn a_write_of_another_process_is_an_error_and_nothing_is_discarded() {
 fn data_outside_the_directory_is_an_error() {
     for script in ["fsync(new('../b', b'x')); rename('../b', '../c')", "mkdir('../d'); symlink('../d', 'd')"]
     {
-        let Some(run) = Run::of(script) else { return };
+        let run = Run::of(script);
         assert!(matches!(run.lose_power(&[]), Err(Error::Outside(_))), "{script}");
     }
 }
@@ -172,7 +169,7 @@ fn a_call_whose_result_is_missing_may_have_taken_effect() {
         ("f = new('a', b'x'); fsync(f); pwrite(f, b'lost', 0)", " pwrite64("),
         ("new('a', b'y'); fsync(new('b', b'x')); rename('b', 'a')", " rename"),
     ] {
-        let Some(mut run) = Run::of(script) else { return };
+        let mut run = Run::of(script);
         let begin = run.trace.rfind(call).expect(call);
         run.trace.truncate(begin + run.trace[begin..].find(')').expect("its end"));
         run.lose_power(&[]).expect(script);
@@ -184,7 +181,7 @@ fn a_call_whose_result_is_missing_may_have_taken_effect() {
 fn the_strict_model_also_undoes_names_and_tears_writes() {
     let script = "f = new('a', b'x' * 1024); fsync(f); fsync(open('.', 0)); pwrite(f, b'y' * 1024, 0)\n\
                   fsync(new('b', b'z')); rename('b', 'old')";
-    let Some(run) = Run::of(script) else { return };
+    let run = Run::of(script);
     let mut files = run.files.clone();
     parse(run.trace.as_bytes(), &run.root).expect("a trace").iter().for_each(|event| files.apply(event));
 

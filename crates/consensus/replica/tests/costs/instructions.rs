@@ -43,9 +43,7 @@ fn a_put_takes_as_many_instructions_as_it_did() {
     if cfg!(debug_assertions) {
         panic!("the figures are those of an optimised build: add --release");
     }
-    if !synod_testkit::has("valgrind") {
-        return;
-    }
+    synod_testkit::require("valgrind");
     let mut record = Record::new(&["instructions"]);
     for outstanding in OUTSTANDING {
         // The difference between two runs has no part of the start.

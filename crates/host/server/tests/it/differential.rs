@@ -107,13 +107,12 @@ pub(crate) struct Both {
 }
 
 impl Both {
-    /// Returns `None` if etcd is not installed.
-    pub(crate) fn start() -> Option<Both> {
-        let both = Both { etcd: Etcd::start("http", &[])?, synod: Cluster::start(1), revision: 1, calls: 0 };
+    pub(crate) fn start() -> Both {
+        let both = Both { etcd: Etcd::start("http", &[]), synod: Cluster::start(1), revision: 1, calls: 0 };
         for endpoint in [both.etcd.endpoint.clone(), both.synod.endpoint(0)] {
             until("the server has a leader", || get(&endpoint, "a").ok());
         }
-        Some(both)
+        both
     }
 
     /// Makes random calls, and compares the answers.

@@ -37,10 +37,8 @@ impl SmallDisk {
         };
         let reason =
             format!("`mount` failed ({why}). Run the tests as a superuser who may mount file systems");
-        match rustix::process::geteuid().is_root() {
-            true => synod_testkit::missing(&reason),
-            false => synod_testkit::unavailable(&reason),
-        }
+        assert!(!rustix::process::geteuid().is_root(), "{reason}");
+        synod_testkit::skip(&reason);
         None
     }
 

@@ -55,9 +55,7 @@ fn the_diagnosis_the_metrics_and_the_log_report_a_lost_quorum() {
 
 #[test]
 fn a_member_whose_disk_hangs_is_not_ready_but_serves_stale_reads() {
-    if !synod_testkit::has("strace") {
-        return;
-    }
+    synod_testkit::require("strace");
     let cluster = Processes::start("raft", 3);
     let hung = cluster.endpoint(0);
     let other = cluster.endpoint(1);
@@ -73,7 +71,7 @@ fn a_member_whose_disk_hangs_is_not_ready_but_serves_stale_reads() {
         (has_ended || finds(&other, "disk-stalled", Some("n1"))).then_some(!has_ended)
     });
     if !is_traced {
-        return synod_testkit::unavailable("strace may not attach to a process");
+        return synod_testkit::skip("strace may not attach to a process");
     }
 
     let status = |path| until(path, || page(&hung, path)).0;

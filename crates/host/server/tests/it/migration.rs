@@ -146,7 +146,7 @@ fn users_and_a_raised_revision_are_imported() {
 
 #[test]
 fn unusual_snapshots_have_the_same_keys_and_revision() {
-    let Some(etcd) = Etcd::start("http", &["--max-request-bytes=10000000"]) else { return };
+    let etcd = Etcd::start("http", &["--max-request-bytes=10000000"]);
     let endpoint = &etcd.endpoint;
     let directory = tempfile::tempdir().expect("a directory");
     let compare = |case: &str| {
@@ -176,7 +176,7 @@ fn unusual_snapshots_have_the_same_keys_and_revision() {
 
 #[test]
 fn the_whole_history_of_a_running_etcd_is_restored() {
-    let Some(mut both) = Both::start() else { return };
+    let mut both = Both::start();
     both.compare(&mut Random(7), 300);
     let endpoint = &both.etcd.endpoint;
     // Some revisions remain even if the last random call was a compaction.
@@ -193,10 +193,8 @@ fn the_whole_history_of_a_running_etcd_is_restored() {
 
 #[test]
 fn the_whole_history_of_a_running_cluster_moves_back_to_etcd() {
-    if !synod_testkit::has("etcdctl") {
-        return;
-    }
-    let Some(mut both) = Both::start() else { return };
+    synod_testkit::require("etcdctl");
+    let mut both = Both::start();
     both.compare(&mut Random(8), 300);
     let endpoint = both.synod.endpoint(0);
     ["1", "2", "3"].iter().for_each(|value| put_surely(&endpoint, "last", value));
@@ -212,7 +210,7 @@ fn the_whole_history_of_a_running_cluster_moves_back_to_etcd() {
     restore.env("ETCDCTL_API", "3").args(["snapshot", "restore"]).arg(&file).arg("--data-dir").arg(&data);
     let output = restore.output().expect("etcdctl runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let etcd = Etcd::start("http", &["--data-dir", &data.display().to_string()]).expect("it is installed");
+    let etcd = Etcd::start("http", &["--data-dir", &data.display().to_string()]);
     have_the_same_history(&endpoint, &etcd.endpoint, last);
     let users: pb::AuthUserListResponse =
         call(&etcd.endpoint, "/etcdserverpb.Auth/UserList", &pb::AuthUserListRequest {}, CALL)

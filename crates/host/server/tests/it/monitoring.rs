@@ -100,9 +100,7 @@ fn the_lag_of_the_event_loop_is_measured_without_writes() {
 #[test]
 fn each_thread_shows_its_processor_time() {
     if !Path::new("/proc/thread-self/schedstat").exists() {
-        return synod_testkit::unavailable(
-            "/proc/thread-self/schedstat is missing. Use a kernel that has it",
-        );
+        return synod_testkit::skip("/proc/thread-self/schedstat is missing. Use a kernel that has it");
     }
     let cluster = Cluster::start(1);
     for thread in ["event-loop", "log", "state", "merge"] {

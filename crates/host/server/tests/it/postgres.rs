@@ -31,8 +31,8 @@ struct Banks {
 }
 
 impl Banks {
-    async fn start() -> Option<Banks> {
-        let server = Server::start(&[PREPARES])?;
+    async fn start() -> Banks {
+        let server = Server::start(&[PREPARES]);
         for bank in ["bank1", "bank2"] {
             server.create_bank(bank, &[("a", 1_000), ("b", 0)]).await;
         }
@@ -41,7 +41,7 @@ impl Banks {
         for adapter in banks.adapters.values() {
             adapter.register().await.expect("it can be a participant");
         }
-        Some(banks)
+        banks
     }
 
     /// Creates new adapters, as another member would, and new connections for the test.
@@ -194,7 +194,7 @@ fn why(answer: Option<Message>) -> String {
 #[test]
 fn a_transfer_between_two_databases_commits_and_returns_its_reads() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let coordinator = Running::start(COORDINATOR, &Journal::default(), &banks.adapters, None);
         let outcome = coordinator.transact(transfer()).await.expect("it lives");
         assert_eq!(outcome.decision, Decision::Commit, "{:?}", outcome.why);
@@ -212,7 +212,7 @@ fn a_transfer_between_two_databases_commits_and_returns_its_reads() {
 #[test]
 fn repeated_and_late_messages_are_idempotent() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let one = banks.one();
         let work = add("a", -100);
         let yes = say(one, SAYS.prepare(1, &work)).await;
@@ -269,7 +269,7 @@ fn repeated_and_late_messages_are_idempotent() {
 #[test]
 fn an_abort_during_the_work_leaves_no_lock() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let timing = Timing { lock: TIMEOUT, statement: TIMEOUT, answer: TIMEOUT, open: TIMEOUT };
         let one = &Postgres::new(&banks.server.url("bank1"), ONE, timing).expect("an address");
         let client = &banks.clients[&ONE];
@@ -291,7 +291,7 @@ fn an_abort_during_the_work_leaves_no_lock() {
 #[test]
 fn an_abort_during_a_repeated_prepare_rolls_back_and_one_during_a_commit_does_not() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let one = banks.one();
         let work = add("a", -100);
         let messages = [(1, SAYS.prepare(1, &work), 1_000), (2, SAYS.decide(2, Decision::Commit), 900)];
@@ -306,7 +306,7 @@ fn an_abort_during_a_repeated_prepare_rolls_back_and_one_during_a_commit_does_no
 #[test]
 fn aborted_work_leaves_the_queue_and_a_decision_does_not_wait_for_blocked_work() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let timing = Timing { lock: TIMEOUT, statement: TIMEOUT, answer: TIMEOUT, open: TIMEOUT };
         let one = Arc::new(Postgres::new(&banks.server.url("bank1"), ONE, timing).expect("an address"));
         assert!(is_yes(&say(&one, SAYS.prepare(1_000, &add("a", -100))).await));
@@ -330,7 +330,7 @@ fn aborted_work_leaves_the_queue_and_a_decision_does_not_wait_for_blocked_work()
 #[test]
 fn new_one_phase_commits_do_not_pass_the_deletion_of_old_marks() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let timing = Timing { lock: TIMEOUT, statement: TIMEOUT, answer: TIMEOUT, open: TIMEOUT };
         let one = Arc::new(Postgres::new(&banks.server.url("bank1"), ONE, timing).expect("an address"));
         let start = |message| {
@@ -357,7 +357,7 @@ fn new_one_phase_commits_do_not_pass_the_deletion_of_old_marks() {
 #[test]
 fn refused_work_is_rolled_back_with_a_reason() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let one = banks.one();
         let work = |work: serde_json::Value| Bytes::from(work.to_string());
         let sql = |sql: &str| work(serde_json::json!([{ "sql": sql }]));
@@ -414,7 +414,7 @@ fn refused_work_is_rolled_back_with_a_reason() {
 #[test]
 fn the_next_coordinator_aborts_transactions_without_a_decision() {
     run(async {
-        let Some(mut banks) = Banks::start().await else { return };
+        let mut banks = Banks::start().await;
         let journal = Journal::default();
         let coordinator = Running::start(COORDINATOR, &journal, &banks.adapters, Some(Death::BeforeDecision));
         assert!(coordinator.transact(transfer()).await.is_none(), "it is dead");
@@ -434,7 +434,7 @@ fn the_next_coordinator_aborts_transactions_without_a_decision() {
 #[test]
 fn the_next_coordinator_completes_decided_transactions() {
     run(async {
-        let Some(mut banks) = Banks::start().await else { return };
+        let mut banks = Banks::start().await;
         let journal = Journal::default();
         let coordinator = Running::start(COORDINATOR, &journal, &banks.adapters, Some(Death::AfterDecision));
         assert!(coordinator.transact(transfer()).await.is_none(), "it is dead");
@@ -455,7 +455,7 @@ fn the_next_coordinator_completes_decided_transactions() {
 #[test]
 fn prepared_transactions_survive_a_crash_of_the_database() {
     run(async {
-        let Some(mut banks) = Banks::start().await else { return };
+        let mut banks = Banks::start().await;
         assert!(is_yes(&say(banks.one(), SAYS.prepare(1, &add("a", -100))).await));
         banks.server.kill();
         let ack = Some(Message::Ack { txn: SAYS.txn(1) });
@@ -486,7 +486,7 @@ fn prepared_transactions_survive_a_crash_of_the_database() {
 #[test]
 fn the_outcome_is_queried_after_a_lost_connection() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let work = add("a", -100);
         let proxy = Proxy::start(banks.server.port());
         let one = adapter(&Server::url_at(proxy.port(), "bank1"), ONE);
@@ -538,7 +538,7 @@ fn the_outcome_is_queried_after_a_lost_connection() {
 #[test]
 fn a_manual_rollback_is_never_reported_as_committed() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         assert!(is_yes(&say(banks.one(), SAYS.prepare(1, &add("a", -100))).await));
         assert_eq!(banks.one().lost(), []);
         let gid: String = banks.clients[&ONE]
@@ -566,7 +566,7 @@ fn a_manual_rollback_is_never_reported_as_committed() {
 #[test]
 fn a_presumed_abort_after_an_acknowledged_commit_is_not_damage() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         assert!(is_yes(&say(banks.one(), SAYS.prepare(1, &add("a", -100))).await));
         // The transaction is found in doubt, and the adapter asks the coordinator about it, just before the
         // decision arrives.
@@ -586,7 +586,7 @@ fn a_presumed_abort_after_an_acknowledged_commit_is_not_damage() {
 fn a_manual_resolution_is_kept_until_the_coordinator_confirms_or_contradicts_it() {
     run(async {
         use Decision::{Abort, Commit};
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let one = banks.one();
         let work = add("a", -100);
         let noted = |number: u64, decision, is_damage| HeuristicDecision {
@@ -665,7 +665,7 @@ fn a_manual_resolution_is_kept_until_the_coordinator_confirms_or_contradicts_it(
 #[test]
 fn earlier_incarnations_of_the_coordinator_are_fenced() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let one = banks.one();
         let old = Says { epoch: 3, floor: 1 };
         let work = add("a", -1);
@@ -711,7 +711,7 @@ fn earlier_incarnations_of_the_coordinator_are_fenced() {
 #[test]
 fn work_in_several_messages_is_one_transaction() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let one = banks.one();
         let prepare = |number: u64, incarnation: u64| {
             let stamp = SAYS.stamp();
@@ -760,7 +760,7 @@ fn work_in_several_messages_is_one_transaction() {
 #[test]
 fn a_query_of_another_participant_aborts_an_unprepared_transaction() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let one = banks.one();
         let work = add("a", -100);
         let ask = |number: u64| Message::Ask { txn: SAYS.txn(number), incarnation: 0 };
@@ -790,7 +790,7 @@ fn a_query_of_another_participant_aborts_an_unprepared_transaction() {
 #[test]
 fn registration_refuses_databases_without_prepared_transactions() {
     run(async {
-        let Some(server) = Server::start(&["max_prepared_transactions=0"]) else { return };
+        let server = Server::start(&["max_prepared_transactions=0"]);
         let refusal = adapter(&server.url("postgres"), ONE).register().await.expect_err("it cannot prepare");
         assert!(matches!(&refusal, RegistrationError::Prepare(_)), "{refusal}");
         assert!(refusal.to_string().contains("ALTER SYSTEM SET max_prepared_transactions = 64"), "{refusal}");
@@ -819,7 +819,7 @@ fn registration_refuses_databases_without_prepared_transactions() {
         }
         drop(server);
 
-        let Some(server) = Server::start(&[PREPARES, "fsync=off"]) else { return };
+        let server = Server::start(&[PREPARES, "fsync=off"]);
         let refusal = adapter(&server.url("postgres"), ONE).register().await.expect_err("it forgets");
         assert!(refusal.to_string().contains("fsync is off"), "{refusal}");
         // Enables `fsync` again.
@@ -832,7 +832,7 @@ fn registration_refuses_databases_without_prepared_transactions() {
 #[test]
 fn missing_privileges_are_named_at_registration() {
     run(async {
-        let Some(server) = Server::start(&[PREPARES]) else { return };
+        let server = Server::start(&[PREPARES]);
         server.create_bank("bank1", &[]).await;
         let client = server.connect("bank1").await;
         client.batch_execute("CREATE ROLE guest LOGIN PASSWORD 'guest'").await.expect("created");
@@ -865,7 +865,7 @@ fn concurrent_transfers_are_atomic_despite_crashes_and_lost_connections() {
     const ACCOUNTS: u64 = 12;
     const INCARNATIONS: usize = 5;
     run(async {
-        let Some(mut banks) = Banks::start().await else { return };
+        let mut banks = Banks::start().await;
         let seed = std::env::var("SYNOD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(7);
         println!(
             "replay: SYNOD_SEED={seed} cargo test --workspace --test it concurrent_transfers_are_atomic"
@@ -955,7 +955,7 @@ async fn assert_marks_match(client: &Client, journal: &Journal) {
 #[test]
 fn a_no_vote_aborts_the_transfer_at_the_other_participant() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         let coordinator = Running::start(COORDINATOR, &Journal::default(), &banks.adapters, None);
         let overdraft = BTreeMap::from([(ONE, add("b", -1)), (TWO, add("b", 1))]);
         let outcome = coordinator.transact(overdraft).await.expect("it lives");
@@ -972,7 +972,7 @@ fn a_no_vote_aborts_the_transfer_at_the_other_participant() {
 #[test]
 fn the_settings_of_one_transaction_do_not_reach_the_next() {
     run(async {
-        let Some(banks) = Banks::start().await else { return };
+        let banks = Banks::start().await;
         for (number, sql) in [
             (1, "select set_config('synchronous_commit', 'off', false);"),
             (2, "select 1 as given where current_setting('synchronous_commit') <> 'off'"),

@@ -137,9 +137,7 @@ fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> (bool, String) {
 
 #[test]
 fn etcdctl_works() {
-    if !synod_testkit::has("etcdctl") {
-        return;
-    }
+    synod_testkit::require("etcdctl");
     let processes = Processes::start("raft", 3);
     let leader = processes.leader(&[0, 1, 2]);
     put_surely(&processes.endpoint(leader), "ready", "yes");

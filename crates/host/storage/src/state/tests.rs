@@ -366,9 +366,7 @@ fn a_read_does_not_load_a_whole_index_or_filter_that_is_too_large_for_the_cache(
         (0..keys).for_each(|number| writes.put(key(number), "value".into()));
         map.commit(writes).expect("commits");
         map.store_all().expect("stores");
-        let Some(before) = read_bytes() else {
-            return synod_testkit::unavailable("/proc/thread-self/io is missing. Use a kernel that has it");
-        };
+        let before = read_bytes().expect("the kernel counts the I/O of each thread");
         (0..100).for_each(|number| assert!(map.get(&key(number * 17)).expect("reads").is_some()));
         let each = (read_bytes().expect("it counts") - before) / 100;
         assert!((1..20_000).contains(&each), "{each} bytes for a read of one of {keys} keys");

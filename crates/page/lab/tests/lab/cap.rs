@@ -46,7 +46,7 @@ fn the_server_measures_what_it_is_asked_for_and_refuses_the_rest() {
 
 #[test]
 fn the_cut_stops_the_strong_levels_where_it_leaves_them_alone_and_the_page_says_so() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, QUICK);
     let [linearizable, sequential, causal, eventual] = refused(&mut page)[..] else { panic!("four levels") };
@@ -99,7 +99,7 @@ fn the_cut_stops_the_strong_levels_where_it_leaves_them_alone_and_the_page_says_
 
 #[test]
 fn it_plays_by_itself_once_takes_a_guess_and_fits_on_a_phone() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#cap");
     page.wait_for("a moment within the cut", "Number(document.getElementById('cap').dataset.t) > 5000");

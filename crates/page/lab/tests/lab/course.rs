@@ -238,7 +238,7 @@ fn each_part_of_the_course_can_be_played_on_a_phone() {
 }
 
 fn play_the_course(width: u32, height: u32, hand: Hand) {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, width, height, "");
     for (i, (place, actions)) in PARTS.iter().enumerate() {
@@ -269,7 +269,7 @@ fn play_the_course(width: u32, height: u32, hand: Hand) {
 
 #[test]
 fn one_blocked_bank_does_not_reach_the_goal_of_two() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1440, 900, "challenge/blocked");
     act(&mut page, Hand::Mouse, "fault b1 cut 60");
@@ -279,7 +279,7 @@ fn one_blocked_bank_does_not_reach_the_goal_of_two() {
 
 #[test]
 fn a_step_opens_exactly_its_run_in_the_lab() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1440, 900, "learn/5");
     activate(&mut page, Hand::Mouse, ".question .answer");
@@ -300,7 +300,7 @@ fn a_step_opens_exactly_its_run_in_the_lab() {
 
 #[test]
 fn the_last_step_kills_the_process_of_a_live_leader() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let (_puppet, lab) = with_puppet();
     let mut page = open(&browser, &lab, 1440, 900, "learn/11");
     activate(&mut page, Hand::Mouse, ".question .answer");
@@ -323,7 +323,7 @@ fn wait_for_text(page: &mut Page, selector: &str, text: &str) {
 
 #[test]
 fn the_last_step_kills_no_process_whose_end_shows_no_election() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let (puppet, lab) = with_puppet();
     let mut page = open(&browser, &lab, 1440, 900, "learn/11");
     activate(&mut page, Hand::Mouse, ".question .answer");
@@ -341,7 +341,7 @@ fn the_last_step_kills_no_process_whose_end_shows_no_election() {
 
 #[test]
 fn an_early_click_has_the_result_that_the_words_describe() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1440, 900, "learn/1/2");
     activate(&mut page, Hand::Mouse, ".question .answer");
@@ -357,7 +357,7 @@ fn an_early_click_has_the_result_that_the_words_describe() {
 
 #[test]
 fn each_event_of_a_write_shows_its_messages_and_the_count_towards_a_majority() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1440, 900, "learn/6");
     play(&mut page, Hand::Mouse, "learn/6", &[".run-verbs .verb"]);
@@ -377,7 +377,7 @@ fn each_event_of_a_write_shows_its_messages_and_the_count_towards_a_majority() {
 
 #[test]
 fn the_landing_view_keeps_running_and_restarts_a_crashed_node() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = browser.page(800, 700);
     page.open(&lab.url);

@@ -38,7 +38,7 @@ fn texts(page: &mut Page, selector: &str) -> Vec<String> {
 
 #[test]
 fn a_proposer_adopts_a_reported_value_and_a_duel_ends_when_one_waits() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/8/2");
     enter(&mut page, "learn/8/2");
@@ -55,7 +55,7 @@ fn a_proposer_adopts_a_reported_value_and_a_duel_ends_when_one_waits() {
 
 #[test]
 fn each_election_marks_the_messages_in_which_its_protocol_differs() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/8/4");
     enter(&mut page, "learn/8/4");
@@ -77,7 +77,7 @@ fn each_election_marks_the_messages_in_which_its_protocol_differs() {
 
 #[test]
 fn an_isolated_node_is_available_or_linearizable() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/4");
     enter(&mut page, "learn/4");
@@ -97,7 +97,7 @@ fn an_isolated_node_is_available_or_linearizable() {
 
 #[test]
 fn a_choice_that_is_made_before_the_first_run_arrives_is_played() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/8/7");
     hold(&mut page, "/api/transfer");
@@ -114,7 +114,7 @@ fn a_choice_that_is_made_before_the_first_run_arrives_is_played() {
 
 #[test]
 fn each_transfer_has_the_events_and_balances_that_its_scene_describes() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/10");
     for (scene, choice, caption, (a, b)) in [
@@ -149,7 +149,7 @@ fn each_transfer_has_the_events_and_balances_that_its_scene_describes() {
 #[test]
 fn an_answer_is_marked_only_beside_a_frame_that_shows_it() {
     const MARKS: &str = "document.querySelectorAll('.answer[data-mark], .guess').length";
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/10/2");
     // The answer is that A keeps its $100 after a no.
@@ -166,7 +166,7 @@ fn an_answer_is_marked_only_beside_a_frame_that_shows_it() {
 
 #[test]
 fn timestamps_alone_give_wrong_answers_which_a_log_or_commit_wait_prevents() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/6/4");
     for (place, answers) in [

@@ -41,7 +41,7 @@ fn take(page: &mut Page, step: &str) -> String {
 
 #[test]
 fn a_decision_is_called_the_only_one_with_its_evidence_and_is_then_made() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = course::open(&browser, &lab, 1440, 900, "learn/9");
     activate(&mut page, Hand::Keyboard, ".question .answer");
@@ -63,7 +63,7 @@ fn a_decision_is_called_the_only_one_with_its_evidence_and_is_then_made() {
 
 #[test]
 fn a_search_that_reached_its_limit_claims_no_only_decision() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = course::open(&browser, &lab, 1440, 900, "learn/9");
     activate(&mut page, Hand::Keyboard, ".question .answer");
@@ -79,7 +79,7 @@ fn a_search_that_reached_its_limit_claims_no_only_decision() {
 
 #[test]
 fn the_adversary_prevents_a_decision_until_messages_arrive_on_time() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = course::open(&browser, &lab, 1440, 900, "learn/9/2");
     activate(&mut page, Hand::Keyboard, ".question .answer");

@@ -49,7 +49,7 @@ fn play_on(page: &mut Page) {
 
 #[test]
 fn the_first_run_loses_its_leader_plays_once_and_pauses_in_sight_of_the_next() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     let old = page.wait_for("a leader", "document.getElementById('lab').dataset.leader");
@@ -67,7 +67,7 @@ fn the_first_run_loses_its_leader_plays_once_and_pauses_in_sight_of_the_next() {
 
 #[test]
 fn a_click_on_the_leader_forks_history_and_the_address_brings_it_back() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     let first = text_of(&mut page, "hash");
@@ -99,7 +99,7 @@ fn a_click_on_the_leader_forks_history_and_the_address_brings_it_back() {
 
 #[test]
 fn the_keyboard_alone_crashes_restarts_and_undoes() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     let first = text_of(&mut page, "hash");
@@ -124,7 +124,7 @@ fn the_keyboard_alone_crashes_restarts_and_undoes() {
 
 #[test]
 fn a_link_cut_by_a_click_shows_its_gap_and_heals() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     let first = text_of(&mut page, "hash");
@@ -144,7 +144,7 @@ fn a_link_cut_by_a_click_shows_its_gap_and_heals() {
 
 #[test]
 fn a_cancelled_run_is_not_shown() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     page.press(" ");
@@ -161,7 +161,7 @@ fn a_cancelled_run_is_not_shown() {
 
 #[test]
 fn a_script_that_does_not_parse_is_shown_with_its_line() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     page.click("#tab-script");
@@ -177,7 +177,7 @@ fn a_script_that_does_not_parse_is_shown_with_its_line() {
 
 #[test]
 fn a_link_whose_run_came_out_differently_says_so() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(
         &browser,
@@ -192,7 +192,7 @@ fn a_link_whose_run_came_out_differently_says_so() {
 
 #[test]
 fn scrubbing_moves_both_pictures_and_going_back_shows_the_same_again() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     page.press(" ");
@@ -220,7 +220,7 @@ fn scrubbing_moves_both_pictures_and_going_back_shows_the_same_again() {
 
 #[test]
 fn on_a_phone_the_ring_stands_above_the_timeline_and_everything_can_be_touched() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = browser.page(390, 844);
     page.prefer("prefers-color-scheme", "dark");
@@ -308,7 +308,7 @@ pub(crate) fn with_puppet() -> (Arc<Puppet>, Served) {
 
 #[test]
 fn other_views_close_the_event_stream_of_the_live_cluster() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let (_puppet, lab) = with_puppet();
     let mut page = open(&browser, &lab, "#verdicts");
     page.evaluate(
@@ -328,7 +328,7 @@ fn other_views_close_the_event_stream_of_the_live_cluster() {
 
 #[test]
 fn a_message_has_its_name_and_dragging_it_back_delays_it() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let script = "synod-script+1~protocol+single-paxos~nodes+3~for+1s~transport+datagrams~\
                   latency+40ms~at+10ms+propose+red+on+n1";

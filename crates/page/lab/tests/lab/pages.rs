@@ -9,7 +9,7 @@ const SCRIPT: &str = "synod-script 1\nprotocol zab\nnodes 3\nseed 4\nfor 3s\ncli
 
 #[test]
 fn four_protocols_move_in_lockstep_and_a_click_injects_a_fault_into_all() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#compare");
     page.wait_for(
@@ -38,7 +38,7 @@ fn four_protocols_move_in_lockstep_and_a_click_injects_a_fault_into_all() {
 
 #[test]
 fn a_cell_of_the_matrix_opens_its_run_at_the_violation() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#matrix");
     page.wait_for("the faults that break", "document.querySelector('.breaks [data-fault=majority-lies]')");
@@ -75,7 +75,7 @@ fn the_moment_of_a_contradiction_is_the_answer_to_the_stale_read() {
 
 #[test]
 fn the_lesson_opens_on_the_run_that_breaks_and_the_rule_mends_it() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#matrix");
     page.click("[data-lesson='raft/old_term_counted']");
@@ -92,7 +92,7 @@ fn the_lesson_opens_on_the_run_that_breaks_and_the_rule_mends_it() {
 
 #[test]
 fn an_exported_page_shows_its_run_from_a_file_without_a_server() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let trace = simulate(SCRIPT).expect("the script runs");
     let file = std::env::temp_dir().join(format!("synod-export-{}.html", std::process::id()));
     std::fs::write(&file, export(&trace).expect("it is small")).expect("written");
@@ -112,7 +112,7 @@ fn an_exported_page_shows_its_run_from_a_file_without_a_server() {
 
 #[test]
 fn two_proposers_duel_over_one_value_until_it_is_chosen() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#compare");
     page.click("[data-duel]");
@@ -126,7 +126,7 @@ fn two_proposers_duel_over_one_value_until_it_is_chosen() {
 
 #[test]
 fn a_node_is_added_by_a_click_counts_once_it_has_caught_up_and_is_removed_again() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim&v=1&s=synod-script+1~nodes+3~for+6s&t=2000");
     let first = text_of(&mut page, "hash");
@@ -150,7 +150,7 @@ fn a_node_is_added_by_a_click_counts_once_it_has_caught_up_and_is_removed_again(
 
 #[test]
 fn the_row_of_places_fits_beside_the_tools_at_every_width() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#cap&m=3&cut=1");
     // Shows all tabs, as in a laboratory with a live cluster and a recording. The page hides them when it

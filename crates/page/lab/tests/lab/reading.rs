@@ -33,7 +33,7 @@ fn visible(page: &mut Page, selector: &str) -> u64 {
 
 #[test]
 fn each_scene_is_explained_after_a_wrong_answer_and_pauses() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1000, 700, "");
     page.prefer("prefers-reduced-motion", "no-preference");
@@ -69,7 +69,7 @@ fn many_random_moves_break_no_scene() {
 
 /// Makes random moves in every part. The seeds are fixed, so the test replays itself.
 fn wander(rounds: Range<usize>, moves: usize) {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1000, 700, "");
     page.evaluate(READER);
@@ -86,7 +86,7 @@ fn wander(rounds: Range<usize>, moves: usize) {
 
 #[test]
 fn a_run_that_contradicts_its_scene_is_reported() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1000, 700, "learn/6");
     // The scene says that n3 is the slow one.
@@ -101,7 +101,7 @@ fn a_run_that_contradicts_its_scene_is_reported() {
 
 #[test]
 fn the_essay_has_its_figures_and_quotations_and_prints_without_controls() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 390, 844, "");
     let figures = lab.get("/course/essay.md").body.matches("\n![").count() as u64;
@@ -140,7 +140,7 @@ fn the_essay_has_its_figures_and_quotations_and_prints_without_controls() {
 
 #[test]
 fn a_figure_alone_fills_the_screen() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1920, 1080, "figure/3/2");
     assert_eq!(visible(&mut page, ".top, .answer"), 0);
@@ -150,7 +150,7 @@ fn a_figure_alone_fills_the_screen() {
 
 #[test]
 fn the_lab_leads_back_to_the_saved_progress() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, 1366, 768, "learn/1");
     activate(&mut page, Hand::Keyboard, ".answer");
@@ -178,7 +178,7 @@ fn axe_reports_nothing_serious_and_every_view_has_a_main_landmark() {
         .filter(({ id, impact }) => /serious|critical/.test(impact) || /main/.test(id)) \
         .map(({ id, nodes }) => `${location.hash} ${id}: ${nodes[0].html.slice(0, 200)}\\n`).join(''))";
     let axe = std::fs::read_to_string(AXE).expect("run `npm install --no-save --prefix target/axe axe-core`");
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let (_puppet, lab) = with_puppet();
     let mut found = String::new();
     for (theme, width, height) in [("light", 1366, 768), ("dark", 390, 844)] {

@@ -15,7 +15,7 @@ fn number(value: &Value) -> f64 {
 
 #[test]
 fn links_that_a_chat_program_has_changed_still_open_and_damaged_ones_say_so() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let encoded = TWO_LOSSES.replace('~', "%7E").replace('+', "%2B");
     let links = [
@@ -42,7 +42,7 @@ fn links_that_a_chat_program_has_changed_still_open_and_damaged_ones_say_so() {
 
 #[test]
 fn changed_links_to_views_without_a_run_open_too_and_unknown_ones_say_so() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#learn%2F6%2F2.");
     let shown = [
@@ -63,7 +63,7 @@ fn changed_links_to_views_without_a_run_open_too_and_unknown_ones_say_so() {
 
 #[test]
 fn a_page_without_one_of_its_modules_says_so() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = browser.page(1440, 900);
     page.call("Network.setBlockedURLs", json!({ "urls": ["*/data/words.js"] }));
@@ -80,7 +80,7 @@ fn a_page_without_one_of_its_modules_says_so() {
 
 #[test]
 fn the_landing_view_says_so_if_another_module_is_missing() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = browser.page(1440, 900);
     page.call("Network.setBlockedURLs", json!({ "urls": ["*/compare/compare.js"] }));
@@ -91,7 +91,7 @@ fn the_landing_view_says_so_if_another_module_is_missing() {
 
 #[test]
 fn the_text_names_the_current_leader_and_no_click_or_focus_is_lost() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, &format!("#sim&v=1&s={TWO_LOSSES}&t=2200"));
     let leader = page.wait_for("a leader", "document.getElementById('lab').dataset.leader");
@@ -133,7 +133,7 @@ fn the_text_names_the_current_leader_and_no_click_or_focus_is_lost() {
 
 #[test]
 fn no_screen_hides_the_header_or_the_title_and_no_drawing_is_blurred() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let opened = |fragment: &str, width: u32, height: u32| {
         let mut page = browser.page(width, height);

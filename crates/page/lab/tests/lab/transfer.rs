@@ -30,7 +30,7 @@ const EXAMPLES: &[(&str, &[(&str, &str)])] = &[
 
 #[test]
 fn each_example_ends_as_its_description_says() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#transfer&e=calm");
     ends(&mut page, "2pc", "good");
@@ -51,7 +51,7 @@ fn each_example_ends_as_its_description_says() {
 
 #[test]
 fn a_click_on_a_line_injects_a_fault_and_the_address_keeps_it() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#transfer&e=calm");
     ends(&mut page, "2pc", "good");

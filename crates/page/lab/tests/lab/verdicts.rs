@@ -33,7 +33,7 @@ fn end_of(page: &mut Page, operation: u64, end: &str) -> (f64, f64) {
 
 #[test]
 fn the_chapters_examples_have_the_levels_that_they_are_named_for() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#verdicts");
     let listed = page.evaluate("document.querySelectorAll('[data-example]').length");
@@ -51,7 +51,7 @@ fn the_chapters_examples_have_the_levels_that_they_are_named_for() {
 
 #[test]
 fn a_write_whose_end_is_dragged_over_the_stale_read_makes_it_linearizable() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#verdicts&e=late");
     judged(&mut page, "linearizable: no, sequential: yes, causal: yes, eventual: yes");
@@ -75,7 +75,7 @@ fn a_write_whose_end_is_dragged_over_the_stale_read_makes_it_linearizable() {
 
 #[test]
 fn a_bar_obeys_the_keys_and_the_form() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#verdicts&e=late");
     judged(&mut page, "linearizable: no, sequential: yes, causal: yes, eventual: yes");
@@ -92,7 +92,7 @@ fn a_bar_obeys_the_keys_and_the_form() {
 
 #[test]
 fn the_operations_of_a_run_are_judged_too_and_phones_have_room_for_them() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#sim");
     page.click("[data-verdicts]");

@@ -34,7 +34,7 @@ async fn check(groups: &str) {
     record(&history, &json!({"synod-history": 1, "object": "bank", "initial": initial, "overdraft": false}));
     let faults = std::env::var("SYNOD_FAULTS").unwrap_or_else(|_| "3".to_owned());
     let options = ["--size", "3", "--groups", groups, "--faults", &faults, "--history", shown];
-    let Some(mut cluster) = Cluster::start(&options) else { return };
+    let mut cluster = Cluster::start(&options);
     let mut bank = cluster.client().keyspace("bank");
     for account in ACCOUNTS {
         bank.put(account, "100").await.expect("written");

@@ -4,7 +4,7 @@ mod bank;
 mod python;
 mod rust;
 
-pub(crate) use python::has_python_with;
+pub(crate) use python::require_python_with;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Lines};
@@ -39,11 +39,9 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the fixture with these options. Returns `None` if the test is skipped.
-    fn start(options: &[&str]) -> Option<Cluster> {
-        if !has_python_with(&[]) {
-            return None;
-        }
+    /// Starts the fixture with these options.
+    fn start(options: &[&str]) -> Cluster {
+        require_python_with(&[]);
         let mut command = python();
         command.arg(package("tests/cluster.py")).args(options).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut fixture = command.spawn().expect("python3 runs");
@@ -58,7 +56,7 @@ impl Cluster {
         config.login = user.map(|(name, password)| Login::new(name, password));
         config.tls.trusted_ca = path("SYNOD_CACERT");
         config.tls.identity = path("SYNOD_CERT").zip(path("SYNOD_KEY"));
-        Some(Cluster { fixture, output, config })
+        Cluster { fixture, output, config }
     }
 
     fn client(&self) -> Client {

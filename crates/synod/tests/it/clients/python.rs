@@ -1,31 +1,22 @@
 //! Runs the tests of the Python package.
 
 use super::{package, python};
-use std::path::Path;
 
-/// True if Python and these packages are installed. Otherwise reports that the test is skipped.
-pub(crate) fn has_python_with(packages: &[&str]) -> bool {
+/// Fails the test unless Python and these packages are installed.
+pub(crate) fn require_python_with(packages: &[&str]) {
     let imports = [&["sys"], packages].concat().join(", ");
     let check = format!("import {imports}; assert sys.version_info >= (3, 11)");
-    let is_ready = python().args(["-c", &check]).output().is_ok_and(|output| output.status.success());
-    if !is_ready {
-        synod_testkit::missing(&format!(
-            "Python 3.11 or one of {packages:?} is missing. Install packages with pip"
-        ));
+    if !python().args(["-c", &check]).output().is_ok_and(|output| output.status.success()) {
+        synod_testkit::not_installed(&format!("Python 3.11 or one of {packages:?}"));
     }
-    is_ready
 }
 
 fn unittest(name: &str) {
-    if has_python_with(&["urllib3"]) {
-        let output = python()
-            .args(["-m", "unittest", name])
-            .current_dir(package("tests"))
-            .output()
-            .expect("python3 runs");
-        print!("{}", String::from_utf8_lossy(&output.stdout));
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
+    require_python_with(&["urllib3"]);
+    let output =
+        python().args(["-m", "unittest", name]).current_dir(package("tests")).output().expect("python3 runs");
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
@@ -40,10 +31,9 @@ fn the_barrier_works_on_sqlite() {
 
 #[test]
 fn the_barrier_works_on_postgres() {
-    let has_server = Path::new("/usr/lib/postgresql").exists() || synod_testkit::has("initdb");
-    if has_server && has_python_with(&["psycopg"]) {
-        unittest("test_barrier.Postgres");
-    }
+    crate::database::binaries();
+    require_python_with(&["psycopg"]);
+    unittest("test_barrier.Postgres");
 }
 
 #[test]

@@ -47,7 +47,7 @@ async fn the_examples_of_the_readme_take_effect_once_although_responses_are_lost
         let (_, example) = block.split_once('\n').expect("a language");
         assert!(include_str!("../../../../libraries/client/examples/tour.rs").contains(example), "{example}");
     }
-    let Some(cluster) = Cluster::start(&["--lossy"]) else { return Ok(()) };
+    let cluster = Cluster::start(&["--lossy"]);
     let client = cluster.client();
     tour::tour(&client).await?;
     let balances = client.transact(async |mut tx| tx.scan("bank", "").await).await?;
@@ -57,7 +57,7 @@ async fn the_examples_of_the_readme_take_effect_once_although_responses_are_lost
 
 #[tokio::test]
 async fn absent_keys_and_phantoms_are_conflicts() -> Result<()> {
-    let Some(cluster) = Cluster::start(&["--lossy"]) else { return Ok(()) };
+    let cluster = Cluster::start(&["--lossy"]);
     let client = cluster.client();
     for (key, expected) in [("absent", 2), ("seat/1", 2), ("unrelated", 1)] {
         let attempts = Cell::new(0);
@@ -78,7 +78,7 @@ async fn absent_keys_and_phantoms_are_conflicts() -> Result<()> {
 
 #[tokio::test]
 async fn scans_span_pages_and_see_own_writes_which_an_error_discards() -> Result<()> {
-    let Some(cluster) = Cluster::start(&[]) else { return Ok(()) };
+    let cluster = Cluster::start(&[]);
     let client = cluster.client();
     let all: Vec<String> = (1_000..2_100).map(|number| number.to_string()).collect();
     let fill = async |mut tx: Transaction| {
@@ -100,7 +100,7 @@ async fn scans_span_pages_and_see_own_writes_which_an_error_discards() -> Result
 
 #[tokio::test]
 async fn an_order_has_one_outcome_even_if_it_races_with_itself_or_is_refused() -> Result<()> {
-    let Some(cluster) = Cluster::start(&["--lossy"]) else { return Ok(()) };
+    let cluster = Cluster::start(&["--lossy"]);
     let client = cluster.client();
     let mut bank = client.keyspace("bank");
     let withdraw = async |mut tx: Transaction| {
@@ -123,7 +123,7 @@ async fn an_order_has_one_outcome_even_if_it_races_with_itself_or_is_refused() -
 
 #[tokio::test]
 async fn keys_and_data_types_work_at_every_level() -> Result<()> {
-    let Some(cluster) = Cluster::start(&["--lossy"]) else { return Ok(()) };
+    let cluster = Cluster::start(&["--lossy"]);
     let client = cluster.client();
     let names = ["..", "a b+c&d=e?#%41", "a/../ü"];
     for model in Consistency::NAMES {
@@ -157,7 +157,7 @@ async fn keys_and_data_types_work_at_every_level() -> Result<()> {
 
 #[tokio::test]
 async fn a_lock_excludes_others_until_it_is_dropped() -> Result<()> {
-    let Some(cluster) = Cluster::start(&["--lossy"]) else { return Ok(()) };
+    let cluster = Cluster::start(&["--lossy"]);
     let client = cluster.client();
     let first = client.lock("job", lasting(TIMEOUT * 10)).await?;
     for wait in [Duration::ZERO, Duration::from_millis(200)] {
@@ -176,7 +176,7 @@ async fn a_lock_excludes_others_until_it_is_dropped() -> Result<()> {
 
 #[tokio::test]
 async fn renewals_keep_a_lock_until_it_is_broken() -> Result<()> {
-    let Some(cluster) = Cluster::start(&[]) else { return Ok(()) };
+    let cluster = Cluster::start(&[]);
     let client = cluster.client();
     // A busy machine can lose any lease.
     for _ in 0..20 {
@@ -194,7 +194,7 @@ async fn renewals_keep_a_lock_until_it_is_broken() -> Result<()> {
 
 #[tokio::test]
 async fn a_paused_holder_knows_at_once_and_is_fenced() -> Result<()> {
-    let Some(cluster) = Cluster::start(&[]) else { return Ok(()) };
+    let cluster = Cluster::start(&[]);
     let client = cluster.client();
     let old = client.lock("job", lasting(Duration::from_secs(2))).await?;
     // This blocks the only thread, and so the renewals.
@@ -210,7 +210,7 @@ async fn a_paused_holder_knows_at_once_and_is_fenced() -> Result<()> {
 
 #[tokio::test]
 async fn the_login_and_the_certificate_follow_the_redirect_to_the_leader() -> Result<()> {
-    let Some(mut cluster) = Cluster::start(&["--size", "3", "--secure"]) else { return Ok(()) };
+    let mut cluster = Cluster::start(&["--size", "3", "--secure"]);
     for (count, endpoint) in (1..).zip(cluster.config.endpoints.clone()) {
         cluster.config.endpoints = vec![endpoint];
         assert_eq!(cluster.client().transact(increment).await?, count);

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 #[test]
 fn an_operator_moves_the_leader_and_replaces_a_member_with_the_shown_command() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let mut cluster = Cluster::start(3);
     let mut page = cluster.open(&browser, 0, "root");
     go(&mut page, "admin");
@@ -39,7 +39,7 @@ fn an_operator_moves_the_leader_and_replaces_a_member_with_the_shown_command() {
 
 #[test]
 fn an_operator_manages_users_and_downloads_a_backup_that_can_be_restored() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(1);
     let mut page = cluster.open(&browser, 0, "root");
     go(&mut page, "admin");

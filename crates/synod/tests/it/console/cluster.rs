@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn without_a_quorum_a_user_logs_in_and_sees_the_remedy_and_the_keys() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let mut cluster = Cluster::start(3);
     let mut page = cluster.open(&browser, 0, "root");
     shows(&mut page, "#health", "survives the loss of one more member");
@@ -33,7 +33,7 @@ fn without_a_quorum_a_user_logs_in_and_sees_the_remedy_and_the_keys() {
 
 #[test]
 fn only_an_administrator_sees_the_busiest_clients_and_prefixes() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(1);
     let mut page = cluster.open(&browser, 0, "root");
     let read = format!("api.read('kv/range', {{ key: btoa('{MARKUP}/a') }}).catch(() => {{}})");

@@ -13,7 +13,7 @@ fn open(browser: &Browser, demo: &Demo) -> Page {
 
 #[test]
 fn the_console_outlives_the_killed_leader_and_its_clients_stay_linearizable() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let demo = Demo::steady("console-kill");
     let mut page = open(&browser, &demo);
     press(&mut page, "", "Run test clients");
@@ -42,7 +42,7 @@ fn the_console_outlives_the_killed_leader_and_its_clients_stay_linearizable() {
 
 #[test]
 fn a_flipped_bit_is_repaired_and_an_isolated_member_is_causal_but_not_linearizable() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let demo = Demo::start("console-faults");
     demo.surely(&["keyspace", "create", "feed", "--consistency", "causal"]);
     let mut page = open(&browser, &demo);
@@ -74,7 +74,7 @@ fn a_flipped_bit_is_repaired_and_an_isolated_member_is_causal_but_not_linearizab
 
 #[test]
 fn consuls_data_and_both_kinds_of_locks_are_shown_and_a_lock_can_be_broken() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let demo = Demo::steady("console-locks");
     let send = |hosts: &str, method, path: &str, body: Value| -> Value {
         demo.eventually(path, || {

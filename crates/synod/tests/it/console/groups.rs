@@ -5,7 +5,7 @@ use crate::support::{Demo, exchange};
 
 #[test]
 fn another_group_opens_the_data_at_the_first_group_without_passing_on_the_login() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let demo = Demo::with_options("console-groups", &["--groups", "2", "--nodes", "1"]);
     let layout: Value = serde_json::from_str(&demo.surely(&["group", "list", "--json"])).expect("JSON");
     let password = tempfile::NamedTempFile::new().expect("a file");

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_read_only_user_sees_only_permitted_keys_and_changes_nothing() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(1);
     for (lock, lease) in [("public", "b2"), ("public", "a1"), ("secret", "c3")] {
         cluster.synod(&format!("lease grant 3600s --id {lease}"));
@@ -40,7 +40,7 @@ fn a_read_only_user_sees_only_permitted_keys_and_changes_nothing() {
 
 #[test]
 fn hostile_keys_stay_text_and_an_edit_never_overwrites_an_unseen_change() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(1);
     cluster.synod("keyspace create bank --consistency linearizable");
     let mut page = cluster.open(&browser, 0, "root");
@@ -82,7 +82,7 @@ fn hostile_keys_stay_text_and_an_edit_never_overwrites_an_unseen_change() {
 
 #[test]
 fn the_tree_has_pages_sizes_live_changes_and_concurrent_versions() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(1);
     let mut page = cluster.open(&browser, 0, "root");
     add_examples(&mut page);

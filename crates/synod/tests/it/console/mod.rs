@@ -202,7 +202,7 @@ fn axe_reports_nothing_serious_and_no_view_is_wider_than_the_screen() {
         .filter(({ impact }) => /serious|critical/.test(impact)) \
         .map(({ id, nodes }) => `${location.hash} ${id}: ${nodes[0].html.slice(0, 200)}\\n`).join(''))";
     let axe = std::fs::read_to_string(AXE).expect("run `npm install --no-save --prefix target/axe axe-core`");
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(3);
     let mut page = cluster.open(&browser, 0, "root");
     add_examples(&mut page);

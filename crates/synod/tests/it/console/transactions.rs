@@ -7,7 +7,7 @@ use synod_server::participants::{Envelope, MESSAGES_PATH, RemoteKeyspace, To};
 
 #[test]
 fn the_console_and_the_command_line_warn_before_a_restored_saga_continues() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let mut cluster = Cluster::start(1);
     cluster.synod("keyspace create bank --consistency linearizable");
     let plan = "name = 'order'\n[[step]]\nname = 'pay'\nservice = 'bank'\naction = 'put ann 100'\n\
@@ -51,7 +51,7 @@ fn the_console_and_the_command_line_warn_before_a_restored_saga_continues() {
 
 #[test]
 fn an_operator_resolves_a_stuck_saga_and_a_transaction_in_doubt_through_a_follower() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(3);
     cluster.synod("keyspace create bank --consistency linearizable");
     let plan = json!(format!("add \"{MARKUP}\" 1"));

@@ -25,7 +25,7 @@ pub(super) async fn add_nodes(cluster: &Cluster) -> Session {
 
 #[test]
 fn only_an_administrator_sees_the_tree_and_its_clients() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(1);
     let mut page = cluster.open(&browser, 0, "root");
     go(&mut page, "zookeeper");
@@ -54,7 +54,7 @@ fn only_an_administrator_sees_the_tree_and_its_clients() {
 
 #[test]
 fn ending_a_session_deletes_its_ephemeral_nodes() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start(1);
     let mut page = cluster.open(&browser, 0, "root");
     let session = block_on(add_nodes(&cluster));

@@ -261,12 +261,12 @@ pub struct Etcdctl {
     endpoints: String,
 }
 
-/// Returns etcd's own client for these endpoints, if it is installed.
-pub fn etcdctl_or_skip(endpoints: &str) -> Option<Etcdctl> {
-    synod_testkit::has("etcdctl").then(|| Etcdctl { endpoints: endpoints.into() })
-}
-
 impl Etcdctl {
+    pub fn new(endpoints: &str) -> Etcdctl {
+        synod_testkit::require("etcdctl");
+        Etcdctl { endpoints: endpoints.into() }
+    }
+
     fn run(&self, arguments: &[&str], input: &str) -> (bool, String, String) {
         self.run_for("60s", arguments, input)
     }

@@ -35,12 +35,13 @@ fn restore(number: usize, snapshot: &str, flags: &str) -> String {
 }
 
 impl Machine {
-    /// Starts two members with the key `a`. Returns `None` without etcd's tools.
-    fn with_pair() -> Option<Machine> {
-        let mut machine = synod_testkit::has("etcdctl").then(Machine::new)?;
+    /// Starts two members with the key `a`.
+    fn with_pair() -> Machine {
+        synod_testkit::require("etcdctl");
+        let mut machine = Machine::new();
         (0..2).for_each(|number| machine.start(&member(number, PAIR)));
         machine.eventually(&at(0, "synod put a kept"));
-        Some(machine)
+        machine
     }
 
     /// Kills the members that were started last.
@@ -53,7 +54,7 @@ impl Machine {
 
 #[test]
 fn the_last_survivor_saves_a_stale_snapshot_and_is_recovered_only_once() {
-    let Some(mut machine) = Machine::with_pair() else { return };
+    let mut machine = Machine::with_pair();
     machine.kill(1);
     machine.eventually(&at(0, "etcdctl snapshot save first"));
     assert!(machine.run(0, "synod snapshot status first --json").contains(r#""stale":true"#));
@@ -71,7 +72,7 @@ fn the_last_survivor_saves_a_stale_snapshot_and_is_recovered_only_once() {
 
 #[test]
 fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
-    let Some(mut machine) = Machine::with_pair() else { return };
+    let mut machine = Machine::with_pair();
     machine.eventually(&at(
         0,
         "synod keyspace create notes --consistency causal || synod keyspace list | grep notes",
@@ -97,7 +98,8 @@ fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
 /// Interrupts the adoption at a sample of its syncs, or with `SYNOD_SEEDS` at each of them.
 #[test]
 fn restored_members_keep_all_data_after_a_kill_or_a_power_loss_during_their_adoption() {
-    let Some(mut machine) = synod_testkit::has("strace").then(Machine::with_pair).flatten() else { return };
+    synod_testkit::require("strace");
+    let mut machine = Machine::with_pair();
     machine.eventually(&at(0, "synod snapshot save backup"));
     machine.eventually(&at(0, "synod put a later"));
     machine.kill(2);
@@ -155,10 +157,9 @@ fn restored_members_keep_all_data_after_a_kill_or_a_power_loss_during_their_adop
 
 #[test]
 fn a_restored_directory_is_refused_once_etcd_has_run_on_it() {
-    let Some(mut machine) = (synod_testkit::has("etcd") & synod_testkit::has("etcdctl")).then(Machine::new)
-    else {
-        return;
-    };
+    synod_testkit::require("etcd");
+    synod_testkit::require("etcdctl");
+    let mut machine = Machine::new();
     let alone =
         restore(0, &format!("{SAMPLES}/sample.snapshot"), "--initial-cluster n0=http://127.0.0.1:$P0");
     machine.run(0, &format!("rm etcd; {alone}"));
@@ -175,7 +176,8 @@ fn a_restored_directory_is_refused_once_etcd_has_run_on_it() {
 
 #[test]
 fn a_member_that_is_down_is_listed_with_its_latest_name_and_all_its_urls() {
-    let Some(mut machine) = synod_testkit::has("curl").then(Machine::with_pair).flatten() else { return };
+    synod_testkit::require("curl");
+    let mut machine = Machine::with_pair();
     machine.kill(1);
     machine.start(&member(1, "--name other --advertise-client-urls http://a:1,https://b:2"));
     machine
@@ -188,7 +190,7 @@ fn a_member_that_is_down_is_listed_with_its_latest_name_and_all_its_urls() {
 
 #[test]
 fn a_removed_member_leaves_its_emptied_directory_empty() {
-    let Some(mut machine) = Machine::with_pair() else { return };
+    let mut machine = Machine::with_pair();
     machine.eventually(&at(1, "synod get a"));
     machine.eventually("rm -r d1/*");
     machine.eventually(&at(0, "synod member remove n1 || test $(etcdctl member list | wc -l) = 1"));
@@ -198,7 +200,8 @@ fn a_removed_member_leaves_its_emptied_directory_empty() {
 
 #[test]
 fn automatic_tls_serves_peers_and_clients_of_both_address_families() {
-    let Some(mut machine) = synod_testkit::has("curl").then(Machine::new) else { return };
+    synod_testkit::require("curl");
+    let mut machine = Machine::new();
     for number in 0..2 {
         let flags =
             format!("{PAIR} --auto-tls --peer-auto-tls --listen-client-urls http://0.0.0.0:$P{}", number + 3);
@@ -212,7 +215,7 @@ fn automatic_tls_serves_peers_and_clients_of_both_address_families() {
 
 #[test]
 fn the_time_for_a_handshake_follows_the_election_timeout_and_failures_are_logged() {
-    let Some(mut machine) = Machine::with_pair() else { return };
+    let mut machine = Machine::with_pair();
     machine.kill(2);
     machine.start(&member(1, &format!("{PAIR} --election-timeout 1500")));
     machine.eventually("grep 'cannot connect to n0 .*refused' log");
@@ -225,7 +228,8 @@ fn the_time_for_a_handshake_follows_the_election_timeout_and_failures_are_logged
 
 #[test]
 fn the_time_for_the_tls_handshake_of_a_client_follows_the_election_timeout_too() {
-    let Some(mut machine) = synod_testkit::has("curl").then(Machine::new) else { return };
+    synod_testkit::require("curl");
+    let mut machine = Machine::new();
     machine
         .start(&member(0, "--auto-tls --listen-client-urls https://127.0.0.1:$P3 --election-timeout 5500"));
     machine.eventually("curl -fk https://127.0.0.1:$P3/readyz");

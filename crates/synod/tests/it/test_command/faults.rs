@@ -1,15 +1,13 @@
 //! Namespaces, power losses, clocks, and faults of the leader.
 
 use super::recipes::{EXAMPLE, recipe};
-use super::{has_namespaces, run, run_until, start};
+use super::{require_namespaces, run, run_until, start};
 use std::fs;
 use std::time::{Duration, Instant};
 
 #[test]
 fn each_node_has_its_own_address_no_route_out_and_no_root() {
-    if !has_namespaces() {
-        return;
-    }
+    require_namespaces();
     let node = "echo {host} $(test $(id -u) != 0 && echo user) $(cut -f2 /proc/net/route | sort)";
     let (_file, words) = recipe(node, "CLIENT", "");
     run(&words, &[]).expect(3, "10.77.1.2 user 00004D0A 00014D0A Destination");
@@ -25,10 +23,9 @@ fn without_namespaces_a_default_partition_is_left_out_and_a_requested_one_is_an_
 
 #[test]
 fn without_namespaces_relays_partition_nodes_that_accept_an_address_for_each_peer() {
-    if synod_testkit::has("python3") {
-        let words = format!("{EXAMPLE} --no-namespaces --faults partition -- --cache");
-        run_until(4, &words, &[], |ended| ended.code == 1);
-    }
+    synod_testkit::require("python3");
+    let words = format!("{EXAMPLE} --no-namespaces --faults partition -- --cache");
+    run_until(4, &words, &[], |ended| ended.code == 1);
 }
 
 #[test]
@@ -48,9 +45,8 @@ fn a_fault_of_the_leader_lasts_until_another_node_takes_over() {
 
 #[test]
 fn a_power_loss_reveals_that_postgres_does_not_sync() {
-    if !synod_testkit::has("strace") || crate::database::binaries().is_none() {
-        return;
-    }
+    synod_testkit::require("strace");
+    crate::database::binaries();
     let words = "postgres --faults power-loss --rate 60";
     run(&format!("{words} --rounds 1"), &[]).expect(0, "holds");
 
@@ -64,9 +60,8 @@ fn a_power_loss_reveals_that_postgres_does_not_sync() {
 
 #[test]
 fn a_mapped_file_makes_a_power_loss_inconclusive_unless_it_is_scratch() {
-    if !synod_testkit::has("strace") || !synod_testkit::has("python3") {
-        return;
-    }
+    synod_testkit::require("strace");
+    synod_testkit::require("python3");
     for (more, code, expected) in [("", 2, "store.db-shm"), ("scratch = ['store.db-shm']", 0, "holds")] {
         let (_file, words) = recipe("STORE", "CLIENT", more);
         run(&format!("{words} --faults power-loss --rounds 1"), &[]).expect(code, expected);
@@ -74,10 +69,10 @@ fn a_mapped_file_makes_a_power_loss_inconclusive_unless_it_is_scratch() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn a_clock_jump_counts_only_if_the_node_sees_it() {
-    if !cfg!(target_os = "linux") || !synod_testkit::has("faketime") || !synod_testkit::has("python3") {
-        return;
-    }
+    synod_testkit::require("faketime");
+    synod_testkit::require("python3");
     let (_file, words) = recipe("while sleep 0.2; do date +%s; done & STORE", "CLIENT", "faults = ['clock']");
     run_until(8, &words, &[], |ended| {
         let times: Vec<u64> = ended.text("n1.log").lines().filter_map(|line| line.parse().ok()).collect();
@@ -90,9 +85,8 @@ fn a_clock_jump_counts_only_if_the_node_sees_it() {
 
 #[test]
 fn even_a_daemon_ends_with_an_interrupted_or_killed_test() {
-    if !has_namespaces() || !synod_testkit::has("python3") {
-        return;
-    }
+    require_namespaces();
+    synod_testkit::require("python3");
     let seconds = format!("900.{}", std::process::id());
     let is_running = || {
         let mut processes = fs::read_dir("/proc").expect("it is Linux").flatten();

@@ -62,15 +62,11 @@ fn run_until(first_s: u64, words: &str, more: &[&str], enough: impl Fn(&Ended) -
     }
 }
 
-/// True if `synod test` can use namespaces here. Otherwise reports that the test is skipped.
-fn has_namespaces() -> bool {
+/// Fails the test unless `synod test` can use namespaces here.
+fn require_namespaces() {
     // The directory exists, so nothing starts.
     let errors = run("synod --faults partition --out docs", &[]).errors;
-    let is_missing = errors.contains("needs network namespaces");
-    if is_missing {
-        synod_testkit::missing(errors.trim());
-    }
-    !is_missing
+    assert!(!errors.contains("needs network namespaces"), "{errors}");
 }
 
 /// Returns a file in the only folder of a run.

@@ -25,17 +25,14 @@ pub(super) fn recipe(node: &str, client: &str, more: &str) -> (NamedTempFile, St
 
 #[test]
 fn the_example_is_valid() {
-    if synod_testkit::has("python3") {
-        run(&format!("{EXAMPLE} --workload register --faults kill-all --rounds 1 --clients 3"), &[])
-            .expect(0, "holds");
-    }
+    synod_testkit::require("python3");
+    run(&format!("{EXAMPLE} --workload register --faults kill-all --rounds 1 --clients 3"), &[])
+        .expect(0, "holds");
 }
 
 #[test]
 fn a_partition_reveals_the_stale_reads_of_a_cache_and_the_report_shows_them() {
-    if !synod_testkit::has("python3") {
-        return;
-    }
+    synod_testkit::require("python3");
     let ended =
         run_until(4, &format!("{EXAMPLE} --faults partition -- --cache"), &[], |ended| ended.code == 1);
     let page = ended.text("report.html");
@@ -48,17 +45,14 @@ fn a_partition_reveals_the_stale_reads_of_a_cache_and_the_report_shows_them() {
 
 #[test]
 fn a_lost_disk_of_the_only_node_is_a_violation() {
-    if synod_testkit::has("python3") {
-        let (_file, words) = recipe("STORE", "CLIENT", "faults = ['lost-disk']");
-        run_until(3, &words, &[], |ended| ended.code == 1).expect(1, "linearizable, does not hold");
-    }
+    synod_testkit::require("python3");
+    let (_file, words) = recipe("STORE", "CLIENT", "faults = ['lost-disk']");
+    run_until(3, &words, &[], |ended| ended.code == 1).expect(1, "linearizable, does not hold");
 }
 
 #[test]
 fn a_node_that_does_not_restart_is_a_violation_and_its_log_is_escaped() {
-    if !synod_testkit::has("python3") {
-        return;
-    }
+    synod_testkit::require("python3");
     let (_file, words) =
         recipe("rm new && STORE; echo \"<script>\"; exit 7", "CLIENT", "init = ['touch', 'new']");
     let ended = run(&format!("{words} --faults kill --rounds 1"), &[]);
@@ -71,19 +65,16 @@ fn a_partition_of_nodes_that_exchange_no_traffic_is_never_valid() {
     let more = "nodes = 2\nfaults = ['partition']";
     let (_file, words) = recipe("true", "CLIENT", more);
     run(&words, &[]).expect(3, "does not use {host}");
-    if synod_testkit::has("python3") {
-        // Each node is a store of its own, and the only client stays with the first.
-        let (file, _) = recipe("STORE", "CLIENT", more);
-        let words = format!("{} --clients 1 --timeout 60s", file.path().display());
-        run_until(2, &words, &[], |ended| ended.reason().contains("had no effect")).expect(2, "partition");
-    }
+    synod_testkit::require("python3");
+    // Each node is a store of its own, and the only client stays with the first.
+    let (file, _) = recipe("STORE", "CLIENT", more);
+    let words = format!("{} --clients 1 --timeout 60s", file.path().display());
+    run_until(2, &words, &[], |ended| ended.reason().contains("had no effect")).expect(2, "partition");
 }
 
 #[test]
 fn faulty_programs_are_errors_and_not_verdicts() {
-    if !synod_testkit::has("python3") {
-        return;
-    }
+    synod_testkit::require("python3");
     for (node, client, expected) in [
         ("echo bad option", "CLIENT", "did not start: n1 ended by itself with exit status: 0: bad option"),
         ("STORE", "true", "gave no answer to `setup"),
@@ -97,9 +88,7 @@ fn faulty_programs_are_errors_and_not_verdicts() {
 
 #[test]
 fn ctrl_c_during_a_pause_leaves_a_report_and_no_process_or_data() {
-    if !synod_testkit::has("python3") {
-        return;
-    }
+    synod_testkit::require("python3");
     let (_file, words) = recipe("echo {port}; STORE; true", "CLIENT", "");
     let nemesis = "trap 'echo healed' TERM; echo broken; sleep 600 & wait";
     let running =

@@ -8,13 +8,9 @@ use std::process::Command;
 const ETCD_WORKLOADS: [&str; 9] =
     ["register", "kv", "revisions", "append", "bank", "lock", "served-lock", "watch", "lease"];
 
-fn etcd() -> Option<Etcd> {
-    synod_testkit::has("etcd").then(|| Etcd::start("http", &[]))?
-}
-
 #[test]
 fn every_workload_finds_an_etcd_correct_and_injects_nothing() {
-    let Some(etcd) = etcd() else { return };
+    let etcd = Etcd::start("http", &[]);
     for workload in ETCD_WORKLOADS {
         let words = format!("--endpoints {} --workload {workload}", etcd.endpoint);
         let ended = run_until(1, &words, &[], |ended| {
@@ -26,16 +22,15 @@ fn every_workload_finds_an_etcd_correct_and_injects_nothing() {
             Command::new(env!("CARGO_BIN_EXE_synod")).arg("check").arg(ended.path("history.jsonl")).output();
         assert!(again.as_ref().is_ok_and(|again| again.status.success()), "{again:?}");
     }
-    if let Some(etcdctl) = crate::support::etcdctl_or_skip(&etcd.endpoint) {
-        assert_eq!(etcdctl.ok(&["get", "--prefix", ""]).trim(), "", "no key is left");
-        // This fails after a compaction.
-        etcdctl.ok(&["get", "--rev=1", "any"]);
-    }
+    let etcdctl = crate::support::Etcdctl::new(&etcd.endpoint);
+    assert_eq!(etcdctl.ok(&["get", "--prefix", ""]).trim(), "", "no key is left");
+    // This fails after a compaction.
+    etcdctl.ok(&["get", "--rev=1", "any"]);
 }
 
 #[test]
 fn unanswered_requests_to_a_paused_etcd_are_unknown_and_the_fault_is_recorded() {
-    let Some(etcd) = etcd() else { return };
+    let etcd = Etcd::start("http", &[]);
     let pid = etcd.process.id();
     let nemesis =
         format!("trap '' TERM; echo pause; kill -STOP {pid}; sleep 1; kill -CONT {pid}; echo resume");

@@ -1,6 +1,6 @@
 //! Synod, etcd and PostgreSQL, under the faults of the test, and the known findings.
 
-use super::{Ended, has_namespaces, run, run_until};
+use super::{Ended, require_namespaces, run, run_until};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::process::Command;
@@ -64,9 +64,7 @@ fn assert_cut_off(ended: &Ended, fault: &str, op: &str) {
 
 #[test]
 fn locks_leases_and_watches_keep_their_guarantees_under_kills_pauses_and_partitions() {
-    if !has_namespaces() {
-        return;
-    }
+    require_namespaces();
     let ended = run(
         "synod --workload lease --rounds 1 --seed 52 --faults kill,pause,partition,one-way,bridge,delay",
         &[],
@@ -77,9 +75,8 @@ fn locks_leases_and_watches_keep_their_guarantees_under_kills_pauses_and_partiti
 
 #[test]
 fn a_member_of_etcd_is_partitioned_and_replaced() {
-    if !synod_testkit::has("etcd") || !has_namespaces() {
-        return;
-    }
+    synod_testkit::require("etcd");
+    require_namespaces();
     let ended = run("etcd --workload lock --rounds 1 --rate 60 --faults partition,member", &[]);
     ended.expect(0, "linearizable, holds");
     assert_cut_off(&ended, "partition", "acquire");
@@ -88,13 +85,11 @@ fn a_member_of_etcd_is_partitioned_and_replaced() {
 
 /// True if the installed etcd is Debian 12's, whose bugs are known.
 fn has_faulty_etcd() -> bool {
-    if !synod_testkit::has("etcd") {
-        return false;
-    }
+    synod_testkit::require("etcd");
     let version = Command::new("etcd").arg("--version").output().expect("it runs").stdout;
     let is_faulty = version.starts_with(b"etcd Version: 3.4.23\n");
     if !is_faulty {
-        synod_testkit::unavailable("etcd is not release 3.4.23. Put that one first in PATH.");
+        synod_testkit::skip("etcd is not release 3.4.23. Put that one first in PATH.");
     }
     is_faulty
 }
@@ -118,7 +113,7 @@ fn the_early_progress_notification_of_etcd_is_found() {
 
 #[test]
 fn repeatable_read_of_postgres_has_write_skew_and_is_snapshot_isolation() {
-    let Some(server) = crate::database::Server::start(&["deadlock_timeout=20ms"]) else { return };
+    let server = crate::database::Server::start(&["deadlock_timeout=20ms"]);
     let words = "postgres --isolation repeatable-read --require serializable --timeout 30s --endpoints";
     let ended = run_until(4, words, &[&server.url("postgres")], |ended| ended.code == 1);
     assert!(!ended.errors.contains("not deleted") && !ended.text("history.jsonl").contains('@'));

@@ -30,7 +30,8 @@ const STEPS: usize = 250;
 /// A longer run: `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test --workspace --test it like_zookeeper`.
 #[test]
 fn synod_answers_random_calls_like_zookeeper() {
-    let (Some(real), synod) = (Server::zookeeper(), Server::synod()) else { return };
+    let real = Server::zookeeper();
+    let synod = Server::synod();
     let version = java("org.apache.zookeeper.version.VersionInfoMain").output().expect("it runs").stdout;
     let is_old = String::from_utf8_lossy(&version).contains("version 3.8");
     let setting = |name, usual| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual);

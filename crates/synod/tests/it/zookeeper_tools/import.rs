@@ -37,7 +37,8 @@ async fn as_ann(server: &Server, requests: impl IntoIterator<Item = Request>) ->
 
 #[test]
 fn an_import_keeps_data_stats_acls_and_counters() {
-    let (Some(source), target) = (Server::zookeeper(), Server::synod()) else { return };
+    let source = Server::zookeeper();
+    let target = Server::synod();
     let paths = ["/a", "/a/null", "/a/large", "/a/ü b", "/a-b", "/zookeeper2", "/queue"];
     let changes = [
         Request::Multi(vec![create("/queue/n", Create::SEQUENTIAL); 1_200]),
@@ -83,7 +84,8 @@ fn an_import_keeps_data_stats_acls_and_counters() {
 
 #[test]
 fn an_unreadable_or_changing_source_is_not_imported() {
-    let (Some(source), target) = (Server::zookeeper(), Server::synod()) else { return };
+    let source = Server::zookeeper();
+    let target = Server::synod();
     let assert_refused = |(code, output): (i32, String), why: &str| {
         assert!(code == 1 && output.contains(why) && output.contains("Nothing was imported"), "{output}");
         block_on(assert_empty(&target));

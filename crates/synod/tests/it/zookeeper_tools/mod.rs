@@ -49,12 +49,11 @@ impl Server {
         })
     }
 
-    fn zookeeper() -> Option<Server> {
+    fn zookeeper() -> Server {
         if !Path::new(DEBIAN_JAR).exists() && std::env::var_os("CLASSPATH").is_none() {
-            synod_testkit::not_installed("zookeeper");
-            return None;
+            synod_testkit::not_installed("ZooKeeper");
         }
-        Some(Server::start(|folder, [address, ..]| {
+        Server::start(|folder, [address, ..]| {
             let (host, port) = address.split_once(':').expect("an address");
             // Sessions get no pings, and must outlast an import on a busy machine.
             let settings = "admin.enableServer=false\nextendedTypesEnabled=true\nforceSync=no\n\
@@ -64,7 +63,7 @@ impl Server {
             let mut command = java("org.apache.zookeeper.server.ZooKeeperServerMain");
             command.arg(folder.join("zoo.cfg"));
             command
-        }))
+        })
     }
 
     fn start(command: impl Fn(&Path, &[String; 3]) -> Command) -> Server {

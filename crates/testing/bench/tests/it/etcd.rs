@@ -21,7 +21,7 @@ fn wait_for_leader(options: &Options) {
 
 #[test]
 fn puts_gets_and_refusals_are_measured_on_etcd() {
-    let Some(etcd) = Etcd::start("http", &[]) else { return };
+    let etcd = Etcd::start("http", &[]);
     let options = Options {
         endpoints: vec![etcd.endpoint.clone()],
         clients: 4,
@@ -72,22 +72,20 @@ fn puts_over_tls_are_measured_on_etcd() {
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let mut config = config.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
-    if let Some(etcd) = &etcd {
-        let options = Options {
-            endpoints: vec![format!("https://{}", etcd.endpoint)],
-            tls: Some(Tls(Arc::new(config))),
-            clients: 4,
-            outstanding_per_connection: 8,
-            // Longer than a TLS record, and than the socket's buffer together.
-            value_bytes: 100_000,
-            warmup: Duration::ZERO,
-            limit: Limit::Operations(200),
-            timeout: Duration::from_secs(20),
-            ..Options::default()
-        };
-        wait_for_leader(&options);
-        let report = run(&options, &mut |_| {}).unwrap();
-        assert_eq!((report.operations, report.failures()), (200, 0), "{report}");
-    }
+    let options = Options {
+        endpoints: vec![format!("https://{}", etcd.endpoint)],
+        tls: Some(Tls(Arc::new(config))),
+        clients: 4,
+        outstanding_per_connection: 8,
+        // Longer than a TLS record, and than the socket's buffer together.
+        value_bytes: 100_000,
+        warmup: Duration::ZERO,
+        limit: Limit::Operations(200),
+        timeout: Duration::from_secs(20),
+        ..Options::default()
+    };
+    wait_for_leader(&options);
+    let report = run(&options, &mut |_| {}).unwrap();
+    assert_eq!((report.operations, report.failures()), (200, 0), "{report}");
     std::fs::remove_dir_all(dir).unwrap();
 }

@@ -23,19 +23,15 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     /// Starts etcd with these options. Its client port has the scheme `http` or `https`.
-    ///
-    /// If etcd is not installed, reports that the test is skipped and returns `None`.
-    pub(crate) fn start(scheme: &str, options: &[&str]) -> Option<Self> {
-        if !synod_testkit::has("etcd") {
-            return None;
-        }
+    pub(crate) fn start(scheme: &str, options: &[&str]) -> Self {
+        synod_testkit::require("etcd");
         let began = Instant::now();
         // Another program may take a port before etcd does. Then etcd ends, and is started with other ports.
         for _ in 0..STARTS_MAX {
             let mut etcd = Self::spawn(scheme, options);
             while etcd.process.try_wait().unwrap().is_none() {
                 if TcpStream::connect(&etcd.endpoint).is_ok() {
-                    return Some(etcd);
+                    return etcd;
                 }
                 assert!(began.elapsed() < Duration::from_secs(120), "etcd opens no port");
                 std::thread::sleep(Duration::from_millis(50));

@@ -16,7 +16,7 @@ fn folder(name: &str) -> Option<PathBuf> {
     if folder.is_dir() {
         return Some(folder);
     }
-    synod_testkit::unavailable(&format!(
+    synod_testkit::skip(&format!(
         "the published histories `{name}` are missing. Set SYNOD_HISTORIES to the folder that contains them"
     ));
     None

@@ -18,9 +18,7 @@ fn block(language: &str) -> String {
 
 /// Runs a program in an empty folder, and judges the file `history` that it writes.
 fn records(tool: &str, arguments: &[&str], file: &str, program: &str) {
-    if !synod_testkit::has(tool) {
-        return;
-    }
+    synod_testkit::require(tool);
     let folder: PathBuf = std::env::temp_dir().join(format!("synod-recorder-{tool}-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a temporary folder");
     std::fs::write(folder.join(file), program).expect("a file can be written");

@@ -22,26 +22,22 @@ pub struct Server {
     process: Option<Child>,
 }
 
-/// Returns the folder of PostgreSQL's programs, if it is installed.
-pub fn binaries() -> Option<PathBuf> {
+/// Returns the folder of PostgreSQL's programs.
+pub fn binaries() -> PathBuf {
     let mut folders: Vec<PathBuf> =
         std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     // Debian has one folder per version.
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     folders.extend(versions.map(|version| version.path().join("bin")));
-    let found = folders.into_iter().find(|folder| folder.join("initdb").exists());
-    let found = found.map(|folder| folder.join("initdb").canonicalize().expect("it exists"));
-    if found.is_none() {
-        synod_testkit::not_installed("initdb");
-    }
-    found.and_then(|initdb| initdb.parent().map(Path::to_owned))
+    let found = folders.into_iter().map(|folder| folder.join("initdb")).find(|initdb| initdb.exists());
+    let initdb = found.unwrap_or_else(|| synod_testkit::not_installed("PostgreSQL"));
+    initdb.canonicalize().expect("it exists").with_file_name("")
 }
 
 impl Server {
-    /// Starts a server with additional settings. If PostgreSQL is not installed, prints so and returns
-    /// `None`.
-    pub fn start(settings: &[&str]) -> Option<Server> {
-        let binaries = binaries()?;
+    /// Starts a server with additional settings.
+    pub fn start(settings: &[&str]) -> Server {
+        let binaries = binaries();
         let directory = tempfile::tempdir().expect("a directory");
         give_to_postgres(directory.path());
         let password = directory.path().join("password");
@@ -62,7 +58,7 @@ impl Server {
         let settings = settings.iter().map(|setting| (*setting).to_owned()).collect();
         let mut server = Server { directory, binaries, port, settings, process: None };
         server.up();
-        Some(server)
+        server
     }
 
     /// Starts the server with its existing data, and waits until it accepts connections.

@@ -36,7 +36,7 @@ fn compete(endpoint: &str, transaction: &Value) {
 
 #[test]
 fn transactions_with_a_database_commit_under_contention() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let (_cluster, endpoints) = Cluster::start(1).with_endpoints();
     bank(&endpoints[0], "bank1", &["x"]);
     assert_eq!(ledger.register(&endpoints[0]).status, 201);

@@ -67,7 +67,7 @@ const ONLY: &str = "SYNOD_STEPS_ONLY";
 #[test]
 fn a_transfer_with_a_database_survives_a_fault_at_each_statement() {
     let only = std::env::var(ONLY).unwrap_or_default();
-    let Some(mut scene) = Scene::start() else { return };
+    let mut scene = Scene::start();
     for (at, cut, faults) in STEPS {
         for (fault, must) in *faults {
             let name = format!("{cut:?} {at} {fault:?}");
@@ -119,8 +119,8 @@ struct Scene {
 }
 
 impl Scene {
-    fn start() -> Option<Scene> {
-        let ledger = Ledger::open()?;
+    fn start() -> Scene {
+        let ledger = Ledger::open();
         let wire = Wire::to(ledger.server.port());
         let cluster = Processes::start("raft", 3);
         cluster.lead();
@@ -133,7 +133,7 @@ impl Scene {
         let form = json!({"kind": "postgres", "url": ledger.server.url("other")});
         let made = surely(&endpoints[0], "PUT", "/v1/participants/direct", &form);
         assert_eq!(made.status, 201, "{made:?}");
-        Some(Scene { cluster, endpoints, wire, ledger })
+        Scene { cluster, endpoints, wire, ledger }
     }
 
     fn inject(&mut self, (at, cut): (&'static str, Cut), fault: Fault, must: Must) -> &'static str {

@@ -12,11 +12,11 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn open() -> Option<Ledger> {
-        let server = Server::start(&["max_prepared_transactions=64"])?;
+    pub(super) fn open() -> Ledger {
+        let server = Server::start(&["max_prepared_transactions=64"]);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(server.create_bank("bank", &[("a", 1_000)]));
-        Some(Ledger { server, runtime })
+        Ledger { server, runtime }
     }
 
     pub(super) fn number(&self, sql: &str) -> i64 {
@@ -73,7 +73,7 @@ pub(super) fn payment(amount: i64) -> Value {
 
 #[test]
 fn a_registered_database_takes_part_and_its_password_is_never_shown() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let (_cluster, endpoints) = cluster();
     let endpoint = &endpoints[0];
     bank(endpoint, "bank1", &["x"]);
@@ -135,7 +135,7 @@ fn a_registered_database_takes_part_and_its_password_is_never_shown() {
 
 #[test]
 fn the_next_leader_completes_prepared_transactions_at_a_database() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let (mut cluster, endpoints) = Cluster::start(3).with_endpoints();
     bank(&endpoints[0], "bank1", &["x"]);
     assert_eq!(ledger.register(&endpoints[0]).status, 201);
@@ -177,7 +177,7 @@ fn the_next_leader_completes_prepared_transactions_at_a_database() {
 
 #[test]
 fn only_transactions_in_doubt_can_be_resolved_at_a_database() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let (_cluster, endpoints) = cluster();
     let endpoint = &endpoints[0];
     bank(endpoint, "bank1", &["x"]);
@@ -214,7 +214,7 @@ fn only_transactions_in_doubt_can_be_resolved_at_a_database() {
 
 #[test]
 fn a_database_gets_a_new_password_and_is_removed_with_force_when_it_is_lost() {
-    let Some(mut ledger) = Ledger::open() else { return };
+    let mut ledger = Ledger::open();
     let (_cluster, endpoints) = cluster();
     let endpoint = &endpoints[0];
     let path = "/v1/participants/ledger";

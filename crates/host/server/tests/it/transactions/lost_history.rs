@@ -162,7 +162,7 @@ fn a_member_with_a_new_id_joins_a_recovered_cluster_and_leads_it(protocol: &str)
 
 #[test]
 fn a_database_executes_the_new_transactions_of_a_recovered_cluster() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let (mut cluster, here) = Cluster::start(1).with_endpoints();
     bank(&here[0], "bank1", &["x"]);
     assert_eq!(ledger.register(&here[0]).status, 201);

@@ -225,7 +225,7 @@ fn refused_while_preparing(here: &str) -> Option<()> {
 
 #[test]
 fn transactions_in_doubt_at_a_database_are_listed_with_locks_and_resolved() {
-    let Some(mut ledger) = Ledger::open() else { return };
+    let mut ledger = Ledger::open();
     let (_cluster, endpoints) = cluster();
     let endpoint = &endpoints[0];
     let id = ledger.register(endpoint).json()["id"].as_u64().expect("a number");
@@ -272,7 +272,7 @@ fn transactions_in_doubt_at_a_database_are_listed_with_locks_and_resolved() {
 
 #[test]
 fn a_manual_commit_contradicted_by_an_abort_is_damage() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let (cluster, endpoints) = cluster();
     let id = ledger.register(&endpoints[0]).json()["id"].as_u64().expect("a number");
     let own = clusters::coordinator(&endpoints[0]);
@@ -304,7 +304,7 @@ fn a_manual_commit_contradicted_by_an_abort_is_damage() {
 
 #[test]
 fn a_missing_prepared_transaction_is_damage_if_its_coordinator_commits() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let (cluster, endpoints) = cluster();
     let id = ledger.register(&endpoints[0]).json()["id"].as_u64().expect("a number");
     ledger.runtime.block_on(ledger.server.create_bank("other", &[("b", 0)]));

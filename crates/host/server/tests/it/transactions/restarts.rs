@@ -105,7 +105,7 @@ fn a_prepared_transaction_ends_after_a_restart_of_all_members(protocol: &str) {
 
 #[test]
 fn a_transaction_with_a_database_ends_after_a_restart_of_all_members() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let wire = Wire::to(ledger.server.port());
     let mut cluster = Processes::start("raft", 3);
     let endpoints = cluster.endpoints();

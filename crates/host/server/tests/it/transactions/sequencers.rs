@@ -64,7 +64,7 @@ fn only_branch(body: &Value, place: usize) -> Value {
 
 #[test]
 fn a_database_commits_only_if_the_sequencer_is_valid_after_its_vote() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     let (_cluster, endpoint) = two_banks(|_| ());
     until("it is registered", || (ledger.register(&endpoint).status < 300).then_some(()));
     let both = databases::payment(10);
