@@ -6,9 +6,9 @@
 //! sends a message. Every transfer moves one unit from a random account on one server to one on the other. At
 //! the end, the coordinator is killed under load, and the next one completes its transactions.
 
-#[path = "../tests/it/external/coordinator.rs"]
+#[path = "../tests/e2e/external/coordinator.rs"]
 mod coordinator;
-#[path = "../tests/it/external/database.rs"]
+#[path = "../tests/e2e/external/database.rs"]
 mod database;
 
 use bytes::Bytes;

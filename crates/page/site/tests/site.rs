@@ -1,7 +1,6 @@
 //! The static site in a real browser.
 //!
-//! The tests are ignored by default, because they need the built site. Run `bash crates/page/site/build.sh`, and
-//! then `cargo test --workspace --test site -- --ignored`.
+//! These tests need the built site, so `.ci/run site` builds it and then runs them.
 
 use axum::Router;
 use axum::http::{Method, StatusCode, Uri, header};
@@ -171,7 +170,6 @@ fn ask(page: &mut Page, method: &str, address: &str, body: &str) -> (u64, String
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn the_site_answers_as_the_server_does() {
     const HISTORY: &str = r#"{"synod-history":1,"object":"kv"}
 {"event":"invoke","id":0,"client":"a","time":0,"op":"put","key":"x","value":"1"}
@@ -207,7 +205,6 @@ fn the_site_answers_as_the_server_does() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn a_visitor_crashes_the_leader_and_the_others_elect_a_new_one() {
     let (_host, _browser, mut page) = open();
     // The first picture does not need the simulator. This answer does.
@@ -225,7 +222,6 @@ fn a_visitor_crashes_the_leader_and_the_others_elect_a_new_one() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn the_first_picture_does_not_wait_for_the_simulator() {
     let (_host, _browser, mut page) = open_below(STALLED_PATH);
     page.click(".node.leader .disc");
@@ -234,7 +230,6 @@ fn the_first_picture_does_not_wait_for_the_simulator() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn the_recorded_answers_are_those_of_the_simulator() {
     let file = std::fs::read(Path::new(SITE).join("data/recorded.json")).expect("the site is built");
     let recorded: BTreeMap<String, String> = serde_json::from_slice(&file).expect("answers by request");
@@ -249,7 +244,6 @@ fn the_recorded_answers_are_those_of_the_simulator() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn every_view_of_the_site_opens() {
     const VIEWS: [(&str, &str); 9] = [
         ("sim", "#spacetime canvas"),
@@ -274,7 +268,6 @@ fn every_view_of_the_site_opens() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn the_chapter_draws_all_its_figures() {
     let (_host, _browser, mut page) = open();
     page.evaluate("location.hash = 'chapter'");
@@ -289,7 +282,6 @@ fn the_chapter_draws_all_its_figures() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn a_run_reports_its_progress_and_ends_with_its_worker_when_cancelled() {
     let (_host, _browser, mut page) = open();
     let (status, header) = ask(&mut page, "POST", "/api/run", "synod-script 1\nprotocol raft\nfor 1s\n");
@@ -318,7 +310,6 @@ fn a_run_reports_its_progress_and_ends_with_its_worker_when_cancelled() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn the_site_opens_without_a_network_and_says_how_to_install_synod() {
     let (host, _browser, mut page) = open();
     page.wait_for("the service worker", "navigator.serviceWorker.ready.then(() => true)");
@@ -334,7 +325,6 @@ fn the_site_opens_without_a_network_and_says_how_to_install_synod() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn the_landing_view_leads_to_the_manual_and_its_search_finds_common_terms() {
     let (host, _browser, mut page) = open();
     page.click(".landing-more [href='manual/index.html']");
@@ -354,7 +344,6 @@ fn open_below(path: &str) -> (Host, Browser, Page) {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn files_of_different_versions_are_not_stored_together() {
     const INSTALLED: &str = "navigator.serviceWorker.register('offline.js').then(({ installing, active }) =>
         new Promise((done) => {
@@ -366,7 +355,6 @@ fn files_of_different_versions_are_not_stored_together() {
 }
 
 #[test]
-#[ignore = "needs the built site"]
 fn a_reload_shows_the_new_version() {
     const REGISTRATION: &str = "navigator.serviceWorker.getRegistration()";
     let (_host, _browser, mut page) = open_below(UPDATED_PATH);

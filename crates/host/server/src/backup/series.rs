@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    const INTACT: &[u8] = include_bytes!("../../tests/it/etcd/synod.snapshot");
+    const INTACT: &[u8] = include_bytes!("../../tests/e2e/etcd/synod.snapshot");
 
     fn at(seconds: u64) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)

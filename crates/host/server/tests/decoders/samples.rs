@@ -253,10 +253,10 @@ pub(crate) fn samples(decoder: &str) -> Vec<Vec<u8>> {
         }
         "data directories" => data_directories(),
         // `synod snapshot save` wrote this file, from a cluster with two keys and a causal keyspace.
-        "snapshot files" => vec![database(include_bytes!("../it/etcd/synod.snapshot"))],
-        "databases of etcd" => vec![database(include_bytes!("../it/etcd/sample.snapshot"))],
+        "snapshot files" => vec![database(include_bytes!("../e2e/etcd/synod.snapshot"))],
+        "databases of etcd" => vec![database(include_bytes!("../e2e/etcd/sample.snapshot"))],
         // The beginning of the log that `etcdutl snapshot restore` 3.5 wrote for two members.
-        "logs of etcd" => vec![include_bytes!("../it/etcd/restored.wal").to_vec()],
+        "logs of etcd" => vec![include_bytes!("../e2e/etcd/restored.wal").to_vec()],
         "tokens of SASL" => vec![br#"username="a\"b",cnonce="1",digest-uri="z/z",response=00"#.to_vec()],
         "recordings" => vec![recording()],
         "session tokens" => {

@@ -1,4 +1,4 @@
-//! Failover with scripted members. The tests with real clusters are in `crates/synod/tests/it/clients`.
+//! Failover with scripted members. The tests with real clusters are in `crates/synod/tests/e2e/clients`.
 
 use super::*;
 use http::Method;

@@ -14,8 +14,6 @@ mod odd;
 mod oracle;
 mod paused;
 mod planted;
-mod recorded;
-mod recorders;
 mod report;
 mod stream;
 mod threads;

@@ -1,4 +1,9 @@
 //! Serves a laboratory on a free port from its own thread, and sends plain requests to it.
+#![allow(dead_code, reason = "each test program uses its part")]
+
+mod puppet;
+
+pub(crate) use puppet::with_puppet;
 
 use axum::http::Method;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! The CAP experiment: one partition under each consistency level, on the page and from its server.
 
-use crate::host::Served;
 use crate::page::open;
+use crate::support::Served;
 use serde_json::{Value, json};
 use synod_testkit::browser::{Browser, Page};
 

@@ -1,7 +1,7 @@
 //! The page on consistency: the verdicts change with the operations of a history.
 
-use crate::host::Served;
 use crate::page::open;
+use crate::support::Served;
 use serde_json::json;
 use synod_testkit::browser::{Browser, Page};
 

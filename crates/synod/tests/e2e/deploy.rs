@@ -127,7 +127,7 @@ fn containers_advertise_their_addresses_and_not_the_wildcard() {
         let members = list["members"].as_array().expect("a list");
         assert_eq!(members.iter().map(|member| member["clientURLs"].clone()).collect::<Vec<_>>(), urls);
         let answer = exchange(host, &Method::POST, "/v1/sagas", &[], "").expect("an answer");
-        if let Some(leader) = crate::support::redirect(&answer) {
+        if let Some(leader) = synod::common::http::redirect(&answer) {
             assert!(hosts.contains(&leader), "{leader}");
             redirects += 1;
         }

@@ -1,6 +1,6 @@
 //! Answers of the laboratory's server, without a browser.
 
-use crate::host::Served;
+use crate::support::Served;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -1,7 +1,6 @@
 //! The proxy to the members of a live cluster, and the histories of its keyspaces.
 
-use crate::host::Served;
-use crate::page::with_puppet;
+use crate::support::{Served, with_puppet};
 use serde_json::{Value, json};
 use std::time::Instant;
 

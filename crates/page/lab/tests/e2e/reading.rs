@@ -3,8 +3,7 @@
 //! A scene reports an error if a run contradicts its words, so `assert_clean` also checks the statements.
 
 use crate::course::{Hand, IS_EXPLAINED, PARTS, activate, open, wait_for_part};
-use crate::host::Served;
-use crate::page::with_puppet;
+use crate::support::{Served, with_puppet};
 use std::ops::Range;
 use synod_testkit::browser::{Browser, Page};
 

@@ -485,7 +485,7 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
 fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
     let mut cluster = Cluster::start("raft", "from-etcd", 1);
     cluster.signal("n1", Signal::KILL);
-    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/server/tests/it/etcd/sample.snapshot");
+    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/server/tests/e2e/etcd/sample.snapshot");
     let to = cluster.folder.join("n1/new").display().to_string();
     let member = cluster.founders[0].clone();
     let restore: [&str; 8] =

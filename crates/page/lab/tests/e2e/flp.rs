@@ -1,7 +1,7 @@
 //! The graph of FLP.
 
 use crate::course::{self, Hand, IS_EXPLAINED, activate};
-use crate::host::Served;
+use crate::support::Served;
 use synod_testkit::browser::{Browser, Page};
 
 /// Delivers a message that keeps both decisions possible, or else lets the proposers time out in turn.

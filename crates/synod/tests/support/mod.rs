@@ -1,7 +1,7 @@
 //! Starts the demo on free ports in a folder of its own, and stops it at the end.
 #![allow(dead_code, unreachable_pub)] // Each test file uses only a part of this module.
 
-#[path = "../../../../consensus/replica/tests/replica/lost_vote.rs"]
+#[path = "../../../consensus/replica/tests/replica/lost_vote.rs"]
 mod lost_vote;
 
 use http::Method;

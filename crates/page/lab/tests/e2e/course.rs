@@ -1,7 +1,6 @@
 //! The course: played from start to end on three screens, by keyboard and by mouse.
 
-use crate::host::Served;
-use crate::page::with_puppet;
+use crate::support::{Served, with_puppet};
 use serde_json::json;
 use synod_testkit::browser::{Browser, Page};
 

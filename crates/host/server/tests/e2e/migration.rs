@@ -122,7 +122,7 @@ fn the_name_of_a_member_cannot_leave_the_new_directory() {
 /// `etcd/bumped.sh` has recorded the snapshot.
 #[test]
 fn users_and_a_raised_revision_are_imported() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/etcd/bumped.snapshot");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/etcd/bumped.snapshot");
     let (cluster, restored) = restored("raft", &file);
     assert_eq!((restored.revision, restored.keys, restored.old_members), (1004, 1, vec!["n1".to_owned()]));
     let endpoint = cluster.endpoint(0);

@@ -33,7 +33,7 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const BACKUP: &str = "backup.snapshot";
 
 pub(crate) fn stored() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/stored")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/stored")
 }
 
 /// Name of this release: its version without the last number, which never changes a format.

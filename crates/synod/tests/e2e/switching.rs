@@ -68,7 +68,7 @@ impl Machine {
         synod_testkit::require("openssl");
         synod_testkit::require("curl");
         let machine = Machine::new();
-        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/certificates.sh");
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/certificates.sh");
         machine.run(0, &format!("sh '{fixtures}'"));
         machine
     }
@@ -115,7 +115,7 @@ fn every_flag_of_the_installed_etcd_is_known_and_takes_a_value_as_in_etcd() {
 #[test]
 fn units_of_etcd_work_after_the_import_that_the_error_names() {
     let mut machine = Machine::new();
-    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/server/tests/it/etcd/bumped.snapshot");
+    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/server/tests/e2e/etcd/bumped.snapshot");
     symlink(snapshot, machine.path("etcd.snapshot")).expect("a link");
     let before = machine.run(0, "mkdir -p d0/member/snap; cp etcd.snapshot d0/member/snap/db; ls -lR d0");
     let serve = "synod serve --data-dir d0 --member n1=127.0.0.1:$P0,127.0.0.1:$P3";
@@ -149,7 +149,7 @@ fn units_of_etcd_work_after_the_import_that_the_error_names() {
 fn etcd_cannot_start_on_any_directory_of_synod() {
     let mut machine = Machine::new();
     let member = "--member n1=127.0.0.1:$P0,127.0.0.1:$P1";
-    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/server/tests/it/etcd/bumped.snapshot");
+    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/server/tests/e2e/etcd/bumped.snapshot");
     machine.run(0, "mkdir -p served/member");
     machine.start(&format!("synod serve --data-dir served {member}"));
     machine.eventually("export SYNOD_ENDPOINTS=127.0.0.1:$P1; synod put a 1; synod snapshot save backup");

@@ -8,7 +8,7 @@ use synod_power_loss::{Files, STRACE_OPTIONS, parse};
 use synod_protocols::Rng;
 
 const PAIR: &str = "--initial-cluster n0=http://127.0.0.1:$P0,n1=http://127.0.0.1:$P1";
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/server/tests/it/etcd");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/server/tests/e2e/etcd");
 
 /// Returns the command of a member. Its port for clients is three above that for peers.
 fn member(number: usize, flags: &str) -> String {

@@ -1,7 +1,7 @@
 //! The page on transfers: every protocol under the same faults.
 
-use crate::host::Served;
 use crate::page::open;
+use crate::support::Served;
 use synod_testkit::browser::{Browser, Page};
 
 fn ends(page: &mut Page, rung: &str, kind: &str) {

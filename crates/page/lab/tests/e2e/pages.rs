@@ -1,7 +1,7 @@
 //! Other pages: protocols in lockstep, the fault matrix, the lesson, and the exported file.
 
-use crate::host::Served;
 use crate::page::{READY, open, other_run, text_of};
+use crate::support::Served;
 use synod_lab::{export, simulate};
 use synod_testkit::browser::Browser;
 

@@ -1,7 +1,7 @@
 //! Defects that the page had once.
 
-use crate::host::Served;
 use crate::page::{READY, open, other_run, text_of};
+use crate::support::Served;
 use serde_json::{Value, json};
 use synod_testkit::browser::{Browser, Page};
 

@@ -1,8 +1,8 @@
 //! The figures of Paxos, elections, CAP and transfers: each choice shows the run that the course describes.
 
 use crate::course::{Hand, IS_EXPLAINED, activate, open, wait_for_part};
-use crate::host::Served;
 use crate::page::hold;
+use crate::support::Served;
 use serde_json::json;
 use synod_testkit::browser::{Browser, Page};
 

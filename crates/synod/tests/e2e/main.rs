@@ -1,0 +1,41 @@
+//! End-to-end tests of the command line, with clusters, browsers and other servers.
+
+#[path = "../../../host/server/tests/e2e/external/database.rs"]
+mod database;
+#[path = "../../../testing/bench/tests/it/etcd_process.rs"]
+mod etcd_process;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod bank;
+mod bank_example;
+mod bench_streams;
+mod bench_transfers;
+mod clients;
+mod command_line;
+mod console;
+mod demos;
+mod deploy;
+mod documents;
+mod figures;
+mod groups;
+mod keyspaces;
+mod levels;
+mod live;
+mod locks;
+mod logs;
+mod members;
+#[cfg(target_os = "linux")]
+mod power_loss;
+mod readers_gone;
+mod recording;
+mod referrals;
+mod saga;
+mod switching;
+mod test_command;
+mod tls;
+mod tutorials;
+mod txn;
+mod users;
+mod zookeeper;
+mod zookeeper_tools;

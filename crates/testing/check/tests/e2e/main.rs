@@ -1,0 +1,4 @@
+//! Tests of the checker that need published histories, or programs in other languages.
+
+mod recorded;
+mod recorders;
