@@ -9,117 +9,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Allowed dependencies of each crate on others of the workspace, without the prefix `synod-`. All others are
-/// forbidden. Only the command line may use any crate.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("protocols", &[]),
-    ("replica", &["protocols"]),
-    ("application", &["protocols"]),
-    ("auth", &["protocols", "replica"]),
-    ("etcd", &["protocols", "replica", "auth"]),
-    ("zookeeper", &["protocols", "replica"]),
-    ("locks", &["protocols", "replica"]),
-    ("keyspaces", &["protocols", "replica"]),
-    ("consul", &["protocols", "replica", "auth"]),
-    (
-        "service",
-        &["api", "protocols", "replica", "auth", "consul", "etcd", "zookeeper", "keyspaces", "locks"],
-    ),
-    ("storage", &["protocols", "replica"]),
-    ("runtime", &["protocols", "replica", "keyspaces", "storage", "tls"]),
-    ("tls", &["http"]),
-    ("embed", &["protocols", "replica", "application", "storage", "runtime"]),
-    ("http", &[]),
-    ("api", &[]),
-    ("console", &[]),
-    ("postgres", &["protocols"]),
-    (
-        "server",
-        &[
-            "api",
-            "protocols",
-            "replica",
-            "auth",
-            "consul",
-            "etcd",
-            "zookeeper",
-            "keyspaces",
-            "locks",
-            "service",
-            "storage",
-            "runtime",
-            "http",
-            "postgres",
-            "console",
-        ],
-    ),
-    ("check", &[]),
-    (
-        "sim",
-        &[
-            "protocols",
-            "api",
-            "application",
-            "replica",
-            "auth",
-            "consul",
-            "etcd",
-            "zookeeper",
-            "keyspaces",
-            "locks",
-            "service",
-            "check",
-        ],
-    ),
-    ("mutants", &["protocols"]),
-    ("lab", &["protocols", "keyspaces", "sim", "check", "mutants", "http", "console"]),
-    ("site", &["lab"]),
-    ("bench", &[]),
-    ("launcher", &[]),
-    ("power-loss", &[]),
-    ("client", &["api", "http", "tls"]),
-    ("cli", &["api", "client", "tls", "protocols", "zookeeper", "etcd", "http", "auth", "runtime"]),
-    (
-        "tools",
-        &[
-            "api",
-            "protocols",
-            "zookeeper",
-            "replica",
-            "etcd",
-            "server",
-            "check",
-            "lab",
-            "bench",
-            "launcher",
-            "power-loss",
-            "cli",
-        ],
-    ),
-    ("codegen", &["service"]),
-    ("skip", &[]),
-    ("browser", &["skip"]),
+/// Each folder of `crates`, with the other folders and the single crates that its crates may use. Only the
+/// command line may use any crate.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("consensus", &[]),
+    ("models", &["consensus"]),
+    ("member", &["consensus", "models"]),
+    ("host", &["consensus", "models", "member"]),
+    ("libraries", &["consensus", "models/state-machine", "member/api", "host"]),
+    ("testing", &["host/http-client"]),
+    ("simulation", &["consensus", "models", "member", "testing/check"]),
+    ("page", &["consensus", "models", "simulation", "testing/check", "host/console", "host/http-client"]),
+    ("dev", &["member"]),
 ];
 
-/// Crates without I/O. The simulator links all of them.
-const PURE: &[&str] = &[
-    "protocols",
-    "application",
-    "replica",
-    "auth",
-    "consul",
-    "etcd",
-    "zookeeper",
-    "keyspaces",
-    "locks",
-    "service",
-];
+/// Folders of the crates without I/O. The simulator links all of them.
+const PURE: [&str; 3] = ["consensus", "models", "member"];
 
 /// The parts of the server that run on worker threads, and handle only bytes.
 const FRONT_ENDS: [&str; 5] = ["api/", "groups/", "handle.rs", "listener/", "net/"];
 
-/// Packages that a program with an embedded state machine does not need.
-const NOT_EMBEDDED: [&str; 7] = ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];
+/// Packages that a program with one of Synod's libraries does not need.
+const NOT_IN_LIBRARIES: [&str; 7] =
+    ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];
 
 /// Names that pure crates must not use outside their tests: clocks, sockets, files, threads, the environment,
 /// loggers, unordered collections and entropy.
@@ -179,23 +91,59 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
-#[test]
-fn arrows_point_downwards_only() {
+/// Returns the folder of each crate below `crates`, such as `models/etcd`, with those of the crates that it
+/// uses outside its tests. The command line is left out.
+fn dependencies() -> BTreeMap<String, Vec<String>> {
+    let crates = root().join("crates");
+    let folder = |path: &Path| Some(path.strip_prefix(&crates).ok()?.to_str()?.to_owned());
+    let entry = |package: &Value| {
+        let own = folder(Path::new(text(package, "manifest_path")).parent()?).filter(|own| own != "synod")?;
+        let used = package["dependencies"].as_array()?.iter();
+        let used = used.filter(|dependency| dependency["kind"] != "dev");
+        Some((own, used.filter_map(|dependency| folder(Path::new(text(dependency, "path")))).collect()))
+    };
     let metadata = metadata(&["--no-deps"]);
-    let allowed: BTreeMap<_, _> = ARROWS.iter().copied().collect();
-    for package in metadata["packages"].as_array().expect("packages") {
-        let Some(own) = text(package, "name").strip_prefix("synod-") else { continue };
-        let allowed =
-            allowed.get(own).unwrap_or_else(|| panic!("add {own} to ARROWS and to ARCHITECTURE.md"));
-        let dependencies = package["dependencies"].as_array().expect("dependencies").iter();
-        let used: Vec<&str> = dependencies
-            .filter(|dependency| dependency["kind"].as_str() != Some("dev"))
-            .filter_map(|dependency| text(dependency, "name").strip_prefix("synod-"))
-            .collect();
-        for name in &used {
-            assert!(allowed.contains(name), "{own} must not use {name}: see Map in ARCHITECTURE.md");
+    let all: BTreeMap<_, _> =
+        metadata["packages"].as_array().expect("packages").iter().filter_map(entry).collect();
+    assert!(all.len() > 20, "{all:?}");
+    all
+}
+
+fn layer(folder: &str) -> &str {
+    folder.split_once('/').map_or(folder, |(layer, _)| layer)
+}
+
+fn pure_crates() -> impl Iterator<Item = String> {
+    dependencies().into_keys().filter(|folder| PURE.contains(&layer(folder)))
+}
+
+#[test]
+fn dependencies_point_downwards_only() {
+    for (own, used) in dependencies() {
+        let found = LAYERS.iter().find(|(name, _)| *name == layer(&own));
+        let (_, allowed) = found.unwrap_or_else(|| panic!("add {own} to LAYERS and to ARCHITECTURE.md"));
+        for other in &used {
+            let is_allowed = layer(other) == layer(&own)
+                || allowed.contains(&layer(other))
+                || allowed.contains(&other.as_str());
+            assert!(is_allowed, "{own} must not use {other}: see Map in ARCHITECTURE.md");
         }
-        assert!(own != "sim" || PURE.iter().all(|name| used.contains(name)), "sim must run all of {PURE:?}");
+    }
+}
+
+#[test]
+fn data_models_share_only_their_users() {
+    for (own, used) in dependencies().into_iter().filter(|(own, _)| layer(own) == "models") {
+        let other = used.iter().find(|other| layer(other) == "models" && *other != "models/auth");
+        assert_eq!(other, None, "{own} uses another data model");
+    }
+}
+
+#[test]
+fn the_simulator_runs_every_pure_crate() {
+    let used = &dependencies()["simulation/sim"];
+    for folder in pure_crates() {
+        assert!(used.contains(&folder), "the simulator must run {folder}");
     }
 }
 
@@ -210,11 +158,13 @@ fn contains(packages: &BTreeSet<String>, name: &str) -> bool {
 }
 
 #[test]
-fn the_library_links_no_etcd_no_grpc_and_no_storage_engine() {
-    let linked = packages(&["--package", "synod-embed", "--edges", "normal"]);
-    assert!(contains(&linked, "synod-replica"), "{linked:?}");
-    for name in NOT_EMBEDDED {
-        assert!(!contains(&linked, name), "synod-embed links {name}: see `cargo tree --invert {name}`");
+fn the_libraries_link_no_etcd_no_grpc_and_no_storage_engine() {
+    for library in ["synod-embed", "synod-client"] {
+        let linked = packages(&["--package", library, "--edges", "normal"]);
+        assert!(contains(&linked, "tokio"), "{linked:?}");
+        for name in NOT_IN_LIBRARIES {
+            assert!(!contains(&linked, name), "{library} links {name}: see `cargo tree --invert {name}`");
+        }
     }
 }
 
@@ -222,7 +172,7 @@ fn the_library_links_no_etcd_no_grpc_and_no_storage_engine() {
 fn a_server_without_default_features_links_no_tools_and_no_planted_bugs() {
     let default = packages(&["--edges", "normal"]);
     let server = packages(&["--edges", "normal", "--no-default-features"]);
-    for name in ["synod-lab", "synod-sim", "synod-check", "synod-mutants", "synod-tools", "synod-bench"] {
+    for name in ["synod-lab", "synod-sim", "synod-check", "synod-mutants", "synod-bench"] {
         assert!(contains(&default, name) && !contains(&server, name), "{name}");
     }
 }
@@ -245,8 +195,11 @@ fn every_path_in_the_architecture_document_exists() {
     let quoted = document.split('`').skip(1).step_by(2);
     let paths: Vec<&str> = quoted.filter(|text| text.contains("/src/") && !text.contains(' ')).collect();
     assert!(paths.len() > 30, "{paths:?}");
-    let missing: Vec<_> = paths.iter().filter(|path| !root().join("crates").join(path).exists()).collect();
-    assert!(missing.is_empty(), "{missing:?} are not below crates/");
+
+    let folders = || LAYERS.iter().map(|(layer, _)| *layer).chain(["."]);
+    let exists = |path: &str| folders().any(|layer| root().join("crates").join(layer).join(path).exists());
+    let missing: Vec<_> = paths.iter().filter(|path| !exists(path)).collect();
+    assert!(missing.is_empty(), "{missing:?} are in no crate");
 }
 
 /// Returns the lines of a source file without comments, and without the tests at its end.
@@ -297,8 +250,8 @@ fn top_level_modules_of_a_crate_do_not_import_each_other_in_a_cycle() {
 
 #[test]
 fn pure_crates_see_no_clock_socket_file_thread_or_unordered_map() {
-    for name in PURE {
-        sources(&root().join("crates").join(name).join("src"), &mut |path, source| {
+    for folder in pure_crates() {
+        sources(&root().join("crates").join(folder).join("src"), &mut |path, source| {
             if path.file_name().is_some_and(|f| f == "tests.rs") {
                 return;
             }
