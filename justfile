@@ -16,6 +16,10 @@ manual:
 test:
     cargo test --workspace
 
+# The tests with clusters, browsers and other servers.
+e2e:
+    bash .ci/run e2e
+
 # What must hold before a change lands.
 ci:
     bash .ci/run

@@ -17,8 +17,12 @@ env:
 
 jobs:
   linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        steps: [lints, test campaigns, generated, e2e, site]
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 60
     # .ci/run installs packages from Debian. A test of full disks mounts a small file system.
     container:
       image: rust:1.95-bookworm
@@ -27,9 +31,11 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup component add clippy rustfmt
       - uses: Swatinem/rust-cache@v2
+        with: { key: "${{ matrix.steps }}" }
+      - uses: taiki-e/install-action@nextest
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.steps }}
 
   oldest-rust:
     runs-on: ubuntu-latest

@@ -34,6 +34,7 @@ jobs:
         with: { cache-on-failure: true }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
+      - uses: taiki-e/install-action@nextest
       - run: .ci/tools --nightly
       - name: Run every fourth part
         shell: bash

@@ -33,7 +33,7 @@ fn members_keep_acknowledged_writes_after_a_power_loss() {
     let seeds = setting("SYNOD_SEEDS");
     let (rounds, losses) = if seeds.is_some() { (8, 6) } else { (3, 2) };
     for seed in first..first + seeds.unwrap_or(1) {
-        eprintln!("replay: SYNOD_SEED={seed} SYNOD_SEEDS=1 cargo test --workspace --test it power_loss");
+        eprintln!("replay: SYNOD_SEED={seed} SYNOD_SEEDS=1 cargo test --workspace --test e2e power_loss");
         run(seed, rounds, losses);
     }
 }

@@ -868,7 +868,7 @@ fn concurrent_transfers_are_atomic_despite_crashes_and_lost_connections() {
         let mut banks = Banks::start().await;
         let seed = std::env::var("SYNOD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(7);
         println!(
-            "replay: SYNOD_SEED={seed} cargo test --workspace --test it concurrent_transfers_are_atomic"
+            "replay: SYNOD_SEED={seed} cargo test --workspace --test e2e concurrent_transfers_are_atomic"
         );
         let mut rng = Rng::new(seed);
         for client in banks.clients.values() {

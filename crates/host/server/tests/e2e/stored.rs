@@ -12,7 +12,7 @@
 //! rewrites those of a listed release. If they can no longer be read, neither can the data of its users.
 //!
 //! ```text
-//! SYNOD_BLESS=1 cargo test --workspace --test it stored
+//! SYNOD_BLESS=1 cargo test --workspace --test e2e stored
 //! ```
 
 mod models;
@@ -174,7 +174,7 @@ fn the_samples_of_every_release_are_unchanged_and_readable() {
     if !digests.lines().any(|line| line.split(' ').next() == Some(release())) {
         assert!(
             std::env::var_os("SYNOD_BLESS").is_some(),
-            "Write the samples of this release: SYNOD_BLESS=1 cargo test --workspace --test it stored"
+            "Write the samples of this release: SYNOD_BLESS=1 cargo test --workspace --test e2e stored"
         );
         let samples = stored().join(release());
         fs::create_dir(&samples).expect("samples are never overwritten");

@@ -25,19 +25,16 @@ fn acknowledged_writes_survive_under_raft() {
 }
 
 #[test]
-#[ignore = "repeats a test on another protocol"]
 fn acknowledged_writes_survive_under_multi_paxos() {
     acknowledged_writes_survive("multi-paxos");
 }
 
 #[test]
-#[ignore = "repeats a test on another protocol"]
 fn acknowledged_writes_survive_under_zab() {
     acknowledged_writes_survive("zab");
 }
 
 #[test]
-#[ignore = "repeats a test on another protocol"]
 fn acknowledged_writes_survive_under_viewstamped_replication() {
     acknowledged_writes_survive("viewstamped");
 }

@@ -27,7 +27,7 @@ const CLIENTS: usize = 4;
 /// Number of pipelines of one seed.
 const STEPS: usize = 250;
 
-/// A longer run: `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test --workspace --test it like_zookeeper`.
+/// A longer run: `SYNOD_SEED=<first> SYNOD_SEEDS=<count> cargo test --workspace --test e2e like_zookeeper`.
 #[test]
 fn synod_answers_random_calls_like_zookeeper() {
     let real = Server::zookeeper();

@@ -42,7 +42,7 @@ fn random_damage_is_never_served_and_is_repaired(protocol: &str) {
         let rng = &mut Rng::new(seed * 4 + position);
         let case = Case::new(seed + position * 2 * CASES, rng);
         println!(
-            "{case:?}. Replay: SYNOD_SEED={seed} SYNOD_SEEDS=1 cargo test --workspace --test it \
+            "{case:?}. Replay: SYNOD_SEED={seed} SYNOD_SEEDS=1 cargo test --workspace --test e2e \
              is_repaired::{} -- --include-ignored",
             protocol.replace('-', "_")
         );

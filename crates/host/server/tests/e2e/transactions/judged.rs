@@ -107,7 +107,7 @@ impl Town {
             SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
         });
         println!(
-            "the same again: {SEED}={seed} cargo test --workspace --test it judged -- --include-ignored"
+            "the same again: {SEED}={seed} cargo test --workspace --test e2e judged -- --include-ignored"
         );
         std::thread::scope(|scope| {
             let _end = End(&self);

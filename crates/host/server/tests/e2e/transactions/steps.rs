@@ -272,7 +272,7 @@ fn a_transfer_survives_two_faults_at_random_steps() {
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
     });
     println!(
-        "the same again: {SEED}={seed} cargo test --workspace --test it two_faults_at_random -- --ignored"
+        "the same again: {SEED}={seed} cargo test --workspace --test e2e two_faults_at_random -- --ignored"
     );
     let mut rng = Rng::new(seed);
     let mut pick = |count: usize| rng.below(count as u64) as usize;
