@@ -17,7 +17,7 @@ use std::fmt::Write;
 /// Headings of `synod --help`, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[
     #[cfg(feature = "tools")]
-    ("Try and learn", &["demo", "lab", "flp", "replay"]),
+    ("Try and learn", &["demo", "lab", "flp"]),
     ("Keys and coordination", &["put", "get", "delete", "watch", "lease", "lock", "elect", "keyspace"]),
     ("Transactions and sagas", &["txn", "saga", "participant"]),
     (

@@ -1,4 +1,4 @@
-//! Encoding of membership changes and leadership transfers, for forwarding to the leader and for recordings.
+//! Encoding of membership changes and leadership transfers, for forwarding to the leader.
 
 use crate::types::ClientError;
 use synod_protocols::log::{ChangeRefusal, Member, MemberPart, MembershipChange};

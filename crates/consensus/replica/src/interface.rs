@@ -62,8 +62,6 @@ pub struct ReplicaConfig {
     /// Random [salt](crate::frame) for a new log. An existing log keeps its own. Clients must not be able to
     /// predict it.
     pub salt: u64,
-    /// True to record the protocol's inputs in [`Outbox::recording`].
-    pub record: bool,
 }
 
 /// Limits of a replica.
@@ -378,8 +376,6 @@ pub struct Outbox<S: StateMachine> {
     pub replies: Vec<Reply<S>>,
     /// Notifications for checkers, the status page and the log.
     pub notices: Vec<Notice>,
-    /// The protocol's encoded inputs since the last flush, if [`ReplicaConfig::record`] is set.
-    pub recording: Vec<u8>,
 }
 
 /// A message to a peer.
@@ -409,7 +405,6 @@ impl<S: StateMachine> Default for Outbox<S> {
             sends: Vec::new(),
             replies: Vec::new(),
             notices: Vec::new(),
-            recording: Vec::new(),
         }
     }
 }

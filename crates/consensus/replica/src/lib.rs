@@ -57,7 +57,6 @@ pub mod model;
 pub mod peer;
 mod positions;
 mod reads;
-pub mod recording;
 pub mod recovery;
 pub mod replica;
 pub mod scrub;

@@ -31,7 +31,6 @@ use crate::long_steps::Applying;
 use crate::machine::StateMachine;
 use crate::metadata::Metadata;
 use crate::peer::PeerMessage;
-use crate::recording::Recorder;
 use crate::startup::{Purpose, Recovered, recover};
 use crate::writer::Writer;
 use apply::{AppliedState, stored_metadata};
@@ -62,7 +61,6 @@ pub struct Replica<S: StateMachine> {
     effects: LogEffects,
     /// Inputs that the protocol caused itself: messages to itself, and answers to its requests.
     returns: VecDeque<LogInput>,
-    recorder: Option<Recorder>,
     /// Present while the protocol takes no steps, because the log is damaged.
     suspension: Option<Box<Suspension>>,
 
@@ -121,7 +119,7 @@ impl<S: StateMachine> Replica<S> {
             Err(error) => (Default::default(), Some(machine.damage().ok_or(error)?)),
         };
         let recovered = recover((protocol, purpose), &config, disk, &metadata, &log_start, now)?;
-        let Recovered { process, effects, end, index, start, starts, recorder, log_start, .. } = recovered;
+        let Recovered { process, effects, end, index, start, starts, log_start, .. } = recovered;
         if recovered.is_state_lost {
             lost.get_or_insert_with(|| {
                 let first = log_start.base_index().next();
@@ -140,7 +138,6 @@ impl<S: StateMachine> Replica<S> {
             steps: 0,
             effects,
             returns: VecDeque::new(),
-            recorder,
             suspension: recovered.fragments.map(|fragments| Suspension::new(fragments, config.timing, now)),
             started: writer.last_sequence(),
             log: LogState::new(writer, recovered.durable_start, &config, now),
@@ -252,10 +249,6 @@ impl<S: StateMachine> Replica<S> {
         }
         // The host takes the replies now.
         self.clients.reply_bytes = 0;
-        // A stopped member drains its recorder as well: its last inputs are the most useful.
-        if let Some(recorder) = &mut self.recorder {
-            recorder.drain_into(&mut out.recording);
-        }
     }
 
     /// Time at which the replica needs [`Input::Timeout`], if any.
@@ -373,9 +366,6 @@ impl<S: StateMachine> Replica<S> {
                 self.on_event(now, event, out);
             }
             return;
-        }
-        if let Some(recorder) = &mut self.recorder {
-            recorder.input(now, &input);
         }
         self.steps += 1;
         self.process.step(now, input, &mut self.effects);

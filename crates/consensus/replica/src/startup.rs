@@ -8,7 +8,6 @@ use crate::incarnations::{Incarnations, Start};
 use crate::interface::{Bootstrap, ReplicaConfig, StartError};
 use crate::metadata::{LogStart, Metadata};
 use crate::positions::FrameAt;
-use crate::recording::{Header, Recorder, RecoveryKind};
 use crate::recovery::{LogEnd, Loss, Scanned, ScannedFrame, Scanner};
 use crate::survey::{Summary, Survey, undecodable};
 use crate::writer::LogIndex;
@@ -27,8 +26,6 @@ pub(crate) struct Recovered {
     pub(crate) start: Start,
     /// All starts in the log, and the new one.
     pub(crate) starts: Incarnations,
-    /// Recorder of the protocol's inputs, if enabled.
-    pub(crate) recorder: Option<Recorder>,
     /// Start of the log, as the protocol was told.
     pub(crate) log_start: LogStart,
     /// Start that a durable state has covered. It is before `log_start` if the state makes up for damage.
@@ -57,6 +54,15 @@ pub(crate) enum Purpose {
     /// The log is only read, for a new cluster. It may have lost its end.
     /// The entry `end` and all later ones are not applied.
     Salvage { end: Index },
+}
+
+/// Variant of [`Recovery`], without its records.
+#[derive(Clone, Copy)]
+enum RecoveryKind {
+    First,
+    Join,
+    Resume,
+    Damaged,
 }
 
 /// Decisions about a log that precede its replay.
@@ -96,7 +102,7 @@ pub(crate) fn recover(
     let mut source = Source::new(protocol, Scanner::open(disk, identity, plan.start.first)?);
     let (process, mut effects) = replay(purpose, config, &plan, &mut source, now)?;
     let lacks_start = source.lacks_start;
-    let Source { scanner, index, incarnation, mut starts, recorder, mut damage, losses, .. } = source;
+    let Source { scanner, index, incarnation, mut starts, mut damage, losses, .. } = source;
     let fragments = fragments.filter(|_| would_drop_log(&*process, &effects, config));
     if fragments.is_some() {
         effects = LogEffects { events: effects.events, ..LogEffects::default() };
@@ -129,7 +135,6 @@ pub(crate) fn recover(
         index,
         start,
         starts,
-        recorder: recorder.filter(|_| fragments.is_none()),
         log_start: plan.start,
         is_start_recorded: survey.start.unwrap_or_default() == durable_start,
         durable_start,
@@ -222,19 +227,8 @@ fn replay(
     while source.losses < plan.losses_covered && source.next_record()?.is_some() {}
     source.load()?;
     let kind = plan.recovery_kind(purpose, config.bootstrap, source)?;
-    let log_config = log_config(config);
     let applied = plan.applied.max(plan.committed);
     let base = LogBase { applied, snapshot: start.base.clone(), installed: start.installed };
-    if config.record {
-        let header = Header {
-            protocol: protocol.name().into(),
-            config: log_config.clone(),
-            base: base.clone(),
-            kind,
-            now,
-        };
-        source.recorder = Some(Recorder::new(&header));
-    }
     let mut effects = LogEffects::default();
     let process = {
         let mut sound = source.by_ref().map_while(|record| record);
@@ -247,12 +241,9 @@ fn replay(
                 Recovery::Damaged { records: source }
             }
         };
-        protocol.recover(log_config, recovery, base, now, &mut effects)
+        protocol.recover(log_config(config), recovery, base, now, &mut effects)
     };
     source.by_ref().for_each(drop);
-    if let Some(recorder) = &mut source.recorder {
-        recorder.recovered();
-    }
     if let Some(error) = source.error.take() {
         return Err(error);
     }
@@ -334,7 +325,6 @@ struct Source<'d> {
     /// Vote of the first summary behind a loss, until it is returned.
     vote: Option<AnyRecord>,
     damage: Vec<String>,
-    recorder: Option<Recorder>,
     error: Option<StartError>,
 }
 
@@ -355,7 +345,6 @@ impl<'d> Source<'d> {
             lacks_vote: false,
             vote: None,
             damage: Vec::new(),
-            recorder: None,
             error: None,
         }
     }
@@ -457,9 +446,6 @@ impl<'d> Source<'d> {
     fn next_record(&mut self) -> Result<Option<Option<AnyRecord>>, StartError> {
         self.load()?;
         if std::mem::take(&mut self.lost) {
-            if let Some(recorder) = &mut self.recorder {
-                recorder.lost();
-            }
             return Ok(Some(None));
         }
         let record = match (self.vote.take(), &mut self.frame) {
@@ -473,9 +459,6 @@ impl<'d> Source<'d> {
             self.span = Some(self.span.map_or((first, last), |(low, high)| (low.min(first), high.max(last))));
             self.first_position.get_or_insert(first);
             self.index.last_position = last;
-        }
-        if let Some(recorder) = &mut self.recorder {
-            recorder.record(&record);
         }
         Ok(Some(Some(record)))
     }

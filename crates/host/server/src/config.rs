@@ -141,8 +141,6 @@ impl Config {
             segment_size: self.segment_size,
             delete_buffer: self.delete_buffer,
             weak_keyspace_quota: self.weak_keyspace_quota,
-            flight_recorder: self.flight_recorder.clone(),
-            flight_recorder_size_max: self.flight_recorder_size_max,
             priority: self.priority,
             lease_reads: self.lease_reads,
             seed: self.seed,

@@ -24,7 +24,6 @@ use synod_replica::frame::{Parsed, Place, parse_frame, restated_record};
 use synod_replica::identity::{Charter, Identity};
 use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::peer::Manifest;
-use synod_replica::recording::Reader;
 use synod_replica::{ClusterId, LogProtocol, PeerMessage, SegmentId, dedup};
 use synod_runtime::transport::{FrameBuffer, Hello, Verdict};
 use synod_service::member::etcd::ETCD_STORE;
@@ -34,7 +33,7 @@ use synod_service::member::http;
 pub type Decoder = (&'static str, fn(&[u8]) -> bool);
 
 /// All decoders.
-pub const ALL: [Decoder; 17] = [
+pub const ALL: [Decoder; 16] = [
     ("client requests", client_request),
     ("gzip", |input| grpc::decompress(input, 64 << 10).is_ok()),
     ("frames of ZooKeeper", zookeeper_frame),
@@ -46,7 +45,6 @@ pub const ALL: [Decoder; 17] = [
     ("databases of etcd", is_etcd_database),
     ("logs of etcd", |input| parse_restored(Bytes::copy_from_slice(input)).is_some()),
     ("tokens of SASL", |input| synod_zookeeper::sasl::Proof::parse(input, "1").is_some()),
-    ("recordings", recording),
     ("session tokens", session_token),
     ("participants", participant),
     ("requests of Consul", consul_request),
@@ -153,14 +151,6 @@ fn data_directory(input: &[u8]) -> bool {
             matches!(parse_frame(&bytes, &place), Parsed::Frame(_))
         }
     }
-}
-
-fn recording(input: &[u8]) -> bool {
-    let Ok(mut reader) = Reader::open(Bytes::copy_from_slice(input)) else { return false };
-    let raft = LogProtocol::named("raft").expect("it is known");
-    while let Ok(Some(_)) = reader.next_record(raft) {}
-    while let Ok(Some(_)) = reader.next_input(raft) {}
-    true
 }
 
 fn session_token(input: &[u8]) -> bool {

@@ -1,4 +1,4 @@
-//! Files of a member: data directory, log, flight recorder and state engine.
+//! Files of a member: data directory, log and state engine.
 //!
 //! The replica decides what is written and when. This crate executes its commands on real files, so that a
 //! crash at any time leaves a directory that the replica can recover. `docs/internals/formats.md` describes
@@ -8,7 +8,6 @@
 //! |---|---|
 //! | [`Directory`], [`key`] | lock, identity and key pair of a data directory |
 //! | [`FileDisk`], [`DiskThread`] | segments of a log |
-//! | [`Recorder`] | recording of a member's inputs |
 //! | `state` (a feature) | the state engine, an ordered map |
 
 mod directory;
@@ -17,7 +16,6 @@ pub mod files;
 mod histogram;
 pub mod key;
 mod log;
-mod recorder;
 mod space;
 #[cfg(feature = "state")]
 pub mod state;
@@ -29,7 +27,6 @@ pub use directory::{
 pub use error::DirectoryError;
 pub use histogram::Histogram;
 pub use log::{DiskThread, FileDisk, TimedReply, fault};
-pub use recorder::Recorder;
 pub use space::{free_and_total, measure};
 
 /// Name of the thread that writes the log.

@@ -5,14 +5,13 @@
 
 use crate::excerpts::EXCERPTS;
 use crate::runs::{Observer, RUN_TIME_MAX, Runs};
-use crate::trace::{TRACE_VERSION, Trace};
+use crate::trace::TRACE_VERSION;
 use crate::verdicts::{Clock, Refused};
 use crate::{cap, flp, timestamps, transfer, verdicts};
 use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::sync::Arc;
 use synod_sim::script::NODES_MAX;
 use synod_sim::{Fault, Span, Swarm, paused_holder};
 
@@ -44,16 +43,15 @@ impl Answer {
 
 /// Answers requests. Keeps recent runs, so that the page can load their events in windows.
 pub struct Api {
-    pub(crate) recorded: Option<Arc<Trace>>,
     pub(crate) is_live: bool,
     runs: Runs,
     clock: Clock,
 }
 
 impl Api {
-    /// Creates the API without a recording or a live cluster. The clock limits the time of checks.
+    /// Creates the API without a live cluster. The clock limits the time of checks.
     pub fn new(clock: Clock) -> Api {
-        Api { recorded: None, is_live: false, runs: Runs::default(), clock }
+        Api { is_live: false, runs: Runs::default(), clock }
     }
 
     /// Answers a request. It can take seconds. The observer can follow and cancel a simulation; other
@@ -68,7 +66,6 @@ impl Api {
     ) -> Answer {
         let answer = match (method.as_str(), path) {
             ("GET", "/api/about") => Ok(self.about()),
-            ("GET", "/api/recorded") => self.recorded(),
             ("GET", "/api/events") => self.events(query),
             ("GET", "/api/excerpts") => Ok(Answer::json(&EXCERPTS)),
             ("GET", "/api/lamport") => Ok(Answer::json(&timestamps::lamport())),
@@ -105,14 +102,7 @@ impl Api {
             "synod": env!("CARGO_PKG_VERSION"),
             "trace-format": TRACE_VERSION,
             "live": self.is_live,
-            "recorded": self.recorded.as_ref().map(|trace| trace.hash()),
         }))
-    }
-
-    fn recorded(&self) -> Result<Answer, Refused> {
-        let none = "there is no recording: open one with `synod replay <file>`";
-        let trace = self.recorded.as_ref().ok_or((StatusCode::NOT_FOUND, none.to_owned()))?;
-        Ok(Answer::json(trace.header()))
     }
 
     fn run(&self, body: &[u8], observer: Observer<'_>) -> Result<Answer, Refused> {
@@ -125,8 +115,7 @@ impl Api {
 
     fn events(&self, query: &str) -> Result<Answer, Refused> {
         let window: Window = serde_urlencoded::from_str(query).map_err(|error| bad(error.to_string()))?;
-        let recorded = self.recorded.as_ref().filter(|trace| trace.hash() == window.run);
-        let trace = recorded.cloned().or_else(|| self.runs.by_hash(&window.run)).ok_or_else(no_run)?;
+        let trace = self.runs.by_hash(&window.run).ok_or_else(no_run)?;
         if window.from > window.to {
             return Err(bad("the window ends before it begins: from > to"));
         }

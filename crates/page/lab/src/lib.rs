@@ -1,8 +1,7 @@
 //! The laboratory: a web page that visualizes clusters, and its server.
 //!
 //! The page displays a trace: it sends a simulation script, receives the header of the run, and loads its
-//! events in windows. It can also show a live cluster ([`LiveCluster`]) and a recorded trace
-//! ([`Lab::with_trace`]).
+//! events in windows. It can also show a live cluster ([`LiveCluster`]).
 //!
 //! The server listens on loopback only and serves only its own page. To prevent DNS rebinding, it checks the
 //! `Host` header of each request against the names of this machine. To prevent cross-site requests, it checks

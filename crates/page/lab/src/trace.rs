@@ -8,7 +8,6 @@
 use litemap::LiteMap;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
-use std::io::{self, BufRead, Read};
 use synod_check::history::History;
 use synod_sim::Facts;
 
@@ -27,15 +26,13 @@ pub const TRACE_VERSION: u64 = 1;
 /// Reason why a trace is rejected.
 #[derive(Debug)]
 pub enum TraceError {
-    /// The file cannot be read.
-    Io(std::io::Error),
-    /// The file does not start with a trace header.
+    /// The header is invalid.
     NotATrace(String),
     /// The format version is not supported.
     Version(u64),
     /// An event is invalid.
     Event {
-        /// Line number in the file: index of the event plus 2.
+        /// Line number in the trace: index of the event plus 2.
         line: usize,
         /// The problem.
         why: String,
@@ -47,20 +44,13 @@ pub enum TraceError {
 impl std::fmt::Display for TraceError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            TraceError::Io(error) => write!(f, "the trace cannot be read: {error}"),
-            TraceError::NotATrace(why) => write!(
-                f,
-                "this is not a trace: {why}. Its first line must be a JSON object with \"synod-trace\""
-            ),
+            TraceError::NotATrace(why) => write!(f, "this is not a trace: {why}"),
             TraceError::Version(version) => write!(
                 f,
                 "the trace has format version {version}, but this program reads {TRACE_VERSION}: use the \
                  version of Synod that wrote it"
             ),
-            TraceError::Event { line, why } => write!(
-                f,
-                "line {line} of the trace is not an event ({why}): the file is damaged or incomplete"
-            ),
+            TraceError::Event { line, why } => write!(f, "line {line} of the trace is not an event ({why})"),
             TraceError::TooLarge => {
                 write!(f, "the trace is larger than {TRACE_BYTES_MAX} bytes: record a shorter run")
             }
@@ -138,33 +128,6 @@ impl Trace {
     /// # Errors
     /// [`TraceError`] if the header or an event is invalid.
     pub fn new(header: Value, events: impl IntoIterator<Item = Box<str>>) -> Result<Trace, TraceError> {
-        Trace::collect(header, events.into_iter().map(Ok))
-    }
-
-    /// Reads a trace file: the header on the first line, then one event per line.
-    ///
-    /// # Errors
-    /// [`TraceError`] if the file cannot be read or is not a valid trace.
-    pub fn read(mut input: impl BufRead) -> Result<Trace, TraceError> {
-        let first = next_line(&mut input, TRACE_BYTES_MAX)?;
-        let first = first.ok_or_else(|| TraceError::NotATrace("it is empty".into()))?;
-        let header: Value =
-            serde_json::from_str(&first).map_err(|error| TraceError::NotATrace(error.to_string()))?;
-        let mut bytes_left = TRACE_BYTES_MAX;
-        let lines = std::iter::from_fn(|| {
-            let line = next_line(&mut input, bytes_left).transpose()?;
-            bytes_left -= line.as_ref().map_or(0, String::len);
-            Some(line)
-        });
-        let is_blank = |line: &Result<String, _>| line.as_ref().is_ok_and(|line| line.trim().is_empty());
-        let events = lines.filter(|line| !is_blank(line)).map(|line| line.map(String::into_boxed_str));
-        Trace::collect(header, events)
-    }
-
-    fn collect(
-        header: Value,
-        events: impl Iterator<Item = Result<Box<str>, TraceError>>,
-    ) -> Result<Trace, TraceError> {
         let (hash, until) = read_header(&header)?;
         let mut trace = Trace {
             header,
@@ -178,7 +141,7 @@ impl Trace {
         };
         let mut moment = Moment::default();
         for event in events {
-            trace.push(&mut moment, event?)?;
+            trace.push(&mut moment, event)?;
         }
         Ok(trace)
     }
@@ -225,7 +188,7 @@ impl Trace {
         self
     }
 
-    /// Returns the operation history of the run's clients. `None` for a trace from a file.
+    /// Returns the operation history of the run's clients, if it was added.
     pub(crate) fn history(&self) -> Option<&History> {
         self.history.as_ref()
     }
@@ -319,42 +282,4 @@ fn read_header(header: &Value) -> Result<(String, u64), TraceError> {
     let until = header["until"].as_u64().ok_or_else(|| missing("until"))?;
     header["nodes"].as_array().ok_or_else(|| missing("nodes"))?;
     Ok((hash.to_owned(), until))
-}
-
-/// Reads the next line, without its end. Returns `None` at the end of the input.
-///
-/// # Errors
-/// [`TraceError::TooLarge`] if the line is longer than `bytes_max`. The rest of it is not read then.
-fn next_line(input: &mut impl BufRead, bytes_max: usize) -> Result<Option<String>, TraceError> {
-    let mut line = Vec::new();
-    input.take(bytes_max as u64 + 1).read_until(b'\n', &mut line).map_err(TraceError::Io)?;
-    if line.is_empty() {
-        return Ok(None);
-    }
-    if line.last() == Some(&b'\n') {
-        line.pop();
-    }
-    if line.len() > bytes_max {
-        return Err(TraceError::TooLarge);
-    }
-    let text = String::from_utf8(line);
-    text.map(Some).map_err(|error| TraceError::Io(io::Error::new(io::ErrorKind::InvalidData, error)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_line_is_read_only_up_to_the_limit() {
-        let mut endless = io::BufReader::new(io::repeat(b'x'));
-        assert!(matches!(next_line(&mut endless, 10), Err(TraceError::TooLarge)));
-        let mut input = "0123456789\n\nab".as_bytes();
-        let mut next = || next_line(&mut input, 10).expect("it is short enough");
-        assert_eq!(
-            [next(), next(), next(), next()].map(Option::unwrap_or_default),
-            ["0123456789", "", "ab", ""]
-        );
-        assert!(matches!(next_line(&mut "0123456789a\n".as_bytes(), 10), Err(TraceError::TooLarge)));
-    }
 }

@@ -181,7 +181,7 @@ function draw() {
   if (!byId('panel-logs').hidden) logs.draw(v, protocol);
   table.draw(trace, t);
   story.draw(trace, v, {
-    title: state.place === 'replay' && !carried ? 'recorded' : `seed ${trace.header.seed}`,
+    title: `seed ${trace.header.seed}`,
     warning: state.warning,
     fault: state.fault,
     forkable: forkable(),
@@ -256,7 +256,7 @@ function clickLink(a, b) {
  */
 async function addLine(line, at = state.t) {
   if (!forkable()) {
-    toast('This recording has no script, so it cannot be changed.');
+    toast('This file contains one run, which cannot be changed.');
     return;
   }
   const time = scriptTime(at),
@@ -412,9 +412,7 @@ function show(trace, t, keep) {
 function hint() {
   if (forkable())
     return 'Click a node to crash it, or a link to cut it. Right-click or long press: all faults.';
-  return carried
-    ? 'This file contains one run. To inject faults, run its script with synod lab.'
-    : 'This is a recording. You can view it, but not change it.';
+  return 'This file contains one run. To inject faults, run its script with synod lab.';
 }
 
 /** Returns the moment at which a run opens: shortly before it loses its leader. @param {any} trace */
@@ -456,20 +454,6 @@ async function navigate() {
     if (address.damaged) toast(DAMAGED);
     return;
   }
-  if (address.place === 'replay') {
-    try {
-      const trace = await Trace.recorded();
-      state.place = 'replay';
-      state.warning = null;
-      const at = firstMoment(trace);
-      await trace.ensure(at, at);
-      show(trace, at, false);
-      script.show(trace.header.script ?? '', null);
-    } catch (error) {
-      toast(/** @type {Error} */ (error).message);
-    }
-    return;
-  }
   const first = address.script === null,
     same = state.trace?.header.script === address.script;
   const { t, hash: expect, fault } = address;
@@ -497,7 +481,6 @@ function playFirst() {
 /** Opens the run of an exported page. */
 function openCarried() {
   const trace = Trace.embedded(JSON.parse(carried?.textContent ?? ''));
-  state.place = 'replay';
   show(trace, firstMoment(trace), false);
   script.show(trace.header.script, null);
   playFirst();
@@ -603,7 +586,6 @@ async function open() {
   });
   request('/api/about')
     .then((about) => {
-      byId('place-replay').hidden = !about.recorded;
       byId('place-live').hidden = !about.live && !installation;
       if (about.live) byId('place-live').href = 'ui/';
     })

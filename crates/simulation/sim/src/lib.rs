@@ -40,7 +40,6 @@ pub use script::swarm::{Drawn, Expected, Fault, Faults, Swarm, service_swarm, sw
 pub use script::units::{Factor, Share, Span};
 pub use script::{Api, Script};
 pub use worlds::processes::{Applied, MemberConfig, Moment, Replica, Simulated, Simulation, Told};
-pub use worlds::replay::{ReplayError, Replayed, replay};
 pub use worlds::system::{Engine, System, SystemInput};
 pub use worlds::{PROTOCOLS, UnknownProtocol, bank, flp, paused_holder, run, run_with, weak};
 

@@ -45,7 +45,7 @@ pub struct Export {
 pub fn run(options: &LabOptions) -> Done {
     match &options.command {
         Some(LabCommand::Export(options)) => export(options),
-        None => serve(Lab::new(options.page), ""),
+        None => serve(options.page),
     }
 }
 
@@ -62,10 +62,10 @@ fn export(options: &Export) -> Done {
     std::fs::write(&options.out, page).map_err(|e| Failure::Usage(format!("Cannot write {to}: {e}.")))
 }
 
-pub fn serve(lab: Lab, view: &str) -> Done {
+fn serve(address: SocketAddr) -> Done {
     block_on(async {
-        let page = lab.bind().await.map_err(|e| Failure::Usage(e.to_string()))?;
-        println!("page       {}{view}", page.url());
+        let page = Lab::new(address).bind().await.map_err(|e| Failure::Usage(e.to_string()))?;
+        println!("page       {}", page.url());
         println!("stop       Ctrl-C");
         page.serve(asked_to_stop()).await.map_err(|e| Failure::Stopped(e.to_string()))
     })

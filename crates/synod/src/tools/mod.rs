@@ -7,7 +7,6 @@ mod flp;
 mod lab;
 mod log;
 mod prefix;
-mod replay;
 mod shrink;
 mod sim;
 pub mod supervisor;
@@ -33,9 +32,6 @@ pub enum Tool {
     /// Show the FLP impossibility result: an adversary keeps Paxos from deciding
     #[command(after_help = flp::EXAMPLE)]
     Flp(flp::Flp),
-    /// Show a member's flight recording on the laboratory page
-    #[command(after_help = replay::EXAMPLE)]
-    Replay(replay::Replay),
     /// Simulate a cluster under faults and check its guarantees
     #[command(after_help = sim::EXAMPLE)]
     Sim(sim::Sim),
@@ -66,7 +62,6 @@ pub fn run(tool: Tool) -> Result<ExitCode, Failure> {
         Tool::Sim(options) => sim::run(&options)?,
         Tool::Shrink(options) => shrink::run(&options)?,
         Tool::Flp(options) => flp::run(&options)?,
-        Tool::Replay(options) => replay::run(&options)?,
         Tool::Bench(options) => bench::run(&options)?,
     }
     Ok(ExitCode::SUCCESS)
@@ -93,6 +88,6 @@ fn warn_if_slow(tool: &Tool, notice: &'static str) {
                 crate::common::progress::suspend(warn);
             });
         }
-        Tool::Demo(_) | Tool::Lab(_) | Tool::Replay(_) | Tool::Test(_) => {}
+        Tool::Demo(_) | Tool::Lab(_) | Tool::Test(_) => {}
     }
 }

@@ -36,7 +36,6 @@ const SPECIAL: &[(&str, How)] = &[
     ("etcdctl --endpoints=$SYNOD_ENDPOINTS --cacert", Not("needs a cluster with TLS, as above")),
     ("synod lab", Not("runs until Ctrl-C; crates/page/lab tests the page")),
     ("synod lab export", With("", &[0])),
-    ("synod replay", Not("needs a recording; recording.rs runs it")),
     ("synod verify n1.data", Not("needs a stopped member; verify.rs runs it")),
     // Other commands add members that never start.
     ("synod verify", With("", &[0, 3])),

@@ -28,7 +28,6 @@ mod members;
 #[cfg(target_os = "linux")]
 mod power_loss;
 mod readers_gone;
-mod recording;
 mod referrals;
 mod saga;
 mod switching;

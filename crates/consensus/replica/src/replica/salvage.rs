@@ -54,7 +54,6 @@ impl ReplicaConfig {
             seed: 0,
             nonce: 0,
             salt: 0,
-            record: false,
         }
     }
 }

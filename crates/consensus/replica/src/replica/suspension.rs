@@ -27,7 +27,6 @@ use crate::integrity::IntegrityEvent;
 use crate::interface::{Notice, Outbox};
 use crate::machine::StateMachine;
 use crate::peer::PeerMessage;
-use crate::recording::{Header, Recorder, RecoveryKind};
 use crate::startup::log_config;
 use std::collections::BTreeMap;
 use synod_protocols::log::{Index, LogBase, LogEvent, LogRequest, Refusal, Role, SnapshotPoint, Timing};
@@ -194,18 +193,6 @@ impl<S: StateMachine> Replica<S> {
         let start = &self.state.log_start;
         let applied = self.applied().max(self.log.committed);
         let base = LogBase { applied, snapshot: start.base.clone(), installed: start.installed };
-        self.recorder = self.config.record.then(|| {
-            let protocol = self.protocol.name().into();
-            let kind = RecoveryKind::Damaged;
-            let header = Header { protocol, config: config.clone(), base: base.clone(), kind, now };
-            let mut recorder = Recorder::new(&header);
-            if !is_covered {
-                recorder.lost();
-            }
-            records.iter().for_each(|record| recorder.record(record));
-            recorder.recovered();
-            recorder
-        });
         let mut records = (!is_covered).then_some(None).into_iter().chain(records.into_iter().map(Some));
         let from = Recovery::Damaged { records: &mut records };
         self.process = self.protocol.recover(config, from, base, now, &mut self.effects);

@@ -19,6 +19,5 @@ pub(crate) fn founder(id: NodeId, members: &[NodeId]) -> ReplicaConfig {
         seed: id.0,
         nonce: id.0,
         salt: id.0,
-        record: false,
     }
 }

@@ -51,7 +51,6 @@ pub(crate) struct Host {
     pub(crate) notices: Vec<Notice>,
     /// Requests to the state machine to make its state durable that are not complete yet.
     pub(crate) persists: Vec<Ticket>,
-    pub(crate) tape: Vec<u8>,
     tickets: u64,
 }
 
@@ -92,7 +91,6 @@ impl Host {
             replies: Vec::new(),
             notices: Vec::new(),
             persists: Vec::new(),
-            tape: Vec::new(),
             tickets: 0,
         })
     }
@@ -125,7 +123,6 @@ impl Host {
         self.replies.append(&mut self.out.replies);
         self.notices.append(&mut self.out.notices);
         self.persists.append(&mut self.out.persists);
-        self.tape.append(&mut self.out.recording);
     }
 
     /// Executes the oldest disk command.

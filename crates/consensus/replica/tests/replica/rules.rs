@@ -4,7 +4,7 @@
 use crate::disk::MemoryDisk;
 use crate::host::{A, B, Host, ME, config, script};
 use crate::list::List;
-use crate::script::{Op, Record, Say, Script};
+use crate::script::{Op, Record, Say};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::log::Index;
@@ -285,57 +285,6 @@ fn corrupt_bytes_are_never_served() {
     assert_eq!(host.script().answers, [[0u64; 0]]);
     let Some(Notice::Fatal(why)) = host.notices.last() else { panic!("{:?}", host.notices) };
     assert!(why.contains("segment 1") && why.contains("corrupt"), "{why}");
-}
-
-#[test]
-fn a_replayed_tape_equals_the_recorded_incarnation() {
-    let mut config = config();
-    config.record = true;
-    let mut disk = MemoryDisk::default();
-    for incarnation in 0..3 {
-        let mut host = Host::start_with(config.clone(), disk, List::default()).expect("it starts");
-        host.step(Input::LinkUp { peer: A, session: synod_protocols::LinkSession(incarnation + 1) });
-        host.say([Op::Note(10), Op::Held(ME, incarnation)]);
-        host.settle();
-        host.put("one");
-        host.ask(Request::Read(()));
-        host.settle();
-        host.say([Op::Ask(1, 1)]);
-        host.settle();
-        host.step(Input::LinkDown { peer: A });
-        host.wait(Duration::from_millis(30));
-        host.settle();
-
-        let live = host.script().clone();
-        let mut replayed = None;
-        let tape = Bytes::from(host.tape.clone());
-        let inputs = recording::replay(script(), tape.clone(), &mut |_, _, _, process| {
-            replayed = process.downcast_ref::<Script>().cloned();
-        });
-        assert_eq!(inputs, Ok(host.node.status().steps), "incarnation {incarnation}");
-        assert_eq!(
-            format!("{:?}", replayed.expect("it was visited")),
-            format!("{live:?}"),
-            "incarnation {incarnation}"
-        );
-        // A tape that was truncated by a crash can be replayed up to its end.
-        for cut in 100..tape.len() {
-            let played = recording::replay(script(), tape.slice(..cut), &mut |_, _, _, _| {});
-            assert!(played.is_ok_and(|inputs| inputs <= host.node.status().steps), "cut at {cut}");
-        }
-        disk = host.disk;
-    }
-}
-
-#[test]
-fn files_that_are_no_recording_are_refused() {
-    let play = |bytes: &'static [u8]| {
-        recording::replay(script(), Bytes::from_static(bytes), &mut |_, _, _, _| {})
-            .map_err(|e| e.to_string())
-    };
-    assert!(play(b"hello").expect_err("no tape").contains("not a flight recording"));
-    assert!(play(b"SYNODTAP\xFF").expect_err("no version").contains("version 255"));
-    assert!(play(b"SYNODTAP\x01\x02xx").is_err());
 }
 
 #[test]

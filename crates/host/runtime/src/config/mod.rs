@@ -116,10 +116,6 @@ pub struct Config {
     /// Maximum estimated memory of each causal or eventual keyspace, in bytes, from 1 MiB to 512 MiB. Writes
     /// that add memory beyond it are refused. Default 128 MiB.
     pub weak_keyspace_quota: u64,
-    /// File to record this member's inputs to, for `synod replay`. Default none.
-    pub flight_recorder: Option<PathBuf>,
-    /// Maximum size of the recording, in bytes. Default 256 MiB.
-    pub flight_recorder_size_max: u64,
     /// Election priority. Among the members that could lead, the one with the highest number is preferred. A
     /// member with 0 leads only if no other can. Default 1.
     pub priority: u8,
@@ -160,8 +156,6 @@ impl Default for Config {
             compare_interval: None,
             delete_buffer: 512 << 20,
             weak_keyspace_quota: 128 << 20,
-            flight_recorder: None,
-            flight_recorder_size_max: 256 << 20,
             priority: 1,
             lease_reads: false,
             seed: None,
@@ -333,7 +327,6 @@ impl Config {
         within("delete-buffer", self.delete_buffer, 1 << 20, 1 << 36);
         // Checkpoints and repairs copy a whole keyspace in one step.
         within("weak-keyspace-quota", self.weak_keyspace_quota, 1 << 20, 512 << 20);
-        within("flight-recorder-size-max", self.flight_recorder_size_max, 1 << 16, u64::MAX);
     }
 
     fn check_security(&self, problems: &mut Vec<String>) {

@@ -370,13 +370,6 @@ impl<S: Service> Runtime<S> {
         for line in core.weak.take_lines() {
             self.log_once(self.id, line);
         }
-        let recording = &mut core.outbox.recording;
-        if let Some(recorder) = &mut core.recorder
-            && let Some(line) = recorder.record(recording)
-        {
-            tracing::info!("{line}");
-        }
-        recording.clear();
         core.events.state::<S>(now, &core.replica);
         Ok(sends)
     }

@@ -79,7 +79,7 @@ use synod_protocols::{NodeId, Time};
 use synod_replica::bootstrap::{self, AdmissionDecision, Answer, Applicant};
 use synod_replica::{Change, Input, Outbox, PersistError, Replica, Request, StateMachine};
 use synod_storage::key::SIGNATURE_BYTES;
-use synod_storage::{Directory, DiskThread, Recorder};
+use synod_storage::{Directory, DiskThread};
 use tokio::sync::{Notify, watch};
 use wall_clock::WallClock;
 use watchdog::Watchdog;
@@ -237,7 +237,6 @@ pub struct Core<S: Service> {
     request_times: RequestTimes,
     weak: Weak,
     disk: DiskThread,
-    recorder: Option<Recorder>,
     sessions: u64,
     scrubbing: Scrubbing,
 }
@@ -255,7 +254,6 @@ impl<S: Service> Runtime<S> {
         (replica, outbox): (Replica<S::Machine>, Outbox<S::Machine>),
         (disk, watchdog): (DiskThread, Watchdog),
         weak: Weak,
-        recorder: Option<Recorder>,
     ) -> Rc<Self> {
         let id = config.id();
         let protocol = replica.protocol().name();
@@ -271,7 +269,6 @@ impl<S: Service> Runtime<S> {
             request_times: RequestTimes::new(),
             weak,
             disk,
-            recorder,
             sessions: 0,
             scrubbing: Scrubbing::default(),
         };
@@ -435,11 +432,6 @@ impl<S: Service> Runtime<S> {
             .links
             .get(&peer)
             .is_some_and(|link| link.fault().block_in || link.fault().block_out)
-    }
-
-    /// Returns true if the flight recorder records, and the size of its recording in bytes.
-    pub fn recording(&self) -> (bool, u64) {
-        self.core.borrow().recorder.as_ref().map_or((false, 0), Recorder::status)
     }
 
     /// True once the member has begun to stop. Tasks then end.

@@ -18,13 +18,12 @@ use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use synod_protocols::Incarnation;
 use synod_protocols::log::{Lease, LogLimits, Role, Timing};
 use synod_replica::bootstrap::Applicant;
 use synod_replica::identity::{Identity, LogState, Origin};
 use synod_replica::{Change, Request};
 use synod_replica::{LogProtocol, Outbox, Replica, ReplicaConfig, ReplicaLimits, StartError, StateMachine};
-use synod_storage::{Directory, DirectoryError, DiskThread, FileDisk, Recorder};
+use synod_storage::{Directory, DirectoryError, DiskThread, FileDisk};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::sync::{Notify, mpsc as mpsc_async};
@@ -233,8 +232,6 @@ fn run<S: Service, D: Listener<S>>(
             let (persisted, done) = mpsc_async::unbounded_channel();
             let machine = service.machine(&service_config, &directory, persisted)?;
             let (replica, outbox) = start_replica(&settings, &directory, &mut disk, machine)?;
-            let recorder =
-                start_recorder(&settings, replica.protocol().name(), replica.status().incarnation)?;
             let (disk, replies) = DiskThread::start(disk).map_err(system("a thread"))?;
             let watchdog =
                 Watchdog::start(settings.election_timeout, replica.applying()).map_err(system("a thread"))?;
@@ -242,14 +239,8 @@ fn run<S: Service, D: Listener<S>>(
             let (weak, weak_replies) = Weak::open(&settings, replica.log_status().last)?;
             let directory = Rc::new(RefCell::new(directory));
             let holds = (settings, Rc::clone(&directory));
-            let member = Runtime::new(
-                holds,
-                (service_config, service),
-                (replica, outbox),
-                (disk, watchdog),
-                weak,
-                recorder,
-            );
+            let member =
+                Runtime::new(holds, (service_config, service), (replica, outbox), (disk, watchdog), weak);
             supervise(Rc::clone(&member));
             let begun = Rc::clone(&member);
             spawn_local(async move {
@@ -433,7 +424,6 @@ fn replica_config(config: &Settings) -> Result<ReplicaConfig, Error> {
         },
         nonce: random_number()?,
         salt: random_number()?,
-        record: config.flight_recorder.is_some(),
     })
 }
 
@@ -453,27 +443,4 @@ fn start_error(directory: &Directory, error: StartError) -> Error {
         StartError::Disk(fault) => Error::Directory { path, why: fault.to_string() },
         StartError::Machine(why) => Error::of_state(directory, why),
     }
-}
-
-fn start_recorder(
-    config: &Settings,
-    protocol: &str,
-    incarnation: Incarnation,
-) -> Result<Option<Recorder>, Error> {
-    let Some(path) = &config.flight_recorder else { return Ok(None) };
-    let header = serde_json::json!({
-        "synod-recording": 1,
-        "cluster": config.cluster,
-        "member": config.name,
-        "members": config.members.iter().map(|member| &member.name).collect::<Vec<_>>(),
-        "protocol": protocol,
-        "incarnation": incarnation.0,
-        "heartbeat-ns": config.heartbeat.as_nanos() as u64,
-        "election-ns": config.election_timeout.as_nanos() as u64,
-    });
-    let recorder =
-        Recorder::start(path, &header.to_string(), config.flight_recorder_size_max).map_err(|error| {
-            Error::Config(vec![format!("flight-recorder: {} cannot be written ({error})", path.display())])
-        })?;
-    Ok(Some(recorder))
 }

@@ -228,11 +228,6 @@ options! {
             log_level: Level = Level::INFO;
             /// File to which administrative and refused requests are appended, or `-` for standard output.
             audit_log: Option<String> = None, value_name("FILE");
-            /// File for a recording of this member's inputs, for `synod replay`. It contains everything that
-            /// clients write, except the passwords of registered databases, so only its owner can read it.
-            flight_recorder: Option<PathBuf> = None;
-            /// Size at which the recording ends.
-            flight_recorder_size_max: u64 = runtime().flight_recorder_size_max, size;
             /// Allow `POST /fault` to cut and delay this member's links, and to damage its files. Never use
             /// it in production.
             fault_injection: bool = false;

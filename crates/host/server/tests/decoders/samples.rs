@@ -11,20 +11,19 @@ use synod_etcd::proto::etcdserverpb::{
 };
 use synod_etcd::proto::synodpb::LeaseExpire;
 use synod_keyspaces::session::Seal;
-use synod_protocols::log::{Entry, Index, LogBase, LogConfig, Payload};
-use synod_protocols::raft::{AppendEntries, Message as RaftMessage, Raft, Record, Term};
+use synod_protocols::log::{Entry, Index, Payload};
+use synod_protocols::raft::{AppendEntries, Message as RaftMessage, Term};
 use synod_protocols::weak::object::{Delta, Value as Content};
 use synod_protocols::weak::{self, CausalContext, Dot, Origin, Secret, Stamp, Update, WallTime};
-use synod_protocols::{Incarnation, NodeId, Time, Wire};
+use synod_protocols::{Incarnation, NodeId, Wire};
 use synod_replica::bootstrap::{Answer, Applicant};
 use synod_replica::dedup::Sender;
 use synod_replica::identity::{Admission, Charter, Digits, Identity, LogState, MemberRecord};
 use synod_replica::metadata::{LogStart, Metadata};
 use synod_replica::peer::Manifest;
-use synod_replica::recording::{Header, Recorder, RecoveryKind};
 use synod_replica::{
-    AnyMessage, AnyRecord, ClusterId, Introduction, LeaseAsk, LeaseTime, LogInput, PeerMessage, RangeAnswer,
-    RangeReply, SnapshotRequest, Start, dedup,
+    AnyMessage, ClusterId, Introduction, LeaseAsk, LeaseTime, PeerMessage, RangeAnswer, RangeReply,
+    SnapshotRequest, Start, dedup,
 };
 use synod_runtime::transport::{CHALLENGE_BYTES, Hello, Kind, Verdict, put_frame};
 use synod_service::member::etcd::ETCD_STORE;
@@ -194,27 +193,6 @@ fn data_directories() -> Vec<Vec<u8>> {
     ])
 }
 
-fn recording() -> Vec<u8> {
-    let header = Header {
-        protocol: "raft".into(),
-        config: LogConfig::new(NodeId(1), vec![NodeId(1)], 1),
-        base: LogBase::default(),
-        kind: RecoveryKind::Resume,
-        now: Time(5),
-    };
-    let mut tape = Recorder::new(&header);
-    let mut out = Vec::new();
-    tape.record(&AnyRecord::new::<Raft>(Record::Snapshot { index: Index(200), term: Term(3) }));
-    tape.recovered();
-    tape.input(
-        Time(9),
-        &LogInput::Message { from: NodeId(2), message: AnyMessage::new(RaftMessage::ReadIndex { batch: 5 }) },
-    );
-    tape.input(Time(10), &LogInput::Timeout);
-    tape.drain_into(&mut out);
-    out
-}
-
 /// Returns a snapshot file without its hash, which would hide all damage.
 fn database(snapshot: &[u8]) -> Vec<u8> {
     snapshot[..snapshot.len() - 32].to_vec()
@@ -258,7 +236,6 @@ pub(crate) fn samples(decoder: &str) -> Vec<Vec<u8>> {
         // The beginning of the log that `etcdutl snapshot restore` 3.5 wrote for two members.
         "logs of etcd" => vec![include_bytes!("../e2e/etcd/restored.wal").to_vec()],
         "tokens of SASL" => vec![br#"username="a\"b",cnonce="1",digest-uri="z/z",response=00"#.to_vec()],
-        "recordings" => vec![recording()],
         "session tokens" => {
             let seal = Seal { secret: Secret([1, 2]), cluster: weak::ClusterId(3) };
             vec![seal.log_token(ETCD_STORE, Index(7)).into_bytes()]

@@ -253,19 +253,3 @@ fn the_http_pages_show_the_members_status() {
     assert_eq!(page("/nothing").0, 404);
     assert_eq!(exchange(&endpoint, "POST", "/status", &[], "").expect("an answer").status, 405);
 }
-
-#[test]
-fn the_flight_recorder_writes_to_the_configured_file() {
-    let mut cluster = Cluster::start(3);
-    let path = cluster.directory.path().join("tape");
-    cluster.down(0);
-    cluster.configs[0].flight_recorder = Some(path.clone());
-    cluster.up(0);
-    put_surely(&cluster.endpoint(0), "a", "1");
-    cluster.down(0);
-    let tape = std::fs::read(&path).expect("recorded");
-    let end = tape.iter().position(|byte| *byte == b'\n').expect("a first line");
-    let header: serde_json::Value = serde_json::from_slice(&tape[..end]).expect("JSON");
-    assert_eq!((header["member"].as_str(), header["protocol"].as_str()), (Some("n1"), Some("raft")));
-    assert!(tape.len() > end + 100, "{} bytes", tape.len());
-}

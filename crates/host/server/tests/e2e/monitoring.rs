@@ -116,23 +116,6 @@ fn each_thread_shows_its_processor_time() {
 }
 
 #[test]
-fn a_metric_shows_when_the_flight_recorder_stops() {
-    let mut cluster = Cluster::stopped(1);
-    let path = cluster.directory.path().join("tape");
-    cluster.configs[0].flight_recorder = Some(path.clone());
-    cluster.configs[0].flight_recorder_size_max = 1 << 20;
-    cluster.up(0);
-    let endpoint = cluster.endpoint(0);
-    put_surely(&endpoint, "a", "1");
-    assert_eq!(figure(&endpoint, "synod_flight_recorder_active"), 1);
-    put_surely(&endpoint, "a", &"v".repeat(1 << 20));
-    assert_eq!(figure(&endpoint, "synod_flight_recorder_active"), 0);
-    let bytes = figure(&endpoint, "synod_flight_recorder_bytes");
-    cluster.down(0);
-    assert_eq!(std::fs::metadata(path).expect("a recording").len(), bytes);
-}
-
-#[test]
 fn a_metric_shows_when_compacted_history_is_removed() {
     let cluster = Cluster::start(1);
     let endpoint = cluster.endpoint(0);

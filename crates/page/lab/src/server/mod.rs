@@ -14,7 +14,6 @@ pub use operations::OPERATIONS_KEPT_MAX;
 
 use crate::api::{Answer, Api, NO_LIVE};
 use crate::assets;
-use crate::trace::Trace;
 use crate::verdicts::{HISTORY_BYTES_MAX, Refused};
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
@@ -58,7 +57,6 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 pub struct Lab {
     addr: SocketAddr,
     live: Option<Arc<dyn LiveCluster>>,
-    trace: Option<Trace>,
 }
 
 /// Reason why the laboratory cannot start or continue.
@@ -97,20 +95,13 @@ impl Lab {
     /// Creates a configuration for simulated clusters. `addr` must be a loopback address; port 0 selects any
     /// free port.
     pub fn new(addr: SocketAddr) -> Lab {
-        Lab { addr, live: None, trace: None }
+        Lab { addr, live: None }
     }
 
     /// Adds a live cluster.
     #[must_use]
     pub fn with_live(mut self, cluster: Arc<dyn LiveCluster>) -> Lab {
         self.live = Some(cluster);
-        self
-    }
-
-    /// Adds a recorded trace, shown under `#replay`.
-    #[must_use]
-    pub fn with_trace(mut self, trace: Trace) -> Lab {
-        self.trace = Some(trace);
         self
     }
 
@@ -126,7 +117,6 @@ impl Lab {
         let listener = TcpListener::bind(self.addr).await.map_err(refused)?;
         let addr = listener.local_addr().map_err(refused)?;
         let mut api = Api::new(clock);
-        api.recorded = self.trace.map(Arc::new);
         api.is_live = self.live.is_some();
         let shared = Arc::new(Shared {
             api,

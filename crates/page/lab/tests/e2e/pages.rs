@@ -153,12 +153,9 @@ fn the_row_of_places_fits_beside_the_tools_at_every_width() {
     let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, "#cap&m=3&cut=1");
-    // Shows all tabs, as in a laboratory with a live cluster and a recording. The page hides them when it
-    // learns that it has neither, which can happen at any time.
-    page.evaluate(
-        "for (const tab of document.querySelectorAll('#place-live, #place-replay')) \
-         tab.style.setProperty('display', 'flex', 'important')",
-    );
+    // Shows all tabs, as in a laboratory with a live cluster. The page hides that tab when it learns that it
+    // has none, which can happen at any time.
+    page.evaluate("document.querySelector('#place-live').style.setProperty('display', 'flex', 'important')");
     for width in [1440, 1366, 1280, 1200, 1181, 1100, 1024, 901, 900, 768, 390, 360] {
         page.resize(width, 844);
         let beyond = page.evaluate(

@@ -152,37 +152,30 @@ async fn only_loopback_is_served_and_a_taken_port_is_named() {
 }
 
 #[test]
-fn a_recorded_trace_is_served_beside_the_simulator() {
-    let text = "{\"synod-trace\":1,\"protocol\":\"raft\",\"nodes\":[\"n1\"],\"clients\":[],\"until\":20,\"events\":3,\"hash\":\"abc\",\"script\":\"\",\"marks\":[]}\n\
-        {\"i\":0,\"t\":1,\"k\":\"state\",\"n\":\"n1\",\"s\":{\"up\":true,\"epoch\":1}}\n\
-        {\"i\":1,\"t\":5,\"k\":\"op\",\"c\":\"c1\",\"o\":1,\"phase\":\"invoke\",\"f\":\"put\"}\n\
-        {\"i\":2,\"t\":9,\"k\":\"op\",\"c\":\"c1\",\"o\":1,\"phase\":\"ok\",\"f\":\"put\"}\n";
-    let lab = Served::with(move |lab| lab.with_trace(Trace::read(text.as_bytes()).expect("a trace")));
-    assert_eq!(lab.get("/api/about").json()["recorded"], "abc");
-    assert_eq!(lab.get("/api/recorded").json()["nodes"], json!(["n1"]));
-    let window = lab.get("/api/events?run=abc&from=6&to=21").json();
+fn a_window_begins_with_the_states_and_the_pending_operations_before_it() {
+    let header = json!({"synod-trace": 1, "nodes": ["n1"], "until": 20, "hash": "a"});
+    let events = [
+        r#"{"t":1,"k":"state","n":"n1","s":{"up":true,"epoch":1}}"#,
+        r#"{"t":5,"k":"op","c":"c1","o":1,"phase":"invoke","f":"put"}"#,
+        r#"{"t":9,"k":"op","c":"c1","o":1,"phase":"ok","f":"put"}"#,
+    ];
+    let trace = Trace::new(header, events.map(Box::from)).expect("a trace");
+    let window: Value = serde_json::from_str(&trace.window(6, 21)).expect("JSON");
     assert_eq!(window["keyframe"]["states"]["n1"]["epoch"], 1);
     assert_eq!(window["keyframe"]["ops"][0]["phase"], "invoke");
     assert_eq!(window["events"].as_array().map(Vec::len), Some(1));
     assert_eq!(window["to"], 21);
-    assert_eq!(Served::start().get("/api/recorded").status, 404);
 }
 
 #[test]
-fn a_file_that_is_no_trace_is_refused_with_the_reason() {
-    let header = "{\"synod-trace\":1,\"nodes\":[],\"until\":2,\"hash\":\"a\"}\n";
-    let refusal = |text: &str| Trace::read(text.as_bytes()).err().expect("a refusal");
-    assert!(matches!(refusal(""), TraceError::NotATrace(_)));
-    assert!(matches!(refusal("PK\u{3}\u{4}"), TraceError::NotATrace(_)));
-    assert!(matches!(refusal("{\"synod-trace\":99}"), TraceError::Version(99)));
-    assert!(matches!(
-        refusal(&format!("{header}{{\"t\":1,\"k\":\"note\"}}\n{{\"t\":1,")),
-        TraceError::Event { line: 3, .. }
-    ));
-    assert!(matches!(
-        refusal(&format!("{header}{{\"t\":2,\"k\":\"note\"}}\n{{\"t\":1,\"k\":\"note\"}}")),
-        TraceError::Event { line: 3, .. }
-    ));
+fn an_invalid_trace_is_refused_with_the_reason() {
+    assert!(matches!(Trace::new(json!({}), []), Err(TraceError::NotATrace(_))));
+    assert!(matches!(Trace::new(json!({"synod-trace": 99}), []), Err(TraceError::Version(99))));
+    for second in [r#"{"t":3,"#, r#"{"t":1,"k":"note"}"#] {
+        let header = json!({"synod-trace": 1, "nodes": [], "until": 3, "hash": "a"});
+        let events = [r#"{"t":2,"k":"note"}"#, second].map(Box::from);
+        assert!(matches!(Trace::new(header, events), Err(TraceError::Event { line: 3, .. })), "{second}");
+    }
 }
 
 #[test]

@@ -94,7 +94,7 @@ export function nanoseconds(text) {
 }
 
 /** Views that an address can open. */
-const PLACES = ['sim', 'replay', 'compare', 'matrix', 'verdicts', 'cap', 'transfer'];
+const PLACES = ['sim', 'compare', 'matrix', 'verdicts', 'cap', 'transfer'];
 
 /**
  * Splits an address into its view and its parameters. Chat programs change addresses: they write `&amp;` for

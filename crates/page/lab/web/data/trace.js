@@ -201,7 +201,7 @@ export class Chunk {
   }
 }
 
-/** A recorded or simulated run. */
+/** A simulated run. */
 export class Trace {
   /** @param {Header} header */
   constructor(header) {
@@ -245,11 +245,6 @@ export class Trace {
     const trace = await Trace.run(script);
     await trace.ensure(0, trace.until);
     return trace;
-  }
-
-  /** Opens the recording that the server was started with. */
-  static async recorded() {
-    return new Trace(await request('/api/recorded'));
   }
 
   /**

@@ -6,7 +6,7 @@ import { FORMAT } from '../data/trace.js';
 import { calm } from '../shell/dom.js';
 import { announce } from '../shell/notices.js';
 import { replaceAddress } from '../shell/past.js';
-import { state } from './state.js';
+import { carried, state } from './state.js';
 
 /** Length of a step in the comparison. */
 const LOCKSTEP_STEP_NS = 5e6;
@@ -139,7 +139,8 @@ export function settleNow() {
     const protocols = state.trace.runs.map((/** @type {{id:string}} */ run) => run.id);
     replaceAddress(compareAddress({ script, protocols, t }));
   }
-  if (state.place === 'sim') replaceAddress(simAddress({ script, hash, version: FORMAT, t, fault }));
+  if (state.place === 'sim' && !carried)
+    replaceAddress(simAddress({ script, hash, version: FORMAT, t, fault }));
 }
 
 /** Cancels the delayed change of the address, because it now names another run. */

@@ -12,7 +12,7 @@ import { Transfer } from '../transfer/transfer.js';
 import { Verdicts } from '../verdicts/verdicts.js';
 import { lab, state } from './state.js';
 
-const PLACES = ['learn', 'sim', 'compare', 'matrix', 'verdicts', 'cap', 'transfer', 'replay'];
+const PLACES = ['learn', 'sim', 'compare', 'matrix', 'verdicts', 'cap', 'transfer'];
 
 const callbacks = { showError: toast, announce, tip };
 const cap = new Cap(byId('cap'), callbacks);

@@ -65,7 +65,7 @@ export class Story {
 
   /** @param {any} trace @param {View} v @param {About} about */
   draw(trace, v, about) {
-    const { protocol, hash, seed, recorded } = trace.header,
+    const { protocol, hash, seed } = trace.header,
       e = election(trace, v.t),
       phase = phaseOf(e, v.t),
       leader = leaderOf(v),
@@ -96,7 +96,7 @@ export class Story {
     else if (lesson) parts.push(...this.#lesson(trace, lesson));
     else if (isBroken || about.fault) parts.push(...this.#fault(trace, about, v.t));
     else parts.push(...this.#head(trace, e, phase, about));
-    if (e && isRun && !isBroken && !recorded) parts.push(this.#question(trace, v, e, phase, guess));
+    if (e && isRun && !isBroken) parts.push(this.#question(trace, v, e, phase, guess));
     if (about.forkable) parts.push(this.#verbs(v, PROPOSALS[protocol]));
     update(this.box, ...parts);
   }
@@ -111,16 +111,13 @@ export class Story {
 
   /** @param {any} trace @param {Election|null} e @param {Phase} phase @param {About} about */
   #head(trace, e, phase, about) {
-    const { nodes, recorded } = trace.header,
-      [title, text] = recorded
-        ? recording(recorded)
-        : e
-          ? aboutElection(e, phase, nodes.length)
-          : [
-              'A running cluster',
-              'One node is the leader. It puts all writes into one order, and the others copy them. ' +
-                'Inject a fault and watch what happens.',
-            ];
+    const [title, text] = e
+      ? aboutElection(e, phase, trace.header.nodes.length)
+      : [
+          'A running cluster',
+          'One node is the leader. It puts all writes into one order, and the others copy them. ' +
+            'Inject a fault and watch what happens.',
+        ];
     return [this.#eyebrow(trace, about.title), h('h1', { text: title }), h('p', { text })];
   }
 
@@ -289,15 +286,6 @@ export class Story {
       h('div', { class: 'verb-list' }, ...buttons),
     );
   }
-}
-
-/** @param {string} name @returns {[string, string]} */
-function recording(name) {
-  return [
-    `Recording of ${name}`,
-    `This is the flight recording of one member, replayed. It contains everything that ${name} received ` +
-      `and did. Of the other members it shows only their messages to ${name}.`,
-  ];
 }
 
 /**

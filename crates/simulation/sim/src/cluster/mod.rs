@@ -21,7 +21,7 @@ pub(crate) mod releases;
 mod repairs;
 mod requests;
 pub(crate) mod settings;
-pub(crate) mod show;
+mod show;
 pub(crate) mod situations;
 mod space;
 #[cfg(test)]
@@ -359,8 +359,6 @@ impl<'a> Cluster<'a> {
     /// Applies the effects of a member's step, runs the checks, and sets the member's timer.
     fn after(&mut self, index: u8) {
         let at = usize::from(index);
-        #[cfg(test)]
-        self.nodes[at].tape.append(&mut self.outbox.recording);
         // This runs after every step, and most steps leave most of the outbox empty.
         if !self.outbox.disk.is_empty() {
             let mut disk = std::mem::take(&mut self.outbox.disk);

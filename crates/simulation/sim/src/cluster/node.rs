@@ -110,9 +110,6 @@ pub(crate) struct Node {
     pub(crate) shown: NodeState,
     /// Deadline in the last trace event, and the virtual time at which it was set.
     pub(crate) deadline: (Option<Time>, u64),
-    /// Flight recording of this incarnation.
-    #[cfg(test)]
-    pub(crate) tape: Vec<u8>,
 }
 
 /// All durable data of a machine.
@@ -166,8 +163,6 @@ impl Node {
             bytes_before: 0,
             shown: NodeState { role: "down", ..NodeState::default() },
             deadline: (None, 0),
-            #[cfg(test)]
-            tape: Vec::new(),
         }
     }
 
@@ -260,8 +255,6 @@ impl Node {
         out: &mut Outbox<Machine>,
     ) -> Result<(), StartError> {
         self.state.incarnation += 1;
-        #[cfg(test)]
-        self.tape.clear();
         (self.seek_at, self.started_at, self.takes_part) = (NEVER, now, false);
         let identity = self.identity.as_ref().expect("a machine starts when it knows whose its files are");
         let millis = |span: crate::script::units::Span| Duration::from_nanos(span.0);
@@ -297,7 +290,6 @@ impl Node {
             nonce: dice(script.seed, Purpose::Incarnation, index.into(), 1, self.state.incarnation.into())
                 .next(),
             salt: self.state.incarnation.into(),
-            record: cfg!(test),
         };
         let mut machine = Machine::open(AnyMap::new(self.map.clone()))
             .map_err(|error| StartError::Machine(error.to_string()))?;

@@ -94,7 +94,7 @@ impl Cluster<'_> {
 }
 
 /// Returns the parts of a member's state that the protocol reports.
-pub(crate) fn log_state(process: &dyn AnyLog, status: &LogStatus) -> NodeState {
+fn log_state(process: &dyn AnyLog, status: &LogStatus) -> NodeState {
     let last = status.last.0;
     let log = (last.saturating_sub(LOG_SHOWN) + 1..=last).filter_map(|index| {
         let (epoch, payload) = process.entry(Index(index))?;
@@ -149,7 +149,7 @@ fn label(payload: &Payload) -> String {
 }
 
 /// Formats an epoch in the protocol's own terms, such as `term 5`.
-pub(crate) fn epoch_words(protocol: &str, epoch: u64) -> String {
+pub(super) fn epoch_words(protocol: &str, epoch: u64) -> String {
     match protocol {
         "raft" => format!("term {epoch}"),
         "multi-paxos" => format!("ballot {}.n{}", epoch / ID_BOUND, epoch % ID_BOUND),

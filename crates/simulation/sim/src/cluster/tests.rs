@@ -3,15 +3,13 @@
 use super::Cluster;
 use crate::script::{Action, Member, Target, Timed};
 use crate::{NoTrace, Span, Swarm, swarm};
-use std::hash::Hasher;
-use synod_protocols::{Fingerprint, Rng, Time};
-use synod_replica::{AnyLog, LogProtocol, recording};
+use synod_protocols::Rng;
+use synod_replica::LogProtocol;
 
 /// Members pause often, so that they handle many batches of several inputs, as under load.
 #[test]
-fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
+fn all_guarantees_hold_if_inputs_come_in_batches() {
     let raft = LogProtocol::named("raft").expect("it is known");
-    let mut replayed = 0;
     for seed in 0..30 {
         let mut script = swarm(seed, &Swarm { nodes: 3, until: Span::secs(4), ..Swarm::default() });
         let mut rng = Rng::new(seed);
@@ -26,25 +24,9 @@ fn flight_recordings_of_batched_inputs_replay_to_the_state_of_their_members() {
         let mut sink = NoTrace;
         let mut world = Cluster::new(raft, &script, Vec::new(), &mut sink);
         world.advance(script.until.0);
-        let state = |process: &dyn AnyLog| {
-            let mut digest = Fingerprint::new();
-            process.fingerprint(Time::ZERO, &mut digest);
-            (process.status(), digest.finish())
-        };
-        for member in &world.nodes {
-            let Some(node) = &member.host.replica else { continue };
-            let mut last = None;
-            let recording = member.tape.clone().into();
-            let inputs =
-                recording::replay(raft, recording, &mut |_, _, _, process| last = Some(state(process)));
-            assert_eq!(inputs, Ok(node.status().steps), "{script}");
-            assert_eq!(last, Some(state(node.process())), "{script}");
-            replayed += 1;
-        }
         let outcome = world.finish();
         assert!(outcome.passed(), "{outcome}\n{script}");
     }
-    assert!(replayed > 60, "only {replayed} members ran at the end");
 }
 
 #[test]

@@ -175,7 +175,6 @@ impl<S: Service> LogMachine<S> {
             seed: rng.next(),
             nonce: rng.next(),
             salt: rng.next(),
-            record: false,
         }
     }
 

@@ -6,7 +6,6 @@ pub(crate) mod log_machine;
 pub(crate) mod packet;
 pub mod paused_holder;
 pub(crate) mod processes;
-pub(crate) mod replay;
 pub(crate) mod system;
 pub mod weak;
 

@@ -27,7 +27,6 @@ pub(super) fn write(member: &Runtime, out: &mut Metrics) {
     );
     out.histogram("synod_event_loop_lag_seconds", "Delays of a timer of the event loop.", &counters.lags);
     write_threads(out);
-    write_recorder(member, out);
 }
 
 fn write_threads(out: &mut Metrics) {
@@ -41,12 +40,4 @@ fn write_threads(out: &mut Metrics) {
     counter("synod_thread_cpu_seconds_total", "CPU time of a thread.", |times| times.running);
     let help = "Time for which a thread waited for a CPU.";
     counter("synod_thread_cpu_wait_seconds_total", help, |times| times.waiting);
-}
-
-fn write_recorder(member: &Runtime, out: &mut Metrics) {
-    let (is_active, bytes) = member.recording();
-    let limit = member.config.flight_recorder_size_max;
-    out.flag("synod_flight_recorder_active", "1 while the flight recorder records.", is_active);
-    out.gauge("synod_flight_recorder_bytes", "Size of the recording.", bytes);
-    out.gauge("synod_flight_recorder_bytes_limit", "Size at which the recording ends.", limit);
 }
