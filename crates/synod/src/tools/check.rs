@@ -5,7 +5,7 @@ mod unpack;
 use crate::common::arguments::size;
 use clap::Args;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -13,10 +13,9 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 use synod_check::answer::Answer;
 use synod_check::history::History;
-use synod_check::judge::{self, Consistency, Criteria, Judgement, NOTHING_SUCCEEDED, Object};
+use synod_check::judge::{self, Consistency, Criteria, Judgement, Object};
 use synod_check::linearizable::{Limits, OUT_OF_MEMORY, STOPPED};
-use synod_check::report::{self, counted};
-use synod_check::stream::{FollowLimits, Follower, Standing};
+use synod_check::report;
 use synod_check::{BYTES_MAX, Error, ReadLimits, import, picture};
 use synod_server::parse_duration;
 
@@ -30,8 +29,6 @@ Examples:
   synod check history.jsonl --model linearizable --html why.html
   # In CI
   synod check history.jsonl --require sequential --junit report.xml
-  # While the history is being recorded
-  synod check history.jsonl --follow --idle 1s
 
 Formats: Synod's JSON lines (docs/reference/history-format.md);
 history.edn and history.txt
@@ -58,9 +55,6 @@ pub(crate) const UNKNOWN: u8 = 2;
 /// Exit code if the input or the flags cannot be used. `main` returns it for flags that clap rejects.
 pub const UNUSABLE: u8 = 3;
 
-/// Polling interval of a followed file.
-const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
-
 /// Time after `--time-max` in which a check can still end by itself. Then its last result is reported.
 const STOP_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -85,12 +79,6 @@ pub struct Check {
     pub object: Option<String>,
     #[command(flatten)]
     pub judging: Judging,
-    /// Check linearizability while the file grows, in bounded memory
-    #[arg(long, conflicts_with_all = ["model", "object", "require", "json", "junit", "html", "time"])]
-    pub follow: bool,
-    /// Time without new lines after which --follow ends [default: never]
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "follow")]
-    pub idle: Option<Duration>,
 }
 
 /// Requirements, limits and reports of a check.
@@ -118,8 +106,7 @@ pub struct Judging {
 
 /// Judges the history and returns the exit code.
 pub fn run(options: &Check) -> ExitCode {
-    let judged = if options.follow { follow(options) } else { check(options) };
-    ExitCode::from(judged.unwrap_or_else(|problem| {
+    ExitCode::from(check(options).unwrap_or_else(|problem| {
         eprintln!("synod: {problem}");
         UNUSABLE
     }))
@@ -293,8 +280,13 @@ fn judged(
     progress: &mut dyn FnMut(Judgement),
 ) -> Result<Judgement, String> {
     let criteria = Criteria { object: asked.object, model: asked.model, required: required(judging)? };
+    // A history without operations would satisfy every model.
     if history.operations.is_empty() {
-        return Err(nothing(&asked.shown, history.events() as u64));
+        let shown = &asked.shown;
+        let events = history.events();
+        return Err(format!(
+            "{shown}: the history has no operations (events read: {events}). Check its recorder."
+        ));
     }
     let limits =
         Limits { bytes_max: judging.memory_max.saturating_sub(history.bytes()), ..Limits::default() };
@@ -363,11 +355,6 @@ fn naming_limits(why: &str, judging: &Judging) -> String {
     why.replace(STOPPED, &time).replace(OUT_OF_MEMORY, &memory)
 }
 
-/// Error for a history without operations, which would satisfy every model.
-fn nothing(shown: &str, events: u64) -> String {
-    format!("{shown}: the history has no operations (events read: {events}). Check its recorder.")
-}
-
 /// Prints, and ignores errors: a closed pipe (`| head`) does not change the verdict.
 fn print_text(text: &str) {
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
@@ -389,77 +376,4 @@ fn named<T, N: Iterator<Item = &'static str>>(
 fn write(path: Option<&Path>, text: impl FnOnce() -> String) -> Result<(), String> {
     let Some(path) = path else { return Ok(()) };
     std::fs::write(path, text()).map_err(|error| format!("Cannot write {}: {error}.", path.display()))
-}
-
-/// Converts a line of a followed file to text.
-fn text<'a>(shown: &str, line: &'a [u8]) -> Result<&'a str, String> {
-    let problem = "a line is not UTF-8 text. --follow does not read compressed files";
-    std::str::from_utf8(line).map_err(|error| format!("{shown}: {problem} ({error})."))
-}
-
-/// Follows a file while it grows, or standard input until it ends.
-fn follow(options: &Check) -> Result<u8, String> {
-    let shown = options.file.display().to_string();
-    let mut input = open(&options.file)?;
-    let mut follower = Follower::new(FollowLimits::default());
-    let mut partial = Vec::new();
-    let mut quiet_since = Instant::now();
-    let mut last_report = Instant::now();
-    let stdin = options.file.as_os_str() == "-";
-    while follower.standing() == Standing::Yes {
-        let bound = ReadLimits::default().line_bytes_max;
-        let read = input.by_ref().take(bound).read_until(b'\n', &mut partial);
-        let read = read.map_err(|error| format!("{shown}: {error}"))?;
-        if partial.len() as u64 >= bound {
-            return Err(format!("{shown}: a line is longer than {bound} bytes."));
-        }
-        if partial.last() == Some(&b'\n') {
-            follower.line(text(&shown, &partial)?).map_err(|error| format!("{shown}: {error}"))?;
-            partial.clear();
-        }
-        if read > 0 {
-            quiet_since = Instant::now();
-            continue;
-        }
-        if stdin || options.idle.is_some_and(|idle| quiet_since.elapsed() >= idle) {
-            break;
-        }
-        if last_report.elapsed() >= Duration::from_secs(5) {
-            last_report = Instant::now();
-            let operations = counted(follower.operations(), "operation");
-            match follower.waits_at() {
-                None => eprintln!("{shown}: {operations}, linearizable so far"),
-                Some(line) => eprintln!(
-                    "{shown}: {operations}, linearizable before line {line}, which has no outcome yet"
-                ),
-            }
-        }
-        std::thread::sleep(FOLLOW_INTERVAL);
-    }
-    if !partial.is_empty() {
-        follower.last_line(text(&shown, &partial)?).map_err(|error| format!("{shown}: {error}"))?;
-    }
-    follower.finish();
-    let operations = counted(follower.operations(), "operation");
-    if follower.invoked() == 0 {
-        return Err(nothing(&shown, follower.events()));
-    }
-    Ok(match follower.standing() {
-        Standing::Yes if follower.succeeded() == 0 => {
-            print_text(&format!("{shown}: {operations}, unknown: {NOTHING_SUCCEEDED}\n"));
-            UNKNOWN
-        }
-        Standing::Yes => {
-            print_text(&format!("{shown}: {operations}, linearizable\n"));
-            VALID
-        }
-        Standing::No { line, words } => {
-            print_text(&format!("{shown}: line {line}: not linearizable: {words}\n"));
-            INVALID
-        }
-        Standing::Unknown { line, words } => {
-            print_text(&format!("{shown}: line {line}: unknown: {words}; linearizable until there\n"));
-            UNKNOWN
-        }
-    })
 }

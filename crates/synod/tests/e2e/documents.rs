@@ -103,7 +103,7 @@ const SPECIAL: &[(&str, How)] = &[
 ];
 
 /// Values of options in the documents that would take long, and their replacements.
-const SHORT: [(&str, &str); 3] = [("--seeds", "2"), ("--for", "1s"), ("--idle", "500ms")];
+const SHORT: [(&str, &str); 2] = [("--seeds", "2"), ("--for", "1s")];
 
 /// Tools whose commands are run, apart from `synod`. A command begins with one of these words.
 const TOOLS: [&str; 10] =

@@ -141,8 +141,6 @@ fn compressed_histories_are_read() {
         let path = path.display().to_string();
         let (code, out, err) = check(&[&path]);
         assert_eq!((code, err.as_str()), (1, ""), "{out}");
-        let (code, _, err) = check(&[&path, "--follow", "--idle", "100ms"]);
-        assert!(code == 3 && err.contains("compressed"), "{code} {err}");
         std::fs::write(&path, &bytes[..bytes.len() - 6]).expect("a file can be written");
         let (code, out, _) = check(&[&path]);
         assert_eq!(code, 3, "a history that is cut off must not be judged: {out}");
@@ -161,7 +159,6 @@ fn invalid_options_exit_with_3_and_name_the_valid_values() {
         (vec![fine.as_str(), "--object", "queue"], "operation of a queue"),
         (vec![], "<FILE>"),
         (vec!["/nowhere/at/all"], "Cannot read /nowhere/at/all"),
-        (vec![fine.as_str(), "--follow", "--json"], "--follow"),
     ] {
         let (code, _, err) = check(&arguments);
         assert_eq!(code, 3, "{arguments:?}: {err}");
@@ -259,53 +256,9 @@ fn the_page_shows_the_contradiction_with_the_fault_on_it_and_needs_nothing_else(
 }
 
 #[test]
-fn a_history_that_is_followed_is_judged_as_it_comes() {
-    let (code, out, _) = check_with(&["-", "--follow"], &history("1"));
-    assert_eq!(code, 0, "{out}");
-    assert!(out.contains("2 operations, linearizable"), "{out}");
-    let (code, out, _) = check_with(&["-", "--follow"], &history("null"));
-    assert_eq!(code, 1, "{out}");
-    assert!(out.contains("line 6: not linearizable"), "{out}");
-    let (code, _, err) = check_with(&["-", "--follow"], &format!("{HEADER}nonsense\n"));
-    assert_eq!(code, 3, "{err}");
-    assert!(err.contains("line 2"), "{err}");
-}
-
-#[test]
-fn a_last_line_without_a_line_end_is_judged_when_following() {
-    let stale = history("null");
-    let (code, out, _) = check_with(&["-", "--follow"], stale.trim_end());
-    assert_eq!(code, 1, "{out}");
-    assert!(out.contains("line 6: not linearizable"), "{out}");
-    let (code, _, err) = check_with(&["-", "--follow"], &format!("{HEADER}{WRITE}{{\"event\":\"inv"));
-    assert_eq!(code, 3, "{err}");
-    assert!(err.contains("line 4: the file ends in the middle of this line"), "{err}");
-}
-
-#[test]
-fn a_file_that_grows_is_followed_until_it_is_idle() {
-    let folder = Folder::new("grows");
-    let whole = history("1");
-    let (first, second) = whole.split_at(whole.len() / 2);
-    let path = folder.holding("h", first);
-    let mut child = Command::new(env!("CARGO_BIN_EXE_synod"))
-        .args(["check", &path, "--follow", "--idle", "5s"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("synod runs");
-    std::thread::sleep(std::time::Duration::from_millis(300));
-    let mut file = std::fs::OpenOptions::new().append(true).open(&path).expect("it is there");
-    file.write_all(second.as_bytes()).expect("written");
-    let mut out = String::new();
-    std::io::Read::read_to_string(&mut child.stdout.take().expect("a pipe"), &mut out).expect("it ends");
-    assert!(child.wait().expect("it ends").success(), "{out}");
-    assert!(out.contains("2 operations, linearizable"), "{out}");
-}
-
-#[test]
 fn a_history_without_a_successful_operation_is_undecided() {
     let unanswered = format!("{HEADER}{}", WRITE.replace("\"ok\"", "\"unknown\""));
-    for arguments in [&["-"][..], &["-", "--require", "causal"], &["-", "--follow"]] {
+    for arguments in [&["-"][..], &["-", "--require", "causal"]] {
         let (code, printed, _) = check_with(arguments, &unanswered);
         assert!(code == 2 && printed.contains("no operation succeeded"), "{arguments:?}: {code}: {printed}");
     }
@@ -335,10 +288,9 @@ fn the_time_limit_ends_a_check_whose_input_never_ends() {
 }
 
 #[test]
-fn an_impossible_answer_is_a_violation_also_when_following() {
+fn an_impossible_answer_is_a_violation() {
     let text = history("[1,1]").replace("register", "set").replace("write", "add");
-    for (arguments, words) in [(&["-"][..], "1 × duplicate element"), (&["-", "--follow"], "line 6")] {
-        let (code, printed, _) = check_with(arguments, &text);
-        assert!(code == 1 && printed.contains("1 twice") && printed.contains(words), "{code}: {printed}");
-    }
+    let (code, printed, _) = check_with(&["-"], &text);
+    assert_eq!(code, 1, "{printed}");
+    assert!(printed.contains("1 twice") && printed.contains("1 × duplicate element"), "{printed}");
 }

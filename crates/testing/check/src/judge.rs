@@ -18,7 +18,7 @@ use crate::transactions::serial::{self, Wanted};
 use crate::transactions::{Isolation, ambiguous, causal, minimise, weak};
 
 mod anomalies;
-pub(crate) mod answers;
+mod answers;
 mod consistency;
 mod convergence;
 mod object;
@@ -34,7 +34,7 @@ const WORKING_BYTES: usize = 300;
 const BRIEF_CONFIGURATIONS: u64 = 100;
 
 /// Reason of the verdict "unknown" for a history in which no operation succeeded.
-pub const NOTHING_SUCCEEDED: &str = "no operation succeeded, so nothing was tested";
+const NOTHING_SUCCEEDED: &str = "no operation succeeded, so nothing was tested";
 
 /// The models to decide for a history.
 #[derive(Clone, Copy, Debug, Default)]

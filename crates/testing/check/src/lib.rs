@@ -12,7 +12,7 @@
 //! - `transactions`: isolation levels, causal consistency, session guarantees;
 //! - `coordination`: watches, leases and locks;
 //! - [`judge`]: all models of an object, also those that need no order;
-//! - [`report`]: a judgement as text, JSON, JUnit or HTML; [`stream`].
+//! - [`report`]: a judgement as text, JSON, JUnit or HTML.
 //!
 //! Not implemented: fast algorithms for sets that have both removals and whole-set reads, and causal models
 //! for list-append.
@@ -23,7 +23,6 @@ pub mod import;
 pub mod judge;
 pub mod model;
 pub mod report;
-pub mod stream;
 
 mod coordination;
 mod parallel;

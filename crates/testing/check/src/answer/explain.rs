@@ -115,7 +115,7 @@ pub(crate) fn key_name(key: &str) -> String {
 }
 
 /// Describes an operation: its number, client, call and answer.
-pub(crate) fn named(operation: &Operation) -> String {
+fn named(operation: &Operation) -> String {
     let answer = match answer(operation) {
         answer if answer.is_empty() || answer == "ok" => String::new(),
         answer => format!(" {answer}"),

@@ -104,7 +104,7 @@ impl<R: BufRead> Lines<R> {
 }
 
 /// Describes a line that is not a JSON object. `ended` is true if the line has a line end.
-pub(crate) fn not_json(error: &serde_json::Error, ended: bool) -> String {
+fn not_json(error: &serde_json::Error, ended: bool) -> String {
     match ended {
         true => format!("this is not a JSON object: {error}"),
         false => "the file ends in the middle of this line; if its recorder was interrupted, delete the line"
@@ -367,7 +367,7 @@ struct Reader {
     elsewhere: HashMap<u64, usize>,
 }
 
-pub(crate) fn read_header(mut fields: Map<String, Value>) -> Result<Header, String> {
+fn read_header(mut fields: Map<String, Value>) -> Result<Header, String> {
     let expected = "expected a header such as {\"synod-history\":1,\"object\":\"kv\"}";
     match fields.remove("synod-history") {
         Some(version) if version.as_u64() == Some(VERSION) => {}

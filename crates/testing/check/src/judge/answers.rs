@@ -25,7 +25,7 @@ pub(super) fn first_impossible(history: &History, object: Object) -> Option<Reas
 }
 
 /// Returns the name of the anomaly and a sentence if the answer of an operation is impossible.
-pub(crate) fn impossible(object: Object, operation: &Operation) -> Option<(&'static str, String)> {
+fn impossible(object: Object, operation: &Operation) -> Option<(&'static str, String)> {
     let (call, Outcome::Ok(reply)) = (&operation.call, &operation.outcome) else { return None };
     let value = reply.value.as_ref()?;
     let is_not = |what: &str| (IMPOSSIBLE, format!("read {}, which is not {what}.", shown(value)));

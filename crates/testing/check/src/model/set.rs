@@ -156,7 +156,7 @@ impl Model for Set {
             }
             SetOp::Contains(value) => fits(state.binary_search(value).is_ok()).then(|| state.clone()),
             SetOp::Read(key) => {
-                // Sets with different keys share one state only in incremental checks.
+                // Sets with different keys share one state only if no read has a key.
                 let shows = |seen: &Vec<String>| {
                     seen == state
                         || !self.by_key && state.iter().filter(|element| key_of(element) == key).eq(seen)

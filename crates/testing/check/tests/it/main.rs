@@ -15,5 +15,4 @@ mod oracle;
 mod paused;
 mod planted;
 mod report;
-mod stream;
 mod threads;
