@@ -10,7 +10,6 @@ const OF_LOCKS: &[&str] = &["FENCING_TOKEN", "LOCK_KEY", "SEQUENCER"];
 /// Beginnings of the variables that control Synod's tests, without the prefix. Members inherit them.
 const OF_TESTS: &[&str] = &[
     "BANK_SEED",
-    "BENCH_",
     "BLESS",
     "BUG",
     "CHROMIUM",

@@ -63,7 +63,10 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod saga resume", Not("needs a restored saga; the console's tests run it")),
     ("synod saga run examples/booking.toml", Not("needs an HTTP service; saga.rs runs it")),
     ("synod participant add ledger", Not("needs PostgreSQL; txn.rs runs it")),
-    ("synod participant add bank3", Not("needs a second cluster; bench_transfers.rs does the same")),
+    (
+        "synod participant add bank3",
+        Not("needs a second cluster; the server's transactions/clusters.rs has one"),
+    ),
     ("curl -LX PUT localhost:23791/v1/participants", Not("needs PostgreSQL or a second cluster, as above")),
     ("curl -LX POST localhost:23791/v1/transactions", Not("needs PostgreSQL or a second cluster, as above")),
     ("synod bench", With("--clients 4 --for 1s --warmup 100ms", &[0])),
@@ -75,7 +78,6 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod bench leases", With("--leases 20 --ttl 5s --for 200ms --warmup 100ms", &[0])),
     ("bash benches/etcd.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
     ("bash benches/state.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
-    ("synod bench transfers", Not("takes a minute; bench_transfers.rs runs it")),
     // On a busy machine, such a short run is inconclusive.
     ("synod test", With("--for 2s", &[0, 2])),
     ("synod test etcd", Not("needs etcd and half a minute; test_command and `.ci/nightly` run it")),

@@ -10,7 +10,6 @@ mod support;
 mod bank;
 mod bank_example;
 mod bench_streams;
-mod bench_transfers;
 mod clients;
 mod command_line;
 mod console;

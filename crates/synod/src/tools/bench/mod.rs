@@ -4,7 +4,6 @@ mod keyspace;
 mod kubernetes;
 mod leases;
 mod processes;
-mod transfers;
 mod watchers;
 mod zookeeper;
 
@@ -142,9 +141,6 @@ pub enum BenchCommand {
     /// Measure the cost of many leases that clients keep alive
     #[command(after_help = leases::EXAMPLE)]
     Leases(leases::BenchLeases),
-    /// Measure transfers between keyspaces, clusters and databases, with and without a commit protocol
-    #[command(after_help = transfers::EXAMPLE)]
-    Transfers(transfers::BenchTransfers),
 }
 
 /// # Errors
@@ -154,7 +150,6 @@ pub fn run(options: &Bench) -> Done {
         Some(BenchCommand::Kubernetes(options)) => kubernetes::run(options),
         Some(BenchCommand::Watchers(options)) => watchers::run(options),
         Some(BenchCommand::Leases(options)) => leases::run(options),
-        Some(BenchCommand::Transfers(options)) => transfers::run(options),
         None => measure(options),
     }
 }

@@ -23,7 +23,7 @@ impl Supervisor {
     }
 
     /// Registers an external participant, or changes its description.
-    pub async fn register(&self, name: &str, registration: &Registration) -> Result<(), CallError> {
+    async fn register(&self, name: &str, registration: &Registration) -> Result<(), CallError> {
         self.put(&format!("/v1/participants/{name}"), &to_json(registration)).await
     }
 

@@ -134,6 +134,21 @@ fn a_registered_database_takes_part_and_its_password_is_never_shown() {
 }
 
 #[test]
+fn a_database_does_not_mistake_a_new_cluster_for_an_earlier_one() {
+    let Some(ledger) = Ledger::open() else { return };
+    for (name, balance) in [("earlier", 900), ("new", 800)] {
+        let (_cluster, endpoints) = clusters::named(name, 1);
+        bank(&endpoints[0], "bank1", &["x"]);
+        assert_eq!(ledger.register(&endpoints[0]).status, 201);
+
+        let ended = run(&endpoints[0], &payment(100));
+        assert_eq!(ended.json()["decision"], "commit", "{ended:?}");
+        until("the database has committed", || (ledger.balance() == balance).then_some(()));
+        assert_eq!(ledger.in_doubt(), 0);
+    }
+}
+
+#[test]
 fn the_next_leader_completes_prepared_transactions_at_a_database() {
     let ledger = Ledger::open();
     let (mut cluster, endpoints) = Cluster::start(3).with_endpoints();
