@@ -5,8 +5,6 @@
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use synod_protocols::commit::{
@@ -14,7 +12,6 @@ use synod_protocols::commit::{
 };
 use synod_protocols::contract::{Effects, Input, Process, Recovery};
 use synod_protocols::log::Ticket;
-use synod_protocols::wire::Wire;
 use synod_protocols::{NodeId, Time};
 use synod_server::participants::Postgres;
 use tokio::sync::{mpsc, oneshot};
@@ -23,28 +20,14 @@ use tokio::sync::{mpsc, oneshot};
 #[derive(Clone, Default)]
 pub struct Journal {
     records: Arc<Mutex<Vec<CoordinatorRecord>>>,
-    /// File in which records are written and synced, for realistic measurements.
-    file: Option<Arc<File>>,
 }
 
 impl Journal {
-    pub fn synced(file: File) -> Journal {
-        Journal { records: Arc::default(), file: Some(Arc::new(file)) }
-    }
-
     pub fn records(&self) -> Vec<CoordinatorRecord> {
         self.records.lock().expect("no panic").clone()
     }
 
-    async fn append(&self, records: Vec<CoordinatorRecord>) {
-        if let (Some(file), false) = (self.file.clone(), records.is_empty()) {
-            let bytes: Vec<u8> = records.iter().flat_map(|record| record.to_bytes().to_vec()).collect();
-            let written = tokio::task::spawn_blocking(move || {
-                (&*file).write_all(&bytes)?;
-                file.sync_data()
-            });
-            written.await.expect("no panic").expect("the disk takes it");
-        }
+    fn append(&self, records: Vec<CoordinatorRecord>) {
         self.records.lock().expect("no panic").extend(records);
     }
 }
@@ -170,7 +153,7 @@ impl Host {
     async fn run(mut self, mut orders: mpsc::UnboundedReceiver<Order>) {
         self.ask_about_what_is_in_doubt();
         loop {
-            if !self.carry_out().await {
+            if !self.carry_out() {
                 return;
             }
             let deadline = self.coordinator.deadline();
@@ -224,11 +207,11 @@ impl Host {
 
     /// Applies the effects: makes records durable before it sends messages. Returns false if the coordinator
     /// crashes.
-    async fn carry_out(&mut self) -> bool {
+    fn carry_out(&mut self) -> bool {
         let effects = std::mem::take(&mut self.effects);
         let decides = |record: &CoordinatorRecord| matches!(record, CoordinatorRecord::Committed { .. });
         let is_decided = effects.records.iter().any(decides);
-        self.journal.append(effects.records).await;
+        self.journal.append(effects.records);
         if self.death == Some(Death::AfterDecision) && is_decided {
             return false;
         }
