@@ -2,7 +2,7 @@
 
 mod recovery;
 
-use crate::common::api::{self, Session, print_json};
+use crate::common::api::{self, new_key, print_json};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::http::{endpoint, is_secure};
@@ -112,7 +112,8 @@ pub fn follow(
     pending: impl Fn(&Layout) -> Option<String>,
 ) -> Result<Layout, Failure> {
     let progress = Progress::spinner();
-    let mut session = Session::of(cluster)?;
+    let client = api::client(cluster)?;
+    let request = api::request(Method::GET, "/v1/groups", &());
     block_on(async {
         while let Some(message) = pending(&layout) {
             let problem = |group: &Group| Some(format!(" (group {}: {})", group.id, group.problem?));
@@ -120,7 +121,7 @@ pub fn follow(
             tokio::time::sleep(POLL).await;
             let lost =
                 |error| Failure::from(error).with("The cluster continues by itself: see `synod group list`.");
-            layout = session.get("/v1/groups").await.map_err(lost)?;
+            layout = client.call(&request).await.map_err(lost)?;
         }
         Ok(layout)
     })
@@ -163,9 +164,9 @@ fn add(GroupAdd { members, secret_file, clock_error_max, cluster }: &GroupAdd) -
     let url = |address: String| if is_secure(&address) { address } else { format!("http://{address}") };
     let members: Vec<String> = members.iter().map(|member| url(endpoint(member))).collect();
     let error = clock_error_max.map(|error| u64::try_from(error.as_micros()).unwrap_or(u64::MAX));
-    let request = AddGroup { members, clock_error_max_us: error, secret: secret.map(str::to_owned) };
-    let answer: GroupAdded =
-        block_on(Session::of(cluster)?.send_once(Method::POST, "/v1/groups", &request, &api::new_key()))?;
+    let form = AddGroup { members, clock_error_max_us: error, secret: secret.map(str::to_owned) };
+    let request = api::request(Method::POST, "/v1/groups", &form);
+    let answer: GroupAdded = block_on(api::call_once(&api::client(cluster)?, request, &new_key()))?;
     report(cluster, &answer, &format!("Added group {}. `synod group list` shows its ranges.", answer.group))
 }
 

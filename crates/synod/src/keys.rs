@@ -1,6 +1,6 @@
 //! Code that `synod put`, `get` and `delete` share: the options for keyspaces, and requests in a session.
 
-use crate::common::api::{CallError, Session, new_key, segment};
+use crate::common::api::{self, Client, Error, new_key, segment};
 use crate::common::arguments::Cluster;
 use crate::common::failure::Failure;
 use crate::session_file::{self, Place};
@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use http::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use synod_api::header;
 use synod_api::keyspaces::{KeyPage, KeyRead, Written};
 use synod_locks::Sequencer;
 
@@ -51,11 +52,22 @@ impl Fencing {
         path: &str,
         body: &impl Serialize,
         key: Option<&str>,
-    ) -> Result<T, CallError> {
-        let mut session = Session::of(cluster)?;
+    ) -> Result<T, Error> {
+        let client = self.apply(api::client(cluster)?);
         let key = key.map_or_else(new_key, str::to_owned);
-        session.set_sequencer(self.sequencer());
-        crate::common::runtime::block_on(session.send_once(Method::POST, path, body, &key))
+        crate::common::runtime::block_on(api::call_once(
+            &client,
+            api::request(Method::POST, path, body),
+            &key,
+        ))
+    }
+
+    /// Makes the writes of a client depend on the sequencer, if there is one.
+    fn apply(&self, client: Client) -> Client {
+        match self.sequencer() {
+            Some(sequencer) => client.with_sequencer(&sequencer),
+            None => client,
+        }
     }
 }
 
@@ -92,7 +104,8 @@ pub fn api_name(value: &impl ValueEnum) -> String {
 
 /// Requests of one command, with its session if it has one.
 pub struct KeyspaceClient {
-    session: Session,
+    client: Client,
+    token: Option<String>,
     place: Option<Place>,
     consistency: Option<String>,
 }
@@ -101,14 +114,12 @@ impl KeyspaceClient {
     pub fn of(place: &InKeyspace, cluster: &Cluster) -> Result<KeyspaceClient, Failure> {
         let opened = place.session.as_deref().map(session_file::open).transpose()?;
         let (kept, token) = opened.map_or((None, None), |(kept, token)| (Some(kept), token));
-        let mut session = Session::of(cluster)?;
-        session.show(token);
-        Ok(KeyspaceClient { session, place: kept, consistency: place.consistency.as_ref().map(api_name) })
+        let consistency = place.consistency.as_ref().map(api_name);
+        Ok(KeyspaceClient { client: api::client(cluster)?, token, place: kept, consistency })
     }
 
-    pub fn fenced(mut self, fencing: &Fencing) -> KeyspaceClient {
-        self.session.set_sequencer(fencing.sequencer());
-        self
+    pub fn fenced(self, fencing: &Fencing) -> KeyspaceClient {
+        KeyspaceClient { client: fencing.apply(self.client), ..self }
     }
 
     pub async fn ask<T: InSession>(
@@ -122,19 +133,21 @@ impl KeyspaceClient {
         let pairs: Vec<String> =
             query.iter().chain(&level).map(|(name, value)| format!("{name}={}", segment(value))).collect();
         let target = if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) };
+        let request =
+            api::request(method.clone(), &target, body).header(header::SESSION, self.token.as_deref());
         let answer: T = match method {
-            Method::GET => self.session.get(&target).await,
-            _ => match self.session.send_once(method.clone(), &target, body, &new_key()).await {
+            Method::GET => self.client.call(&request).await,
+            _ => match api::call_once(&self.client, request.clone(), &new_key()).await {
                 // The keyspace is causal or eventual.
-                Err(CallError::Refused { code, .. }) if code == "idempotency-not-here" => {
-                    self.session.send(method, &target, body).await
+                Err(error) if error.code() == Some("idempotency-not-here") => {
+                    self.client.call(&request).await
                 }
                 answer => answer,
             },
         }?;
         if let (Some(place), Some(token)) = (&self.place, answer.session()) {
             session_file::keep(place, token)?;
-            self.session.show(Some(token.to_owned()));
+            self.token = Some(token.to_owned());
         }
         Ok(answer)
     }

@@ -1,6 +1,6 @@
 //! `synod lock`: runs a command while holding a lock, checks a sequencer, or lists the locks.
 
-use crate::common::api::{self, CallError, Session, new_key, segment};
+use crate::common::api::{self, Client, Error, new_key, segment};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::runtime::{asked_to_stop, block_on};
@@ -106,16 +106,16 @@ pub fn maybe_insert_run(arguments: &mut Vec<OsString>) {
 async fn hold(options: &Lock) -> Done {
     let name = options.name.as_str();
     let request = request(options, name)?;
-    let mut client = Client { options, name, session: Session::of(&options.cluster)?, path: None };
+    let mut claimant = Claimant { options, name, client: api::client(&options.cluster)?, path: None };
     let wait = options.wait_max.filter(|wait| !wait.is_zero()).unwrap_or(Duration::MAX);
     let acquired = tokio::select! {
-        acquired = timeout(wait, client.acquire(&request)) => acquired.unwrap_or_else(|_| {
+        acquired = timeout(wait, claimant.acquire(&request)) => acquired.unwrap_or_else(|_| {
             Err(Failure::No(format!("The lock was not available within {wait:?}. See `synod lock list`.")))
         }),
         () = asked_to_stop() => Err(stopped()),
     };
     let ended = match acquired {
-        Ok((sequencer, estimate)) => client.run(&sequencer, estimate).await,
+        Ok((sequencer, estimate)) => claimant.run(&sequencer, estimate).await,
         Err(failure) => Err(failure),
     };
     // A command that a signal has ended may have left requests in flight.
@@ -123,7 +123,7 @@ async fn hold(options: &Lock) -> Done {
         Ok(status) => status.code().is_none(),
         Err(failure) => matches!(failure, Failure::Unreachable(_)),
     };
-    client.release(has_failed).await;
+    claimant.release(has_failed).await;
     exit(ended?)
 }
 
@@ -154,15 +154,15 @@ fn request(options: &Lock, name: &str) -> Result<ClaimRequest, Failure> {
 }
 
 /// A client with at most one claim.
-struct Client<'a> {
+struct Claimant<'a> {
     options: &'a Lock,
     name: &'a str,
-    session: Session,
+    client: Client,
     /// Path of the claim.
     path: Option<String>,
 }
 
-impl Client<'_> {
+impl Claimant<'_> {
     /// Waits for the lock. If the claim expires meanwhile, it makes a new one.
     async fn acquire(&mut self, request: &ClaimRequest) -> Result<(Sequencer, Estimate), Failure> {
         let Holding { ttl, grace } = self.options.holding;
@@ -191,9 +191,9 @@ impl Client<'_> {
                     }
                 },
                 Ok(None) => (self.path, key) = (None, new_key()),
-                Err(error @ CallError::Refused { status: 400..=499, .. }) => return Err(error.into()),
+                Err(error @ Error::Refused { status: 400..=499, .. }) => return Err(error.into()),
                 // A silent member has used up the timeout. Another one may answer.
-                Err(CallError::Unknown(_)) if failures < self.options.cluster.endpoints().len() => {
+                Err(Error::OutcomeUnknown(_)) if failures < self.options.cluster.endpoints().len() => {
                     failures += 1;
                 }
                 Err(_) if has_waited || self.path.is_some() => sleep(PAUSE).await,
@@ -202,7 +202,7 @@ impl Client<'_> {
         }
     }
 
-    async fn run(&mut self, sequencer: &Sequencer, estimate: Estimate) -> Result<ExitStatus, Failure> {
+    async fn run(&self, sequencer: &Sequencer, estimate: Estimate) -> Result<ExitStatus, Failure> {
         let estimate = Cell::new(estimate);
         let command = &self.options.command;
         let token = sequencer.generation.0.to_string();
@@ -215,10 +215,10 @@ impl Client<'_> {
         }
     }
 
-    async fn claim(&mut self, request: &ClaimRequest, key: &str) -> Result<Option<ClaimStatus>, CallError> {
+    async fn claim(&mut self, request: &ClaimRequest, key: &str) -> Result<Option<ClaimStatus>, Error> {
         let claims = format!("/v1/locks/{}/claims", segment(self.name));
-        self.session.set_timeout(self.options.cluster.timeout);
-        let answer = self.session.send_once::<ClaimStatus>(Method::POST, &claims, request, key).await;
+        let request = api::request(Method::POST, &claims, request);
+        let answer = api::call_once::<ClaimStatus>(&self.client, request, key).await;
         if let Ok(status) = &answer {
             self.path = Some(format!("{claims}/{}", status.claim.id));
         }
@@ -226,28 +226,29 @@ impl Client<'_> {
     }
 
     /// Renews the claim. The timeout leaves time to ask other members before jeopardy.
-    async fn renew(&mut self, wait: Duration) -> Result<Option<ClaimStatus>, CallError> {
+    async fn renew(&self, wait: Duration) -> Result<Option<ClaimStatus>, Error> {
         let Some(path) = &self.path else { return Ok(None) };
         let path = format!("{path}/renew?wait-ms={}", wait.as_millis());
-        self.session.set_timeout(wait + self.options.cluster.timeout.min(self.options.holding.ttl / 4));
-        let answer = self.session.send(Method::POST, &path, &()).await;
-        Self::unless_ended(answer)
+        let client =
+            self.client.with_timeout(wait + self.options.cluster.timeout.min(self.options.holding.ttl / 4));
+        Self::unless_ended(client.call(&api::request(Method::POST, &path, &())).await)
     }
 
     /// Ends the claim. If no member answers, it expires.
     async fn release(&mut self, has_failed: bool) {
         let Some(path) = self.path.take().map(|path| format!("{path}?failed={has_failed}")) else { return };
-        self.session.set_timeout(self.options.cluster.timeout.min(self.options.holding.ttl));
-        let answer = self.session.send_once::<Released>(Method::DELETE, &path, &(), &new_key()).await;
+        let client = self.client.with_timeout(self.options.cluster.timeout.min(self.options.holding.ttl));
+        let request = api::request(Method::DELETE, &path, &()).idempotency_key(&new_key());
+        let answer = client.call::<Released>(&request).await;
         if Self::unless_ended(answer).is_err() {
             eprintln!("The lock `{}` could not be released. It expires by itself.", self.name);
         }
     }
 
     /// Returns `None` for a claim that has ended.
-    fn unless_ended<T>(answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
+    fn unless_ended<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
         match answer {
-            Err(CallError::Refused { code, .. }) if code == "claim-unknown" => Ok(None),
+            Err(Error::Refused { code, .. }) if code == "claim-unknown" => Ok(None),
             answer => answer.map(Some),
         }
     }
@@ -261,7 +262,7 @@ fn check(cluster: &Cluster, sequencer: &Sequencer) -> Done {
     let path = format!("/v1/sequencers/{}", segment(&sequencer.to_string()));
     let is_valid = match api::call(cluster, Method::GET, &path) {
         Ok(ValidSequencer { .. }) => true,
-        Err(CallError::Refused { code, .. }) if code == "sequencer-stale" => false,
+        Err(Error::Refused { code, .. }) if code == "sequencer-stale" => false,
         Err(error) => return Err(error.into()),
     };
     let lock = &sequencer.lock;

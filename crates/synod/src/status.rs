@@ -1,6 +1,6 @@
 //! `synod status`: shows the state of every member, and the diagnosis of the cluster.
 
-use crate::common::api::{Session, client_of};
+use crate::common::api::{self, client_of};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::grpc::{self, CallError};
@@ -165,7 +165,9 @@ impl Found {
             let leads = status.leader == status.header.unwrap_or_default().member_id;
             (status.leader != 0, status.raft_term, leads)
         })?;
-        let diagnosis = block_on(async { Session::of(cluster)?.at(endpoint).get("/diagnosis").await });
+        let client = api::client_at(std::slice::from_ref(endpoint), &cluster.login, cluster.timeout);
+        let request = api::request(Method::GET, "/diagnosis", &());
+        let diagnosis = client.and_then(|client| block_on(client.call(&request)));
         Some(diagnosis.map(|diagnosis| (at, diagnosis)).map_err(Failure::from))
     }
 

@@ -1,6 +1,6 @@
 //! `synod verify`: checks a stopped data directory, or lets the members of a cluster check themselves.
 
-use crate::common::api::{CallError, Session};
+use crate::common::api::{self, Client, EndpointFailure, Error};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::http::endpoint;
@@ -55,7 +55,7 @@ pub struct Verify {
 
 /// The checks of one member.
 struct Check {
-    session: Session,
+    client: Client,
     targets: Checks,
     first: Status,
     last: Status,
@@ -109,7 +109,7 @@ async fn verify_cluster(cluster: &Cluster) -> Result<Vec<(String, Verdict)>, Fai
     let (mut checks, failures) = find_members(cluster).await?;
     // Only now, because a comparison can begin repairs at all members, and each must be counted.
     for check in &mut checks {
-        check.targets = call(&mut check.session, Method::POST, "/verify").await?;
+        check.targets = call(&check.client, Method::POST, "/verify").await?;
     }
     let progress = Progress::new(0, "MiB");
     let mut worked_at = Instant::now();
@@ -145,8 +145,7 @@ async fn verify_cluster(cluster: &Cluster) -> Result<Vec<(String, Verdict)>, Fai
 
 /// Reads the status at the given endpoints, and then at those of further members. Also returns the endpoints
 /// that have failed, with their errors.
-async fn find_members(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, String)>), Failure> {
-    let login = Session::of(cluster)?;
+async fn find_members(cluster: &Cluster) -> Result<(Vec<Check>, Vec<EndpointFailure>), Failure> {
     let mut queue = VecDeque::from(cluster.endpoints().to_vec());
     let mut checks = Vec::<Check>::new();
     let mut failures = Vec::new();
@@ -156,29 +155,30 @@ async fn find_members(cluster: &Cluster) -> Result<(Vec<Check>, Vec<(String, Str
         {
             continue;
         }
-        match Check::new(login.at(&address)).await {
+        let client = api::client_at(std::slice::from_ref(&address), &cluster.login, cluster.timeout)?;
+        match Check::new(client).await {
             Ok(check) if checks.iter().any(|known| known.first.name == check.first.name) => {}
             Ok(check) => {
                 queue.extend(check.first.endpoints.iter().cloned());
                 checks.push(check);
             }
-            Err(CallError::Unreachable(errors)) => failures.extend(errors),
+            Err(Error::Unavailable(errors)) => failures.extend(errors),
             Err(error) => return Err(error.into()),
         }
         tried.push(address);
     }
-    if checks.is_empty() { Err(CallError::Unreachable(failures).into()) } else { Ok((checks, failures)) }
+    if checks.is_empty() { Err(Error::Unavailable(failures).into()) } else { Ok((checks, failures)) }
 }
 
 impl Check {
-    async fn new(mut session: Session) -> Result<Check, CallError> {
-        let first: Status = call(&mut session, Method::GET, "/status").await?;
+    async fn new(client: Client) -> Result<Check, Error> {
+        let first: Status = call(&client, Method::GET, "/status").await?;
         let targets = first.integrity.checks;
-        Ok(Check { session, targets, last: first.clone(), first, scrubbed_at: Instant::now(), verdict: None })
+        Ok(Check { client, targets, last: first.clone(), first, scrubbed_at: Instant::now(), verdict: None })
     }
 
     async fn poll(&mut self) {
-        self.verdict = match call(&mut self.session, Method::GET, "/status").await {
+        self.verdict = match call(&self.client, Method::GET, "/status").await {
             Ok(status) => {
                 self.last = status;
                 if self.is_scrubbing() {
@@ -186,10 +186,10 @@ impl Check {
                 }
                 self.judge()
             }
-            Err(CallError::Unreachable(errors)) => {
+            Err(Error::Unavailable(errors)) => {
                 Some(Verdict::Unknown(format!("no answer ({}). See its log", describe(&errors))))
             }
-            Err(error) => Some(Verdict::Unknown(error.to_string())),
+            Err(error) => Some(Verdict::Unknown(api::describe(&error))),
         };
     }
 
@@ -236,13 +236,10 @@ impl Check {
     }
 }
 
-async fn call<T: DeserializeOwned>(
-    session: &mut Session,
-    method: Method,
-    path: &str,
-) -> Result<T, CallError> {
-    serde_json::from_value(session.call(method, path, None).await?).map_err(|error| {
-        CallError::Unreachable(vec![(session.target().to_owned(), format!("not a member of Synod: {error}"))])
+async fn call<T: DeserializeOwned>(client: &Client, method: Method, path: &str) -> Result<T, Error> {
+    serde_json::from_value(client.call(&api::request(method, path, &())).await?).map_err(|error| {
+        let why = format!("not a member of Synod: {error}");
+        Error::Unavailable(vec![EndpointFailure { endpoint: client.endpoint(), why }])
     })
 }
 
@@ -276,8 +273,9 @@ fn report(verdicts: &[(String, Verdict)], is_json: bool) -> Done {
     }
 }
 
-fn describe(failures: &[(String, String)]) -> String {
-    let lines: Vec<String> = failures.iter().map(|(address, why)| format!("{address}: {why}")).collect();
+fn describe(failures: &[EndpointFailure]) -> String {
+    let lines: Vec<String> =
+        failures.iter().map(|EndpointFailure { endpoint, why }| format!("{endpoint}: {why}")).collect();
     if lines.is_empty() { "its address is unknown".to_owned() } else { lines.join("; ") }
 }
 

@@ -121,8 +121,11 @@ impl Client {
         deadline: Instant,
     ) -> Result<T> {
         let body = self.send(request, deadline).await?;
-        serde_json::from_slice(if body.is_empty() { b"null" } else { &body })
-            .map_err(|why| Error::OutcomeUnknown(format!("the response is not one of Synod: {why}")))
+        serde_json::from_slice(if body.is_empty() { b"null" } else { &body }).map_err(|why| {
+            Error::OutcomeUnknown(format!(
+                "the response is invalid ({why}): use the cluster's release of Synod"
+            ))
+        })
     }
 
     async fn send(&self, request: &Request, deadline: Instant) -> Result<Bytes> {

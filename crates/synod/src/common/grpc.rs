@@ -48,8 +48,10 @@ impl std::fmt::Display for CallError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             CallError::Refused { code, message } => write!(f, "{message} (gRPC code {code})"),
-            CallError::Unknown(why) => super::write_unknown(f, why),
-            CallError::Unreachable(tried) => super::write_unreachable(f, tried),
+            CallError::Unknown(why) => f.write_str(&super::unknown_message(why)),
+            CallError::Unreachable(tried) => {
+                f.write_str(&super::unreachable_message(tried.iter().map(|(endpoint, why)| (endpoint, why))))
+            }
         }
     }
 }

@@ -17,23 +17,17 @@ pub mod state_folder;
 pub mod tls;
 pub mod zookeeper;
 
-use std::fmt::{Formatter, Result};
-
-/// Writes the error of a request that may or may not have been carried out.
-fn write_unknown(f: &mut Formatter<'_>, why: &str) -> Result {
-    write!(
-        f,
-        "The outcome is unknown ({why}). Check whether the request was carried out before you retry it."
-    )
+/// Returns the error message of a request that may or may not have been carried out.
+fn unknown_message(why: &str) -> String {
+    format!("The outcome is unknown ({why}). Check whether the request was carried out before you retry it.")
 }
 
-/// Writes the error of a request that no member has carried out.
-fn write_unreachable(f: &mut Formatter<'_>, tried: &[(String, String)]) -> Result {
-    write!(f, "No member could serve the request, and nothing was changed:")?;
-    tried.iter().try_for_each(|(endpoint, why)| write!(f, "\n  {endpoint}: {why}"))?;
-    write!(
-        f,
-        "\nIf the cluster is running, `synod status` shows its problems. Otherwise `synod` starts a demo. \
+/// Returns the error message of a request that no member has carried out, from each endpoint and its error.
+fn unreachable_message<'a>(tried: impl Iterator<Item = (&'a String, &'a String)>) -> String {
+    let tried: String = tried.map(|(endpoint, why)| format!("\n  {endpoint}: {why}")).collect();
+    format!(
+        "No member could serve the request, and nothing was changed:{tried}\n\
+         If the cluster is running, `synod status` shows its problems. Otherwise `synod` starts a demo. \
          Set --endpoints or SYNOD_ENDPOINTS for another cluster."
     )
 }

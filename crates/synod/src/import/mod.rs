@@ -5,7 +5,7 @@
 
 mod source;
 
-use crate::common::api::{Session, insist};
+use crate::common::api::{self, Client, insist};
 use crate::common::arguments::{Cluster, PasswordSource};
 use crate::common::failure::{Done, Failure};
 use crate::common::progress::Progress;
@@ -97,7 +97,7 @@ pub fn run(ImportCommand::ZooKeeper(options): &ImportCommand) -> Done {
     };
     let import = Import {
         source: Source { address, root, login, timeout: options.cluster.timeout },
-        target: Session::of(&options.cluster)?,
+        target: api::client(&options.cluster)?,
         retry: options.cluster.timeout * RETRY_TIMEOUTS,
         id: RandomState::new().hash_one(()) | 1,
         progress: Progress::spinner(),
@@ -134,7 +134,7 @@ pub fn run(ImportCommand::ZooKeeper(options): &ImportCommand) -> Done {
 
 struct Import<'a> {
     source: Source<'a>,
-    target: Session,
+    target: Client,
     retry: Duration,
     id: u64,
     progress: Progress,
@@ -196,7 +196,7 @@ impl Import<'_> {
         }
     }
 
-    async fn read_copy(&mut self) -> Result<Checksum, Failure> {
+    async fn read_copy(&self) -> Result<Checksum, Failure> {
         let mut checksum = Checksum::default();
         let mut request = ExportRequest { after: None };
         loop {
@@ -213,7 +213,7 @@ impl Import<'_> {
         }
     }
 
-    async fn step(&mut self, step: ImportStep) -> Done {
+    async fn step(&self, step: ImportStep) -> Done {
         let request = ImportRequest { id: self.id, step: STANDARD.encode(step.to_bytes()) };
         while self.post::<Imported>("/v1/zookeeper/import", &request).await?.more {
             self.progress.set_message("removing the nodes of an unfinished import".to_owned());
@@ -221,9 +221,10 @@ impl Import<'_> {
         Ok(())
     }
 
-    async fn post<T: DeserializeOwned>(&mut self, path: &str, body: &impl Serialize) -> Result<T, Failure> {
+    async fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, Failure> {
         let until = Instant::now() + self.retry;
-        Ok(insist(until, async || self.target.send(Method::POST, path, body).await).await?)
+        let request = api::request(Method::POST, path, body);
+        Ok(insist(until, async || self.target.call(&request).await).await?)
     }
 }
 

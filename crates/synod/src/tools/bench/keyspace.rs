@@ -1,6 +1,6 @@
 //! The temporary keyspace of `synod bench --consistency`.
 
-use crate::common::api::{Session, insist};
+use crate::common::api::{self, insist};
 use crate::common::arguments::Login;
 use crate::common::failure::{Done, Failure};
 use crate::common::runtime::block_on;
@@ -21,17 +21,17 @@ pub fn name(options: &Options) -> &str {
 pub fn create(options: &Options, login: &Login, level: &str) -> Result<Vec<String>, Failure> {
     let path = format!("/v1/keyspaces/{}", name(options));
     block_on(async {
-        let mut session = Session::for_user(login, &options.endpoints, TIMEOUT)?;
-        session.send::<Keyspace>(Method::PUT, &path, &CreateKeyspace { model: level.to_owned() }).await?;
+        let client = api::client_at(&options.endpoints, login, TIMEOUT)?;
+        let form = CreateKeyspace { model: level.to_owned() };
+        client.call::<Keyspace>(&api::request(Method::PUT, &path, &form)).await?;
 
-        let probe = format!("{path}/keys/probe");
+        let probe = api::request(Method::PUT, &format!("{path}/keys/probe"), &Write::put(""));
         let mut writers = Vec::new();
         for endpoint in &options.endpoints {
-            let mut session = session.at(endpoint);
+            let client = api::client_at(std::slice::from_ref(endpoint), login, TIMEOUT)?;
             // The member may not have started its replica of the keyspace yet.
-            let write = async || session.send::<Written>(Method::PUT, &probe, &Write::put("")).await;
-            insist(Instant::now() + TIMEOUT, write).await?;
-            writers.push(session.target().to_owned());
+            insist(Instant::now() + TIMEOUT, async || client.call::<Written>(&probe).await).await?;
+            writers.push(client.endpoint());
         }
         Ok(writers)
     })
@@ -39,6 +39,7 @@ pub fn create(options: &Options, login: &Login, level: &str) -> Result<Vec<Strin
 
 pub fn delete(options: &Options, login: &Login) -> Done {
     let path = format!("/v1/keyspaces/{}?force=true", name(options));
-    block_on(Session::for_user(login, &options.endpoints, TIMEOUT)?.call(Method::DELETE, &path, None))?;
+    let client = api::client_at(&options.endpoints, login, TIMEOUT)?;
+    block_on(client.call::<Keyspace>(&api::request(Method::DELETE, &path, &())))?;
     Ok(())
 }

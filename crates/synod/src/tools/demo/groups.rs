@@ -1,10 +1,11 @@
 //! The further groups of `synod demo --groups`. The laboratory page shows only the first group.
 
 use super::Demo;
-use crate::common::api::{Session, new_key};
+use crate::common::api::{self, local_client, new_key};
 use crate::tools::supervisor::{Supervisor, group_secret};
 use futures_util::future::try_join_all;
 use http::Method;
+use serde::de::IgnoredAny;
 use std::path::Path;
 use std::time::Duration;
 use synod_api::groups::{AddGroup, GroupAdded};
@@ -37,7 +38,7 @@ pub(super) async fn start(
         Supervisor::start_group(name, &directory.join(name), &options.protocol, options.nodes, file).await
     }))
     .await?;
-    let mut session = Session::new(&first.endpoints(), 0, TIMEOUT);
+    let client = local_client(&first.endpoints(), TIMEOUT);
     for group in &groups {
         let members: Vec<String> = group.endpoints().iter().map(|it| format!("http://{it}")).collect();
         let form = AddGroup {
@@ -45,15 +46,15 @@ pub(super) async fn start(
             clock_error_max_us: Some(CLOCK_ERROR_US),
             secret: Some(secret.clone()),
         };
-        if let Err(error) =
-            session.send_once::<GroupAdded>(Method::POST, "/v1/groups", &form, &new_key()).await
-        {
-            eprintln!("`synod group add {}` has failed: {error}", members.join(","));
+        let request = api::request(Method::POST, "/v1/groups", &form);
+        if let Err(error) = api::call_once::<GroupAdded>(&client, request, &new_key()).await {
+            eprintln!("`synod group add {}` has failed: {}", members.join(","), api::describe(&error));
             continue;
         }
         // A member refuses clients until it has heard of that. Ignore errors, such as a missing login.
+        let history = api::request(Method::GET, "/history", &());
         for member in members.chunks(1) {
-            let _ = Session::new(member, 0, TIMEOUT).read("/history").await;
+            let _ = local_client(member, TIMEOUT).call::<IgnoredAny>(&history).await;
         }
     }
     Ok(groups)

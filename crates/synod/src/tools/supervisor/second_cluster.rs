@@ -1,14 +1,14 @@
 //! Keyspaces of other clusters as participants, for two-phase commit between two clusters.
 
 use super::{Ports, Supervisor};
-use crate::common::api::{CallError, Session, new_key};
+use crate::common::api::{self, Error, local_client, new_key};
 use http::Method;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
-use synod_api::keyspaces::{Consistency, CreateKeyspace};
+use synod_api::keyspaces::Consistency;
 use synod_api::participants::Registration;
-use synod_api::to_json;
 
 /// Name of the cluster that the page can add, of its directory and of its keyspace.
 const BANK: &str = "bank3";
@@ -17,18 +17,21 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Supervisor {
     /// Creates a linearizable keyspace, unless it exists.
-    pub async fn create_keyspace(&self, name: &str) -> Result<(), CallError> {
-        self.put(&format!("/v1/keyspaces/{name}"), &to_json(&CreateKeyspace::from(Consistency::Linearizable)))
-            .await
+    pub async fn create_keyspace(&self, name: &str) -> Result<(), Error> {
+        let client = local_client(&self.endpoints(), TIMEOUT);
+        client.create_keyspace(name, Consistency::Linearizable).await.map(drop)
     }
 
     /// Registers an external participant, or changes its description.
-    async fn register(&self, name: &str, registration: &Registration) -> Result<(), CallError> {
-        self.put(&format!("/v1/participants/{name}"), &to_json(registration)).await
+    async fn register(&self, name: &str, registration: &Registration) -> Result<(), Error> {
+        let client = local_client(&self.endpoints(), TIMEOUT);
+        let request = api::request(Method::PUT, &format!("/v1/participants/{name}"), registration);
+        // With a key, the client retries after an unknown outcome too.
+        api::call_once::<IgnoredAny>(&client, request, &new_key()).await.map(drop)
     }
 
     /// Creates a keyspace in another cluster, and registers it here under the same name.
-    pub async fn add_keyspace_of(&self, other: &Supervisor, name: &str) -> Result<(), CallError> {
+    pub async fn add_keyspace_of(&self, other: &Supervisor, name: &str) -> Result<(), Error> {
         other.create_keyspace(name).await?;
         let endpoints: Vec<_> =
             other.endpoints().iter().map(|endpoint| format!("http://{endpoint}")).collect();
@@ -68,16 +71,10 @@ impl Supervisor {
         let protocol = &self.shared.protocol;
         let start = || Supervisor::start_unwatched(BANK, &directory, protocol, 1, Ports::Any);
         let bank = self.shared.bank.get_or_try_init(start).await?;
-        self.add_keyspace_of(bank, BANK).await.map_err(|error| error.to_string())
+        self.add_keyspace_of(bank, BANK).await.map_err(|error| api::describe(&error))
     }
 
     fn bank_directory(&self) -> PathBuf {
         self.shared.directory.join(BANK)
-    }
-
-    async fn put(&self, path: &str, body: &Value) -> Result<(), CallError> {
-        let mut session = Session::new(&self.endpoints(), 0, TIMEOUT);
-        // With a key, the session repeats the request after an unknown outcome too.
-        session.call_once(Method::PUT, path, Some(body), &new_key()).await.map(drop)
     }
 }

@@ -1,6 +1,6 @@
 //! Two banks, each a keyspace: requests to them, and the meaning of the answers.
 
-use crate::common::api::{CallError, Session, insist};
+use crate::common::api::{Client, Error, Request, insist};
 use http::Method;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -78,14 +78,13 @@ impl Banks {
 
     /// Sets the initial balances. Fails if a request is refused, or not answered
     /// within `timeout`.
-    pub async fn open(&self, session: &mut Session, timeout: Duration) -> Result<(), CallError> {
+    pub async fn open(&self, client: &Client, timeout: Duration) -> Result<(), Error> {
         let until = Instant::now() + timeout;
         for bank in BANKS {
             let work = self.names().map(|key| Operation::Put { key, value: BALANCE.to_string().into() });
-            let request = transaction([(bank, work.collect())]);
-            let put =
-                async || session.send(Method::POST, "/v1/transactions", &request).await.and_then(committed);
-            insist(until, put).await?;
+            let request =
+                Request::new(Method::POST, "/v1/transactions").json(&transaction([(bank, work.collect())]));
+            insist(until, async || client.call(&request).await.and_then(committed)).await?;
         }
         Ok(())
     }
@@ -170,7 +169,7 @@ impl Transfer {
 
 impl Ended {
     /// Interprets the result of a transaction request.
-    pub fn of(answer: Result<TransactionOutcome, CallError>) -> Ended {
+    pub fn of(answer: Result<TransactionOutcome, Error>) -> Ended {
         match answer {
             Ok(answer) if answer.decision == Decision::Commit => Ended::Done(answer.answers),
             Ok(answer) => {
@@ -186,14 +185,15 @@ impl Ended {
     }
 
     /// Returns the outcome of a call that failed.
-    pub fn failed(error: CallError) -> Ended {
+    pub fn failed(error: Error) -> Ended {
         match error {
-            CallError::Refused { code, message, .. } if code == "locked" => Ended::InTheWay(message),
-            CallError::Refused { status: 400..=499, message, .. } => Ended::Refused(message),
-            CallError::Refused { message, .. } | CallError::Unknown(message) => Ended::Unknown(message),
-            CallError::Unreachable(tried) => {
-                Ended::Unserved(tried.into_iter().next_back().map(|(_, why)| why).unwrap_or_default())
+            Error::Refused { code, message, .. } if code == "locked" => Ended::InTheWay(message),
+            Error::Refused { status: 400..=499, message, .. } => Ended::Refused(message),
+            Error::OutcomeUnknown(why) => Ended::Unknown(why),
+            Error::Unavailable(mut tried) => {
+                Ended::Unserved(tried.pop().map(|last| last.why).unwrap_or_default())
             }
+            other => Ended::Unknown(other.to_string()),
         }
     }
 
@@ -208,10 +208,10 @@ impl Ended {
 }
 
 /// Turns an abort into an error that may be retried.
-fn committed(outcome: TransactionOutcome) -> Result<(), CallError> {
+fn committed(outcome: TransactionOutcome) -> Result<(), Error> {
     match outcome.decision {
         Decision::Commit => Ok(()),
-        Decision::Abort => Err(CallError::Unknown(outcome.why.unwrap_or_default())),
+        Decision::Abort => Err(Error::OutcomeUnknown(outcome.why.unwrap_or_default())),
     }
 }
 
@@ -232,10 +232,11 @@ fn account(number: u16) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::api::EndpointFailure;
     use serde_json::from_value;
     use serde_json::json;
 
-    fn decided(mut outcome: Value) -> Result<TransactionOutcome, CallError> {
+    fn decided(mut outcome: Value) -> Result<TransactionOutcome, Error> {
         outcome["transaction"] = "n1.0.1".into();
         outcome["route"] = "one-entry".into();
         Ok(from_value(outcome).expect("an outcome"))
@@ -281,14 +282,15 @@ mod tests {
 
     #[test]
     fn only_transfers_without_effect_count_as_failed() {
-        let refused = |status| CallError::Refused { status, code: String::new(), message: "no".into() };
+        let gone = EndpointFailure { endpoint: "h".into(), why: "gone".into() };
+        let refused = |status| Error::Refused { status, code: String::new(), message: "no".into() };
         for (answer, outcome) in [
             (decided(json!({"decision": "commit"})), Outcome::Ok(Reply::value(true))),
             (decided(json!({"decision": "abort", "why": "a1 is locked"})), Outcome::fail("a1 is locked")),
             (Err(refused(409)), Outcome::fail("no")),
             (Err(refused(500)), Outcome::unknown("no")),
-            (Err(CallError::Unknown("silence".into())), Outcome::unknown("silence")),
-            (Err(CallError::Unreachable(vec![("h".into(), "gone".into())])), Outcome::fail("gone")),
+            (Err(Error::OutcomeUnknown("silence".into())), Outcome::unknown("silence")),
+            (Err(Error::Unavailable(vec![gone])), Outcome::fail("gone")),
         ] {
             assert_eq!(Ended::of(answer).outcome(None), outcome);
         }

@@ -11,7 +11,7 @@ mod banks;
 mod summary;
 mod tasks;
 
-use crate::common::api::{CallError, Session};
+use crate::common::api::{self, Client, Error, Request};
 use crate::common::arguments::protocol;
 use crate::common::failure::{Done, Failure};
 use crate::common::progress::Progress;
@@ -20,6 +20,7 @@ use crate::tools::log::Log;
 use crate::tools::supervisor::{Ports, Supervisor};
 use banks::{BANKS, Banks};
 use clap::{Args, ValueEnum};
+use http::Method;
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -185,8 +186,8 @@ async fn context(options: &DemoBank, seed: u64, clusters: &[Supervisor]) -> Resu
         [first, second] => first.add_keyspace_of(second, BANKS[1]).await?,
         _ => clusters[0].create_keyspace(BANKS[1]).await?,
     }
-    let mut session = context.session(0);
-    context.banks.open(&mut session, BEGIN_TIMEOUT).await?;
+    let client = context.client(0);
+    context.banks.open(&client, BEGIN_TIMEOUT).await?;
     let context = Context { started: Instant::now(), ..context };
     if !options.json {
         println!(
@@ -213,7 +214,7 @@ async fn context(options: &DemoBank, seed: u64, clusters: &[Supervisor]) -> Resu
         // Members that are running return an error, which does not matter.
         cluster.names().iter().for_each(|name| drop(cluster.act_on(name, LiveVerb::Start)));
     }
-    let end = end(options, &context, &mut session).await;
+    let end = end(options, &context, &client).await;
     Ok(Finished { context, end, span })
 }
 
@@ -253,29 +254,29 @@ async fn progress(options: &DemoBank, context: &Context) {
 
 /// Reads the total a last time, then waits until no transaction is open. The order matters: a successful read
 /// has reached every account, so earlier transactions there are finished or known to the leader.
-async fn end(options: &DemoBank, context: &Context, session: &mut Session) -> End {
+async fn end(options: &DemoBank, context: &Context, client: &Client) -> End {
     let until = Instant::now() + END_TIMEOUT;
     if options.saga {
         // Money may be missing while sagas are in progress.
-        nothing_open(context, session, until).await;
+        nothing_open(context, client, until).await;
     }
     let total = loop {
-        match tasks::count_once(context, session).await {
+        match tasks::count_once(context, client).await {
             Ok(sum) => break Ok(sum),
             Err(why) if Instant::now() >= until => break Err(why),
             Err(_) => tokio::time::sleep(AGAIN).await,
         }
     };
-    End { open: nothing_open(context, session, until).await, total }
+    End { open: nothing_open(context, client, until).await, total }
 }
 
 /// Waits until no transaction is open. Returns those that are open when the time is up.
-async fn nothing_open(context: &Context, session: &mut Session, until: Instant) -> Vec<Value> {
+async fn nothing_open(context: &Context, client: &Client, until: Instant) -> Vec<Value> {
     loop {
-        let open = match still_open(context, session).await {
+        let open = match still_open(context, client).await {
             Ok(open) if open.is_empty() => return open,
             Ok(open) => open,
-            Err(error) => vec![json!({"unreachable": error.to_string()})],
+            Err(error) => vec![json!({"unreachable": api::describe(&error)})],
         };
         if Instant::now() >= until {
             return open;
@@ -285,9 +286,9 @@ async fn nothing_open(context: &Context, session: &mut Session, until: Instant) 
 }
 
 /// Returns the transactions and sagas that are not finished.
-async fn still_open(context: &Context, session: &mut Session) -> Result<Vec<Value>, CallError> {
-    let transactions = open(&mut context.monitors()).await?;
-    let page: SagaPage = session.get("/v1/sagas?state=open").await?;
+async fn still_open(context: &Context, client: &Client) -> Result<Vec<Value>, Error> {
+    let transactions = open(&context.monitors()).await?;
+    let page: SagaPage = client.call(&Request::new(Method::GET, "/v1/sagas?state=open")).await?;
     Ok(transactions.iter().map(to_json).chain(page.sagas.iter().map(to_json)).collect())
 }
 

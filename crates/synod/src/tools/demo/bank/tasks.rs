@@ -4,7 +4,7 @@
 use super::Kill;
 use super::banks::{BANKS, Banks, Ended};
 use super::summary::Summary;
-use crate::common::api::{CallError, Session, new_key, segment};
+use crate::common::api::{self, Client, Error, Request, local_client, new_key, segment};
 use crate::tools::log::Log;
 use crate::tools::supervisor::Supervisor;
 use http::Method;
@@ -45,14 +45,17 @@ pub struct Context {
 }
 
 impl Context {
-    /// Creates a session. `number` selects its first member.
-    pub fn session(&self, number: usize) -> Session {
-        Session::new(&self.clusters[0].endpoints(), number, TIMEOUT)
+    /// Creates a client. `number` selects its first member, so that clients are spread over the members.
+    pub fn client(&self, number: usize) -> Client {
+        let mut endpoints = self.clusters[0].endpoints();
+        let first = number % endpoints.len();
+        endpoints.rotate_left(first);
+        local_client(&endpoints, TIMEOUT)
     }
 
-    /// Creates a session with each cluster.
-    pub fn monitors(&self) -> Vec<Session> {
-        self.clusters.iter().map(|cluster| Session::new(&cluster.endpoints(), 0, TIMEOUT)).collect()
+    /// Creates a client of each cluster.
+    pub fn monitors(&self) -> Vec<Client> {
+        self.clusters.iter().map(|cluster| local_client(&cluster.endpoints(), TIMEOUT)).collect()
     }
 
     fn is_over(&self) -> bool {
@@ -67,20 +70,20 @@ impl Context {
 
 /// Client task: transfers money, one transfer at a time, every `pause`.
 pub async fn pay(mut context: Context, number: usize, mut rng: Rng, pause: Duration, by_saga: bool) {
-    let mut session = context.session(number);
+    let client = context.client(number);
     let mut next = Instant::now() + pause.mul_f64(rng.below(1_000) as f64 / 1e3);
     context.until(next).await;
     while !context.is_over() {
         let transfer = context.banks.draw(&mut rng);
         let ticket =
-            context.log.borrow_mut().invoke(&format!("c{number}"), session.target(), transfer.call());
+            context.log.borrow_mut().invoke(&format!("c{number}"), &client.endpoint(), transfer.call());
         let begun = Instant::now();
         let ended = match by_saga {
             false => {
-                let request = transfer.transaction();
-                Ended::of(session.send_once(Method::POST, "/v1/transactions", &request, &new_key()).await)
+                let request = Request::new(Method::POST, "/v1/transactions").json(&transfer.transaction());
+                Ended::of(api::call_once(&client, request, &new_key()).await)
             }
-            true => carry_out(&mut session, &transfer.saga()).await,
+            true => carry_out(&client, &transfer.saga()).await,
         };
         context.log.borrow_mut().complete(ticket, ended.outcome(None));
         context.summary.borrow_mut().count(&ended, begun.elapsed());
@@ -91,22 +94,23 @@ pub async fn pay(mut context: Context, number: usize, mut rng: Rng, pause: Durat
 }
 
 /// Starts a saga and waits until it ends.
-async fn carry_out(session: &mut Session, request: &SagaRequest) -> Ended {
-    let begun: SagaAccepted = match session.send_once(Method::POST, "/v1/sagas", request, &new_key()).await {
+async fn carry_out(client: &Client, saga: &SagaRequest) -> Ended {
+    let request = Request::new(Method::POST, "/v1/sagas").json(saga);
+    let begun: SagaAccepted = match api::call_once(client, request, &new_key()).await {
         Ok(begun) => begun,
         Err(error) => return Ended::failed(error),
     };
-    let path = format!("/v1/sagas/{}?wait=1s", segment(&begun.saga));
+    let wait = Request::new(Method::GET, format!("/v1/sagas/{}?wait=1s", segment(&begun.saga)));
     // The saga continues in the cluster, so the wait is longer than the timeout of a request.
     let until = Instant::now() + 6 * TIMEOUT;
     loop {
-        let why = match session.get::<Saga>(&path).await {
+        let why = match client.call::<Saga>(&wait).await {
             Ok(saga) => match saga.state {
                 SagaState::Done => return Ended::Done(Default::default()),
                 SagaState::Compensated => return Ended::Refused(saga.why.unwrap_or_default()),
                 state => format!("it is {state}"),
             },
-            Err(error) => error.to_string(),
+            Err(error) => api::describe(&error),
         };
         if Instant::now() >= until {
             return Ended::Unknown(why);
@@ -117,18 +121,19 @@ async fn carry_out(session: &mut Session, request: &SagaRequest) -> Ended {
 
 /// Task: reads the total repeatedly.
 pub async fn count(mut context: Context) {
-    let mut session = context.session(0);
+    let client = context.client(0);
     while !context.is_over() {
-        let served = count_once(&context, &mut session).await.is_ok();
+        let served = count_once(&context, &client).await.is_ok();
         let pause = if served { COUNT_EVERY } else { COUNT_AGAIN };
         context.until(Instant::now() + pause).await;
     }
 }
 
 /// Reads the total in one transaction. Fails if the read was not served.
-pub async fn count_once(context: &Context, session: &mut Session) -> Result<i64, String> {
-    let ticket = context.log.borrow_mut().invoke("reader", session.target(), Call::new("read"));
-    let ended = Ended::of(session.send(Method::POST, "/v1/transactions", &context.banks.read()).await);
+pub async fn count_once(context: &Context, client: &Client) -> Result<i64, String> {
+    let ticket = context.log.borrow_mut().invoke("reader", &client.endpoint(), Call::new("read"));
+    let request = Request::new(Method::POST, "/v1/transactions").json(&context.banks.read());
+    let ended = Ended::of(client.call(&request).await);
     let read = match &ended {
         Ended::Done(answer) => context.banks.balances(answer),
         Ended::InTheWay(why) | Ended::Refused(why) | Ended::Unserved(why) | Ended::Unknown(why) => {
@@ -153,9 +158,9 @@ pub async fn count_once(context: &Context, session: &mut Session) -> Result<i64,
 
 /// Task: counts the transactions in doubt repeatedly.
 pub async fn monitor(mut context: Context) {
-    let mut sessions = context.monitors();
+    let clients = context.monitors();
     while !context.is_over() {
-        if let Ok(open) = open(&mut sessions).await {
+        if let Ok(open) = open(&clients).await {
             let count = open.iter().filter(|one| one.in_doubt).count();
             context.summary.borrow_mut().doubt(count as u64);
         }
@@ -164,10 +169,11 @@ pub async fn monitor(mut context: Context) {
 }
 
 /// Returns the open transactions of these clusters.
-pub async fn open(sessions: &mut [Session]) -> Result<Vec<Transaction>, CallError> {
+pub async fn open(clients: &[Client]) -> Result<Vec<Transaction>, Error> {
     let mut all = Vec::new();
-    for session in sessions {
-        let list: TransactionList = session.get("/v1/transactions?state=open").await?;
+    let request = Request::new(Method::GET, "/v1/transactions?state=open");
+    for client in clients {
+        let list: TransactionList = client.call(&request).await?;
         all.extend(list.transactions);
     }
     all.sort_by_key(|one| (one.id.clone(), !one.in_doubt));

@@ -1,7 +1,7 @@
 //! Synod with three groups. Under load, two are added, ranges move, and the two are removed again.
 
 use super::{Fault, Target, synod};
-use crate::common::api::{CallError, Session};
+use crate::common::api::{self, Client, Error, Request, local_client};
 use crate::tools::supervisor::group_secret;
 use crate::tools::test::Test;
 use crate::tools::test::cluster::{CALL_TIMEOUT, Cluster, Node, Problem, SETTLE_TIMEOUT};
@@ -138,13 +138,13 @@ impl Target for Groups {
         Box::pin(async move {
             for (is_cut, time) in [(true, CUT), (false, Duration::ZERO)] {
                 for member in &cluster.nodes[group_of(&cluster.nodes, node)] {
-                    let mut session = Session::new(&[member.client.to_string()], 0, CALL_TIMEOUT);
+                    let client = local_client(&[member.client.to_string()], CALL_TIMEOUT);
                     let fault = Faults { cut_groups: Some(is_cut), ..Faults::default() };
-                    let result = retry_for(SETTLE_TIMEOUT, async || {
-                        session.send::<FaultsInjected>(Method::POST, "/fault", &fault).await
-                    })
-                    .await;
-                    result.map_err(|error| Problem::Inconclusive(error.to_string()))?;
+                    let request = Request::new(Method::POST, "/fault").json(&fault);
+                    let result =
+                        retry_for(SETTLE_TIMEOUT, async || client.call::<FaultsInjected>(&request).await)
+                            .await;
+                    result.map_err(|error| Problem::Inconclusive(api::describe(&error)))?;
                 }
                 sleep(time).await;
             }
@@ -207,41 +207,42 @@ async fn operate(
     until: Option<Instant>,
 ) {
     let mut groups = urls.chunks(urls.len() / GROUPS);
-    let mut session = Session::new(groups.next().unwrap_or_default(), 0, CALL_TIMEOUT);
+    let client = local_client(groups.next().expect("there is a first group"), CALL_TIMEOUT);
     for members in groups {
         let form = AddGroup {
             members: members.to_vec(),
             clock_error_max_us: Some(CLOCK_ERROR_US),
             secret: Some(secret.to_owned()),
         };
-        while session.send::<GroupAdded>(Method::POST, "/v1/groups", &form).await.is_err() {
+        let request = Request::new(Method::POST, "/v1/groups").json(&form);
+        while client.call::<GroupAdded>(&request).await.is_err() {
             sleep(CHANGE_EVERY).await;
         }
     }
     let mut rng = Rng::new(1);
     while moves.get() == 0 || until.is_none_or(|until| Instant::now() < until) {
         // Refusals and faults only cost a change.
-        let has_moved = change(&mut session, letter, &mut rng).await.unwrap_or(false);
+        let has_moved = change(&client, letter, &mut rng).await.unwrap_or(false);
         moves.set(moves.get() + u64::from(has_moved));
         sleep(CHANGE_EVERY).await;
     }
-    while !shrink(&mut session).await.unwrap_or(false) {
+    while !shrink(&client).await.unwrap_or(false) {
         sleep(CHANGE_EVERY).await;
     }
 }
 
 /// Begins the removal of all groups but the first. True if they are gone.
-async fn shrink(session: &mut Session) -> Result<bool, CallError> {
-    let Layout { groups, .. } = session.get("/v1/groups").await?;
+async fn shrink(client: &Client) -> Result<bool, Error> {
+    let Layout { groups, .. } = read_layout(client).await?;
     for group in groups.iter().skip(1).filter(|group| group.state == GroupState::Active) {
-        session.call(Method::DELETE, &format!("/v1/groups/{}", group.id), None).await?;
+        client.call::<Layout>(&Request::new(Method::DELETE, format!("/v1/groups/{}", group.id))).await?;
     }
     Ok(groups.len() == 1)
 }
 
 /// Makes a random change. True if a range has moved.
-async fn change(session: &mut Session, letter: char, rng: &mut Rng) -> Result<bool, CallError> {
-    let all = session.get::<Layout>("/v1/groups").await?.ranges;
+async fn change(client: &Client, letter: char, rng: &mut Rng) -> Result<bool, Error> {
+    let all = read_layout(client).await?.ranges;
     let Some(range) = all.get(rng.below(all.len().max(1) as u64) as usize) else { return Ok(false) };
     let other = 1 + (range.group + rng.below(GROUPS as u64 - 1)) % GROUPS as u64;
     let (action, key, to) = match rng.below(6) {
@@ -250,15 +251,19 @@ async fn change(session: &mut Session, letter: char, rng: &mut Rng) -> Result<bo
         _ => (RangeAction::Move, range.span.start.clone(), Some(other)),
     };
     let form = ChangeRange { action, keyspace: range.span.keyspace.clone(), key, to };
-    let mut layout: Layout = session.send(Method::POST, "/v1/ranges", &form).await?;
+    let mut layout: Layout = client.call(&Request::new(Method::POST, "/v1/ranges").json(&form)).await?;
     while layout.moving.is_some() {
         sleep(CHANGE_EVERY).await;
-        layout = session.get("/v1/groups").await?;
+        layout = read_layout(client).await?;
     }
     Ok(layout
         .ranges
         .iter()
         .any(|it| it.span.keyspace == form.keyspace && it.span.start == form.key && Some(it.group) == to))
+}
+
+async fn read_layout(client: &Client) -> Result<Layout, Error> {
+    client.call(&Request::new(Method::GET, "/v1/groups")).await
 }
 
 #[cfg(test)]

@@ -2,12 +2,13 @@
 
 use super::generated::{self, Driver, Mix};
 use super::{Endpoint, RequestError, Route, Workload, decoded};
-use crate::common::api::{CallError, Session, new_key};
+use crate::common::api::{self, Client, Error, new_key};
 use crate::tools::test::wait::Boxed;
 use http::Method;
 use litemap::LiteMap;
 use serde_json::{Value, json};
 use std::time::Duration;
+use synod_api::header;
 use synod_check::history::{Call, Header, Reply};
 use synod_check::judge::Consistency;
 
@@ -41,7 +42,7 @@ pub fn workloads_with(repeats: bool) -> Vec<Workload> {
                 level,
                 repeats,
                 names,
-                sessions: [None, None],
+                clients: [None, None],
                 token: None,
                 operations: 0,
             })
@@ -58,7 +59,7 @@ struct Keyspaces {
     /// The run's keyspaces. Transactions span two.
     names: Vec<String>,
     /// One connection for reads, and one for other requests, which follows redirects to the leader.
-    sessions: [Option<Session>; 2],
+    clients: [Option<Client>; 2],
     token: Option<String>,
     operations: u64,
 }
@@ -93,7 +94,7 @@ impl Driver for Keyspaces {
             };
             if self.operations.is_multiple_of(MOVE_EVERY) {
                 self.route.advance();
-                self.sessions = [None, None];
+                self.clients = [None, None];
             }
             reply
         })
@@ -104,11 +105,11 @@ impl Driver for Keyspaces {
             if self.level == "linearizable" {
                 return true;
             }
-            let path = format!("/v1/keyspaces/{}/keys", self.names[0]);
+            let request = api::request(Method::GET, &format!("/v1/keyspaces/{}/keys", self.names[0]), &());
             let mut states = Vec::new();
             for endpoint in &self.route.endpoints {
-                let mut session = session(&self.route, endpoint, self.route.timeout);
-                let Ok(answer) = session.read(&path).await else { return false };
+                let Ok(client) = client(&self.route, endpoint, self.route.timeout) else { return false };
+                let Ok(answer) = client.call::<Value>(&request).await else { return false };
                 states.push(answer["keys"].clone());
             }
             states.iter().all(|state| *state == states[0])
@@ -128,27 +129,33 @@ impl Driver for Keyspaces {
 
 impl Keyspaces {
     async fn call(&mut self, method: Method, path: &str, body: Option<Value>) -> Result<Value, RequestError> {
-        let session = self.sessions[usize::from(method != Method::GET)].get_or_insert_with(|| {
-            let timeout = self.route.timeout * if self.repeats { REPEAT_TIMEOUTS } else { 1 };
-            session(&self.route, self.route.node(), timeout)
-        });
-        session.show(self.token.clone());
-        let result = match self.repeats && method == Method::POST {
-            true => session.call_once(Method::POST, path, body.as_ref(), &new_key()).await,
-            false => session.call(method.clone(), path, body.as_ref()).await,
-        };
-        let (is_definite, why) = match result {
+        let (is_definite, why) = match self.send(&method, path, body).await {
             Ok(answer) => return Ok(answer),
             // An earlier attempt has deleted it.
-            Err(CallError::Refused { status: 404, .. }) if method == Method::DELETE => {
-                return Ok(Value::Null);
+            Err(Error::Refused { status: 404, .. }) if method == Method::DELETE => return Ok(Value::Null),
+            Err(Error::Refused { status, message, .. }) => (status < 500, message),
+            Err(Error::Unavailable(mut tried)) => {
+                (true, tried.pop().map(|last| last.why).unwrap_or_default())
             }
-            Err(CallError::Refused { status, message, .. }) => (status < 500, message),
-            Err(CallError::Unreachable(mut tried)) => (true, tried.pop().unwrap_or_default().1),
-            Err(CallError::Unknown(why)) => (false, why),
+            Err(Error::OutcomeUnknown(why)) => (false, why),
+            Err(other) => (other.is_not_applied(), other.to_string()),
         };
-        self.sessions = [None, None];
+        self.clients = [None, None];
         Err(RequestError { is_definite, ..self.route.fail_over(why) })
+    }
+
+    async fn send(&mut self, method: &Method, path: &str, body: Option<Value>) -> Result<Value, Error> {
+        let timeout = self.route.timeout * if self.repeats { REPEAT_TIMEOUTS } else { 1 };
+        let client = match &mut self.clients[usize::from(method != Method::GET)] {
+            Some(client) => client,
+            none => none.insert(client(&self.route, self.route.node(), timeout)?),
+        };
+        let request =
+            api::request(method.clone(), path, &body).header(header::SESSION, self.token.as_deref());
+        match self.repeats && method == Method::POST {
+            true => api::call_once(client, request, &new_key()).await,
+            false => client.call(&request).await,
+        }
     }
 
     async fn get_or_put(&mut self, call: &Call) -> Result<Reply, RequestError> {
@@ -224,9 +231,8 @@ impl Keyspaces {
     }
 }
 
-fn session(route: &Route, node: &Endpoint, timeout: Duration) -> Session {
-    Session::for_user(&route.login, std::slice::from_ref(&node.address), timeout)
-        .expect("the plan has validated the login")
+fn client(route: &Route, node: &Endpoint, timeout: Duration) -> Result<Client, Error> {
+    api::client_at(std::slice::from_ref(&node.address), &route.login, timeout)
 }
 
 fn put(key: &str, value: String) -> (&'static str, Value) {
