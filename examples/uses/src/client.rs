@@ -2,6 +2,9 @@
 //!
 //! Each answer of a keyspace with sessions contains a token, which records what the session has seen. The
 //! client sends the latest token with its next request, to any member. A session is nothing more than that.
+//!
+//! A real program should use `synod-client`, which retries and fails over. The stories cannot, because they
+//! show the answers of one particular member, including its refusals during a partition.
 
 use crate::exchange::{Error, exchange};
 use serde_json::{Value, json};
@@ -15,11 +18,11 @@ pub struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(member: SocketAddr, keyspace: &str) -> Client {
+    pub fn new(member: SocketAddr, keyspace: &str) -> Client {
         Client { member, keyspace: keyspace.into(), session: None }
     }
 
-    pub(crate) fn at(self, member: SocketAddr) -> Client {
+    pub fn at(self, member: SocketAddr) -> Client {
         Client { member, ..self }
     }
 

@@ -37,7 +37,7 @@ impl From<std::io::Error> for Error {
 }
 
 /// Answer of a member.
-pub(crate) struct Answer {
+pub struct Answer {
     status: u16,
     /// Address of a redirect.
     location: Option<String>,
@@ -46,7 +46,7 @@ pub(crate) struct Answer {
 
 impl Answer {
     /// Returns the body if the request succeeded.
-    pub(crate) fn success(self) -> Result<Value, Error> {
+    pub fn success(self) -> Result<Value, Error> {
         if (200..300).contains(&self.status) {
             return Ok(self.body);
         }
@@ -56,7 +56,7 @@ impl Answer {
 }
 
 /// Sends a request and returns the answer. Follows a redirect to the leader.
-pub(crate) fn exchange(
+pub fn exchange(
     member: SocketAddr,
     method: &str,
     path: &str,

@@ -1,14 +1,14 @@
-//! Code that the six programs share: a cluster in this process with links that can be blocked, HTTP clients,
-//! and the output.
+//! Six uses of a replicated store. The argument selects one of the [`stories`], which share a cluster in this
+//! process with links that can be blocked, HTTP clients, and the output.
 
 mod client;
 mod cluster;
 mod exchange;
+mod stories;
 
-pub use client::Client;
-pub use cluster::{Cluster, Member, N1, N2, N3};
-pub use exchange::Error;
-
+use client::Client;
+use cluster::{Cluster, N1, N2, N3};
+use exchange::Error;
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -18,20 +18,29 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Result of a scenario: the program's guarantee to its users was kept or broken.
-pub enum Ending {
+/// Result of a scenario: the story's guarantee to its users was kept or broken.
+enum Ending {
     /// Kept, with an explanation.
     Kept(&'static str),
     /// Broken, with an explanation.
     Broken(&'static str),
 }
 
-/// Half of a program: the consistency level, and the scenario to run with it.
-pub type Half = (&'static str, fn(&Cluster) -> Result<Ending, Error>);
+/// Half of a story: the consistency level, and the scenario to run with it.
+type Half = (&'static str, fn(&Cluster) -> Result<Ending, Error>);
 
-/// Runs both scenarios on one cluster: with the level that the program needs, and with the level below.
+fn main() -> ExitCode {
+    let wanted = std::env::args().nth(1).unwrap_or_default();
+    let Some((_, run)) = stories::ALL.into_iter().find(|(name, _)| *name == wanted) else {
+        eprintln!("Name a story: {}.", stories::ALL.map(|(name, _)| name).join(", "));
+        return ExitCode::from(2);
+    };
+    run()
+}
+
+/// Runs both scenarios on one cluster: with the level that the story needs, and with the level below.
 /// Succeeds if the first keeps the guarantee and the second breaks it.
-pub fn tell(title: &str, (level, enough): Half, (below, too_little): Half) -> ExitCode {
+fn tell(title: &str, (level, enough): Half, (below, too_little): Half) -> ExitCode {
     println!("{title}\n");
     let told = Cluster::start().and_then(|cluster| {
         println!("{level}");
@@ -70,7 +79,7 @@ macro_rules! say {
 }
 
 /// Repeats `ask` until it returns a value. Fails after a timeout.
-pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Result<Option<T>, Error>) -> Result<T, Error> {
+fn eventually<T>(what: &str, mut ask: impl FnMut() -> Result<Option<T>, Error>) -> Result<T, Error> {
     let begun = Instant::now();
     while begun.elapsed() < TIMEOUT {
         if let Some(found) = ask()? {

@@ -7,15 +7,15 @@
 //! No store offers less than eventual consistency, but programs do: each keeps its own map of what it has
 //! read. Nothing updates such a map, so its staleness has no bound. The second half shows this.
 
+use crate::{Client, Cluster, Ending, Error, N1, N2, N3, eventually, say, tell};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
-use uses::{Client, Cluster, Ending, Error, N1, N2, N3, eventually, say, tell};
 
 /// The page that is cached.
 const PAGE: &str = "/prices";
 
-fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     tell(
         "Three web servers show the same page, which changes once",
         ("Eventual: each asks the cache at the member beside it", shared),

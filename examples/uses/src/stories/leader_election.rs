@@ -9,13 +9,13 @@
 //! Synod has no leases yet, so another worker deposes a leader that seems to have crashed. It uses a
 //! compare-and-set on the leader that it knew, so only one of several candidates succeeds.
 
+use crate::{Client, Cluster, Ending, Error, N1, N3, eventually, say, tell};
 use std::process::ExitCode;
-use uses::{Client, Cluster, Ending, Error, N1, N3, eventually, say, tell};
 
 /// Key of the current leader. Its value is the number of the term and a name.
 const OFFICE: &str = "leader";
 
-fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     tell(
         "Two workers, of whom one leads",
         ("Linearizable: who cannot be told that they lead, do not", |cluster| {

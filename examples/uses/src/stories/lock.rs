@@ -9,10 +9,10 @@
 //! One level below, *sequential* and without the number, the holder only asks its member whether it still has
 //! the lock.
 
+use crate::{Client, Cluster, Ending, Error, N1, N3, say, tell};
 use std::process::ExitCode;
-use uses::{Client, Cluster, Ending, Error, N1, N3, say, tell};
 
-fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     tell(
         "A holder of a lock falls asleep, and wakes up after it was taken from her",
         ("Linearizable, with a fencing token in every write", fenced),

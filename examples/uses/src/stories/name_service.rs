@@ -11,10 +11,10 @@
 //! One level below, *causal*, concurrent changes have no order. Each operator still sees the other's machine
 //! in service.
 
+use crate::{Client, Cluster, Ending, Error, N1, N2, N3, eventually, say, tell};
 use std::process::ExitCode;
-use uses::{Client, Cluster, Ending, Error, N1, N2, N3, eventually, say, tell};
 
-fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     tell(
         "The shop runs on two machines, blue and green, and both need a new disk",
         ("Sequential: changes have one order, and a member that cannot know it makes none", |cluster| {

@@ -10,13 +10,13 @@
 //!
 //! One level below, *eventual*, there are no sessions, and n3 shows each message as it arrives.
 
+use crate::{Client, Cluster, Ending, Error, N1, N2, N3, eventually, say, tell};
 use std::process::ExitCode;
-use uses::{Client, Cluster, Ending, Error, N1, N2, N3, eventually, say, tell};
 
 const POST: &str = "1 ann";
 const REPLY: &str = "1 ann, reply by ben";
 
-fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     tell(
         "Ann posts, Ben replies, and Carol reads along",
         ("Causal: no reply without its post", |cluster| converse(cluster, "feed", "causal")),

@@ -6,10 +6,10 @@
 //! One level below, *sequential*, a member answers from its own, possibly stale state. In that state nobody
 //! has the name yet.
 
+use crate::{Client, Cluster, Ending, Error, N1, N3, say, tell};
 use std::process::ExitCode;
-use uses::{Client, Cluster, Ending, Error, N1, N3, say, tell};
 
-fn main() -> ExitCode {
+pub fn run() -> ExitCode {
     tell(
         "Two people want the same user name",
         ("Linearizable, and in one step", in_one_step),
