@@ -1,9 +1,7 @@
 //! Load generator for etcd v3 endpoints, and for the other APIs of [`Api`].
 //!
-//! If a load generator runs on the same machine as the servers, it takes CPU time from them. So this
-//! one is optimized for low overhead: one thread, non-blocking sockets, its own HTTP/2 implementation, and
-//! requests that are encoded once and then patched. A call costs a few microseconds, and the report shows how
-//! many.
+//! It often runs on the same machine as the servers and takes CPU time from them. So all clients are tasks on
+//! one thread, and the report shows their CPU time per call.
 //!
 //! The load is a closed loop: each connection keeps a fixed number of calls in progress, and starts a new one
 //! when one ends. So the load never exceeds the system's capacity, and latencies do not include the queueing
@@ -24,27 +22,25 @@
 //! ```
 
 mod api;
-mod connection;
+mod client;
 mod driver;
+mod endpoint;
+mod failure;
 mod histogram;
-mod hpack;
 mod options;
 mod report;
 mod request;
-mod socket;
 mod stats;
 mod usage;
-mod wire;
 
 pub use driver::{Phase, Progress, run};
 pub use histogram::Histogram;
 pub use options::{
-    Api, CLIENTS_MAX, Credential, KEY_BYTES_MAX, Limit, Mix, OUTSTANDING_MAX, Options, Row, VALUE_BYTES_MAX,
-    standard_rows,
+    Api, CLIENTS_MAX, Credential, KEY_BYTES_MAX, Limit, Mix, OUTSTANDING_MAX, Options, Row, Tls,
+    VALUE_BYTES_MAX, standard_rows,
 };
 pub use report::{ErrorCount, Gap, Latency, Member, Report, Servers, Table};
 pub use request::Operation;
-pub use socket::Tls;
 pub use usage::Usage;
 
 /// Reason why a run failed to start.

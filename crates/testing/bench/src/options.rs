@@ -1,11 +1,13 @@
 //! Options of a run, with validation.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::ClientConfig;
 use serde::Serialize;
 
-use crate::{Error, Tls};
+use crate::Error;
 
 /// Maximum number of connections. Each uses a file descriptor.
 pub const CLIENTS_MAX: usize = 10_000;
@@ -72,6 +74,19 @@ impl fmt::Debug for Credential {
     }
 }
 
+/// TLS configuration for `https` endpoints. For etcd's API, it has to offer the protocol `h2`.
+#[derive(Clone, Debug)]
+pub struct Tls(pub Arc<ClientConfig>);
+
+impl PartialEq for Tls {
+    /// True if both are the same configuration.
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Tls {}
+
 /// Options of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -90,6 +105,7 @@ pub struct Options {
     /// Number of connections, from 1 to [`CLIENTS_MAX`].
     pub clients: usize,
     /// Number of concurrent calls per connection, at least 1. The total is at most [`OUTSTANDING_MAX`].
+    /// With HTTP/1.1, which Consul and keyspaces use, they take turns on the connection.
     pub outstanding_per_connection: usize,
     /// Length of a key in bytes, from 1 to [`KEY_BYTES_MAX`]. A key is the prefix and a decimal number with
     /// leading zeros.
@@ -106,8 +122,8 @@ pub struct Options {
     pub limit: Limit,
     /// Duration of the warm-up, which is not measured.
     pub warmup: Duration,
-    /// Timeout of a call, at least 1 ms. A connection moves to the next endpoint if it is silent for this
-    /// long, or if all its calls fail for this long.
+    /// Timeout of a call, at least 1 ms. A client moves to the next endpoint if a call times out, or if all
+    /// its calls fail for this long.
     pub timeout: Duration,
     /// Seed for keys, values and the mix.
     pub seed: u64,

@@ -4,17 +4,25 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 
-use crate::connection::{Failure, Finished};
-use crate::report::status_name;
+use crate::failure::{Failure, Reason};
 use crate::request::Operation;
 use crate::usage::{Usage, thread_processor_time};
 use crate::{ErrorCount, Gap, Histogram, Latency, Member, Options, Report, Servers};
+
+/// A finished call.
+#[derive(Debug)]
+pub(crate) struct Finished {
+    pub(crate) operation: Operation,
+    pub(crate) started: Instant,
+    /// `None` if the call succeeded.
+    pub(crate) failure: Option<Failure>,
+}
 
 #[derive(Debug)]
 pub(crate) struct Stats {
     began: Instant,
     histogram: Histogram,
-    failures: LiteMap<Failure, Failures>,
+    failures: LiteMap<Reason, Failures>,
     failed: u64,
     puts_unknown: u64,
     connections_lost: u64,
@@ -71,7 +79,7 @@ impl Stats {
 
     pub(crate) fn record(&mut self, call: Finished, now: Instant) {
         let put = call.operation == Operation::Put;
-        let Some((failure, message)) = call.failure else {
+        let Some(Failure { reason, message }) = call.failure else {
             self.histogram.record(now.saturating_duration_since(call.started));
             self.last_success = now;
             if put {
@@ -84,8 +92,8 @@ impl Stats {
             return;
         };
         self.failed += 1;
-        self.puts_unknown += u64::from(put && leaves_open(&failure));
-        let failures = self.failures.entry(failure).or_insert_with(|| Failures {
+        self.puts_unknown += u64::from(put && reason.is_in_doubt());
+        let failures = self.failures.entry(reason).or_insert_with(|| Failures {
             count: 0,
             first_message: message,
             first_at: now,
@@ -93,7 +101,7 @@ impl Stats {
         failures.count += 1;
     }
 
-    pub(crate) fn report(self, options: &Options, now: Instant, ended_early: Option<String>) -> Report {
+    pub(crate) fn report(&self, options: &Options, now: Instant, ended_early: Option<String>) -> Report {
         let elapsed = now.saturating_duration_since(self.began).as_secs_f64();
         let operations = self.histogram.count();
         let ended = operations + self.failed;
@@ -106,8 +114,8 @@ impl Stats {
         let mut errors: Vec<ErrorCount> = self
             .failures
             .iter()
-            .map(|(failure, failures)| ErrorCount {
-                code: failure_name(failure),
+            .map(|(reason, failures)| ErrorCount {
+                code: reason.name(),
                 count: failures.count,
                 first_message: failures.first_message.clone(),
                 first_at_seconds: at(failures.first_at),
@@ -167,37 +175,12 @@ impl Stats {
     }
 }
 
-/// True if the failed call may have taken effect.
-fn leaves_open(failure: &Failure) -> bool {
-    match failure {
-        Failure::Refused => false,
-        // CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, ABORTED, INTERNAL, UNAVAILABLE, DATA_LOSS: etcd may return
-        // some of these for a proposal that is committed later.
-        Failure::Status(status) => matches!(status, 1 | 2 | 4 | 10 | 13 | 14 | 15),
-        Failure::Http(_) | Failure::Code(_) => false,
-        Failure::NoStatus | Failure::Reset(_) | Failure::TimedOut | Failure::ConnectionLost => true,
-    }
-}
-
-fn failure_name(failure: &Failure) -> String {
-    match failure {
-        Failure::Status(status) => status_name(*status),
-        Failure::Http(status) => format!("HTTP status {status} without a gRPC status"),
-        Failure::Code(code) => format!("error code {code}"),
-        Failure::NoStatus => "response without a status".into(),
-        Failure::Reset(code) => format!("stream reset with HTTP/2 code {code}"),
-        Failure::Refused => "refused without processing".into(),
-        Failure::TimedOut => "no response in time".into(),
-        Failure::ConnectionLost => "connection lost".into(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn call(operation: Operation, started: Instant, failure: Option<Failure>) -> Finished {
-        Finished { operation, started, failure: failure.map(|failure| (failure, "why".into())) }
+    fn call(operation: Operation, started: Instant, reason: Option<Reason>) -> Finished {
+        Finished { operation, started, failure: reason.map(|reason| Failure::new(reason, "why")) }
     }
 
     fn after(start: Instant, ms: u64) -> Instant {
@@ -211,7 +194,7 @@ mod tests {
         let mut stats = Stats::begin(&options, start);
         stats.record(call(Operation::Put, start, None), after(start, 10));
         stats.record(call(Operation::Get, start, None), after(start, 100));
-        stats.record(call(Operation::Put, start, Some(Failure::TimedOut)), after(start, 200));
+        stats.record(call(Operation::Put, start, Some(Reason::TimedOut)), after(start, 200));
         stats.record(call(Operation::Put, start, None), after(start, 310));
         stats.record(call(Operation::Put, start, None), after(start, 330));
         let gap = stats.report(&options, after(start, 400), None).longest_write_gap.unwrap();
@@ -235,11 +218,11 @@ mod tests {
         let start = Instant::now();
         let mut stats = Stats::begin(&options, start);
         for _ in 0..3 {
-            stats.record(call(Operation::Put, start, Some(Failure::Status(14))), after(start, 5));
+            stats.record(call(Operation::Put, start, Some(Reason::Status(14))), after(start, 5));
         }
-        stats.record(call(Operation::Get, start, Some(Failure::TimedOut)), after(start, 6));
-        stats.record(call(Operation::Put, start, Some(Failure::Refused)), after(start, 7));
-        stats.record(call(Operation::Put, start, Some(Failure::Status(3))), after(start, 8));
+        stats.record(call(Operation::Get, start, Some(Reason::TimedOut)), after(start, 6));
+        stats.record(call(Operation::Put, start, Some(Reason::Refused)), after(start, 7));
+        stats.record(call(Operation::Put, start, Some(Reason::Status(3))), after(start, 8));
         let report = stats.report(&options, after(start, 1000), None);
         assert_eq!(report.errors[0].code, "UNAVAILABLE");
         assert_eq!(report.errors[0].count, 3);

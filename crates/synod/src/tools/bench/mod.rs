@@ -91,7 +91,7 @@ pub struct Bench {
     /// Number of connections [default: four rows with 1, 64, 256, and 64 with 16 concurrent requests each]
     #[arg(long, value_name = "NUMBER")]
     pub clients: Option<usize>,
-    /// Concurrent requests on each connection
+    /// Concurrent requests on each connection. With --api consul or --consistency, they take turns on it
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     pub outstanding: usize,
     /// Duration of each row

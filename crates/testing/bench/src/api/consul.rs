@@ -1,38 +1,28 @@
 //! Consul's keys over HTTP/1.1.
 
-use super::http1::Response;
-use super::pipeline::{Codec, Received};
-use crate::request::Operation;
-use std::io::Write;
+use std::io;
 
-#[derive(Debug)]
-pub(super) struct Consul {
-    pub(super) headers: String,
+use http::{Method, StatusCode};
+
+use super::http1::{Connection, outcome_of};
+use crate::endpoint::Endpoint;
+use crate::failure::Outcome;
+use crate::options::Credential;
+use crate::request::{Operation, Request};
+
+pub(super) async fn connect(endpoint: &Endpoint, credential: Option<&Credential>) -> io::Result<Connection> {
+    Connection::open(endpoint, credential, "/v1/status/leader").await
 }
 
-impl Codec for Consul {
-    fn write_handshake(&mut self, out: &mut Vec<u8>) {
-        write!(out, "GET /v1/status/leader HTTP/1.1\r\n{}\r\n", self.headers).expect("memory");
-    }
+pub(super) async fn call(connection: &Connection, Request { operation, key, value }: Request) -> Outcome {
+    let (method, query) = match operation {
+        Operation::Put => (Method::PUT, ""),
+        Operation::Get => (Method::GET, "?consistent"),
+        Operation::SerializableGet => (Method::GET, "?stale"),
+    };
+    let response = connection.send(&method, &format!("/v1/kv/{key}{query}"), &value).await?;
 
-    fn write(&mut self, operation: Operation, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
-        let (method, query, body) = match operation {
-            Operation::Put => ("PUT", "", value),
-            Operation::Get => ("GET", "?consistent", &[][..]),
-            Operation::SerializableGet => ("GET", "?stale", &[][..]),
-        };
-        let key = String::from_utf8_lossy(key);
-        let headers = &self.headers;
-        let length = body.len();
-        write!(out, "{method} /v1/kv/{key}{query} HTTP/1.1\r\n{headers}").expect("memory");
-        write!(out, "Content-Length: {length}\r\n\r\n").expect("memory");
-        out.extend_from_slice(body);
-    }
-
-    fn read(&mut self, bytes: &[u8]) -> Result<Option<(usize, Received)>, String> {
-        let Some(response) = Response::parse(bytes)? else { return Ok(None) };
-        // A missing key is a success, as in etcd.
-        let is_missing = response.status == 404 && response.body.is_empty();
-        Ok(Some((response.len, if is_missing { Received::Response(None) } else { response.outcome() })))
-    }
+    // A missing key is a success, as in etcd.
+    let is_missing = response.status == StatusCode::NOT_FOUND && response.body.is_empty();
+    if is_missing { Ok(()) } else { outcome_of(&response) }
 }

@@ -1,69 +1,110 @@
-//! Request headers and responses of HTTP/1.1.
+//! Calls over HTTP/1.1.
 
-use super::pipeline::Received;
-use crate::connection::Failure;
-use crate::options::Credential;
-use httparse::{EMPTY_HEADER, Header, Status, parse_chunk_size};
+use std::io;
 
-/// Maximum number of headers of a response. More close the connection.
-const HEADERS_MAX: usize = 32;
-const NOT_HTTP: &str = "the response is not HTTP/1.1";
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use synod_http_client::http1::{self, Answer, NoAnswer};
+use tokio::sync::Mutex;
 
-/// Returns the header lines that all requests of a connection have.
-pub(super) fn common_headers(host: &str, credential: Option<&Credential>) -> String {
-    let login = credential.map(|Credential(value)| format!("Authorization: {value}\r\n"));
-    format!("Host: {host}\r\n{}", login.unwrap_or_default())
+use crate::endpoint::Endpoint;
+use crate::failure::{Failure, Outcome, Reason};
+use crate::options::{Credential, VALUE_BYTES_MAX};
+
+/// Maximum size of a response in bytes. A larger one closes the connection.
+const RESPONSE_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
+const SESSION: &str = "synod-session";
+
+/// A connection that carries one request at a time. Concurrent calls wait for it in order, and their
+/// latencies include that wait.
+pub(crate) struct Connection {
+    credential: Option<Credential>,
+    /// `None` after a call has failed without a response, or was cancelled.
+    idle: Mutex<Option<Idle>>,
 }
 
-pub(super) struct Response<'a> {
-    /// Length of the whole message, in bytes.
-    pub(super) len: usize,
-    pub(super) status: u16,
-    /// The body, including the framing of any chunks.
-    pub(super) body: &'a [u8],
-    headers: [Header<'a>; HEADERS_MAX],
+struct Idle {
+    connection: client::Connection,
+    /// Session token of the latest response that had one. Only Synod's keyspaces send them.
+    session: Option<String>,
 }
 
-impl<'a> Response<'a> {
-    /// Parses the first response. Returns `None` if it is incomplete.
-    pub(super) fn parse(bytes: &'a [u8]) -> Result<Option<Self>, String> {
-        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-        let mut head = httparse::Response::new(&mut headers);
-        let Status::Complete(start) = head.parse(bytes).map_err(|_| NOT_HTTP)? else { return Ok(None) };
-        let status = head.code.ok_or(NOT_HTTP)?;
+impl Connection {
+    /// Connects, and requires a successful response to a `GET` of the path `probe`.
+    pub(super) async fn open(
+        endpoint: &Endpoint,
+        credential: Option<&Credential>,
+        probe: &str,
+    ) -> io::Result<Self> {
+        let stream = endpoint.connect().await?;
+        let connection =
+            client::Connection::new(stream, &endpoint.authority).await.map_err(io::Error::other)?;
+        let idle = Mutex::new(Some(Idle { connection, session: None }));
+        let connection = Self { credential: credential.cloned(), idle };
 
-        let len = match find(&headers, "content-length") {
-            Some(length) => {
-                start.saturating_add(String::from_utf8_lossy(length).parse().map_err(|_| NOT_HTTP)?)
-            }
-            None => end_of_chunks(bytes, start)?,
+        let response = connection.send(&Method::GET, probe, &Bytes::new()).await;
+        response.and_then(|response| outcome_of(&response)).map_err(|failure| {
+            io::Error::other(format!("GET {probe}: {}: {}", failure.reason.name(), failure.message))
+        })?;
+        Ok(connection)
+    }
+
+    pub(super) async fn send(&self, method: &Method, path: &str, body: &Bytes) -> Result<Answer, Failure> {
+        let mut idle = self.idle.lock().await;
+        let Idle { connection, session } = idle.take().ok_or_else(|| Failure::new(Reason::NotSent, ""))?;
+
+        let mut headers = Vec::new();
+        headers.extend(self.credential.as_ref().map(|Credential(value)| ("authorization", value.as_str())));
+        headers.extend(session.as_deref().map(|token| (SESSION, token)));
+        let request = client::Request { method, path, headers: &headers, body };
+        let (response, connection) = match connection.ask(&request, RESPONSE_BYTES_MAX).await {
+            Ok(answered) => answered,
+            Err(NoAnswer::NotSent(message)) => return Err(Failure::new(Reason::NotSent, message)),
+            Err(NoAnswer::Lost(message)) => return Err(Failure::new(Reason::ConnectionLost, message)),
         };
-        Ok(bytes.get(start..len).map(|body| Response { len, status, body, headers }))
-    }
 
-    pub(super) fn header(&self, name: &str) -> Option<&'a [u8]> {
-        find(&self.headers, name)
-    }
-
-    /// Returns the outcome of the call, which has failed unless the status is 200.
-    pub(super) fn outcome(&self) -> Received {
-        let failure = || (Failure::Code(self.status.into()), String::from_utf8_lossy(self.body).into());
-        Received::Response((self.status != 200).then(failure))
+        let session = response.header(SESSION).map(str::to_owned).or(session);
+        *idle = Some(Idle { connection, session });
+        Ok(response)
     }
 }
 
-fn find<'a>(headers: &[Header<'a>], name: &str) -> Option<&'a [u8]> {
-    headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value)
+/// Returns the outcome of a call, which has failed unless the status is 200.
+pub(super) fn outcome_of(response: &Answer) -> Outcome {
+    if response.status == StatusCode::OK {
+        return Ok(());
+    }
+    let reason = Reason::Code(response.status.as_u16().into());
+    Err(Failure::new(reason, String::from_utf8_lossy(&response.body)))
 }
 
-/// Returns the end of a chunked body, or a position beyond `bytes` if it is incomplete.
-fn end_of_chunks(bytes: &[u8], mut at: usize) -> Result<usize, String> {
-    loop {
-        let chunk = parse_chunk_size(bytes.get(at..).unwrap_or_default()).map_err(|_| NOT_HTTP)?;
-        let Status::Complete((line, size)) = chunk else { return Ok(usize::MAX) };
-        at = (at + line + 2).saturating_add(size as usize);
-        if size == 0 {
-            return Ok(at);
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    #[tokio::test]
+    async fn a_request_carries_the_latest_session_token() {
+        let (near, mut far) = duplex(1 << 10);
+        let connection = client::Connection::new(near, "host").await.unwrap();
+        let idle = Mutex::new(Some(Idle { connection, session: None }));
+        let connection = Connection { credential: None, idle };
+
+        let mut expected = None;
+        for header in ["synod-session: one\r\n", "synod-session: two\r\n", "", ""] {
+            let serve = async {
+                let mut request = Vec::with_capacity(1 << 10);
+                far.read_buf(&mut request).await.unwrap();
+                let response = format!("HTTP/1.1 200 OK\r\n{header}content-length: 0\r\n\r\n");
+                far.write_all(response.as_bytes()).await.unwrap();
+                String::from_utf8(request).unwrap()
+            };
+            let body = Bytes::new();
+            let (response, request) = tokio::join!(connection.send(&Method::GET, "/", &body), serve);
+            response.unwrap();
+
+            assert_eq!(request.lines().find(|line| line.starts_with(SESSION)), expected);
+            expected = header.lines().next().or(expected);
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Complete runs against servers in this process. They use the crate `h2`, which is an independent
-//! implementation of HTTP/2.
+//! Complete runs against servers in this process.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -230,10 +229,9 @@ fn refusals_are_counted_with_their_message_and_slow_down_the_run() {
 #[test]
 fn goaway_fails_no_call() {
     let server = Server::start(Manner { goodbye_after: 100, ..Manner::default() });
-    let options = Options { outstanding_per_connection: 1, ..options(&[&server]) };
+    let options = Options { outstanding_per_connection: 4, ..options(&[&server]) };
     let report = run(&options, &mut |_| {}).unwrap();
-    assert_eq!(report.operations + report.failures(), 2000);
-    assert_eq!(report.puts_unknown, 0, "{report}");
+    assert_eq!((report.operations, report.failures()), (2000, 0), "{report}");
     assert!(server.seen.connections.load(Ordering::Relaxed) > 10);
 }
 
@@ -314,7 +312,7 @@ fn a_closed_port_and_a_port_without_http2_have_different_errors() {
     });
     // Each run tries to connect for five seconds.
     std::thread::scope(|scope| {
-        for (endpoint, text) in [(nobody, "refused"), (http1_endpoint, "HTTP/1")] {
+        for (endpoint, text) in [(nobody, "refused"), (http1_endpoint, "HTTP/2 handshake")] {
             scope.spawn(move || {
                 let options = Options { endpoints: vec![endpoint], ..options(&[]) };
                 let error = run(&options, &mut |_| {}).unwrap_err();
