@@ -2,8 +2,7 @@
 
 use crate::log::Epoch;
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Reader, Wire, put_varint};
-use alloc::vec::Vec;
+use crate::wire::DecodeError;
 use core::fmt;
 
 /// Number of a proposer's attempt.
@@ -47,18 +46,12 @@ impl From<Epoch> for Ballot {
     }
 }
 
-impl Wire for Ballot {
-    fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.round);
-        put_varint(out, self.id.0);
-    }
+crate::wire_format!(struct Ballot { round, id }, check = validate);
 
-    fn decode(input: &mut Reader) -> Result<Ballot, DecodeError> {
-        let ballot = Ballot { round: input.varint("round")?, id: NodeId(input.varint("proposer")?) };
-        match ballot.is_plausible() {
-            true => Ok(ballot),
-            false => Err(DecodeError::Invalid { what: "ballot", value: ballot.round }),
-        }
+fn validate(ballot: &Ballot) -> Result<(), DecodeError> {
+    match ballot.is_plausible() {
+        true => Ok(()),
+        false => Err(DecodeError::Invalid { what: "ballot", value: ballot.round }),
     }
 }
 

@@ -38,7 +38,7 @@ use crate::contract::{Describe, Effects, Input, Process, Recovery};
 use crate::fingerprint::Fingerprint;
 use crate::rng::Rng;
 use crate::types::{NodeId, Time};
-use crate::wire::{DecodeError, Reader, Wire, put_varint};
+use crate::wire::{DecodeError, Reader, Wire};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -235,29 +235,7 @@ impl BenOr {
     }
 }
 
-impl Wire for Message {
-    fn encode(&self, out: &mut Vec<u8>) {
-        let (kind, round) = match self {
-            Message::Report(round, value) => (u8::from(*value), *round),
-            Message::Proposal(round, value) => (2 + value.map_or(0, |value| 1 + u8::from(value)), *round),
-            Message::Decided(value) => (5 + u8::from(*value), 0),
-        };
-        out.push(kind);
-        put_varint(out, round);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let kind = input.byte("message kind")?;
-        let round = input.varint("round")?;
-        match kind {
-            0 | 1 => Ok(Message::Report(round, kind == 1)),
-            2 => Ok(Message::Proposal(round, None)),
-            3 | 4 => Ok(Message::Proposal(round, Some(kind == 4))),
-            5 | 6 if round == 0 => Ok(Message::Decided(kind == 6)),
-            kind => Err(DecodeError::Invalid { what: "message kind", value: u64::from(kind) }),
-        }
-    }
-}
+crate::wire_format!(enum Message { 1 => Report(round, value), 2 => Proposal(round, value), 3 => Decided(value) });
 
 impl Wire for Record {
     fn encode(&self, _: &mut Vec<u8>) {

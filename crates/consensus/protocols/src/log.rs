@@ -12,7 +12,7 @@ pub use entries::{Committed, ENTRY_BYTES, Entries, Entry};
 
 use crate::contract::Process;
 use crate::types::{NodeId, Time};
-use crate::wire::{DecodeError, Reader, Wire, put_bytes};
+use crate::wire::{DecodeError, Reader, Wire};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -38,15 +38,7 @@ impl Index {
     }
 }
 
-impl Wire for Index {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        input.varint("a log index").map(Index)
-    }
-}
+crate::wire_format!(struct Index(_));
 
 impl fmt::Debug for Index {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,6 +56,8 @@ impl fmt::Display for Index {
 /// leaders have larger epochs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(pub u64);
+
+crate::wire_format!(struct Epoch(_));
 
 /// Number of a host's request, returned with the answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -96,30 +90,7 @@ impl Payload {
     }
 }
 
-impl Wire for Payload {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Payload::Noop => out.push(0),
-            Payload::Command(bytes) => {
-                out.push(1);
-                put_bytes(out, bytes);
-            }
-            Payload::Membership(bytes) => {
-                out.push(2);
-                put_bytes(out, bytes);
-            }
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        match input.byte("payload kind")? {
-            0 => Ok(Payload::Noop),
-            1 => Ok(Payload::Command(input.bytes("command")?)),
-            2 => Ok(Payload::Membership(input.bytes("membership")?)),
-            kind => Err(DecodeError::Invalid { what: "payload kind", value: u64::from(kind) }),
-        }
-    }
-}
+crate::wire_format!(enum Payload { 0 => Noop, 1 => Command(bytes), 2 => Membership(bytes) });
 
 /// A log entry that a quorum stores durably. No later leader can replace it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -233,6 +204,14 @@ pub enum MembershipChange {
     },
 }
 
+crate::wire_format!(enum MembershipChange {
+    0 => Add { id, context, promote },
+    1 => Promote(id),
+    2 => Remove(id),
+    3 => Replace(voters),
+    4 => Update { id, before, context },
+});
+
 /// A member in the current configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Member {
@@ -243,6 +222,8 @@ pub struct Member {
     /// Information from the host about the member; empty for initial members.
     pub context: Bytes,
 }
+
+crate::wire_format!(struct Member { id, part, context });
 
 /// Voting status of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -272,6 +253,29 @@ impl MemberPart {
     }
 }
 
+impl Wire for MemberPart {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(match self {
+            MemberPart::Voter => 1,
+            MemberPart::Leaving => 2,
+            MemberPart::Entering => 3,
+            MemberPart::Learner { promote: false } => 4,
+            MemberPart::Learner { promote: true } => 5,
+        });
+    }
+
+    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
+        match input.byte("part")? {
+            1 => Ok(MemberPart::Voter),
+            2 => Ok(MemberPart::Leaving),
+            3 => Ok(MemberPart::Entering),
+            4 => Ok(MemberPart::Learner { promote: false }),
+            5 => Ok(MemberPart::Learner { promote: true }),
+            part => Err(DecodeError::Invalid { what: "part", value: u64::from(part) }),
+        }
+    }
+}
+
 /// A log position that a durable state covers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct SnapshotPoint {
@@ -283,6 +287,8 @@ pub struct SnapshotPoint {
     /// the initial members are the members.
     pub membership: Bytes,
 }
+
+crate::wire_format!(struct SnapshotPoint { index, epoch, membership });
 
 /// Ids of a cluster's members at one position of its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -360,6 +366,16 @@ pub enum Refusal {
     Change(ChangeRefusal),
 }
 
+crate::wire_format!(enum Refusal {
+    0 => NotLeader { leader },
+    1 => Busy,
+    2 => LeadershipLost,
+    3 => DiskFull,
+    4 => Unsupported,
+    5 => Damaged,
+    6 => Change(refusal),
+});
+
 impl Refusal {
     /// Returns the refusal for a damaged or full disk, if it is either.
     pub fn of_disk(damaged: bool, full: bool) -> Option<Refusal> {
@@ -399,6 +415,19 @@ pub enum ChangeRefusal {
     /// The transferee does not vote, is unreachable, or did not take over within an election timeout.
     CannotLead(NodeId),
 }
+
+crate::wire_format!(enum ChangeRefusal {
+    0 => InProgress,
+    1 => NotYet,
+    2 => Unknown(id),
+    3 => AlreadyMember(id),
+    4 => IdUsed { highest },
+    5 => NotCaughtUp(id),
+    6 => WouldLoseQuorum,
+    7 => Changed(id),
+    8 => Size,
+    9 => CannotLead(id),
+});
 
 impl fmt::Display for ChangeRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -7,7 +7,7 @@
 
 use crate::log::{ChangeRefusal, Index, Member, MemberIds, MemberPart, MembershipChange, SnapshotPoint};
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Reader, Wire, put_bytes, put_list, put_varint};
+use crate::wire::{DecodeError, Wire};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -337,44 +337,19 @@ impl Configuration {
     }
 }
 
-impl Wire for Configuration {
-    fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.highest.0);
-        put_list(out, &self.members, |member, out| {
-            put_varint(out, member.id.0);
-            out.push(match member.part {
-                MemberPart::Voter => 1,
-                MemberPart::Leaving => 2,
-                MemberPart::Entering => 3,
-                MemberPart::Learner { promote: false } => 4,
-                MemberPart::Learner { promote: true } => 5,
-            });
-            put_bytes(out, &member.context);
-        });
-    }
+crate::wire_format!(struct Configuration { highest, members }, check = Configuration::validate);
 
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let highest = NodeId(input.varint("highest id")?);
+impl Configuration {
+    fn validate(&self) -> Result<(), DecodeError> {
         let mut before = NodeId(0);
-        let members = input.list("members", |input| {
-            let id = NodeId(input.varint("member id")?);
-            if id <= before || id > highest {
-                return Err(DecodeError::Invalid { what: "member id", value: id.0 });
+        for member in &self.members {
+            if member.id <= before || member.id > self.highest {
+                return Err(DecodeError::Invalid { what: "member id", value: member.id.0 });
             }
-            before = id;
-            let part = match input.byte("part")? {
-                1 => MemberPart::Voter,
-                2 => MemberPart::Leaving,
-                3 => MemberPart::Entering,
-                4 => MemberPart::Learner { promote: false },
-                5 => MemberPart::Learner { promote: true },
-                part => return Err(DecodeError::Invalid { what: "part", value: u64::from(part) }),
-            };
-            Ok(Member { id, part, context: input.bytes("context")? })
-        })?;
-        let configuration = Configuration { members, highest };
-        match [Half::Old, Half::New].iter().all(|half| configuration.half(*half).next().is_some()) {
-            true => Ok(configuration),
+            before = member.id;
+        }
+        match [Half::Old, Half::New].iter().all(|half| self.half(*half).next().is_some()) {
+            true => Ok(()),
             false => Err(DecodeError::Invalid { what: "number of voters", value: 0 }),
         }
     }

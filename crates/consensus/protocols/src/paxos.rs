@@ -46,7 +46,6 @@ use crate::contract::{Describe, Effects, Input, Process, Recovery};
 use crate::fingerprint::Fingerprint;
 use crate::rng::Rng;
 use crate::types::{NodeId, Time};
-use crate::wire::{DecodeError, Reader, Wire, put_bytes};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -438,78 +437,15 @@ impl Message {
     }
 }
 
-impl Wire for Message {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Message::Prepare(ballot) => put(1, ballot, out),
-            Message::Promise(ballot, None) => put(2, ballot, out),
-            Message::Promise(ballot, Some(accepted)) => {
-                put(3, ballot, out);
-                put_proposal(accepted, out);
-            }
-            Message::Accept(proposal) => {
-                out.push(4);
-                put_proposal(proposal, out);
-            }
-            Message::Accepted(proposal) => {
-                out.push(5);
-                put_proposal(proposal, out);
-            }
-            Message::Preempted(ballot) => put(6, ballot, out),
-            Message::Chosen(value) => {
-                out.push(7);
-                put_bytes(out, value);
-            }
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match input.byte("message kind")? {
-            1 => Message::Prepare(Ballot::decode(input)?),
-            2 => Message::Promise(Ballot::decode(input)?, None),
-            3 => Message::Promise(Ballot::decode(input)?, Some(proposal(input)?)),
-            4 => Message::Accept(proposal(input)?),
-            5 => Message::Accepted(proposal(input)?),
-            6 => Message::Preempted(Ballot::decode(input)?),
-            7 => Message::Chosen(input.bytes("value")?),
-            kind => return Err(DecodeError::Invalid { what: "message kind", value: u64::from(kind) }),
-        })
-    }
-}
-
-impl Wire for Record {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Record::Promised(ballot) => put(1, ballot, out),
-            Record::Accepted(proposal) => {
-                out.push(2);
-                put_proposal(proposal, out);
-            }
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        match input.byte("record kind")? {
-            1 => Ok(Record::Promised(Ballot::decode(input)?)),
-            2 => Ok(Record::Accepted(proposal(input)?)),
-            kind => Err(DecodeError::Invalid { what: "record kind", value: u64::from(kind) }),
-        }
-    }
-}
-
-fn put(kind: u8, ballot: &Ballot, out: &mut Vec<u8>) {
-    out.push(kind);
-    ballot.encode(out);
-}
-
-fn put_proposal((ballot, value): &Proposal, out: &mut Vec<u8>) {
-    ballot.encode(out);
-    put_bytes(out, value);
-}
-
-fn proposal(input: &mut Reader) -> Result<Proposal, DecodeError> {
-    Ok((Ballot::decode(input)?, input.bytes("value")?))
-}
+crate::wire_format!(enum Message {
+    1 => Prepare(ballot),
+    2 => Promise(ballot, accepted),
+    3 => Accept(proposal),
+    4 => Accepted(proposal),
+    5 => Preempted(ballot),
+    6 => Chosen(value),
+});
+crate::wire_format!(enum Record { 1 => Promised(ballot), 2 => Accepted(proposal) });
 
 /// Shows a proposed value as text.
 fn text(value: &Bytes) -> String {

@@ -4,11 +4,13 @@
 //! more than the input could hold. Decoding does not copy byte strings: they share the memory of the input.
 //! `docs/internals/formats.md` documents the layouts, and golden bytes in the tests pin them.
 
-use crate::types::NodeId;
+use crate::types::{Incarnation, NodeId};
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
 use core::fmt;
+use core::time::Duration;
 
 /// Reason why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -243,11 +245,35 @@ pub fn put_list<T>(out: &mut Vec<u8>, items: &[T], mut item: impl FnMut(&T, &mut
     }
 }
 
+impl Wire for u8 {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(*self);
+    }
+
+    fn decode(input: &mut Reader) -> Result<u8, DecodeError> {
+        input.byte("byte")
+    }
+}
+
+impl Wire for u32 {
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, u64::from(*self));
+    }
+
+    fn decode(input: &mut Reader) -> Result<u32, DecodeError> {
+        let what = "32-bit number";
+        let value = input.varint(what)?;
+        u32::try_from(value).map_err(|_| DecodeError::Invalid { what, value })
+    }
+}
+
 impl Wire for u64 {
+    #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, *self);
     }
 
+    #[inline]
     fn decode(input: &mut Reader) -> Result<u64, DecodeError> {
         input.varint("number")
     }
@@ -275,13 +301,28 @@ impl Wire for bool {
     }
 }
 
-impl Wire for NodeId {
+crate::wire_format!(struct NodeId(_));
+crate::wire_format!(struct Incarnation(_));
+
+/// Whole milliseconds, rounded down.
+impl Wire for Duration {
     fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.0);
+        put_varint(out, u64::try_from(self.as_millis()).unwrap_or(u64::MAX));
     }
 
-    fn decode(input: &mut Reader) -> Result<NodeId, DecodeError> {
-        Ok(NodeId(input.varint("member")?))
+    fn decode(input: &mut Reader) -> Result<Duration, DecodeError> {
+        input.varint("milliseconds").map(Duration::from_millis)
+    }
+}
+
+/// The bytes alone, without their length.
+impl<const LEN: usize> Wire for [u8; LEN] {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self);
+    }
+
+    fn decode(input: &mut Reader) -> Result<[u8; LEN], DecodeError> {
+        input.array("array")
     }
 }
 
@@ -307,6 +348,16 @@ impl Wire for String {
             value: u64::from(bytes.get(e.valid_up_to()).copied().unwrap_or_default()),
         };
         core::str::from_utf8(&bytes).map(String::from).map_err(invalid)
+    }
+}
+
+impl<T: Wire> Wire for Box<T> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        T::encode(self, out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Box<T>, DecodeError> {
+        T::decode(input).map(Box::new)
     }
 }
 
@@ -386,19 +437,53 @@ impl<A: Wire, B: Wire, C: Wire> Wire for (A, B, C) {
 
 /// Implements [`Wire`] for a struct or an enum whose fields all implement it.
 ///
-/// Fields are encoded in the given order. An enum begins with one byte for the variant.
+/// Fields are encoded in the given order. An enum begins with one byte for the variant. A newtype, declared
+/// as `struct Name(_)`, is encoded as its field.
 ///
 /// ```
 /// use synod_protocols::Wire;
 /// #[derive(Debug, PartialEq)]
-/// enum Shape { Point, Box { width: u64, height: u64 } }
-/// synod_protocols::wire_format!(enum Shape { 1 => Point, 2 => Box { width, height } });
+/// enum Shape { Point, Box { width: u64, height: u64 }, Circle(u64) }
+/// synod_protocols::wire_format!(enum Shape { 1 => Point, 2 => Box { width, height }, 3 => Circle(radius) });
 /// assert_eq!(&Shape::Box { width: 3, height: 4 }.to_bytes()[..], [2, 3, 4]);
-/// assert_eq!(Shape::from_bytes(Shape::Point.to_bytes()), Ok(Shape::Point));
+/// assert_eq!(Shape::from_bytes(Shape::Circle(5).to_bytes()), Ok(Shape::Circle(5)));
+/// ```
+///
+/// If not all values of the fields are valid, name a function with `check`. The decoder calls it with each
+/// value, and returns its error.
+///
+/// ```
+/// use synod_protocols::{DecodeError, Wire};
+/// struct Span { from: u64, to: u64 }
+/// synod_protocols::wire_format!(struct Span { from, to }, check = Span::validate);
+/// impl Span {
+///     fn validate(&self) -> Result<(), DecodeError> {
+///         if self.to < self.from {
+///             return Err(DecodeError::Invalid { what: "end of a span", value: self.to });
+///         }
+///         Ok(())
+///     }
+/// }
+/// assert!(Span::from_bytes(vec![4, 3].into()).is_err());
 /// ```
 #[macro_export]
 macro_rules! wire_format {
-    (struct $name:ident { $($field:ident),* $(,)? }) => {
+    (struct $name:ident(_)) => {
+        impl $crate::wire::Wire for $name {
+            #[inline]
+            fn encode(&self, out: &mut $crate::wire::Output) {
+                $crate::wire::Wire::encode(&self.0, out);
+            }
+
+            #[inline]
+            fn decode(
+                input: &mut $crate::wire::Reader,
+            ) -> ::core::result::Result<Self, $crate::wire::DecodeError> {
+                $crate::wire::Wire::decode(input).map($name)
+            }
+        }
+    };
+    (struct $name:ident { $($field:ident),* $(,)? } $(, check = $check:path)?) => {
         impl $crate::wire::Wire for $name {
             fn encode(&self, out: &mut $crate::wire::Output) {
                 $($crate::wire::Wire::encode(&self.$field, out);)*
@@ -407,17 +492,25 @@ macro_rules! wire_format {
             fn decode(
                 input: &mut $crate::wire::Reader,
             ) -> ::core::result::Result<Self, $crate::wire::DecodeError> {
-                Ok($name { $($field: $crate::wire::Wire::decode(input)?),* })
+                let value = $name { $($field: $crate::wire::Wire::decode(input)?),* };
+                $($check(&value)?;)?
+                Ok(value)
             }
         }
     };
-    (enum $name:ident { $($tag:literal => $variant:ident $({ $($field:ident),* $(,)? })?),* $(,)? }) => {
+    (
+        enum $name:ident {
+            $($tag:literal => $variant:ident $({ $($field:ident),* $(,)? })? $(($($item:ident),*))?),* $(,)?
+        }
+        $(, check = $check:path)?
+    ) => {
         impl $crate::wire::Wire for $name {
             fn encode(&self, out: &mut $crate::wire::Output) {
                 match self {
-                    $($name::$variant $({ $($field),* })? => {
+                    $($name::$variant $({ $($field),* })? $(($($item),*))? => {
                         out.push($tag);
                         $($($crate::wire::Wire::encode($field, out);)*)?
+                        $($($crate::wire::Wire::encode($item, out);)*)?
                     })*
                 }
             }
@@ -425,13 +518,19 @@ macro_rules! wire_format {
             fn decode(
                 input: &mut $crate::wire::Reader,
             ) -> ::core::result::Result<Self, $crate::wire::DecodeError> {
-                Ok(match input.byte(stringify!($name))? {
-                    $($tag => $name::$variant $({ $($field: $crate::wire::Wire::decode(input)?),* })?,)*
+                let value = match input.byte(stringify!($name))? {
+                    $($tag => {
+                        $($(let $field = $crate::wire::Wire::decode(input)?;)*)?
+                        $($(let $item = $crate::wire::Wire::decode(input)?;)*)?
+                        $name::$variant $({ $($field),* })? $(($($item),*))?
+                    })*
                     kind => {
                         let value = u64::from(kind);
                         return Err($crate::wire::DecodeError::Invalid { what: stringify!($name), value });
                     }
-                })
+                };
+                $($check(&value)?;)?
+                Ok(value)
             }
         }
     };
@@ -456,6 +555,12 @@ mod tests {
     fn a_varint_beyond_64_bits_is_refused() {
         let mut reader = Reader::new(Bytes::from_static(&[0xFF; 11]));
         assert!(reader.varint("v").is_err());
+    }
+
+    #[test]
+    fn a_number_beyond_its_type_is_refused() {
+        assert_eq!(u32::from_bytes(u32::MAX.to_bytes()), Ok(u32::MAX));
+        assert!(u32::from_bytes((1u64 << 32).to_bytes()).is_err());
     }
 
     #[test]

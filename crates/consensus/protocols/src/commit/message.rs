@@ -4,7 +4,6 @@ use super::resource::Refusal;
 use super::{Decision, TxnId};
 use crate::contract::Describe;
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Reader, Wire};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -53,15 +52,7 @@ pub enum Vote {
 
 crate::wire_format!(enum Vote { 1 => Yes { answer }, 2 => ReadOnly, 3 => No { why } });
 
-impl Wire for Decision {
-    fn encode(&self, out: &mut Vec<u8>) {
-        (*self == Decision::Commit).encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Decision, DecodeError> {
-        Ok(if input.flag("decision")? { Decision::Commit } else { Decision::Abort })
-    }
-}
+crate::wire_format!(enum Decision { 0 => Abort, 1 => Commit });
 
 /// A message of two-phase commit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

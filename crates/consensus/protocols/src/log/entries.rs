@@ -4,7 +4,7 @@
 //! memory, the record, the messages to peers and the event for the host all refer to that list.
 
 use super::{CommittedEntry, Epoch, Index, Payload};
-use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use crate::wire::{DecodeError, Reader, Wire, put_list};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
@@ -156,6 +156,20 @@ impl Entries {
         }
     }
 
+    /// Validates the entries of a decoded record, which begin at the index `first`.
+    ///
+    /// # Errors
+    /// Fails if there is no entry, if `first` is 0, or if an index would overflow.
+    pub fn validate_at(&self, first: Index) -> Result<(), DecodeError> {
+        if first == Index::ZERO || first.0.checked_add(self.len() as u64).is_none() {
+            return Err(DecodeError::Invalid { what: "first index", value: first.0 });
+        }
+        if self.is_empty() {
+            return Err(DecodeError::Invalid { what: "number of entries", value: 0 });
+        }
+        Ok(())
+    }
+
     /// Removes all entries but those in `range`, whose size is `cost` bytes.
     fn keep(&mut self, range: Range<usize>, cost: usize) {
         if range.is_empty() {
@@ -264,18 +278,15 @@ impl fmt::Debug for Entries {
     }
 }
 
+crate::wire_format!(struct Entry { epoch, payload });
+
 impl Wire for Entries {
     fn encode(&self, out: &mut Vec<u8>) {
-        put_list(out, self, |entry, out| {
-            put_varint(out, entry.epoch.0);
-            entry.payload.encode(out);
-        });
+        put_list(out, self, Entry::encode);
     }
 
     fn decode(input: &mut Reader) -> Result<Entries, DecodeError> {
-        Entries::decode_with(input, "entries", |input| {
-            Ok(Entry { epoch: Epoch(input.varint("entry epoch")?), payload: Payload::decode(input)? })
-        })
+        Entries::decode_with(input, "entries", Entry::decode)
     }
 }
 

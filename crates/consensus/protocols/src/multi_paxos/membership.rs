@@ -15,7 +15,7 @@
 use crate::log::{Index, Member, MemberPart, SnapshotPoint};
 use crate::membership::Configuration;
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use crate::wire::{DecodeError, Reader, Wire};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -219,24 +219,18 @@ const LEARNER: MemberPart = MemberPart::Learner { promote: false };
 /// A membership entry: the configurations from its slot on. The last one takes effect α slots later.
 struct Stages(Vec<Stage>);
 
+crate::wire_format!(struct Stage { from, configuration });
+
 impl Wire for Stages {
     fn encode(&self, out: &mut Vec<u8>) {
-        put_list(out, &self.0, |stage, out| {
-            put_varint(out, stage.from.0);
-            stage.configuration.encode(out);
-        });
+        self.0.encode(out);
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let mut before = None;
-        let stages = input.list("configurations", |input| {
-            let from = Index(input.varint("first slot governed")?);
-            if before.is_some_and(|before| from <= before) {
-                return Err(DecodeError::Invalid { what: "first slot governed", value: from.0 });
-            }
-            before = Some(from);
-            Ok(Stage { from, configuration: Configuration::decode(input)? })
-        })?;
+        let stages = Vec::<Stage>::decode(input)?;
+        if let Some(pair) = stages.windows(2).find(|pair| pair[1].from <= pair[0].from) {
+            return Err(DecodeError::Invalid { what: "first slot governed", value: pair[1].from.0 });
+        }
         match stages.is_empty() {
             true => Err(DecodeError::Invalid { what: "number of configurations", value: 0 }),
             false => Ok(Stages(stages)),

@@ -1,10 +1,10 @@
 //! Messages between members, named as in the Paxos papers, and their encoding.
 
-use super::record::{Pvalue, Values, decode_pvalues, decode_value, encode_pvalues, encode_value};
+use super::record::{Pvalue, Values, decode_value, encode_value};
 use crate::ballot::Ballot;
 use crate::contract::Describe;
 use crate::log::Index;
-use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use crate::wire::{DecodeError, Reader, Wire, put_list};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -140,136 +140,49 @@ pub struct Accepted {
     pub clear: bool,
 }
 
-impl Wire for Message {
+crate::wire_format!(enum Message {
+    1 => Probe { ballot, alpha },
+    2 => Willing { ballot },
+    3 => Prepare { ballot, from, transfer, alpha },
+    4 => Promise(promise),
+    5 => Accept(accept),
+    6 => Accepted(accepted),
+    7 => Preempted { promised },
+    8 => Compacted { ballot, base },
+    9 => TakeOver { ballot },
+    10 => ReadIndex { batch },
+    11 => ReadIndexReply { batch, index },
+    12 => RequestLogEnd { nonce },
+    13 => LogEnd { ballot, nonce, last },
+});
+crate::wire_format!(struct Promise { ballot, first, last, chosen, base, pvalues });
+crate::wire_format!(struct Accepted { ballot, upto, read_round, gap, clear });
+
+/// Values have their own encoding, in which the epoch is a ballot.
+impl Wire for Accept {
     fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Message::Probe { ballot, alpha } => {
-                put_ballot(1, *ballot, out);
-                put_varint(out, *alpha);
-            }
-            Message::Willing { ballot } => put_ballot(2, *ballot, out),
-            Message::Prepare { ballot, from, transfer, alpha } => {
-                put_ballot(3, *ballot, out);
-                put_varint(out, from.0);
-                out.push(u8::from(*transfer));
-                put_varint(out, *alpha);
-            }
-            Message::Promise(promise) => {
-                put_ballot(4, promise.ballot, out);
-                for slot in [promise.first, promise.last, promise.chosen, promise.base] {
-                    put_varint(out, slot.0);
-                }
-                encode_pvalues(&promise.pvalues, out);
-            }
-            Message::Accept(accept) => {
-                put_ballot(5, accept.ballot, out);
-                for number in [accept.first.0, accept.chosen.0, accept.read_round] {
-                    put_varint(out, number);
-                }
-                out.push(u8::from(accept.reply));
-                put_list(out, &accept.values, encode_value);
-            }
-            Message::Accepted(accepted) => {
-                put_ballot(6, accepted.ballot, out);
-                put_varint(out, accepted.upto.0);
-                put_varint(out, accepted.read_round);
-                out.push(u8::from(accepted.gap));
-                out.push(u8::from(accepted.clear));
-            }
-            Message::Preempted { promised } => put_ballot(7, *promised, out),
-            Message::Compacted { ballot, base } => {
-                put_ballot(8, *ballot, out);
-                put_varint(out, base.0);
-            }
-            Message::TakeOver { ballot } => put_ballot(9, *ballot, out),
-            Message::ReadIndex { batch } => {
-                out.push(10);
-                put_varint(out, *batch);
-            }
-            Message::ReadIndexReply { batch, index } => {
-                out.push(11);
-                put_varint(out, *batch);
-                out.push(u8::from(index.is_some()));
-                if let Some(index) = index {
-                    put_varint(out, index.0);
-                }
-            }
-            Message::RequestLogEnd { nonce } => {
-                out.push(12);
-                put_varint(out, *nonce);
-            }
-            Message::LogEnd { nonce, ballot, last } => {
-                put_ballot(13, *ballot, out);
-                put_varint(out, *nonce);
-                put_varint(out, last.0);
-            }
-        }
+        self.ballot.encode(out);
+        self.first.encode(out);
+        self.chosen.encode(out);
+        self.read_round.encode(out);
+        self.reply.encode(out);
+        put_list(out, &self.values, encode_value);
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match input.byte("message kind")? {
-            1 => Message::Probe { ballot: Ballot::decode(input)?, alpha: input.varint("alpha")? },
-            2 => Message::Willing { ballot: Ballot::decode(input)? },
-            3 => Message::Prepare {
-                ballot: Ballot::decode(input)?,
-                from: slot(input)?,
-                transfer: input.flag("transfer")?,
-                alpha: input.varint("alpha")?,
-            },
-            4 => {
-                let ballot = Ballot::decode(input)?;
-                let [first, last, chosen, base] = [slot(input)?, slot(input)?, slot(input)?, slot(input)?];
-                let pvalues = decode_pvalues(input)?;
-                Message::Promise(Promise { ballot, first, pvalues, last, chosen, base })
-            }
-            5 => Message::Accept(Accept {
-                ballot: Ballot::decode(input)?,
-                first: slot(input)?,
-                chosen: slot(input)?,
-                read_round: input.varint("read round")?,
-                reply: input.flag("reply")?,
-                values: Values::decode_with(input, "values", decode_value)?,
-            }),
-            6 => Message::Accepted(Accepted {
-                ballot: Ballot::decode(input)?,
-                upto: slot(input)?,
-                read_round: input.varint("read round")?,
-                gap: input.flag("gap")?,
-                clear: input.flag("clear")?,
-            }),
-            7 => Message::Preempted { promised: Ballot::decode(input)? },
-            8 => Message::Compacted { ballot: Ballot::decode(input)?, base: slot(input)? },
-            9 => Message::TakeOver { ballot: Ballot::decode(input)? },
-            10 => Message::ReadIndex { batch: input.varint("batch")? },
-            11 => Message::ReadIndexReply {
-                batch: input.varint("batch")?,
-                index: if input.flag("read index present")? { Some(slot(input)?) } else { None },
-            },
-            12 => Message::RequestLogEnd { nonce: input.varint("nonce")? },
-            13 => Message::LogEnd {
-                ballot: Ballot::decode(input)?,
-                nonce: input.varint("nonce")?,
-                last: slot(input)?,
-            },
-            kind => return Err(DecodeError::Invalid { what: "message kind", value: u64::from(kind) }),
+        Ok(Accept {
+            ballot: Ballot::decode(input)?,
+            first: Index::decode(input)?,
+            chosen: Index::decode(input)?,
+            read_round: input.varint("read round")?,
+            reply: input.flag("reply")?,
+            values: Values::decode_with(input, "values", decode_value)?,
         })
     }
 }
 
-fn put_ballot(kind: u8, ballot: Ballot, out: &mut Vec<u8>) {
-    out.push(kind);
-    ballot.encode(out);
-}
-
-/// Maximum slot number. Larger values are rejected, so that arithmetic on slots cannot overflow.
+/// Maximum slot number. Messages with larger ones are ignored, so that arithmetic on slots cannot overflow.
 const SLOT_MAX: u64 = u64::MAX >> 2;
-
-fn slot(input: &mut Reader) -> Result<Index, DecodeError> {
-    match input.varint("slot")? {
-        slot if slot <= SLOT_MAX => Ok(Index(slot)),
-        value => Err(DecodeError::Invalid { what: "slot", value }),
-    }
-}
 
 impl Message {
     /// True if the message's ballots and slots are within their limits and consistent.
@@ -306,7 +219,7 @@ impl Promise {
         let end = self.first.0.saturating_add(self.pvalues.len() as u64);
         self.ballot.is_plausible()
             && self.last.0 <= SLOT_MAX
-            && self.first > Index::ZERO
+            && (1..=SLOT_MAX).contains(&self.first.0)
             && (self.pvalues.is_empty() || end <= self.last.0 + 1)
             && self.base <= self.chosen
             && self.chosen <= self.last
@@ -385,5 +298,25 @@ fn count(values: usize) -> String {
         0 => "no values".to_string(),
         1 => "1 value".to_string(),
         n => format!("{n} values"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::NodeId;
+
+    #[test]
+    fn a_promise_without_values_must_begin_at_a_possible_slot() {
+        let promise = |first| Promise {
+            ballot: Ballot { round: 1, id: NodeId(1) },
+            first: Index(first),
+            pvalues: Vec::new(),
+            last: Index::ZERO,
+            chosen: Index::ZERO,
+            base: Index::ZERO,
+        };
+        assert!(promise(1).is_plausible() && promise(SLOT_MAX).is_plausible());
+        assert!(!promise(0).is_plausible() && !promise(SLOT_MAX + 1).is_plausible());
     }
 }

@@ -3,7 +3,7 @@
 use crate::ballot::Ballot;
 use crate::contract::Describe;
 use crate::log::{Entries, Entry, Index, Payload};
-use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -100,7 +100,7 @@ impl Wire for Record {
                 put_varint(out, chosen.0);
                 put_varint(out, (values.len() + kept.len()) as u64);
                 values.iter().for_each(|value| encode_pvalue(*ballot, value, out));
-                kept.iter().for_each(|pvalue| encode_pvalue(pvalue.ballot, &pvalue.value, out));
+                kept.iter().for_each(|pvalue| pvalue.encode(out));
             }
         }
     }
@@ -122,7 +122,7 @@ impl Wire for Record {
             2 => {
                 let first = Index(input.varint("first slot")?);
                 let chosen = Index(input.varint("chosen")?);
-                let mut pvalues = decode_pvalues(input)?;
+                let mut pvalues = Vec::<Pvalue>::decode(input)?;
                 if first == Index::ZERO || first.0.checked_add(pvalues.len() as u64).is_none() {
                     return Err(DecodeError::Invalid { what: "first slot", value: first.0 });
                 }
@@ -146,19 +146,19 @@ pub(super) fn values_of(pvalues: Vec<Pvalue>) -> Values {
     pvalues.into_iter().map(|pvalue| pvalue.value).collect()
 }
 
-pub(super) fn encode_pvalues(pvalues: &[Pvalue], out: &mut Vec<u8>) {
-    put_list(out, pvalues, |pvalue, out| encode_pvalue(pvalue.ballot, &pvalue.value, out));
+impl Wire for Pvalue {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_pvalue(self.ballot, &self.value, out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Pvalue { ballot: Ballot::decode(input)?, value: decode_value(input)? })
+    }
 }
 
 fn encode_pvalue(ballot: Ballot, value: &Value, out: &mut Vec<u8>) {
     ballot.encode(out);
     encode_value(value, out);
-}
-
-pub(super) fn decode_pvalues(input: &mut Reader) -> Result<Vec<Pvalue>, DecodeError> {
-    input.list("accepted values", |input| {
-        Ok(Pvalue { ballot: Ballot::decode(input)?, value: decode_value(input)? })
-    })
 }
 
 pub(super) fn encode_value(value: &Value, out: &mut Vec<u8>) {

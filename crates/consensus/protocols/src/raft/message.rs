@@ -3,11 +3,9 @@
 use super::record::Term;
 use crate::contract::Describe;
 use crate::log::{Entries, Index};
-use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
 /// A Raft message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -205,207 +203,38 @@ pub enum Outcome {
     Fetching,
 }
 
-impl Wire for Message {
-    fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Message::RequestPreVote(request) => request.encode(1, out),
-            Message::PreVote { term, granted } => put_vote(2, *term, *granted, out),
-            Message::RequestVote(request) => request.encode(3, out),
-            Message::Vote { term, granted } => put_vote(4, *term, *granted, out),
-            Message::AppendEntries(append) => {
-                out.push(5);
-                for number in
-                    [append.term.0, append.prev_index.0, append.prev_term.0, append.commit.0, append.round]
-                {
-                    put_varint(out, number);
-                }
-                out.push(u8::from(append.reply));
-                append.entries.encode(out);
-            }
-            Message::AppendEntriesReply(reply) => reply.encode(out),
-            Message::ReadIndex { batch } => {
-                out.push(7);
-                put_varint(out, *batch);
-            }
-            Message::ReadIndexReply { batch, index } => {
-                out.push(8);
-                put_varint(out, *batch);
-                out.push(u8::from(index.is_some()));
-                if let Some(index) = index {
-                    put_varint(out, index.0);
-                }
-            }
-            Message::Stored { truncations, index } => {
-                out.push(9);
-                put_varint(out, *truncations);
-                put_varint(out, index.0);
-            }
-            Message::InstallSnapshot(offer) => {
-                out.push(10);
-                for number in [offer.term.0, offer.index.0, offer.index_term.0, offer.round] {
-                    put_varint(out, number);
-                }
-            }
-            Message::TimeoutNow { term } => {
-                out.push(11);
-                put_varint(out, term.0);
-            }
-            Message::RequestLogEnd { nonce } => {
-                out.push(12);
-                put_varint(out, *nonce);
-            }
-            Message::LogEnd { nonce, term, last } => {
-                out.push(13);
-                for number in [*nonce, term.0, last.0] {
-                    put_varint(out, number);
-                }
-            }
-            Message::LogAhead { term, last_index, last_term } => {
-                out.push(14);
-                for number in [term.0, last_index.0, last_term.0] {
-                    put_varint(out, number);
-                }
-            }
-            Message::FetchLog(fetch) => {
-                out.push(15);
-                put_varint(out, fetch.index.0);
-                put_varint(out, fetch.term.0);
-            }
-            Message::FetchedLog(fetched) => {
-                out.push(16);
-                let FetchedLog { term, prev_index, prev_term, base, last_index, last_term, commit, entries } =
-                    &**fetched;
-                for number in [term.0, prev_index.0, prev_term.0, base.0, last_index.0, last_term.0, commit.0]
-                {
-                    put_varint(out, number);
-                }
-                entries.encode(out);
-            }
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match input.byte("message kind")? {
-            1 => Message::RequestPreVote(RequestVote::decode(input)?),
-            2 => Message::PreVote { term: term(input)?, granted: input.flag("granted")? },
-            3 => Message::RequestVote(RequestVote::decode(input)?),
-            4 => Message::Vote { term: term(input)?, granted: input.flag("granted")? },
-            5 => Message::AppendEntries(AppendEntries {
-                term: term(input)?,
-                prev_index: index(input)?,
-                prev_term: term(input)?,
-                commit: index(input)?,
-                round: input.varint("round")?,
-                reply: input.flag("reply")?,
-                entries: Entries::decode(input)?,
-            }),
-            6 => Message::AppendEntriesReply(AppendEntriesReply::decode(input)?),
-            7 => Message::ReadIndex { batch: input.varint("batch")? },
-            8 => Message::ReadIndexReply {
-                batch: input.varint("batch")?,
-                index: if input.flag("read index present")? { Some(index(input)?) } else { None },
-            },
-            9 => Message::Stored { truncations: input.varint("truncations")?, index: index(input)? },
-            10 => Message::InstallSnapshot(InstallSnapshot {
-                term: term(input)?,
-                index: index(input)?,
-                index_term: term(input)?,
-                round: input.varint("round")?,
-            }),
-            11 => Message::TimeoutNow { term: term(input)? },
-            12 => Message::RequestLogEnd { nonce: input.varint("nonce")? },
-            13 => Message::LogEnd { nonce: input.varint("nonce")?, term: term(input)?, last: index(input)? },
-            14 => {
-                Message::LogAhead { term: term(input)?, last_index: index(input)?, last_term: term(input)? }
-            }
-            15 => Message::FetchLog(FetchLog { index: index(input)?, term: term(input)? }),
-            16 => Message::FetchedLog(Box::new(FetchedLog {
-                term: term(input)?,
-                prev_index: index(input)?,
-                prev_term: term(input)?,
-                base: index(input)?,
-                last_index: index(input)?,
-                last_term: term(input)?,
-                commit: index(input)?,
-                entries: Entries::decode(input)?,
-            })),
-            kind => return Err(DecodeError::Invalid { what: "message kind", value: u64::from(kind) }),
-        })
-    }
-}
-
-impl RequestVote {
-    fn encode(&self, kind: u8, out: &mut Vec<u8>) {
-        out.push(kind);
-        for number in [self.term.0, self.last_index.0, self.last_term.0] {
-            put_varint(out, number);
-        }
-        out.push(u8::from(self.transfer));
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(RequestVote {
-            term: term(input)?,
-            last_index: index(input)?,
-            last_term: term(input)?,
-            transfer: input.flag("transfer")?,
-        })
-    }
-}
-
-impl AppendEntriesReply {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.push(6);
-        put_varint(out, self.term.0);
-        put_varint(out, self.round);
-        match self.outcome {
-            Outcome::Matched { index } => {
-                out.push(1);
-                put_varint(out, index.0);
-            }
-            Outcome::Rejected { prev_index, hint_index, hint_term } => {
-                out.push(2);
-                for number in [prev_index.0, hint_index.0, hint_term.0] {
-                    put_varint(out, number);
-                }
-            }
-            Outcome::Stale => out.push(3),
-            Outcome::Fetching => out.push(4),
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(AppendEntriesReply {
-            term: term(input)?,
-            round: input.varint("round")?,
-            outcome: match input.byte("outcome")? {
-                1 => Outcome::Matched { index: index(input)? },
-                2 => Outcome::Rejected {
-                    prev_index: index(input)?,
-                    hint_index: index(input)?,
-                    hint_term: term(input)?,
-                },
-                3 => Outcome::Stale,
-                4 => Outcome::Fetching,
-                other => return Err(DecodeError::Invalid { what: "outcome", value: u64::from(other) }),
-            },
-        })
-    }
-}
-
-fn put_vote(kind: u8, term: Term, granted: bool, out: &mut Vec<u8>) {
-    out.push(kind);
-    put_varint(out, term.0);
-    out.push(u8::from(granted));
-}
-
-fn term(input: &mut Reader) -> Result<Term, DecodeError> {
-    input.varint("term").map(Term)
-}
-
-fn index(input: &mut Reader) -> Result<Index, DecodeError> {
-    input.varint("index").map(Index)
-}
+crate::wire_format!(enum Message {
+    1 => RequestPreVote(request),
+    2 => PreVote { term, granted },
+    3 => RequestVote(request),
+    4 => Vote { term, granted },
+    5 => AppendEntries(append),
+    6 => AppendEntriesReply(reply),
+    7 => ReadIndex { batch },
+    8 => ReadIndexReply { batch, index },
+    9 => Stored { truncations, index },
+    10 => InstallSnapshot(offer),
+    11 => TimeoutNow { term },
+    12 => RequestLogEnd { nonce },
+    13 => LogEnd { nonce, term, last },
+    14 => LogAhead { term, last_index, last_term },
+    15 => FetchLog(fetch),
+    16 => FetchedLog(fetched),
+});
+crate::wire_format!(struct RequestVote { term, last_index, last_term, transfer });
+crate::wire_format!(struct AppendEntries { term, prev_index, prev_term, commit, round, reply, entries });
+crate::wire_format!(struct AppendEntriesReply { term, round, outcome });
+crate::wire_format!(enum Outcome {
+    1 => Matched { index },
+    2 => Rejected { prev_index, hint_index, hint_term },
+    3 => Stale,
+    4 => Fetching,
+});
+crate::wire_format!(struct InstallSnapshot { term, index, index_term, round });
+crate::wire_format!(struct FetchLog { index, term });
+crate::wire_format!(struct FetchedLog {
+    term, prev_index, prev_term, base, last_index, last_term, commit, entries,
+});
 
 impl Describe for Message {
     fn name(&self) -> &'static str {

@@ -14,6 +14,8 @@ use core::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Term(pub u64);
 
+crate::wire_format!(struct Term(_));
+
 impl Term {
     /// Returns the next term.
     pub const fn next(self) -> Term {
@@ -140,12 +142,7 @@ impl Wire for Record {
                     return Err(DecodeError::Invalid { what: "previous term", value: 0 });
                 }
                 let entries = Entries::decode(input)?;
-                if first == Index::ZERO || first.0.checked_add(entries.len() as u64).is_none() {
-                    return Err(DecodeError::Invalid { what: "first index", value: first.0 });
-                }
-                if entries.is_empty() {
-                    return Err(DecodeError::Invalid { what: "number of entries", value: 0 });
-                }
+                entries.validate_at(first)?;
                 Ok(Record::Entries { first, after_term, entries })
             }
             4 => Ok(Record::Snapshot {

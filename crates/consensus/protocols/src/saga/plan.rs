@@ -1,7 +1,6 @@
 //! Plans of sagas, and their validation.
 
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Output, Reader, Wire};
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -93,18 +92,7 @@ impl Retry {
     }
 }
 
-impl Wire for Retry {
-    fn encode(&self, out: &mut Output) {
-        for span in [self.timeout, self.backoff, self.backoff_max, self.deadline] {
-            u64::try_from(span.as_millis()).unwrap_or(u64::MAX).encode(out);
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Retry, DecodeError> {
-        let mut span = || input.varint("milliseconds").map(Duration::from_millis);
-        Ok(Retry { timeout: span()?, backoff: span()?, backoff_max: span()?, deadline: span()? })
-    }
-}
+crate::wire_format!(struct Retry { timeout, backoff, backoff_max, deadline });
 
 impl Step {
     /// Creates a step with a compensation that can start at once.

@@ -8,7 +8,7 @@ use super::record::{EpochNumber, ViewNumber};
 use crate::log::{Entry, Index, MemberIds, MemberPart, Payload, SnapshotPoint};
 use crate::membership;
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Reader, Wire, put_list, put_varint};
+use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -136,13 +136,13 @@ impl Configuration {
 impl Wire for Configuration {
     fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.epoch.0);
-        put_list(out, &self.replaced, |id, out| put_varint(out, id.0));
+        self.replaced.encode(out);
         self.members.encode(out);
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
         let epoch = EpochNumber(input.varint("epoch-number")?);
-        let replaced = input.list("replaced", |input| input.varint("replaced id").map(NodeId))?;
+        let replaced = Vec::decode(input)?;
         let members = membership::Configuration::decode(input)?;
         match epoch <= EpochNumber::MAX && !members.is_joint() {
             true => Ok(Configuration::new(epoch, members, replaced)),

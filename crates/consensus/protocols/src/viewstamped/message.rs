@@ -4,10 +4,8 @@ use super::OpNumber;
 use super::record::{VIEW_MAX, ViewNumber, view_of};
 use crate::contract::Describe;
 use crate::log::{Entries, Index};
-use crate::wire::{DecodeError, Reader, Wire, put_varint};
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
 /// A message of Viewstamped Replication. Section numbers refer to the technical report.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -261,143 +259,30 @@ pub struct NewState {
     pub suffix: Suffix,
 }
 
-impl Wire for Message {
-    fn encode(&self, out: &mut Vec<u8>) {
-        let mut put = |kind: u8, numbers: &[u64]| {
-            out.push(kind);
-            numbers.iter().for_each(|number| put_varint(out, *number));
-        };
-        match self {
-            Message::PreViewChange { view } => put(1, &[view.0]),
-            Message::PreViewChangeOk { view } => put(2, &[view.0]),
-            Message::NewerView { view } => put(3, &[view.0]),
-            Message::StartViewChange { view, transfer } => {
-                put(4, &[view.0, transfer.map_or(0, |view| view.0 + 1)])
-            }
-            Message::DoViewChange(DoViewChange { view, last_normal, op, op_view, commit, suffix }) => {
-                put(5, &[view.0, last_normal.0, op.0, op_view.0, commit.0]);
-                encode_suffix(suffix, out);
-            }
-            Message::StartView(state) => encode_state(6, state, out),
-            Message::Prepare { view, commit, round, suffix } => {
-                put(7, &[view.0, commit.0, *round]);
-                encode_suffix(suffix, out);
-            }
-            Message::PrepareOk { view, op, round } => put(8, &[view.0, op.0, *round]),
-            Message::Commit { view, op, op_view, commit, round, reply } => {
-                put(9, &[view.0, op.0, op_view.0, commit.0, *round, u64::from(*reply)]);
-            }
-            Message::GetState { view, op, op_view, round } => put(10, &[view.0, op.0, op_view.0, *round]),
-            Message::NewState(state) => encode_state(11, state, out),
-            Message::Checkpoint { view, op } => put(12, &[view.0, op.0]),
-            Message::TakeOver { view } => put(13, &[view.0]),
-            Message::ReadAt { batch } => put(14, &[*batch]),
-            Message::ReadAtOk { batch, op: Some(op) } => put(15, &[*batch, 1, op.0]),
-            Message::ReadAtOk { batch, op: None } => put(15, &[*batch, 0]),
-            Message::Recovery { nonce } => put(16, &[*nonce]),
-            Message::RecoveryResponse { view, nonce, op } => put(17, &[view.0, *nonce, op.0]),
-            Message::StartEpoch { view, op, op_view } => put(18, &[view.0, op.0, op_view.0]),
-            Message::EpochStarted { view } => put(19, &[view.0]),
-        }
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match input.byte("message kind")? {
-            1 => Message::PreViewChange { view: view(input)? },
-            2 => Message::PreViewChangeOk { view: view(input)? },
-            3 => Message::NewerView { view: view(input)? },
-            4 => Message::StartViewChange { view: view(input)?, transfer: transfer(input)? },
-            5 => Message::DoViewChange(DoViewChange {
-                view: view(input)?,
-                last_normal: ViewNumber(input.varint("last normal view")?),
-                op: op(input)?,
-                op_view: view(input)?,
-                commit: Index(input.varint("commit-number")?),
-                suffix: decode_suffix(input)?,
-            }),
-            6 => Message::StartView(decode_state(input)?),
-            7 => Message::Prepare {
-                view: view(input)?,
-                commit: Index(input.varint("commit-number")?),
-                round: input.varint("round")?,
-                suffix: decode_suffix(input)?,
-            },
-            8 => Message::PrepareOk { view: view(input)?, op: op(input)?, round: input.varint("round")? },
-            9 => Message::Commit {
-                view: view(input)?,
-                op: op(input)?,
-                op_view: view(input)?,
-                commit: Index(input.varint("commit-number")?),
-                round: input.varint("round")?,
-                reply: input.flag("reply")?,
-            },
-            10 => Message::GetState {
-                view: view(input)?,
-                op: op(input)?,
-                op_view: view(input)?,
-                round: input.varint("round")?,
-            },
-            11 => Message::NewState(decode_state(input)?),
-            12 => Message::Checkpoint { view: view(input)?, op: op(input)? },
-            13 => Message::TakeOver { view: view(input)? },
-            14 => Message::ReadAt { batch: input.varint("batch")? },
-            15 => {
-                let batch = input.varint("batch")?;
-                let op = if input.flag("answered")? { Some(op(input)?) } else { None };
-                Message::ReadAtOk { batch, op }
-            }
-            16 => Message::Recovery { nonce: input.varint("nonce")? },
-            17 => Message::RecoveryResponse {
-                view: view(input)?,
-                nonce: input.varint("nonce")?,
-                op: op(input)?,
-            },
-            18 => Message::StartEpoch { view: view(input)?, op: op(input)?, op_view: view(input)? },
-            19 => Message::EpochStarted { view: view(input)? },
-            kind => return Err(DecodeError::Invalid { what: "message kind", value: u64::from(kind) }),
-        })
-    }
-}
-
-fn view(input: &mut Reader) -> Result<ViewNumber, DecodeError> {
-    input.varint("view-number").map(ViewNumber)
-}
-
-fn transfer(input: &mut Reader) -> Result<Option<ViewNumber>, DecodeError> {
-    Ok(input.varint("view that is left")?.checked_sub(1).map(ViewNumber))
-}
-
-fn op(input: &mut Reader) -> Result<OpNumber, DecodeError> {
-    input.varint("op-number").map(Index)
-}
-
-fn encode_suffix(suffix: &Suffix, out: &mut Vec<u8>) {
-    put_varint(out, suffix.after.0);
-    put_varint(out, suffix.after_view.0);
-    suffix.entries.encode(out);
-}
-
-fn decode_suffix(input: &mut Reader) -> Result<Suffix, DecodeError> {
-    Ok(Suffix { after: op(input)?, after_view: view(input)?, entries: Entries::decode(input)? })
-}
-
-fn encode_state(kind: u8, state: &NewState, out: &mut Vec<u8>) {
-    out.push(kind);
-    for number in [state.view.0, state.start.0, state.commit.0, state.round] {
-        put_varint(out, number);
-    }
-    encode_suffix(&state.suffix, out);
-}
-
-fn decode_state(input: &mut Reader) -> Result<NewState, DecodeError> {
-    Ok(NewState {
-        view: view(input)?,
-        start: op(input)?,
-        commit: Index(input.varint("commit-number")?),
-        round: input.varint("round")?,
-        suffix: decode_suffix(input)?,
-    })
-}
+crate::wire_format!(enum Message {
+    1 => PreViewChange { view },
+    2 => PreViewChangeOk { view },
+    3 => NewerView { view },
+    4 => StartViewChange { view, transfer },
+    5 => DoViewChange(state),
+    6 => StartView(state),
+    7 => Prepare { view, commit, round, suffix },
+    8 => PrepareOk { view, op, round },
+    9 => Commit { view, op, op_view, commit, round, reply },
+    10 => GetState { view, op, op_view, round },
+    11 => NewState(state),
+    12 => Checkpoint { view, op },
+    13 => TakeOver { view },
+    14 => ReadAt { batch },
+    15 => ReadAtOk { batch, op },
+    16 => Recovery { nonce },
+    17 => RecoveryResponse { view, nonce, op },
+    18 => StartEpoch { view, op, op_view },
+    19 => EpochStarted { view },
+});
+crate::wire_format!(struct Suffix { after, after_view, entries });
+crate::wire_format!(struct DoViewChange { view, last_normal, op, op_view, commit, suffix });
+crate::wire_format!(struct NewState { view, start, commit, round, suffix });
 
 impl Describe for Message {
     fn name(&self) -> &'static str {

@@ -4,7 +4,7 @@ use super::OpNumber;
 use crate::contract::Describe;
 use crate::epoch_log::EpochLog;
 use crate::log::{Entries, Entry, Epoch, Index};
-use crate::wire::{DecodeError, Reader, Wire, put_varint};
+use crate::wire::{DecodeError, Reader, Wire};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -26,6 +26,8 @@ impl EpochNumber {
 /// change, and has no primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ViewNumber(pub u64);
+
+crate::wire_format!(struct ViewNumber(_));
 
 /// Number of views in an epoch. With a view change every 200 ms they last for 6,000 years.
 pub const VIEWS: u64 = 1_000_000_000_000;
@@ -133,64 +135,42 @@ pub enum Record {
     },
 }
 
-impl Wire for Record {
-    fn encode(&self, out: &mut Vec<u8>) {
+crate::wire_format!(enum Record {
+    1 => Views(views),
+    2 => Entries { first, after_view, entries },
+    3 => Restart { op, view },
+}, check = Record::validate);
+
+impl Record {
+    fn validate(&self) -> Result<(), DecodeError> {
         match self {
-            Record::Views(Views { view, last_normal, recovering, joined, uncertain, begun }) => {
-                out.push(1);
-                put_varint(out, view.0);
-                put_varint(out, last_normal.0);
-                out.push(u8::from(*recovering) | u8::from(*joined) << 1 | u8::from(*uncertain) << 2);
-                put_varint(out, begun.0);
+            Record::Views(views) if views.last_normal > views.view => {
+                Err(DecodeError::Invalid { what: "last normal view", value: views.last_normal.0 })
             }
-            Record::Restart { op, view } => {
-                out.push(3);
-                put_varint(out, op.0);
-                put_varint(out, view.0);
-            }
-            Record::Entries { first, after_view, entries } => {
-                out.push(2);
-                put_varint(out, first.0);
-                put_varint(out, after_view.0);
-                entries.encode(out);
-            }
+            Record::Entries { first, entries, .. } => entries.validate_at(*first),
+            Record::Views(_) | Record::Restart { .. } => Ok(()),
         }
+    }
+}
+
+/// The three flags share one byte.
+impl Wire for Views {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.view.encode(out);
+        self.last_normal.encode(out);
+        out.push(u8::from(self.recovering) | u8::from(self.joined) << 1 | u8::from(self.uncertain) << 2);
+        self.begun.encode(out);
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        match input.byte("record kind")? {
-            1 => {
-                let view = ViewNumber(input.varint("view-number")?);
-                let last_normal = ViewNumber(input.varint("last normal view")?);
-                if last_normal > view {
-                    return Err(DecodeError::Invalid { what: "last normal view", value: last_normal.0 });
-                }
-                let flags = input.byte("flags")?;
-                if flags > 7 {
-                    return Err(DecodeError::Invalid { what: "flags", value: u64::from(flags) });
-                }
-                let [recovering, joined, uncertain] = [1, 2, 4].map(|flag| flags & flag > 0);
-                let begun = Index(input.varint("the op-number of the members")?);
-                Ok(Record::Views(Views { view, last_normal, recovering, joined, uncertain, begun }))
-            }
-            2 => {
-                let first = Index(input.varint("first op-number")?);
-                let after_view = ViewNumber(input.varint("view before")?);
-                let entries = Entries::decode(input)?;
-                if first == Index::ZERO || first.0.checked_add(entries.len() as u64).is_none() {
-                    return Err(DecodeError::Invalid { what: "first op-number", value: first.0 });
-                }
-                if entries.is_empty() {
-                    return Err(DecodeError::Invalid { what: "number of entries", value: 0 });
-                }
-                Ok(Record::Entries { first, after_view, entries })
-            }
-            3 => {
-                let op = Index(input.varint("op-number")?);
-                Ok(Record::Restart { op, view: ViewNumber(input.varint("view-number")?) })
-            }
-            kind => Err(DecodeError::Invalid { what: "record kind", value: u64::from(kind) }),
+        let view = ViewNumber::decode(input)?;
+        let last_normal = ViewNumber::decode(input)?;
+        let flags = input.byte("flags")?;
+        if flags > 7 {
+            return Err(DecodeError::Invalid { what: "flags", value: u64::from(flags) });
         }
+        let [recovering, joined, uncertain] = [1, 2, 4].map(|flag| flags & flag > 0);
+        Ok(Views { view, last_normal, recovering, joined, uncertain, begun: Index::decode(input)? })
     }
 }
 

@@ -19,7 +19,7 @@
 //! member's later updates are still newer than its earlier ones.
 
 use super::dots::Origin;
-use crate::wire::{DecodeError, Output, Reader, Wire, put_varint};
+use crate::wire::DecodeError;
 use core::time::Duration;
 
 /// A reading of the wall clock, in nanoseconds since 1970, without leap seconds.
@@ -45,21 +45,16 @@ pub struct Stamp {
     pub origin: Origin,
 }
 
-impl Wire for Stamp {
-    fn encode(&self, out: &mut Output) {
-        put_varint(out, self.wall.0);
-        put_varint(out, self.logical);
-        self.origin.encode(out);
-    }
+crate::wire_format!(struct WallTime(_));
+crate::wire_format!(struct Stamp { wall, logical, origin }, check = Stamp::validate);
 
-    fn decode(input: &mut Reader) -> Result<Stamp, DecodeError> {
-        let wall = WallTime(input.varint("wall time")?);
-        let logical = input.varint("logical time")?;
-        // The clock must be able to count further.
-        if logical == u64::MAX {
-            return Err(DecodeError::Invalid { what: "logical time", value: logical });
+impl Stamp {
+    /// Refuses a stamp after which the clock could not count further.
+    fn validate(&self) -> Result<(), DecodeError> {
+        match self.logical {
+            u64::MAX => Err(DecodeError::Invalid { what: "logical time", value: self.logical }),
+            _ => Ok(()),
         }
-        Ok(Stamp { wall, logical, origin: Origin::decode(input)? })
     }
 }
 

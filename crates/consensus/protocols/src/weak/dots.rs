@@ -211,16 +211,7 @@ impl fmt::Display for Dot {
     }
 }
 
-impl Wire for Origin {
-    fn encode(&self, out: &mut Output) {
-        self.node.encode(out);
-        put_varint(out, self.since.0);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Origin, DecodeError> {
-        Ok(Origin { node: NodeId::decode(input)?, since: Incarnation(input.varint("incarnation")?) })
-    }
-}
+crate::wire_format!(struct Origin { node, since });
 
 crate::wire_format!(struct Dot { origin, count });
 

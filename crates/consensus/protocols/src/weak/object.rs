@@ -25,7 +25,7 @@
 
 use super::clock::Stamp;
 use super::dots::{CausalContext, Dot, Origin};
-use crate::wire::{DecodeError, Output, Reader, Wire, put_varint};
+use crate::wire::{DecodeError, Output, Reader, Wire};
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -330,22 +330,7 @@ pub(super) fn content(kind: Kind, object: Option<&Object>) -> Content {
     }
 }
 
-impl Wire for Kind {
-    fn encode(&self, out: &mut Output) {
-        out.push(match self {
-            Kind::Register => 1,
-            Kind::Siblings => 2,
-            Kind::Counter => 3,
-            Kind::Set => 4,
-        });
-    }
-
-    fn decode(input: &mut Reader) -> Result<Kind, DecodeError> {
-        let kind = input.byte("kind")?;
-        let known = usize::from(kind).checked_sub(1).and_then(|place| Kind::ALL.get(place));
-        known.copied().ok_or(DecodeError::Invalid { what: "kind", value: u64::from(kind) })
-    }
-}
+crate::wire_format!(enum Kind { 1 => Register, 2 => Siblings, 3 => Counter, 4 => Set });
 
 impl Wire for Value {
     fn encode(&self, out: &mut Output) {
@@ -357,8 +342,7 @@ impl Wire for Value {
             }
             Value::Sum { units } => {
                 out.push(3);
-                // Zigzag encoding, so that small numbers of either sign are short.
-                put_varint(out, ((units << 1) ^ (units >> 63)) as u64);
+                units.encode(out);
             }
         }
     }
@@ -367,10 +351,7 @@ impl Wire for Value {
         match input.byte("value")? {
             1 => Ok(Value::Tombstone),
             2 => Ok(Value::Bytes { bytes: copied(input, "value")? }),
-            3 => {
-                let zigzag = input.varint("sum")?;
-                Ok(Value::Sum { units: (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64) })
-            }
+            3 => Ok(Value::Sum { units: i64::decode(input)? }),
             other => Err(DecodeError::Invalid { what: "value", value: u64::from(other) }),
         }
     }

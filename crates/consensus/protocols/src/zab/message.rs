@@ -1,9 +1,10 @@
-//! Messages between members, named as in ZooKeeper.
+//! Messages between members, named as in ZooKeeper, and their encoding.
 
 use super::record::Zxid;
 use crate::contract::Describe;
 use crate::log::{Entries, Entry, Epoch, Index};
 use crate::types::NodeId;
+use crate::wire::DecodeError;
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -227,6 +228,44 @@ pub struct Vote {
     pub zxid: Zxid,
     /// Its id.
     pub id: NodeId,
+}
+
+crate::wire_format!(enum Message {
+    1 => Notification(notification),
+    2 => FollowerInfo { accepted, accepted_from, observer },
+    3 => LeaderInfo { epoch },
+    4 => AckEpoch { epoch, current, last, observer },
+    5 => FetchHistory { epoch, after },
+    6 => HistoryPart { epoch, after, entries, last },
+    7 => Diff { epoch, after },
+    8 => Trunc { epoch, last, to },
+    9 => Snap { epoch, point },
+    10 => NewLeader { epoch, after },
+    11 => Propose { epoch, after, commit, entries },
+    12 => Ack { epoch, index },
+    13 => Resync { epoch, last, hint },
+    14 => UpToDate { epoch, commit },
+    15 => Commit { epoch, commit },
+    16 => Ping { epoch, round, sent, commit },
+    17 => Pong { epoch, round, index },
+    18 => Sync { batch },
+    19 => SyncReply { batch, index },
+    20 => Stored { cuts, index },
+    21 => TakeOver { epoch },
+    22 => RequestHistoryEnd { nonce },
+    23 => HistoryEnd { nonce, epoch, last },
+});
+crate::wire_format!(struct Notification { round, state, vote });
+crate::wire_format!(enum State { 1 => Looking, 2 => Following, 3 => Leading });
+crate::wire_format!(struct Vote { id, epoch, zxid }, check = Vote::validate);
+
+impl Vote {
+    fn validate(&self) -> Result<(), DecodeError> {
+        match self.id {
+            NodeId(0) => Err(DecodeError::Invalid { what: "candidate", value: 0 }),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Message {

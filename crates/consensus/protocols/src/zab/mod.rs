@@ -113,7 +113,6 @@
 
 mod broadcast;
 mod change;
-mod codec;
 mod discovery;
 mod election;
 mod follower;

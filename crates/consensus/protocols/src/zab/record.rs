@@ -3,7 +3,7 @@
 use crate::contract::Describe;
 use crate::log::{Entries, Epoch, Index};
 use crate::types::NodeId;
-use crate::wire::{DecodeError, Reader, Wire, put_varint};
+use crate::wire::{DecodeError, Reader, Wire};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,16 +24,9 @@ pub struct Zxid {
 impl Zxid {
     /// Zxid before the first proposal.
     pub const ZERO: Zxid = Zxid { epoch: Epoch(0), counter: Index::ZERO };
-
-    pub(super) fn encode(self, out: &mut Vec<u8>) {
-        put_varint(out, self.epoch.0);
-        put_varint(out, self.counter.0);
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Zxid, DecodeError> {
-        Ok(Zxid { epoch: Epoch(input.varint("epoch")?), counter: Index(input.varint("counter")?) })
-    }
 }
+
+crate::wire_format!(struct Zxid { epoch, counter });
 
 impl fmt::Display for Zxid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -80,66 +73,41 @@ pub enum Record {
     },
 }
 
-impl Wire for Record {
-    fn encode(&self, out: &mut Vec<u8>) {
+crate::wire_format!(enum Record {
+    1 => Epochs(epochs),
+    2 => Entries { first, entries },
+    3 => Truncated { after },
+}, check = Record::validate);
+
+impl Record {
+    fn validate(&self) -> Result<(), DecodeError> {
         match self {
-            Record::Epochs(epochs) => {
-                out.push(1);
-                put_varint(out, epochs.accepted.0);
-                put_node(epochs.accepted_from, out);
-                put_varint(out, epochs.current.0);
-                let Epochs { joined, repairing, uncertain, .. } = epochs;
-                out.push(u8::from(*joined) | u8::from(*repairing) << 1 | u8::from(*uncertain) << 2);
-            }
-            Record::Entries { first, entries } => {
-                out.push(2);
-                put_varint(out, first.0);
-                entries.encode(out);
-            }
-            Record::Truncated { after } => {
-                out.push(3);
-                put_varint(out, after.0);
-            }
+            Record::Entries { first, entries } => entries.validate_at(*first),
+            Record::Epochs(_) | Record::Truncated { .. } => Ok(()),
         }
+    }
+}
+
+/// No leader is encoded as 0, which is never a member. The three flags share one byte.
+impl Wire for Epochs {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.accepted.encode(out);
+        self.accepted_from.unwrap_or(NodeId(0)).encode(out);
+        self.current.encode(out);
+        out.push(u8::from(self.joined) | u8::from(self.repairing) << 1 | u8::from(self.uncertain) << 2);
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        match input.byte("record kind")? {
-            1 => {
-                let accepted = Epoch(input.varint("accepted epoch")?);
-                let accepted_from = node(input)?;
-                let current = Epoch(input.varint("current epoch")?);
-                let marks = input.byte("marks")?;
-                if marks > 7 {
-                    return Err(DecodeError::Invalid { what: "marks", value: u64::from(marks) });
-                }
-                let [joined, repairing, uncertain] = [1, 2, 4].map(|mark| marks & mark > 0);
-                Ok(Record::Epochs(Epochs { accepted, accepted_from, current, joined, repairing, uncertain }))
-            }
-            2 => {
-                let first = Index(input.varint("first index")?);
-                let entries = Entries::decode(input)?;
-                if first == Index::ZERO || first.0.checked_add(entries.len() as u64).is_none() {
-                    return Err(DecodeError::Invalid { what: "first index", value: first.0 });
-                }
-                if entries.is_empty() {
-                    return Err(DecodeError::Invalid { what: "number of entries", value: 0 });
-                }
-                Ok(Record::Entries { first, entries })
-            }
-            3 => Ok(Record::Truncated { after: Index(input.varint("last index")?) }),
-            kind => Err(DecodeError::Invalid { what: "record kind", value: u64::from(kind) }),
+        let accepted = Epoch::decode(input)?;
+        let accepted_from = Some(NodeId::decode(input)?).filter(|id| id.0 != 0);
+        let current = Epoch::decode(input)?;
+        let marks = input.byte("marks")?;
+        if marks > 7 {
+            return Err(DecodeError::Invalid { what: "marks", value: u64::from(marks) });
         }
+        let [joined, repairing, uncertain] = [1, 2, 4].map(|mark| marks & mark > 0);
+        Ok(Epochs { accepted, accepted_from, current, joined, repairing, uncertain })
     }
-}
-
-/// Encodes `None` as 0, which is never a member.
-pub(super) fn put_node(id: Option<NodeId>, out: &mut Vec<u8>) {
-    put_varint(out, id.map_or(0, |id| id.0));
-}
-
-pub(super) fn node(input: &mut Reader) -> Result<Option<NodeId>, DecodeError> {
-    Ok(Some(input.varint("member")?).filter(|id| *id != 0).map(NodeId))
 }
 
 impl Describe for Record {

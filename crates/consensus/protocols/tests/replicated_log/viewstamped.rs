@@ -37,7 +37,7 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
         (Message::PreViewChange { view }, vec![1, 0xAC, 2]),
         (Message::PreViewChangeOk { view }, vec![2, 0xAC, 2]),
         (Message::NewerView { view }, vec![3, 0xAC, 2]),
-        (Message::StartViewChange { view, transfer: Some(ViewNumber(0)) }, vec![4, 0xAC, 2, 1]),
+        (Message::StartViewChange { view, transfer: Some(ViewNumber(0)) }, vec![4, 0xAC, 2, 1, 0]),
         (Message::DoViewChange(change), with_entries(&[5, 0xAC, 2, 4, 10, 0xAC, 2, 6, 7, 2])),
         (Message::StartView(state()), with_entries(&[6, 0xAC, 2, 9, 6, 9, 7, 2])),
         (

@@ -38,13 +38,13 @@ fn messages() -> Vec<(Message, Vec<u8>)> {
     let info = |accepted_from, observer| Message::FollowerInfo { accepted: epoch, accepted_from, observer };
     vec![
         (notification(State::Looking, None), vec![1, 7, 1, 0]),
-        (notification(State::Following, vote), vec![1, 7, 2, 2, 1, 3, 9]),
-        (notification(State::Leading, vote), vec![1, 7, 3, 2, 1, 3, 9]),
+        (notification(State::Following, vote), vec![1, 7, 2, 1, 2, 1, 3, 9]),
+        (notification(State::Leading, vote), vec![1, 7, 3, 1, 2, 1, 3, 9]),
         (info(None, true), vec![2, 0xAC, 2, 0, 1]),
-        (info(Some(NodeId(3)), false), vec![2, 0xAC, 2, 3, 0]),
+        (info(Some(NodeId(3)), false), vec![2, 0xAC, 2, 1, 3, 0]),
         (Message::LeaderInfo { epoch }, vec![3, 0xAC, 2]),
-        (Message::AckEpoch { epoch, current: Epoch(4), last, observer: false }, vec![4, 0xAC, 2, 4, 3, 9]),
-        (Message::AckEpoch { epoch, current: Epoch(4), last, observer: true }, vec![24, 0xAC, 2, 4, 3, 9]),
+        (Message::AckEpoch { epoch, current: Epoch(4), last, observer: false }, vec![4, 0xAC, 2, 4, 3, 9, 0]),
+        (Message::AckEpoch { epoch, current: Epoch(4), last, observer: true }, vec![4, 0xAC, 2, 4, 3, 9, 1]),
         (Message::FetchHistory { epoch, after }, vec![5, 0xAC, 2, 2, 0xC8, 1]),
         (
             Message::HistoryPart { epoch, after, entries: entries(), last },
@@ -96,6 +96,11 @@ fn records() -> Vec<(Record, Vec<u8>)> {
 fn messages_and_records_have_these_bytes() {
     check(messages());
     check(records());
+}
+
+#[test]
+fn a_vote_for_member_0_is_refused() {
+    assert!(Message::from_bytes(Bytes::from_static(&[1, 7, 2, 1, 0, 1, 3, 9])).is_err());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::state::{Keyspace, KeyspaceId, Version};
 use std::fmt;
 use std::time::Duration;
 use synod_protocols::commit::KeyOp;
-use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
+use synod_protocols::{NodeId, wire_format};
 
 /// Maximum number of groups. A further one is refused.
 pub const GROUPS_MAX: usize = 16;
@@ -59,29 +59,13 @@ impl fmt::Display for GroupId {
     }
 }
 
-impl Wire for GroupId {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<GroupId, DecodeError> {
-        input.varint("group").map(GroupId)
-    }
-}
+wire_format!(struct GroupId(_));
 
 /// A group's public key, by which the others verify its messages and the tokens of its users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupKey(pub [u8; 32]);
 
-impl Wire for GroupKey {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0);
-    }
-
-    fn decode(input: &mut Reader) -> Result<GroupKey, DecodeError> {
-        input.array("key").map(GroupKey)
-    }
-}
+wire_format!(struct GroupKey(_));
 
 /// Members with one replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -360,16 +344,6 @@ wire_format!(enum Change {
     15 => Closed { id, has_keys },
     16 => Lead { lead_us },
 });
-
-impl Wire for Box<Layout> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        Layout::encode(self, out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Box<Layout>, DecodeError> {
-        Layout::decode(input).map(Box::new)
-    }
-}
 
 impl Layout {
     /// Creates a layout that has only the first group, with this coordinator, endpoints and key.

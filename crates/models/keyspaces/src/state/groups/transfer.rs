@@ -21,7 +21,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use synod_protocols::commit::TxnId;
-use synod_protocols::{DecodeError, Reader, Wire, wire_format};
+use synod_protocols::{Wire, wire_format};
 use synod_replica::model::ModelError;
 
 const TRANSFER_KEY: &[u8] = b"w";
@@ -133,16 +133,6 @@ pub struct Chunk {
 }
 
 wire_format!(struct Chunk { id, from, next, clock, values, replaced, receipts });
-
-impl Wire for Box<Chunk> {
-    fn encode(&self, out: &mut Vec<u8>) {
-        Chunk::encode(self, out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Box<Chunk>, DecodeError> {
-        Chunk::decode(input).map(Box::new)
-    }
-}
 
 /// The size of a chunk so far.
 #[derive(Default)]
