@@ -31,8 +31,7 @@ use crate::identity::{
 };
 use crate::interface::ClusterId;
 use synod_protocols::log::Member;
-use synod_protocols::wire::{put_bytes, put_list, put_varint};
-use synod_protocols::{DecodeError, NodeId, Reader, Wire};
+use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
 
 const SAME_DATA: &str = "restore all members from the same snapshot, with the same options";
 
@@ -317,109 +316,48 @@ fn differs((cluster, protocol): (&str, &str), applicant: &Applicant) -> Option<S
     })
 }
 
-fn put_text(out: &mut Vec<u8>, text: &str) {
-    put_bytes(out, text.as_bytes());
-}
-
-fn text(input: &mut Reader, what: &'static str) -> Result<String, DecodeError> {
-    String::from_utf8(input.bytes(what)?.to_vec()).map_err(|_| DecodeError::Invalid { what, value: 0 })
-}
-
-fn record(input: &mut Reader) -> Result<MemberRecord, DecodeError> {
-    let what = "a member's record";
-    MemberRecord::parse(&text(input, what)?).ok_or(DecodeError::Invalid { what, value: 0 })
-}
-
-/// Appends the records of members.
-pub fn put_members(out: &mut Vec<u8>, members: &[(NodeId, MemberRecord)]) {
-    put_list(out, members, |(id, record), out| {
-        put_varint(out, id.0);
-        put_text(out, &record.to_string());
-    });
-}
-
-/// Reads the output of [`put_members`].
-///
-/// # Errors
-/// Bytes that [`put_members`] did not write.
-pub fn members(input: &mut Reader) -> Result<Vec<(NodeId, MemberRecord)>, DecodeError> {
-    input.list("members", |input| Ok((NodeId(input.varint("a member")?), record(input)?)))
-}
-
-impl Wire for Applicant {
+/// Encoded as its text in `IDENTITY`.
+impl Wire for MemberRecord {
     fn encode(&self, out: &mut Vec<u8>) {
-        put_text(out, &self.cluster);
-        put_text(out, &self.protocol);
-        put_text(out, &self.record.to_string());
-        put_list(out, &self.founders, |name, out| put_text(out, name));
-        put_bytes(out, self.token.as_ref().map_or(&[], |token| &token.0));
-        self.origin.iter().for_each(|origin| put_text(out, &origin.to_string()));
+        self.to_string().encode(out);
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        let cluster = text(input, "a cluster's name")?;
-        let protocol = text(input, "a protocol's name")?;
-        let record = record(input)?;
-        let founders = input.list("initial members", |input| text(input, "a name"))?;
-        let token = input.bytes("a token")?;
-        let token = match token.len() {
-            0 => None,
-            _ => Some(Digits(
-                token
-                    .as_ref()
-                    .try_into()
-                    .map_err(|_| DecodeError::Invalid { what: "a token's length", value: 0 })?,
-            )),
-        };
-        let what = "an origin";
-        let origin = match input.remaining() {
-            0 => None,
-            _ => Some(Origin::parse(&text(input, what)?).ok_or(DecodeError::Invalid { what, value: 0 })?),
-        };
-        Ok(Applicant { cluster, protocol, record, founders, token, origin })
+        let record = MemberRecord::parse(&String::decode(input)?);
+        record.ok_or(DecodeError::Invalid { what: "a member's record", value: 0 })
     }
 }
 
-impl Wire for Answer {
+/// Encoded as its text in `IDENTITY`.
+impl Wire for Charter {
     fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Answer::Blank(record) => {
-                out.push(0);
-                put_text(out, &record.to_string());
-            }
-            Answer::Member { charter, id, members } => {
-                out.push(1);
-                put_varint(out, id.0);
-                put_text(out, &charter.to_string());
-                put_members(out, members);
-            }
-            Answer::Later(why) => {
-                out.push(2);
-                put_text(out, why);
-            }
-            Answer::Refused(why) => {
-                out.push(3);
-                put_text(out, why);
-            }
-        }
+        self.to_string().encode(out);
     }
 
     fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match input.byte("an answer's kind")? {
-            0 => Answer::Blank(record(input)?),
-            1 => {
-                let id = NodeId(input.varint("a member")?);
-                let what = "a charter";
-                let charter = Charter::parse(&text(input, what)?);
-                let charter = charter.ok_or(DecodeError::Invalid { what, value: 0 })?;
-                Answer::Member { charter, id, members: members(input)? }
-            }
-            2 => Answer::Later(text(input, "a reason")?),
-            3 => Answer::Refused(text(input, "a reason")?),
-            other => return Err(DecodeError::Invalid { what: "an answer's kind", value: u64::from(other) }),
-        })
+        Charter::parse(&String::decode(input)?).ok_or(DecodeError::Invalid { what: "a charter", value: 0 })
     }
 }
+
+/// Encoded as its text in `IDENTITY`.
+impl Wire for Origin {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.to_string().encode(out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
+        Origin::parse(&String::decode(input)?).ok_or(DecodeError::Invalid { what: "an origin", value: 0 })
+    }
+}
+
+wire_format!(struct Digits(_));
+wire_format!(struct Applicant { cluster, protocol, record, founders, token, origin });
+wire_format!(enum Answer {
+    0 => Blank(record),
+    1 => Member { id, charter, members },
+    2 => Later(why),
+    3 => Refused(why),
+});
 
 #[cfg(test)]
 mod tests;

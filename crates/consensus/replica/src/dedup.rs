@@ -16,8 +16,7 @@
 use crate::incarnations::Start;
 use crate::types::WallTime;
 use bytes::Bytes;
-use synod_protocols::wire::{put_list, put_varint};
-use synod_protocols::{DecodeError, NodeId, Reader};
+use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
 
 const ENVELOPE_VERSION: u8 = 4;
 /// Length of the leader's time, which follows the version. It lasts until the year 10889.
@@ -39,9 +38,7 @@ pub fn seal(sender: Sender, command: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(command.len() + 40);
     out.push(ENVELOPE_VERSION);
     out.extend_from_slice(&[0; TIME_BYTES]);
-    put_varint(&mut out, sender.member.0);
-    sender.start.encode(&mut out);
-    put_varint(&mut out, sender.sequence);
+    sender.encode(&mut out);
     out.extend_from_slice(command);
     out.into()
 }
@@ -58,13 +55,8 @@ pub fn open(envelope: Bytes) -> Result<(Sender, Bytes), DecodeError> {
             return Err(DecodeError::Invalid { what: "an envelope's version", value: u64::from(other) });
         }
     }
-    for _ in 0..TIME_BYTES {
-        reader.byte("an envelope's time")?;
-    }
-    let member = NodeId(reader.varint("an envelope's member")?);
-    let start = Start::decode(&mut reader)?;
-    let sequence = reader.varint("an envelope's sequence number")?;
-    Ok((Sender { member, start, sequence }, reader.into_rest()))
+    reader.array::<TIME_BYTES>("an envelope's time")?;
+    Ok((Sender::decode(&mut reader)?, reader.into_rest()))
 }
 
 /// Writes the leader's time into the entries that are envelopes. The copies share one allocation.
@@ -166,32 +158,18 @@ impl DedupTable {
         10 + 38 * self.rows.len()
     }
 
-    /// Appends the encoding, which is part of the metadata.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_list(out, &self.rows, |Row { member, start, last }, out| {
-            put_varint(out, member.0);
-            start.encode(out);
-            put_varint(out, *last);
-        });
-    }
-
-    pub(crate) fn decode(reader: &mut Reader) -> Result<DedupTable, DecodeError> {
-        let rows = reader.list("the deduplication table", |reader| {
-            Ok(Row {
-                member: NodeId(reader.varint("a row's member")?),
-                start: Start::decode(reader)?,
-                last: reader.varint("a row's last command")?,
-            })
-        })?;
-        if let Some(bad) = rows.windows(2).find(|pair| pair[0].member >= pair[1].member) {
-            return Err(DecodeError::Invalid {
-                what: "the order of the deduplication table",
-                value: bad[1].member.0,
-            });
+    fn validate(&self) -> Result<(), DecodeError> {
+        let what = "the order of the deduplication table";
+        match self.rows.windows(2).find(|pair| pair[0].member >= pair[1].member) {
+            Some(pair) => Err(DecodeError::Invalid { what, value: pair[1].member.0 }),
+            None => Ok(()),
         }
-        Ok(DedupTable { rows })
     }
 }
+
+wire_format!(struct DedupTable { rows }, check = DedupTable::validate);
+wire_format!(struct Row { member, start, last });
+wire_format!(struct Sender { member, start, sequence });
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ use crate::disk::SegmentId;
 use crate::incarnations::Incarnations;
 use crate::types::ClusterId;
 use bytes::Bytes;
-use synod_protocols::{DecodeError, NodeId, Reader};
+use synod_protocols::{DecodeError, NodeId, Reader, Wire};
 
 /// Size of a segment's header, in bytes. The first frame follows it.
 pub const SEGMENT_HEADER_BYTES: usize = 64;

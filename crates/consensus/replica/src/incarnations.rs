@@ -25,8 +25,7 @@
 //!   the reported length of a log with its own next records, without an extra sync.
 
 use crate::versions::Versions;
-use synod_protocols::wire::{put_list, put_varint};
-use synod_protocols::{DecodeError, Incarnation, NodeId, Reader};
+use synod_protocols::{DecodeError, Incarnation, NodeId, Reader, Wire, wire_format};
 
 /// Maximum number of own starts that are remembered and sent. A peer that last met an older one cannot
 /// compare nonces.
@@ -202,23 +201,11 @@ impl Incarnations {
 
 /// Encodings in the log. `docs/internals/formats.md` documents them.
 impl Incarnations {
-    /// Appends all starts, for the beginning of a segment.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_list(out, &self.own, put_own);
-        put_list(out, &self.met, |met, out| met.encode(out));
-    }
-
-    /// Decodes the output of `Incarnations::encode`.
-    ///
-    /// # Errors
-    /// Fails if the input is truncated or malformed.
-    pub fn decode(input: &mut Reader) -> Result<Incarnations, DecodeError> {
-        let own = input.list("own starts", own)?;
-        let met = input.list("starts of peers", Met::decode)?;
-        if own.is_empty() || met.windows(2).any(|pair| pair[0].peer >= pair[1].peer) {
+    fn validate(&self) -> Result<(), DecodeError> {
+        if self.own.is_empty() || self.met.windows(2).any(|pair| pair[0].peer >= pair[1].peer) {
             return Err(DecodeError::Invalid { what: "the order of starts", value: 0 });
         }
-        Ok(Incarnations { own, met })
+        Ok(())
     }
 
     /// Appends the latest starts of all peers, as the body of a frame.
@@ -235,73 +222,20 @@ impl Incarnations {
     }
 }
 
-fn put_own((start, recovered): &(Start, u64), out: &mut Vec<u8>) {
-    start.encode(out);
-    put_varint(out, *recovered);
-}
+wire_format!(struct Incarnations { own, met }, check = Incarnations::validate);
+wire_format!(struct Met { peer, start, synced });
+wire_format!(struct Introduction { start, earlier, recovered, versions, version });
+wire_format!(struct Versions { oldest, newest });
 
-fn own(input: &mut Reader) -> Result<(Start, u64), DecodeError> {
-    Ok((Start::decode(input)?, input.varint("the last frame recovered")?))
-}
-
-impl Start {
-    /// Appends the encoding.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.incarnation.0);
-        out.extend_from_slice(&self.nonce.to_le_bytes());
+/// The nonce is random, so eight bytes are shorter than a varint.
+impl Wire for Start {
+    fn encode(&self, out: &mut Vec<u8>) {
+        (self.incarnation, self.nonce.to_le_bytes()).encode(out);
     }
 
-    /// Decodes a start.
-    ///
-    /// # Errors
-    /// Bytes that [`Start::encode`] did not write.
-    pub fn decode(input: &mut Reader) -> Result<Start, DecodeError> {
-        let incarnation = Incarnation(input.varint("a start's number")?);
-        let nonce = u64::from_le_bytes(input.array("a start's nonce")?);
-        Ok(Start { incarnation, nonce })
-    }
-}
-
-impl Met {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.peer.0);
-        self.start.encode(out);
-        put_varint(out, self.synced);
-    }
-
-    pub(crate) fn decode(input: &mut Reader) -> Result<Met, DecodeError> {
-        Ok(Met {
-            peer: NodeId(input.varint("a peer's id")?),
-            start: Start::decode(input)?,
-            synced: input.varint("a peer's last synced frame")?,
-        })
-    }
-}
-
-impl Introduction {
-    /// Appends the encoding.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        self.start.encode(out);
-        put_list(out, &self.earlier, put_own);
-        put_varint(out, self.recovered);
-        out.extend_from_slice(&[self.versions.oldest, self.versions.newest, self.version]);
-    }
-
-    /// Decodes an introduction.
-    ///
-    /// # Errors
-    /// Bytes that [`Introduction::encode`] did not write.
-    pub fn decode(input: &mut Reader) -> Result<Introduction, DecodeError> {
-        Ok(Introduction {
-            start: Start::decode(input)?,
-            earlier: input.list("earlier starts", own)?,
-            recovered: input.varint("the last frame recovered")?,
-            versions: Versions {
-                oldest: input.byte("the oldest version")?,
-                newest: input.byte("the newest version")?,
-            },
-            version: input.byte("the cluster's version")?,
-        })
+    fn decode(input: &mut Reader) -> Result<Start, DecodeError> {
+        let (incarnation, nonce) = Wire::decode(input)?;
+        Ok(Start { incarnation, nonce: u64::from_le_bytes(nonce) })
     }
 }
 

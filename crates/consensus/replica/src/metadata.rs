@@ -100,7 +100,7 @@ impl Metadata {
         if version < Versions::FIRST {
             return Err(DecodeError::Invalid { what: "the metadata's version", value: u64::from(version) });
         }
-        let SnapshotPoint { index, epoch, membership } = decode_point(&mut reader)?;
+        let SnapshotPoint { index, epoch, membership } = SnapshotPoint::decode(&mut reader)?;
         let time = WallTime(reader.varint("the time of the last command")?);
         let dedup = DedupTable::decode(&mut reader)?;
         let comparison = Comparison::decode(&mut reader)?;
@@ -164,7 +164,7 @@ impl LogStart {
 pub(crate) fn encode_base(base: Option<&SnapshotPoint>, installed: Index, out: &mut Vec<u8>) {
     let Some(point) = base else { return out.push(0) };
     out.push(if installed == Index::ZERO { 1 } else { 2 });
-    encode_point(point, out);
+    point.encode(out);
     if installed > Index::ZERO {
         put_varint(out, installed.0);
     }
@@ -173,9 +173,9 @@ pub(crate) fn encode_base(base: Option<&SnapshotPoint>, installed: Index, out: &
 pub(crate) fn decode_base(input: &mut Reader) -> Result<(Option<SnapshotPoint>, Index), DecodeError> {
     match input.byte("the kind of the log's start")? {
         0 => Ok((None, Index::ZERO)),
-        1 => Ok((Some(decode_point(input)?), Index::ZERO)),
+        1 => Ok((Some(SnapshotPoint::decode(input)?), Index::ZERO)),
         2 => {
-            let point = decode_point(input)?;
+            let point = SnapshotPoint::decode(input)?;
             let installed = input.varint("the installed index")?;
             if !(1..=point.index.0).contains(&installed) {
                 return Err(DecodeError::Invalid { what: "the installed index", value: installed });
@@ -184,20 +184,6 @@ pub(crate) fn decode_base(input: &mut Reader) -> Result<(Option<SnapshotPoint>, 
         }
         kind => Err(DecodeError::Invalid { what: "the kind of the log's start", value: u64::from(kind) }),
     }
-}
-
-pub(crate) fn encode_point(point: &SnapshotPoint, out: &mut Vec<u8>) {
-    put_varint(out, point.index.0);
-    put_varint(out, point.epoch.0);
-    put_bytes(out, &point.membership);
-}
-
-pub(crate) fn decode_point(input: &mut Reader) -> Result<SnapshotPoint, DecodeError> {
-    Ok(SnapshotPoint {
-        index: Index(input.varint("a point's index")?),
-        epoch: Epoch(input.varint("a point's epoch")?),
-        membership: input.bytes("a point's members")?,
-    })
 }
 
 fn check_version(reader: &mut Reader, what: &'static str, expected: u8) -> Result<(), DecodeError> {

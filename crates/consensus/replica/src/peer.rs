@@ -1,12 +1,12 @@
 //! Messages between members.
 
 use crate::any_log::{AnyMessage, LogProtocol};
-use crate::changes::{Change, Changed, decode_change, decode_changed, encode_change, encode_changed};
+use crate::changes::{Change, Changed};
 use crate::leases::LeaseHandover;
 use crate::types::{ClientError, ClusterId, LeaseAsk, LeaseTime};
 use bytes::Bytes;
 use synod_protocols::log::{Index, Refusal};
-use synod_protocols::wire::{put_bytes, put_list, put_varint};
+use synod_protocols::wire::put_bytes;
 use synod_protocols::{DecodeError, Describe, Incarnation, NodeId, Reader, Wire, wire_format};
 
 /// A message between two replicas of one cluster.
@@ -168,6 +168,8 @@ pub struct SnapshotId {
     pub number: u64,
 }
 
+wire_format!(struct SnapshotId { incarnation, number });
+
 /// Request for a part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRequest {
@@ -180,6 +182,8 @@ pub struct SnapshotRequest {
     /// Checksum of all previous parts; 0 for the first.
     pub checksum: u32,
 }
+
+wire_format!(struct SnapshotRequest { id, index, from, checksum });
 
 /// A part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,6 +202,8 @@ pub struct SnapshotPart {
     /// each part.
     pub checksum: u32,
 }
+
+wire_format!(struct SnapshotPart { id, manifest, from, bytes, next, checksum });
 
 impl SnapshotPart {
     /// Computes the checksum after this part, given the checksum `before` it.
@@ -318,74 +324,39 @@ impl PeerMessage {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             PeerMessage::Protocol { synced, message } => {
-                out.push(PROTOCOL);
-                put_varint(out, *synced);
+                tagged(PROTOCOL, synced, out);
                 message.encode(out);
             }
             PeerMessage::Forward { incarnation, first, commands } => {
-                out.push(FORWARD);
-                put_varint(out, incarnation.0);
-                put_varint(out, *first);
-                put_list(out, commands, |command, out| put_bytes(out, command));
+                tagged(FORWARD, &(*incarnation, *first), out);
+                commands.encode(out);
             }
             PeerMessage::ForwardRefused { incarnation, first, why } => {
-                out.push(FORWARD_REFUSED);
-                put_varint(out, incarnation.0);
-                put_varint(out, *first);
-                encode_refusal(*why, out);
+                tagged(FORWARD_REFUSED, &(*incarnation, *first, *why), out);
             }
-            PeerMessage::SnapshotRequest(request) => {
-                out.push(SNAPSHOT_REQUEST);
-                encode_id(request.id, out);
-                put_varint(out, request.index.0);
-                put_bytes(out, &request.from);
-                put_varint(out, u64::from(request.checksum));
-            }
-            PeerMessage::SnapshotPart(part) => {
-                out.push(SNAPSHOT_PART);
-                encode_id(Some(part.id), out);
-                put_bytes(out, &part.manifest);
-                put_bytes(out, &part.from);
-                put_bytes(out, &part.bytes);
-                out.push(u8::from(part.next.is_some()));
-                if let Some(next) = &part.next {
-                    put_bytes(out, next);
-                }
-                put_varint(out, u64::from(part.checksum));
-            }
-            PeerMessage::SnapshotGone { id } => {
-                out.push(SNAPSHOT_GONE);
-                encode_id(*id, out);
-            }
+            PeerMessage::SnapshotRequest(request) => tagged(SNAPSHOT_REQUEST, request, out),
+            PeerMessage::SnapshotPart(part) => tagged(SNAPSHOT_PART, part, out),
+            PeerMessage::SnapshotGone { id } => tagged(SNAPSHOT_GONE, id, out),
             PeerMessage::Change { incarnation, number, change } => {
-                out.push(CHANGE);
-                put_varint(out, incarnation.0);
-                put_varint(out, *number);
-                encode_change(change, out);
+                tagged(CHANGE, &(*incarnation, *number), out);
+                change.encode(out);
             }
             PeerMessage::ChangeReply { incarnation, number, result } => {
-                out.push(CHANGE_REPLY);
-                put_varint(out, incarnation.0);
-                put_varint(out, *number);
-                encode_changed(result, out);
+                tagged(CHANGE_REPLY, &(*incarnation, *number), out);
+                result.encode(out);
             }
             PeerMessage::LeaseAsks { incarnation, asks } => {
-                out.push(LEASE_ASKS);
-                put_varint(out, incarnation.0);
+                tagged(LEASE_ASKS, incarnation, out);
                 asks.encode(out);
             }
             PeerMessage::LeaseAnswers { incarnation, answers } => {
-                out.push(LEASE_ANSWERS);
-                put_varint(out, incarnation.0);
+                tagged(LEASE_ANSWERS, incarnation, out);
                 answers.encode(out);
             }
             PeerMessage::LeaseHandover(handover) => tagged(LEASE_HANDOVER, handover, out),
-            PeerMessage::Busy { leader } => {
-                out.push(BUSY);
-                put_varint(out, leader.0);
-            }
+            PeerMessage::Busy { leader } => tagged(BUSY, leader, out),
             PeerMessage::RangeRequest { index, from } => tagged(RANGE_REQUEST, &(*index, from.clone()), out),
-            PeerMessage::RangeReply(reply) => tagged(RANGE_REPLY, &**reply, out),
+            PeerMessage::RangeReply(reply) => tagged(RANGE_REPLY, reply, out),
             PeerMessage::ProgressRequest => out.push(PROGRESS_REQUEST),
             PeerMessage::Progress { applied, is_leader } => tagged(PROGRESS, &(*applied, *is_leader), out),
             PeerMessage::Compare { after } => tagged(COMPARE, after, out),
@@ -395,137 +366,67 @@ impl PeerMessage {
         }
     }
 
+    /// This is not [`Wire::decode`], because the encoding of a protocol's message does not name its protocol.
     fn decode(protocol: LogProtocol, input: &mut Reader) -> Result<Self, DecodeError> {
-        match input.byte("a peer message's kind")? {
+        Ok(match input.byte("a peer message's kind")? {
             PROTOCOL => {
-                let synced = input.varint("the last frame synced")?;
-                Ok(PeerMessage::Protocol { synced, message: protocol.decode_message(input)? })
+                let synced = Wire::decode(input)?;
+                PeerMessage::Protocol { synced, message: protocol.decode_message(input)? }
             }
-            FORWARD => Ok(PeerMessage::Forward {
-                incarnation: Incarnation(input.varint("a forward's incarnation")?),
-                first: input.varint("a forward's first sequence number")?,
-                commands: input.list("a forward's commands", |input| input.bytes("a command"))?,
-            }),
-            FORWARD_REFUSED => Ok(PeerMessage::ForwardRefused {
-                incarnation: Incarnation(input.varint("a refusal's incarnation")?),
-                first: input.varint("a refusal's first sequence number")?,
-                why: decode_refusal(input)?,
-            }),
-            SNAPSHOT_REQUEST => Ok(PeerMessage::SnapshotRequest(SnapshotRequest {
-                id: decode_id(input)?,
-                index: Index(input.varint("the entry that a snapshot must cover")?),
-                from: input.bytes("the beginning of a part")?,
-                checksum: decode_checksum(input)?,
-            })),
-            SNAPSHOT_PART => Ok(PeerMessage::SnapshotPart(Box::new(SnapshotPart {
-                id: decode_id(input)?
-                    .ok_or(DecodeError::Invalid { what: "the number of a snapshot", value: 0 })?,
-                manifest: input.bytes("a manifest")?,
-                from: input.bytes("the beginning of a part")?,
-                bytes: input.bytes("a part of a snapshot")?,
-                next: if input.flag("the flag of a next part")? {
-                    Some(input.bytes("the beginning of the next part")?)
-                } else {
-                    None
-                },
-                checksum: decode_checksum(input)?,
-            }))),
-            SNAPSHOT_GONE => Ok(PeerMessage::SnapshotGone { id: decode_id(input)? }),
-            CHANGE => Ok(PeerMessage::Change {
-                incarnation: Incarnation(input.varint("a change's incarnation")?),
-                number: input.varint("a change's number")?,
-                change: decode_change(input)?,
-            }),
-            CHANGE_REPLY => Ok(PeerMessage::ChangeReply {
-                incarnation: Incarnation(input.varint("a change's incarnation")?),
-                number: input.varint("a change's number")?,
-                result: decode_changed(input)?,
-            }),
-            LEASE_ASKS => Ok(PeerMessage::LeaseAsks {
-                incarnation: Incarnation(input.varint("a question's incarnation")?),
-                asks: Wire::decode(input)?,
-            }),
-            LEASE_HANDOVER => Wire::decode(input).map(PeerMessage::LeaseHandover),
-            LEASE_ANSWERS => Ok(PeerMessage::LeaseAnswers {
-                incarnation: Incarnation(input.varint("an answer's incarnation")?),
-                answers: Wire::decode(input)?,
-            }),
-            BUSY => Ok(PeerMessage::Busy { leader: NodeId(input.varint("a busy member's leader")?) }),
+            FORWARD => {
+                let (incarnation, first, commands) = Wire::decode(input)?;
+                PeerMessage::Forward { incarnation, first, commands }
+            }
+            FORWARD_REFUSED => {
+                let (incarnation, first, why) = Wire::decode(input)?;
+                PeerMessage::ForwardRefused { incarnation, first, why }
+            }
+            SNAPSHOT_REQUEST => PeerMessage::SnapshotRequest(Wire::decode(input)?),
+            SNAPSHOT_PART => PeerMessage::SnapshotPart(Wire::decode(input)?),
+            SNAPSHOT_GONE => PeerMessage::SnapshotGone { id: Wire::decode(input)? },
+            CHANGE => {
+                let (incarnation, number, change) = Wire::decode(input)?;
+                PeerMessage::Change { incarnation, number, change }
+            }
+            CHANGE_REPLY => {
+                let (incarnation, number, result) = Wire::decode(input)?;
+                PeerMessage::ChangeReply { incarnation, number, result }
+            }
+            LEASE_ASKS => {
+                let (incarnation, asks) = Wire::decode(input)?;
+                PeerMessage::LeaseAsks { incarnation, asks }
+            }
+            LEASE_ANSWERS => {
+                let (incarnation, answers) = Wire::decode(input)?;
+                PeerMessage::LeaseAnswers { incarnation, answers }
+            }
+            LEASE_HANDOVER => PeerMessage::LeaseHandover(Wire::decode(input)?),
+            BUSY => PeerMessage::Busy { leader: Wire::decode(input)? },
             RANGE_REQUEST => {
-                Wire::decode(input).map(|(index, from)| PeerMessage::RangeRequest { index, from })
+                let (index, from) = Wire::decode(input)?;
+                PeerMessage::RangeRequest { index, from }
             }
-            RANGE_REPLY => Wire::decode(input).map(Box::new).map(PeerMessage::RangeReply),
-            PROGRESS_REQUEST => Ok(PeerMessage::ProgressRequest),
+            RANGE_REPLY => PeerMessage::RangeReply(Wire::decode(input)?),
+            PROGRESS_REQUEST => PeerMessage::ProgressRequest,
             PROGRESS => {
-                Wire::decode(input).map(|(applied, is_leader)| PeerMessage::Progress { applied, is_leader })
+                let (applied, is_leader) = Wire::decode(input)?;
+                PeerMessage::Progress { applied, is_leader }
             }
-            COMPARE => Wire::decode(input).map(|after| PeerMessage::Compare { after }),
-            DIGEST => Wire::decode(input).map(|(index, digest, is_copy)| PeerMessage::Digest {
-                index,
-                digest,
-                is_copy,
-            }),
-            other => Err(DecodeError::Invalid { what: "a peer message's kind", value: u64::from(other) }),
-        }
+            COMPARE => PeerMessage::Compare { after: Wire::decode(input)? },
+            DIGEST => {
+                let (index, digest, is_copy) = Wire::decode(input)?;
+                PeerMessage::Digest { index, digest, is_copy }
+            }
+            kind => {
+                return Err(DecodeError::Invalid { what: "a peer message's kind", value: u64::from(kind) });
+            }
+        })
     }
 }
 
 fn tagged(kind: u8, body: &impl Wire, out: &mut Vec<u8>) {
     out.push(kind);
     body.encode(out);
-}
-
-/// Encodes `None` as 0. Snapshots are numbered from 1.
-fn encode_id(id: Option<SnapshotId>, out: &mut Vec<u8>) {
-    put_varint(out, id.map_or(0, |id| id.number));
-    if let Some(id) = id {
-        put_varint(out, id.incarnation.0);
-    }
-}
-
-fn decode_id(input: &mut Reader) -> Result<Option<SnapshotId>, DecodeError> {
-    Ok(match input.varint("the number of a snapshot")? {
-        0 => None,
-        number => {
-            Some(SnapshotId { incarnation: Incarnation(input.varint("a snapshot's incarnation")?), number })
-        }
-    })
-}
-
-fn decode_checksum(input: &mut Reader) -> Result<u32, DecodeError> {
-    let value = input.varint("a checksum")?;
-    u32::try_from(value).map_err(|_| DecodeError::Invalid { what: "a checksum", value })
-}
-
-fn encode_refusal(why: Refusal, out: &mut Vec<u8>) {
-    match why {
-        Refusal::NotLeader { leader } => {
-            out.push(0);
-            // Member ids are never zero.
-            put_varint(out, leader.map_or(0, |leader| leader.0));
-        }
-        Refusal::Busy => out.push(1),
-        Refusal::LeadershipLost => out.push(2),
-        Refusal::DiskFull => out.push(3),
-        // Membership changes use [`PeerMessage::Change`] instead.
-        Refusal::Unsupported | Refusal::Change(_) => out.push(4),
-        Refusal::Damaged => out.push(5),
-    }
-}
-
-fn decode_refusal(input: &mut Reader) -> Result<Refusal, DecodeError> {
-    match input.byte("the reason of a refusal")? {
-        0 => {
-            let leader = input.varint("the leader in a refusal")?;
-            Ok(Refusal::NotLeader { leader: (leader != 0).then_some(NodeId(leader)) })
-        }
-        1 => Ok(Refusal::Busy),
-        2 => Ok(Refusal::LeadershipLost),
-        3 => Ok(Refusal::DiskFull),
-        4 => Ok(Refusal::Unsupported),
-        5 => Ok(Refusal::Damaged),
-        other => Err(DecodeError::Invalid { what: "the reason of a refusal", value: u64::from(other) }),
-    }
 }
 
 impl Describe for PeerMessage {

@@ -12,7 +12,7 @@ use crate::recovery::{LogEnd, Loss, Scanned, ScannedFrame, Scanner};
 use crate::survey::{Summary, Survey, undecodable};
 use crate::writer::LogIndex;
 use synod_protocols::log::{Index, LogBase, LogConfig, Role, SnapshotPoint};
-use synod_protocols::{Incarnation, Reader, Recovery, Time};
+use synod_protocols::{Incarnation, Reader, Recovery, Time, Wire};
 
 /// Result of a recovery.
 pub(crate) struct Recovered {

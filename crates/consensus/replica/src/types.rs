@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 use synod_protocols::log::ChangeRefusal;
-use synod_protocols::{DecodeError, Reader, Time, Wire, wire_format};
+use synod_protocols::{Time, wire_format};
 
 /// Random id of a cluster. Members, logs and connections of different clusters never mix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -64,6 +64,18 @@ pub enum ClientError {
     Change(ChangeRefusal),
 }
 
+wire_format!(enum ClientError {
+    0 => NoLeader,
+    1 => Busy,
+    2 => DiskFull,
+    3 => TooLarge,
+    4 => Timeout,
+    5 => Unsupported,
+    6 => Damaged,
+    7 => UnknownCommand,
+    8 => Change(refusal),
+});
+
 /// Time of a lease, as the leader counts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTime {
@@ -87,29 +99,8 @@ pub struct LeaseAsk {
 }
 
 wire_format!(struct LeaseAsk { number, model, lease, renews });
-
-impl Wire for ModelId {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.push(self.0);
-    }
-
-    fn decode(input: &mut Reader) -> Result<ModelId, DecodeError> {
-        input.byte("a data model").map(ModelId)
-    }
-}
-
-/// Both times are in milliseconds.
-impl Wire for LeaseTime {
-    fn encode(&self, out: &mut Vec<u8>) {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        (millis(self.granted), millis(self.left)).encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<LeaseTime, DecodeError> {
-        let (granted, left) = Wire::decode(input)?;
-        Ok(LeaseTime { granted: Duration::from_millis(granted), left: Duration::from_millis(left) })
-    }
-}
+wire_format!(struct ModelId(_));
+wire_format!(struct LeaseTime { granted, left });
 
 /// Returns the earlier of two deadlines; `None` if there is neither.
 #[inline]

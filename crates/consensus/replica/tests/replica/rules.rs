@@ -309,7 +309,7 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
                 first: 1,
                 why: synod_protocols::log::Refusal::NotLeader { leader: Some(B) },
             },
-            b"\x02\x02\x01\x00\x03",
+            b"\x02\x02\x01\x00\x01\x03",
         ),
         (
             PeerMessage::ForwardRefused {
@@ -337,16 +337,16 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
                 next: Some(Bytes::from_static(b"n")),
                 checksum: 200,
             })),
-            b"\x04\x09\x02\x01m\x01f\x02bb\x01\x01n\xc8\x01",
+            b"\x04\x02\x09\x01m\x01f\x02bb\x01\x01n\xc8\x01",
         ),
-        (PeerMessage::SnapshotGone { id: Some(id) }, b"\x05\x09\x02"),
+        (PeerMessage::SnapshotGone { id: Some(id) }, b"\x05\x01\x02\x09"),
         (
             PeerMessage::Change {
                 incarnation: synod_protocols::Incarnation(2),
                 number: 7,
                 change: Change::TransferLeadership(Some(B)),
             },
-            b"\x06\x02\x07\x04\x03",
+            b"\x06\x02\x07\x01\x01\x03",
         ),
         (
             PeerMessage::ChangeReply {
@@ -354,7 +354,7 @@ fn peer_messages_have_fixed_bytes_and_survive_a_round_trip() {
                 number: 7,
                 result: Err(ClientError::Busy),
             },
-            b"\x07\x02\x07\x01\x01",
+            b"\x07\x02\x07\x00\x01",
         ),
         (
             PeerMessage::LeaseAsks {

@@ -24,10 +24,8 @@
 //! keyspace's number followed by a `synod_protocols::weak::Message`.
 
 use bytes::{Buf, Bytes, BytesMut};
-use synod_protocols::wire::{put_bytes, put_varint};
-use synod_protocols::{DecodeError, NodeId, Reader, Wire};
+use synod_protocols::{DecodeError, NodeId, Wire, wire_format};
 use synod_replica::Introduction;
-use synod_replica::bootstrap::{members, put_members};
 use synod_replica::identity::{MemberRecord, replace_command};
 
 /// First bytes from the dialling side: name and version of the handshake. They never change again: members of
@@ -320,54 +318,11 @@ pub struct Verdict {
     pub signature: Bytes,
 }
 
-fn text(reader: &mut Reader, what: &'static str) -> Result<String, DecodeError> {
-    Ok(String::from_utf8_lossy(&reader.bytes(what)?).into_owned())
-}
-
-impl Wire for Verdict {
-    fn encode(&self, out: &mut Vec<u8>) {
-        put_bytes(out, self.distrust.as_bytes());
-        put_bytes(out, &self.signature);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(Verdict { distrust: text(input, "a verdict")?, signature: input.bytes("a signature")? })
-    }
-}
-
-impl Wire for Hello {
-    fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.cluster);
-        put_bytes(out, self.cluster_name.as_bytes());
-        put_varint(out, self.from.0);
-        put_bytes(out, self.name.as_bytes());
-        put_varint(out, self.to.0);
-        self.introduction.encode(out);
-        put_varint(out, self.connection);
-        put_bytes(out, self.protocol.as_bytes());
-        put_bytes(out, self.clients.as_bytes());
-        put_members(out, &self.members);
-        out.extend_from_slice(&self.challenge);
-        put_bytes(out, &self.later);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(Hello {
-            cluster: input.varint("cluster")?,
-            cluster_name: text(input, "cluster name")?,
-            from: NodeId(input.varint("sender")?),
-            name: text(input, "name")?,
-            to: NodeId(input.varint("receiver")?),
-            introduction: Introduction::decode(input)?,
-            connection: input.varint("connection")?,
-            protocol: text(input, "protocol")?,
-            clients: text(input, "address for clients")?,
-            members: members(input)?,
-            challenge: input.array("challenge")?,
-            later: input.bytes("fields of later releases")?,
-        })
-    }
-}
+wire_format!(struct Verdict { distrust, signature });
+wire_format!(struct Hello {
+    cluster, cluster_name, from, name, to, introduction, connection, protocol, clients, members, challenge,
+    later,
+});
 
 #[cfg(test)]
 mod tests {
