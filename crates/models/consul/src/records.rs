@@ -20,15 +20,7 @@ pub(crate) const SESSION_LEASES: i64 = 1 << 62;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Index(pub u64);
 
-impl Wire for Index {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Index, DecodeError> {
-        u64::decode(input).map(Index)
-    }
-}
+wire_format!(struct Index(_));
 
 /// Id of a session. The proposer draws it at random, so it does not repeat after a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -316,15 +308,7 @@ impl Check {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Key(pub u64);
 
-impl Wire for Key {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Key, DecodeError> {
-        u64::decode(input).map(Key)
-    }
-}
+wire_format!(struct Key(_));
 
 /// Source of a check's results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -80,16 +80,7 @@ impl<'de> Deserialize<'de> for RequestId {
     }
 }
 
-impl Wire for RequestId {
-    fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.after.0);
-        out.extend_from_slice(&self.random);
-    }
-
-    fn decode(input: &mut Reader) -> Result<RequestId, DecodeError> {
-        Ok(RequestId { after: Index(input.varint("request id")?), random: input.array("request id")? })
-    }
-}
+synod_protocols::wire_format!(struct RequestId { after, random });
 
 impl fmt::Display for InvalidRequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

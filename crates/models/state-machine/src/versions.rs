@@ -6,7 +6,7 @@
 //! position without decoding it. The cluster's version never decreases.
 
 use std::fmt;
-use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
+use synod_protocols::{NodeId, wire_format};
 
 /// Maximum number of stored announcements. It exceeds the size of any cluster. Beyond it the oldest one is
 /// dropped, and its member announces again if it still exists.
@@ -27,15 +27,7 @@ impl fmt::Display for Version {
     }
 }
 
-impl Wire for Version {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Version, DecodeError> {
-        input.varint("version").map(Version)
-    }
-}
+wire_format!(struct Version(_));
 
 /// Replicated versions of a cluster and of its members.
 #[derive(Clone, Debug, Default)]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use synod_protocols::log::Index;
-use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
+use synod_protocols::{NodeId, wire_format};
 
 /// A log entry of a process on the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -42,16 +42,7 @@ pub struct Journal {
     pub entries: u64,
 }
 
-impl Wire for Journal {
-    fn encode(&self, out: &mut Vec<u8>) {
-        (self.incarnation.0, self.entries).encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Journal, DecodeError> {
-        let (incarnation, entries) = Wire::decode(input)?;
-        Ok(Journal { incarnation: Index(incarnation), entries })
-    }
-}
+wire_format!(struct Journal { incarnation, entries });
 
 /// Decision on a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -142,17 +142,7 @@ impl Default for Retention {
     }
 }
 
-impl Wire for Retention {
-    fn encode(&self, out: &mut Vec<u8>) {
-        let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-        (millis(self.versions), millis(self.outcomes)).encode(out);
-    }
-
-    fn decode(input: &mut synod_protocols::Reader) -> Result<Retention, synod_protocols::DecodeError> {
-        let mut span = || input.varint("retention").map(Duration::from_millis);
-        Ok(Retention { versions: span()?, outcomes: span()? })
-    }
-}
+wire_format!(struct Retention { versions, outcomes });
 
 /// An entry of the queue of outcomes.
 pub(super) enum Expiring {

@@ -115,15 +115,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-impl Wire for KeyspaceId {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<KeyspaceId, DecodeError> {
-        Ok(KeyspaceId(input.varint("keyspace")?))
-    }
-}
+wire_format!(struct KeyspaceId(_));
 
 impl Wire for Secret {
     fn encode(&self, out: &mut Vec<u8>) {

@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 use synod_protocols::commit::{Changes, Refusal};
 use synod_protocols::saga::SagaId;
-use synod_protocols::{DecodeError, Reader, Wire, wire_format};
+use synod_protocols::{Wire, wire_format};
 use synod_replica::model::ModelError;
 
 const CLOCK_KEY: &[u8] = b"n";
@@ -39,15 +39,7 @@ const HELD_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 
-impl Wire for Version {
-    fn encode(&self, out: &mut Vec<u8>) {
-        self.0.encode(out);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Version, DecodeError> {
-        input.varint("version").map(Version)
-    }
-}
+wire_format!(struct Version(_));
 
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
