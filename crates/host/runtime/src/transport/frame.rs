@@ -24,7 +24,7 @@
 //! keyspace's number followed by a `synod_protocols::weak::Message`.
 
 use bytes::{Buf, Bytes, BytesMut};
-use synod_protocols::{DecodeError, NodeId, Wire, wire_format};
+use synod_protocols::{DecodeError, NodeId, wire_format};
 use synod_replica::Introduction;
 use synod_replica::identity::{MemberRecord, replace_command};
 
@@ -327,9 +327,9 @@ wire_format!(struct Hello {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_protocols::Incarnation;
     use synod_protocols::log::{Index, Refusal};
     use synod_protocols::raft::Message;
+    use synod_protocols::{Incarnation, Wire};
     use synod_replica::{AnyMessage, LogProtocol, PeerMessage, Start, Versions};
 
     fn decode(body: Bytes) -> Result<PeerMessage, DecodeError> {
@@ -427,7 +427,7 @@ mod tests {
         assert_eq!(ALL_KINDS.map(|kind| kind as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]);
         let mut body = Vec::new();
         messages()[2].encode(&mut body);
-        assert_eq!(body, [2, 1, 172, 2, 0, 3]);
+        assert_eq!(body, [2, 1, 172, 2, 0, 1, 3]);
     }
 
     #[test]

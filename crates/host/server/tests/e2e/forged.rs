@@ -8,7 +8,7 @@ use std::time::Duration;
 use synod_etcd::Command;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_protocols::wire::{put_bytes, put_varint};
-use synod_protocols::{Incarnation, NodeId};
+use synod_protocols::{Incarnation, NodeId, Wire};
 use synod_replica::dedup::{Sender, seal};
 use synod_replica::{Introduction, PeerMessage, Start};
 
