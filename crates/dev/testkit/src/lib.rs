@@ -1,9 +1,10 @@
-//! Tools of the end-to-end tests: the programs that they need, and a [`browser`].
+//! Tools of the end-to-end tests: the programs that they need, a [`browser`] and a real [`etcd`].
 //!
 //! A missing program fails the test, because a package provides it. Only a test that needs something else,
 //! such as a feature of the kernel, may [`skip`] itself.
 
 pub mod browser;
+pub mod etcd;
 
 use std::io::Write;
 use std::path::PathBuf;

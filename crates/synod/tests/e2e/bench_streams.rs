@@ -1,9 +1,9 @@
 //! `synod bench watchers` and `synod bench leases` with small counts, against Synod and etcd.
 
-use crate::etcd_process::Etcd;
 use crate::support::{Demo, again_if_idle};
 use serde_json::Value;
 use std::process::Command;
+use synod_testkit::etcd::Etcd;
 
 const WATCHERS: &str =
     "bench watchers --watchers 50 --connections 3 --clients 4 --writers 4 --for 500ms --warmup 100ms --json";

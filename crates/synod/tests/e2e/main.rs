@@ -2,8 +2,6 @@
 
 #[path = "../../../host/server/tests/e2e/external/database.rs"]
 mod database;
-#[path = "../../../testing/bench/tests/it/etcd_process.rs"]
-mod etcd_process;
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("testing", &["host/http-client"]),
     ("simulation", &["consensus", "models", "member", "testing/check"]),
     ("page", &["consensus", "models", "simulation", "testing/check", "host/console", "host/http-client"]),
-    ("dev", &["member"]),
+    ("dev", &["member", "host/launcher"]),
 ];
 
 /// Folders of the crates without I/O. The simulator links all of them.

@@ -3,11 +3,11 @@
 //! To compare another call, add a line to [`CALLS`].
 
 use crate::common::*;
-use crate::etcd_process::Etcd;
 use crate::requests::{Random, crashes_etcd, each_seed};
 use prost::Message;
 use std::fmt::Debug;
 use synod_etcd::proto::etcdserverpb as pb;
+use synod_testkit::etcd::Etcd;
 
 /// Id that no member has.
 const UNKNOWN: u64 = 77;

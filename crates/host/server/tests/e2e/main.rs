@@ -18,9 +18,6 @@ mod consul_agent;
 mod consul_limits;
 mod current_etcd;
 mod differential;
-#[allow(dead_code, reason = "other crates use all of it")]
-#[path = "../../../../testing/bench/tests/it/etcd_process.rs"]
-mod etcd_process;
 mod external;
 mod forged;
 mod full_disk;

@@ -2,7 +2,6 @@
 
 use crate::common::*;
 use crate::differential::Both;
-use crate::etcd_process::Etcd;
 use crate::requests::Random;
 use prost::Message;
 use std::fs;
@@ -10,6 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_server::{Error, Founders, RestoredEtcd, restore_etcd_snapshot};
+use synod_testkit::etcd::Etcd;
 
 const SAMPLE: &[u8] = include_bytes!("etcd/sample.snapshot");
 /// All keys of the sample at two revisions, as etcd returned them. The first is that of its last compaction.

@@ -1,9 +1,9 @@
 //! Systems that are running already, and the user's own faults.
 
 use super::{Ended, run, run_until, start};
-use crate::etcd_process::Etcd;
 use crate::support::Demo;
 use std::process::Command;
+use synod_testkit::etcd::Etcd;
 
 const ETCD_WORKLOADS: [&str; 9] =
     ["register", "kv", "revisions", "append", "bank", "lock", "served-lock", "watch", "lease"];

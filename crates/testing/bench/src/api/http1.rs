@@ -24,7 +24,7 @@ pub(crate) struct Connection {
 }
 
 struct Idle {
-    connection: client::Connection,
+    connection: http1::Connection,
     /// Session token of the latest response that had one. Only Synod's keyspaces send them.
     session: Option<String>,
 }
@@ -38,7 +38,7 @@ impl Connection {
     ) -> io::Result<Self> {
         let stream = endpoint.connect().await?;
         let connection =
-            client::Connection::new(stream, &endpoint.authority).await.map_err(io::Error::other)?;
+            http1::Connection::new(stream, &endpoint.authority).await.map_err(io::Error::other)?;
         let idle = Mutex::new(Some(Idle { connection, session: None }));
         let connection = Self { credential: credential.cloned(), idle };
 
@@ -56,7 +56,7 @@ impl Connection {
         let mut headers = Vec::new();
         headers.extend(self.credential.as_ref().map(|Credential(value)| ("authorization", value.as_str())));
         headers.extend(session.as_deref().map(|token| (SESSION, token)));
-        let request = client::Request { method, path, headers: &headers, body };
+        let request = http1::Request { method, path, headers: &headers, body };
         let (response, connection) = match connection.ask(&request, RESPONSE_BYTES_MAX).await {
             Ok(answered) => answered,
             Err(NoAnswer::NotSent(message)) => return Err(Failure::new(Reason::NotSent, message)),
@@ -86,7 +86,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_carries_the_latest_session_token() {
         let (near, mut far) = duplex(1 << 10);
-        let connection = client::Connection::new(near, "host").await.unwrap();
+        let connection = http1::Connection::new(near, "host").await.unwrap();
         let idle = Mutex::new(Some(Idle { connection, session: None }));
         let connection = Connection { credential: None, idle };
 

@@ -1,12 +1,12 @@
-//! A run against a real etcd server with one member. Skipped with a message if etcd is not installed.
+//! A run against a real etcd server with one member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::etcd_process::Etcd;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::{ClientConfig, RootCertStore};
 use synod_bench::{Limit, Mix, Options, Tls, run};
+use synod_testkit::etcd::Etcd;
 
 /// Waits until etcd accepts a put. Before its election, it refuses them.
 fn wait_for_leader(options: &Options) {

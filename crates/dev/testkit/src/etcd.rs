@@ -1,4 +1,4 @@
-//! A real etcd server. Tests of several crates include this file.
+//! A real etcd server.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -14,17 +14,18 @@ static LAST: AtomicU64 = AtomicU64::new(0);
 const STARTS_MAX: u32 = 5;
 
 /// An etcd server with one member and its own data directory. Both are removed on drop.
-pub(crate) struct Etcd {
-    pub(crate) process: Process,
+pub struct Etcd {
+    /// The running server.
+    pub process: Process,
     directory: PathBuf,
     /// Address for clients.
-    pub(crate) endpoint: String,
+    pub endpoint: String,
 }
 
 impl Etcd {
     /// Starts etcd with these options. Its client port has the scheme `http` or `https`.
-    pub(crate) fn start(scheme: &str, options: &[&str]) -> Self {
-        synod_testkit::require("etcd");
+    pub fn start(scheme: &str, options: &[&str]) -> Self {
+        crate::require("etcd");
         let began = Instant::now();
         // Another program may take a port before etcd does. Then etcd ends, and is started with other ports.
         for _ in 0..STARTS_MAX {
