@@ -1166,3 +1166,15 @@ fn a_write_of_unknown_outcome_follows_the_earlier_operations_of_its_session() {
         assert_eq!((answer.is_yes(), answer.is_no()), (holds, !holds), "{model}: {text}");
     }
 }
+
+#[test]
+fn a_set_without_a_key_is_separate_from_those_with_keys() {
+    let lines = [
+        r#"{"synod-history":1,"object":"set"}"#,
+        r#"{"event":"invoke","id":0,"client":"a","op":"add","key":"k","value":1}"#,
+        r#"{"event":"ok","id":0}"#,
+        r#"{"event":"invoke","id":1,"client":"a","op":"read"}"#,
+        r#"{"event":"ok","id":1,"value":[]}"#,
+    ];
+    assert_all(&[(lines.join("\n"), Holds)]);
+}
