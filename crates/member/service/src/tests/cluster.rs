@@ -1,4 +1,4 @@
-//! Three replicas in one thread. Messages arrive at once, and members can crash.
+//! Replicas in one thread. Messages arrive at once, and members can crash or be isolated.
 
 #[path = "../../../../consensus/replica/tests/replica/disk.rs"]
 #[expect(dead_code, reason = "the tests of the replica use the rest")]
@@ -13,7 +13,9 @@ use synod_protocols::log::{Role, Ticket};
 use synod_protocols::{LinkSession, NodeId, Time};
 use synod_replica::map::{AnyMap, MemoryState};
 use synod_replica::model::DataModel;
-use synod_replica::{Bootstrap, Input, LogProtocol, Notice, Outbox, Outcome, Replica, Request, WallTime};
+use synod_replica::{
+    Bootstrap, Input, LogProtocol, Notice, Outbox, Outcome, Replica, Reply, Request, WallTime,
+};
 
 use crate::ModelMachine;
 
@@ -39,13 +41,21 @@ pub(super) struct Cluster<M: DataModel> {
     pub(super) now: Time,
     /// Last number of a start, a link or a request.
     number: u64,
-    outcome: Option<Outcome<ModelMachine<M>>>,
+    /// Replies that nobody has taken yet, with their members.
+    pub(super) replies: Vec<(usize, Reply<ModelMachine<M>>)>,
+    /// The member without links.
+    isolated: Option<usize>,
     /// Members that have installed a snapshot.
     pub(super) installed: Vec<usize>,
 }
 
 impl<M: DataModel> Cluster<M> {
+    /// Starts three members.
     pub(super) fn new(protocol: &str) -> Self {
+        Cluster::of(protocol, MEMBERS.len())
+    }
+
+    pub(super) fn of(protocol: &str, count: usize) -> Self {
         let member = |_| Member {
             replica: None,
             map: Some(AnyMap::new(MemoryState::default())),
@@ -53,11 +63,16 @@ impl<M: DataModel> Cluster<M> {
             inputs: Vec::new(),
             out: Outbox::default(),
         };
-        let protocol = LogProtocol::named(protocol).expect("known");
-        let members = MEMBERS.map(member).into();
-        let now = Time::from_millis(1);
-        let mut cluster = Cluster { protocol, members, now, number: 0, outcome: None, installed: Vec::new() };
-        (0..3).for_each(|at| cluster.start_as(at, Bootstrap::Found));
+        let mut cluster = Cluster {
+            protocol: LogProtocol::named(protocol).expect("known"),
+            members: (0..count).map(member).collect(),
+            now: Time::from_millis(1),
+            number: 0,
+            replies: Vec::new(),
+            isolated: None,
+            installed: Vec::new(),
+        };
+        (0..count).for_each(|at| cluster.start_as(at, Bootstrap::Found));
         cluster
     }
 
@@ -67,12 +82,16 @@ impl<M: DataModel> Cluster<M> {
 
     fn start_as(&mut self, at: usize, bootstrap: Bootstrap) {
         self.number += 1;
-        let mut config = founder::founder(MEMBERS[at], &MEMBERS);
+        let mut config = founder::founder(MEMBERS[at], &MEMBERS[..self.members.len()]);
         (config.bootstrap, config.nonce, config.limits.segment_bytes) = (bootstrap, self.number, 4096);
         let Member { replica, map, disk, out, .. } = &mut self.members[at];
         let machine = ModelMachine::open(map.take().expect("it is down")).expect("the state is intact");
         *replica = Some(Replica::start(self.protocol, config, disk, machine, self.now, out).expect("starts"));
         self.settle();
+        self.connect(at);
+    }
+
+    fn connect(&mut self, at: usize) {
         for other in self.running().into_iter().filter(|other| *other != at) {
             for (from, to) in [(at, other), (other, at)] {
                 let introduction = self.replica(from).introduction().expect("it has started");
@@ -93,6 +112,21 @@ impl<M: DataModel> Cluster<M> {
         for other in self.running() {
             self.members[other].inputs.push(Input::LinkDown { peer: MEMBERS[at] });
         }
+    }
+
+    /// Cuts all links of a member.
+    pub(super) fn isolate(&mut self, at: usize) {
+        self.isolated = Some(at);
+        for other in self.running().into_iter().filter(|other| *other != at) {
+            self.members[other].inputs.push(Input::LinkDown { peer: MEMBERS[at] });
+            self.members[at].inputs.push(Input::LinkDown { peer: MEMBERS[other] });
+        }
+    }
+
+    pub(super) fn heal(&mut self) {
+        let at = self.isolated.take().expect("a member is isolated");
+        self.number += 1;
+        self.connect(at);
     }
 
     /// Stops a member for good, and returns its state.
@@ -119,23 +153,31 @@ impl<M: DataModel> Cluster<M> {
     }
 
     pub(super) fn running(&self) -> Vec<usize> {
-        (0..3).filter(|at| self.members[*at].replica.is_some()).collect()
+        (0..self.members.len()).filter(|at| self.members[*at].replica.is_some()).collect()
     }
 
     /// Waits for a leader, and returns it.
     pub(super) fn leader(&mut self) -> usize {
-        let find = |cluster: &Self| {
-            cluster.running().into_iter().find(|at| cluster.replica(*at).log_status().role == Role::Leader)
-        };
-        self.wait_until(|cluster| find(cluster).is_some());
-        find(self).expect("there is one")
+        self.wait_until(|cluster| cluster.find_leader().is_some());
+        self.find_leader().expect("there is one")
+    }
+
+    /// Returns the leader of the members that are not isolated.
+    pub(super) fn find_leader(&self) -> Option<usize> {
+        let mut connected = self.running().into_iter().filter(|at| self.isolated != Some(*at));
+        connected.find(|at| self.replica(*at).log_status().role == Role::Leader)
     }
 
     pub(super) fn request(&mut self, at: usize, request: Request<M::Query>) -> Outcome<ModelMachine<M>> {
         self.number += 1;
-        self.members[at].inputs.push(Input::Client { ticket: Ticket(self.number), request });
-        self.wait_until(|cluster| cluster.outcome.is_some());
-        self.outcome.take().expect("there is one")
+        self.submit(at, Ticket(self.number), request);
+        self.wait_until(|cluster| !cluster.replies.is_empty());
+        self.replies.pop().expect("there is one").1.outcome
+    }
+
+    /// Same as [`Cluster::request`], but does not wait for the reply.
+    pub(super) fn submit(&mut self, at: usize, ticket: Ticket, request: Request<M::Query>) {
+        self.members[at].inputs.push(Input::Client { ticket, request });
     }
 
     pub(super) fn pass(&mut self, span: Duration) {
@@ -149,13 +191,18 @@ impl<M: DataModel> Cluster<M> {
             if is_done(self) {
                 return;
             }
-            self.now = self.now + TICK;
-            self.running().into_iter().for_each(|at| self.members[at].inputs.push(Input::Timeout));
+            self.tick();
         }
         panic!("the condition was never met with {}", self.protocol.name());
     }
 
-    fn settle(&mut self) {
+    pub(super) fn tick(&mut self) {
+        self.now = self.now + TICK;
+        self.running().into_iter().for_each(|at| self.members[at].inputs.push(Input::Timeout));
+    }
+
+    /// Runs the replicas until all messages have arrived.
+    pub(super) fn settle(&mut self) {
         loop {
             self.running().into_iter().for_each(|at| self.turn(at));
             if self.members.iter().all(|member| member.inputs.is_empty()) {
@@ -172,12 +219,13 @@ impl<M: DataModel> Cluster<M> {
         inputs.extend(out.disk.into_iter().map(|command| Input::Disk(command.execute(disk))));
         inputs.extend(out.persists.into_iter().map(|ticket| Input::Persisted { ticket, result: Ok(()) }));
         for send in out.sends {
+            let is_cut = self.isolated.is_some_and(|alone| alone == at || MEMBERS[alone] == send.to);
             let to = &mut self.members[send.to.0 as usize - 1];
-            if to.replica.is_some() {
+            if to.replica.is_some() && !is_cut {
                 to.inputs.push(Input::Peer { from: MEMBERS[at], message: send.message });
             }
         }
-        out.replies.into_iter().for_each(|reply| self.outcome = Some(reply.outcome));
+        self.replies.extend(out.replies.into_iter().map(|reply| (at, reply)));
         for notice in out.notices {
             match notice {
                 Notice::Installed { .. } => self.installed.push(at),

@@ -1,7 +1,7 @@
-//! Admission and backpressure of a [`Member`], with a host that the test controls.
+//! Admission and backpressure of a [`Member`], with runs that the test controls.
 
-use super::cluster::Cluster;
-use crate::Models;
+use super::client::consul::site;
+use super::host::Host;
 use crate::alarms::Command as Alarm;
 use crate::member::*;
 use bytes::Bytes;
@@ -15,10 +15,7 @@ use synod_etcd::proto::etcdserverpb as pb;
 use synod_etcd::proto::etcdserverpb::auth_change::Change;
 use synod_etcd::service::Rpc;
 use synod_etcd::{Command, change_entry, checked_entry};
-use synod_protocols::log::Member as LogMember;
 use synod_protocols::{NodeId, Time};
-use synod_replica::clock::Clock;
-use synod_replica::identity::MemberRecord;
 use synod_replica::{ClusterId, Reply};
 
 const ROUTE: Route = Route { name: "test", access: Access::User };
@@ -33,7 +30,7 @@ fn a_request_without_a_login_is_rejected_and_audited() {
 
 #[test]
 fn only_requests_that_add_data_are_rejected_without_space() {
-    let mut host = Host::new();
+    let mut host = Host::new(1);
     host.apply(Alarm::LastingAlarm { member: NodeId(2), is_raised: true }.to_log());
     host.call(1, None, Request::Admit(Policy::write(ROUTE)));
     host.call(2, None, Request::Admit(Policy { growth: Growth::None, ..Policy::write(ROUTE) }));
@@ -79,6 +76,29 @@ fn a_login_overtakes_the_guesses_of_another_connection() {
 }
 
 #[test]
+fn logins_that_would_be_late_are_refused_without_a_hash() {
+    let mut host = Host::with_users();
+    let guess = pb::AuthenticateRequest { name: "root".into(), password: "guess".into() }.encode_to_vec();
+    let guess = etcd::Request::new(Rpc::of("/etcdserverpb.Auth/Authenticate").unwrap(), Some(guess.into()));
+    host.caller.deadline = Some(host.cluster.now + Duration::from_millis(500));
+    (1..=3).for_each(|id| host.call(id, None, Request::Etcd(guess.clone())));
+
+    host.cluster.now = host.cluster.now + Duration::from_millis(490);
+    host.run();
+    assert_eq!(host.out.effects.len(), 2);
+    assert!(matches!(
+        &host.out.outputs[..],
+        [(TaskId(3), Output::End(Ok(Response::Etcd(etcd::Response::Refused(why)))))] if why.is_busy()
+    ));
+
+    for hash in 0..2 {
+        host.step(Input::Completed(host.out.effects[hash].1, Completion::Verified(false)));
+    }
+    host.call(4, Some("right"), Request::Admit(Policy::read(ROUTE)));
+    assert_eq!(host.out.effects[2].0, TaskId(4), "the queue is empty");
+}
+
+#[test]
 fn the_cache_of_passwords_does_not_confirm_a_guess_out_of_turn() {
     let mut host = Host::with_users();
     host.call(1, Some("right"), Request::Admit(Policy::read(ROUTE)));
@@ -98,9 +118,7 @@ fn the_cache_of_passwords_does_not_confirm_a_guess_out_of_turn() {
 
 #[test]
 fn a_waiting_command_is_never_proposed_after_its_client_has_given_up() {
-    let mut host = Host::new();
-    let sharing = sharing::Config { window_work: Duration::from_nanos(1), ..Default::default() };
-    host.member = Member::new(Config { sharing, ..Config::new(ClusterId(1), NodeId(1)) });
+    let mut host = Host::with(1, |config| config.sharing.window_work = Duration::from_nanos(1));
     host.is_stalled = true;
     let put = pb::PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
     let put = etcd::Request::new(Rpc::of("/etcdserverpb.KV/Put").unwrap(), Some(put.into()));
@@ -124,21 +142,15 @@ fn a_waiting_command_is_never_proposed_after_its_client_has_given_up() {
 
 #[test]
 fn few_short_commands_that_read_much_are_proposed_at_a_time() {
-    use synod_consul::api::{ENDPOINTS, Endpoint, Site};
-    let mut host = Host::new();
+    use synod_consul::api::{ENDPOINTS, Endpoint};
+    let mut host = Host::new(1);
     host.set_consul_keys(0..3_000);
     for key in 1..=33_u8 {
         let put =
             pb::PutRequest { key: vec![key].into(), value: vec![0; 100_000].into(), ..Default::default() };
         host.apply(Command::Put(put).encode());
     }
-    let agent = synod_consul::Agent {
-        node: "n1".into(),
-        address: "::1".into(),
-        ttl_ms: 0,
-        role: synod_consul::Role::Member { id: NodeId(1), port: 1 },
-    };
-    let site = Site { agent, datacenter: "dc1".into(), limits: Default::default() };
+    let site = site();
     let delete_tree = || {
         let (position, rest) = Endpoint::find("DELETE", "/v1/kv/").unwrap();
         let request = synod_consul::api::Request::new(&site, (rest, "recurse"), Bytes::new(), &|| 1).unwrap();
@@ -153,7 +165,7 @@ fn few_short_commands_that_read_much_are_proposed_at_a_time() {
 
     host.is_stalled = true;
     for (request, proposed) in [(&delete_tree as &dyn Fn() -> Request, 1), (&delete_range, 10)] {
-        host.member = Member::new(Config::new(ClusterId(1), NodeId(1)));
+        host.members[0] = Member::new(Config::new(ClusterId(1), NodeId(1)));
         (1..=20).for_each(|id| host.call(id, None, request()));
         assert_eq!(take(&mut host.out.requests).len(), proposed);
     }
@@ -161,11 +173,11 @@ fn few_short_commands_that_read_much_are_proposed_at_a_time() {
 
 #[test]
 fn a_call_that_has_waited_for_most_of_its_time_is_not_begun() {
-    let mut host = Host::new();
+    let mut host = Host::new(1);
     host.run();
     let caller = Caller { deadline: Some(host.cluster.now + Duration::from_millis(10)), ..Caller::default() };
     for id in (1..=20).map(TaskId) {
-        host.member.step(Input::Call {
+        host.members[0].step(Input::Call {
             id,
             caller: caller.clone(),
             request: Request::Admit(Policy::read(ROUTE)),
@@ -211,7 +223,7 @@ fn a_password_that_is_replaced_during_its_verification_is_not_accepted() {
 
 #[test]
 fn a_watcher_gets_more_changes_only_after_it_has_taken_the_last_ones() {
-    let mut host = Host::new();
+    let mut host = Host::new(1);
     let rpc = Rpc::of("/etcdserverpb.Watch/Watch").unwrap();
     host.call(1, None, Request::Etcd(etcd::Request::new(rpc, None)));
     let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
@@ -238,7 +250,7 @@ fn a_watcher_gets_more_changes_only_after_it_has_taken_the_last_ones() {
 
 #[test]
 fn equal_watchers_of_a_long_list_share_one_answer() {
-    let mut host = Host::new();
+    let mut host = Host::new(1);
     host.set_consul_keys(0..1_000);
     let seen = host.cluster.replica(0).machine().consul().index();
     (1..=100).for_each(|id| host.list_consul_keys(id, Some(seen)));
@@ -252,7 +264,7 @@ fn equal_watchers_of_a_long_list_share_one_answer() {
 
 #[test]
 fn a_list_does_not_share_a_read_that_lacks_an_earlier_write() {
-    let mut host = Host::new();
+    let mut host = Host::new(1);
     host.set_consul_keys(0..3_000);
     host.list_consul_keys(1, None);
     assert!(host.out.outputs.is_empty(), "the read yields");
@@ -264,10 +276,7 @@ fn a_list_does_not_share_a_read_that_lacks_an_earlier_write() {
 
 #[test]
 fn a_client_with_all_blocking_queries_does_not_keep_another_from_blocking() {
-    let mut host = Host::new();
-    let mut config = Config::new(ClusterId(1), NodeId(1));
-    config.consul.blocking_max = 32;
-    host.member = Member::new(config);
+    let mut host = Host::with(1, |config| config.consul.blocking_max = 32);
     let seen = Some(synod_consul::Index(99));
     (1..=33).for_each(|id| host.list_consul_keys(id, seen));
     host.caller.address = Some(([192, 0, 2, 1], 1).into());
@@ -313,7 +322,7 @@ impl Host {
 
     /// Runs until the member is idle, and returns the large answers by their calls.
     fn consul_answers(&mut self) -> BTreeMap<u64, Arc<consul::SharedAnswer>> {
-        while self.member.deadline() == Some(Time::ZERO) {
+        while self.members[0].deadline() == Some(Time::ZERO) {
             self.run();
         }
         let answer = |(TaskId(id), output)| match output {
@@ -324,27 +333,11 @@ impl Host {
     }
 }
 
-/// Answers requests to the replica at once, and leaves the rest of the outbox to the test.
-struct Host {
-    cluster: Cluster<Models>,
-    member: Member,
-    out: Outbox,
-    /// The client of the next calls.
-    caller: Caller,
-    /// True if requests stay in the outbox.
-    is_stalled: bool,
-}
-
+/// Runs of the first member. They answer requests to the replica at once, and leave the rest of the outbox to
+/// the test.
 impl Host {
-    fn new() -> Host {
-        let mut cluster = Cluster::new("raft");
-        cluster.leader();
-        let member = Member::new(Config::new(ClusterId(1), NodeId(1)));
-        Host { cluster, member, out: Outbox::default(), caller: Caller::default(), is_stalled: false }
-    }
-
     fn with_users() -> Host {
-        let mut host = Host::new();
+        let mut host = Host::new(1);
         let root = || "root".to_owned();
         host.change_users(Change::UserAdd(pb::AuthUserAddRequest {
             name: root(),
@@ -373,12 +366,12 @@ impl Host {
     }
 
     fn step(&mut self, input: Input) {
-        self.member.step(input);
+        self.members[0].step(input);
         self.run();
     }
 
     fn run(&mut self) {
-        self.member.run(self.cluster.now, self.cluster.replica_mut(0), &mut Roomy, &mut self.out);
+        self.run_member(0);
         if self.is_stalled {
             return;
         }
@@ -395,43 +388,4 @@ impl Host {
         };
         self.out.outputs.drain(..).map(result).collect()
     }
-}
-
-/// An environment without limits.
-struct Roomy;
-
-impl Environment for Roomy {
-    fn random(&mut self) -> u64 {
-        7
-    }
-
-    fn wall_clock(&self) -> Clock {
-        Clock::default()
-    }
-
-    fn unchecked_clocks(&self) -> (Time, Duration) {
-        Default::default()
-    }
-
-    fn record(&self, _: &LogMember) -> Option<MemberRecord> {
-        None
-    }
-
-    fn client_address(&self, _: NodeId) -> Option<String> {
-        None
-    }
-
-    fn is_connected(&self, _: NodeId) -> bool {
-        true
-    }
-
-    fn redact_database_url(&self, _: &str) -> String {
-        String::new()
-    }
-
-    fn has_room(&self, _: ConnectionId, _: Room) -> bool {
-        true
-    }
-
-    fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}
 }

@@ -1,8 +1,13 @@
-//! A data model that the server does not have, beside those that it has, on real replicas.
+//! Tests on real replicas, in virtual time.
+//!
+//! Most of them send requests to members: `host.rs` runs those, and `client` has a client for each API. The
+//! tests in this file add a data model that the server does not have.
 
 #![expect(dead_code, reason = "these tests read the models directly, without queries")]
 
+mod client;
 mod cluster;
+mod host;
 mod locks;
 mod member;
 mod versions;

@@ -1,0 +1,68 @@
+//! Consul's API and DNS. Requests are named like `GET /v1/kv/a`.
+
+use super::Client;
+use crate::member::consul::{Request, Response};
+use crate::member::{self, Policy, Rejection};
+use bytes::Bytes;
+use synod_consul::api::{self, ENDPOINTS, Endpoint, Rendering, Reply, Site, relayed};
+use synod_consul::{Agent, Query, Role};
+use synod_protocols::NodeId;
+
+type Answer = Result<Reply, Rejection>;
+
+impl Client {
+    /// Sends a request. Descriptions of the cluster are empty.
+    pub(crate) fn consul(&self, line: &str, body: impl Into<Bytes>) -> Answer {
+        self.begin_consul(line, body)()
+    }
+
+    /// Begins a request, and returns a function that waits for its response.
+    pub(crate) fn begin_consul(&self, line: &str, body: impl Into<Bytes>) -> Box<dyn FnOnce() -> Answer> {
+        let (method, target) = line.split_once(' ').expect("a method");
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let (position, rest) = Endpoint::find(method, path).expect("the endpoint exists");
+        let route = ENDPOINTS[position].route();
+        let site = site();
+        let session_id = u128::from(self.host().random());
+        let random = || session_id;
+        let request = api::Request::new(&site, (rest, query), body.into(), &random).expect("a valid query");
+
+        let (operation, rendering) = match ENDPOINTS[position].parse(&request) {
+            Ok(action) => action.split(),
+            // A denial takes precedence over a mistake in the request.
+            Err(reply) => {
+                let admission = self.open(member::Request::Admit(Policy::read(route)));
+                return Box::new(move || admission.response().map(|_| reply));
+            }
+        };
+        let call =
+            self.open(member::Request::Consul(Request::Http { route, target: rest.into(), operation }));
+        Box::new(move || call.response().map(|response| render(response, rendering)))
+    }
+
+    /// Looks up a name of the catalog, as DNS does.
+    pub(crate) fn resolve(&self, query: Query) -> Response {
+        match self.open(member::Request::Consul(Request::Dns { query, tag: None })).response() {
+            Ok(member::Response::Consul(response)) => response,
+            other => panic!("not Consul's API: {other:?}"),
+        }
+    }
+}
+
+/// Returns the first member as the node `n1` of the catalog.
+pub(crate) fn site() -> Site {
+    let role = Role::Member { id: NodeId(1), port: 1 };
+    let agent = Agent { node: "n1".into(), address: "::1".into(), ttl_ms: 10_000, role };
+    Site { agent, datacenter: "dc1".into(), limits: Default::default() }
+}
+
+fn render(response: member::Response, rendering: Rendering) -> Reply {
+    let member::Response::Consul(response) = response else { panic!("not Consul's API: {response:?}") };
+    match (response, rendering) {
+        (Response::Read(answer, _), Rendering::View(view)) => view.reply(&answer.result),
+        (Response::Written(result), Rendering::View(view)) => view.reply(&result),
+        (Response::Heartbeat(result), _) => relayed::acknowledgement(&result),
+        (Response::Cluster(_) | Response::Done, _) => Reply::text(200, ""),
+        (other, _) => panic!("the request has failed: {other:?}"),
+    }
+}

@@ -1,0 +1,261 @@
+//! A host that runs a [`Member`] on each replica of a [`Cluster`], in virtual time.
+//!
+//! It has no files and no sockets. Passwords are hashed at once, reports such as `/status` are empty, causal
+//! and eventual keyspaces never start, and external participants never respond.
+
+use super::cluster::Cluster;
+use crate::Models;
+use crate::member::http::{HealthFacts, HostCall, HostResult};
+use crate::member::maintenance::Measurement;
+use crate::member::transactions::{ParticipantQuery, QueryResult};
+use crate::member::*;
+use ::http::StatusCode;
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
+use std::ops::ControlFlow;
+use std::time::Duration;
+use synod_auth::Password;
+use synod_keyspaces::weak::WeakError;
+use synod_protocols::log::Member as LogMember;
+use synod_protocols::{NodeId, Rng, Time};
+use synod_replica::ClusterId;
+use synod_replica::clock::{Clock, TOLERANCE};
+use synod_replica::disk_space::DiskSpace;
+use synod_replica::identity::{Admission, MemberRecord};
+use synod_replica::map::OrderedMap;
+
+/// Virtual time after which [`Host::wait_until`] fails.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of runs of each member in one tick. Other work continues in the next tick.
+const RUNS_MAX: usize = 1_000;
+/// Time since 1970 at the start.
+const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+const DISK_BYTES: u64 = 1 << 40;
+
+/// The members are named by their positions, from 0.
+pub(super) struct Host {
+    pub(super) cluster: Cluster<Models>,
+    pub(super) members: Vec<Member>,
+    /// Results of the last run. Only its notices are kept for longer.
+    pub(super) out: Outbox,
+    /// The outputs that the client of each open call has not taken.
+    pub(super) unread: BTreeMap<TaskId, VecDeque<Output>>,
+    /// Template of the callers of the next calls.
+    pub(super) caller: Caller,
+    /// True if a test that runs a member itself leaves requests to the replica in the outbox.
+    pub(super) is_stalled: bool,
+    environment: Roomy,
+    last_call: TaskId,
+}
+
+impl Host {
+    /// Starts members with Raft and the default settings, and waits for a leader.
+    pub(super) fn new(count: usize) -> Host {
+        Host::with(count, |_| {})
+    }
+
+    /// Same as [`Host::new`], after a change to the settings of each member.
+    pub(super) fn with(count: usize, change: impl Fn(&mut Config)) -> Host {
+        Host::of("raft", count, change)
+    }
+
+    /// Same as [`Host::with`], for any protocol.
+    pub(super) fn of(protocol: &str, count: usize, change: impl Fn(&mut Config)) -> Host {
+        let mut configs = Vec::from_iter((1..=count as u64).map(|id| Config::new(ClusterId(1), NodeId(id))));
+        configs.iter_mut().for_each(change);
+
+        let mut cluster = Cluster::of(protocol, count);
+        let mut clock = Clock::default();
+        clock.read(cluster.now, EPOCH, TOLERANCE);
+        (0..count).for_each(|at| cluster.set_clock(at, clock.log_time(cluster.now)));
+        cluster.leader();
+
+        Host {
+            cluster,
+            members: configs.into_iter().map(Member::new).collect(),
+            out: Outbox::default(),
+            unread: BTreeMap::new(),
+            caller: Caller::default(),
+            is_stalled: false,
+            environment: Roomy { clock, now: Time::ZERO, rng: Rng::new(7) },
+            last_call: TaskId(0),
+        }
+    }
+
+    /// Begins a call on a connection of its own.
+    pub(super) fn open(&mut self, at: usize, caller: Caller, request: Request) -> TaskId {
+        let id = TaskId(self.last_call.0 + 1);
+        self.last_call = id;
+        self.unread.insert(id, VecDeque::new());
+        let caller = Caller { connection: ConnectionId(id.0), ..caller };
+        self.members[at].step(Input::Call { id, caller, request });
+        id
+    }
+
+    pub(super) fn random(&mut self) -> u64 {
+        self.environment.random()
+    }
+
+    pub(super) fn pass(&mut self, span: Duration) {
+        let end = self.cluster.now + span;
+        self.wait_until(|host| host.cluster.now >= end);
+    }
+
+    /// Runs the members. Time passes only while they have nothing else to do.
+    #[track_caller]
+    pub(super) fn wait_until(&mut self, is_done: impl Fn(&Host) -> bool) {
+        let end = self.cluster.now + WAIT_MAX;
+        loop {
+            self.settle();
+            if is_done(self) {
+                return;
+            }
+            assert!(self.cluster.now < end, "the condition was not met within {WAIT_MAX:?}");
+            self.cluster.tick();
+        }
+    }
+
+    /// Runs a member once, without executing its outbox.
+    pub(super) fn run_member(&mut self, at: usize) {
+        let now = self.cluster.now;
+        self.environment.now = now;
+        self.members[at].run(now, self.cluster.replica_mut(at), &mut self.environment, &mut self.out);
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..RUNS_MAX {
+            self.cluster.settle();
+            for (at, reply) in take(&mut self.cluster.replies) {
+                self.members[at].step(Input::Reply(reply));
+            }
+
+            let mut is_idle = true;
+            for at in self.cluster.running() {
+                self.run_member(at);
+                is_idle &= self.out.requests.is_empty();
+                self.execute_outbox(at);
+                is_idle &= self.members[at].deadline().is_none_or(|deadline| deadline > self.cluster.now);
+            }
+            if is_idle {
+                return;
+            }
+        }
+    }
+
+    fn execute_outbox(&mut self, at: usize) {
+        for (ticket, request) in take(&mut self.out.requests) {
+            self.cluster.submit(at, ticket, request);
+        }
+        for (_, ticket, effect) in take(&mut self.out.effects) {
+            if let Some(completion) = self.execute(at, effect) {
+                self.members[at].step(Input::Completed(ticket, completion));
+            }
+        }
+        for (call, output) in take(&mut self.out.outputs) {
+            self.unread.entry(call).and_modify(|unread| unread.push_back(output));
+        }
+    }
+
+    /// Returns the result of an effect, if it gets one.
+    fn execute(&self, at: usize, effect: Effect) -> Option<Completion> {
+        let hash_of = |Password(text)| format!("hash of {text}");
+        Some(match effect {
+            Effect::HashPassword(password) => Completion::Hashed(hash_of(password)),
+            Effect::VerifyPassword { password, hash } => {
+                Completion::Verified(hash == Some(hash_of(password)))
+            }
+            Effect::Etcd(etcd::Effect::FindKeepers(_)) => Completion::Done,
+            Effect::Etcd(_) => Completion::Response(etcd::Response::Ended.into()),
+            Effect::Http(call) => Completion::Http(self.execute_http(at, &call)?),
+            Effect::Maintenance(maintenance::Effect::MeasureDisk) => {
+                Completion::Maintenance(maintenance::Completion::Measured(Some(self.measure(at))))
+            }
+            Effect::QueryParticipant(query) => Completion::Participant(Box::new(match *query {
+                ParticipantQuery::Identify(registration) => QueryResult::Identified(registration),
+                ParticipantQuery::InspectDatabases => QueryResult::Databases(Vec::new()),
+                _ => QueryResult::Failed("it does not respond".to_owned()),
+            })),
+            Effect::Participant(_) | Effect::Probe(_) | Effect::Leave => return None,
+            other => unreachable!("no test causes {other:?}"),
+        })
+    }
+
+    fn execute_http(&self, at: usize, call: &HostCall) -> Option<HostResult> {
+        Some(match call {
+            HostCall::Health => HostResult::Health(HealthFacts {
+                readiness: self.cluster.replica(at).readiness(),
+                problem: None,
+                stall: None,
+                missing_data: None,
+            }),
+            HostCall::Weak(..) => HostResult::Weak(Err(WeakError::NotHere)),
+            HostCall::Unsubscribe(_)
+            | HostCall::OperationBegins(..)
+            | HostCall::OperationEnds(..)
+            | HostCall::HistoryGap(_) => return None,
+            _ => HostResult::Response(http::Response::json(StatusCode::OK, ())),
+        })
+    }
+
+    /// The state has no files, so its size is that of its pairs.
+    fn measure(&self, at: usize) -> Measurement {
+        let mut state_bytes = 0;
+        let scanned = self.cluster.replica(at).machine().map().scan(b"", None, &mut |key, value| {
+            state_bytes += (key.len() + value.len()) as u64;
+            ControlFlow::Continue(())
+        });
+        scanned.expect("memory does not fail");
+
+        let space = DiskSpace { free: DISK_BYTES, total: DISK_BYTES, needed: 0 };
+        Measurement { space, state_bytes, ..Measurement::default() }
+    }
+}
+
+/// An environment without limits of memory.
+struct Roomy {
+    clock: Clock,
+    now: Time,
+    rng: Rng,
+}
+
+impl Environment for Roomy {
+    fn random(&mut self) -> u64 {
+        self.rng.next()
+    }
+
+    fn wall_clock(&self) -> Clock {
+        self.clock
+    }
+
+    fn unchecked_clocks(&self) -> (Time, Duration) {
+        (self.now, self.clock.time(self.now))
+    }
+
+    fn record(&self, member: &LogMember) -> Option<MemberRecord> {
+        Some(MemberRecord {
+            name: member.id.to_string(),
+            peers: format!("{}:2380", member.id),
+            clients: None,
+            other_urls: Vec::new(),
+            admission: Admission::Address,
+        })
+    }
+
+    fn client_address(&self, member: NodeId) -> Option<String> {
+        Some(format!("{member}:2379"))
+    }
+
+    fn is_connected(&self, _: NodeId) -> bool {
+        true
+    }
+
+    fn redact_database_url(&self, _: &str) -> String {
+        String::new()
+    }
+
+    fn has_room(&self, _: ConnectionId, _: Room) -> bool {
+        true
+    }
+
+    fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}
+}
