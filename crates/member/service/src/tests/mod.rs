@@ -10,6 +10,7 @@ mod cluster;
 mod host;
 mod locks;
 mod member;
+mod permissions;
 mod versions;
 
 use crate::ModelMachine;

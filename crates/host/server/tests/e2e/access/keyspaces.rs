@@ -37,57 +37,6 @@ fn a_user_reaches_only_the_keys_of_its_prefixes() {
 }
 
 #[test]
-fn every_operation_of_a_transaction_needs_its_permission() {
-    let (_cluster, root) = single();
-    let ann = root.add_user("ann");
-    root.create("bank", "linearizable");
-    root.set(
-        "ann",
-        &[scoped(Scope::Transactions, "", Write), keys("bank", "r", Read), keys("bank", "w", Write)],
-    );
-    let run = |op: Value| {
-        ann.status("POST", "/v1/transactions", &json!({"branches": [{"participant": "bank", "work": [op]}]}))
-    };
-    for (key, reads, writes) in [("r", 200, 403), ("w", 403, 200)] {
-        assert_eq!(
-            [run(json!({"get": {"key": key}})), run(json!({"expect": {"key": key, "value": null}}))],
-            [reads; 2]
-        );
-        assert_eq!(
-            [run(json!({"put": {"key": key, "value": "1"}})), run(json!({"delete": {"key": key}}))],
-            [writes; 2]
-        );
-        assert_eq!(run(json!({"add": {"key": key, "by": 1}})), 403);
-    }
-    root.create("other", "linearizable");
-    let read = json!({"participant": "bank", "work": [{"get": {"key": "r"}}]});
-    let with_empty = json!({"branches": [read, {"participant": "other", "work": []}]});
-    assert_eq!(ann.status("POST", "/v1/transactions", &with_empty), 403);
-}
-
-#[test]
-fn tokens_work_over_http_and_an_old_password_does_not() {
-    let (_cluster, root) = single();
-    let ann = root.add_user("ann");
-    let login =
-        root.nobody().http("POST", "/v3/auth/authenticate", &json!({"name": "ann", "password": "ann"}));
-    let bearer = format!("Bearer {}", login.json()["token"].as_str().expect("a token"));
-    let with_token = As { authorization: Some(bearer), ..ann.clone() };
-    let guessing = As { authorization: Some(basic_authorization("ann", "guess")), ..ann.clone() };
-    let statuses = || [&ann, &with_token, &guessing].map(|client| client.get("/status").status);
-    assert_eq!(statuses(), [200, 200, 401]);
-    let change = pb::AuthUserChangePasswordRequest {
-        name: "ann".into(),
-        password: "guess".into(),
-        ..Default::default()
-    };
-    root.change("UserChangePassword", &change);
-    assert_eq!(statuses(), [401, 401, 200]);
-    root.change("UserDelete", &pb::AuthUserDeleteRequest { name: "ann".into() });
-    assert_eq!(statuses(), [401; 3]);
-}
-
-#[test]
 fn a_stream_of_events_ends_when_authentication_is_enabled() {
     let (_cluster, endpoints) = Cluster::start(1).with_endpoints();
     let root = As::root(&endpoints[0]);
@@ -122,34 +71,6 @@ fn weak_keyspaces_stay_available_in_a_partition_by_the_last_known_permissions() 
     ann.grpc("/etcdserverpb.Maintenance/Status", framed(&()), CALL).expect("the status needs no quorum");
     fault(&root, &cluster, alone, "unblock");
     until("the member learns of the revocation", || (ann.put("feed", "a1", "2") == 403).then_some(()));
-}
-
-#[test]
-fn a_member_that_missed_auth_enable_changes_and_reveals_nothing() {
-    let cluster = Cluster::steady(3);
-    let leader = cluster.leader();
-    let root = As::root(&cluster.endpoint(leader));
-    let behind = (leader + 1) % 3;
-    root.at(&cluster.endpoint(behind)).create("bank", "linearizable");
-    fault(&root, &cluster, behind, "block");
-    root.change("AuthEnable", &pb::AuthEnableRequest {});
-    assert_eq!(root.put("bank", "k", "secret"), 200);
-    let nobody = root.nobody().at(&cluster.endpoint(behind));
-    std::thread::scope(|scope| {
-        let read = scope.spawn(|| nobody.get("/v1/keyspaces/bank/keys/k").status);
-        let drop = scope.spawn(|| nobody.status("DELETE", "/v1/keyspaces/bank?force=true", &Value::Null));
-        let compact = scope.spawn(|| nobody.status("POST", "/v3/kv/compaction", &json!({"revision": 1})));
-        let grant = scope.spawn(|| nobody.status("POST", "/v3/lease/grant", &json!({"TTL": 60})));
-        // The metric counts only the last two, which are calls of etcd's API.
-        until("the requests wait for the leader", || {
-            (client::metric(&nobody.endpoint, "synod_requests_waiting")? >= 2).then_some(())
-        });
-        fault(&root, &cluster, behind, "unblock");
-        assert_eq!(
-            [read, drop, compact, grant].map(|thread| thread.join().expect("no panic")),
-            [401, 401, 400, 400]
-        );
-    });
 }
 
 #[test]

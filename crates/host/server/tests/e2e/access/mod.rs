@@ -1,4 +1,4 @@
-//! Permissions of all APIs, and the audit log.
+//! Permissions, as far as front ends, links and files take part, and the audit log.
 
 mod audit;
 mod clusters;
@@ -9,7 +9,6 @@ mod keyspaces;
 mod new_member;
 mod parsing;
 mod revocation;
-mod sagas;
 mod strangers;
 mod table;
 
