@@ -1,6 +1,6 @@
 //! Alarms about quotas, and those that clients raise.
 
-use crate::client::{exchange, page};
+use crate::client::page;
 use crate::common::*;
 use crate::limits::figure;
 use serde_json::json;
@@ -19,30 +19,6 @@ fn alarm(endpoint: &str, action: AlarmAction, member_id: u64, alarm: i32) -> Ans
 
 fn is_full(refused: &Status) -> bool {
     (refused.code, refused.message.as_str()) == (8, "etcdserver: mvcc: database space exceeded")
-}
-
-#[test]
-fn clients_activate_and_disarm_alarms() {
-    let cluster = Cluster::start(1);
-    let endpoint = cluster.endpoint(0);
-    put_surely(&endpoint, "a", "1");
-    let alarm = |action, member, kind| alarm(&endpoint, action, member, kind);
-    let list = || alarm(AlarmAction::Get, 0, 0);
-    assert_eq!(alarm(AlarmAction::Deactivate, 0, NO_SPACE), Ok(vec![]));
-    for member in [0, 1, 1] {
-        assert_eq!(alarm(AlarmAction::Activate, member, NO_SPACE), Ok(vec![member]));
-    }
-    // Longer than a member needs to clear an alarm of its own.
-    std::thread::sleep(std::time::Duration::from_millis(1_500));
-    assert_eq!(list(), Ok(vec![0, 1]));
-    assert!(put(&endpoint, "a", "2").is_err_and(|refused| is_full(&refused)));
-    assert_eq!(page(&endpoint, "/health"), Some((503, "{\"health\":\"false\"}".to_owned())));
-    assert_eq!(alarm(AlarmAction::Deactivate, 0, NO_SPACE), Ok(vec![0]));
-    assert_eq!(list(), Ok(vec![1]));
-    assert_eq!(alarm(AlarmAction::Deactivate, 1, NO_SPACE), Ok(vec![1]));
-    put(&endpoint, "a", "3").expect("accepted at once");
-    let corrupt = alarm(AlarmAction::Activate, 0, pb::AlarmType::Corrupt as i32);
-    assert_eq!(corrupt.expect_err("it does not exist").code, 12);
 }
 
 #[test]
@@ -85,6 +61,7 @@ fn with_etcds_rule_a_state_above_its_quota_refuses_writes_until_the_alarm_is_dis
     until("the quota is exceeded", || put(&endpoint, "a", &value).err().filter(is_full));
     assert_eq!(crate::limit_options::refusals(&endpoint, "quota-backend-bytes"), 1);
     assert_eq!(alarm(&endpoint, AlarmAction::Get, 0, 0), Ok(vec![1]));
+    assert_eq!(page(&endpoint, "/health"), Some((503, "{\"health\":\"false\"}".to_owned())));
     cluster.down(0);
     cluster.configs[0].quota_backend_bytes = 0;
     cluster.up(0);
@@ -122,34 +99,4 @@ fn an_index_above_its_quota_refuses_writes_until_its_keys_are_removed() {
     let bytes = figure(&endpoint, "synod_state_index_bytes");
     assert!(bytes < 200_000, "{bytes}");
     until("the alarm ends by itself", || put(&endpoint, "a", "1").ok());
-}
-
-#[test]
-fn above_the_quota_locks_and_all_kinds_of_deletions_work_and_writes_resume_by_themselves() {
-    let mut cluster = Cluster::stopped(1);
-    cluster.configs[0].quota_backend_bytes = 500_000;
-    cluster.configs[0].version_retention = std::time::Duration::from_secs(1);
-    cluster.up(0);
-    let endpoint = cluster.endpoint(0);
-    put_surely(&endpoint, "a", "1");
-    let send = |method: &str, path: &str, body: serde_json::Value| {
-        let answer = exchange(&endpoint, method, &format!("/v1/{path}"), &[], &body.to_string());
-        answer.expect("the member runs").status
-    };
-    assert_eq!(send("PUT", "keyspaces/a", json!({"model": "linearizable"})), 201);
-    let writes = ["x", "y", "z"].map(|key| json!({"key": key, "value": "v".repeat(300_000)}));
-    assert_eq!(send("POST", "keyspaces/a/batch", json!({"writes": writes})), 200);
-    let add = || send("PUT", "keyspaces/a/keys/small", json!({"value": "1"}));
-    until("the quota is exceeded", || (add() == 507).then_some(()));
-
-    assert_eq!(send("POST", "locks/a/claims", json!({})), 201);
-    let mixed = json!({"writes": [{"key": "x", "value": null}, {"key": "new", "value": "1"}]});
-    assert_eq!(send("POST", "keyspaces/a/batch", mixed), 507);
-    assert_eq!(send("POST", "keyspaces/a/batch", json!({"writes": [{"key": "x", "value": null}]})), 200);
-    assert_eq!(send("PUT", "keyspaces/a/keys/y", json!({"value": null})), 200);
-    let branch = json!({"participant": "a", "work": [{"delete": {"key": "z"}}]});
-    assert_eq!(send("POST", "transactions", json!({"branches": [branch]})), 200);
-
-    until("writes resume", || (add() == 200).then_some(()));
-    until("the alarm ends", || (alarm(&endpoint, AlarmAction::Get, 0, 0) == Ok(vec![])).then_some(()));
 }

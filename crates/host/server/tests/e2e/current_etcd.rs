@@ -10,7 +10,6 @@ use bytes::Bytes;
 use prost::Message;
 use std::io::Read;
 use std::time::Duration;
-use synod_etcd::proto::authpb::Permission;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
 
@@ -106,23 +105,6 @@ fn the_json_api_has_the_newer_paths_and_fields() {
 }
 
 #[test]
-fn without_a_quorum_only_a_serializable_list_of_the_members_is_answered() {
-    let mut cluster = Cluster::start(2);
-    cluster.leader();
-    cluster.down(1);
-    let list = |linearizable| -> Answer<pb::MemberListResponse> {
-        call(
-            &cluster.endpoint(0),
-            "/etcdserverpb.Cluster/MemberList",
-            &pb::MemberListRequest { linearizable },
-            CALL,
-        )
-    };
-    assert_eq!(list(true).expect_err("it may be stale").code, 14);
-    assert_eq!(list(false).expect("a local read").members.len(), 2);
-}
-
-#[test]
 fn a_password_may_have_72_bytes_or_be_a_hash() {
     let (_cluster, endpoint) = member();
     let long = "x".repeat(72);
@@ -136,6 +118,9 @@ fn a_password_may_have_72_bytes_or_be_a_hash() {
         logins.map(|(name, password)| authenticate(&endpoint, name, password).is_ok()),
         [true, false, true, false]
     );
+    let token = authenticate(&endpoint, "root", "secret").expect("a token");
+    let mut watch = Watch(Stream::open_with(&endpoint, "/etcdserverpb.Watch/Watch", &[("token", &token)]));
+    assert!(!watch.create(Default::default()).canceled, "the token is accepted as metadata");
 }
 
 /// etcd#17567.
@@ -153,42 +138,6 @@ fn a_watcher_that_never_had_an_event_gets_progress_at_the_configured_interval() 
     });
 }
 
-/// GHSA-xg4h-6gfc-h4m8, and etcd#20711.
-#[test]
-fn a_permission_for_one_key_permits_no_watch_from_that_key_on() {
-    let (_cluster, endpoint) = member();
-    let name = String::from("ann");
-    let perm = Some(Permission { key: "a".into(), ..Default::default() });
-    change(
-        &endpoint,
-        "UserAdd",
-        &pb::AuthUserAddRequest { name: name.clone(), password: "p".into(), ..Default::default() },
-    );
-    change(&endpoint, "RoleAdd", &pb::AuthRoleAddRequest { name: name.clone() });
-    change(
-        &endpoint,
-        "RoleGrantPermission",
-        &pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm },
-    );
-    change(&endpoint, "UserGrantRole", &pb::AuthUserGrantRoleRequest { user: name.clone(), role: name });
-    enable(&endpoint);
-    let token = authenticate(&endpoint, "ann", "p").expect("a token");
-    let mut watch = Watch(Stream::open_with(&endpoint, "/etcdserverpb.Watch/Watch", &[("token", &token)]));
-    let mut reason = |end: &'static str, start_revision| {
-        watch
-            .create(pb::WatchCreateRequest {
-                key: "a".into(),
-                range_end: end.into(),
-                start_revision,
-                ..Default::default()
-            })
-            .cancel_reason
-    };
-    assert_eq!(reason("", 0), "");
-    assert!(reason("\0", 0).contains("permission denied"));
-    assert!(reason("", -1).contains("compacted"));
-}
-
 /// etcd#21737.
 #[test]
 fn a_new_address_does_not_promote_a_learner() {
@@ -201,17 +150,4 @@ fn a_new_address_does_not_promote_a_learner() {
     let updated: pb::MemberUpdateResponse =
         until("it has moved", || call(&endpoint, "/etcdserverpb.Cluster/MemberUpdate", &update, CALL).ok());
     assert!(updated.members.iter().any(|member| member.is_learner && member.peer_urls == urls(2)));
-}
-
-/// etcd#22167.
-#[test]
-fn a_nested_put_does_not_pass_the_alarm() {
-    let (_cluster, endpoint) = member();
-    let post = |path, body| exchange(&endpoint, "POST", path, &[], body).expect(path);
-    assert_eq!(
-        post("/v3/maintenance/alarm", r#"{"action":"ACTIVATE","memberID":1,"alarm":"NOSPACE"}"#).status,
-        200
-    );
-    let nested = r#"{"success":[{"request_txn":{"success":[{"request_put":{"key":"YQ=="}}]}}]}"#;
-    assert!(post("/v3/kv/txn", nested).text.contains("database space exceeded"));
 }

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::json;
 use std::io::Write;
+use synod_etcd::proto::authpb::Permission;
 use synod_etcd::proto::etcdserverpb::{self as pb, request_op::Request};
 use synod_etcd::{KEY_BYTES_MAX, Limit, Refusal, TXN_DEPTH_MAX};
 use synod_server::Config;
@@ -47,6 +48,12 @@ fn post(endpoint: &str, path: &str, body: &str) -> Answer<String> {
     if answer.status == 200 { Ok(answer.text) } else { Err(Status { code: 0, message: answer.text }) }
 }
 
+/// Grants the role `r` a key that repeats one byte.
+fn grant(endpoint: &str, byte: u8, length: usize) -> Answer<Bytes> {
+    let perm = Some(Permission { key: vec![byte; length].into(), ..Default::default() });
+    send(endpoint, "Auth/RoleGrantPermission", &pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm })
+}
+
 #[test]
 fn each_label_of_the_refusals_is_documented_and_named_by_its_errors() {
     let (_cluster, endpoints) = start(1, |_| {});
@@ -60,6 +67,30 @@ fn each_label_of_the_refusals_is_documented_and_named_by_its_errors() {
         assert!(keys.contains(&format!("`{name}`")), "{name}");
     }
     assert!(Refusal::BUSY.text_and_reason().1.contains("overload"));
+}
+
+#[test]
+fn leases_roles_and_keys_of_transactions_follow_their_options() {
+    let (cluster, endpoints) = start(1, |config| {
+        config.leases_max = 1;
+        config.auth_quota = 1 << 20;
+        config.txn_keys_max = 1_000;
+    });
+    let endpoint = &endpoints[0];
+    crate::leases::grant(endpoint, 600);
+    assert_refused(endpoint, "leases-max", || post(endpoint, "/v3/lease/grant", r#"{"TTL":600}"#));
+    assert_eq!(figure(endpoint, "synod_leases_limit"), 1);
+
+    change(endpoint, "RoleAdd", &pb::AuthRoleAddRequest { name: "r".into() });
+    grant(endpoint, 1, 600_000).expect("there is room");
+    assert_refused(endpoint, "auth-quota", || grant(endpoint, 2, 600_000));
+    assert_eq!(figure(endpoint, "synod_auth_bytes") / 100_000, 6);
+
+    (0..10).for_each(|key| put_surely(endpoint, &key.to_string(), ""));
+    let counts =
+        json!({"success": vec![json!({"request_range": {"key": "AA==", "range_end": "AA=="}}); 128]});
+    assert_refused(endpoint, "txn-keys-max", || post(endpoint, "/v3/kv/txn", &counts.to_string()));
+    assert!(cluster.has_logged("the limit txn-keys-max has refused a request"));
 }
 
 #[test]
@@ -183,17 +214,8 @@ fn the_largest_role_reaches_a_member_with_a_lower_quota_in_a_snapshot() {
     let low = &endpoints[0];
     let high = &endpoints[1];
     change(high, "RoleAdd", &pb::AuthRoleAddRequest { name: "r".into() });
-    let grant = |endpoint: &str, byte: u8| {
-        let key = vec![byte; 380_000].into();
-        let perm = Some(synod_etcd::proto::authpb::Permission { key, ..Default::default() });
-        send(
-            endpoint,
-            "Auth/RoleGrantPermission",
-            &pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm },
-        )
-    };
-    (1..=11).for_each(|byte| drop(until("it is granted", || grant(high, byte).ok())));
-    assert_refused(high, "auth-record-size-max", || grant(high, 12));
+    (1..=11).for_each(|byte| drop(until("it is granted", || grant(high, byte, 380_000).ok())));
+    assert_refused(high, "auth-record-size-max", || grant(high, 12, 380_000));
     let data_dir = cluster.configs[0].data_dir.clone();
     until("the log is compacted", || {
         put_surely(low, "a", &"x".repeat(500_000));

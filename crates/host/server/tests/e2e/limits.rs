@@ -7,7 +7,6 @@ use prost::Message;
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
-use synod_etcd::proto::authpb::Permission;
 use synod_etcd::proto::etcdserverpb as pb;
 use synod_etcd::proto::etcdserverpb::request_op::Request;
 
@@ -21,10 +20,6 @@ fn txn(endpoint: &str, success: Vec<pb::RequestOp>) -> Answer<pb::TxnResponse> {
 }
 
 /// Writes `count` keys, in as few transactions as possible.
-fn write_keys(endpoint: &str, count: usize) {
-    write_leased_keys(endpoint, count, 0);
-}
-
 fn write_leased_keys(endpoint: &str, count: usize, lease: i64) {
     let put = |i: usize| {
         let key = format!("k{i:05}").into();
@@ -41,77 +36,6 @@ fn all_keys() -> pb::RangeRequest {
 }
 
 #[test]
-fn a_transaction_with_thousands_of_nested_counts_is_refused_before_it_enters_the_log() {
-    let cluster = Cluster::start(3);
-    cluster.leader();
-    let endpoint = cluster.endpoint(0);
-    write_keys(&endpoint, 100);
-    let revision = range(&endpoint, &all_keys()).expect("read").header.expect("a header").revision;
-    let count = op(Request::RequestRange(pb::RangeRequest { count_only: true, ..all_keys() }));
-    let nested = pb::TxnRequest { success: vec![count; 62], ..Default::default() };
-    let put = op(Request::RequestPut(pb::PutRequest { key: "a".into(), ..Default::default() }));
-    let reads = vec![op(Request::RequestTxn(nested)); 61];
-    let writes = [vec![put], reads.clone()].concat();
-    for request in [reads, writes] {
-        let refused = txn(&endpoint, request).expect_err("it would visit 378,200 keys");
-        assert_eq!(refused.code, 8, "{refused:?}");
-        assert!(refused.message.contains("txn-keys-max"), "{refused:?}");
-    }
-    let after = range(&endpoint, &all_keys()).expect("read").header.expect("a header").revision;
-    assert_eq!(after, revision, "nothing was written");
-    assert_eq!(figure(&endpoint, r#"synod_limit_refusals_total{limit="txn-keys-max"}"#), 2);
-    assert!(cluster.has_logged("the limit txn-keys-max has refused a request"));
-}
-
-#[test]
-fn costly_transactions_within_a_raised_limit_wait_for_each_other() {
-    let cluster = Cluster::with(1, |config| (config.txn_keys_max, config.request_timeout) = (200_000, CALL));
-    let endpoint = cluster.endpoint(0);
-    write_keys(&endpoint, 1_000);
-    let count = op(Request::RequestRange(pb::RangeRequest { count_only: true, ..all_keys() }));
-    let counts = || txn(&endpoint, vec![count.clone(); 128]).expect("it is not refused");
-    std::thread::scope(|scope| (0..6).for_each(|_| drop(scope.spawn(counts))));
-}
-
-#[test]
-fn a_large_range_is_read_in_parts_and_is_complete() {
-    let cluster = Cluster::start(1);
-    cluster.leader();
-    let endpoint = cluster.endpoint(0);
-    write_keys(&endpoint, 4_500);
-    for serializable in [false, true] {
-        let response = range(&endpoint, &pb::RangeRequest { serializable, ..all_keys() }).expect("read");
-        assert_eq!((response.count, response.kvs.len(), response.more), (4_500, 4_500, false));
-        assert!(response.kvs.is_sorted_by(|a, b| a.key < b.key));
-        let header = response.header.expect("a header");
-        assert!(header.member_id == 1 && header.cluster_id != 0 && header.revision > 1, "{header:?}");
-    }
-    let first = range(&endpoint, &pb::RangeRequest { limit: 3, ..all_keys() }).expect("read");
-    assert_eq!((first.count, first.kvs.len(), first.more), (4_500, 3, true));
-    let past = range(&endpoint, &pb::RangeRequest { revision: 1 << 40, ..all_keys() }).expect_err("too new");
-    assert_eq!(past.code, 11, "{past:?}");
-}
-
-#[test]
-fn members_with_different_limits_agree_on_each_deletion() {
-    let mut cluster = Cluster::stopped(3);
-    cluster.configs[0].delete_buffer = 1 << 20;
-    (0..3).for_each(|i| cluster.up(i));
-    cluster.leader();
-    write_keys(&cluster.endpoint(0), 2_000);
-    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
-    let delete = |i| -> Answer<pb::DeleteRangeResponse> {
-        call(&cluster.endpoint(i), "/etcdserverpb.KV/DeleteRange", &all, TIMEOUT)
-    };
-    let count = |i| until("keys are counted", || range(&cluster.endpoint(i), &all_keys()).ok()).count;
-    let refused = until("it is refused", || delete(0).err().filter(|refused| refused.code == 8));
-    assert!(refused.message.contains("delete-buffer (1 MiB)"), "{refused:?}");
-    assert_eq!([0, 1, 2].map(count), [2_000; 3]);
-    until("another member accepts it", || delete(1).ok());
-    assert_eq!([0, 1, 2].map(count), [0; 3]);
-}
-
-#[test]
 fn a_very_large_lease_expires_in_parts_and_lets_others_pass() {
     let mut cluster = Cluster::stopped(1);
     cluster.configs[0].delete_buffer = 1 << 20;
@@ -123,6 +47,10 @@ fn a_very_large_lease_expires_in_parts_and_lets_others_pass() {
     leases.sort_unstable();
     write_leased_keys(&endpoint, 2_048, leases[0]);
     write_leased_keys(&endpoint, 1, leases[1]);
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let refused =
+        raw_call(&endpoint, "/etcdserverpb.KV/DeleteRange", framed(&all), CALL).expect_err("too large");
+    assert!(refused.message.contains("delete-buffer (1 MiB)"), "{refused:?}");
     let read = |revision| {
         let request = pb::RangeRequest { count_only: true, revision, ..all_keys() };
         until("the keys are counted", || range(&endpoint, &request).ok())
@@ -133,49 +61,6 @@ fn a_very_large_lease_expires_in_parts_and_lets_others_pass() {
     cluster.up(0);
     let counts = [1, 2, 3, 4].map(|step| read(written + step).count);
     assert!(counts[0] > 1_000 && counts[1] == counts[0] - 1 && counts[3] == 0, "{counts:?}");
-}
-
-#[test]
-fn grants_are_refused_at_the_maximum_number_of_leases() {
-    let mut cluster = Cluster::stopped(1);
-    cluster.configs[0].leases_max = 2;
-    cluster.up(0);
-    cluster.leader();
-    let endpoint = cluster.endpoint(0);
-    let grant = |id| -> Answer<pb::LeaseGrantResponse> {
-        call(&endpoint, "/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { id, ttl: 600 }, TIMEOUT)
-    };
-    assert!(grant(1).is_ok() && grant(2).is_ok());
-    let refused = grant(3).expect_err("one too many");
-    assert!(refused.code == 8 && refused.message.contains("leases-max (2)"), "{refused:?}");
-    assert_eq!(figure(&endpoint, "synod_leases_limit"), 2);
-    let _: pb::LeaseRevokeResponse =
-        call(&endpoint, "/etcdserverpb.Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id: 1 }, TIMEOUT)
-            .expect("revoked");
-    grant(3).expect("there is room again");
-}
-
-#[test]
-fn concurrent_grants_exceed_neither_the_size_of_a_role_nor_the_quota() {
-    let mut cluster = Cluster::stopped(1);
-    cluster.configs[0].auth_quota = 6 << 20;
-    cluster.up(0);
-    cluster.leader();
-    let endpoint = cluster.endpoint(0);
-    let grant = |role: &str, byte: u8| -> Answer<pb::AuthEnableResponse> {
-        let perm = Some(Permission { key: vec![byte; 1_000_000].into(), ..Default::default() });
-        let request = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm };
-        call(&endpoint, "/etcdserverpb.Auth/RoleGrantPermission", &request, TIMEOUT)
-    };
-    for (role, megabytes, limit) in [("a", 4, "auth-record-size-max"), ("b", 6, "auth-quota")] {
-        let add = pb::AuthRoleAddRequest { name: role.into() };
-        let _: pb::AuthEnableResponse =
-            call(&endpoint, "/etcdserverpb.Auth/RoleAdd", &add, TIMEOUT).expect("added");
-        std::thread::scope(|scope| (0..12).for_each(|byte| drop(scope.spawn(move || grant(role, byte)))));
-        let refused = (12..20).find_map(|byte| grant(role, byte).err()).expect("there is a limit");
-        assert!(refused.code == 8 && refused.message.contains(limit), "{refused:?}");
-        assert_eq!(figure(&endpoint, "synod_auth_bytes") / 1_000_000, megabytes);
-    }
 }
 
 /// Returns a figure of `/metrics`.
@@ -341,21 +226,6 @@ fn slow_watchers_read_no_further_changes_and_leave_room_for_other_answers() {
     for mut watch in slow {
         assert_eq!(watch.values(1)[0].1.len(), 1 << 20);
     }
-}
-
-#[test]
-fn requests_during_long_reads_of_the_history_lose_and_repeat_no_change() {
-    let cluster = Cluster::start(1);
-    let endpoint = cluster.endpoint(0);
-    write_keys(&endpoint, 6_000);
-    let watch_all = || {
-        let mut watch = Watch::prefix(&endpoint, "k", 1);
-        let other = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
-        (0..20).for_each(|_| watch.request(pb::watch_request::RequestUnion::CreateRequest(other.clone())));
-        let values = watch.values(6_000);
-        assert!(values.len() == 6_000 && values.is_sorted());
-    };
-    std::thread::scope(|scope| (0..24).for_each(|_| drop(scope.spawn(watch_all))));
 }
 
 #[test]

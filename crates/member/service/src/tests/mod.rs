@@ -8,9 +8,16 @@
 mod client;
 mod cluster;
 mod host;
+mod keyspaces;
+mod leases;
+mod limits;
 mod locks;
 mod member;
 mod permissions;
+mod prepared;
+mod sagas;
+mod sessions;
+mod space;
 mod versions;
 
 use crate::ModelMachine;

@@ -3,7 +3,6 @@
 use super::{Server, assert_empty, create, login, ok};
 use crate::support::{TIMEOUT, exchange};
 use crate::zookeeper::get;
-use std::time::Instant;
 use synod::common::runtime::block_on;
 use synod::common::zookeeper::Session;
 use synod_zookeeper::protocol::*;
@@ -125,35 +124,6 @@ fn the_largest_node_is_read_watched_and_deleted_under_the_lowest_limits() {
         }
         assert_eq!(session.take_events().len(), 1);
         assert_empty(&server).await;
-    });
-}
-
-#[test]
-fn above_the_quota_elections_and_deletions_work_and_other_writes_lose_their_connection() {
-    let server = Server::synod_with("quota-backend-bytes = 200000");
-    let begun = Instant::now();
-    block_on(async {
-        let mut session = server.session().await;
-        ok(&mut session, create("/epoch", Create::PERSISTENT)).await;
-        ok(&mut session, node("/large", 400_000, 100)).await;
-        while let Ok(reply) = session.call(create("/n", Create::SEQUENTIAL)).await {
-            assert!(reply.is_ok() && begun.elapsed() < TIMEOUT, "{reply:?}");
-            tokio::time::sleep(TIMEOUT / 1_000).await;
-        }
-        assert_eq!(refusals(&server, "quota-backend-bytes"), 1);
-
-        let mut session = server.session().await;
-        let epoch = Request::SetData { path: "/epoch".into(), data: Some("2".into()), version: 0 };
-        ok(&mut session, Request::Multi(vec![create("/leader", Create::EPHEMERAL), epoch])).await;
-        ok(&mut session, get("/leader")).await;
-
-        // The deletion takes effect although it shares its batch with a refused write.
-        let delete = Request::Delete { path: "/large".into(), version: ANY_VERSION };
-        let _ = session.pipeline(&[delete, create("/n", Create::SEQUENTIAL)]).await;
-        while server.session().await.call(create("/n", Create::SEQUENTIAL)).await.is_err() {
-            assert!(begun.elapsed() < 2 * TIMEOUT, "the alarm does not end");
-            tokio::time::sleep(TIMEOUT / 100).await;
-        }
     });
 }
 

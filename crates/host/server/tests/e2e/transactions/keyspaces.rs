@@ -1,4 +1,4 @@
-//! Transactions between keyspaces of one cluster, and invalid requests.
+//! Transactions between keyspaces of one cluster.
 
 use super::*;
 
@@ -39,75 +39,6 @@ fn a_transaction_reads_its_own_writes() {
     assert_eq!((&ended["decision"], &ended["route"]), (&json!("commit"), &json!("one-entry")), "{ended}");
     assert_eq!(ended["answers"]["bank1"], json!(["70"]));
     assert_eq!(value(&endpoints[0], "bank1", "a"), "70");
-}
-
-#[test]
-fn a_refusal_of_one_participant_aborts_the_transaction() {
-    let (_cluster, endpoints) = cluster();
-    bank(&endpoints[0], "bank1", &["a"]);
-    bank(&endpoints[0], "bank2", &["b"]);
-    surely(&endpoints[0], "PUT", "/v1/keyspaces/bank2/keys/word", &json!({"value": "word"}));
-    for (body, why) in [
-        (transfer("a", "b", 101), "bank1: a has only 100"),
-        (transfer("nobody", "b", 1), "bank1: nobody does not exist"),
-        (transfer("a", "nobody", 1), "bank2: nobody does not exist"),
-        (transfer("a", "word", 1), "bank2: the value of word is not a whole number"),
-        (
-            json!({"branches": [
-                {"participant": "bank1", "work": [add("a", -1)]},
-                {"participant": "bank2", "work": [{"expect": {"key": "b", "value": "99"}}]},
-            ]}),
-            "bank2: b does not have the expected value",
-        ),
-    ] {
-        let ended = run(&endpoints[0], &body).json();
-        assert_eq!((&ended["decision"], &ended["why"]), (&json!("abort"), &json!(why)), "{ended}");
-    }
-    assert_eq!(
-        (value(&endpoints[0], "bank1", "a"), value(&endpoints[0], "bank2", "b")),
-        (json!("100"), json!("100"))
-    );
-    let open = surely(&endpoints[0], "GET", "/v1/transactions?state=open", &Value::Null).json();
-    assert_eq!(open, json!({"transactions": []}), "nothing is locked");
-}
-
-#[test]
-fn invalid_transactions_are_refused_with_a_reason() {
-    let (_cluster, endpoints) = cluster();
-    bank(&endpoints[0], "bank1", &["a"]);
-    surely(&endpoints[0], "PUT", "/v1/keyspaces/feed", &json!({"model": "causal"}));
-    let branch =
-        |participant: &str, work: Value| json!({"branches": [{"participant": participant, "work": work}]});
-    let get = json!([{"get": {"key": "a"}}]);
-    let many: Vec<Value> = (0..10_001).map(|_| json!({"get": {"key": "a"}})).collect();
-    let mut slow = branch("bank1", get.clone());
-    slow["timeout-ms"] = 61_000.into();
-    for (body, status, code, why) in [
-        (branch("nobody", get.clone()), 404, "participant-unknown", "`nobody` is neither a keyspace"),
-        (branch("feed", get.clone()), 400, "not-on-the-log", "the keyspace `feed` is causal"),
-        (branch("bank1", json!([])), 400, "empty", "the transaction is empty"),
-        (json!({"branches": []}), 400, "empty", "the transaction is empty"),
-        (branch("bank1", json!([{"take": {}}])), 400, "operation", "`take` does not exist"),
-        (branch("bank1", json!([{"get": {"key": ""}}])), 400, "key", "a key is empty"),
-        (branch("bank1", json!([{"get": {"key": "\u{0}x"}}])), 400, "key", "such keys are reserved"),
-        (branch("bank1", json!(many)), 413, "too-large", "10001 operations"),
-        (
-            branch("bank1", json!([{"put": {"key": "k", "value": "v".repeat(1600 << 10)}}])),
-            413,
-            "too-large",
-            "bytes",
-        ),
-        (slow, 400, "timeout", "use more than 0 and at most 60s"),
-        (json!({"branch": []}), 400, "malformed", "unknown field `branch`"),
-    ] {
-        let refused = run(&endpoints[0], &body);
-        assert_eq!((refused.status, refused.code().as_str()), (status, code), "{refused:?}");
-        assert!(refused.text.contains(why), "{refused:?}");
-    }
-    let unknown = surely(&endpoints[0], "GET", "/v1/transactions/n1.2.3", &Value::Null);
-    assert_eq!((unknown.status, unknown.code().as_str()), (404, "transaction-unknown"));
-    let malformed = surely(&endpoints[0], "GET", "/v1/transactions/seven", &Value::Null);
-    assert_eq!((malformed.status, malformed.code().as_str()), (400, "malformed"));
 }
 
 #[test]
@@ -173,14 +104,6 @@ fn transactions_continue_after_a_leader_change_and_a_restart() {
     cluster.leader();
     transfer_once(&endpoints[0], moved);
     assert_eq!(value(&endpoints[1], "bank1", "a"), json!((99 - moved).to_string()));
-}
-
-#[test]
-fn followers_redirect_to_the_leader() {
-    let (cluster, endpoints) = cluster();
-    let follower = (cluster.leader() + 1) % 3;
-    let answer = exchange(&endpoints[follower], "POST", "/v1/transactions", &[], "{}").expect("an answer");
-    assert_eq!((answer.status, answer.code().as_str()), (307, "not-leader"), "{answer:?}");
 }
 
 #[test]

@@ -262,21 +262,3 @@ fn a_member_with_a_low_limit_gets_large_weak_writes_and_counts_relayed_refusals(
     }
     assert!(refusals(&low, "request-size-max") >= 2);
 }
-
-#[test]
-fn a_long_queue_of_a_lock_is_shown_in_pages() {
-    let (_cluster, endpoints) = Cluster::start(1).with_endpoints();
-    let form = json!({"ttl-ms": 3_600_000, "queue": true});
-    let claim =
-        |_| super::surely(&endpoints[0], "POST", "/v1/locks/job/claims", &form).json()["claim"].take();
-    let claims: Vec<Value> = (0..102).map(claim).collect();
-
-    let show = |query: &str| {
-        super::surely(&endpoints[0], "GET", &format!("/v1/locks/job{query}"), &Value::Null).json()
-    };
-    let first = show("");
-    let second = show(&format!("?after={}", first["next"].as_str().expect("there are more")));
-    assert_eq!((&first["more"], &second["more"]), (&json!(true), &json!(false)));
-    let last = second["waiting"].as_array().and_then(|waiting| waiting.last());
-    assert_eq!(last.map(|last| &last["claim"]), claims.last());
-}

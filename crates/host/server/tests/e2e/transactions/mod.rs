@@ -11,7 +11,6 @@ mod limits;
 mod lost_history;
 mod once;
 mod pair;
-mod reads;
 mod records;
 mod resolution;
 mod restarts;

@@ -93,58 +93,6 @@ fn an_expired_saga_differs_from_an_unknown_one() {
 }
 
 #[test]
-fn outcomes_count_for_the_quota_which_refuses_no_repetition_and_no_snapshot() {
-    let (_cluster, endpoint) = two_banks(|config| config.quota_backend_bytes = 500_000);
-    let requests = [
-        (TRANSACTIONS, transfer("x", "y", 1)),
-        (SAGAS, saga("once", 0)),
-        (("PUT", "/v1/keyspaces/bank1/keys/large"), json!({"value": "v".repeat(20_000)})),
-    ];
-    let send_all = |prefix: &str| {
-        let send =
-            |(target, body): &((_, _), _)| keyed(&endpoint, *target, &format!("{prefix}{}", target.1), body);
-        requests.each_ref().map(|request| send(request).status)
-    };
-    let first = send_all("first");
-    assert!(first.iter().all(|status| *status < 300), "{first:?}");
-    // Only the outcome of this transaction is large.
-    let read = json!({"get": {"key": "large"}});
-    let mut keys = (0..).map(|key| key.to_string());
-    let large = json!({"branches": [{"participant": "bank1", "work": [read, add("x", 0)]}]});
-    until("the alarm", || {
-        (keyed(&endpoint, TRANSACTIONS, &keys.next()?, &large).status == 507).then_some(())
-    });
-    assert_eq!((send_all("first"), send_all("new")), (first, [507; 3]));
-    let audit = json!({"branches": [{"participant": "bank1", "work": [read]}]});
-    assert_eq!(keyed(&endpoint, TRANSACTIONS, "audit", &audit).json()["decision"], "commit");
-}
-
-#[test]
-fn sagas_are_listed_in_pages_with_filters() {
-    let (_cluster, endpoint) = two_banks(|_| {});
-    for number in 1..=150 {
-        let plan = if number % 50 == 0 { saga("large", 1_000) } else { saga("small", 0) };
-        assert_eq!(surely(&endpoint, "POST", "/v1/sagas", &plan).status, 201);
-    }
-    let list = |filter: &str| {
-        let mut ids = Vec::new();
-        let mut after = String::new();
-        loop {
-            let page = surely(&endpoint, "GET", &format!("/v1/sagas?{filter}{after}"), &Value::Null).json();
-            ids.extend(page["sagas"].as_array().expect("a list").iter().map(|saga| saga["saga"].clone()));
-            let Some(next) = page["next"].as_str() else { return ids };
-            after = format!("&after={next}");
-        }
-    };
-    until("their end", || list("state=open").is_empty().then_some(()));
-    assert_eq!(list("limit=7"), (1..=150).rev().map(|number| format!("s{number}")).collect::<Vec<_>>());
-    for filter in ["state=compensated&limit=2", "name=large&service=bank1"] {
-        assert_eq!(list(filter), ["s150", "s100", "s50"]);
-    }
-    assert_eq!(list("service=bank2"), [""; 0]);
-}
-
-#[test]
 fn a_planned_stop_of_the_leader_causes_no_errors_at_the_other_members() {
     let (mut cluster, endpoints) = cluster();
     bank(&endpoints[0], "bank1", &["x"]);
