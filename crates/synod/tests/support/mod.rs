@@ -10,7 +10,6 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-pub use synod::common::http::redirect;
 use synod::common::http::{Answer, HttpClient};
 
 /// Timeout of every step. It is long enough for a machine that is busy with other tests.

@@ -489,7 +489,7 @@ impl<'a> Cluster<'a> {
                     self.run.reach(situations::LEADER_CHANGED_IN_REQUEST);
                 }
             }
-            debug_assert_eq!(role, Role::Leader);
+            assert_eq!(role, Role::Leader);
             self.run.mark("leader", || {
                 format!("n{} leads {}", index + 1, show::epoch_words(self.protocol.name(), epoch))
             });
