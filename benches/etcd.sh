@@ -5,7 +5,7 @@
 #
 # `etcd` and `synod` must be in the PATH. FOLDER is a folder on the disk to measure; the default is the current
 # one. --quick checks in seconds that everything works; its figures mean nothing. On Debian,
-# `.ci/current-etcd` prints a folder with a current etcd.
+# `tests/etcd/current-etcd` prints a folder with a current etcd.
 #
 # --kubernetes measures only puts, conditional updates and a list of 100,000 keys, without TLS.
 # --overwriting measures only puts without TLS, after ten minutes of them with compaction of the history. It

@@ -15,7 +15,7 @@ import sys
 import tempfile
 import time
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parent.parent / '.ci/suites'))
+sys.path.append(str(pathlib.Path(__file__).resolve().parent.parent / 'tests/harness'))
 from raw_grpc import LIST_ALL, Connection, message, write_keys
 
 PORTS = [12700, 12710, 12720]

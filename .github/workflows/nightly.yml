@@ -42,7 +42,7 @@ jobs:
           SEED: ${{ inputs.seed }}
           SHARD: ${{ matrix.shard }}
         run: |
-          .ci/nightly-jobs list | awk -v shard="$SHARD" '!/^build:/ && NR % 4 == shard { print $1 }' |
+          tests/nightly-jobs list | awk -v shard="$SHARD" '!/^build:/ && NR % 4 == shard { print $1 }' |
             xargs .ci/nightly ${SEED:+--seed "$SEED"}
       - name: Pack the logs, because the names in an artifact cannot contain colons
         if: always()

@@ -28,11 +28,11 @@ jobs:
         env:
           TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
         run: |
-          version=$(.ci/package version "$TAG")
+          version=$(deploy/package version "$TAG")
           image=ghcr.io/${GITHUB_REPOSITORY,,}
           printf '%s\n' "image=$image" "version=$version" >>"$GITHUB_OUTPUT"
-          .ci/package chart "$image:$version"
-          .ci/package wheel
+          deploy/package chart "$image:$version"
+          deploy/package wheel
       - uses: actions/upload-artifact@v4
         with: { name: dist-packages, path: target/dist, if-no-files-found: error }
 
@@ -63,7 +63,7 @@ jobs:
       - name: Simulate a short run, unless the binary is for another processor
         if: matrix.target != 'x86_64-apple-darwin'
         run: target/"$TARGET"/release/synod sim --protocol raft --nodes 5 --seed 7 --for 10s
-      - run: .ci/package archive "target/$TARGET/release/synod" "$TARGET"
+      - run: deploy/package archive "target/$TARGET/release/synod" "$TARGET"
       - uses: actions/upload-artifact@v4
         with: { name: "dist-${{ matrix.target }}", path: target/dist, if-no-files-found: error }
 
@@ -134,7 +134,7 @@ jobs:
       - uses: azure/setup-helm@v4
       - uses: actions/download-artifact@v4
         with: { pattern: dist-*, merge-multiple: true, path: target/dist }
-      - run: .ci/package checksums
+      - run: deploy/package checksums
       - uses: actions/attest-build-provenance@v3
         with: { subject-checksums: target/dist/SHA256SUMS }
       - name: Push the chart, and create the draft

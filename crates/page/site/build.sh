@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the static site in target/site: the page, and the simulator and checker as a WebAssembly module.
-# The manual goes into its directory `manual`, and needs Python 3 and mdBook, which `.ci/mdbook` installs.
+# The manual goes into its directory `manual`, and needs Python 3. `docs/tools/mdbook` installs mdBook for it.
 # Needs Rust from rustup with its target wasm32-unknown-unknown, or with Debian's packages rustc-web and
 # rust-web-src. Also needs openssl, and Node.js for a first picture that does not wait for the simulator.
 # SYNOD_SOURCE is the address of the source code; by default that of the repository on GitHub that builds it.

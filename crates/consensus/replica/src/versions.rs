@@ -23,7 +23,7 @@
 //!    ([`Replica::version`](crate::Replica::version)). Keep reading the old formats.
 //! 4. Increase `oldest` only after a release that supports both versions.
 //!
-//! `.ci/next-release.patch` is an example.
+//! `tests/operations/next-release.patch` is an example.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
 //! All decoders of bytes from clients, other members, disks and files, in one list for fuzzing.
 //!
 //! The framing of HTTP is not in it, because `hyper` and `h2` decode it into buffers of a fixed size. A test
-//! sends damaged requests to a running member, and `.ci/suites/abuse` sends endless ones.
+//! sends damaged requests to a running member, and `tests/soak/abuse` sends endless ones.
 
 use crate::api::consul::dns;
 use crate::api::etcd::gateway::{routes, schema};

@@ -65,7 +65,7 @@ class Book:
         if path.is_relative_to(DOCS):
             place = path.relative_to(DOCS)
         else:
-            # Hosts hide directories such as `.ci`.
+            # Hosts hide directories such as `.github`.
             place = Path('repository', *(part.lstrip('.') for part in path.relative_to(ROOT).parts))
         if path in self.chapters:
             return place.with_name('index.md') if path.name == 'README.md' else place
@@ -90,5 +90,5 @@ with tempfile.TemporaryDirectory() as temporary:
     shutil.copy(HERE / 'manual.css', temporary)
     Path(temporary, 'theme').mkdir()
     shutil.copy(ROOT / 'crates/page/lab/web/icon.svg', Path(temporary, 'theme/favicon.svg'))
-    run(ROOT / '.ci/mdbook', 'build', temporary, '--dest-dir', output)
-run(ROOT / '.ci/links', output)
+    run(ROOT / 'docs/tools/mdbook', 'build', temporary, '--dest-dir', output)
+run(ROOT / 'docs/tools/links', output)

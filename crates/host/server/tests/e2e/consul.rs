@@ -1,4 +1,4 @@
-//! Consul's API on real members. `.ci/suites` runs the tests of its clients.
+//! Consul's API on real members. `tests/consul` runs the tests of its clients.
 
 use crate::client::{self, ask, exchange};
 use crate::common::*;

@@ -160,7 +160,7 @@ def run(command, seconds=1500, **more):
 def pytest(python, source, *arguments, env=None, paths=(), timeout=60):
     """Run a package's own tests with pytest, and report. What was collected and did not run has failed."""
     record = RUN / 'record'
-    path = os.pathsep.join(map(str, [pathlib.Path(__file__).parent, source, *paths]))
+    path = os.pathsep.join(map(str, [pathlib.Path(__file__).parent, sys.path[0], source, *paths]))
     # No tracebacks: a client may recurse without end where watches are refused, and pytest crashes or hangs upon formatting that.
     run(
         [

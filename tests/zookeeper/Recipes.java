@@ -16,7 +16,7 @@ import org.apache.curator.retry.RetryForever;
 import org.apache.zookeeper.ZooKeeper;
 import org.apache.zookeeper.client.HostProvider;
 
-/** Curator's recipes for `zookeeper-apps`. Each input line names a step. A failure ends the program. */
+/** Curator's recipes for `apps`. Each input line names a step. A failure ends the program. */
 public class Recipes {
     static final int CLIENTS = 6;
     static final String COUNTER = "/data/counter";

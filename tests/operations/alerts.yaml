@@ -1,5 +1,5 @@
-# Tests of the alert rules: promtool test rules .ci/alerts.yaml
-rule_files: [../deploy/helm/files/prometheus-rules.yaml]
+# Tests of the alert rules: promtool test rules tests/operations/alerts.yaml
+rule_files: [../../deploy/helm/files/prometheus-rules.yaml]
 tests:
   - name: a finding is one alert, however many members report it
     interval: 1m
