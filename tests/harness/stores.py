@@ -1,23 +1,17 @@
 """Three members that serve all APIs, and clients that give each API the same few operations."""
 
-import atexit
-import base64
-import contextlib
-import http.client
-import json
-import os
 import re
 import socket
 import struct
 import subprocess
 import time
-import urllib.parse
 
-import lib
-import servers
+from . import suite
+from .clusters import Synod
+from .processes import run
+from .web import encoded
 
-CLIENTS, PEERS, CONSUL, ZOOKEEPER = range(4)
-MEMBERS = range(3)
+APIS = ('consul', 'zookeeper')
 MIB = 1 << 20
 # Consul's limit for a transaction.
 BATCH_MAX = 64
@@ -25,23 +19,6 @@ BATCH_MAX = 64
 
 class NoSpace(ConnectionError):
     """The cluster has refused a write for lack of space."""
-
-
-def port(member, kind):
-    return 12_800 + 10 * member + kind
-
-
-def request(at, method, path, body=None, headers=()):
-    with contextlib.closing(http.client.HTTPConnection('127.0.0.1', at, 60)) as link:
-        link.request(method, path, None if body is None else json.dumps(body), dict(headers))
-        response = link.getresponse()
-        text = response.read().decode()
-    if response.status == 307:
-        return request(urllib.parse.urlsplit(response.headers['Location']).port, method, path, body, headers)
-    if response.status >= 300:
-        is_full = re.search('space exceeded|out of space|disk-full', text)
-        raise (NoSpace if is_full else ConnectionError)(f'{method} {path}: {response.status} {text[:200]}')
-    return json.loads(text) if text[:1] in ('{', '[') else text
 
 
 def surely(operation, *arguments):
@@ -56,69 +33,59 @@ def surely(operation, *arguments):
     return operation(*arguments)
 
 
-def encoded(text):
-    return base64.b64encode(text.encode()).decode()
+class Members(Synod):
+    """Members with short retentions. With `disk_mib`, each has a file system of that size."""
+
+    def __init__(self, disk_mib):
+        self.disk_mib = disk_mib
+        retentions = [f'--{kind}-retention=2s' for kind in ('auto-compaction', 'version', 'outcome')]
+        super().__init__(apis=APIS, options=[*retentions, '--segment-size=1MiB', '--memory=512MiB'])
+
+    def prepare(self, member):
+        if self.disk_mib:
+            member.data.mkdir()
+            run('mount', '-t', 'tmpfs', '-o', f'size={self.disk_mib}m,mode=700', 'none', member.data)
+            self.callback(run, 'umount', '--lazy', member.data)
 
 
-class Member:
-    """A process with short retentions. With `disk_mib`, it has a file system of that size."""
-
-    def __init__(self, number, disk_mib=None):
-        self.number = number
-        self.directory = lib.RUN / f'n{number}'
-        self.directory.mkdir(mode=0o700)
-        if disk_mib:
-            lib.quiet('mount', '-t', 'tmpfs', '-o', f'size={disk_mib}m,mode=700', 'none', self.directory)
-            atexit.register(lib.quiet, 'umount', '--lazy', self.directory)
-        command = [
-            *('synod', 'serve', f'--name=n{number}', f'--data-dir={self.directory}'),
-            *(f'--member=n{i}=127.0.0.1:{port(i, PEERS)},127.0.0.1:{port(i, CLIENTS)}' for i in MEMBERS),
-            f'--protocol={os.environ.get("PROTOCOL", "raft")}',
-            f'--listen-consul=127.0.0.1:{port(number, CONSUL)}',
-            f'--listen-zookeeper=127.0.0.1:{port(number, ZOOKEEPER)}',
-            *(f'--{kind}-retention=2s' for kind in ('auto-compaction', 'version', 'outcome')),
-            '--segment-size=1MiB',
-            '--memory=512MiB',
-        ]
-        with open(os.environ['SB_SERVER_LOG'], 'a') as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-        atexit.register(self.process.kill)
-
-    def metric(self, name):
-        text = request(port(self.number, CLIENTS), 'GET', '/metrics')
-        return float(re.search(rf'^{name} (\S+)$', text, re.M)[1])
-
-    def disk_bytes(self, *folders):
-        # `du` fails if a file disappears meanwhile, but its total is still right.
-        paths = [self.directory / folder for folder in folders]
-        return int(subprocess.run(['du', '-csB1', *paths], capture_output=True).stdout.split()[-2])
-
-    def cpu_seconds(self):
-        # This is the id of another process's CPU clock on Linux.
-        return time.clock_gettime(~self.process.pid << 3 | 2)
+def disk_bytes(member, *directories):
+    # `du` fails if a file disappears meanwhile, but its total is still right.
+    paths = [member.data / directory for directory in directories]
+    return int(subprocess.run(['du', '-csB1', *paths], capture_output=True).stdout.split()[-2])
 
 
 def start(disk_mib=None):
-    """Returns the members, and a client for each API by its name."""
-    servers.isolate()
-    members = [Member(number, disk_mib) for number in MEMBERS]
-    for number in MEMBERS:
-        is_ready = servers.until(lambda: request(port(number, CLIENTS), 'GET', '/readyz'), 120)
-        assert is_ready, f'n{number} has not started. See {lib.LOGS}'
-    keyspaces = {model: Keyspace(model) for model in ('linearizable', 'causal')}
-    return members, {'etcd': Etcd(), 'zookeeper': ZooKeeper(), 'consul': Consul(), **keyspaces}
+    """Returns a cluster, and a client for each API by its name."""
+    suite.isolate()
+    cluster = Members(disk_mib)
+    return cluster, clients(cluster[0], 'linearizable', 'causal')
+
+
+def clients(member, *models):
+    """Returns a client for each API by its name, with a new keyspace for each consistency model."""
+    keyspaces = {model: Keyspace(member, model) for model in models}
+    return {'etcd': Etcd(member), 'zookeeper': ZooKeeper(member), 'consul': Consul(member), **keyspaces}
 
 
 class Client:
     """Each client has three operations. `write` sets up to BATCH_MAX keys, and deletes those with None.
     `count` lists the keys. `lock` acquires a lock with a new session, and ends that session."""
 
-    member = 0
+    def __init__(self, member):
+        self.member = member
+
+    def request(self, *request, **options):
+        try:
+            return self.member.request(*request, **options)
+        except ConnectionError as error:
+            if re.search('space exceeded|out of space|disk-full', str(error)):
+                raise NoSpace(error) from None
+            raise
 
 
 class Etcd(Client):
     def call(self, path, **body):
-        return request(port(self.member, CLIENTS), 'POST', f'/v3/{path}', body)
+        return self.request('POST', f'/v3/{path}', body)
 
     def write(self, pairs):
         operations = [
@@ -141,7 +108,7 @@ class Etcd(Client):
 
 class Consul(Client):
     def call(self, method, path, body=None):
-        return request(port(self.member, CONSUL), method, f'/v1/{path}', body)
+        return self.request(method, f'/v1/{path}', body, port='consul')
 
     def write(self, pairs):
         operations = [
@@ -155,17 +122,18 @@ class Consul(Client):
 
     def lock(self):
         session = self.call('PUT', 'session/create', {'TTL': '10s', 'Behavior': 'delete'})['ID']
-        assert self.call('PUT', f'kv/lock/{session}?acquire={session}').strip() == 'true'
+        assert self.call('PUT', f'kv/lock/{session}?acquire={session}') is True
         self.call('PUT', f'session/destroy/{session}')
 
 
 class Keyspace(Client):
-    def __init__(self, model):
+    def __init__(self, member, model):
+        super().__init__(member)
         self.path = f'keyspaces/{model}'
         surely(self.call, 'PUT', self.path, {'model': model})
 
     def call(self, method, path, body=None):
-        return request(port(self.member, CLIENTS), method, f'/v1/{path}', body)
+        return self.request(method, f'/v1/{path}', body)
 
     def write(self, pairs):
         writes = [{'key': key, 'value': value} for key, value in pairs.items()]
@@ -186,7 +154,8 @@ class ZooKeeper(Client):
     # A repeated write finds that its node is gone, or exists.
     ACCEPTED = (0, -101, -110)
 
-    def __init__(self):
+    def __init__(self, member):
+        super().__init__(member)
         surely(self.session, [self.create('/keys', '')])
 
     @staticmethod
@@ -203,7 +172,7 @@ class ZooKeeper(Client):
 
     def session(self, requests):
         """Sends requests in a session of their own, and returns the bodies of the replies."""
-        link = socket.create_connection(('127.0.0.1', port(self.member, ZOOKEEPER)), 60)
+        link = socket.create_connection(('127.0.0.1', self.member.ports['zookeeper']), 60)
         with link, link.makefile('rb') as file:
 
             def receive():
@@ -228,7 +197,7 @@ class ZooKeeper(Client):
             self.session(requests)
         except ConnectionError:
             # A closed connection gives no reason, so another API tells if it was a lack of space.
-            Etcd().write({'probe': '1'})
+            Etcd(self.member).write({'probe': '1'})
             raise
 
     def count(self):

@@ -102,8 +102,7 @@ public class Outside extends NIOServerCnxnFactory {
         Path config = Files.writeString(data.resolve("zoo.cfg"), String.format(
             "tickTime=3000%ndataDir=%s%nclientPort=%d%nmaxClientCnxns=0%n4lw.commands.whitelist=*%n"
                 + "server.1=127.0.0.1:%d:%d%n", data, PORT, PORT + 1, PORT + 2));
-        server = new ProcessBuilder(System.getProperty("shim"), "zookeeper", config.toString())
-            .inheritIO().start();
+        server = new ProcessBuilder(System.getProperty("shim"), config.toString()).inheritIO().start();
         for (int tries = 0; tries < 300 && server.isAlive(); tries++) {
             if (ClientBase.waitForServerUp("127.0.0.1:" + PORT, 200)) return;
         }

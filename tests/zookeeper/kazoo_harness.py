@@ -1,4 +1,4 @@
-"""A plugin for pytest: gives Synod the certificates and the users of kazoo's harness.
+"""A plugin for pytest: selects the tests that need a server, and gives Synod their certificates and users.
 
 Certificates get version 3 of X.509, because Synod refuses version 1. Java's key stores are also saved as PEM,
 and the users in the server's JAAS file become users of the cluster."""
@@ -7,16 +7,18 @@ import os
 import pathlib
 import re
 import ssl
-import urllib.request
 
 import jks
 from kazoo.testing.common import ZookeeperCluster
 from OpenSSL import crypto
 
-import lib
-import servers
+from harness import request, run, until
 
 _sign, _save, _start = crypto.X509.sign, jks.KeyStore.save, ZookeeperCluster.start
+
+
+def pytest_collection_modifyitems(items):
+    items[:] = [item for item in items if hasattr(item.cls, 'setup_zookeeper')]
 
 
 def sign(certificate, key, digest):
@@ -39,11 +41,11 @@ def start(cluster):
     # The shim serves Synod's own API on the port for elections.
     endpoint = f'127.0.0.1:{cluster[0].server_info.election_port}'
     for user, password in re.findall(r'user_(\w+)="(.*)"', cluster[0].jaas_config or ''):
-        servers.until(lambda: urllib.request.urlopen(f'http://{endpoint}/readyz', timeout=5).read(), 100)
+        until('a ready member', lambda: request('GET', f'{endpoint}/readyz'))
         command = f'synod user create {user} --sasl --password-env PASSWORD --timeout 60s'
-        lib.quiet(*command.split(), env={**os.environ, 'SYNOD_ENDPOINTS': endpoint, 'PASSWORD': password})
+        run(*command.split(), env={**os.environ, 'SYNOD_ENDPOINTS': endpoint, 'PASSWORD': password})
 
 
 crypto.X509.sign, jks.KeyStore.save = sign, save
-if lib.TARGET == 'synod':
+if os.environ.get('TARGET') != 'real':
     ZookeeperCluster.start = start
