@@ -72,12 +72,9 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod bench", With("--clients 4 --for 1s --warmup 100ms", &[0])),
     ("synod bench --endpoints https", Not("needs a cluster with TLS; tls.rs measures one")),
     ("synod bench --api zookeeper", Not("needs that port; zookeeper_tools runs it")),
-    ("bash benches/zookeeper.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
     ("synod bench watchers", With("--watchers 50 --for 200ms --warmup 100ms", &[0])),
     ("synod bench kubernetes", With("--keys 300 --clients 4 --for 200ms", &[0])),
     ("synod bench leases", With("--leases 20 --ttl 5s --for 200ms --warmup 100ms", &[0])),
-    ("bash benches/etcd.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
-    ("bash benches/state.sh", Not("takes minutes; `.ci/nightly` runs it with --quick")),
     // On a busy machine, such a short run is inconclusive.
     ("synod test", With("--for 2s", &[0, 2])),
     ("synod test etcd", Not("needs etcd and half a minute; test_command and `.ci/nightly` run it")),
