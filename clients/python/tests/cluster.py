@@ -1,77 +1,29 @@
-"""Clusters of real processes, with faults. Needs `synod` in PATH.
+"""Clusters for the client's tests, with faults and proxies. Needs `synod` in PATH.
 
 As a program, it serves the tests of the Rust client: it prints the endpoints, and runs until its input ends.
 """
 
 import argparse
 import contextlib
-import http.client
 import itertools
 import json
-import os
 import random
-import secrets
-import signal
-import socket
-import subprocess
 import sys
 import tempfile
 import threading
 import time
-from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).parents[3] / "tests"))
+from harness import Synod, Tls, exchange, free_port, retry, until
+
 # Timeout of every step, in seconds. It is long enough for a busy machine.
 TIMEOUT = 120
-# Free ports are below those of outgoing connections, so that a restarted member finds its own.
-PORTS = iter(random.sample(range(2_000, 10_000), 8_000))
 
 
 def free_address():
-    for port in PORTS:
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            return f"127.0.0.1:{port}"
-
-
-def until(condition):
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            if result := condition():
-                return result
-        time.sleep(0.1)
-    raise TimeoutError(f"waited {TIMEOUT} s for {condition}")
-
-
-def exchange(address, method, path, body=None, headers=None):
-    with contextlib.closing(http.client.HTTPConnection(address, timeout=TIMEOUT)) as connection:
-        connection.request(method, path, body, headers or {})
-        response = connection.getresponse()
-        return response.status, response.read()
-
-
-@dataclass
-class Member:
-    name: str
-    address: str
-    command: list
-    process: subprocess.Popen | None = None
-
-    def start(self):
-        self.process = subprocess.Popen(
-            self.command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
-
-    def kill(self):
-        with self.process:
-            self.process.kill()
-
-    def inject(self, fault):
-        until(lambda: exchange(self.address, "POST", "/fault", json.dumps(fault))[0] == 200)
-
-    def leads(self):
-        return b"\netcd_server_is_leader 1" in exchange(self.address, "GET", "/metrics")[1]
+    return f"127.0.0.1:{free_port()}"
 
 
 class Cluster(contextlib.ExitStack):
@@ -80,54 +32,38 @@ class Cluster(contextlib.ExitStack):
     def __init__(self, size=1, groups=1, secure=False):
         super().__init__()
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="synod-clients-")))
-        self.environment = {}
-        options = self._create_certificates() if secure else []
-        secret = self.directory / "secret"
-        secret.touch(0o600)
-        secret.write_text(secrets.token_hex(32))
-        self.groups = [self._start_group(size, options)]
-        self.groups += [self._start_group(size, ["--group-secret-file", secret]) for _ in range(groups - 1)]
-        self.endpoints = [("https://" if secure else "") + member.address for member in self.groups[0]]
-        self.environment["SYNOD_ENDPOINTS"] = ",".join(self.endpoints)
+        tls = Tls.create(self.directory, is_mutual=False) if secure else None
+        settings = {"protocol": "raft", "options": ["--fault-injection"], "tls": tls}
+        self.groups = [self.enter_context(Synod(size, is_joining=n > 0, **settings)) for n in range(groups)]
+        first = self.groups[0]
+        self.environment = first.environment
+        self.endpoints = self.environment["SYNOD_ENDPOINTS"].split(",")
+        self.leader = first.leader
 
         self.synod("keyspace", "create", "bank", "--consistency", "linearizable")
         for number, group in enumerate(self.groups[1:], 2):
-            self.synod("group", "add", group[0].address, "--secret-file", secret, "--clock-error-max", "5ms")
+            first.add_group(group)
             self.synod("group", "balance", "off")
             self.synod("range", "split", "bank", f"a{2 * number - 2}")
             self.synod("range", "move", "bank", f"a{2 * number - 2}", "--to", str(number))
-            self.endpoints += [member.address for member in group]
+            self.endpoints += group.endpoints
         if secure:
-            self.environment["PASSWORD"] = "pass:word"
-            self.synod("user", "create", "root", "--role", "root", "--password-env", "PASSWORD")
-            self.environment["SYNOD_USER"] = "root:pass:word"
-            self.synod("auth", "enable")
+            first.enable_auth("pass:word")
 
     def synod(self, *words):
-        command = ["synod", *words, f"--timeout={TIMEOUT}s"]
-        until(
-            lambda: (
-                subprocess.run(
-                    command, env=os.environ | self.environment, stdout=subprocess.DEVNULL
-                ).returncode
-                == 0
-            )
-        )
-
-    def leader(self, group=0):
-        return until(lambda: next((member for member in self.groups[group] if member.leads()), None))
+        retry(words, lambda: self.groups[0].synod(*words))
 
     def disturb(self, rounds, history):
         """Kills, isolates and pauses leaders. Clients must make progress before and after each fault."""
 
         def await_progress():
             before = history.read_text().count('"ok"')
-            until(lambda: history.read_text().count('"ok"') >= before + 30)
+            until("progress", lambda: history.read_text().count('"ok"') >= before + 30)
 
         for fault in itertools.islice(itertools.cycle(["kill", "partition", "pause"]), rounds):
             await_progress()
             group = random.randrange(len(self.groups))
-            leader = self.leader(group)
+            leader = self.groups[group].leader()
             with history.open("a") as file:
                 file.write(
                     json.dumps({"event": "note", "text": fault, "node": f"g{group + 1}{leader.name}"}) + "\n"
@@ -151,35 +87,11 @@ class Cluster(contextlib.ExitStack):
 
     @contextlib.contextmanager
     def pause(self, member):
-        member.process.send_signal(signal.SIGSTOP)
+        member.pause()
         try:
             yield
         finally:
-            member.process.send_signal(signal.SIGCONT)
-
-    def _create_certificates(self):
-        at = self.directory
-        subprocess.run(["synod", "cert", "--out", at, "--host", "127.0.0.1"], check=True, capture_output=True)
-        files = {"SYNOD_CACERT": "ca.pem", "SYNOD_CERT": "client.pem", "SYNOD_KEY": "client.key"}
-        self.environment |= {name: str(at / file) for name, file in files.items()}
-        return [
-            f"--cert-file={at}/member.pem",
-            f"--key-file={at}/member.key",
-            f"--trusted-ca-file={at}/ca.pem",
-        ]
-
-    def _start_group(self, size, options):
-        addresses = {f"n{number + 1}": free_address() for number in range(size)}
-        command = ["synod", "serve", "--until-stdin-closes", "--fault-injection", *options]
-        command += [f"--member={name}={free_address()},{address}" for name, address in addresses.items()]
-        group = [
-            Member(name, address, [*command, "--name", name, "--data-dir", self.directory / address])
-            for name, address in addresses.items()
-        ]
-        for member in group:
-            member.start()
-            self.callback(member.kill)
-        return group
+            member.resume()
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -197,7 +109,10 @@ class Handler(BaseHTTPRequestHandler):
     do_GET = do_PUT = do_DELETE = do_POST
 
     def forward(self, address):
-        return exchange(address, self.command, self.path, self.body, dict(self.headers))
+        status, body, _ = exchange(
+            self.command, address + self.path, self.body, headers=self.headers, timeout=TIMEOUT
+        )
+        return status, body
 
     def log_message(self, *_):
         pass

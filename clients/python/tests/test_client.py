@@ -253,9 +253,10 @@ class Failover(Case):
             stale, *others = self.cluster.groups[0]
             self.db.create_keyspace(model, model)
             for member in self.cluster.groups[0]:
-                synod.Client(member.address, timeout=TIMEOUT).keyspace(model).get("key")
+                synod.Client(member.address(), timeout=TIMEOUT).keyspace(model).get("key")
             with self.cluster.partition(stale):
-                writer = synod.Client([member.address for member in others], timeout=TIMEOUT).keyspace(model)
+                endpoints = [member.address() for member in others]
+                writer = synod.Client(endpoints, timeout=TIMEOUT).keyspace(model)
                 writer.put("key", "new")
                 reader = synod.Client(self.cluster.endpoints, timeout=TIMEOUT)
                 self.assertIsNone(reader.keyspace(model).get("key"))
@@ -264,7 +265,7 @@ class Failover(Case):
     def test_a_member_that_has_not_heard_of_a_saga_is_passed_over(self):
         stale, *others = self.cluster.groups[0]
         with self.cluster.partition(stale):
-            starter = synod.Client([member.address for member in others], timeout=TIMEOUT)
+            starter = synod.Client([member.address() for member in others], timeout=TIMEOUT)
             saga_id = starter.start_saga(synod.Saga("put").step("put", "bank", synod.put("a", 1), pivot=True))
             self.assertTrue(synod.Client(self.cluster.endpoints, timeout=TIMEOUT).wait_for_saga(saga_id).done)
 
@@ -299,7 +300,7 @@ class Sagas(Case):
 
 class Locks(Case):
     def claims(self, name):
-        lock = json.loads(exchange(self.address, "GET", f"/v1/locks/{name}")[1])
+        lock = json.loads(exchange("GET", f"{self.address}/v1/locks/{name}").body)
         return [claim["claim"] for claim in lock["holders"] + lock["waiting"]]
 
     def test_holders_take_turns_although_responses_are_lost(self):
@@ -330,7 +331,7 @@ class Locks(Case):
             except (synod.LockLost, synod.Refused):
                 return False  # A busy machine can lose any lease.
 
-        until(outlasts_lease)
+        until("a lock that outlasts its lease", outlasts_lease)
 
     def test_a_holder_that_is_cut_off_knows_before_the_next_one_begins_and_is_fenced(self):
         cut = threading.Event()
@@ -346,7 +347,7 @@ class Locks(Case):
     def test_a_broken_lock_is_reported(self):
         with self.assertRaises(synod.LockLost), self.db.lock("broken", ttl=3) as lock:
             for claim in self.claims("broken"):
-                exchange(self.address, "DELETE", f"/v1/locks/broken/claims/{claim}")
+                exchange("DELETE", f"{self.address}/v1/locks/broken/claims/{claim}")
             self.assertTrue(lock.lost.wait(TIMEOUT))
 
 
