@@ -235,7 +235,11 @@ impl BenOr {
     }
 }
 
-crate::wire_format!(enum Message { 1 => Report(round, value), 2 => Proposal(round, value), 3 => Decided(value) });
+crate::wire_format!(enum Message {
+    1 => Report(round, value),
+    2 => Proposal(round, value),
+    3 => Decided(value),
+});
 
 impl Wire for Record {
     fn encode(&self, _: &mut Vec<u8>) {

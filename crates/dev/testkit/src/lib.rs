@@ -32,9 +32,9 @@ pub fn not_installed(tool: &str) -> ! {
 /// Reports that the current test is skipped, because it lacks something that no package provides. `reason`
 /// says what is missing, then what to do.
 ///
-/// The test counts as passed, so the notice must not be hidden. It bypasses the capture of Rust's harness, and
-/// nextest shows it if the test is listed in `.config/nextest.toml`. Call this on the test's own thread, whose
-/// name is the name of the test.
+/// The test counts as passed, so the notice must not be hidden. It bypasses the capture of Rust's harness,
+/// and nextest shows it if the test is listed in `.config/nextest.toml`. Call this on the test's own thread,
+/// whose name is the name of the test.
 pub fn skip(reason: &str) {
     let thread = std::thread::current();
     let notice = format!("SKIPPED {}: {reason}\n", thread.name().unwrap_or("a test"));

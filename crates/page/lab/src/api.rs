@@ -1,7 +1,7 @@
 //! Answers to the page's requests: simulation runs with their events, experiments, and verdicts.
 //!
-//! [`Api::answer`] uses no network, files or clock. The web server and the static site (`crates/page/site`) both
-//! call it. Only the server answers requests about a live cluster.
+//! [`Api::answer`] uses no network, files or clock. The web server and the static site (`crates/page/site`)
+//! both call it. Only the server answers requests about a live cluster.
 
 use crate::excerpts::EXCERPTS;
 use crate::runs::{Observer, RUN_TIME_MAX, Runs};

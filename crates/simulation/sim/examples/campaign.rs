@@ -15,7 +15,8 @@
 //! without most other clients. `SYNOD_TRACE=1` prints all events.
 //!
 //! The search for planted bugs builds this program in a copy of the workspace, see
-//! `crates/simulation/mutants/examples/service_bugs.rs`. It reads the first line of a failure: `seed N: REASON`.
+//! `crates/simulation/mutants/examples/service_bugs.rs`. It reads the first line of a failure:
+//! `seed N: REASON`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;

@@ -389,7 +389,8 @@ pub fn address(outcome: &Outcome) -> String {
     page_address(&outcome.script.to_string(), &outcome.hash_text())
 }
 
-/// Returns the address that opens a run on the laboratory page. `crates/page/lab/web/data/script.js` parses it.
+/// Returns the address that opens a run on the laboratory page. `crates/page/lab/web/data/script.js` parses
+/// it.
 pub fn page_address(script: &str, hash: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b' ')
