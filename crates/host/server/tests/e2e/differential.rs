@@ -174,9 +174,8 @@ fn comparable(answer: &impl Debug) -> String {
 #[test]
 fn synod_answers_random_calls_like_etcd() {
     each_seed(1, |seed| {
-        if let Some(mut both) = Both::start() {
-            both.compare(&mut Random(seed), 1_000);
-            assert!(both.revision > 100, "there are few changes");
-        }
+        let mut both = Both::start();
+        both.compare(&mut Random(seed), 1_000);
+        assert!(both.revision > 100, "there are few changes");
     });
 }

@@ -1,8 +1,7 @@
 //! The page in a real browser, with simulated clusters.
 
 use crate::support::{Served, with_puppet};
-use serde_json::{Value, json};
-use synod_lab::{LiveAction, LiveVerb};
+use serde_json::Value;
 use synod_testkit::browser::{Browser, Page};
 
 pub(crate) const READY: &str =

@@ -106,11 +106,11 @@ fn a_run_with_few_successes_is_inconclusive() {
 #[test]
 fn no_workload_finds_a_cluster_valid_that_stays_down() {
     let runs = ["kv", "lock", "served-lock", "watch"].map(|workload| {
-        let etcd = etcd()?;
+        let etcd = Etcd::start("http", &[]);
         let words = format!("--endpoints {} --workload {workload} --for 8s --rate 50", etcd.endpoint);
-        Some((start(&words, &["--nemesis", &format!("kill -9 {}", etcd.process.id())]), etcd))
+        (start(&words, &["--nemesis", &format!("kill -9 {}", etcd.process.id())]), etcd)
     });
-    for (running, _etcd) in runs.into_iter().flatten() {
+    for (running, _etcd) in runs {
         running.end().expect(2, "the final reads of 6 of 6 clients failed");
     }
 }

@@ -123,9 +123,7 @@ fn repeatable_read_of_postgres_has_write_skew_and_is_snapshot_isolation() {
 
 #[test]
 fn postgres_keeps_the_money_under_kills_and_partitions() {
-    if crate::database::binaries().is_none() {
-        return;
-    }
+    crate::database::binaries();
     let ended = run("postgres --workload bank --rounds 1 --faults kill,partition", &[]);
     ended.expect(0, "conservation, holds");
     assert_cut_off(&ended, "partition", "read");

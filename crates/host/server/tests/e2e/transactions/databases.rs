@@ -135,7 +135,7 @@ fn a_registered_database_takes_part_and_its_password_is_never_shown() {
 
 #[test]
 fn a_database_does_not_mistake_a_new_cluster_for_an_earlier_one() {
-    let Some(ledger) = Ledger::open() else { return };
+    let ledger = Ledger::open();
     for (name, balance) in [("earlier", 900), ("new", 800)] {
         let (_cluster, endpoints) = clusters::named(name, 1);
         bank(&endpoints[0], "bank1", &["x"]);

@@ -125,13 +125,8 @@ fn a_service_commits_or_aborts_together_with_a_keyspace_and_a_database() {
         false => (200, "{}".into()),
     });
     service.register(&endpoint, TOKEN);
-    let mut request = match &ledger {
-        Some(ledger) => {
-            assert_eq!(ledger.register(&endpoint).status, 201);
-            databases::payment(10)
-        }
-        None => transfer("x", "y", 10),
-    };
+    assert_eq!(ledger.register(&endpoint).status, 201);
+    let mut request = databases::payment(10);
     request["branches"]
         .as_array_mut()
         .expect("a list")
