@@ -1,8 +1,9 @@
-//! The common use of each API, of the page and of the main commands, on the three processes of the demo.
+//! The common use of each API, of the page and of the main commands, on real processes.
 
 use crate::support::{Demo, TIMEOUT, again_if_idle, exchange};
 use http::Method;
 use serde_json::{Value, json};
+use std::process::Command;
 use synod::common::http::Answer;
 use synod::common::runtime::block_on;
 use synod::common::zookeeper::Session;
@@ -121,6 +122,17 @@ fn a_benchmark_measures_puts_and_a_test_finds_them_linearizable() {
 
     let test = report(&format!("test --endpoints {} --workload register --for 3s --json", demo.endpoints));
     assert_eq!(test["verdict"], "valid", "{test}");
+}
+
+#[test]
+fn a_simulation_passes_within_the_tolerated_faults_and_fails_beyond_them() {
+    let exit_code = |swarm: &str| {
+        let arguments = ["sim", "--nodes", "3", "--for", "5s", "--seeds", "4", swarm];
+        let output = Command::new(env!("CARGO_BIN_EXE_synod")).args(arguments).output().expect("synod runs");
+        output.status.code()
+    };
+    assert_eq!(exit_code("--swarm=crash"), Some(0));
+    assert_eq!(exit_code("--swarm=majority-lies"), Some(1));
 }
 
 /// Returns one of the addresses in a list.
