@@ -194,7 +194,8 @@ pub fn each_seed(count: u64, mut test: impl FnMut(u64)) {
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| test(seed)));
         if let Err(panic) = result {
             let name = std::thread::current().name().unwrap_or("model").to_owned();
-            eprintln!("replay with: SYNOD_SEED={seed} cargo test --workspace {name}");
+            let program = env!("CARGO_CRATE_NAME");
+            eprintln!("replay with: SYNOD_SEED={seed} cargo test --workspace --test {program} {name}");
             std::panic::resume_unwind(panic);
         }
     }
