@@ -43,7 +43,7 @@ pub fn shown(op: &Value) -> String {
     match Operation::deserialize(op) {
         Ok(Operation::Get { key }) => format!("get {}", value(&key)),
         Ok(Operation::Delete { key }) => format!("delete {}", value(&key)),
-        Ok(Operation::Put { key, value: new }) => format!("put {} {}", value(&key), value(&new)),
+        Ok(Operation::Put { key, value: new, .. }) => format!("put {} {}", value(&key), value(&new)),
         Ok(Operation::Expect { key, value: old }) => format!("expect {} {}", value(&key), value(&old)),
         Ok(Operation::Add { key, by, at_least }) => {
             let min = at_least.map(|min| format!(" min {min}")).unwrap_or_default();
@@ -75,7 +75,9 @@ fn operation(words: &[Word]) -> Result<Value, String> {
     let operation = match (verb.text.as_str(), rest) {
         ("get", [key]) => Operation::Get { key: key.text.clone() },
         ("get", _) => return form("get KEY"),
-        ("put", [key, value]) => Operation::Put { key: key.text.clone(), value: value.text.as_str().into() },
+        ("put", [key, value]) => {
+            Operation::Put { key: key.text.clone(), value: value.text.as_str().into(), ttl_ms: None }
+        }
         ("put", _) => return form("put KEY VALUE, with quotes around a value of several words"),
         ("delete", [key]) => Operation::Delete { key: key.text.clone() },
         ("delete", _) => return form("delete KEY"),
@@ -105,11 +107,21 @@ fn operation(words: &[Word]) -> Result<Value, String> {
             }
             Operation::Scan { prefix: prefix.text.clone(), after, limit }
         }
-        ("unchanged", [key, since, version]) if since.is("since") => {
-            Operation::Unchanged { key: Some(key.text.clone()), prefix: None, since: version.text.clone() }
-        }
+        ("unchanged", [key, since, version]) if since.is("since") => Operation::Unchanged {
+            key: Some(key.text.clone()),
+            prefix: None,
+            after: None,
+            last: None,
+            since: version.text.clone(),
+        },
         ("unchanged", [word, prefix, since, version]) if word.is("prefix") && since.is("since") => {
-            Operation::Unchanged { key: None, prefix: Some(prefix.text.clone()), since: version.text.clone() }
+            Operation::Unchanged {
+                key: None,
+                prefix: Some(prefix.text.clone()),
+                after: None,
+                last: None,
+                since: version.text.clone(),
+            }
         }
         ("sql", [statement, rest @ ..]) => return sql(statement, rest, &source()),
         ("sql", _) => return form("sql \"STATEMENT\" [PARAMETER ...] [rows N]"),

@@ -8,7 +8,7 @@ use http::{HeaderValue, StatusCode};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
-use synod_api::error::{ErrorDetail, ErrorResponse};
+use synod_api::error::{ErrorCode, ErrorDetail, ErrorResponse};
 use synod_api::header;
 use synod_http_client::http1::{Answer, NoAnswer};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -26,33 +26,6 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 const REDIRECTS_MAX: u32 = 3;
 /// Size above which a response counts as lost, in bytes.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
-/// Codes of requests that had no effect, and that may succeed at another member or later.
-const TEMPORARY: [&str; 11] = [
-    "behind",
-    "busy",
-    "damaged",
-    "disk-full",
-    "group-unavailable",
-    "joining",
-    "no-leader",
-    "no-leader-address",
-    "not-leader",
-    "not-started",
-    "wrong-clock",
-];
-/// Codes of refusals that also hold for earlier attempts. Others do not, such as a revoked login or a
-/// gateway's 404.
-const CONCLUSIVE: [&str; 9] = [
-    "claim-unknown",
-    "idempotency-key-reused",
-    "idempotency-not-here",
-    "keyspace-exists",
-    "lock-delay",
-    "lock-held",
-    "locked",
-    "precondition",
-    "sequencer-stale",
-];
 
 /// A client of a cluster. Clones share their connections. Calls need a `tokio` runtime.
 ///
@@ -139,10 +112,10 @@ impl Client {
         while Instant::now() < deadline {
             let why = match self.attempt(&target, request, &headers, deadline).await {
                 Attempt::Done(body) => return Ok(body),
-                Attempt::Refused(status, ErrorDetail { code, message }) => {
-                    return Err(match unknown.filter(|_| !CONCLUSIVE.contains(&code.as_str())) {
+                Attempt::Refused(status, ErrorDetail { code, message, conclusive, .. }) => {
+                    return Err(match unknown.filter(|_| !conclusive) {
                         Some(why) => Error::OutcomeUnknown(format!("{why}; then: {message}")),
-                        None => Error::Refused { status, code, message },
+                        None => Error::Refused { status, code: code.to_string(), message },
                     });
                 }
                 Attempt::Redirected(leader) if redirects < REDIRECTS_MAX => {
@@ -253,13 +226,13 @@ fn classify(from: &Endpoint, answer: Answer) -> Attempt {
 
     let error = match serde_json::from_slice(&answer.body) {
         Ok(ErrorResponse { error }) => error,
-        Err(_) if answer.body.is_empty() => ErrorDetail { code: String::new(), message: status.to_string() },
-        Err(_) => ErrorDetail {
-            code: String::new(),
-            message: format!("{:.1000}", String::from_utf8_lossy(&answer.body).trim()),
-        },
+        Err(_) if answer.body.is_empty() => ErrorDetail::new(ErrorCode::Other, status.to_string()),
+        Err(_) => ErrorDetail::new(
+            ErrorCode::Other,
+            format!("{:.1000}", String::from_utf8_lossy(&answer.body).trim()),
+        ),
     };
-    if TEMPORARY.contains(&error.code.as_str()) {
+    if error.temporary {
         Attempt::NotDone(error.message)
     } else if status.is_client_error() || status == StatusCode::INSUFFICIENT_STORAGE {
         Attempt::Refused(status.as_u16(), error)

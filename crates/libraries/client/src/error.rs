@@ -15,7 +15,7 @@ pub enum Error {
     Refused {
         /// HTTP status.
         status: u16,
-        /// One of the [API's codes](synod_api::error::CODES), or empty if the response had none.
+        /// One of the [API's codes](synod_api::error::ErrorCode), or empty if the response had none.
         code: String,
         /// The reason, and what to do.
         message: String,

@@ -16,7 +16,7 @@ pub struct Saga(SagaRequest);
 impl Saga {
     /// Creates an empty plan. The name is for lists, and need not be unique.
     pub fn new(name: &str) -> Saga {
-        Saga(SagaRequest { name: name.to_owned(), steps: Vec::new() })
+        Saga(SagaRequest { name: name.to_owned(), steps: Vec::new(), order: None })
     }
 
     /// Adds a step at an HTTP service or a keyspace, after the previous one. Returns it, so that its order

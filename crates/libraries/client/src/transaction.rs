@@ -274,7 +274,7 @@ impl Transaction {
                 Err(Error::Conflict(outcome.why.unwrap_or_default()))
             }
             Decision::Abort => Err(Error::Aborted {
-                code: outcome.code.unwrap_or_default(),
+                code: outcome.code.map(|code| code.to_string()).unwrap_or_default(),
                 message: outcome.why.unwrap_or_default(),
             }),
         }
@@ -340,11 +340,17 @@ impl Attempts {
 
 impl Accesses {
     fn take_work(&mut self, since: &str) -> Vec<Value> {
-        let unchanged = |key, prefix| Operation::Unchanged { key, prefix, since: since.to_owned() };
+        let unchanged = |key, prefix| Operation::Unchanged {
+            key,
+            prefix,
+            after: None,
+            last: None,
+            since: since.to_owned(),
+        };
         let keys = self.keys.iter().map(|key| unchanged(Some(key.clone()), None));
         let prefixes = self.prefixes.iter().map(|prefix| unchanged(None, Some(prefix.clone())));
         let writes = std::mem::take(&mut self.writes).into_iter().map(|(key, written)| match written {
-            Some(value) => Operation::Put { key, value },
+            Some(value) => Operation::Put { key, value, ttl_ms: None },
             None => Operation::Delete { key },
         });
         keys.chain(prefixes).chain(writes).map(Value::from).chain(self.enlisted.drain(..)).collect()

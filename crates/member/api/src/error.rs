@@ -17,109 +17,269 @@ pub struct ErrorResponse {
 #[serde(rename_all = "kebab-case")]
 pub struct ErrorDetail {
     /// Error code for programs.
-    pub code: String,
+    pub code: ErrorCode,
     /// Message for people: what was wrong, and what to do.
     pub message: String,
+    /// True if the request had no effect, and may succeed later or at another member.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub temporary: bool,
+    /// True if the refusal also holds for earlier attempts of the same request, whose responses were lost.
+    /// Others do not, such as that of a revoked login.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub conclusive: bool,
 }
 
-/// All error codes with their meaning, sorted by code. Released codes never change.
-pub const CODES: &[(&str, &str)] = &[
-    ("address", "The address of a participant is invalid."),
-    ("after", "`after` is not the field `next` of an earlier response."),
-    ("apart", "The work is not all at keyspaces of this cluster, so it cannot be one log entry."),
-    ("at", "`at` is not a version, or the request cannot read an earlier version."),
-    ("behind", "This member did not catch up with the session or with a quorum in time. Nothing was done."),
-    ("busy", "Too many requests are pending. Nothing was done."),
-    ("cannot-take-part", "The participant cannot be reached, or does not support what is required."),
-    ("claim-unknown", "The claim on the lock has expired, was released, or never existed."),
-    ("consistency-too-strong", "The consistency level is stronger than the keyspace's model."),
-    ("consistency-unknown", "The consistency level is unknown."),
-    ("context", "`context` is not the field `context` of an earlier read."),
-    ("damaged", "The data on this member's disk are damaged."),
-    ("disk-full", "The cluster is short of space. Nothing was done, so try again later."),
-    ("elements", "A batch can change only one element of each set."),
-    ("empty", "The request contains nothing to do."),
-    ("force", "`force` is neither true nor false."),
-    ("foreign-origin", "Requests from this web page, or for this host name, are refused."),
-    ("group-unavailable", "The group with some of the keys did not serve them in time. Nothing was done."),
-    ("idempotency-key", "The header Idempotency-Key is invalid."),
-    ("idempotency-key-reused", "The Idempotency-Key was used for another request. Nothing was done."),
-    ("idempotency-not-here", "Only linearizable and sequential keyspaces support an Idempotency-Key."),
-    ("if-not-here", "Only linearizable and sequential keyspaces support conditions."),
-    ("import-refused", "The step of an import cannot be applied. Nothing was done."),
-    ("in-doubt", "The read timed out while it waited for a prepared transaction."),
-    ("joining", "This member is still joining the keyspace and refuses writes."),
-    ("key", "The key is invalid in a linearizable or sequential keyspace."),
-    ("key-empty", "The key is empty."),
-    ("keyspace-exists", "A keyspace with this name and another model exists."),
-    ("keyspace-full", "The write would exceed the quota of a causal or eventual keyspace."),
-    ("keyspace-holds-keys", "The keyspace contains keys, and `force` is not set."),
-    ("keyspace-in-transaction", "The keyspace takes part in an open transaction."),
-    ("keyspace-unknown", "There is no keyspace with this name."),
-    (
-        "kind-not-here",
-        "The keyspace does not support this kind, or the kind does not support this operation.",
-    ),
-    ("kind-unknown", "The kind is unknown."),
-    ("layout", "The groups and ranges do not allow the change."),
-    ("limit", "The limit is out of range."),
-    ("lock-delay", "A holder of the lock has failed, and its lock-delay has not ended."),
-    ("lock-held", "The lock is held in a conflicting mode, or others wait for it."),
-    ("locked", "The request timed out while a transaction had locked the key. Nothing was done."),
-    ("malformed", "The request cannot be parsed."),
-    ("member-unknown", "The header Synod-Member names no member."),
-    ("member-unreachable", "There is no connection to the member in Synod-Member. Nothing was done."),
-    ("method-not-allowed", "The path exists, but does not support this method."),
-    ("name", "The name is invalid."),
-    ("name-taken", "Another participant already has this name."),
-    ("no-leader", "No leader is known. Nothing was done."),
-    ("no-leader-address", "Another member is the leader, but its address for clients is unknown."),
-    ("no-sessions", "Eventual keyspaces do not support sessions."),
-    ("no-such-path", "The path does not exist."),
-    (
-        "not-in-doubt",
-        "The transaction is not in doubt at this participant, so it cannot be resolved manually.",
-    ),
-    ("not-leader", "Another member is the leader. The header Location contains its address."),
-    ("not-on-the-log", "The keyspace is neither linearizable nor sequential."),
-    ("not-paused", "The step is not in a state that the intervention applies to."),
-    ("not-started", "The member, the keyspace or the coordinator has not started yet."),
-    ("operation", "The operation on a key is invalid."),
-    ("other-cluster", "The messages are for another cluster, or for another process in this cluster."),
-    ("other-group", "The first group serves the request. The header Location contains its address."),
-    ("parameter-unknown", "The query contains an unknown parameter."),
-    ("participant-in-transaction", "The participant takes part in an open transaction or saga."),
-    ("participant-unknown", "There is no participant with this name."),
-    ("permission-denied", "The user lacks a permission. Nothing was done."),
-    ("plan", "The plan of the saga is invalid."),
-    ("precondition", "The value does not match `if`. Nothing was written."),
-    ("refused", "The cluster refused the request."),
-    ("saga-expired", "The saga has ended, and its outcome is no longer stored."),
-    ("saga-unknown", "There is no such saga or step."),
-    ("sequencer", "The text is not a sequencer."),
-    ("sequencer-not-here", "This request cannot depend on a sequencer. Nothing was done."),
-    ("sequencer-stale", "The claim of the sequencer no longer holds its lock. Nothing was done."),
-    ("session-forged", "The session token was changed, or this cluster did not create it."),
-    ("session-malformed", "The session token is invalid."),
-    ("session-other-cluster", "The session token belongs to another cluster."),
-    ("session-other-keyspace", "The session token belongs to another keyspace."),
-    ("session-too-long", "The session token is too long to be valid."),
-    ("session-unknown", "No client of ZooKeeper has a session with this id."),
-    ("stopping", "This member is stopping. Nothing was done."),
-    ("storage", "This member cannot read its state."),
-    ("timeout", "The timeout of the transaction is out of range."),
-    ("tls-required", "This member accepts only TLS connections: use `https`."),
-    ("too-large", "The request is too large."),
-    ("too-late", "The saga has ended, or can no longer be compensated."),
-    ("too-many", "The maximum number already exists."),
-    ("too-old", "The version is no longer stored, or is not one of this cluster."),
-    ("transaction-unknown", "There is no open transaction with this id."),
-    ("twice", "The request names a key or participant twice."),
-    ("unauthenticated", "The request has no login, or a wrong one. Nothing was done."),
-    (
-        "unknown-outcome",
-        "The request timed out, or only a part of it was done. It may or may not take effect.",
-    ),
-    ("wrong-clock", "This member's clock has jumped, or too few members confirm it. Nothing was done."),
-    ("wrong-work", "The participant does not support this kind of work."),
-];
+impl ErrorDetail {
+    /// Creates an error with the properties of its code, so that clients need no list of codes.
+    pub fn new(code: ErrorCode, message: String) -> ErrorDetail {
+        use ErrorCode::*;
+        let temporary = matches!(
+            code,
+            Behind
+                | Busy
+                | Damaged
+                | DiskFull
+                | GroupUnavailable
+                | Joining
+                | NoLeader
+                | NoLeaderAddress
+                | NotLeader
+                | NotStarted
+                | Stopping
+                | WrongClock
+        );
+        let conclusive = matches!(
+            code,
+            ClaimUnknown
+                | IdempotencyKeyReused
+                | IdempotencyNotHere
+                | KeyspaceExists
+                | LockDelay
+                | LockHeld
+                | Locked
+                | OrderReused
+                | Precondition
+                | SequencerStale
+        );
+        ErrorDetail { code, message, temporary, conclusive }
+    }
+}
+
+names!(
+    /// Code of an error, or of the reason why a transaction has aborted. Released codes never change.
+    pub enum ErrorCode {
+        /// The address of a participant is invalid.
+        Address = "address",
+        /// `after` is not the field `next` of an earlier response.
+        After = "after",
+        /// The work is not all at keyspaces of this cluster, so it cannot be one log entry.
+        Apart = "apart",
+        /// `at` is not a version, or the request cannot read an earlier version.
+        At = "at",
+        /// This member did not catch up with the session or with a quorum in time. Nothing was done.
+        Behind = "behind",
+        /// Too many requests or transactions are pending. Nothing was done.
+        Busy = "busy",
+        /// The participant cannot be reached, or does not support what is required.
+        CannotTakePart = "cannot-take-part",
+        /// Abort: a key has changed since the version of a condition `unchanged`.
+        Changed = "changed",
+        /// The claim on the lock has expired, was released, or never existed.
+        ClaimUnknown = "claim-unknown",
+        /// Abort: other transactions were using the same keys.
+        Conflict = "conflict",
+        /// The consistency level is stronger than the keyspace's model.
+        ConsistencyTooStrong = "consistency-too-strong",
+        /// The consistency level is unknown.
+        ConsistencyUnknown = "consistency-unknown",
+        /// `context` is not the field `context` of an earlier read.
+        Context = "context",
+        /// The data on this member's disk are damaged.
+        Damaged = "damaged",
+        /// Abort: a database or a service has refused its work.
+        Declined = "declined",
+        /// The cluster is short of space. Nothing was done, so try again later.
+        DiskFull = "disk-full",
+        /// A batch can change only one element of each set.
+        Elements = "elements",
+        /// The request contains nothing to do.
+        Empty = "empty",
+        /// `force` is neither true nor false.
+        Force = "force",
+        /// Requests from this web page, or for this host name, are refused.
+        ForeignOrigin = "foreign-origin",
+        /// The group with some of the keys did not serve them in time. Nothing was done.
+        GroupUnavailable = "group-unavailable",
+        /// The header Idempotency-Key is invalid.
+        IdempotencyKey = "idempotency-key",
+        /// The Idempotency-Key was used for another request. Nothing was done.
+        IdempotencyKeyReused = "idempotency-key-reused",
+        /// Only linearizable and sequential keyspaces support an Idempotency-Key.
+        IdempotencyNotHere = "idempotency-not-here",
+        /// Only linearizable and sequential keyspaces support conditions.
+        IfNotHere = "if-not-here",
+        /// The step of an import cannot be applied. Nothing was done.
+        ImportRefused = "import-refused",
+        /// The read timed out while it waited for a prepared transaction.
+        InDoubt = "in-doubt",
+        /// This member is still joining the keyspace and refuses writes.
+        Joining = "joining",
+        /// The key is invalid in a linearizable or sequential keyspace.
+        Key = "key",
+        /// The key is empty.
+        KeyEmpty = "key-empty",
+        /// A keyspace with this name and another model exists.
+        KeyspaceExists = "keyspace-exists",
+        /// The write would exceed the quota of a causal or eventual keyspace.
+        KeyspaceFull = "keyspace-full",
+        /// The keyspace contains keys, and `force` is not set.
+        KeyspaceHoldsKeys = "keyspace-holds-keys",
+        /// The keyspace takes part in an open transaction.
+        KeyspaceInTransaction = "keyspace-in-transaction",
+        /// There is no keyspace with this name.
+        KeyspaceUnknown = "keyspace-unknown",
+        /// The keyspace does not support this kind, or the kind does not support this operation.
+        KindNotHere = "kind-not-here",
+        /// The kind is unknown.
+        KindUnknown = "kind-unknown",
+        /// The groups and ranges do not allow the change.
+        Layout = "layout",
+        /// The limit is out of range.
+        Limit = "limit",
+        /// A holder of the lock has failed, and its lock-delay has not ended.
+        LockDelay = "lock-delay",
+        /// The lock is held in a conflicting mode, or others wait for it.
+        LockHeld = "lock-held",
+        /// The request timed out while a transaction had locked the key. Nothing was done.
+        Locked = "locked",
+        /// The request cannot be parsed.
+        Malformed = "malformed",
+        /// The header Synod-Member names no member.
+        MemberUnknown = "member-unknown",
+        /// There is no connection to the member in Synod-Member. Nothing was done.
+        MemberUnreachable = "member-unreachable",
+        /// The path exists, but does not support this method.
+        MethodNotAllowed = "method-not-allowed",
+        /// The name is invalid.
+        Name = "name",
+        /// Another participant already has this name.
+        NameTaken = "name-taken",
+        /// No leader is known. Nothing was done.
+        NoLeader = "no-leader",
+        /// Another member is the leader, but its address for clients is unknown.
+        NoLeaderAddress = "no-leader-address",
+        /// Abort: the value of a key is not a number, so nothing can be added to it.
+        NoNumber = "no-number",
+        /// Eventual keyspaces do not support sessions.
+        NoSessions = "no-sessions",
+        /// The path does not exist.
+        NoSuchPath = "no-such-path",
+        /// The transaction is not in doubt at this participant, so it cannot be resolved manually.
+        NotInDoubt = "not-in-doubt",
+        /// Another member is the leader. The header Location contains its address.
+        NotLeader = "not-leader",
+        /// The keyspace is neither linearizable nor sequential.
+        NotOnTheLog = "not-on-the-log",
+        /// The step is not in a state that the intervention applies to.
+        NotPaused = "not-paused",
+        /// The member, the keyspace or the coordinator has not started yet.
+        NotStarted = "not-started",
+        /// The operation on a key is invalid.
+        Operation = "operation",
+        /// The order is invalid.
+        Order = "order",
+        /// An order with this id exists, but it has another fingerprint or is of another kind.
+        OrderReused = "order-reused",
+        /// This user has no order with this id.
+        OrderUnknown = "order-unknown",
+        /// The messages are for another cluster, or for another process in this cluster.
+        OtherCluster = "other-cluster",
+        /// The first group serves the request. The header Location contains its address.
+        OtherGroup = "other-group",
+        /// Abort: a participant has already given the transaction up.
+        Over = "over",
+        /// Abort: a sum would be less than `at-least`.
+        Overdraft = "overdraft",
+        /// Abort: a sum does not fit into 64 bits.
+        Overflow = "overflow",
+        /// The query contains an unknown parameter.
+        ParameterUnknown = "parameter-unknown",
+        /// The participant takes part in an open transaction or saga.
+        ParticipantInTransaction = "participant-in-transaction",
+        /// There is no participant with this name.
+        ParticipantUnknown = "participant-unknown",
+        /// The user lacks a permission. Nothing was done.
+        PermissionDenied = "permission-denied",
+        /// The plan of the saga is invalid.
+        Plan = "plan",
+        /// The value does not match `if`. Nothing was written.
+        Precondition = "precondition",
+        /// The cluster refused the request.
+        Refused = "refused",
+        /// The saga has ended, and its outcome is no longer stored.
+        SagaExpired = "saga-expired",
+        /// There is no such saga or step.
+        SagaUnknown = "saga-unknown",
+        /// The text is not a sequencer.
+        Sequencer = "sequencer",
+        /// This request cannot depend on a sequencer. Nothing was done.
+        SequencerNotHere = "sequencer-not-here",
+        /// The claim of the sequencer no longer holds its lock. Nothing was done.
+        SequencerStale = "sequencer-stale",
+        /// The session token was changed, or this cluster did not create it.
+        SessionForged = "session-forged",
+        /// The session token is invalid.
+        SessionMalformed = "session-malformed",
+        /// The session token belongs to another cluster.
+        SessionOtherCluster = "session-other-cluster",
+        /// The session token belongs to another keyspace.
+        SessionOtherKeyspace = "session-other-keyspace",
+        /// The session token is too long to be valid.
+        SessionTooLong = "session-too-long",
+        /// No client of ZooKeeper has a session with this id.
+        SessionUnknown = "session-unknown",
+        /// `since` is not a version, or the request cannot wait for a change.
+        Since = "since",
+        /// This member is stopping. Nothing was done.
+        Stopping = "stopping",
+        /// This member cannot read its state.
+        Storage = "storage",
+        /// The timeout is out of range. As the reason for an abort: there was no decision in time.
+        Timeout = "timeout",
+        /// This member accepts only TLS connections: use `https`.
+        TlsRequired = "tls-required",
+        /// The request is too large.
+        TooLarge = "too-large",
+        /// The saga has ended, or can no longer be compensated.
+        TooLate = "too-late",
+        /// The maximum number already exists.
+        TooMany = "too-many",
+        /// Abort: the work reads too much data.
+        TooMuch = "too-much",
+        /// The version is no longer stored, or is not one of this cluster.
+        TooOld = "too-old",
+        /// There is no open transaction with this id.
+        TransactionUnknown = "transaction-unknown",
+        /// The time to live is out of range, or the keyspace does not support one.
+        Ttl = "ttl",
+        /// The request names a key or participant twice.
+        Twice = "twice",
+        /// The request has no login, or a wrong one. Nothing was done.
+        Unauthenticated = "unauthenticated",
+        /// Abort: a participant cannot execute work now.
+        Unavailable = "unavailable",
+        /// Abort: a value does not match the condition `expect`.
+        Unexpected = "unexpected",
+        /// Abort: the key of an operation `add` does not exist.
+        Unknown = "unknown",
+        /// The request timed out, or only a part of it was done. It may or may not take effect.
+        UnknownOutcome = "unknown-outcome",
+        /// This member's clock has jumped, or too few members confirm it. Nothing was done.
+        WrongClock = "wrong-clock",
+        /// The participant does not support this kind of work.
+        WrongWork = "wrong-work",
+        /// A code of a later release.
+        #[serde(other)]
+        Other = "other",
+    }
+);

@@ -3,6 +3,9 @@
 use crate::Text;
 use serde::{Deserialize, Serialize};
 
+/// Name of the linearizable keyspace that every cluster has.
+pub const DEFAULT: &str = "default";
+
 names!(
     /// Consistency model of a keyspace, or the level of a request.
     #[derive(Default)]
@@ -99,6 +102,10 @@ pub struct Write {
     /// Condition on the old value. Only for linearizable and sequential keyspaces.
     #[serde(rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Condition>,
+    /// Time after which the key is deleted, unless it is written again. Without it, the key stays. Only for
+    /// linearizable and sequential keyspaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
     /// Number to add to a counter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub add: Option<i64>,

@@ -20,6 +20,7 @@ pub mod keyspaces;
 pub mod locks;
 pub mod monitoring;
 mod numbers;
+pub mod orders;
 pub mod participants;
 pub mod recovery;
 pub mod sagas;

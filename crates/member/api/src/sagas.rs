@@ -1,5 +1,6 @@
 //! Sagas, below `/v1/sagas` and `/v1/saga-results`.
 
+use crate::orders::OrderRequest;
 use crate::transactions::Operation;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -13,6 +14,9 @@ pub struct SagaRequest {
     pub name: String,
     /// The steps.
     pub steps: Vec<Step>,
+    /// The order that this saga executes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order: Option<OrderRequest>,
 }
 
 /// A step of a saga's plan.

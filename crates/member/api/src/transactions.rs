@@ -1,6 +1,8 @@
 //! Transactions, below `/v1/transactions`.
 
 use crate::Text;
+use crate::error::ErrorCode;
+use crate::orders::OrderRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -21,6 +23,9 @@ pub struct TransactionRequest {
     /// Version to read, for a transaction that only reads keyspaces of this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
+    /// The order that this transaction executes. `branches` may then be empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order: Option<OrderRequest>,
 }
 
 /// The work of one participant.
@@ -57,6 +62,9 @@ pub enum Operation {
         key: String,
         /// New value.
         value: Text,
+        /// Time after which the key is deleted, unless it is written again. Without it, the key stays.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ttl_ms: Option<u64>,
     },
     /// Deletes a key.
     Delete {
@@ -100,6 +108,12 @@ pub enum Operation {
         /// Beginning of the keys, unless there is a key.
         #[serde(skip_serializing_if = "Option::is_none")]
         prefix: Option<String>,
+        /// With a prefix: only the keys after this one count.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        after: Option<String>,
+        /// With a prefix: only the keys up to this one count. It is the last key that a scan has read.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        last: Option<String>,
         /// Field `version` of the earlier response.
         since: String,
     },
@@ -207,11 +221,14 @@ pub struct TransactionOutcome {
     pub why: Option<String>,
     /// Reason for the abort, for programs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub code: Option<String>,
+    pub code: Option<ErrorCode>,
     /// True if a new attempt can succeed after this abort. Repeat the reads on which the request was based,
     /// and use a new Idempotency-Key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<bool>,
+    /// After the commit of an order: the stored result, which may be that of an earlier request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<Value>,
 }
 
 /// Result of an operation that reads.

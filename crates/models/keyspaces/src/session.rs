@@ -35,20 +35,6 @@ pub enum SessionError {
     },
 }
 
-impl SessionError {
-    /// Returns the error code for programs.
-    pub fn code(&self) -> &'static str {
-        match self {
-            SessionError::TooLong => "session-too-long",
-            SessionError::Token(TokenError::Malformed) => "session-malformed",
-            SessionError::Token(TokenError::OtherCluster(_)) => "session-other-cluster",
-            SessionError::Token(TokenError::OtherKeyspace(_)) => "session-other-keyspace",
-            SessionError::Token(TokenError::Forged) => "session-forged",
-            SessionError::Behind { .. } => "behind",
-        }
-    }
-}
-
 impl fmt::Display for SessionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,7 +1,7 @@
 //! Writes to linearizable and sequential keyspaces. The leader runs the writes of a request as a
 //! [transaction](crate::transactions) on one keyspace, which takes one log entry.
 
-use crate::transactions::BadRequest;
+use crate::transactions::{BadRequest, Problem};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use synod_protocols::commit::KeyOp;
@@ -27,7 +27,7 @@ pub fn operations(writes: Vec<Put>) -> Result<Vec<KeyOp>, BadRequest> {
     if let Some(twice) = writes.iter().find(|write| !keys.insert(&write.key)) {
         let key = String::from_utf8_lossy(&twice.key);
         let why = format!("the key `{}` is written twice: write each key once", key.escape_debug());
-        return Err(BadRequest { code: "twice", why });
+        return Err(BadRequest { code: Problem::Twice, why });
     }
     let mut conditions = Vec::new();
     let mut puts = Vec::new();
@@ -36,7 +36,7 @@ pub fn operations(writes: Vec<Put>) -> Result<Vec<KeyOp>, BadRequest> {
             let why =
                 "the key is not UTF-8, which linearizable and sequential keyspaces require: encode it, for \
                  example as base64";
-            BadRequest { code: "key", why: why.into() }
+            BadRequest { code: Problem::Key, why: why.into() }
         })?;
         conditions.extend(condition.map(|value| KeyOp::Expect { key: key.clone(), value }));
         puts.push(KeyOp::Put { key, value });

@@ -121,7 +121,7 @@ pub fn read(text: &str, given: &[String]) -> Result<SagaRequest, Problem> {
         };
         at(place, format!("the {what} of {:?}: {why}", steps[step].name()))
     })?;
-    Ok(SagaRequest { name: form.name.clone(), steps: steps.iter().map(Read::step).collect() })
+    Ok(SagaRequest { name: form.name.clone(), steps: steps.iter().map(Read::step).collect(), order: None })
 }
 
 const FORM: &str = "a saga has a name, and a [[step]] table for each step with the keys name, service, \

@@ -18,6 +18,7 @@ use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
 use std::sync::LazyLock;
 use std::time::Duration;
+use synod_api::error::ErrorCode;
 use synod_runtime::tls::Stream;
 use tower_service::Service;
 
@@ -80,7 +81,11 @@ pub(super) async fn reject(stream: Stream, waits: String) {
     let service = service_fn(|request: Request<Incoming>| {
         let answer = match request.uri().path() {
             path if path.split('/').nth(1) == Some("livez") => http1::text(StatusCode::OK, "ok"),
-            _ => http1::error(&ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not-started", waits.clone())),
+            _ => http1::error(&ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::NotStarted,
+                waits.clone(),
+            )),
         };
         async { Ok::<_, Infallible>(answer) }
     });

@@ -9,6 +9,7 @@ use http::StatusCode;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_api::error::ErrorCode;
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
 use synod_runtime::tls::{self, PortTls, Stream};
@@ -96,6 +97,6 @@ async fn explain(handle: &Handle, socket: TcpStream, client: &Arc<ClientConnecti
 }
 
 async fn refuse_http1(socket: TcpStream) {
-    let error = ApiError::new(StatusCode::BAD_REQUEST, "tls-required", USE_TLS);
+    let error = ApiError::new(StatusCode::BAD_REQUEST, ErrorCode::TlsRequired, USE_TLS);
     http1::refuse(Stream::Plain(socket), &error).await;
 }

@@ -3,6 +3,7 @@
 use super::http1::ApiError;
 use crate::config::Config;
 use http::StatusCode;
+use synod_api::error::ErrorCode;
 use synod_console::origin::{Policy, Refused, parse_origin};
 
 /// Creates the origin policy of a member.
@@ -26,5 +27,5 @@ pub(crate) fn refusal(refused: &Refused) -> ApiError {
             "to allow them, start the member with --allow-origin and the origin of the page".to_owned()
         }
     };
-    ApiError::new(StatusCode::FORBIDDEN, "foreign-origin", format!("{refused}; {remedy}"))
+    ApiError::new(StatusCode::FORBIDDEN, ErrorCode::ForeignOrigin, format!("{refused}; {remedy}"))
 }

@@ -11,6 +11,7 @@ use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
 use std::time::Duration;
+use synod_api::error::ErrorCode;
 use synod_etcd::service::SMALL_MESSAGE_BYTES_MAX;
 use synod_service::member::Limit;
 use synod_service::member::sharing::Pool;
@@ -62,7 +63,7 @@ impl Upload {
             timeout_at(self.deadline(), self.memory.room(0)).await.map_err(|_| {
                 let why = "this client's requests exceed its share of the member's memory, so nothing was \
                            done: send fewer at a time";
-                ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", why).at(Limit::Memory.name())
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy, why).at(Limit::Memory.name())
             })?;
             let result = self.read().await;
             if result.as_ref().is_err_and(|error| error.status == StatusCode::PAYLOAD_TOO_LARGE) {
@@ -107,9 +108,8 @@ impl Upload {
         if self.received.len() + data.len() > self.bytes_max {
             self.has_ended = true;
             let why = format!("the body is too large: send at most {} bytes", self.bytes_max);
-            return Err(
-                ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(Limit::RequestSize.name())
-            );
+            return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, why)
+                .at(Limit::RequestSize.name()));
         }
         self.received.extend_from_slice(&data);
         self.memory.set(self.received.len());

@@ -10,8 +10,8 @@ mod jobs;
 
 use super::groups::leader::Groups;
 use super::interface::{
-    HostError, Input, Notice, Outbox, Proposal, ProposalId, Proposer, Reply, Request, Response, SagaRequest,
-    ServiceCall, Stats,
+    HostError, Input, Notice, Outbox, Problem, Proposal, ProposalId, Proposer, Reply, Request, Response,
+    SagaRequest, ServiceCall, Stats,
 };
 use super::listing::{PartialListing, phase_name};
 use super::plan::ExternalKind;
@@ -460,7 +460,7 @@ impl TransactionHost {
         if let Some(open) = open.into_iter().find(|open| open.txn == txn) {
             let phase = phase_name(open.phase);
             let why = format!("{txn} is still coordinated by this cluster ({phase}): wait until it ends");
-            return Err(HostError::refused("not-in-doubt", why));
+            return Err(HostError::refused(Problem::NotInDoubt, why));
         }
         let space = KeyspaceId(participant.0);
         if registry.keyspace_on_log(space).is_none() {
@@ -486,7 +486,7 @@ impl TransactionHost {
             let why = format!(
                 "{txn} is not a commit of this cluster that waits for the external participant `{name}`"
             );
-            return Err(HostError::refused("not-in-doubt", why));
+            return Err(HostError::refused(Problem::NotInDoubt, why));
         }
         let ticket = self.register(Waiter::Resolution(client));
         self.inputs.push_back(processes::Input::Forget { ticket, txn, participant });
@@ -557,7 +557,7 @@ impl TransactionHost {
                 (ticket, Ok(Response::Resolved))
             }
             ParticipantEvent::NotResolved { ticket, txn, why } => {
-                (ticket, Err(HostError::refused("not-in-doubt", format!("{txn}: {why}"))))
+                (ticket, Err(HostError::refused(Problem::NotInDoubt, format!("{txn}: {why}"))))
             }
             ParticipantEvent::HeuristicDamage { txn, here, decided } => {
                 return context.out.notices.push(Notice::HeuristicDamage { participant, txn, here, decided });

@@ -386,10 +386,39 @@ impl Abort {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct BadRequest {
-    /// Error code for programs.
-    pub code: &'static str,
+    /// Kind of the problem, for programs.
+    pub code: Problem,
     /// Message for people: the problem, and what to do.
     pub why: String,
+}
+
+/// Kind of a [`BadRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Problem {
+    /// The work is not all at keyspaces of this cluster, so it cannot be one log entry.
+    Apart,
+    /// `at` is not a version, or the request cannot read an earlier version.
+    At,
+    /// The request contains nothing to do.
+    Empty,
+    /// The key is invalid in a linearizable or sequential keyspace.
+    Key,
+    /// A keyspace was dropped.
+    KeyspaceUnknown,
+    /// The request cannot be parsed.
+    Malformed,
+    /// The transaction is not in doubt at this participant, so it cannot be resolved manually.
+    NotInDoubt,
+    /// The keyspace is neither linearizable nor sequential.
+    NotOnTheLog,
+    /// The operation on a key is invalid.
+    Operation,
+    /// The timeout is zero.
+    Timeout,
+    /// The request names a key or participant twice.
+    Twice,
+    /// The participant does not support this kind of work.
+    WrongWork,
 }
 
 /// Reason why a request failed. It was not executed, except possibly with [`HostError::UnknownOutcome`] and
@@ -467,7 +496,7 @@ pub enum HostError {
 
 impl HostError {
     /// Creates the error for an invalid request.
-    pub fn refused(code: &'static str, why: impl Into<String>) -> HostError {
+    pub fn refused(code: Problem, why: impl Into<String>) -> HostError {
         HostError::Refused(BadRequest { code, why: why.into() })
     }
 }

@@ -29,8 +29,8 @@ mod steps;
 
 pub use host::{TransactionConfig, TransactionHost};
 pub use interface::{
-    Abort, BadRequest, Ended, HostError, Input, Notice, Outbox, Proposal, ProposalId, Reply, Request,
-    Response, SagaRequest, ServiceCall, Stats, StepCall,
+    Abort, BadRequest, Ended, HostError, Input, Notice, Outbox, Problem, Proposal, ProposalId, Reply,
+    Request, Response, SagaRequest, ServiceCall, Stats, StepCall,
 };
 pub use listing::{
     BranchState, BranchStatus, DatabaseState, HeldLock, Listing, PartialListing, PreparedBranch, STATES,

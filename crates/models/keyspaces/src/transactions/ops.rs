@@ -1,6 +1,6 @@
 //! Operations of transactions and sagas on keyspaces, in JSON.
 
-use super::BadRequest;
+use super::{BadRequest, Problem};
 use crate::text;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -13,7 +13,7 @@ const FORMS: &str = r#"{"put":{"key":"k","value":"v"}}, {"delete":{"key":"k"}}, 
 pub const SCAN_KEYS: (u64, u64) = (1_000, 10_000);
 
 fn wrong(what: &str) -> BadRequest {
-    BadRequest { code: "operation", why: format!("{what}: use one of {FORMS}") }
+    BadRequest { code: Problem::Operation, why: format!("{what}: use one of {FORMS}") }
 }
 
 /// Parses a list of operations.
@@ -101,7 +101,8 @@ fn string(fields: &Map<String, Value>, name: &str) -> Result<Option<String>, Bad
 
 fn value(kind: &str, fields: &Map<String, Value>) -> Result<Bytes, BadRequest> {
     let value = fields.get("value").ok_or_else(|| wrong(&format!("`{kind}` has no value")))?;
-    text::bytes(value, "a value").map_err(|error| BadRequest { code: "malformed", why: error.to_string() })
+    text::bytes(value, "a value")
+        .map_err(|error| BadRequest { code: Problem::Malformed, why: error.to_string() })
 }
 
 /// Converts the data that was read to JSON: a value for each `get`, and a page of keys for each `scan`.

@@ -1,6 +1,6 @@
 //! Validation of a transaction, and choice between a single log entry and two-phase commit.
 
-use super::{BadRequest, HostError, PARTICIPANTS_MAX, participant_name};
+use super::{BadRequest, HostError, PARTICIPANTS_MAX, Problem, participant_name};
 use crate::{
     ExternalParticipant, IdempotencyKey, KEY_BYTES_MAX, KeyspaceId, Limit, Limits, Model, Registry, Route,
     Version,
@@ -156,20 +156,20 @@ pub(super) fn plan(
             }
             (None | Some(ExternalKind::RemoteKeyspace), Work::Opaque(_)) => {
                 return wrong(
-                    "wrong-work",
+                    Problem::WrongWork,
                     "is a keyspace: use put, delete, get, scan, expect, unchanged and add",
                 );
             }
             (Some(ExternalKind::Http { is_two_phase: false }), _) => {
                 let why = "is an HTTP service for sagas only: use a saga, or register it with `two-phase`";
-                return wrong("wrong-work", why);
+                return wrong(Problem::WrongWork, why);
             }
             (_, Work::Keys(_)) => {
-                return wrong("wrong-work", "is not a keyspace: send work in its own format");
+                return wrong(Problem::WrongWork, "is not a keyspace: send work in its own format");
             }
             (_, Work::Opaque(work)) => {
                 if others.insert(id, work).is_some() {
-                    return wrong("twice", "is named twice: put all of its work into one branch");
+                    return wrong(Problem::Twice, "is named twice: put all of its work into one branch");
                 }
             }
         }
@@ -178,14 +178,14 @@ pub(super) fn plan(
     }
     if keys.values().all(Vec::is_empty) && others.is_empty() {
         let why = "the transaction is empty: name at least one participant and its work".to_owned();
-        return Err(HostError::refused("empty", why));
+        return Err(HostError::refused(Problem::Empty, why));
     }
     let fits = check_size(limits, bytes_max, &keys, &others)? <= bytes_max;
     let only_reads = keys.values().flatten().all(|op| !op.writes() && !matches!(op, KeyOp::Unchanged { .. }));
     let route = match (external, choice) {
         (Some(name), RouteChoice::OneEntry) => {
             let why = format!("`{name}` is not on this cluster's log: use two-phase commit or a saga");
-            return Err(HostError::refused("apart", why));
+            return Err(HostError::refused(Problem::Apart, why));
         }
         (Some(_), _) => Route::TwoPhase,
         (None, RouteChoice::TwoPhase) if keys.len() > 1 => Route::TwoPhase,
@@ -200,7 +200,7 @@ pub(super) fn plan(
     if at.is_some() && route != Route::Snapshot {
         let why =
             "`at` needs a transaction that only reads keyspaces of this cluster: to write, use `unchanged`";
-        return Err(HostError::refused("at", why));
+        return Err(HostError::refused(Problem::At, why));
     }
     Ok(Planned {
         keys: keys.into_iter().collect(),
@@ -225,7 +225,7 @@ pub(super) fn cost_of(ops: &[KeyOp]) -> u64 {
 fn check_timeout(timeout: Duration, max: Duration) -> Result<(), HostError> {
     let why = || format!("the timeout {timeout:?} is out of range: use more than 0 and at most {max:?}");
     match timeout {
-        Duration::ZERO => Err(HostError::refused("timeout", why())),
+        Duration::ZERO => Err(HostError::refused(Problem::Timeout, why())),
         _ if timeout > max => Err(HostError::TimeoutTooLong(why())),
         _ => Ok(()),
     }
@@ -271,7 +271,7 @@ pub fn check_op(op: &KeyOp) -> Result<(), BadRequest> {
         }
         _ => return Ok(()),
     };
-    Err(BadRequest { code: "key", why })
+    Err(BadRequest { code: Problem::Key, why })
 }
 
 /// True if the participant's work consists of key operations.
@@ -288,7 +288,7 @@ fn find(registry: &Registry, name: &str) -> Result<(NodeId, Option<ExternalKind>
                  sequential keyspace",
                 space.model
             );
-            return Err(HostError::refused("not-on-the-log", why));
+            return Err(HostError::refused(Problem::NotOnTheLog, why));
         }
         return Ok((NodeId(space.id.0), None));
     }

@@ -13,7 +13,7 @@
 //! are replaced here.
 
 use super::plan::check_op;
-use super::{BadRequest, StepCall, ops, outputs};
+use super::{BadRequest, Problem, StepCall, ops, outputs};
 use crate::state::Mark;
 use crate::{Keyspaces, Once, text};
 use bytes::Bytes;
@@ -102,7 +102,7 @@ impl KeyspaceStep {
 
 /// Parses the work and inserts the referenced outputs. An error is permanent.
 fn operations(work: &Bytes, given: &[Given]) -> Result<Vec<KeyOp>, BadRequest> {
-    let invalid = |why: String| BadRequest { code: "operation", why };
+    let invalid = |why: String| BadRequest { code: Problem::Operation, why };
     let ops: Vec<Value> = serde_json::from_slice(work).map_err(|_| invalid("the work is invalid".into()))?;
     let ops = ops::read(&outputs::fill(&ops, given).map_err(invalid)?)?;
     // An inserted output may be an invalid key: empty, too long or reserved.

@@ -3,9 +3,10 @@
 use crate::cluster::{Cluster, Output, root};
 use bytes::Bytes;
 use serde::Serialize;
+use synod_api::error::ErrorCode;
 use synod_api::keyspaces::{Batch, Entry, KeyPage, KeyRead, Write};
 use synod_api::transactions::{
-    self as api, Branch, Decision, Operation, Route, TransactionOutcome, TransactionRequest,
+    self as api, Branch, Operation, Route, TransactionOutcome, TransactionRequest,
 };
 use synod_keyspaces::Version;
 use synod_keyspaces::reads::Keys;
@@ -132,7 +133,7 @@ impl Answer {
             }
             Ok(other) => unreachable!("no simulated request is answered by {other:?}"),
         };
-        if error.code == "unknown-outcome" { Answer::Unknown } else { Answer::Refused(error) }
+        if error.code == ErrorCode::UnknownOutcome { Answer::Unknown } else { Answer::Refused(error) }
     }
 
     /// Converts the end of a call. A client whose requests are all refused as invalid would check nothing, so
@@ -146,7 +147,7 @@ impl Answer {
         cluster.note(|| format!("call {} gets {answer:?}", call.0));
         if let Answer::Refused(error) = &answer
             && matches!(
-                error.code,
+                error.code.name(),
                 "malformed" | "operation" | "plan" | "limit" | "session-forged" | "idempotency-key-reused"
             )
         {
@@ -161,7 +162,7 @@ impl Answer {
 
     /// Returns the code of a refusal.
     pub(crate) fn code(&self) -> Option<&str> {
-        if let Answer::Refused(error) = self { Some(error.code) } else { None }
+        if let Answer::Refused(error) = self { Some(error.code.name()) } else { None }
     }
 
     pub(crate) fn page(&self) -> Option<Page> {
@@ -183,7 +184,7 @@ impl Answer {
             outcome.answers.into_iter().map(|(name, all)| (name, all.into_iter().map(found).collect()));
         Some(Ended {
             txn: outcome.transaction,
-            abort: (outcome.decision == Decision::Abort).then(|| outcome.code.unwrap_or_default()),
+            abort: outcome.code.map(|code| code.to_string()),
             route: outcome.route,
             version: outcome.version.as_deref().map(parse_version),
             answers: answers.collect(),
@@ -209,7 +210,7 @@ pub(crate) fn transaction<'a>(
 fn operation(op: KeyOp) -> Operation {
     match op {
         KeyOp::Get { key } => Operation::Get { key },
-        KeyOp::Put { key, value: Some(value) } => Operation::Put { key, value: value.into() },
+        KeyOp::Put { key, value: Some(value) } => Operation::Put { key, value: value.into(), ttl_ms: None },
         KeyOp::Put { key, value: None } => Operation::Delete { key },
         KeyOp::Expect { key, value } => Operation::Expect { key, value: value.map(Into::into) },
         KeyOp::Add { key, by, at_least } => Operation::Add { key, by: by.into(), at_least },
@@ -219,6 +220,8 @@ fn operation(op: KeyOp) -> Operation {
         KeyOp::Unchanged { key, is_prefix, since } => Operation::Unchanged {
             prefix: is_prefix.then(|| key.clone()),
             key: (!is_prefix).then_some(key),
+            after: None,
+            last: None,
             since: since.to_string(),
         },
     }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
+use synod_api::error::ErrorCode;
 use synod_auth::{Login, Proof, Verified};
 use synod_keyspaces::Limit;
 use synod_protocols::NodeId;
@@ -105,7 +106,7 @@ pub(super) async fn forward(member: &Runtime, peer: NodeId, request: Forwarded) 
     if request.len() > PEER_CALL_BYTES_MAX {
         let why = format!("the request is too large to be passed on: send it to {name} directly");
         return Response::Failure(
-            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(Limit::Fixed.name()),
+            ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, why).at(Limit::Fixed.name()),
         );
     }
 
@@ -118,7 +119,7 @@ pub(super) async fn forward(member: &Runtime, peer: NodeId, request: Forwarded) 
         Err(PeerCallError::Busy) => busy().at(Limit::Fixed.name()),
         Err(PeerCallError::Unreachable) => {
             let why = format!("this member has no connection to {name}, so nothing was done: try again");
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "member-unreachable", why)
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::MemberUnreachable, why)
         }
     })
 }
@@ -184,5 +185,5 @@ fn decode<T: DeserializeOwned>(message: &Bytes) -> Option<(T, Bytes)> {
 
 fn busy() -> ApiError {
     let why = "too many requests wait for the other member, so nothing was done: try again later";
-    ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", why)
+    ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy, why)
 }

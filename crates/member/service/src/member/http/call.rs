@@ -12,6 +12,7 @@ use http::StatusCode;
 use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
+use synod_api::error::ErrorCode;
 use synod_auth::{Access, Scope};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
@@ -76,7 +77,7 @@ impl Call for HttpCall {
                 Halt::Denied(_) if !self.has_refreshed_users => {
                     Stage::RefreshingUsers(Refresh::best_effort(cx))
                 }
-                Halt::Failed(error) if error.code == "no-leader" && self.may_await_leader(cx.now) => {
+                Halt::Failed(error) if error.code == ErrorCode::NoLeader && self.may_await_leader(cx.now) => {
                     Stage::AwaitingLeader { retry_at: cx.now + ELECTION_POLL }
                 }
                 Halt::Failed(error) | Halt::Denied(error) => break Response::Failure(error),
@@ -208,7 +209,7 @@ fn run(cx: &mut Context<'_, '_>) -> Handled<Response> {
 
     if cx.request.headers.sequencer.is_some() && !route.has(&SEQUENCER) {
         let why = "only writes, transactions and new sagas can depend on a sequencer: omit Synod-Sequencer";
-        return Err(bad_request("sequencer-not-here", why).into());
+        return Err(bad_request(ErrorCode::SequencerNotHere, why).into());
     }
 
     // Admission cannot check this, because only the user and a fresh state tell if the request is a retry.
@@ -229,7 +230,7 @@ fn find_peer(cx: &member::Context<'_>, name: &str) -> Result<Option<NodeId>, Api
         Some(member) => Some(member.id),
         None => {
             let why = "the header Synod-Member names no member: send an id, a name or `leader`";
-            return Err(ApiError::new(StatusCode::NOT_FOUND, "member-unknown", why));
+            return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::MemberUnknown, why));
         }
     };
     Ok(found.filter(|id| *id != cx.config.id))

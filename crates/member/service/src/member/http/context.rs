@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use std::ops::{Deref, DerefMut};
 use std::task::{Poll, ready};
 use std::time::Duration;
+use synod_api::error::ErrorCode;
 use synod_keyspaces::IdempotencyKey;
 use synod_keyspaces::transactions::{self, HostError};
 use synod_locks::Sequencer;
@@ -77,7 +78,10 @@ impl<'a> Context<'a, '_> {
         };
         let Some(text) = self.query(parameter) else { return Ok(default) };
         text.parse().ok().filter(|limit| (1..=max).contains(limit)).ok_or_else(|| {
-            bad_request("limit", format!("the limit `{text}` is invalid: use a number from 1 to {max}"))
+            bad_request(
+                ErrorCode::Limit,
+                format!("the limit `{text}` is invalid: use a number from 1 to {max}"),
+            )
         })
     }
 
@@ -124,11 +128,11 @@ impl Context<'_, '_> {
                 "{leader} is the leader, but this member does not know its address for clients: send the \
                  request to {leader} directly"
             );
-            return Err(unavailable("no-leader-address", why));
+            return Err(unavailable(ErrorCode::NoLeaderAddress, why));
         };
 
         let why = format!("{leader} is the leader: send the same request there (curl --location does)");
-        let redirect = ApiError::new(StatusCode::TEMPORARY_REDIRECT, "not-leader", why);
+        let redirect = ApiError::new(StatusCode::TEMPORARY_REDIRECT, ErrorCode::NotLeader, why);
         Err(redirect.with_header(
             "location",
             format!("{}://{address}{}", self.config.client_scheme, self.request.target),
@@ -263,5 +267,5 @@ impl Context<'_, '_> {
 }
 
 pub(super) fn parse_sequencer(text: &str) -> Result<Sequencer, ApiError> {
-    Sequencer::try_from(text.as_bytes()).map_err(|why| bad_request("sequencer", why.to_string()))
+    Sequencer::try_from(text.as_bytes()).map_err(|why| bad_request(ErrorCode::Sequencer, why.to_string()))
 }

@@ -5,10 +5,11 @@ use super::{Encoded, Request};
 use crate::member::groups::GroupRejection;
 use crate::member::{Rejection, SpaceLimit};
 use http::StatusCode;
-use synod_api::error::{CODES, ErrorDetail, ErrorResponse};
+use synod_api::error::{ErrorCode, ErrorDetail, ErrorResponse};
 use synod_keyspaces::Limit;
 use synod_keyspaces::session::SessionError;
-use synod_keyspaces::transactions::{BadRequest, HostError};
+use synod_keyspaces::transactions::{BadRequest, HostError, Problem};
+use synod_protocols::weak::TokenError;
 use synod_replica::ClientError;
 use synod_replica::model::ModelError;
 
@@ -18,8 +19,8 @@ use synod_replica::model::ModelError;
 pub struct ApiError {
     /// HTTP status.
     pub status: StatusCode,
-    /// One of [`CODES`].
-    pub code: &'static str,
+    /// Code for programs.
+    pub code: ErrorCode,
     /// Message for people: the problem, and what to do.
     pub message: String,
     /// Name of the limit that has refused the request.
@@ -30,14 +31,13 @@ pub struct ApiError {
 
 impl ApiError {
     /// Creates an error.
-    pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> ApiError {
-        debug_assert!(CODES.iter().any(|(known, _)| *known == code), "add `{code}` to the error codes");
+    pub fn new(status: StatusCode, code: ErrorCode, message: impl Into<String>) -> ApiError {
         ApiError { status, code, message: message.into(), limit: None, header: None }
     }
 
     /// Creates an error for a malformed request.
     pub fn malformed(why: impl Into<String>) -> ApiError {
-        ApiError::new(StatusCode::BAD_REQUEST, "malformed", why)
+        ApiError::new(StatusCode::BAD_REQUEST, ErrorCode::Malformed, why)
     }
 
     /// Names the option whose limit has refused the request: in the message, the log and the metrics.
@@ -56,7 +56,7 @@ impl ApiError {
     /// Creates the error for a change that may or may not take effect.
     pub fn unknown_outcome(why: &str) -> ApiError {
         let why = format!("{why}: a change may or may not take effect. Read before you repeat it");
-        ApiError::new(StatusCode::GATEWAY_TIMEOUT, "unknown-outcome", why)
+        ApiError::new(StatusCode::GATEWAY_TIMEOUT, ErrorCode::UnknownOutcome, why)
     }
 
     /// Creates the error for a request that the member has rejected.
@@ -64,7 +64,7 @@ impl ApiError {
         match rejection {
             Rejection::Access(error) => refused(&error, &described(request.route.access)),
             Rejection::TooManyLogins => ClientError::Busy.into(),
-            Rejection::NotStarted(_) => unavailable("not-started", rejection.to_string()),
+            Rejection::NotStarted(_) => unavailable(ErrorCode::NotStarted, rejection.to_string()),
             Rejection::Damaged | Rejection::Corrupt => ClientError::Damaged.into(),
             Rejection::Group(rejection) => rejected_by_group(&rejection, request),
             Rejection::NoSpace(limit) => no_space(limit),
@@ -84,7 +84,7 @@ impl ApiError {
 
     /// Encodes the error as a response.
     pub fn encode(&self) -> Encoded {
-        let error = ErrorDetail { code: self.code.to_owned(), message: self.message.clone() };
+        let error = ErrorDetail::new(self.code, self.message.clone());
         let body = synod_api::to_json(&ErrorResponse { error }).to_string();
         let (name, value) = self.header.clone().unzip();
         Encoded::new(self.status, "application/json", body).with(name.unwrap_or_default(), value)
@@ -95,35 +95,38 @@ impl ApiError {
     }
 }
 
-pub(super) fn bad_request(code: &'static str, why: impl Into<String>) -> ApiError {
+pub(super) fn bad_request(code: ErrorCode, why: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, code, why)
 }
 
-pub(super) fn conflict(code: &'static str, why: impl Into<String>) -> ApiError {
+pub(super) fn conflict(code: ErrorCode, why: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, code, why)
 }
 
-pub(super) fn unavailable(code: &'static str, why: impl Into<String>) -> ApiError {
+pub(super) fn unavailable(code: ErrorCode, why: impl Into<String>) -> ApiError {
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code, why)
 }
 
 pub(super) fn stopping() -> ApiError {
-    unavailable("stopping", "this member is stopping, so nothing was done: use another member")
+    unavailable(ErrorCode::Stopping, "this member is stopping, so nothing was done: use another member")
 }
 
 pub(super) fn invalid_after() -> ApiError {
-    bad_request("after", "`after` is invalid: send the field `next` of the previous response unchanged")
+    bad_request(
+        ErrorCode::After,
+        "`after` is invalid: send the field `next` of the previous response unchanged",
+    )
 }
 
 pub(super) fn unreadable(error: impl std::fmt::Display) -> ApiError {
     let why = format!("this member cannot read its state ({error}): use another member");
-    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "storage", why)
+    ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Storage, why)
 }
 
 /// Converts the failure to catch up. Unlike after other timeouts, the outcome is known.
 pub(super) fn behind(error: ClientError) -> ApiError {
     match error {
-        ClientError::Timeout => unavailable("behind", Rejection::Behind(error).to_string()),
+        ClientError::Timeout => unavailable(ErrorCode::Behind, Rejection::Behind(error).to_string()),
         error => error.into(),
     }
 }
@@ -133,25 +136,29 @@ pub(super) fn no_space(limit: SpaceLimit) -> ApiError {
         SpaceLimit::DiskReserve => "the disk is full, so nothing was done: delete data or free some space",
         _ => "a quota is exceeded, so nothing was done: delete data, and see `synod status`",
     };
-    ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "disk-full", why).at(limit.name())
+    ApiError::new(StatusCode::INSUFFICIENT_STORAGE, ErrorCode::DiskFull, why).at(limit.name())
 }
 
 fn rejected_by_group(rejection: &GroupRejection, request: &Request) -> ApiError {
     let GroupRejection::OtherGroup { endpoints, is_reachable } = rejection else {
-        let code = if *rejection == GroupRejection::Waiting { "not-started" } else { "group-unavailable" };
+        let code = if *rejection == GroupRejection::Waiting {
+            ErrorCode::NotStarted
+        } else {
+            ErrorCode::GroupUnavailable
+        };
         return unavailable(code, rejection.to_string());
     };
     // A client that names a member cannot follow redirects.
     if request.headers.member.is_some() {
-        return ApiError::new(StatusCode::MISDIRECTED_REQUEST, "other-group", rejection.to_string());
+        return ApiError::new(StatusCode::MISDIRECTED_REQUEST, ErrorCode::OtherGroup, rejection.to_string());
     }
     let Some(endpoint) = endpoints.first().filter(|_| *is_reachable) else {
         let why = "group 1 has this data and cannot be used, so nothing was done: none of its members \
                    answers. Try again later";
-        return unavailable("group-unavailable", why);
+        return unavailable(ErrorCode::GroupUnavailable, why);
     };
     let why = "the first group serves this request: send it there (curl --location does)";
-    ApiError::new(StatusCode::TEMPORARY_REDIRECT, "other-group", why)
+    ApiError::new(StatusCode::TEMPORARY_REDIRECT, ErrorCode::OtherGroup, why)
         .with_header("location", format!("{endpoint}{}", request.target))
 }
 
@@ -159,33 +166,36 @@ impl From<ClientError> for ApiError {
     fn from(error: ClientError) -> ApiError {
         match error {
             ClientError::NoLeader => unavailable(
-                "no-leader",
+                ErrorCode::NoLeader,
                 "no leader is known, so nothing was done: try again, or use another member",
             ),
             ClientError::Busy => {
                 let why = "too many requests are pending, so nothing was done: try again later";
-                ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", why).at(Limit::Requests.name())
+                ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy, why).at(Limit::Requests.name())
             }
             ClientError::DiskFull => no_space(SpaceLimit::DiskReserve),
             ClientError::Damaged => unavailable(
-                "damaged",
+                ErrorCode::Damaged,
                 "this member's data is damaged, so nothing was done: use another member. `synod status` \
                  shows if this one repairs itself, or what to do",
             ),
             ClientError::TooLarge => {
                 let why = "the request is too large for a log entry: split it";
-                ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(Limit::Fixed.name())
+                ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, why).at(Limit::Fixed.name())
             }
             ClientError::Timeout => ApiError::unknown_outcome("no response in time"),
             ClientError::UnknownCommand => conflict(
-                "refused",
+                ErrorCode::Refused,
                 "the cluster does not support this request, so nothing was done: check `synod status` for a \
                  pending upgrade",
             ),
-            ClientError::Change(why) => conflict("refused", format!("the membership was not changed: {why}")),
-            ClientError::Unsupported => {
-                conflict("refused", "the consensus protocol of this cluster does not support this request")
+            ClientError::Change(why) => {
+                conflict(ErrorCode::Refused, format!("the membership was not changed: {why}"))
             }
+            ClientError::Unsupported => conflict(
+                ErrorCode::Refused,
+                "the consensus protocol of this cluster does not support this request",
+            ),
         }
     }
 }
@@ -198,18 +208,36 @@ impl From<ModelError> for ApiError {
 
 impl From<SessionError> for ApiError {
     fn from(error: SessionError) -> ApiError {
-        let status = match &error {
-            SessionError::TooLong => StatusCode::PAYLOAD_TOO_LARGE,
-            SessionError::Token(_) => StatusCode::BAD_REQUEST,
-            SessionError::Behind { .. } => StatusCode::SERVICE_UNAVAILABLE,
+        let invalid = StatusCode::BAD_REQUEST;
+        let (status, code) = match &error {
+            SessionError::TooLong => (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::SessionTooLong),
+            SessionError::Token(TokenError::Malformed) => (invalid, ErrorCode::SessionMalformed),
+            SessionError::Token(TokenError::OtherCluster(_)) => (invalid, ErrorCode::SessionOtherCluster),
+            SessionError::Token(TokenError::OtherKeyspace(_)) => (invalid, ErrorCode::SessionOtherKeyspace),
+            SessionError::Token(TokenError::Forged) => (invalid, ErrorCode::SessionForged),
+            SessionError::Behind { .. } => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Behind),
         };
-        ApiError::new(status, error.code(), error.to_string())
+        ApiError::new(status, code, error.to_string())
     }
 }
 
 impl From<BadRequest> for ApiError {
     fn from(BadRequest { code, why }: BadRequest) -> ApiError {
-        ApiError::new(StatusCode::BAD_REQUEST, code, why)
+        let code = match code {
+            Problem::Apart => ErrorCode::Apart,
+            Problem::At => ErrorCode::At,
+            Problem::Empty => ErrorCode::Empty,
+            Problem::Key => ErrorCode::Key,
+            Problem::KeyspaceUnknown => ErrorCode::KeyspaceUnknown,
+            Problem::Malformed => ErrorCode::Malformed,
+            Problem::NotInDoubt => ErrorCode::NotInDoubt,
+            Problem::NotOnTheLog => ErrorCode::NotOnTheLog,
+            Problem::Operation => ErrorCode::Operation,
+            Problem::Timeout => ErrorCode::Timeout,
+            Problem::Twice => ErrorCode::Twice,
+            Problem::WrongWork => ErrorCode::WrongWork,
+        };
+        bad_request(code, why)
     }
 }
 
@@ -225,22 +253,24 @@ impl From<HostError> for ApiError {
         };
         let (status, code) = match error {
             HostError::Refused(error) => return error.into(),
-            HostError::Fenced => (StatusCode::CONFLICT, "sequencer-stale"),
-            HostError::NotLeader => (StatusCode::SERVICE_UNAVAILABLE, "no-leader"),
-            HostError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "not-started"),
-            HostError::TooLarge(..) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
-            HostError::Unknown(_) => (StatusCode::NOT_FOUND, "participant-unknown"),
-            HostError::TimeoutTooLong(_) => (StatusCode::BAD_REQUEST, "timeout"),
-            HostError::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk-full"),
-            HostError::Busy(_) | HostError::Overloaded(..) => (StatusCode::TOO_MANY_REQUESTS, "busy"),
-            HostError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused"),
-            HostError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
-            HostError::GroupUnavailable(_) | HostError::GroupDown(..) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "group-unavailable")
+            HostError::Fenced => (StatusCode::CONFLICT, ErrorCode::SequencerStale),
+            HostError::NotLeader => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoLeader),
+            HostError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NotStarted),
+            HostError::TooLarge(..) => (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge),
+            HostError::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::ParticipantUnknown),
+            HostError::TimeoutTooLong(_) => (StatusCode::BAD_REQUEST, ErrorCode::Timeout),
+            HostError::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::DiskFull),
+            HostError::Busy(_) | HostError::Overloaded(..) => {
+                (StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy)
             }
-            HostError::WrongClock => (StatusCode::SERVICE_UNAVAILABLE, "wrong-clock"),
+            HostError::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, ErrorCode::IdempotencyKeyReused),
+            HostError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Storage),
+            HostError::GroupUnavailable(_) | HostError::GroupDown(..) => {
+                (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::GroupUnavailable)
+            }
+            HostError::WrongClock => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::WrongClock),
             HostError::UnknownOutcome | HostError::UnknownInGroup(_) => {
-                (StatusCode::GATEWAY_TIMEOUT, "unknown-outcome")
+                (StatusCode::GATEWAY_TIMEOUT, ErrorCode::UnknownOutcome)
             }
         };
         ApiError::new(status, code, error.to_string()).maybe_at(limit)
@@ -257,7 +287,7 @@ mod tests {
             Request::parse("POST", "/v1/sagas", Default::default(), Default::default()).expect("a route");
         // Clients retry at another member after 503.
         for error in [ApiError::rejected(Rejection::Stopped, &request), HostError::UnknownOutcome.into()] {
-            assert_eq!((error.status, error.code), (StatusCode::GATEWAY_TIMEOUT, "unknown-outcome"));
+            assert_eq!((error.status, error.code), (StatusCode::GATEWAY_TIMEOUT, ErrorCode::UnknownOutcome));
         }
     }
 }

@@ -11,10 +11,10 @@ use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas, Transform};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
-use synod_api::error::{CODES, ErrorResponse};
+use synod_api::error::ErrorResponse;
 use synod_api::{header, sagas, transactions};
 use synod_auth::Access;
-use synod_keyspaces::transactions::{Abort, SAGA_EVENTS};
+use synod_keyspaces::transactions::SAGA_EVENTS;
 
 const INTRODUCTION: &str = "Keyspaces with different consistency models, transactions and sagas, over HTTP \
     and JSON. Every member serves this API. A client's session is a token in the header Synod-Session: send \
@@ -173,13 +173,8 @@ fn definitions(mut generator: SchemaGenerator) -> Value {
     all["Condition"]["required"] = json!(["value"]);
     all["Operation"]["properties"]["expect"]["required"] = json!(["key", "value"]);
 
-    // These fields are strings in Rust, so that a client accepts the values of later releases.
-    let meanings = Vec::from_iter(CODES.iter().map(|(code, meaning)| format!("`{code}`: {meaning}")));
-    all["ErrorDetail"]["properties"]["code"]["description"] = meanings.join("\n").into();
-    all["ErrorDetail"]["properties"]["code"]["enum"] = CODES.iter().map(|(code, _)| *code).collect();
+    // This field is a string in Rust, so that a client accepts the values of later releases.
     all["SagaEvent"]["properties"]["event"]["enum"] = json!(SAGA_EVENTS);
-    all["TransactionOutcome"]["properties"]["code"]["type"] = "string".into();
-    all["TransactionOutcome"]["properties"]["code"]["enum"] = json!(Abort::CODES.map(|(code, _)| code));
     all.into()
 }
 

@@ -11,6 +11,7 @@ use super::wait::Halt;
 use super::{ApiError, Request};
 use crate::member::{self, transactions::registration};
 use http::StatusCode;
+use synod_api::error::ErrorCode;
 use synod_auth::{Access, Auth, AuthError, PermissionType, Scope};
 use synod_etcd::prefix_end;
 use synod_protocols::NodeId;
@@ -94,7 +95,7 @@ pub(super) fn replying_participant(cx: &member::Context<'_>, request: &Request) 
 /// Creates the error for a user who lacks a permission.
 pub(super) fn denied(needed: &str) -> ApiError {
     let why = format!("this request needs {needed}: ask an administrator, see `synod role grant --help`");
-    ApiError::new(StatusCode::FORBIDDEN, "permission-denied", why)
+    ApiError::new(StatusCode::FORBIDDEN, ErrorCode::PermissionDenied, why)
 }
 
 /// Creates the error for a wrong login or a missing permission.
@@ -108,7 +109,7 @@ pub(super) fn refused(error: &AuthError, needed: &str) -> ApiError {
         AuthError::InvalidToken => "the token is invalid or has expired: log in again",
         _ => return denied(needed),
     };
-    ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated", why)
+    ApiError::new(StatusCode::UNAUTHORIZED, ErrorCode::Unauthenticated, why)
         .with_header("www-authenticate", r#"Basic realm="synod", charset="UTF-8""#.to_owned())
 }
 

@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
+use synod_api::error::ErrorCode;
 use synod_api::transactions::TransactionRequest;
 use synod_api::{check_numbers, header};
 use synod_keyspaces::IdempotencyKey;
@@ -72,7 +73,7 @@ impl Headers {
     pub fn parse(all: &HeaderMap) -> Result<Headers, ApiError> {
         let is_repeated = |name| all.get_all(name).iter().count() > 1;
         if is_repeated(header::SEQUENCER) {
-            return Err(bad_request("sequencer", "the request has several sequencers: send one"));
+            return Err(bad_request(ErrorCode::Sequencer, "the request has several sequencers: send one"));
         }
         if is_repeated(header::IDEMPOTENCY_KEY) {
             return Err(invalid_key());
@@ -286,7 +287,7 @@ pub fn check_json(body: &[u8], values_max: usize) -> Result<(), ApiError> {
         return Ok(());
     }
     let why = format!("the body has more than {values_max} JSON values: split it, or raise json-values-max");
-    Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(Limit::JsonValues.name()))
+    Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, why).at(Limit::JsonValues.name()))
 }
 
 fn count_json_values(json: &[u8]) -> usize {
@@ -315,7 +316,7 @@ fn find(method: &str, path: &str) -> Result<&'static Route, ApiError> {
     methods.sort_unstable();
     let methods = methods.join(", ");
     let why = format!("{method} is not supported for {pattern}: use {methods}");
-    Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", why)
+    Err(ApiError::new(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::MethodNotAllowed, why)
         .with_header("allow", methods))
 }
 
@@ -349,7 +350,7 @@ fn parse_query(route: &Route, query: &str) -> Result<Vec<(String, Bytes)>, ApiEr
                     names => format!("use one of: {}", names.join(", ")),
                 };
                 let why = format!("the parameter `{}` is unknown: {advice}", shorten(&name));
-                return Err(bad_request("parameter-unknown", why));
+                return Err(bad_request(ErrorCode::ParameterUnknown, why));
             }
         }
     }
@@ -397,7 +398,7 @@ fn invalid_body(route: &Route, error: &serde_json::Error) -> ApiError {
 
 fn invalid_key() -> ApiError {
     let why = format!("the Idempotency-Key is invalid: send it once, with 1 to {KEY_BYTES_MAX} bytes");
-    bad_request("idempotency-key", why)
+    bad_request(ErrorCode::IdempotencyKey, why)
 }
 
 /// Creates the error for an unknown path.
@@ -407,7 +408,7 @@ fn no_such_path(method: &str, target: &str) -> ApiError {
         false => " The etcd v3 API uses gRPC at the same address: etcdctl --endpoints=HOST:PORT get KEY",
     };
     let why = format!("{method} {} does not exist: see /openapi.json for all paths.{hint}", shorten(target));
-    ApiError::new(StatusCode::NOT_FOUND, "no-such-path", why)
+    ApiError::new(StatusCode::NOT_FOUND, ErrorCode::NoSuchPath, why)
 }
 
 fn shorten(text: &str) -> String {
@@ -433,7 +434,7 @@ mod tests {
             ("GET", "/v1/keyspaces/feed?keyspace=other", Some("parameter-unknown")),
         ] {
             let parsed = Request::parse(method, target, Headers::default(), Bytes::new());
-            assert_eq!(parsed.err().map(|error| error.code), code, "{method} {target}");
+            assert_eq!(parsed.err().map(|error| error.code.name()), code, "{method} {target}");
         }
     }
 

@@ -228,8 +228,8 @@ pub(super) fn saga(site: usize, number: usize, must_fail: bool) -> Operation {
     };
     let pay = Step { after: vec!["first".into()], ..shop::step(site) };
     let steps = vec![step("first", 2 * site, None), pay, step("second", 2 * site + 1, Some("pay"))];
-    let request =
-        Request::post("/v1/sagas", &SagaRequest { name: "order".into(), steps }).with_key(idempotency_key);
+    let request = Request::post("/v1/sagas", &SagaRequest { name: "order".into(), steps, order: None })
+        .with_key(idempotency_key);
     Operation::new(site, request, Purpose::Saga(number))
 }
 

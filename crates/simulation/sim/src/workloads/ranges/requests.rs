@@ -128,6 +128,10 @@ pub(super) fn saga(must_fail: bool) -> Request {
     let check = Step { after: vec!["add".into()], ..step("check", check, json!([{"get": {"key": "c9"}}])) };
     Request::post(
         "/v1/sagas",
-        &SagaRequest { name: "count".into(), steps: vec![step("add", both(1), both(-1)), check] },
+        &SagaRequest {
+            name: "count".into(),
+            steps: vec![step("add", both(1), both(-1)), check],
+            order: None,
+        },
     )
 }

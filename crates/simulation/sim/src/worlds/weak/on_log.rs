@@ -11,6 +11,7 @@ use crate::workloads::setup;
 use crate::worlds::log_machine::{Context, LogMachine, MemberSettings, Service, ServiceInput};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use synod_api::error::ErrorCode;
 use synod_api::keyspaces as api;
 use synod_keyspaces::reads::Keys;
 use synod_protocols::log::{Role, Ticket};
@@ -231,7 +232,7 @@ fn output_of(ticket: Ticket, answer: &Answer, leader: Option<NodeId>) -> Output 
         (Answer::Success(success), _) => {
             Output::Event(Event::Written { ticket, token: success.session.clone().map(Into::into) })
         }
-        (Answer::Refused(error), Some(leader)) if error.code == "not-leader" => {
+        (Answer::Refused(error), Some(leader)) if error.code == ErrorCode::NotLeader => {
             Output::Redirect { ticket, leader }
         }
         (Answer::Refused(error), _) => Output::Refused { ticket, why: error.message.clone() },

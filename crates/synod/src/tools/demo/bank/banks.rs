@@ -81,7 +81,11 @@ impl Banks {
     pub async fn open(&self, client: &Client, timeout: Duration) -> Result<(), Error> {
         let until = Instant::now() + timeout;
         for bank in BANKS {
-            let work = self.names().map(|key| Operation::Put { key, value: BALANCE.to_string().into() });
+            let work = self.names().map(|key| Operation::Put {
+                key,
+                value: BALANCE.to_string().into(),
+                ttl_ms: None,
+            });
             let request =
                 Request::new(Method::POST, "/v1/transactions").json(&transaction([(bank, work.collect())]));
             insist(until, async || client.call(&request).await.and_then(committed)).await?;
@@ -163,7 +167,7 @@ impl Transfer {
             after: vec![take.name.clone()],
             ..step("give", self.to.0, give, add(self.to.1, -self.amount))
         };
-        SagaRequest { name: "transfer".to_owned(), steps: vec![take, give] }
+        SagaRequest { name: "transfer".to_owned(), steps: vec![take, give], order: None }
     }
 }
 
@@ -174,7 +178,7 @@ impl Ended {
             Ok(answer) if answer.decision == Decision::Commit => Ended::Done(answer.answers),
             Ok(answer) => {
                 let why = answer.why.unwrap_or_default();
-                match answer.code.as_deref() {
+                match answer.code.map(|code| code.name()) {
                     Some("locked" | "conflict") => Ended::InTheWay(why),
                     _ if answer.retry == Some(true) => Ended::Unserved(why),
                     _ => Ended::Refused(why),

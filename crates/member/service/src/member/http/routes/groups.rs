@@ -44,7 +44,8 @@ routes!(
 
         let mut addition = groups::AddGroup::new(body.members.clone(), clock_error, secret);
         Ok(Wait::new(move |cx| {
-            let group = ready!(addition.poll(cx))?.map_err(|why| conflict("layout", why.to_string()))?;
+            let group =
+                ready!(addition.poll(cx))?.map_err(|why| conflict(ErrorCode::Layout, why.to_string()))?;
             Poll::Ready(Ok(GroupAdded { group: group.0 }))
         }))
     }
@@ -120,7 +121,7 @@ fn clock_error(cx: &Context<'_, '_>, requested_us: Option<u64>) -> Result<Durati
     let declared_us = cx.state().keyspaces().division().map(|it| it.layout.clock_error_us);
     match [declared_us, requested_us].map(|it| it.map(Duration::from_micros)) {
         [Some(old), Some(new)] if old != new => Err(conflict(
-            "layout",
+            ErrorCode::Layout,
             format!("clock-error-max is {old:?}, and fixed while there are groups: omit it"),
         )),
         [Some(error), _] | [_, Some(error)] if !error.is_zero() && error <= CLOCK_ERROR_MAX => Ok(error),
@@ -139,9 +140,13 @@ fn group_in_path(cx: &Context<'_, '_>) -> Result<GroupId, ApiError> {
 fn change(cx: &mut Context<'_, '_>, change: Change) -> Handled<api::Layout> {
     cx.propose(Command::Groups { command: GroupCommand::Change { change } }.to_log())?.then(|cx, response| {
         let crate::Response::Keyspaces(synod_keyspaces::Response::Groups(result)) = response else {
-            return Err(conflict("layout", "the log has refused the change: see `synod group list`").into());
+            return Err(conflict(
+                ErrorCode::Layout,
+                "the log has refused the change: see `synod group list`",
+            )
+            .into());
         };
-        result.map_err(|why| conflict("layout", why.to_string()))?;
+        result.map_err(|why| conflict(ErrorCode::Layout, why.to_string()))?;
         // The change has succeeded, even if this member is no longer the leader.
         cx.coordinate(Request::Reports).map(|cx, reports| Ok(describe(cx, reports.ok())))
     })

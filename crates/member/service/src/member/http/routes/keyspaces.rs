@@ -104,7 +104,7 @@ pub(super) fn is_forced(cx: &Context<'_, '_>) -> Result<bool, ApiError> {
     match cx.query(&FORCE) {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),
-        Some(other) => Err(bad_request("force", format!("`force` is `{other}`: use true or false"))),
+        Some(other) => Err(bad_request(ErrorCode::Force, format!("`force` is `{other}`: use true or false"))),
     }
 }
 
@@ -114,11 +114,11 @@ pub(super) fn require_room(limit: Limit, count: usize, max: usize, text: &str) -
         return Ok(());
     }
     let why = format!("the maximum is {max}, and {count} {text}");
-    Err(ApiError::new(StatusCode::CONFLICT, "too-many", why).at(limit.name()))
+    Err(ApiError::new(StatusCode::CONFLICT, ErrorCode::TooMany, why).at(limit.name()))
 }
 
 pub(super) fn parse_model(name: &str) -> Result<Model, ApiError> {
-    name.parse::<Model>().map_err(|why| bad_request("consistency-unknown", why.to_string()))
+    name.parse::<Model>().map_err(|why| bad_request(ErrorCode::ConsistencyUnknown, why.to_string()))
 }
 
 /// Applies a change of the registry on all members.
@@ -192,21 +192,21 @@ fn describe(space: &Keyspace) -> api::Keyspace {
 impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> ApiError {
         let (status, code) = match &refusal {
-            Refusal::Name(_) => (StatusCode::BAD_REQUEST, "name"),
-            Refusal::OtherModel(..) => (StatusCode::CONFLICT, "keyspace-exists"),
-            Refusal::Taken(_) => (StatusCode::CONFLICT, "name-taken"),
-            Refusal::Unknown(_) => (StatusCode::NOT_FOUND, "keyspace-unknown"),
-            Refusal::Full(_) => (StatusCode::CONFLICT, "too-many"),
-            Refusal::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
-            Refusal::HoldsKeys(_) => (StatusCode::CONFLICT, "keyspace-holds-keys"),
-            Refusal::InTransaction(_) => (StatusCode::CONFLICT, "keyspace-in-transaction"),
-            Refusal::InCommit(_) => (StatusCode::CONFLICT, "participant-in-transaction"),
-            Refusal::Spread(_) | Refusal::OtherGroup => (StatusCode::CONFLICT, "layout"),
-            Refusal::Closing(..) => (StatusCode::SERVICE_UNAVAILABLE, "group-unavailable"),
-            Refusal::InBackup(_) => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
-            Refusal::Endpoints => (StatusCode::BAD_REQUEST, "address"),
-            Refusal::Coordinators => (StatusCode::CONFLICT, "too-many"),
-            Refusal::Malformed => (StatusCode::BAD_REQUEST, "malformed"),
+            Refusal::Name(_) => (StatusCode::BAD_REQUEST, ErrorCode::Name),
+            Refusal::OtherModel(..) => (StatusCode::CONFLICT, ErrorCode::KeyspaceExists),
+            Refusal::Taken(_) => (StatusCode::CONFLICT, ErrorCode::NameTaken),
+            Refusal::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::KeyspaceUnknown),
+            Refusal::Full(_) => (StatusCode::CONFLICT, ErrorCode::TooMany),
+            Refusal::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge),
+            Refusal::HoldsKeys(_) => (StatusCode::CONFLICT, ErrorCode::KeyspaceHoldsKeys),
+            Refusal::InTransaction(_) => (StatusCode::CONFLICT, ErrorCode::KeyspaceInTransaction),
+            Refusal::InCommit(_) => (StatusCode::CONFLICT, ErrorCode::ParticipantInTransaction),
+            Refusal::Spread(_) | Refusal::OtherGroup => (StatusCode::CONFLICT, ErrorCode::Layout),
+            Refusal::Closing(..) => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::GroupUnavailable),
+            Refusal::InBackup(_) => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Busy),
+            Refusal::Endpoints => (StatusCode::BAD_REQUEST, ErrorCode::Address),
+            Refusal::Coordinators => (StatusCode::CONFLICT, ErrorCode::TooMany),
+            Refusal::Malformed => (StatusCode::BAD_REQUEST, ErrorCode::Malformed),
         };
         let is_limit = matches!(refusal, Refusal::Full(_) | Refusal::TooLong(_) | Refusal::Coordinators);
         ApiError::new(status, code, refusal.to_string()).maybe_at(is_limit.then(|| Limit::Fixed.name()))

@@ -72,7 +72,7 @@ routes!(
         cx.require_space(Growth::of_record(claim.lock.len() + claim.label.len()))?;
         if !cx.state().locks().has_room(&claim, cx.config.etcd.leases_max)? {
             let why = "the cluster has too many claims on locks: release some, or try again later";
-            return Err(conflict("too-many", why).at(Limit::Leases.name()).into());
+            return Err(conflict(ErrorCode::TooMany, why).at(Limit::Leases.name()).into());
         }
 
         propose(cx, &Command::Claim { claim, queues: body.queue })?.then(|cx, status| {
@@ -157,7 +157,7 @@ routes!(
         permit(cx, &sequencer.lock)?;
         if !cx.state().locks().is_valid(&sequencer)? {
             let why = "the sequencer is stale: refuse the requests that come with it";
-            return Err(conflict("sequencer-stale", why).into());
+            return Err(conflict(ErrorCode::SequencerStale, why).into());
         }
         let Sequencer { lock, mode, generation, .. } = sequencer;
         done(ValidSequencer { lock, mode: in_api(mode_name(mode)), generation: generation.0.to_string() })
@@ -260,7 +260,7 @@ fn renew_new_claim(cx: &mut Context<'_, '_>, id: Owner) -> Handled<Duration> {
     let mut renewal = lease_time(cx, id, true)?;
     Ok(Wait::new(move |cx| {
         renewal.poll(cx).map_err(|halt| match halt {
-            Halt::Failed(error) if error.code != "claim-unknown" => {
+            Halt::Failed(error) if error.code != ErrorCode::ClaimUnknown => {
                 ApiError::unknown_outcome("the leader has not confirmed the claim").into()
             }
             expired => expired,
@@ -319,15 +319,15 @@ fn describe_lock(model: &Locks, name: &str, from: Owner) -> Result<api::Lock, Mo
 impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> ApiError {
         let (status, code) = match refusal {
-            Refusal::Name => (StatusCode::BAD_REQUEST, "name"),
+            Refusal::Name => (StatusCode::BAD_REQUEST, ErrorCode::Name),
             Refusal::Ttl | Refusal::Delay | Refusal::Label | Refusal::Malformed => {
-                (StatusCode::BAD_REQUEST, "malformed")
+                (StatusCode::BAD_REQUEST, ErrorCode::Malformed)
             }
-            Refusal::Held => (StatusCode::CONFLICT, "lock-held"),
-            Refusal::Delayed => (StatusCode::CONFLICT, "lock-delay"),
-            Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused"),
-            Refusal::Unknown => (StatusCode::NOT_FOUND, "claim-unknown"),
-            Refusal::Stale => (StatusCode::CONFLICT, "sequencer-stale"),
+            Refusal::Held => (StatusCode::CONFLICT, ErrorCode::LockHeld),
+            Refusal::Delayed => (StatusCode::CONFLICT, ErrorCode::LockDelay),
+            Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, ErrorCode::IdempotencyKeyReused),
+            Refusal::Unknown => (StatusCode::NOT_FOUND, ErrorCode::ClaimUnknown),
+            Refusal::Stale => (StatusCode::CONFLICT, ErrorCode::SequencerStale),
         };
         ApiError::new(status, code, refusal.to_string())
     }

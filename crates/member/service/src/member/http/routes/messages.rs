@@ -221,7 +221,7 @@ fn checked_work(message: &Message) -> Result<Vec<KeyOp>, ApiError> {
         return Ok(Vec::new());
     };
     let ops = Vec::<KeyOp>::from_bytes(work.clone()).unwrap_or_default();
-    ops.iter().try_for_each(check_op).map_err(|error| bad_request(error.code, error.why))?;
+    ops.iter().try_for_each(check_op)?;
     Ok(ops)
 }
 
@@ -235,7 +235,7 @@ fn other_cluster(why: &str) -> ApiError {
         "{why}: the messages are for another cluster. Register that cluster with its own \
         endpoints"
     );
-    ApiError::new(StatusCode::CONFLICT, "other-cluster", why)
+    ApiError::new(StatusCode::CONFLICT, ErrorCode::OtherCluster, why)
 }
 
 /// Finds the participating keyspace, and checks that it is the one that was registered.
@@ -257,7 +257,7 @@ fn keyspace(
             "the keyspace `{}` was deleted and created again after its registration: register it again",
             space.name
         );
-        return Err(ApiError::new(StatusCode::NOT_FOUND, "keyspace-unknown", why));
+        return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::KeyspaceUnknown, why));
     }
     if !space.model.is_on_log() {
         let why = format!(
@@ -265,7 +265,7 @@ fn keyspace(
                 sequential keyspace",
             space.name, space.model
         );
-        return Err(bad_request("not-on-the-log", why));
+        return Err(bad_request(ErrorCode::NotOnTheLog, why));
     }
     Ok(space.id)
 }

@@ -35,6 +35,7 @@ mod prelude {
     pub(super) use crate::member::Growth;
     pub(super) use http::StatusCode;
     pub(super) use std::task::{Poll, ready};
+    pub(super) use synod_api::error::ErrorCode;
     pub(super) use synod_auth::{Access, Scope};
 }
 
@@ -71,11 +72,12 @@ fn millis(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
+    use synod_api::error::ErrorCode;
     use synod_api::keyspaces::{Consistency, Kind};
     use synod_api::sagas::SagaState;
     use synod_api::transactions::{Operation, TransactionState};
     use synod_keyspaces::Model;
-    use synod_keyspaces::transactions::{SAGA_FILTERS, STATES, ops};
+    use synod_keyspaces::transactions::{Abort, SAGA_FILTERS, STATES, ops};
     use synod_protocols::weak;
 
     #[test]
@@ -87,16 +89,27 @@ mod tests {
     }
 
     #[test]
+    fn the_api_has_the_codes_of_all_aborts() {
+        assert!(Abort::CODES.iter().all(|(code, _)| ErrorCode::NAMES.contains(code)));
+    }
+
+    #[test]
     fn keyspaces_accept_all_operations_of_the_api() {
         let key = || "k".to_owned();
         let operations = [
             Operation::Get { key: key() },
-            Operation::Put { key: key(), value: vec![0xff].into() },
+            Operation::Put { key: key(), value: vec![0xff].into(), ttl_ms: None },
             Operation::Delete { key: key() },
             Operation::Expect { key: key(), value: None },
             Operation::Add { key: key(), by: (-1).into(), at_least: Some(0) },
             Operation::Scan { prefix: key(), after: None, limit: None },
-            Operation::Unchanged { key: Some(key()), prefix: None, since: "7".to_owned() },
+            Operation::Unchanged {
+                key: Some(key()),
+                prefix: None,
+                after: None,
+                last: None,
+                since: "7".to_owned(),
+            },
         ];
         assert_eq!(ops::read(&operations.map(Value::from)).err(), None);
     }

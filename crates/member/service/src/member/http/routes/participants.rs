@@ -85,7 +85,7 @@ routes!(
         let force = is_forced(cx)?;
         unfinished_work(cx, external, force)?.then(|cx, work| {
             if let Some(why) = work {
-                return Err(conflict("participant-in-transaction", why).into());
+                return Err(conflict(ErrorCode::ParticipantInTransaction, why).into());
             }
             let command = Command::Unregister { name: removed.name.clone() };
             change_registry(cx, &command)?.map(|_, result| Ok(result.map(|_| removed)?))
@@ -117,7 +117,7 @@ fn check_remote_keyspace(
     } else {
         return Ok(());
     };
-    Err(conflict("cannot-take-part", why))
+    Err(conflict(ErrorCode::CannotTakePart, why))
 }
 
 /// Stores a registration, unless it would replace another system that has unfinished work.
@@ -140,7 +140,7 @@ fn replace(cx: &mut Context<'_, '_>, mut new: Registration) -> Handled<Participa
         let Some(why) = work else { return install(cx, id, new) };
         let advice = "To change only its address or credentials, register the same database or keyspace, or \
                       keep `two-phase` for a service";
-        Err(conflict("participant-in-transaction", format!("{why}. {advice}")).into())
+        Err(conflict(ErrorCode::ParticipantInTransaction, format!("{why}. {advice}")).into())
     })
 }
 
@@ -237,13 +237,13 @@ fn find(cx: &Context<'_, '_>) -> Result<ExternalParticipant, ApiError> {
 fn unknown(name: &str) -> ApiError {
     let name: String = name.chars().take(NAME_BYTES_MAX).collect();
     let why = format!("there is no registered participant `{name}`: GET /v1/participants lists them");
-    ApiError::new(StatusCode::NOT_FOUND, "participant-unknown", why)
+    ApiError::new(StatusCode::NOT_FOUND, ErrorCode::ParticipantUnknown, why)
 }
 
 fn failure(result: QueryResult) -> ApiError {
     match result {
-        QueryResult::Invalid(why) => bad_request("address", why),
-        QueryResult::Failed(why) => conflict("cannot-take-part", why),
+        QueryResult::Invalid(why) => bad_request(ErrorCode::Address, why),
+        QueryResult::Failed(why) => conflict(ErrorCode::CannotTakePart, why),
         other => unreachable!("a result has the kind of its query: {other:?}"),
     }
 }

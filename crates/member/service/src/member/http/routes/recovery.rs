@@ -40,9 +40,11 @@ routes!(
         let command = Command::Recovery { command: RecoveryCommand::Decide { txn, decision } };
         cx.propose(command.to_log())?.map(|cx, response| {
             let crate::Response::Keyspaces(synod_keyspaces::Response::Groups(result)) = response else {
-                return Err(conflict("not-in-doubt", "the log has refused the decision: try again").into());
+                return Err(
+                    conflict(ErrorCode::NotInDoubt, "the log has refused the decision: try again").into()
+                );
             };
-            result.map_err(|why| conflict("not-in-doubt", why.to_string()))?;
+            result.map_err(|why| conflict(ErrorCode::NotInDoubt, why.to_string()))?;
             Ok(describe(cx))
         })
     }

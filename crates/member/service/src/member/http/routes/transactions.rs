@@ -194,7 +194,8 @@ pub(super) fn outcome_of(response: Response) -> Ended {
 
 /// Parses a version.
 pub(super) fn version(text: &str) -> Result<Version, ApiError> {
-    let invalid = |_| bad_request("at", "`at` is invalid: send the field `version` of an earlier response");
+    let invalid =
+        |_| bad_request(ErrorCode::At, "`at` is invalid: send the field `version` of an earlier response");
     text.parse().map(Version).map_err(invalid)
 }
 
@@ -251,13 +252,13 @@ fn decide_externally(
     if !matches!(registered, Some(Registration::Postgres { .. } | Registration::Http { two_phase: true, .. }))
     {
         let why = "this participant is neither a database nor a service with two-phase commit";
-        return Err(bad_request("not-in-doubt", why).into());
+        return Err(bad_request(ErrorCode::NotInDoubt, why).into());
     }
     cx.ask_participant(ParticipantQuery::Resolve { participant, txn, decision }).map(|_, result| match result
     {
         QueryResult::Done => Ok(()),
-        QueryResult::Invalid(why) => Err(bad_request("not-in-doubt", why).into()),
-        QueryResult::Failed(why) => Err(bad_request("cannot-take-part", why).into()),
+        QueryResult::Invalid(why) => Err(bad_request(ErrorCode::NotInDoubt, why).into()),
+        QueryResult::Failed(why) => Err(bad_request(ErrorCode::CannotTakePart, why).into()),
         _ => Err(HostError::UnknownOutcome.into()),
     })
 }
@@ -287,7 +288,7 @@ fn unknown(txn: TxnId, unreachable: &[UnreachableDatabase]) -> ApiError {
     for UnreachableDatabase { name, why: reason } in unreachable {
         why.push_str(&format!(". It may be in doubt at {name}, which could not be queried: {reason}"));
     }
-    ApiError::new(StatusCode::NOT_FOUND, "transaction-unknown", why)
+    ApiError::new(StatusCode::NOT_FOUND, ErrorCode::TransactionUnknown, why)
 }
 
 fn describe_outcome(ended: Ended) -> TransactionOutcome {
@@ -302,9 +303,10 @@ fn describe_outcome(ended: Ended) -> TransactionOutcome {
             .map(|(name, found)| (name, found.into_iter().map(describe_found).collect()))
             .collect(),
         version: version.filter(|_| abort.is_none()).map(|version| version.to_string()),
-        code: abort.as_ref().map(|abort| abort.code().to_owned()),
+        code: abort.as_ref().map(|abort| in_api(abort.code())),
         retry: abort.as_ref().map(Abort::should_retry),
         why: abort.map(|abort| abort.why),
+        result: None,
     }
 }
 

@@ -16,7 +16,7 @@ routes!(
         Ok(Wait::new(move |cx| {
             let version = ready!(finalization.poll(cx)).map_err(|why| match finalization.has_begun() {
                 true => ApiError::unknown_outcome(&format!("not all groups have confirmed it ({why})")),
-                false => conflict("refused", format!("the upgrade cannot be finalized yet: {why}")),
+                false => conflict(ErrorCode::Refused, format!("the upgrade cannot be finalized yet: {why}")),
             })?;
             Poll::Ready(Ok(UpgradeFinalized { format_version: version.into(), previous_format_version }))
         }))

@@ -93,13 +93,13 @@ routes!(
             session_id(&cx.segment(&SESSION)).and_then(|id| cx.state().models().zookeeper.attachment(id));
         let attachment = attachment.ok_or_else(|| {
             let why = "there is no such session: GET /v1/zookeeper/sessions lists them";
-            ApiError::new(StatusCode::NOT_FOUND, "session-unknown", why)
+            ApiError::new(StatusCode::NOT_FOUND, ErrorCode::SessionUnknown, why)
         })?;
         cx.propose(Command::Reject { attachment }.to_log())?.map(move |_, response| match response {
             Response::ZooKeeper(Applied::Done) => Ok(SessionEnded { ended: attachment.session.to_string() }),
             _ => {
                 let why = "the session has moved or ended meanwhile, so nothing was done: try again";
-                Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, "busy", why).into())
+                Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy, why).into())
             }
         })
     }
@@ -153,7 +153,7 @@ routes!(
                 Ok(Imported { more: progress == ImportProgress::More })
             }
             Response::ZooKeeper(Applied::Import(Err(why))) => {
-                Err(conflict("import-refused", why.to_string()).into())
+                Err(conflict(ErrorCode::ImportRefused, why.to_string()).into())
             }
             _ => Err(ClientError::Busy.into()),
         })
@@ -178,7 +178,7 @@ fn check_limits(cx: &Context<'_, '_>, nodes: &[Node]) -> Result<(), ApiError> {
             let path = node.path.chars().take(SHOWN_CHARS_MAX).collect::<String>();
             let option = limit.name();
             let why = format!("cannot import {path:?}: it needs {option} = {bytes} on all members");
-            return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(option));
+            return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, why).at(option));
         }
     }
     Ok(())

@@ -7,7 +7,7 @@
 use super::{Context, RETRY, TransactionHost};
 use crate::state::{LOCKS, Parts, participant_in};
 use crate::transactions::groups::{Message, Rejection, RequestId};
-use crate::transactions::interface::HostError;
+use crate::transactions::interface::{HostError, Problem};
 use crate::transactions::plan::Planned;
 use crate::transactions::queue::{Job, Owner, Recipient};
 use crate::{Branches, GroupId, IdempotencyKey, KeyspaceId, Limit, Membership, Outcome, Route, Version};
@@ -29,9 +29,10 @@ impl TransactionHost {
         let is_divided = context.state.division().is_some();
         let may_start = match home(&job, membership) {
             _ if !membership.is_live() => Err(HostError::NotLeader),
-            _ if uses_dropped_keyspace(&job, context) => {
-                Err(HostError::refused("keyspace-unknown", "a keyspace was dropped, so nothing was done"))
-            }
+            _ if uses_dropped_keyspace(&job, context) => Err(HostError::refused(
+                Problem::KeyspaceUnknown,
+                "a keyspace was dropped, so nothing was done",
+            )),
             _ if is_divided && !self.groups.clock.is_trusted() => {
                 // The first comparison may still be under way.
                 if is_late || self.has_wrong_clock() { Err(HostError::WrongClock) } else { Ok(false) }

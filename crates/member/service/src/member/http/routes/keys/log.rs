@@ -147,7 +147,7 @@ fn read_ranges(
     keys: Keys,
     at: Option<Version>,
 ) -> Handled<Snapshot> {
-    let invalid = |_| bad_request("key", "the key or the prefix is not UTF-8: send text");
+    let invalid = |_| bad_request(ErrorCode::Key, "the key or the prefix is not UTF-8: send text");
     let text = |bytes: Bytes| String::from_utf8(bytes.into()).map_err(invalid);
     let op = match keys {
         Keys::One(key) => KeyOp::Get { key: text(key)? },
@@ -211,7 +211,7 @@ fn position(at: Option<Version>, list: &List) -> Result<(Option<Version>, Bytes)
     match <(Version, Bytes)>::from_bytes(next) {
         Ok((version, after)) if at.is_none_or(|at| at == version) => Ok((Some(version), after)),
         _ => Err(bad_request(
-            "after",
+            ErrorCode::After,
             "`after` is invalid: send the field `next` of the previous response, with the same `at`",
         )),
     }
@@ -220,24 +220,27 @@ fn position(at: Option<Version>, list: &List) -> Result<(Option<Version>, Bytes)
 /// Returns the version that a read asks for.
 fn requested_version(cx: &Context<'_, '_>, level: Model) -> Result<Option<Version>, ApiError> {
     if level == Model::Eventual && cx.query(&AT).is_some() {
-        return Err(bad_request("at", "an eventual read has no version: ask for sequential or linearizable"));
+        return Err(bad_request(
+            ErrorCode::At,
+            "an eventual read has no version: ask for sequential or linearizable",
+        ));
     }
     cx.query(&AT).map(transactions::version).transpose()
 }
 
 fn refuse_reserved(key: &[u8]) -> Result<(), ApiError> {
     let why = || "keys that begin with a zero byte are reserved: choose another key".to_owned();
-    if key.first() == Some(&0) { Err(bad_request("key", why())) } else { Ok(()) }
+    if key.first() == Some(&0) { Err(bad_request(ErrorCode::Key, why())) } else { Ok(()) }
 }
 
 fn read_failure(space: &Keyspace, error: ReadError) -> ApiError {
     let (status, code) = match error {
         ReadError::Session(error) => return error.into(),
         ReadError::Dropped => return keyspaces::unknown(&space.name),
-        ReadError::Divided => (StatusCode::SERVICE_UNAVAILABLE, "behind"),
-        ReadError::InDoubt(_) => (StatusCode::SERVICE_UNAVAILABLE, "in-doubt"),
-        ReadError::TooOld(_) => (StatusCode::GONE, "too-old"),
-        ReadError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "storage"),
+        ReadError::Divided => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Behind),
+        ReadError::InDoubt(_) => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::InDoubt),
+        ReadError::TooOld(_) => (StatusCode::GONE, ErrorCode::TooOld),
+        ReadError::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::Storage),
     };
     ApiError::new(status, code, error.to_string())
 }
@@ -252,15 +255,16 @@ fn aborted(abort: &Abort) -> ApiError {
             let why = format!(
                 "the value of `{key}` does not match \"if\", so nothing was written: read it, and try again"
             );
-            ApiError::new(conflict, "precondition", why)
+            ApiError::new(conflict, ErrorCode::Precondition, why)
         }
         Some(Refusal::TooMuch) => {
-            ApiError::new(conflict, "refused", format!("nothing was written: {why}")).at(Limit::Fixed.name())
+            ApiError::new(conflict, ErrorCode::Refused, format!("nothing was written: {why}"))
+                .at(Limit::Fixed.name())
         }
         _ if abort.should_retry() => {
-            ApiError::new(conflict, "locked", format!("nothing was written ({why}): try again"))
+            ApiError::new(conflict, ErrorCode::Locked, format!("nothing was written ({why}): try again"))
         }
-        _ => ApiError::new(conflict, "refused", format!("nothing was written: {why}")),
+        _ => ApiError::new(conflict, ErrorCode::Refused, format!("nothing was written: {why}")),
     }
 }
 
@@ -268,9 +272,9 @@ fn range_failure(abort: &Abort, at: Option<Version>) -> ApiError {
     let why = &abort.why;
     match abort.refusal() {
         Some(Refusal::TooOld) if at.is_some() => {
-            ApiError::new(StatusCode::GONE, "too-old", format!("{why}: read again without it"))
+            ApiError::new(StatusCode::GONE, ErrorCode::TooOld, format!("{why}: read again without it"))
         }
-        Some(Refusal::Locked { .. }) => unavailable("in-doubt", format!("{why}: try again")),
-        _ => unavailable("group-unavailable", format!("{why}: try again")),
+        Some(Refusal::Locked { .. }) => unavailable(ErrorCode::InDoubt, format!("{why}: try again")),
+        _ => unavailable(ErrorCode::GroupUnavailable, format!("{why}: try again")),
     }
 }

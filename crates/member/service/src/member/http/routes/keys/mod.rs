@@ -167,9 +167,9 @@ impl Target {
         let level = requested_level(cx, &space)?;
         let has_key = !cx.request.route.is_read() && cx.request.headers.idempotency_key.is_some();
         let needs_log = [
-            (cx.query(&AT).is_some(), "at", "`at`"),
-            (has_key, "idempotency-not-here", "an Idempotency-Key"),
-            (!cx.guard()?.is_empty(), "sequencer-not-here", "a sequencer"),
+            (cx.query(&AT).is_some(), ErrorCode::At, "`at`"),
+            (has_key, ErrorCode::IdempotencyNotHere, "an Idempotency-Key"),
+            (!cx.guard()?.is_empty(), ErrorCode::SequencerNotHere, "a sequencer"),
         ];
         for (is_used, code, feature) in needs_log {
             if is_used && !space.model.is_on_log() {
@@ -302,7 +302,7 @@ fn requested_level(cx: &Context<'_, '_>, space: &Keyspace) -> Result<Model, ApiE
         let keyspace = &space.name;
         let model = space.model;
         return Err(bad_request(
-            "consistency-too-strong",
+            ErrorCode::ConsistencyTooStrong,
             format!(
                 "the keyspace `{keyspace}` is {model} and does not support {level} reads: ask for {model} or \
                  a weaker level, or use a {level} keyspace"
@@ -316,7 +316,7 @@ fn requested_level(cx: &Context<'_, '_>, space: &Keyspace) -> Result<Model, ApiE
 fn checked_key(cx: &Context<'_, '_>, key: Bytes) -> Result<Bytes, ApiError> {
     if key.is_empty() {
         let why = "the key is empty: add it to the path behind /keys/, percent-encoded";
-        return Err(bad_request("key-empty", why));
+        return Err(bad_request(ErrorCode::KeyEmpty, why));
     }
     cx.config.transactions.limits.check_key(&key, false)?;
     Ok(key)
@@ -329,9 +329,9 @@ fn only_registers(space: &Keyspace) -> ApiError {
         "the keyspace `{name}` is {model} and contains registers only: its writes are ordered, so there is \
          nothing to merge. Use a causal or eventual keyspace for other kinds"
     );
-    bad_request("kind-not-here", why)
+    bad_request(ErrorCode::KindNotHere, why)
 }
 
 fn parse_kind(name: &str) -> Result<Kind, ApiError> {
-    name.parse::<Kind>().map_err(|why| bad_request("kind-unknown", why.to_string()))
+    name.parse::<Kind>().map_err(|why| bad_request(ErrorCode::KindUnknown, why.to_string()))
 }

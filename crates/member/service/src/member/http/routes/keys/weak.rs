@@ -95,7 +95,7 @@ pub(super) fn write(cx: &mut Context<'_, '_>, target: Target, writes: &[KeyWrite
             "the keyspace `{name}` is {model}, so no member knows the current value for \"if\": use a \
              linearizable keyspace"
         );
-        return Err(bad_request("if-not-here", why).into());
+        return Err(bad_request(ErrorCode::IfNotHere, why).into());
     }
 
     let session = Session::of(cx, &target)?;
@@ -206,27 +206,27 @@ fn failure_after(done: usize, error: WeakError) -> ApiError {
     };
     // Other codes promise that nothing was done.
     let text = format!("{done} of the elements were changed, and then {why}");
-    ApiError::new(StatusCode::GATEWAY_TIMEOUT, "unknown-outcome", text).maybe_at(limit)
+    ApiError::new(StatusCode::GATEWAY_TIMEOUT, ErrorCode::UnknownOutcome, text).maybe_at(limit)
 }
 
 fn refusal(why: Refusal) -> ApiError {
     let (status, code) = match why {
         Refusal::Token(error) => return SessionError::Token(error).into(),
-        Refusal::NoSessions => (StatusCode::BAD_REQUEST, "no-sessions"),
-        Refusal::Empty => (StatusCode::BAD_REQUEST, "empty"),
-        Refusal::Twice { .. } => (StatusCode::BAD_REQUEST, "twice"),
-        Refusal::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
-        Refusal::Busy => (StatusCode::TOO_MANY_REQUESTS, "busy"),
-        Refusal::Full => (StatusCode::INSUFFICIENT_STORAGE, "disk-full"),
-        Refusal::OverQuota { .. } => (StatusCode::INSUFFICIENT_STORAGE, "keyspace-full"),
-        Refusal::Behind { .. } => (StatusCode::SERVICE_UNAVAILABLE, "behind"),
-        Refusal::Joining => (StatusCode::SERVICE_UNAVAILABLE, "joining"),
-        Refusal::Damaged => (StatusCode::SERVICE_UNAVAILABLE, "damaged"),
+        Refusal::NoSessions => (StatusCode::BAD_REQUEST, ErrorCode::NoSessions),
+        Refusal::Empty => (StatusCode::BAD_REQUEST, ErrorCode::Empty),
+        Refusal::Twice { .. } => (StatusCode::BAD_REQUEST, ErrorCode::Twice),
+        Refusal::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge),
+        Refusal::Busy => (StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy),
+        Refusal::Full => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::DiskFull),
+        Refusal::OverQuota { .. } => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::KeyspaceFull),
+        Refusal::Behind { .. } => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Behind),
+        Refusal::Joining => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Joining),
+        Refusal::Damaged => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Damaged),
         Refusal::Removed
         | Refusal::WasMember
         | Refusal::NoMember
         | Refusal::LastMember
-        | Refusal::RosterFull => (StatusCode::CONFLICT, "refused"),
+        | Refusal::RosterFull => (StatusCode::CONFLICT, ErrorCode::Refused),
     };
     ApiError::new(status, code, why.to_string()).maybe_at(limit_of(&why))
 }
@@ -248,7 +248,7 @@ impl From<WeakError> for ApiError {
             WeakError::Stopped => stopping(),
             WeakError::TimedOut => ApiError::unknown_outcome("no response in time"),
             WeakError::NotHere => unavailable(
-                "not-started",
+                ErrorCode::NotStarted,
                 "the keyspace has not started on this member yet: try again in a moment, or use another \
                  member",
             ),

@@ -74,7 +74,7 @@ pub(super) fn of_delete(context: Option<&str>, key: Bytes, kind: Kind) -> Result
         Kind::Siblings => Change::Siblings { seen: seen(context)?, value: None },
         Kind::Counter | Kind::Set => {
             let why = format!("a {kind} cannot be deleted: subtract its value, or remove its elements");
-            return Err(bad_request("kind-not-here", why));
+            return Err(bad_request(ErrorCode::KindNotHere, why));
         }
     };
     Ok(KeyWrite { key, change, condition: None })
@@ -83,7 +83,7 @@ pub(super) fn of_delete(context: Option<&str>, key: Bytes, kind: Kind) -> Result
 /// Validates the writes of a batch.
 pub(super) fn of_batch(cx: &Context<'_, '_>, batch: &[Write]) -> Result<Vec<KeyWrite>, ApiError> {
     if batch.is_empty() {
-        return Err(bad_request("empty", "the batch is empty: send at least one write"));
+        return Err(bad_request(ErrorCode::Empty, "the batch is empty: send at least one write"));
     }
     check_count(cx, batch.len(), "writes")?;
 
@@ -95,7 +95,7 @@ pub(super) fn of_batch(cx: &Context<'_, '_>, batch: &[Write]) -> Result<Vec<KeyW
         if matches!(&change, Change::Set { insert, remove } if insert.len() + remove.len() > 1) {
             let why = "a batch changes at most one element of each set: send the other elements in separate \
                        requests";
-            return Err(bad_request("elements", why));
+            return Err(bad_request(ErrorCode::Elements, why));
         }
         writes.push(KeyWrite { key, change, condition: condition(write) });
     }
@@ -132,7 +132,7 @@ fn change(write: &Write) -> Result<Change, ApiError> {
             let remove = Vec::from_iter(write.remove.iter().flatten().map(bytes));
             if insert.is_empty() && remove.is_empty() {
                 return Err(bad_request(
-                    "empty",
+                    ErrorCode::Empty,
                     r#"there is no element: send {"kind":"set","insert":["a"]}"#,
                 ));
             }
@@ -154,7 +154,10 @@ fn seen(context: Option<&str>) -> Result<Vec<Dot>, ApiError> {
     let Some(context) = context else { return Ok(Vec::new()) };
     let dots = session::from_text(context).ok().and_then(|bytes| Vec::from_bytes(bytes).ok());
     dots.ok_or_else(|| {
-        bad_request("context", "`context` is invalid: send the field `context` of an earlier read unchanged")
+        bad_request(
+            ErrorCode::Context,
+            "`context` is invalid: send the field `context` of an earlier read unchanged",
+        )
     })
 }
 
@@ -200,5 +203,5 @@ fn check_count(cx: &Context<'_, '_>, count: usize, what: &str) -> Result<(), Api
 }
 
 fn too_large(limit: Limit, why: String) -> ApiError {
-    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", why).at(limit.name())
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge, why).at(limit.name())
 }

@@ -257,7 +257,7 @@ fn intervene(cx: &mut Context<'_, '_>, what: Intervention) -> Handled<SagaAccept
     let found = found?;
     if !found.is_open() {
         let why = format!("{saga} has already ended as {}, so nothing was changed", found.state);
-        return Err(conflict("too-late", why).into());
+        return Err(conflict(ErrorCode::TooLate, why).into());
     }
     change(cx, SagaRequest::Intervene { saga, by: cx.user().to_owned(), what })
 }
@@ -277,7 +277,7 @@ fn find(cx: &Context<'_, '_>, saga: SagaId) -> Result<SagaStatus, ApiError> {
             let why = format!(
                 "the outcome of {saga} has expired: `outcome-retention` sets how long outcomes are kept"
             );
-            Err(ApiError::new(StatusCode::GONE, "saga-expired", why))
+            Err(ApiError::new(StatusCode::GONE, ErrorCode::SagaExpired, why))
         }
         None => Err(unknown(saga)),
     }
@@ -317,7 +317,7 @@ fn parse_id(id: &str) -> Result<SagaId, ApiError> {
 fn unknown(saga: SagaId) -> ApiError {
     ApiError::new(
         StatusCode::NOT_FOUND,
-        "saga-unknown",
+        ErrorCode::SagaUnknown,
         format!("there is no saga {saga}: `synod saga list` and GET /v1/sagas list them"),
     )
 }
@@ -326,7 +326,7 @@ fn failure(refusal: Refusal) -> ApiError {
     match refusal {
         Refusal::Plan(why) => ApiError::new(
             StatusCode::BAD_REQUEST,
-            "plan",
+            ErrorCode::Plan,
             format!("{why}, so the saga was not started: correct the plan"),
         )
         .maybe_at((why == PlanError::Size).then(|| Limit::Fixed.name())),
@@ -334,28 +334,28 @@ fn failure(refusal: Refusal) -> ApiError {
         Refusal::Overloaded(_) => HostError::Busy(Limit::Sagas).into(),
         Refusal::Size => ApiError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
-            "too-large",
+            ErrorCode::TooLarge,
             "the actions and compensations are too large in total: split the saga",
         )
         .at(Limit::RequestSize.name()),
         Refusal::Unknown => ApiError::new(
             StatusCode::NOT_FOUND,
-            "saga-unknown",
+            ErrorCode::SagaUnknown,
             "the saga has just ended, or has no such step",
         ),
         Refusal::TooLate => ApiError::new(
             StatusCode::CONFLICT,
-            "too-late",
+            ErrorCode::TooLate,
             "the saga is already being compensated, or its pivot has started: resume it, or resolve a step",
         ),
         Refusal::NotPaused => ApiError::new(
             StatusCode::CONFLICT,
-            "not-paused",
+            ErrorCode::NotPaused,
             "this does not apply to the current state, so nothing was changed: show the saga",
         ),
         Refusal::Damaged => ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
-            "damaged",
+            ErrorCode::Damaged,
             "this member does not know the running sagas: use another member",
         ),
     }

@@ -117,7 +117,7 @@ fn check_references(steps: &[api::Step]) -> Result<(), ApiError> {
 }
 
 fn wrong(why: String) -> ApiError {
-    ApiError::new(StatusCode::BAD_REQUEST, "plan", why)
+    ApiError::new(StatusCode::BAD_REQUEST, ErrorCode::Plan, why)
 }
 
 enum Service {
@@ -167,7 +167,7 @@ fn service(cx: &Context<'_, '_>, name: &str) -> Result<Service, ApiError> {
             true => Ok(Service::Keyspace(NodeId(space.id.0))),
             false => Err(ApiError::new(
                 StatusCode::BAD_REQUEST,
-                "not-on-the-log",
+                ErrorCode::NotOnTheLog,
                 format!(
                     "the keyspace `{name}` is {} and cannot take part in sagas: use a linearizable or \
                      sequential keyspace",
@@ -181,7 +181,7 @@ fn service(cx: &Context<'_, '_>, name: &str) -> Result<Service, ApiError> {
             "`{name}` is neither a keyspace nor a registered participant: create or register it \
                 first"
         );
-        ApiError::new(StatusCode::NOT_FOUND, "participant-unknown", why)
+        ApiError::new(StatusCode::NOT_FOUND, ErrorCode::ParticipantUnknown, why)
     })?;
     match registration::of(external) {
         Some(Registration::Http { two_phase, .. }) => {
@@ -189,7 +189,7 @@ fn service(cx: &Context<'_, '_>, name: &str) -> Result<Service, ApiError> {
         }
         _ => Err(ApiError::new(
             StatusCode::BAD_REQUEST,
-            "wrong-work",
+            ErrorCode::WrongWork,
             format!("`{name}` can take part in transactions only: use a keyspace or an HTTP service"),
         )),
     }
