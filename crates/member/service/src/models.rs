@@ -59,7 +59,7 @@ impl Machine {
         &self.models().keyspaces
     }
 
-    /// Mutable access to the keyspaces, for a state that has no log.
+    /// Mutable access to the keyspaces, for their changed keys, or for a state that has no log.
     pub fn keyspaces_mut(&mut self) -> &mut Keyspaces {
         &mut self.models_mut().keyspaces
     }

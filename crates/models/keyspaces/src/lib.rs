@@ -1,8 +1,8 @@
 //! Keyspaces with four consistency levels, and transactions and sagas across them, without I/O.
 //!
 //! - [`Keyspaces`] is the [data model](synod_replica::model) on the replicated log. It holds the
-//!   [`Registry`], the versions of linearizable and sequential keyspaces, outcomes, sagas, and the journals
-//!   of the processes.
+//!   [`Registry`], the versions of linearizable and sequential keyspaces, the timers of their keys,
+//!   outcomes, orders, sagas, and the journals of the processes.
 //! - [`processes`] runs transaction participants, the coordinator and the saga orchestrator on that log.
 //! - [`transactions`] serves the clients of these processes. In a cluster with several groups, it also
 //!   routes requests and moves ranges: see [`Layout`].
@@ -35,6 +35,7 @@ pub use state::{
     MustRun, NAME_BYTES_MAX, Once, Outcome, ProcessId, ReadCheck, Receipt, Refusal, Registry, Resolution,
     Response, Retention, Route, Secret, Step, TAG, UnknownModel, Verdict, Version, Visible,
 };
+pub use state::{ChangedKeys, DEFAULT_NAME, Order, StoredReceipt, Watched};
 pub use state::{
     Closing, Elapsed, Export, ExportError, ExportPart, ExportRequest, ExportStep, HOLD_TIME, Hold,
 };

@@ -4,6 +4,7 @@
 use crate::transactions::{BadRequest, Problem};
 use bytes::Bytes;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use synod_protocols::commit::KeyOp;
 
 /// A write to one key.
@@ -13,6 +14,8 @@ pub struct Put {
     pub key: Bytes,
     /// The new value, or `None` to delete the key.
     pub value: Option<Bytes>,
+    /// Time to live of the new value.
+    pub ttl: Option<Duration>,
     /// The expected value, or `Some(None)` if the key must not exist.
     pub condition: Option<Option<Bytes>>,
 }
@@ -31,7 +34,7 @@ pub fn operations(writes: Vec<Put>) -> Result<Vec<KeyOp>, BadRequest> {
     }
     let mut conditions = Vec::new();
     let mut puts = Vec::new();
-    for Put { key, value, condition } in writes {
+    for Put { key, value, ttl, condition } in writes {
         let key = String::from_utf8(key.into()).map_err(|_| {
             let why =
                 "the key is not UTF-8, which linearizable and sequential keyspaces require: encode it, for \
@@ -39,7 +42,7 @@ pub fn operations(writes: Vec<Put>) -> Result<Vec<KeyOp>, BadRequest> {
             BadRequest { code: Problem::Key, why: why.into() }
         })?;
         conditions.extend(condition.map(|value| KeyOp::Expect { key: key.clone(), value }));
-        puts.push(KeyOp::Put { key, value });
+        puts.push(KeyOp::Put { key, value, ttl });
     }
     conditions.append(&mut puts);
     Ok(conditions)

@@ -1,6 +1,6 @@
 //! The keys that work on a keyspace locks.
 
-use super::keyspace::KeyOp;
+use super::keyspace::{Bounds, KeyOp};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -14,7 +14,7 @@ use core::ops::Bound;
 pub struct Footprint {
     writes: BTreeSet<String>,
     reads: BTreeSet<String>,
-    prefixes: BTreeSet<String>,
+    prefixes: BTreeSet<(String, Bounds)>,
 }
 
 impl Footprint {
@@ -22,12 +22,13 @@ impl Footprint {
     pub fn of(ops: &[KeyOp]) -> Footprint {
         let mut footprint = Footprint::default();
         for op in ops {
-            let names = match (op.writes(), op.is_prefix()) {
-                (true, _) => &mut footprint.writes,
-                (false, false) => &mut footprint.reads,
-                (false, true) => &mut footprint.prefixes,
+            let key = op.key().into();
+            match op {
+                _ if op.writes() => footprint.writes.insert(key),
+                _ if !op.is_prefix() => footprint.reads.insert(key),
+                KeyOp::Unchanged { bounds, .. } => footprint.prefixes.insert((key, bounds.clone())),
+                _ => footprint.prefixes.insert((key, Bounds::default())),
             };
-            names.insert(op.key().into());
         }
         footprint
     }
@@ -39,9 +40,15 @@ impl Footprint {
 
     /// Returns a key that this footprint writes, and that `other` covers.
     pub fn write_within<'a>(&'a self, other: &'a Footprint) -> Option<&'a str> {
-        let with_prefix = |prefix: &String| {
-            let mut from = self.writes.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-            from.next().filter(|key| key.starts_with(prefix.as_str()))
+        let with_prefix = |(prefix, bounds): &(String, Bounds)| {
+            let after = bounds.after.as_str();
+            let first = if after < prefix.as_str() {
+                Bound::Included(prefix.as_str())
+            } else {
+                Bound::Excluded(after)
+            };
+            let mut from = self.writes.range::<str, _>((first, Bound::Unbounded));
+            from.next().filter(|key| key.starts_with(prefix.as_str()) && bounds.contains(key))
         };
         let mut common =
             self.writes.intersection(&other.writes).chain(self.writes.intersection(&other.reads));
@@ -56,7 +63,7 @@ impl Footprint {
 
     /// Returns the keys, and the prefixes with a `*` at their end.
     pub(super) fn names(&self) -> impl Iterator<Item = String> {
-        let prefixes = self.prefixes.iter().map(|prefix| format!("{prefix}*"));
+        let prefixes = self.prefixes.iter().map(|(prefix, _)| format!("{prefix}*"));
         self.writes.union(&self.reads).cloned().chain(prefixes)
     }
 }

@@ -9,6 +9,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Bound;
+use core::time::Duration;
 use litemap::LiteMap;
 
 /// Maximum bytes that one piece of work may read. What it reads is recorded with it.
@@ -26,6 +27,8 @@ pub enum KeyOp {
         key: String,
         /// New value; `None` deletes the key.
         value: Option<Bytes>,
+        /// See [`Item::ttl`].
+        ttl: Option<Duration>,
     },
     /// Refuses the work unless the key has this value.
     Expect {
@@ -64,18 +67,20 @@ pub enum KeyOp {
         key: String,
         /// True if `key` is a prefix.
         is_prefix: bool,
+        /// The keys with the prefix that count.
+        bounds: Bounds,
         /// The version.
         since: u64,
     },
 }
 
 crate::wire_format!(enum KeyOp {
-    1 => Put { key, value },
+    1 => Put { key, value, ttl },
     2 => Expect { key, value },
     3 => Get { key },
     4 => Add { key, by, at_least },
     5 => Scan { prefix, after, limit },
-    6 => Unchanged { key, is_prefix, since },
+    6 => Unchanged { key, is_prefix, bounds, since },
 });
 
 impl KeyOp {
@@ -96,15 +101,70 @@ impl KeyOp {
         matches!(self, KeyOp::Scan { .. } | KeyOp::Unchanged { is_prefix: true, .. })
     }
 
+    /// True if the operation reads or writes this key, or depends on it.
+    pub fn covers(&self, key: &str) -> bool {
+        match self {
+            KeyOp::Scan { prefix, after, .. } => key.starts_with(prefix) && key > after.as_str(),
+            KeyOp::Unchanged { key: prefix, is_prefix: true, bounds, .. } => {
+                key.starts_with(prefix) && bounds.contains(key)
+            }
+            _ => key == self.key(),
+        }
+    }
+
+    /// Returns all keys that the operation names: its key or prefix, and its bounds.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        let (after, last) = match self {
+            KeyOp::Scan { after, .. } => (Some(after), None),
+            KeyOp::Unchanged { bounds, .. } => (Some(&bounds.after), bounds.last.as_ref()),
+            _ => (None, None),
+        };
+        core::iter::once(self.key()).chain(after.into_iter().chain(last).map(String::as_str))
+    }
+
     /// True if a key has more than 16 KiB. Work with such an operation is refused.
     pub fn has_overlong_key(&self) -> bool {
-        self.key().len() > KEY_BYTES_MAX
-            || matches!(self, KeyOp::Scan { after, .. } if after.len() > KEY_BYTES_MAX)
+        self.names().any(|name| name.len() > KEY_BYTES_MAX)
     }
 
     /// True if the operation changes its key.
     pub fn writes(&self) -> bool {
         matches!(self, KeyOp::Put { .. } | KeyOp::Add { .. })
+    }
+}
+
+/// The part of a prefix that a scan has read. The default is all of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Bounds {
+    /// Key after which the part begins, or empty.
+    pub after: String,
+    /// Last key of the part, unless it ends with the prefix.
+    pub last: Option<String>,
+}
+
+crate::wire_format!(struct Bounds { after, last });
+
+impl Bounds {
+    /// True if the key lies within the bounds.
+    pub fn contains(&self, key: &str) -> bool {
+        key > self.after.as_str() && self.last.as_deref().is_none_or(|last| key <= last)
+    }
+}
+
+/// The content of a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Item {
+    /// The value.
+    pub value: Bytes,
+    /// Time after its last write at which the key is deleted. The host does that, because it has a clock.
+    pub ttl: Option<Duration>,
+}
+
+crate::wire_format!(struct Item { value, ttl });
+
+impl<T: Into<Bytes>> From<T> for Item {
+    fn from(value: T) -> Item {
+        Item { value: value.into(), ttl: None }
     }
 }
 
@@ -142,12 +202,16 @@ pub fn execute(ops: &[KeyOp], values: &Values, changes: &mut Changes) -> Result<
     let mut charge = |bytes: usize| room.checked_sub(bytes).map(|rest| room = rest).ok_or(Refusal::TooMuch);
     for op in ops {
         let key = op.key();
-        let value = || changes.get(key).cloned().unwrap_or_else(|| values.get(key).cloned());
+        let item = || changes.get(key).cloned().unwrap_or_else(|| values.get(key).cloned());
+        let value = || item().map(|item| item.value);
         match op {
             _ if op.has_overlong_key() => return Err(Refusal::TooMuch),
-            KeyOp::Put { value, .. } => drop(changes.insert(key.into(), value.clone())),
+            KeyOp::Put { value, ttl, .. } => {
+                changes.insert(key.into(), value.clone().map(|value| Item { value, ttl: *ttl }));
+            }
             KeyOp::Add { by, at_least, .. } => {
-                let sum = add(key, value(), *by, *at_least)?;
+                let sum =
+                    Item { value: add(key, value(), *by, *at_least)?, ttl: item().and_then(|it| it.ttl) };
                 changes.insert(key.into(), Some(sum));
             }
             KeyOp::Expect { value: wanted, .. } if *wanted != value() => {
@@ -184,8 +248,8 @@ pub fn in_range<'a, V>(
 fn scan(values: &Values, changes: &Changes, range: (&str, &str), limit: usize) -> Vec<(String, Bytes)> {
     let old = in_range(values, range).filter(|(key, _)| !changes.contains_key(*key));
     let new = in_range(changes, range).filter_map(|(key, value)| Some((key, value.as_ref()?)));
-    let merged: BTreeMap<&String, &Bytes> = old.take(limit).chain(new.take(limit)).collect();
-    merged.into_iter().take(limit).map(|(key, value)| (key.clone(), value.clone())).collect()
+    let merged: BTreeMap<&String, &Item> = old.take(limit).chain(new.take(limit)).collect();
+    merged.into_iter().take(limit).map(|(key, item)| (key.clone(), item.value.clone())).collect()
 }
 
 /// Adds to a decimal value and returns the result.
@@ -215,10 +279,10 @@ pub struct Keyspace {
 }
 
 /// Values by key.
-pub type Values = BTreeMap<String, Bytes>;
+pub type Values = BTreeMap<String, Item>;
 
 /// New values by key; `None` deletes a key.
-pub type Changes = BTreeMap<String, Option<Bytes>>;
+pub type Changes = BTreeMap<String, Option<Item>>;
 
 impl Keyspace {
     /// Creates a keyspace whose values a host stores. `values` are the current ones. The host stores later
@@ -297,7 +361,7 @@ impl Resource for Keyspace {
     }
 
     fn committed(&self) -> Bytes {
-        let values: Vec<(String, Bytes)> = self.values.clone().into_iter().collect();
+        let values: Vec<(String, Item)> = self.values.clone().into_iter().collect();
         values.to_bytes()
     }
 

@@ -81,7 +81,9 @@ pub use coordinator::{
     Timing,
 };
 pub use footprint::Footprint;
-pub use keyspace::{Changes, Found, KeyOp, Keyspace, READ_BYTES_MAX, Values, execute, in_range};
+pub use keyspace::{
+    Bounds, Changes, Found, Item, KeyOp, Keyspace, READ_BYTES_MAX, Values, execute, in_range,
+};
 pub use message::{CoordinatorRecord, Message, Outcome, ParticipantRecord, Peer, Stamp, Vote};
 pub use participant::{
     CannotResolve, HeuristicDecision, InDoubt, Participant, ParticipantConfig, ParticipantEvent,

@@ -65,6 +65,7 @@ fn a_keyspace_keeps_or_undoes_all_of_a_transaction() {
     let put = |key: &str, value: Option<&'static str>| KeyOp::Put {
         key: key.into(),
         value: value.map(|value| Bytes::from_static(value.as_bytes())),
+        ttl: None,
     };
     let get = |key: &str| KeyOp::Get { key: key.into() };
     let mut keys = Keyspace::default();
@@ -84,7 +85,8 @@ fn a_keyspace_keeps_or_undoes_all_of_a_transaction() {
 #[test]
 fn a_keyspace_adds_to_numbers_and_refuses_what_a_bank_would() {
     let add = |key: &str, by, at_least| KeyOp::Add { key: key.into(), by, at_least };
-    let put = |key: &str, value: &'static str| KeyOp::Put { key: key.into(), value: Some(value.into()) };
+    let put =
+        |key: &str, value: &'static str| KeyOp::Put { key: key.into(), value: Some(value.into()), ttl: None };
     let mut keys = Keyspace::default();
     let texts = [("a", "100"), ("most", "9223372036854775807"), ("owes", "-5"), ("word", "word")];
     keys.work(txn(1), &texts.map(|(key, value)| put(key, value)).to_vec()).expect("no conflict");
@@ -106,17 +108,18 @@ fn a_keyspace_adds_to_numbers_and_refuses_what_a_bank_would() {
     let locked = keys.work(txn(4), &vec![add("a", 1, None)]);
     assert!(matches!(locked, Err(Refusal::Locked { .. })), "{locked:?}");
     keys.commit(txn(3));
-    assert_eq!(keys.values()["a"], "20");
+    assert_eq!(keys.values()["a"].value, "20");
 }
 
 #[test]
 fn a_keyspace_bounds_what_work_reads() {
     let get = || KeyOp::Get { key: "a".into() };
-    let mut keys = Keyspace::kept([("a".to_owned(), Bytes::from("1"))].into());
+    let mut keys = Keyspace::kept([("a".to_owned(), "1".into())].into());
     let overlong = KeyOp::Get { key: "k".repeat(70_000) };
     assert_eq!(keys.work(txn(2), &vec![overlong]), Err(Refusal::TooMuch));
     let large = Bytes::from(vec![b'x'; READ_BYTES_MAX / 2 + 1]);
-    keys.work(txn(2), &vec![KeyOp::Put { key: "a".into(), value: Some(large) }]).expect("no conflict");
+    keys.work(txn(2), &vec![KeyOp::Put { key: "a".into(), value: Some(large), ttl: None }])
+        .expect("no conflict");
     keys.commit(txn(2));
     assert_eq!(keys.take_committed().len(), 1);
     assert!(keys.take_committed().is_empty(), "it was taken");
@@ -126,7 +129,7 @@ fn a_keyspace_bounds_what_work_reads() {
 
 #[test]
 fn a_scan_keeps_others_from_adding_keys_with_its_prefix() {
-    let put = |key: &str| vec![KeyOp::Put { key: key.into(), value: Some("1".into()) }];
+    let put = |key: &str| vec![KeyOp::Put { key: key.into(), value: Some("1".into()), ttl: None }];
     let scan = vec![KeyOp::Scan { prefix: "a/".into(), after: String::new(), limit: 9 }];
     let mut keys = Keyspace::kept([].into());
     keys.work(txn(1), &scan).expect("nothing is locked");

@@ -29,6 +29,7 @@ pub mod sharing;
 mod tasks;
 pub mod transactions;
 pub mod upgrade;
+mod watches;
 pub mod zookeeper;
 
 pub use interface::{
@@ -69,6 +70,7 @@ pub struct Member {
 /// State that the tasks of a member share. A host reads it for status and metrics.
 pub struct Services {
     logins: Logins,
+    watches: watches::Watches,
     /// etcd's API.
     pub etcd: etcd::Etcd,
     /// ZooKeeper's API.
@@ -129,6 +131,7 @@ impl Member {
         let mut tasks = Tasks::new(config.sharing);
         let services = Services {
             logins: Logins::new(config.sharing.hashes_max),
+            watches: watches::Watches::default(),
             etcd: etcd::Etcd::new(&config),
             zookeeper: zookeeper::ZooKeeper::start(&config, &mut tasks),
             maintenance: maintenance::Maintenance::start(&config.maintenance, &mut tasks),
@@ -205,6 +208,7 @@ impl Member {
         services.health.follow(now, replica, env.timings(), tasks);
         services.activity.follow(now, replica, env.timings());
         services.etcd.follow(replica.machine_mut(), tasks);
+        services.watches.follow(replica, tasks);
         services.maintenance.follow(config.id, replica);
         tasks.wake_due(replica.applied(), env);
 

@@ -5,6 +5,7 @@
 
 #![expect(dead_code, reason = "these tests read the models directly, without queries")]
 
+mod applications;
 mod client;
 mod cluster;
 mod host;

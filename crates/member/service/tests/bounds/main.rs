@@ -225,15 +225,19 @@ fn commands_of_keyspaces_are_bounded() {
     let space = state.0.registry().keyspace("bank").expect("it was created").id;
     let work = |ops| Command::Execute { branches: vec![(space, ops)], once: Once::Untracked }.to_log();
     let scan = |prefix: &str| KeyOp::Scan { prefix: prefix.into(), after: String::new(), limit: u64::MAX };
-    state.apply(work(vec![KeyOp::Put { key: "large".into(), value: Some(large()) }]));
-    state.apply(work(names().map(|key| KeyOp::Put { key, value: Some("1".into()) }).collect()));
+    state.apply(work(vec![KeyOp::Put { key: "large".into(), value: Some(large()), ttl: None }]));
+    state.apply(work(names().map(|key| KeyOp::Put { key, value: Some("1".into()), ttl: None }).collect()));
 
-    let unchanged =
-        KeyOp::Unchanged { key: "k".into(), is_prefix: true, since: state.0.keyspaces().version().0 };
+    let unchanged = KeyOp::Unchanged {
+        key: "k".into(),
+        is_prefix: true,
+        since: state.0.keyspaces().version().0,
+        bounds: Default::default(),
+    };
     state.check(READS, [scan("k"), scan("large"), unchanged].map(|op| work(vec![op; N])));
     let commands = [
         work(vec![KeyOp::Get { key: "large".into() }; N]),
-        work(vec![KeyOp::Put { key: "large".into(), value: None }; N]),
+        work(vec![KeyOp::Put { key: "large".into(), value: None, ttl: None }; N]),
         work(names().map(|key| KeyOp::Add { key, by: 1, at_least: None }).collect()),
         Command::Drop { name: "bank".into(), force: true }.to_log(),
     ];
@@ -242,7 +246,7 @@ fn commands_of_keyspaces_are_bounded() {
     state.check(LINEAR, variants().chain(of_groups).map(|command| command.to_log()));
 
     // Each of these scans would pass all deletions, which neither reads nor allocates.
-    let deletions = (0..2_000).map(|key| KeyOp::Put { key: format!("x{key}"), value: None });
+    let deletions = (0..2_000).map(|key| KeyOp::Put { key: format!("x{key}"), value: None, ttl: None });
     let response = state.apply(work(deletions.chain(vec![scan("x"); 2_000]).collect()));
     let Response::Keyspaces(synod_keyspaces::Response::Executed(Executed::Ended(outcome))) = response else {
         panic!("{response:?}")

@@ -12,8 +12,8 @@ use synod_replica::model::{DataModel, SharedMap};
 
 const CLUSTER: ClusterId = ClusterId(COORDINATOR_MIN + 1);
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The keyspaces, by the index of the entry that creates each.
-const SPACES: [KeyspaceId; 2] = [KeyspaceId(1), KeyspaceId(2)];
+/// The keyspaces that the first two entries create.
+const SPACES: [KeyspaceId; 2] = [KeyspaceId(2), KeyspaceId(3)];
 const BALANCE: u64 = 100;
 
 /// A log whose entries are applied at once, and the clock of its members.
@@ -52,7 +52,7 @@ impl Log {
         let mut leader = host(1);
         log.run(&mut leader, Input::Role { leads: true }, usize::MAX);
         let value = || Some(Bytes::from(BALANCE.to_string()));
-        let put = || vec![KeyOp::Put { key: "account".into(), value: value() }];
+        let put = || vec![KeyOp::Put { key: "account".into(), value: value(), ttl: None }];
         assert_eq!(log.decision(&mut leader, 1, [put(), put()]), Some(Decision::Commit));
         (log, leader)
     }
@@ -369,7 +369,7 @@ fn a_participant_is_removed_only_after_the_end_of_its_commits() {
     let (mut log, _) = Log::new();
     log.apply(&Command::Register { name: "ledger".into(), description: "{}".into() });
     let process = ProcessId::Coordinator;
-    let participants = vec![NodeId(log.index.0)];
+    let participants = vec![NodeId(KeyspaceId::created_by(log.index).0)];
     let txn = TxnId { coordinator: coordinator_of(CLUSTER), epoch: 1, number: 9 };
     for (record, remaining) in [(Committed { txn, participants }, 1), (Ended { txn }, 0)] {
         let Journal { incarnation, entries } = log.state.journal(process).expect("it is in memory");
@@ -398,8 +398,14 @@ fn work_sees_earlier_commits_that_are_not_applied_yet() {
     let works = [
         vec![add(1)],
         vec![add(2)],
-        vec![KeyOp::Expect { key: key(), value: Some("103".into()) }, KeyOp::Put { key: key(), value: None }],
-        vec![KeyOp::Expect { key: key(), value: None }, KeyOp::Put { key: key(), value: Some("5".into()) }],
+        vec![
+            KeyOp::Expect { key: key(), value: Some("103".into()) },
+            KeyOp::Put { key: key(), value: None, ttl: None },
+        ],
+        vec![
+            KeyOp::Expect { key: key(), value: None },
+            KeyOp::Put { key: key(), value: Some("5".into()), ttl: None },
+        ],
         vec![add(2)],
     ];
     for unapplied_max in 0..works.len() {
@@ -455,17 +461,21 @@ fn work_is_refused_before_it_has_loaded_too_many_values() {
     let large = Bytes::from(vec![0; 1 << 19]);
     let mut decide = |work| log.decision(&mut leader, 2, [work, transfer(0)[1].clone()]);
     for key in keys.clone() {
-        assert_eq!(decide(vec![KeyOp::Put { key, value: Some(large.clone()) }]), Some(Decision::Commit));
+        assert_eq!(
+            decide(vec![KeyOp::Put { key, value: Some(large.clone()), ttl: None }]),
+            Some(Decision::Commit)
+        );
     }
     // This work returns nothing, so only the limit of the host applies.
-    let work: Vec<KeyOp> =
-        keys.flat_map(|key| [KeyOp::Put { key: key.clone(), value: None }, KeyOp::Get { key }]).collect();
+    let work: Vec<KeyOp> = keys
+        .flat_map(|key| [KeyOp::Put { key: key.clone(), value: None, ttl: None }, KeyOp::Get { key }])
+        .collect();
     assert_eq!(decide(work.clone()), Some(Decision::Abort));
     assert_eq!(decide(work[..40].to_vec()), Some(Decision::Commit));
 }
 
 fn put(key: &str, value: Option<&'static str>) -> KeyOp {
-    KeyOp::Put { key: key.into(), value: value.map(Bytes::from) }
+    KeyOp::Put { key: key.into(), value: value.map(Bytes::from), ttl: None }
 }
 
 #[test]

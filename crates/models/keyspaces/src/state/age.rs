@@ -26,7 +26,7 @@ const DUE_BYTES_MAX: usize = 1 << 20;
 /// Total time that the leaders have measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Age {
-    micros: u64,
+    pub(super) micros: u64,
 }
 
 wire_format!(struct Age { micros });

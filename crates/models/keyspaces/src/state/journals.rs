@@ -13,7 +13,7 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use synod_protocols::commit::{Changes, CoordinatorRecord, ParticipantRecord, TxnId};
+use synod_protocols::commit::{Changes, CoordinatorRecord, Item, ParticipantRecord, TxnId};
 use synod_protocols::log::Index;
 use synod_protocols::saga::SagaRecord;
 use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
@@ -84,7 +84,7 @@ pub struct Step {
     /// The start of an incarnation, or the durable records of a step.
     pub entry: Entry,
     /// Values in the process's keyspace to write if the entry counts; `None` deletes a value.
-    pub writes: Vec<(String, Option<Bytes>)>,
+    pub writes: Vec<(String, Option<Item>)>,
     /// State of the process after this entry.
     pub resolution: Resolution,
     /// Values in the process's keyspace that must be unchanged, or the entry does not count.
@@ -413,7 +413,8 @@ impl Keyspaces {
     pub(super) fn forget_space(&mut self, space: KeyspaceId) -> Result<(), ModelError> {
         self.forget_journal(ProcessId::Keyspace(space))?;
         self.forget_contacts(space)?;
-        // The id is a log index, so it is never used again.
+        self.changed_keys.lose();
+        // The id is never used again.
         self.table.discard(&value_key(space, b""))
     }
 

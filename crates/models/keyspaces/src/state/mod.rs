@@ -5,7 +5,7 @@
 //! | key | value |
 //! |---|---|
 //! | `s` | the [`Registry`] |
-//! | `v`, id of a keyspace on the log in eight bytes, the key | the value |
+//! | `v`, id of a keyspace on the log in eight bytes, the key | the value, with its time to live |
 //! | `j`, id of a hosted process in eight bytes | state of its journal |
 //! | `r`, id of a hosted process, index of an entry in eight bytes each | the records of that entry |
 //! | `k`, id of a hosted process in eight bytes | index of its last checkpoint |
@@ -15,12 +15,15 @@
 //! | `u`, id of a keyspace, the escaped key, a version | the value that this version replaced |
 //! | `x`, a version, id of a keyspace | the keys that this version changed |
 //! | `p`, id of a prepared transaction | its version |
-//! | `i`, digest of an idempotency key | digest of its request, and its [`Receipt`] |
+//! | `i`, digest of an idempotency key or of an order's id | its [`StoredReceipt`] |
 //! | `g`, inverted id of a saga, index of an entry | the saga's records in that entry, with its time |
 //! | `g`, inverted id of a saga, 255, name of a step | the result of that step at a keyspace |
 //! | `o`, inverted id of an unfinished saga | nothing |
 //! | `y`, a version | the receipt or the saga whose retention began then |
 //! | `h`, a version | the internal key of a forwarded write whose receipt was stored then |
+//! | `a`, a version, a key of this table | nothing: a [timer](timers) that has not started |
+//! | `b`, an age, a key of this table | nothing: a timer that ends at this age |
+//! | `q`, the key of a value | the place of its timer |
 //! | `m` | the [`Membership`] in a cluster with several groups |
 //! | `t`, id of a commit that some participant has not acknowledged | its version |
 //! | `f` | the [`Recovery`] |
@@ -29,20 +32,24 @@
 //! | `d`, id of a move, a number | a value, a replaced value or a receipt that was written during the move |
 
 mod age;
+mod changes;
 mod contacts;
 mod groups;
 mod incarnations;
 mod journals;
+mod orders;
 mod outcomes;
 mod prepared;
 mod registry;
 mod sagas;
+mod timers;
 mod values;
 mod versions;
 mod work;
 
 pub(crate) use age::Age;
 pub use age::Elapsed;
+pub use changes::{ChangedKeys, Watched};
 pub use contacts::{CONTACT_ENDPOINT_BYTES_MAX, CONTACT_ENDPOINTS_MAX, CONTACTS_MAX, Contact};
 pub use groups::{
     Affected, Evidence, Fence, Orphan, PendingRecovery, Predecessor, Reconciliation, Recovery,
@@ -57,18 +64,20 @@ pub use groups::{Closing, Export, ExportError, ExportPart, ExportRequest, Export
 pub use groups::{Collection, Gaps, LayoutError, Pager, RangeQuery, ReceiptBatch, Slice};
 pub use incarnations::{Entry, Journal, Verdict};
 pub use journals::{MustRun, ProcessId, Resolution, Step};
-pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route};
+pub use orders::Order;
+pub use outcomes::{IdempotencyKey, Outcome, Receipt, Retention, Route, StoredReceipt};
 pub(crate) use prepared::LOCKS;
 pub(crate) use sagas::Mark;
 pub use sagas::{History, Label};
+pub(crate) use timers::TIMER_INTERVAL;
 pub(crate) use values::View;
 pub use values::{LIST_BYTES_MAX, Visible};
 pub use versions::Version;
 pub use work::{Branches, Executed, Once, ReadCheck};
 
 pub use registry::{
-    DESCRIPTION_BYTES_MAX, EXTERNAL_PARTICIPANTS_MAX, ExternalParticipant, KEYSPACES_MAX, Keyspace,
-    KeyspaceId, Model, NAME_BYTES_MAX, Refusal, Registry, Secret, UnknownModel,
+    DEFAULT_NAME, DESCRIPTION_BYTES_MAX, EXTERNAL_PARTICIPANTS_MAX, ExternalParticipant, KEYSPACES_MAX,
+    Keyspace, KeyspaceId, Model, NAME_BYTES_MAX, Refusal, Registry, Secret, UnknownModel,
 };
 
 use bytes::Bytes;
@@ -101,7 +110,7 @@ fn decode<T: Wire>(stored: Bytes) -> Result<T, ModelError> {
 /// A command in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Creates a keyspace. Its id is the index of the log entry.
+    /// Creates a keyspace.
     Create {
         /// Name of the keyspace.
         name: String,
@@ -119,8 +128,7 @@ pub enum Command {
         /// True to drop a keyspace on the log even if it holds keys. For other keyspaces the host decides.
         force: bool,
     },
-    /// Adds an external participant, or updates its description. The id of a new one is the index of the log
-    /// entry.
+    /// Adds an external participant, or updates its description.
     Register {
         /// Name of the participant.
         name: String,
@@ -274,6 +282,8 @@ pub struct Keyspaces {
     membership: Option<Membership>,
     transfer: Transfer,
     recovery: Recovery,
+    /// See [`Keyspaces::take_changed_keys`].
+    changed_keys: ChangedKeys,
 }
 
 impl Keyspaces {
@@ -330,6 +340,7 @@ impl Keyspaces {
             None => Registry::default(),
         };
         self.generation += 1;
+        self.changed_keys.lose();
         self.load_clock()?;
         self.load_membership()?;
         self.load_must_run()?;
@@ -371,6 +382,9 @@ impl Keyspaces {
             && let Some(space) = self.registry.keyspace(name)
         {
             let id = space.id;
+            if id == KeyspaceId::DEFAULT {
+                return Ok(Err(Refusal::Permanent));
+            }
             if let Some(refusal) = self.prepare_drop(space.clone(), *force)? {
                 return Ok(Err(refusal));
             }
@@ -402,7 +416,7 @@ impl Keyspaces {
     }
 
     fn change(&mut self, index: Index, command: Command) -> Result<Done, Refusal> {
-        let id = KeyspaceId(index.0);
+        let id = KeyspaceId::created_by(index);
         Ok(match command {
             Command::Create { name, model, founders, secret } => {
                 Done::Keyspace(self.registry.create(Keyspace { id, name, model, founders }, secret)?)
@@ -452,6 +466,7 @@ impl DataModel for Keyspaces {
             membership,
             transfer,
             recovery: Recovery::default(),
+            changed_keys: ChangedKeys::default(),
         };
         keyspaces.load_all()?;
         Ok(keyspaces)

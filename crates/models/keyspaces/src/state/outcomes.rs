@@ -13,7 +13,7 @@
 //! one.
 
 use super::groups::{Budget, Changed};
-use super::{Elapsed, KeyspaceId, Keyspaces, Version, decode};
+use super::{Elapsed, KeyspaceId, Keyspaces, Order, Version, decode, sagas};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -39,7 +39,7 @@ const EXPIRED_OUTCOMES_MAX: usize = 512;
 pub struct IdempotencyKey {
     /// Digest of the user and the key.
     pub id: Bytes,
-    /// Digest of the request.
+    /// Digest of the request, or the fingerprint of an order.
     pub request: Bytes,
     /// The key whose owner decides the transaction. The receipt moves with it between groups.
     pub(crate) anchor: Option<(KeyspaceId, String)>,
@@ -48,14 +48,16 @@ pub struct IdempotencyKey {
     pub(crate) participants: Vec<(KeyspaceId, String)>,
     /// For an internal key: the last version at which its request may take effect.
     pub(crate) expires: Option<Version>,
+    /// The terms, if the key is the id of an order.
+    pub order: Option<Box<Order>>,
 }
 
-wire_format!(struct IdempotencyKey { id, request, anchor, participants, expires });
+wire_format!(struct IdempotencyKey { id, request, anchor, participants, expires, order });
 
 impl IdempotencyKey {
     /// Creates a key from its two digests.
     pub fn new(id: Bytes, request: Bytes) -> IdempotencyKey {
-        IdempotencyKey { id, request, anchor: None, participants: Vec::new(), expires: None }
+        IdempotencyKey { id, request, anchor: None, participants: Vec::new(), expires: None, order: None }
     }
 
     /// True if the request may take effect at this version.
@@ -127,6 +129,19 @@ pub enum Receipt {
 
 wire_format!(enum Receipt { 1 => Transaction { outcome }, 2 => Saga { saga }, 3 => OtherRequest });
 
+/// A receipt in the state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredReceipt {
+    /// See [`IdempotencyKey::request`].
+    pub request: Bytes,
+    /// The receipt.
+    pub receipt: Receipt,
+    /// See [`Order::result`]. Empty for other receipts.
+    pub result: Bytes,
+}
+
+wire_format!(struct StoredReceipt { request, receipt, result });
+
 /// Times for which old data is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
@@ -155,7 +170,7 @@ wire_format!(enum Expiring { 1 => Receipt { key }, 2 => Saga { saga } });
 /// A receipt with its key.
 pub(super) type KeptReceipt = (IdempotencyKey, Receipt);
 
-fn receipt_key(id: &[u8]) -> Vec<u8> {
+pub(super) fn receipt_key(id: &[u8]) -> Vec<u8> {
     [b"i", id].concat()
 }
 
@@ -167,8 +182,8 @@ impl Keyspaces {
     pub fn receipt(&self, key: &IdempotencyKey) -> Result<Option<Receipt>, ModelError> {
         let mut found = None;
         for id in [&key.id, &key.second_id()] {
-            match self.table.get(&receipt_key(id))?.map(decode::<(Bytes, Receipt)>).transpose()? {
-                Some((request, receipt)) if request == key.request => return Ok(Some(receipt)),
+            match self.stored_receipt(id)? {
+                Some(stored) if stored.request == key.request => return Ok(Some(stored.receipt)),
                 Some(_) => found = Some(Receipt::OtherRequest),
                 None => {}
             }
@@ -176,14 +191,23 @@ impl Keyspaces {
         Ok(found)
     }
 
+    /// Returns the receipt under an [id](IdempotencyKey::id), whichever request it belongs to.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn stored_receipt(&self, id: &[u8]) -> Result<Option<StoredReceipt>, ModelError> {
+        self.table.get(&receipt_key(id))?.map(decode).transpose()
+    }
+
     /// Stores a receipt that does not expire by itself.
-    pub(super) fn put_receipt(&mut self, key: &IdempotencyKey, receipt: Receipt) {
-        self.table.put(&receipt_key(&key.id), (key.request.clone(), receipt).to_bytes());
+    pub(super) fn put_receipt(&mut self, key: &IdempotencyKey, receipt: Receipt, result: Bytes) {
+        let stored = StoredReceipt { request: key.request.clone(), receipt, result };
+        self.table.put(&receipt_key(&key.id), stored.to_bytes());
     }
 
     /// Stores a receipt for the retention of outcomes, or until its internal key expires.
     pub(super) fn keep_outcome(&mut self, key: &IdempotencyKey, receipt: Receipt) {
-        self.put_receipt(key, receipt);
+        self.put_receipt(key, receipt, Bytes::new());
         self.begin_retention(&Expiring::Receipt { key: key.clone() });
         if let Some((space, anchor)) = &key.anchor {
             self.note_change(*space, anchor, |_| Changed::Receipt { key: key.clone() });
@@ -230,7 +254,7 @@ impl Keyspaces {
     ) -> Result<Option<(KeptReceipt, usize)>, ModelError> {
         let Some(stored) = self.table.get(&receipt_key(&key.id))? else { return Ok(None) };
         let bytes = key.to_bytes().len() + stored.len();
-        let (request, receipt) = decode(stored)?;
+        let StoredReceipt { request, receipt, .. } = decode(stored)?;
         Ok(Some(((IdempotencyKey { request, ..key }, receipt), bytes)))
     }
 
@@ -295,27 +319,42 @@ impl Keyspaces {
         let (due, outcomes) =
             self.due(QUEUE, self.clock.outcomes_swept, retention.outcomes, EXPIRED_OUTCOMES_MAX)?;
         for (place, entry) in due {
-            let id = match decode(entry)? {
-                Expiring::Receipt { key } => Some(key.id),
-                Expiring::Saga { saga } => {
-                    self.clock.expired_saga = self.clock.expired_saga.max(saga);
-                    self.remove_saga(saga)?.map(|key| key.id)
-                }
+            let (subject, key) = match decode(entry)? {
+                Expiring::Receipt { key } => (receipt_key(&key.id), Some(key)),
+                Expiring::Saga { saga } => (sagas::prefix_of(saga), self.key_of_saga(saga)?),
             };
-            id.into_iter().for_each(|id| self.table.remove(&receipt_key(&id)));
+            match key.and_then(|key| key.order) {
+                Some(order) => self.start_timer(&subject, order.retention.saturating_sub(retention.outcomes)),
+                None => self.remove_outcome(&subject)?,
+            }
             self.table.remove(&place);
             self.clock.outcomes_swept = Version::in_key(&place, QUEUE.len());
         }
         let oldest = [self.oldest_replaced()?, self.oldest_in(QUEUE, self.clock.outcomes_swept)?];
         let marks = self.sweep_marks(oldest.into_iter().flatten().min())?.then_some(Duration::ZERO);
         let internal = self.expire_internal_receipts()?;
+        let timers = self.expire_timers()?.then_some(Duration::ZERO);
         self.store_clock();
-        Ok([versions, outcomes, marks, internal].into_iter().flatten().min())
+        Ok([versions, outcomes, marks, internal, timers].into_iter().flatten().min())
+    }
+
+    /// Removes a receipt or a saga, which `subject` names by its key in the table.
+    pub(super) fn remove_outcome(&mut self, subject: &[u8]) -> Result<(), ModelError> {
+        let Some(saga) = sagas::with_prefix(subject) else {
+            self.table.remove(subject);
+            return Ok(());
+        };
+        self.clock.expired_saga = self.clock.expired_saga.max(saga);
+        if let Some(key) = self.key_of_saga(saga)? {
+            self.table.remove(&receipt_key(&key.id));
+        }
+        self.remove_all(subject)
     }
 
     /// True if the next expiry must advance the clock.
-    pub(crate) fn has_internal_receipts(&self) -> bool {
-        matches!(self.oldest_in(INTERNAL_QUEUE, self.clock.internal_swept), Ok(Some(_)))
+    pub(crate) fn expiry_needs_time(&self) -> bool {
+        self.next_timer().is_some()
+            || matches!(self.oldest_in(INTERNAL_QUEUE, self.clock.internal_swept), Ok(Some(_)))
     }
 
     /// Removes some receipts whose keys have expired. Returns the time until the next one does.

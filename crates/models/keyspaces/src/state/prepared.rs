@@ -115,7 +115,7 @@ impl Keyspaces {
             let work = branch.writes_to(range);
             let mut values = Values::new();
             for key in work.iter().filter(|op| matches!(op, KeyOp::Add { .. })).map(KeyOp::key) {
-                values.extend(self.value(space, key.as_bytes())?.map(|value| (key.to_owned(), value)));
+                values.extend(self.item(space, key.as_bytes())?.map(|item| (key.to_owned(), item)));
             }
             let corrupt =
                 |_| ModelError::Corrupt { table: "journals", what: "prepared work cannot be repeated" };

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use std::fmt;
 use std::str::FromStr;
+use synod_protocols::log::Index;
 use synod_protocols::{DecodeError, NodeId, Reader, Wire, wire_format};
 
 /// Highest limit for the keyspaces of a cluster. Each weak one is a process with its own log on every member,
@@ -18,10 +19,22 @@ pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum length of an external participant's description, in bytes.
 pub const DESCRIPTION_BYTES_MAX: usize = 32 << 10;
 
-/// Id of a keyspace or an external participant: the index of the log entry that created it. Ids are never
-/// reused.
+/// Name of the linearizable keyspace that every cluster has.
+pub const DEFAULT_NAME: &str = "default";
+
+/// Id of a keyspace or an external participant. Ids ascend, and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct KeyspaceId(pub u64);
+
+impl KeyspaceId {
+    /// Id of the keyspace [`DEFAULT_NAME`].
+    pub const DEFAULT: KeyspaceId = KeyspaceId(1);
+
+    /// Returns the id of what a log entry creates.
+    pub(crate) fn created_by(index: Index) -> KeyspaceId {
+        KeyspaceId(KeyspaceId::DEFAULT.0 + index.0)
+    }
+}
 
 /// Consistency model of a keyspace. The strongest comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -145,6 +158,8 @@ pub enum Refusal {
     Full(usize),
     /// The description of a participant is too long; the value is its length in bytes.
     TooLong(usize),
+    /// The keyspace `default` cannot be dropped.
+    Permanent,
     /// The keyspace is not empty.
     HoldsKeys(String),
     /// The keyspace takes part in an unfinished transaction.
@@ -178,7 +193,7 @@ impl fmt::Display for Refusal {
             Refusal::OtherModel(name, model) => write!(
                 f,
                 "the keyspace `{name}` already exists and is {model}. The model cannot be changed: choose \
-                 another name, or delete the keyspace with all of its keys first"
+                 another name"
             ),
             Refusal::Taken(name) => {
                 write!(f, "another participant is already called `{name}`: choose another name")
@@ -189,6 +204,9 @@ impl fmt::Display for Refusal {
             Refusal::Full(max) => write!(f, "{max} already exist, which is the maximum: delete one first"),
             Refusal::TooLong(bytes) => {
                 write!(f, "the description has {bytes} bytes: use at most {DESCRIPTION_BYTES_MAX}")
+            }
+            Refusal::Permanent => {
+                write!(f, "the keyspace `{DEFAULT_NAME}` cannot be deleted: delete its keys instead")
             }
             Refusal::HoldsKeys(name) => {
                 write!(
@@ -241,11 +259,24 @@ impl fmt::Display for Refusal {
 }
 
 /// All keyspaces and external participants, by name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
     keyspaces: LiteMap<String, Keyspace>,
     external: LiteMap<String, ExternalParticipant>,
     secret: Option<Secret>,
+}
+
+impl Default for Registry {
+    fn default() -> Registry {
+        let name = DEFAULT_NAME.to_owned();
+        let space = Keyspace {
+            id: KeyspaceId::DEFAULT,
+            name: name.clone(),
+            model: Model::Linearizable,
+            founders: Vec::new(),
+        };
+        Registry { keyspaces: [(name, space)].into_iter().collect(), external: LiteMap::new(), secret: None }
+    }
 }
 
 impl Wire for Registry {
@@ -287,7 +318,7 @@ impl Registry {
         self.external.values()
     }
 
-    /// Key for session tokens. There is none before the first keyspace.
+    /// Key for session tokens. There is none until the first token needs it.
     pub fn secret(&self) -> Option<Secret> {
         self.secret
     }

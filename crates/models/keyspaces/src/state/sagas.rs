@@ -30,7 +30,7 @@ pub struct Label {
     pub user: String,
     /// Value of the header `traceparent` of its client. Empty if there was none.
     pub traceparent: String,
-    /// Idempotency key of its client.
+    /// Idempotency key or order of its client.
     pub key: Option<IdempotencyKey>,
     /// See [`Transaction::guard`](crate::transactions::Transaction::guard).
     pub guard: Bytes,
@@ -65,6 +65,16 @@ pub type History = Vec<(WallTime, SagaRecord)>;
 
 fn saga_key(table: &[u8], saga: SagaId) -> Vec<u8> {
     [table, &(!saga.0).to_be_bytes()].concat()
+}
+
+/// Returns the beginning of the keys of a saga's records and marks.
+pub(super) fn prefix_of(saga: SagaId) -> Vec<u8> {
+    saga_key(SAGAS, saga)
+}
+
+/// Reverses [`prefix_of`].
+pub(super) fn with_prefix(prefix: &[u8]) -> Option<SagaId> {
+    prefix.starts_with(SAGAS).then(|| SagaId(!Version::in_key(prefix, SAGAS.len()).0))
 }
 
 fn records_key(saga: SagaId, index: Index) -> Vec<u8> {
@@ -163,7 +173,7 @@ impl Keyspaces {
                 Label::of(plan)
                     .key
                     .into_iter()
-                    .for_each(|key| self.put_receipt(&key, Receipt::Saga { saga }));
+                    .for_each(|key| self.put_receipt(&key, Receipt::Saga { saga }, Bytes::new()));
             } else if record == (SagaRecord::Ended { saga }) {
                 self.table.remove(&saga_key(OPEN, saga));
                 self.begin_retention(&Expiring::Saga { saga });
@@ -217,13 +227,11 @@ impl Keyspaces {
         Ok(count)
     }
 
-    /// Removes the records and the marks of a saga. Returns its idempotency key.
-    pub(super) fn remove_saga(&mut self, saga: SagaId) -> Result<Option<IdempotencyKey>, ModelError> {
-        let key = match self.saga_history(saga)?.first() {
+    /// Returns the idempotency key or the order of a saga.
+    pub(super) fn key_of_saga(&self, saga: SagaId) -> Result<Option<IdempotencyKey>, ModelError> {
+        Ok(match self.saga_history(saga)?.first() {
             Some((_, SagaRecord::Began { plan, .. })) => Label::of(plan).key,
             _ => None,
-        };
-        self.remove_all(&saga_key(SAGAS, saga))?;
-        Ok(key)
+        })
     }
 }

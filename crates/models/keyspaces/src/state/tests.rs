@@ -1,6 +1,8 @@
+mod timers;
 mod work;
 
 use super::*;
+use synod_protocols::commit::Item;
 use synod_replica::map::{AnyMap, MemoryState};
 
 fn empty() -> Keyspaces {
@@ -23,7 +25,7 @@ fn apply(machine: &mut Keyspaces, index: u64, command: &Command) -> Result<Done,
 }
 
 fn put_value(machine: &mut Keyspaces, space: KeyspaceId, key: &[u8], value: Bytes) {
-    machine.table.put(&value_key(space, key), value);
+    machine.table.put(&value_key(space, key), Item::from(value).to_bytes());
 }
 
 #[test]
@@ -31,7 +33,7 @@ fn a_keyspace_is_named_by_its_entry_and_is_made_once() {
     let mut machine = empty();
     let made = apply(&mut machine, 7, &create("feed", Model::Causal));
     let space = Keyspace {
-        id: KeyspaceId(7),
+        id: KeyspaceId(8),
         name: "feed".into(),
         model: Model::Causal,
         founders: vec![NodeId(1), NodeId(2)],
@@ -61,7 +63,7 @@ fn names_are_checked_and_shared_by_keyspaces_and_external_participants() {
     apply(&mut machine, 4, &register("pg", b"one")).expect("made");
     let again = apply(&mut machine, 5, &register("pg", b"two"));
     let moved =
-        ExternalParticipant { id: KeyspaceId(4), name: "pg".into(), description: Bytes::from_static(b"two") };
+        ExternalParticipant { id: KeyspaceId(5), name: "pg".into(), description: Bytes::from_static(b"two") };
     assert_eq!(again, Ok(Done::ExternalParticipant(moved)));
     assert_eq!(apply(&mut machine, 6, &create("pg", Model::Causal)), Err(Refusal::Taken("pg".into())));
 }
@@ -76,7 +78,10 @@ fn the_registry_survives_a_restart_and_unreadable_commands_are_refused() {
         let again = Keyspaces::open(machine.table.map().clone()).expect("the same");
         again.registry().clone()
     };
-    assert_eq!(registry.keyspaces().map(|space| space.name.as_str()).collect::<Vec<_>>(), ["feed"]);
+    assert_eq!(
+        registry.keyspaces().map(|space| space.name.as_str()).collect::<Vec<_>>(),
+        ["default", "feed"]
+    );
     assert_eq!(registry.secret(), Some(Secret([1, 2])));
     assert_eq!(Command::from_log(&Bytes::from_static(&[TAG, 99])), Some(Err(Refusal::Malformed)));
     assert_eq!(format!("{registry:?}").matches("Secret(..)").count(), 1, "it is not shown");
@@ -88,12 +93,13 @@ fn a_keyspace_that_holds_keys_is_dropped_with_force_alone_and_leaves_nothing() {
     for (index, name) in [(1, "one"), (2, "two")] {
         apply(&mut machine, index, &create(name, Model::Linearizable)).expect("made");
         for key in ["a", "ab", "b"] {
-            put_value(&mut machine, KeyspaceId(index), key.as_bytes(), "x".into());
+            put_value(&mut machine, KeyspaceId::created_by(Index(index)), key.as_bytes(), "x".into());
         }
     }
     let keys = |machine: &Keyspaces, space, prefix: &[u8], after: &[u8], max| {
-        let values =
-            machine.values(KeyspaceId(space), prefix, after, max).expect("a map in memory does not fail");
+        let values = machine
+            .values(KeyspaceId::created_by(Index(space)), prefix, after, max)
+            .expect("a map in memory does not fail");
         values.into_iter().map(|(key, _)| String::from_utf8_lossy(&key).into_owned()).collect::<Vec<_>>()
     };
     assert_eq!(keys(&machine, 1, b"a", b"", 9), ["a", "ab"]);
@@ -169,10 +175,10 @@ fn only_records_of_the_current_incarnation_are_added_and_they_survive_a_restart(
 fn values_are_written_with_the_records_that_count_and_with_no_others() {
     let mut machine = empty();
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
-    let space = KeyspaceId(1);
-    let process = ProcessId::Keyspace(KeyspaceId(1));
+    let space = KeyspaceId(2);
+    let process = ProcessId::Keyspace(KeyspaceId(2));
     let put = |machine: &mut Keyspaces, index, incarnation, sequence, value: &'static str| {
-        let writes = vec![("k".to_owned(), Some(Bytes::from(value)))];
+        let writes = vec![("k".to_owned(), Some(Item::from(value)))];
         let entry = records(incarnation, sequence, false, &["r"]);
         step(machine, index, Step { writes, resolution: Resolution::InDoubt, ..Step::new(process, entry) })
     };
@@ -198,7 +204,7 @@ fn values_are_written_with_the_records_that_count_and_with_no_others() {
 fn processes_that_must_run_are_known_as_soon_as_the_log_says_so_and_after_a_restart() {
     let mut machine = empty();
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
-    let bank = ProcessId::Keyspace(KeyspaceId(1));
+    let bank = ProcessId::Keyspace(KeyspaceId(2));
     begin(&mut machine, 2, bank);
     assert!(machine.must_run().is_empty(), "it has promised nothing");
     begin(&mut machine, 3, ProcessId::Coordinator);
@@ -229,7 +235,7 @@ fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
         user: "ann".to_owned(),
     };
     let keep = |space: u64, coordinator: u64, contact: &Contact| Command::Contact {
-        space: KeyspaceId(space),
+        space: KeyspaceId::created_by(Index(space)),
         coordinator: NodeId(coordinator),
         contact: contact.clone(),
     };
@@ -238,8 +244,8 @@ fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
     assert_eq!(apply(&mut machine, 3, &keep(1, 100, &first)), Ok(Done::Contact));
     assert_eq!(apply(&mut machine, 4, &keep(1, 100, &moved)), Ok(Done::Contact), "the latest counts");
     for (space, contact, refusal) in [
-        (7, &first, Refusal::Unknown("keyspace 7".into())),
-        (2, &first, Refusal::Unknown("keyspace 2".into())),
+        (7, &first, Refusal::Unknown("keyspace 8".into())),
+        (2, &first, Refusal::Unknown("keyspace 3".into())),
         (1, &contact(&[]), Refusal::Endpoints),
         (1, &contact(&["http://a"; CONTACT_ENDPOINTS_MAX + 1]), Refusal::Endpoints),
         (1, &contact(&[&"x".repeat(CONTACT_ENDPOINT_BYTES_MAX + 1)]), Refusal::Endpoints),
@@ -253,11 +259,11 @@ fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
     assert_eq!(apply(&mut machine, 101, &keep(1, 100, &first)), Ok(Done::Contact), "known ones may move");
     machine.commit().expect("committed");
     let mut machine = Keyspaces::open(machine.table.map().clone()).expect("the same");
-    assert_eq!(machine.contact(KeyspaceId(1), NodeId(100)).expect("read"), Some(first.clone()));
-    assert_eq!(machine.contact(KeyspaceId(2), NodeId(100)).expect("read"), None);
+    assert_eq!(machine.contact(KeyspaceId(2), NodeId(100)).expect("read"), Some(first.clone()));
+    assert_eq!(machine.contact(KeyspaceId(3), NodeId(100)).expect("read"), None);
     let drop = Command::Drop { name: "bank".into(), force: false };
     apply(&mut machine, 102, &drop).expect("dropped");
-    assert_eq!(machine.contact(KeyspaceId(1), NodeId(100)).expect("read"), None);
+    assert_eq!(machine.contact(KeyspaceId(2), NodeId(100)).expect("read"), None);
 }
 
 #[test]
@@ -282,15 +288,20 @@ fn a_large_keyspace_is_unreadable_at_once_and_removed_in_steps() {
     for (index, name) in [(1, "one"), (2, "two"), (3, "three")] {
         apply(&mut machine, index, &create(name, Model::Linearizable)).expect("made");
         (0..KEYS).for_each(|key| {
-            put_value(&mut machine, KeyspaceId(index), key.to_string().as_bytes(), "x".into())
+            put_value(
+                &mut machine,
+                KeyspaceId::created_by(Index(index)),
+                key.to_string().as_bytes(),
+                "x".into(),
+            )
         });
     }
     machine.commit().expect("committed");
     for (index, name) in [(4, "one"), (5, "three")] {
         apply(&mut machine, index, &Command::Drop { name: name.into(), force: true }).expect("dropped");
     }
-    assert_eq!(machine.value(KeyspaceId(1), b"999"), Ok(None));
-    assert_eq!(machine.values(KeyspaceId(1), b"", b"", 9), Ok(Vec::new()));
+    assert_eq!(machine.value(KeyspaceId(2), b"999"), Ok(None));
+    assert_eq!(machine.values(KeyspaceId(2), b"", b"", 9), Ok(Vec::new()));
     machine.commit().expect("committed");
 
     let mut before = 3 * KEYS;
@@ -312,7 +323,7 @@ fn a_large_keyspace_is_unreadable_at_once_and_removed_in_steps() {
         }
     }
     assert_eq!(before, KEYS);
-    assert_eq!(machine.values(KeyspaceId(2), b"", b"", usize::MAX).expect("read").len(), KEYS as usize);
+    assert_eq!(machine.values(KeyspaceId(3), b"", b"", usize::MAX).expect("read").len(), KEYS as usize);
 }
 
 /// Counts the values of all keyspaces in the map, including dropped ones.
@@ -332,8 +343,8 @@ fn a_list_reads_one_value_more_than_fits_into_its_page() {
     apply(&mut machine, 1, &create("one", Model::Linearizable)).expect("made");
     for (bytes, count) in [(1, 9), (LIST_BYTES_MAX / 4, 4), (LIST_BYTES_MAX, 2)] {
         let value = Bytes::from(vec![0; bytes]);
-        (1..10).for_each(|key| put_value(&mut machine, KeyspaceId(1), &[key], value.clone()));
-        assert_eq!(machine.values(KeyspaceId(1), b"", b"", 99).expect("read").len(), count);
+        (1..10).for_each(|key| put_value(&mut machine, KeyspaceId(2), &[key], value.clone()));
+        assert_eq!(machine.values(KeyspaceId(2), b"", b"", 99).expect("read").len(), count);
     }
 }
 

@@ -1,12 +1,12 @@
 //! Reads of the values of keyspaces on the log: the stored ones, or those of a snapshot.
 
 use super::versions::Undone;
-use super::{KeyspaceId, Keyspaces, Version};
+use super::{KeyspaceId, Keyspaces, Version, decode};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use synod_protocols::NodeId;
-use synod_protocols::commit::{Changes, TxnId};
+use synod_protocols::commit::{Changes, Item, TxnId};
 use synod_replica::model::ModelError;
 
 /// Maximum size of the keys and values in one page of a keyspace's list, in bytes.
@@ -14,6 +14,12 @@ pub const LIST_BYTES_MAX: usize = 4 << 20;
 
 /// Length in bytes of the prefix of a value's key: the table's letter and the keyspace's id.
 pub(super) const VALUE_PREFIX_BYTES: usize = 9;
+
+/// Reverses [`value_key`].
+pub(super) fn parse_value_key(stored: &[u8]) -> (KeyspaceId, String) {
+    let key = stored.get(VALUE_PREFIX_BYTES..).unwrap_or_default();
+    (KeyspaceId(Version::in_key(stored, 1).0), String::from_utf8_lossy(key).into_owned())
+}
 
 pub(super) fn value_key(space: KeyspaceId, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(VALUE_PREFIX_BYTES + key.len());
@@ -52,7 +58,7 @@ impl<'a> View<'a> {
 
 /// A page of a keyspace's list.
 pub(super) struct Page {
-    pub(super) pairs: Vec<(Bytes, Bytes)>,
+    pub(super) pairs: Vec<(Bytes, Item)>,
     /// Size of the pairs.
     bytes: usize,
     /// Maximum number of pairs.
@@ -78,11 +84,16 @@ impl Page {
         self.pairs.last().filter(|_| self.is_full()).map(|(key, _)| key.clone())
     }
 
+    /// Returns the keys with their values.
+    pub(super) fn into_values(self) -> Vec<(Bytes, Bytes)> {
+        self.pairs.into_iter().map(|(key, item)| (key, item.value)).collect()
+    }
+
     /// Adds a key unless it is deleted. Breaks if the page is full.
-    fn push(&mut self, (key, value): (Bytes, Option<Bytes>)) -> ControlFlow<()> {
-        if let Some(value) = value.filter(|_| !self.is_full()) {
-            self.bytes += key.len() + value.len();
-            self.pairs.push((key, value));
+    fn push(&mut self, (key, item): (Bytes, Option<Item>)) -> ControlFlow<()> {
+        if let Some(item) = item.filter(|_| !self.is_full()) {
+            self.bytes += key.len() + item.value.len();
+            self.pairs.push((key, item));
         }
         if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
@@ -128,11 +139,15 @@ impl Keyspaces {
     /// # Errors
     /// Errors of the map.
     pub fn value(&self, space: KeyspaceId, key: &[u8]) -> Result<Option<Bytes>, ModelError> {
+        Ok(self.item(space, key)?.map(|item| item.value))
+    }
+
+    pub(super) fn item(&self, space: KeyspaceId, key: &[u8]) -> Result<Option<Item>, ModelError> {
         // The values of a dropped keyspace stay in the map for a while.
         if self.registry.keyspace_on_log(space).is_none() {
             return Ok(None);
         }
-        self.table.get(&value_key(space, key))
+        self.table.get(&value_key(space, key))?.map(decode).transpose()
     }
 
     /// Returns stored keys and values, in order.
@@ -149,7 +164,7 @@ impl Keyspaces {
         after: &[u8],
         max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, ModelError> {
-        Ok(self.stored_page(Start { space, prefix, after, last: None }, max)?.pairs)
+        Ok(self.stored_page(Start { space, prefix, after, last: None }, max)?.into_values())
     }
 
     /// Reads a key for a client, at a version that the state [has](Keyspaces::has_version). `own` is the id
@@ -163,7 +178,7 @@ impl Keyspaces {
         space: KeyspaceId,
         key: &[u8],
     ) -> Result<Visible<Option<Bytes>>, ModelError> {
-        let found = self.value_in(View::At(at), space, key)?;
+        let found = self.value_in(View::At(at), space, key)?.map(|item| item.value);
         Ok(Visible { found, in_doubt: self.prepared.in_doubt((own, at), space, Range::only(key)) })
     }
 
@@ -181,7 +196,7 @@ impl Keyspaces {
         let page = self.page_in(View::At(at), Start { space, prefix, after, last: None }, max)?;
         let in_doubt =
             self.prepared.in_doubt((own, at), space, Range { prefix, after, last: page.last().as_deref() });
-        Ok(Visible { found: page.pairs, in_doubt })
+        Ok(Visible { found: page.into_values(), in_doubt })
     }
 
     pub(super) fn value_in(
@@ -189,7 +204,7 @@ impl Keyspaces {
         view: View<'_>,
         space: KeyspaceId,
         key: &[u8],
-    ) -> Result<Option<Bytes>, ModelError> {
+    ) -> Result<Option<Item>, ModelError> {
         let other = match view {
             View::At(at) => match self.committed_changes(space, Range::only(key), at)?.pop_first() {
                 Some((_, committed)) => Some(committed),
@@ -197,7 +212,7 @@ impl Keyspaces {
             },
             _ => view.pending().rev().find_map(|changes| changes.get(str::from_utf8(key).ok()?).cloned()),
         };
-        other.map_or_else(|| self.value(space, key), Ok)
+        other.map_or_else(|| self.item(space, key), Ok)
     }
 
     /// Reads stored keys part by part, and corrects each part by the differences of the view.
@@ -245,6 +260,7 @@ impl Keyspaces {
         if self.registry.keyspace_on_log(space).is_none() {
             return Ok(page);
         }
+        let mut result = Ok(());
         let first = [after, &[0]].concat();
         let stored_prefix = value_key(space, prefix);
         let is_wanted = |key: &[u8]| start.last.is_none_or(|last| key <= last);
@@ -255,13 +271,18 @@ impl Keyspaces {
             }
             self.table.scan_from(&stored_prefix, &value_key(space, from), &mut |key, value| {
                 let key = key.slice(VALUE_PREFIX_BYTES..);
-                if span.contains(space, &key) && is_wanted(&key) {
-                    page.push((key, Some(value.clone())))
-                } else {
-                    ControlFlow::Break(())
+                if !span.contains(space, &key) || !is_wanted(&key) {
+                    return ControlFlow::Break(());
+                }
+                match decode(value.clone()) {
+                    Ok(item) => page.push((key, Some(item))),
+                    Err(error) => {
+                        result = Err(error);
+                        ControlFlow::Break(())
+                    }
                 }
             })?;
         }
-        Ok(page)
+        result.map(|()| page)
     }
 }

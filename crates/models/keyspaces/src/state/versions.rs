@@ -12,13 +12,14 @@
 
 use super::age::Age;
 use super::groups::{Budget, Changed, Span};
+use super::timers::Timers;
 use super::{KeyspaceId, Keyspaces, LIST_BYTES_MAX, decode, value_key};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::ControlFlow;
 use std::time::Duration;
-use synod_protocols::commit::{Changes, Refusal};
+use synod_protocols::commit::{Changes, Item, KeyOp, Refusal};
 use synod_protocols::saga::SagaId;
 use synod_protocols::{Wire, wire_format};
 use synod_replica::model::ModelError;
@@ -80,10 +81,11 @@ pub(super) struct Clock {
     pub(super) age: Age,
     /// Version of the last [mark](super::age) that was removed.
     pub(super) marks_swept: Version,
+    pub(super) timers: Timers,
 }
 
 wire_format!(struct Clock {
-    now, horizon, swept, outcomes_swept, internal_swept, expired_saga, age, marks_swept
+    now, horizon, swept, outcomes_swept, internal_swept, expired_saga, age, marks_swept, timers
 });
 
 /// An entry of the undo log.
@@ -100,7 +102,7 @@ wire_format!(struct Replaced { key, version, old });
 
 /// Values at an earlier version by key, up to a last key.
 pub(super) struct Undone {
-    pub(super) values: BTreeMap<Bytes, Option<Bytes>>,
+    pub(super) values: BTreeMap<Bytes, Option<Item>>,
     /// Last key that is covered. `None` for all keys with the prefix.
     pub(super) last: Option<Bytes>,
 }
@@ -182,21 +184,30 @@ impl Keyspaces {
     pub(super) fn write(
         &mut self,
         space: KeyspaceId,
-        changes: impl IntoIterator<Item = (String, Option<Bytes>)>,
+        changes: impl IntoIterator<Item = (String, Option<Item>)>,
         version: Version,
     ) -> Result<(), ModelError> {
         let mut changed = Vec::new();
-        for (key, value) in changes {
+        for (key, item) in changes {
             let stored = value_key(space, key.as_bytes());
-            let old = self.table.get(&stored)?;
-            if old == value {
+            let old: Option<Item> = self.table.get(&stored)?.map(decode).transpose()?;
+            let has_ttl = old.iter().chain(&item).any(|item| item.ttl.is_some());
+            if has_ttl {
+                self.reset_timer(&stored, item.as_ref())?;
+            }
+            // A renewal changes nothing that can be read, but the target of a move must restart its timer.
+            if has_ttl || old != item {
+                self.note_change(space, &key, |key| Changed::Value { key });
+            }
+            if old == item {
                 continue;
             }
-            match value {
-                Some(value) => self.table.put(&stored, value),
+
+            match item {
+                Some(item) => self.table.put(&stored, item.to_bytes()),
                 None => self.table.remove(&stored),
             }
-            self.note_change(space, &key, |key| Changed::Value { key });
+            self.changed_keys.push(space, &key);
             if version > self.clock.swept {
                 self.table.put(&version.key(&undo_entries(space, key.as_bytes())), old.to_bytes());
                 self.note_change(space, &key, |key| Changed::Replaced { key, version });
@@ -231,7 +242,7 @@ impl Keyspaces {
         space: KeyspaceId,
         key: &[u8],
         at: Version,
-    ) -> Result<Option<Option<Bytes>>, ModelError> {
+    ) -> Result<Option<Option<Item>>, ModelError> {
         if at >= self.clock.now {
             return Ok(None);
         }
@@ -261,7 +272,7 @@ impl Keyspaces {
                 break;
             }
             if let Some(old) = self.replaced_value(space, &after, at)? {
-                bytes += after.len() + old.as_ref().map_or(0, Bytes::len);
+                bytes += after.len() + old.as_ref().map_or(0, |old| old.value.len());
                 undone.values.insert(after.clone(), old);
             }
             if undone.values.len() >= max || bytes > LIST_BYTES_MAX {
@@ -272,17 +283,18 @@ impl Keyspaces {
         Ok(undone)
     }
 
-    /// Checks that a key, or all keys with a prefix, have not changed since a version. `pending` are changes
+    /// Checks that the keys of an operation have not changed since a version. `pending` are changes
     /// that are not applied yet. `examined` counts the changes that the work has examined.
     pub(super) fn check_unchanged<'a>(
         &self,
         space: KeyspaceId,
-        (name, is_prefix): (&str, bool),
+        op: &KeyOp,
         since: Version,
         mut pending: impl Iterator<Item = &'a Changes>,
         examined: &mut usize,
     ) -> Result<Result<(), Refusal>, ModelError> {
-        let covers = |key: &String| if is_prefix { key.starts_with(name) } else { key == name };
+        let name = op.key();
+        let covers = |key: &String| op.covers(key);
         let changed = || Err(Refusal::Changed { name: name.into() });
         if !self.has_version(since) {
             return Ok(Err(Refusal::TooOld));
@@ -290,7 +302,7 @@ impl Keyspaces {
         if pending.any(|changes| changes.keys().any(covers)) {
             return Ok(changed());
         }
-        if !is_prefix {
+        if !op.is_prefix() {
             return Ok(self.replaced_value(space, name.as_bytes(), since)?.map_or(Ok(()), |_| changed()));
         }
         let mut result = Ok(Ok(()));

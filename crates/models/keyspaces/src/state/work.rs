@@ -15,7 +15,7 @@ use bytes::Bytes;
 use std::hash::Hasher;
 use synod_protocols::commit::{AbortReason, Changes, Footprint, KeyOp, Refusal, TxnId, Values, execute};
 use synod_protocols::saga::SagaId;
-use synod_protocols::{Fingerprint, NodeId, wire_format};
+use synod_protocols::{Fingerprint, NodeId, Wire, wire_format};
 use synod_replica::model::ModelError;
 
 /// Size of the values that are loaded for the work on one keyspace, in bytes. It may return far less, but
@@ -101,7 +101,7 @@ impl ReadCheck {
     /// the keys that are only written, because they may move.
     pub(crate) fn new(ops: &[KeyOp], values: &Values, has_groups: bool) -> Option<ReadCheck> {
         let puts = ops.iter().filter(|op| has_groups && matches!(op, KeyOp::Put { .. }));
-        let puts = puts.map(|op| KeyOp::Put { key: op.key().into(), value: Some(Bytes::new()) });
+        let puts = puts.map(|op| KeyOp::Put { key: op.key().into(), value: Some(Bytes::new()), ttl: None });
         let reads: Vec<KeyOp> = puts.chain(reads_of(ops)).collect();
         (!reads.is_empty()).then(|| ReadCheck { reads, digest: digest(values) })
     }
@@ -109,9 +109,10 @@ impl ReadCheck {
 
 fn digest(values: &Values) -> u64 {
     let mut digest = Fingerprint::new();
-    for (key, value) in values {
+    for (key, item) in values {
         digest.write(key.as_bytes());
-        digest.write(value);
+        digest.write(&item.value);
+        digest.write(&item.ttl.to_bytes());
     }
     digest.finish()
 }
@@ -173,11 +174,9 @@ impl Keyspaces {
             match read {
                 _ if bytes > LOADED_BYTES_MAX => return Ok(Err(Refusal::TooMuch)),
                 _ if is_placement(&read) => {}
-                KeyOp::Unchanged { key, is_prefix, since } => {
-                    let name = (key.as_str(), is_prefix);
-                    let since = Version(since);
+                KeyOp::Unchanged { since, .. } => {
                     if let Err(why) =
-                        self.check_unchanged(space, name, since, view.pending(), &mut examined)?
+                        self.check_unchanged(space, &read, Version(since), view.pending(), &mut examined)?
                     {
                         return Ok(Err(why));
                     }
@@ -192,15 +191,15 @@ impl Keyspaces {
                         return Ok(Err(Refusal::TooMuch));
                     }
                     bytes += scan_bytes;
-                    for (key, value) in page.pairs {
-                        bytes += PAIR_OVERHEAD_BYTES + key.len() + value.len();
-                        values.insert(String::from_utf8_lossy(&key).into_owned(), value);
+                    for (key, item) in page.pairs {
+                        bytes += PAIR_OVERHEAD_BYTES + key.len() + item.value.len();
+                        values.insert(String::from_utf8_lossy(&key).into_owned(), item);
                     }
                 }
                 KeyOp::Get { key } if !values.contains_key(&key) => {
-                    let value = self.value_in(view, space, key.as_bytes())?;
-                    bytes += value.as_ref().map_or(0, Bytes::len);
-                    values.extend(value.map(|value| (key, value)));
+                    let item = self.value_in(view, space, key.as_bytes())?;
+                    bytes += item.as_ref().map_or(0, |item| item.value.len());
+                    values.extend(item.map(|item| (key, item)));
                 }
                 _ => {}
             }
@@ -291,6 +290,7 @@ impl Keyspaces {
 
     pub(super) fn track(&mut self, once: Once, outcome: &Outcome) {
         match (once, outcome.result.clone()) {
+            (Once::Key { key }, _) if key.order.is_some() => self.keep_order(key, outcome),
             (Once::Key { key }, _) => {
                 self.keep_outcome(&key, Receipt::Transaction { outcome: outcome.clone() })
             }

@@ -167,7 +167,7 @@ impl TransactionHost {
         let context = &mut Context { now, applied, state, out };
         self.groups.clock.error = state.membership().map_or(0, |it| it.layout.clock_error_us);
         self.groups.clock.lead = state.membership().map_or(0, |it| it.layout.lead_us);
-        self.expiry.observe(now, state.age());
+        self.observe(now, state);
         match input {
             Input::Role { leads } => self.on_role(leads, context),
             Input::Proposed { proposal, outcome } => self.on_proposed(proposal, outcome, context),
@@ -189,6 +189,11 @@ impl TransactionHost {
         }
         self.run_processes(context);
         self.sample_log(context);
+    }
+
+    /// Notes a change of the state, in any role. The next leader can then count the time before its election.
+    pub fn observe(&mut self, now: Time, state: &Keyspaces) {
+        self.expiry.observe(now, state.age());
     }
 
     /// Time at which the host needs [`Input::Timeout`], if any.
@@ -256,9 +261,9 @@ impl TransactionHost {
         self.poll_fences(context);
         self.poll_groups(context);
         self.maybe_list_orphans(context);
-        if let Some(command) = self.expiry.poll(context.now, context.state.version()) {
+        if let Some(command) = self.expiry.poll(context.now, context.state) {
             let command =
-                if context.state.has_internal_receipts() { self.timed(command, context) } else { command };
+                if context.state.expiry_needs_time() { self.timed(command, context) } else { command };
             context.propose(Proposer::Expiry, command);
         }
         let first = self.processes.coordinator().and_then(Coordinator::oldest);
@@ -389,6 +394,7 @@ impl TransactionHost {
             }
             (Request::Run(transaction), _) => self.begin_transaction(client, transaction, false, context)?,
             (Request::Page(transaction), _) => self.begin_transaction(client, transaction, true, context)?,
+            (Request::Replay(outcome), _) => self.reply(client, outcome, Duration::ZERO, context),
             (Request::Reports, _) => return Ok(Some(Response::Reports(self.groups.reports(context.now)))),
             (Request::Resolve { txn, participant, decision }, _) => {
                 return self.resolve(client, txn, resolvable(registry, &participant)?, decision, registry);
@@ -435,9 +441,11 @@ impl TransactionHost {
             Request::Stats { must_be_complete } => *must_be_complete && lacks(SagaId(0)),
             Request::Saga(SagaRequest::Intervene { saga, .. }) => lacks(*saga),
             Request::Saga(SagaRequest::Report { message, .. }) => lacks(message.step().0),
-            Request::Run(_) | Request::Page(_) | Request::Reports | Request::Saga(SagaRequest::Begin(_)) => {
-                false
-            }
+            Request::Run(_)
+            | Request::Page(_)
+            | Request::Replay(_)
+            | Request::Reports
+            | Request::Saga(SagaRequest::Begin(_)) => false,
         }
     }
 

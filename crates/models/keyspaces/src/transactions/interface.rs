@@ -3,7 +3,7 @@
 use super::groups::{Envelope, LastReport, MoveWait, Trouble};
 use super::{PartialListing, Transaction};
 use crate::processes::{self, ProcessMessage};
-use crate::{Command, GroupId, Limit, Route, Version};
+use crate::{Command, GroupId, Limit, Outcome, Route, Version};
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, Decision, Found, Refusal, TxnId};
 use synod_protocols::log::{Index, Ticket};
@@ -72,6 +72,8 @@ pub enum Request {
     Run(Transaction),
     /// Same as [`Request::Run`] for one get or scan in a keyspace with ranges. See [`Pager`](crate::Pager).
     Page(Transaction),
+    /// Presents a stored outcome, once it may be revealed. Answered by [`Response::Ended`].
+    Replay(Outcome),
     /// Lists the reports that the first group has. Answered by [`Response::Reports`].
     Reports,
     /// Stops waiting for an external participant's acknowledgement of a commit. Answered by
@@ -415,6 +417,8 @@ pub enum Problem {
     Operation,
     /// The timeout is zero.
     Timeout,
+    /// A time to live is out of range.
+    Ttl,
     /// The request names a key or participant twice.
     Twice,
     /// The participant does not support this kind of work.
@@ -461,7 +465,7 @@ pub enum HostError {
          --state open --service {1}` shows them"
     )]
     Overloaded(Limit, String),
-    /// The idempotency key belongs to another request.
+    /// The idempotency key, or the id of the order, belongs to another request.
     #[error("the Idempotency-Key was used for another request, so nothing was done: use a new key")]
     KeyReused,
     /// A group has not answered, or a range of it is frozen.

@@ -76,10 +76,7 @@ impl Limits {
         for op in ops {
             self.check_key(op.key().as_bytes(), matches!(op, KeyOp::Put { value: Some(_), .. }))?;
         }
-        let names = ops.iter().map(|op| match op {
-            KeyOp::Scan { prefix, after, .. } => prefix.len() + after.len(),
-            _ => op.key().len(),
-        });
+        let names = ops.iter().flat_map(KeyOp::names).map(str::len);
         Limit::Fixed.check(names.sum(), NAMES_BYTES_MAX, "bytes of keys for one participant")
     }
 }
@@ -106,7 +103,7 @@ mod tests {
         let key = "k".repeat(KEY_BYTES_MAX);
         let count = NAMES_BYTES_MAX / KEY_BYTES_MAX;
         let scan = KeyOp::Scan { prefix: String::new(), after: key.clone(), limit: 1 };
-        for op in [scan, KeyOp::Put { key, value: None }] {
+        for op in [scan, KeyOp::Put { key, value: None, ttl: None }] {
             assert!(check(&op, count).is_ok());
             assert!(matches!(check(&op, count + 1), Err(HostError::TooLarge(Limit::Fixed, _))));
         }

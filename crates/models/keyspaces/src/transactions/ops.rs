@@ -4,13 +4,17 @@ use super::{BadRequest, Problem};
 use crate::text;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
-use synod_protocols::commit::{Found, KeyOp};
+use std::time::Duration;
+use synod_protocols::commit::{Bounds, Found, KeyOp};
 
 /// Syntax of all operations, for error messages.
-const FORMS: &str = r#"{"put":{"key":"k","value":"v"}}, {"delete":{"key":"k"}}, {"get":{"key":"k"}}, {"expect":{"key":"k","value":"v"}} (null if the key must not exist), {"add":{"key":"k","by":-100,"at-least":0}}, {"scan":{"prefix":"p","after":"k","limit":100}}, {"unchanged":{"key":"k","since":"VERSION"}} (or "prefix")"#;
+const FORMS: &str = r#"{"put":{"key":"k","value":"v"}} (optionally with "ttl-ms"), {"delete":{"key":"k"}}, {"get":{"key":"k"}}, {"expect":{"key":"k","value":"v"}} (null if the key must not exist), {"add":{"key":"k","by":-100,"at-least":0}}, {"scan":{"prefix":"p","after":"k","limit":100}}, {"unchanged":{"key":"k","since":"VERSION"}} (or "prefix", optionally with "after" and "last")"#;
 
 /// Default and maximum number of keys that a scan returns.
 pub const SCAN_KEYS: (u64, u64) = (1_000, 10_000);
+
+/// Longest time to live of a key, and longest retention of an order: a hundred years.
+pub const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 fn wrong(what: &str) -> BadRequest {
     BadRequest { code: Problem::Operation, why: format!("{what}: use one of {FORMS}") }
@@ -31,11 +35,12 @@ fn one(op: &Value) -> Result<KeyOp, BadRequest> {
         .ok_or_else(|| wrong("an operation must be an object with exactly one field"))?;
     let fields = fields.as_object().ok_or_else(|| wrong(&format!("`{kind}` has no fields")))?;
     let known: &[&str] = match kind.as_str() {
-        "put" | "expect" => &["key", "value"],
+        "put" => &["key", "value", "ttl-ms"],
+        "expect" => &["key", "value"],
         "delete" | "get" => &["key"],
         "add" => &["key", "by", "at-least"],
         "scan" => &["prefix", "after", "limit"],
-        "unchanged" => &["key", "prefix", "since"],
+        "unchanged" => &["key", "prefix", "after", "last", "since"],
         _ => return Err(wrong(&format!("the operation `{kind}` does not exist"))),
     };
     if let Some(other) = fields.keys().find(|field| !known.contains(&field.as_str())) {
@@ -50,8 +55,8 @@ fn one(op: &Value) -> Result<KeyOp, BadRequest> {
         fields.get("key").and_then(Value::as_str).ok_or_else(|| wrong(&format!("`{kind}` has no key")))?;
     let key = key.to_owned();
     Ok(match kind.as_str() {
-        "put" => KeyOp::Put { key, value: Some(value(kind, fields)?) },
-        "delete" => KeyOp::Put { key, value: None },
+        "put" => KeyOp::Put { key, value: Some(value(kind, fields)?), ttl: ttl_in(fields)? },
+        "delete" => KeyOp::Put { key, value: None, ttl: None },
         "get" => KeyOp::Get { key },
         "expect" if fields.get("value").is_some_and(Value::is_null) => KeyOp::Expect { key, value: None },
         "expect" => KeyOp::Expect { key, value: Some(value(kind, fields)?) },
@@ -85,11 +90,32 @@ fn scan(fields: &Map<String, Value>) -> Result<KeyOp, BadRequest> {
 fn unchanged(fields: &Map<String, Value>) -> Result<KeyOp, BadRequest> {
     let since = string(fields, "since")?.and_then(|since| since.parse().ok());
     let since = since.ok_or_else(|| wrong("`since` is not the `version` of an earlier response"))?;
+    let bounds =
+        Bounds { after: string(fields, "after")?.unwrap_or_default(), last: string(fields, "last")? };
     match (string(fields, "key")?, string(fields, "prefix")?) {
-        (Some(key), None) => Ok(KeyOp::Unchanged { key, is_prefix: false, since }),
-        (None, Some(key)) => Ok(KeyOp::Unchanged { key, is_prefix: true, since }),
-        _ => Err(wrong("`unchanged` needs either a key or a prefix")),
+        (Some(key), None) if bounds == Bounds::default() => {
+            Ok(KeyOp::Unchanged { key, is_prefix: false, bounds, since })
+        }
+        (None, Some(key)) => Ok(KeyOp::Unchanged { key, is_prefix: true, bounds, since }),
+        _ => Err(wrong("`unchanged` needs either a key alone, or a prefix")),
     }
+}
+
+fn ttl_in(fields: &Map<String, Value>) -> Result<Option<Duration>, BadRequest> {
+    let millis = fields.get("ttl-ms").filter(|millis| !millis.is_null());
+    millis.map(|millis| ttl(millis.as_u64().unwrap_or(0))).transpose()
+}
+
+/// Converts a time to live in milliseconds.
+///
+/// # Errors
+/// It is zero, or above [`TTL_MAX`].
+pub fn ttl(millis: u64) -> Result<Duration, BadRequest> {
+    Some(Duration::from_millis(millis)).filter(|ttl| !ttl.is_zero() && *ttl <= TTL_MAX).ok_or_else(|| {
+        let why =
+            format!("`ttl-ms` is invalid: use 1 to {}, or omit it to keep the key", TTL_MAX.as_millis());
+        BadRequest { code: Problem::Ttl, why }
+    })
 }
 
 fn string(fields: &Map<String, Value>, name: &str) -> Result<Option<String>, BadRequest> {
@@ -135,7 +161,7 @@ mod tests {
             {"expect": {"key": "a", "value": null}}, {"add": {"key": "a", "by": -7, "at-least": 0}},
         ]);
         let read = read(ops.as_array().expect("a list")).expect("they are fine");
-        assert_eq!(read[0], KeyOp::Put { key: "a".into(), value: Some(Bytes::from("1")) });
+        assert_eq!(read[0], KeyOp::Put { key: "a".into(), value: Some(Bytes::from("1")), ttl: None });
         assert_eq!(read[3], KeyOp::Expect { key: "a".into(), value: None });
         assert_eq!(read[4], KeyOp::Add { key: "a".into(), by: -7, at_least: Some(0) });
         for (wrong, why) in [

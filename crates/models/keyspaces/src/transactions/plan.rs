@@ -31,7 +31,7 @@ pub struct Transaction {
     /// Version to read, for a transaction that only reads keyspaces of this cluster. `None` for the current
     /// one.
     pub at: Option<Version>,
-    /// Key under which its outcome is stored.
+    /// Key or order under which its outcome is stored.
     pub key: Option<IdempotencyKey>,
     /// The [condition](synod_replica::model::DataModel::guard) of a sequencer. Empty without one.
     pub guard: Bytes,
@@ -48,6 +48,11 @@ impl Transaction {
         let cost =
             |branch: &Branch| if let Work::Keys(ops) = &branch.work { cost_of(ops) } else { LOAD_COST };
         self.branches.iter().map(cost).sum()
+    }
+
+    /// True if the transaction executes an order, which is stored even if it writes nothing.
+    pub fn is_order(&self) -> bool {
+        self.key.as_ref().is_some_and(|key| key.order.is_some())
     }
 
     /// True unless the transaction reads a snapshot, or its only writes are deletions of keys.
@@ -126,6 +131,18 @@ impl Planned {
         Some((KeyspaceId(newest.0), ops.iter().map(KeyOp::key).min()?.to_owned()))
     }
 
+    /// Returns the work without everything but its conditions on versions.
+    pub(super) fn conditions(self, registry: &Registry) -> Planned {
+        let mut keys = self.keys;
+        keys.retain_mut(|(_, ops)| {
+            ops.retain(|op| matches!(op, KeyOp::Unchanged { .. }));
+            !ops.is_empty()
+        });
+        let is_local = keys.iter().all(|(id, _)| registry.keyspace_on_log(KeyspaceId(id.0)).is_some());
+        let route = if is_local { Route::OneEntry } else { Route::TwoPhase };
+        Planned { keys, others: Vec::new(), route, needs_two_phases: false, guard: self.guard }
+    }
+
     /// Returns the ids and names of all participants.
     pub(super) fn participants(&self, registry: &Registry) -> Vec<(KeyspaceId, String)> {
         let ids = self.keys.iter().map(|(id, _)| *id).chain(self.others.iter().map(|(id, _)| *id));
@@ -141,6 +158,7 @@ pub(super) fn plan(
     limits: &Limits,
     bytes_max: usize,
 ) -> Result<Planned, HostError> {
+    let is_order = asked.is_order();
     let Transaction { branches, route: choice, timeout, at, guard, .. } = asked;
     check_timeout(timeout, limits.timeout_max)?;
     let mut keys = LiteMap::<NodeId, Vec<KeyOp>>::new();
@@ -176,7 +194,7 @@ pub(super) fn plan(
         needs_two_phases |= matches!(kind, Some(ExternalKind::Http { .. }));
         external = external.or(kind.map(|_| participant));
     }
-    if keys.values().all(Vec::is_empty) && others.is_empty() {
+    if keys.values().all(Vec::is_empty) && others.is_empty() && !is_order {
         let why = "the transaction is empty: name at least one participant and its work".to_owned();
         return Err(HostError::refused(Problem::Empty, why));
     }
@@ -189,7 +207,7 @@ pub(super) fn plan(
         }
         (Some(_), _) => Route::TwoPhase,
         (None, RouteChoice::TwoPhase) if keys.len() > 1 => Route::TwoPhase,
-        (None, _) if only_reads && guard.is_empty() => Route::Snapshot,
+        (None, _) if only_reads && guard.is_empty() && !is_order => Route::Snapshot,
         (None, _) if fits => Route::OneEntry,
         (None, RouteChoice::OneEntry) => {
             let why = format!("the work has more than {bytes_max} bytes: split it");

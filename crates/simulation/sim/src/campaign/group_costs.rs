@@ -160,8 +160,11 @@ impl Workload for Outcomes {
 }
 
 fn put(groups: impl IntoIterator<Item = u8>, value: &str) -> Request {
-    let puts =
-        groups.into_iter().map(|group| KeyOp::Put { key: key(group), value: Some(value.to_owned().into()) });
+    let puts = groups.into_iter().map(|group| KeyOp::Put {
+        key: key(group),
+        value: Some(value.to_owned().into()),
+        ttl: None,
+    });
     Request::run(&transaction([(KEYSPACE, puts.collect())], 600))
 }
 

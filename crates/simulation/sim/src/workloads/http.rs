@@ -210,18 +210,20 @@ pub(crate) fn transaction<'a>(
 fn operation(op: KeyOp) -> Operation {
     match op {
         KeyOp::Get { key } => Operation::Get { key },
-        KeyOp::Put { key, value: Some(value) } => Operation::Put { key, value: value.into(), ttl_ms: None },
-        KeyOp::Put { key, value: None } => Operation::Delete { key },
+        KeyOp::Put { key, value: Some(value), ttl } => {
+            Operation::Put { key, value: value.into(), ttl_ms: ttl.map(|ttl| ttl.as_millis() as u64) }
+        }
+        KeyOp::Put { key, value: None, .. } => Operation::Delete { key },
         KeyOp::Expect { key, value } => Operation::Expect { key, value: value.map(Into::into) },
         KeyOp::Add { key, by, at_least } => Operation::Add { key, by: by.into(), at_least },
         KeyOp::Scan { prefix, after, limit } => {
             Operation::Scan { prefix, after: Some(after), limit: Some(limit) }
         }
-        KeyOp::Unchanged { key, is_prefix, since } => Operation::Unchanged {
+        KeyOp::Unchanged { key, is_prefix, bounds, since } => Operation::Unchanged {
             prefix: is_prefix.then(|| key.clone()),
             key: (!is_prefix).then_some(key),
-            after: None,
-            last: None,
+            after: Some(bounds.after).filter(|after| !after.is_empty()),
+            last: bounds.last,
             since: since.to_string(),
         },
     }

@@ -139,7 +139,7 @@ fn hash(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
-fn described(KeyWrite { key, change, condition }: &KeyWrite) -> Value {
+fn described(KeyWrite { key, change, condition, .. }: &KeyWrite) -> Value {
     let (kind, f, value) = match change {
         Change::Put(Some(value)) => (Kind::Register, "put", short(value)),
         Change::Put(None) => (Kind::Register, "delete", Value::Null),

@@ -137,7 +137,7 @@ fn a_keyspace_in_doubt_reaches_its_coordinator_with_the_reply_token() {
     };
     // The coordinator has no record of this transaction.
     let txn = TxnId { number: 1_000, ..txn };
-    let work = vec![KeyOp::Put { key: "a2".into(), value: Some("2".into()) }].to_bytes();
+    let work = vec![KeyOp::Put { key: "a2".into(), value: Some("2".into()), ttl: None }].to_bytes();
     envelope.messages = vec![Message::Prepare {
         stamp,
         txn,

@@ -4,6 +4,7 @@ use super::export::{self, FetchPart};
 use super::joining::{self, Acceptance};
 use super::link::{LinkError, LinkRequest, LinkResponse, Request, Response, key_pair};
 use super::{GroupRejection, is_further, layout, own_key, read_clock, reads, recovery, suspension, users};
+use crate::member::watches::feed;
 use crate::member::{self, Call, CatchUp, Context, Needs, Policy, Rejection, session, upgrade};
 use bytes::Bytes;
 use std::task::{Poll, ready};
@@ -13,7 +14,7 @@ use synod_keyspaces::transactions::Input;
 use synod_keyspaces::transactions::groups::Envelope;
 use synod_keyspaces::{Group, GroupId, GroupKey, GroupState};
 use synod_protocols::log::Ticket;
-use synod_protocols::{NodeId, Wire};
+use synod_protocols::{NodeId, Time, Wire};
 
 const ROUTE: Route = Route { name: "link between groups", access: Access::Open };
 
@@ -49,6 +50,11 @@ impl Call for HostCall {
         };
         Poll::Ready(Ok(member::Response::Link(response)))
     }
+
+    fn close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        feed::end_changes(cx);
+        Poll::Ready(())
+    }
 }
 
 /// Progress of a request from another member.
@@ -57,6 +63,7 @@ struct Incoming {
     ticket: Option<Ticket>,
     acceptance: Option<Acceptance>,
     following: upgrade::Following,
+    deadline: Option<Time>,
 }
 
 impl Incoming {
@@ -138,6 +145,12 @@ impl Incoming {
                 Ok(LinkResponse::Supported { newest: upgrade::newest_in_group(cx).into() })
             }
             (LinkRequest::Read { query }, Some(_)) => reads::serve(cx, query),
+            (LinkRequest::Changes { after }, Some(_)) => {
+                ready!(feed::serve_changes(cx, *after, &mut self.deadline))
+            }
+            (LinkRequest::HasChanged { applied, watched }, Some(_)) => {
+                ready!(feed::serve_check(cx, (*applied, watched), &mut self.deadline))
+            }
             (LinkRequest::Clock, Some(_)) => Ok(LinkResponse::Clock {
                 reading: read_clock(cx),
                 users: cx.state().users().version(),

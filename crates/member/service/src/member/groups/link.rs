@@ -7,11 +7,11 @@ use std::fmt;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_keyspaces::{
-    Evidence, ExportError, ExportPart, ExportRequest, GroupId, GroupKey, Layout, RangeQuery, Slice,
-    Succession, Version,
+    ChangedKeys, Evidence, ExportError, ExportPart, ExportRequest, GroupId, GroupKey, Layout, RangeQuery,
+    Slice, Succession, Version, Watched,
 };
 use synod_protocols::commit::one_line;
-use synod_protocols::log::Ticket;
+use synod_protocols::log::{Index, Ticket};
 use synod_protocols::{NodeId, Time, wire_format};
 use synod_replica::ClientError;
 use synod_replica::clock::ClockReading;
@@ -100,6 +100,18 @@ pub enum LinkRequest {
         /// The keys.
         query: RangeQuery,
     },
+    /// Waits for changes of keys. The member responds after a few seconds in any case.
+    Changes {
+        /// The log index of its last response; `None` to learn one.
+        after: Option<Index>,
+    },
+    /// Checks if keys may have changed since the versions that their clients have read.
+    HasChanged {
+        /// The log index that the member must have applied.
+        applied: Index,
+        /// The keys.
+        watched: Vec<Watched>,
+    },
     /// Asks to fence the old members of the sender's group, which was recovered.
     Announce {
         /// Proof that the sender's key replaces theirs.
@@ -154,6 +166,8 @@ wire_format!(enum LinkRequest {
     6 => CopyUsers { copy },
     7 => Identify,
     30 => Read { query },
+    31 => Changes { after },
+    32 => HasChanged { applied, watched },
     40 => Supports { version },
     100 => Announce { succession, endpoints },
     101 => Evidence,
@@ -198,6 +212,18 @@ pub enum LinkResponse {
         slice: Option<Slice>,
         /// True if it knows a leader.
         has_leader: bool,
+    },
+    /// The keys that have changed.
+    Changes {
+        /// The log index up to which they are complete.
+        applied: Index,
+        /// The keys.
+        changed: ChangedKeys,
+    },
+    /// The result of a check.
+    HasChanged {
+        /// True for the keys that may have changed, in the order of the request.
+        answers: Vec<bool>,
     },
     /// The member's time and status.
     Clock {
@@ -253,6 +279,8 @@ wire_format!(enum LinkResponse {
     8 => Identity { key },
     9 => Copied,
     30 => Read { slice, has_leader },
+    31 => Changes { applied, changed },
+    32 => HasChanged { answers },
     40 => Supported { newest },
     100 => Announced { own },
     101 => Evidence { evidence, users, time },

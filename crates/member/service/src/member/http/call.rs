@@ -98,6 +98,7 @@ impl Call for HttpCall {
         self.end_observation(cx, || None);
         cx.services.transactions.leave(id);
         groups::leave_readers(cx);
+        member::watches::end(cx);
         if cx.services.http.observers.remove(&id) {
             cx.emit(Effect::Http(Box::new(HostCall::Unsubscribe(id))));
         }

@@ -234,6 +234,7 @@ impl From<BadRequest> for ApiError {
             Problem::NotOnTheLog => ErrorCode::NotOnTheLog,
             Problem::Operation => ErrorCode::Operation,
             Problem::Timeout => ErrorCode::Timeout,
+            Problem::Ttl => ErrorCode::Ttl,
             Problem::Twice => ErrorCode::Twice,
             Problem::WrongWork => ErrorCode::WrongWork,
         };

@@ -222,7 +222,7 @@ impl Request {
     }
 
     pub(in crate::member) fn is_long_poll(&self) -> bool {
-        self.parameter("wait").or(self.parameter("wait-ms")).is_some()
+        ["wait", "wait-ms", "since"].into_iter().any(|name| self.parameter(name).is_some())
     }
 
     /// Returns the size of the target and the body, in bytes.
@@ -381,7 +381,7 @@ fn percent_decode(part: &str, is_query: bool) -> Result<Bytes, ApiError> {
     Ok(bytes.into())
 }
 
-fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
+pub(super) fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Bytes {
     let mut digest = Sha256::new();
     for part in parts {
         digest.update((part.len() as u64).to_le_bytes());

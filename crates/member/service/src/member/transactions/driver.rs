@@ -41,6 +41,7 @@ pub(super) struct Driver {
     generation: u64,
     /// Processes that had to run at the last poll.
     must_run: MustRun,
+    next_timer: Option<Duration>,
     /// True if the protocols have had an input since their last [`Input::Timeout`].
     is_dirty: bool,
     hands_over_at: Time,
@@ -117,12 +118,17 @@ impl Driver {
     }
 
     /// Notices entries that others have proposed. A new leader may still be applying its log.
-    fn follow_state(&mut self, cx: &Context<'_>) {
+    fn follow_state(&mut self, cx: &mut Context<'_>) {
         let state = cx.state().keyspaces();
         if self.generation != state.generation() || self.must_run != *state.must_run() {
             self.generation = state.generation();
             self.must_run = state.must_run().clone();
             self.is_dirty = true;
+        }
+        if self.next_timer != state.next_timer() {
+            self.next_timer = state.next_timer();
+            self.is_dirty = true;
+            self.host(cx).observe(cx.now, cx.state().keyspaces());
         }
     }
 

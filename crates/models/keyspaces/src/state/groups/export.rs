@@ -321,6 +321,7 @@ impl Keyspaces {
             let Some(value) = value.filter(|_| next.as_ref().is_none_or(|next| key < *next)) else {
                 continue;
             };
+            let value = value.to_bytes();
             bytes += key.len() + value.len();
             match bytes <= LIST_BYTES_MAX || pairs.is_empty() {
                 true => pairs.push((export_key(&value_key(space, &key)), value)),

@@ -6,7 +6,7 @@ use super::LayoutError;
 use crate::state::{Keyspace, KeyspaceId, Version};
 use std::fmt;
 use std::time::Duration;
-use synod_protocols::commit::KeyOp;
+use synod_protocols::commit::{Bounds, KeyOp};
 use synod_protocols::{NodeId, wire_format};
 
 /// Maximum number of groups. A further one is refused.
@@ -419,7 +419,12 @@ impl Layout {
     /// Returns the ranges that an operation uses.
     pub(crate) fn ranges_of(&self, space: KeyspaceId, op: &KeyOp) -> &[Range] {
         let rest = &self.ranges[self.place(space, op.key().as_bytes()).unwrap_or(self.ranges.len())..];
-        &rest[..rest.partition_point(|range| range.span.meets(space, op.key(), op.is_prefix()))]
+        let met = &rest[..rest.partition_point(|range| range.span.meets(space, op.key(), op.is_prefix()))];
+        let KeyOp::Unchanged { bounds: Bounds { after, last }, .. } = op else { return met };
+
+        let is_before = |range: &Range| range.span.end.as_ref().is_some_and(|end| end <= after);
+        let met = &met[met.partition_point(is_before)..];
+        &met[..met.partition_point(|range| last.as_ref().is_none_or(|last| range.span.start <= *last))]
     }
 
     /// True if the first group has all of a keyspace, and none of it is moving.

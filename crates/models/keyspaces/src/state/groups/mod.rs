@@ -410,7 +410,8 @@ impl Keyspaces {
         invitation: Layout,
         secret: Secret,
     ) -> Result<Result<(), LayoutError>, ModelError> {
-        let is_used = self.registry.keyspaces().count() + self.registry.external_participants().count() > 0;
+        let is_used = self.registry.keyspaces().any(|space| space.id != KeyspaceId::DEFAULT)
+            || self.registry.external_participants().next().is_some();
         let first = |layout: &Layout| layout.group(GroupId::FIRST).map(|first| first.key);
         let why = match self.membership() {
             _ if invitation.group_of(coordinator).is_some() => "these members are the first group",
@@ -443,6 +444,9 @@ impl Keyspaces {
         self.raise(layout.version);
         if own == GroupId::FIRST {
             self.follow_closing(&layout);
+        }
+        if self.membership().is_none_or(|old| old.layout.placement != layout.placement) {
+            self.changed_keys.lose();
         }
         let membership = Membership { coordinator, own, layout };
         self.table.put(MEMBERSHIP_KEY, membership.to_bytes());

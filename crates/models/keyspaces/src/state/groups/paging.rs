@@ -142,7 +142,7 @@ impl Keyspaces {
             Range { prefix: start.prefix, after: start.after, last: last.as_deref().or(start.last) };
         let in_doubt = self.prepared.in_doubt((*coordinator, at), space, covered);
         let next = range.span.end.clone().filter(|next| next.starts_with(prefix.as_str()));
-        Ok(Some(Visible { found: Slice { pairs: page.pairs, next, revealed: at }, in_doubt }))
+        Ok(Some(Visible { found: Slice { pairs: page.into_values(), next, revealed: at }, in_doubt }))
     }
 
     fn is_unchanged_after(&self, space: KeyspaceId, key: &str, past: Version) -> Result<bool, ModelError> {

@@ -67,7 +67,12 @@ impl Parts {
             for (group, mut ops) in work {
                 if sharing.contains(&group) {
                     let since = layout.placement.0;
-                    ops.push(KeyOp::Unchanged { key: PLACEMENT_KEY.into(), is_prefix: false, since });
+                    ops.push(KeyOp::Unchanged {
+                        key: PLACEMENT_KEY.into(),
+                        is_prefix: false,
+                        since,
+                        bounds: Default::default(),
+                    });
                 }
                 parts.work.entry(group).or_default().push((space, ops));
             }

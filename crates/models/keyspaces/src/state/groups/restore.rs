@@ -84,7 +84,7 @@ impl Keyspaces {
             match &key[EXPORT.len()..] {
                 [b'i', ..] => self.adopt_receipt(decode(value.clone())?)?,
                 GAPS_KEY => {}
-                key => self.table.put(key, value.clone()),
+                key => self.adopt_value(key, Some(value.clone()))?,
             }
         }
         Ok(pairs.pop().map(|(key, _)| key))

@@ -10,7 +10,7 @@ use synod_protocols::log::Index;
 use synod_replica::map::{AnyMap, MemoryState, OrderedMap, WriteBatch};
 use synod_replica::model::{DataModel, SharedMap};
 
-const BANK: KeyspaceId = KeyspaceId(1);
+const BANK: KeyspaceId = KeyspaceId(2);
 
 /// Returns two groups. The first has the ranges before and after `m`.
 fn two_groups() -> [Keyspaces; 2] {
@@ -19,7 +19,7 @@ fn two_groups() -> [Keyspaces; 2] {
     let secret = Secret([1, 2]);
     let create =
         Command::Create { name: "bank".into(), model: Model::Linearizable, founders: Vec::new(), secret };
-    groups[0].execute(Index(BANK.0), create).unwrap();
+    groups[0].execute(Index(1), create).unwrap();
     let invitation = Layout::new(NodeId(11), Vec::new(), Duration::ZERO, GroupKey([1; 32]));
     groups[1].install(NodeId(12), invitation.clone()).unwrap();
     change(
@@ -45,7 +45,7 @@ fn change([first, second]: &mut [Keyspaces; 2], change: Change) {
 /// Writes a key, with a receipt.
 fn write(state: &mut Keyspaces, key: &str) -> IdempotencyKey {
     let id = state.version().to_bytes();
-    let work = vec![(BANK, vec![KeyOp::Put { key: key.into(), value: Some(id.clone()) }])];
+    let work = vec![(BANK, vec![KeyOp::Put { key: key.into(), value: Some(id.clone()), ttl: None }])];
     let anchor = Some((BANK, key.into()));
     let key = IdempotencyKey {
         anchor,
@@ -170,7 +170,7 @@ fn a_transaction_that_a_restore_reports_as_aborted_has_no_effect() {
             Entry::Records { incarnation: 2, sequence, replaces: false, records: vec![record.to_bytes()] },
         )
     };
-    let work = vec![vec![KeyOp::Put { key: "a".into(), value: Some("1".into()) }].to_bytes()];
+    let work = vec![vec![KeyOp::Put { key: "a".into(), value: Some("1".into()), ttl: None }].to_bytes()];
     let prepared =
         ParticipantRecord::Prepared { txn, floor: txn, addresses: Vec::new(), peers: Vec::new(), work };
     groups[0].take_step(Index(2), Step::new(process, Entry::Begin { member: NodeId(1), nonce: 0 })).unwrap();
@@ -298,7 +298,7 @@ fn a_page_asks_only_the_owners_of_its_keys() {
 fn only_the_read_of_a_recently_changed_key_reveals_its_own_version() {
     let [mut state, _] = two_groups();
     write(&mut state, "a");
-    let put = KeyOp::Put { key: "b".into(), value: Some("1".into()) };
+    let put = KeyOp::Put { key: "b".into(), value: Some("1".into()), ttl: None };
     state.execute_work(&vec![(BANK, vec![put])], Once::Untracked).unwrap();
     let revealed = |key: &str| {
         let pager = Pager::new(BANK, &KeyOp::Get { key: key.into() });

@@ -147,7 +147,7 @@ impl Budget {
     }
 }
 
-/// Stored pairs, and the key of the next one if there are more.
+/// Keys with their encoded items, and the key of the next one if there are more.
 pub(crate) type Pairs = (Vec<(String, Bytes)>, Option<String>);
 
 impl Keyspaces {
@@ -249,7 +249,7 @@ impl Keyspaces {
             match decode(self.table.get(&changed_key(chunk.id, place))?.unwrap_or_default())? {
                 Changed::Value { key } if !copied.insert(key.clone()) => {}
                 Changed::Value { key } => {
-                    let value = self.value(space, key.as_bytes())?;
+                    let value = self.table.get(&value_key(space, key.as_bytes()))?;
                     if !budget.take(key.len() + value.as_ref().map_or(0, Bytes::len)) {
                         return Ok(place);
                     }
@@ -320,11 +320,7 @@ impl Keyspaces {
         let Some(moving) = self.own_move().filter(|_| self.expects(&chunk)) else { return Ok(()) };
         let space = moving.span.space;
         for (key, staged) in chunk.values {
-            let key = value_key(space, key.as_bytes());
-            match staged {
-                Some(staged) => self.table.put(&key, staged),
-                None => self.table.remove(&key),
-            }
+            self.adopt_value(&value_key(space, key.as_bytes()), staged)?;
         }
         // No state has a receipt from after its own version. The cut of a backup relies on that.
         self.raise(chunk.clock);
@@ -333,6 +329,16 @@ impl Keyspaces {
         (self.transfer.is_frozen, self.transfer.cursor) = (chunk.next.end.is_some(), chunk.next);
         self.transfer.steps += 1;
         self.store_transfer();
+        Ok(())
+    }
+
+    /// Stores or removes an encoded item of another group. Its time to live starts again.
+    pub(super) fn adopt_value(&mut self, stored: &[u8], encoded: Option<Bytes>) -> Result<(), ModelError> {
+        self.reset_timer(stored, encoded.clone().map(decode).transpose()?.as_ref())?;
+        match encoded {
+            Some(encoded) => self.table.put(stored, encoded),
+            None => self.table.remove(stored),
+        }
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use synod_protocols::Rng;
 use synod_protocols::commit::{self, AbortReason, KeyOp};
 
-const BANK: KeyspaceId = KeyspaceId(1);
+const BANK: KeyspaceId = KeyspaceId(2);
 
 fn bank() -> Keyspaces {
     let mut machine = empty();
@@ -16,7 +16,7 @@ fn bank() -> Keyspaces {
 }
 
 fn put(key: &str, value: Option<&str>) -> KeyOp {
-    KeyOp::Put { key: key.into(), value: value.map(|value| value.to_owned().into()) }
+    KeyOp::Put { key: key.into(), value: value.map(|value| value.to_owned().into()), ttl: None }
 }
 
 fn execute(machine: &mut Keyspaces, ops: Vec<KeyOp>, once: Once) -> Executed {
@@ -96,8 +96,10 @@ fn unchanged_notices_a_value_that_came_back_and_a_new_key_with_the_prefix() {
     for (key, is_prefix, holds) in
         [("a/1", false, false), ("b/1", false, true), ("b/", true, true), ("c/", true, false)]
     {
-        let result =
-            commit(&mut machine, vec![KeyOp::Unchanged { key: key.into(), is_prefix, since: since.0 }]);
+        let result = commit(
+            &mut machine,
+            vec![KeyOp::Unchanged { key: key.into(), is_prefix, since: since.0, bounds: Default::default() }],
+        );
         assert_eq!(result.err(), (!holds).then(|| commit::Refusal::Changed { name: key.into() }));
     }
 }
@@ -170,7 +172,8 @@ fn an_expired_version_is_refused_and_leaves_nothing_in_the_map() {
         ["1", "2"].map(|value| commit(&mut machine, vec![put("a", Some(value))]).expect("it commits"));
     assert_eq!(pass(&mut machine, 301), None);
     assert_eq!([old, new].map(|version| machine.has_version(version)), [false, true]);
-    let unchanged = KeyOp::Unchanged { key: "a".into(), is_prefix: false, since: old.0 };
+    let unchanged =
+        KeyOp::Unchanged { key: "a".into(), is_prefix: false, since: old.0, bounds: Default::default() };
     assert_eq!(commit(&mut machine, vec![unchanged]), Err(commit::Refusal::TooOld));
     for table in [b"u", b"x", b"e"] {
         machine.table.scan(table, &mut |key, _| panic!("{key:?} is left")).expect("readable");
@@ -217,7 +220,8 @@ fn conditions_on_prefixes_share_one_limit_on_their_cost() {
     let mut machine = bank();
     let writes = (0..1_000).map(|key| put(&key.to_string(), Some("1"))).collect();
     commit(&mut machine, writes).expect("it commits");
-    let unchanged = KeyOp::Unchanged { key: "other/".into(), is_prefix: true, since: 0 };
+    let unchanged =
+        KeyOp::Unchanged { key: "other/".into(), is_prefix: true, since: 0, bounds: Default::default() };
     assert!(commit(&mut machine, vec![unchanged.clone(); 100]).is_ok());
     assert_eq!(commit(&mut machine, vec![unchanged; 101]), Err(commit::Refusal::TooOld));
 }

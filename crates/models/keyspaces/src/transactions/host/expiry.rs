@@ -1,10 +1,11 @@
-//! The leader's timer for the expiry of versions and outcomes. It also measures the time by which they
+//! The leader's timer for the expiry of versions, outcomes and keys. It also measures the time by which they
 //! expire, see `state/age.rs`. An idle cluster writes entries only until all has expired.
 
-use crate::state::Age;
-use crate::{Command, Elapsed, Retention, Version};
+use crate::state::{Age, TIMER_INTERVAL};
+use crate::{Command, Elapsed, Keyspaces, Retention, Version};
 use std::time::Duration;
 use synod_protocols::Time;
+use synod_replica::expiry::DRIFT_PPM;
 
 /// Maximum time between two expiries while any data waits for one. A crash loses at most this much of the
 /// measured time.
@@ -25,16 +26,29 @@ pub(super) struct Expiry {
     /// Age of the state, and the time at which this member first saw it.
     observed: Option<(Age, Time)>,
     due: Option<Time>,
+    /// Time at which a timer of the state starts or ends.
+    timer_due: Option<Time>,
+    /// Time before which timers cause no proposal, after a failure.
+    paused_until: Time,
     is_proposed: bool,
 }
 
 impl Expiry {
     pub(super) fn new(retention: Retention) -> Expiry {
-        Expiry { retention, seen: Version(0), changes: 0, observed: None, due: None, is_proposed: false }
+        Expiry {
+            retention,
+            seen: Version(0),
+            changes: 0,
+            observed: None,
+            due: None,
+            timer_due: None,
+            paused_until: Time::ZERO,
+            is_proposed: false,
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.due.filter(|_| !self.is_proposed)
+        self.due.into_iter().chain(self.timer_due).min().filter(|_| !self.is_proposed)
     }
 
     /// Notes the age of the applied state, in any role.
@@ -43,14 +57,21 @@ impl Expiry {
     }
 
     /// Returns an expiry if one must be proposed now.
-    pub(super) fn poll(&mut self, now: Time, version: Version) -> Option<Command> {
+    pub(super) fn poll(&mut self, now: Time, state: &Keyspaces) -> Option<Command> {
+        let (age, since) = self.observed?;
+        self.timer_due = state.next_timer().map(|left| {
+            let left = left.clamp(TIMER_INTERVAL, DELAY_MAX);
+            // The measurement is reduced by the drift, and must still reach the timer.
+            self.paused_until.max(since + left + left * 2 * DRIFT_PPM / 1_000_000)
+        });
+
+        let version = state.version();
         if std::mem::replace(&mut self.seen, version) != version {
             self.changes += 1;
             let delay_max = if self.changes < CHANGES_MAX { DELAY_MAX } else { PAUSE_MIN };
             self.schedule(now + self.retention.versions.min(self.retention.outcomes).min(delay_max));
         }
         self.deadline().filter(|due| *due <= now)?;
-        let (age, since) = self.observed?;
         self.due = None;
         self.changes = 0;
         self.is_proposed = true;
@@ -66,6 +87,7 @@ impl Expiry {
     }
 
     pub(super) fn on_failed(&mut self, now: Time) {
+        self.paused_until = now + PAUSE_MIN;
         self.on_expired(now, Some(PAUSE_MIN));
     }
 

@@ -1,6 +1,6 @@
 //! Transactions and the steps of sagas at keyspaces, from the [queue](super::super::queue) to their outcome.
 
-use super::super::interface::{Abort, Ended, HostError, Proposal, ProposalId, Proposer, Response};
+use super::super::interface::{Abort, Ended, HostError, Problem, Proposal, ProposalId, Proposer, Response};
 use super::super::participant_name;
 use super::super::plan::{Planned, Transaction, cost_of, plan};
 use super::super::queue::{Blocker, Job, Need, Owner, Recipient};
@@ -28,6 +28,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// A retry, or an attempt that others wait behind, begins only while this part of the timeout is left: one
 /// fifth. Otherwise the client would get a timeout instead of the reason.
 const LAST_ATTEMPT_DIVISOR: u32 = 5;
+/// Minimum time for storing the refusal of an order, which may have arrived just before the timeout.
+const REFUSAL_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// The start of jobs.
 impl TransactionHost {
@@ -41,17 +43,21 @@ impl TransactionHost {
         let key = asked.key.clone();
         let at = asked.at;
         let timeout = asked.timeout;
+        let is_order = asked.is_order();
         let work = plan(context.state.registry(), asked, &self.limits, self.work_bytes_max)?;
         // A snapshot changes nothing, so it needs no receipt.
         let key = key.filter(|_| work.route != Route::Snapshot);
         self.keys.extend(key.as_ref().map(|key| key.id.clone()));
         // A receipt may have to move later, also if there is only one group now.
-        let needs_anchor = key.is_some() || context.state.membership().is_some();
+        let needs_anchor = !is_order && (key.is_some() || context.state.membership().is_some());
         let anchor = needs_anchor.then(|| work.anchor(context.state.registry())).flatten();
-        let key = key.map(|key| IdempotencyKey {
-            anchor: anchor.clone(),
-            participants: work.participants(context.state.registry()),
-            ..key
+        let key = key.map(|key| match is_order {
+            true => key,
+            false => IdempotencyKey {
+                anchor: anchor.clone(),
+                participants: work.participants(context.state.registry()),
+                ..key
+            },
         });
         let owner = Owner::Client { recipient: Recipient::Client(ticket), key };
         let mut job = Job::new(context.now, owner, work, (at, timeout));
@@ -312,7 +318,7 @@ impl TransactionHost {
     }
 
     /// Ends a job that has had no effect. With a key, the abort is stored first, so that no repetition
-    /// commits.
+    /// commits. For an order, that entry only shows whether an earlier request has committed.
     pub(in crate::transactions) fn abort(
         &mut self,
         id: Ticket,
@@ -363,6 +369,37 @@ impl TransactionHost {
     }
 
     pub(in crate::transactions) fn finish(&mut self, job: Job, outcome: Outcome, context: &mut Context<'_>) {
+        let Some(key) = job.key().filter(|key| key.order.is_some()) else {
+            return self.deliver(job, outcome, context);
+        };
+        match (context.state.receipt(key), &outcome.result) {
+            (Ok(Some(Receipt::Transaction { outcome })), _) => self.deliver(job, outcome, context),
+            (Ok(Some(_)), _) => self.fail(job, HostError::KeyReused, context),
+            (Ok(None), Err(why)) if is_real_refusal(why) => self.store_refusal(job, why.clone(), context),
+            (Ok(None), Err(_)) => self.deliver(job, outcome, context),
+            (Ok(None), Ok(_)) | (Err(_), _) => self.fail(job, HostError::UnknownOutcome, context),
+        }
+    }
+
+    /// Runs the transaction that makes a refusal the outcome of an order. See `state::orders`.
+    fn store_refusal(&mut self, mut job: Job, why: AbortReason, context: &mut Context<'_>) {
+        let Owner::Client { key: Some(IdempotencyKey { order: Some(order), .. }), .. } = &mut job.owner
+        else {
+            unreachable!("the job is an order")
+        };
+        // Conditions on versions are refused only if their keyspace is gone.
+        if order.refusal.replace(why).is_some() {
+            let why = "a keyspace was dropped, so nothing was done";
+            return self.fail(job, HostError::refused(Problem::KeyspaceUnknown, why), context);
+        }
+        order.result.clear();
+
+        let timeout = job.deadline().since(context.now).max(REFUSAL_TIMEOUT_MIN);
+        let work = job.work.conditions(context.state.registry());
+        self.enqueue(Job::new(context.now, job.owner, work, (None, timeout)), context);
+    }
+
+    fn deliver(&mut self, job: Job, outcome: Outcome, context: &mut Context<'_>) {
         match (job.owner, &outcome.result) {
             (Owner::Step(step), Err(AbortReason::No { why, .. })) => {
                 self.end_step(&step, step.refuse(why.detail()), context)
@@ -495,6 +532,12 @@ fn coordination(ticket: Ticket, job: &Job, timeout: Duration, state: &Keyspaces)
 fn is_about_values(why: &Refusal) -> bool {
     use Refusal::{NoNumber, Overdraft, Overflow, Unexpected, Unknown};
     matches!(why, NoNumber { .. } | Overdraft { .. } | Overflow { .. } | Unexpected { .. } | Unknown { .. })
+}
+
+/// True if a participant has refused the work itself, rather than this attempt or its sequencer.
+fn is_real_refusal(reason: &AbortReason) -> bool {
+    matches!(reason, AbortReason::No { participant, why }
+        if *participant != LOCKS && (is_about_values(why) || matches!(why, Refusal::Declined { .. })))
 }
 
 /// True if the same work may commit a moment later.

@@ -163,7 +163,7 @@ mod tests {
         let mut queue = Queue::default();
         for (id, keys) in (1..).zip(jobs) {
             let mut job = job(Route::TwoPhase, "");
-            let ops = keys.iter().map(|key| KeyOp::Put { key: (*key).to_owned(), value: None });
+            let ops = keys.iter().map(|key| KeyOp::Put { key: (*key).to_owned(), value: None, ttl: None });
             job.work.keys.push((BANK, ops.collect()));
             queue.waiting.insert(Ticket(id), job);
             block(&mut queue, id, keys[0]);

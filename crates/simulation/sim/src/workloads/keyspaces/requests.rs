@@ -159,11 +159,19 @@ pub(super) fn transaction(rng: &mut Rng, updates: &mut Updates, snapshot: Option
             None => vec![KeyOp::Add { key: counter.into(), by: 1, at_least: None }],
             Some(Snapshot { version, pairs, .. }) => {
                 let next = super::invariants::counter(pairs, counter).unwrap_or(0) + 1;
-                let unchanged = KeyOp::Unchanged { key: counter.into(), is_prefix, since: version.0 };
-                vec![unchanged, KeyOp::Put { key: counter.into(), value: Some(next.to_string().into()) }]
+                let unchanged = KeyOp::Unchanged {
+                    key: counter.into(),
+                    is_prefix,
+                    since: version.0,
+                    bounds: Default::default(),
+                };
+                vec![
+                    unchanged,
+                    KeyOp::Put { key: counter.into(), value: Some(next.to_string().into()), ttl: None },
+                ]
             }
         };
-        ops.push(KeyOp::Put { key: format!("{UPDATE}{number}"), value: Some("1".into()) });
+        ops.push(KeyOp::Put { key: format!("{UPDATE}{number}"), value: Some("1".into()), ttl: None });
         (KEYSPACES[keyspace].0, ops)
     };
     let asked = http::transaction(keyspaces.into_iter().map(branch), TIMEOUT_MS);

@@ -37,7 +37,7 @@ impl Ranges {
         if layout.closing.is_some() || self.rng.chance(1, 4) {
             Request::new("DELETE", format!("/v1/keyspaces/{SCRATCH}")).send(cluster, first);
         }
-        let put = KeyOp::Put { key: KEY.into(), value: self.rng.chance(1, 2).then(|| "1".into()) };
+        let put = KeyOp::Put { key: KEY.into(), value: self.rng.chance(1, 2).then(|| "1".into()), ttl: None };
         let ops = [(SCRATCH, vec![put])].into();
         self.begin_transaction(cluster, Kind::Scratch(space), ops);
     }

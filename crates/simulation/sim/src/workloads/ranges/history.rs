@@ -65,10 +65,8 @@ pub(super) fn check_serial_order(history: &mut [Observed]) -> Result<(), Violati
         for (name, ops) in ops {
             let (values, changed) = data.get_mut(name).expect("it is listed");
             let has_changed = |op: &KeyOp| {
-                let KeyOp::Unchanged { key, is_prefix, since } = op else { return false };
-                changed
-                    .iter()
-                    .any(|(it, at)| at.0 > *since && (it == key || *is_prefix && it.starts_with(key)))
+                let KeyOp::Unchanged { since, .. } = op else { return false };
+                changed.iter().any(|(key, at)| at.0 > *since && op.covers(key))
             };
             let mut changes = Changes::new();
             let found = ended.answers.iter().find(|(it, _)| it == name).map_or(&[][..], |(_, found)| found);

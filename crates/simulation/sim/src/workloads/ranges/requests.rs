@@ -84,10 +84,15 @@ pub(super) fn update(rng: &mut Rng, number: usize, seen: Option<Version>) -> Ops
     let mut ops = reads(rng, count);
     let condition = match (rng.below(10), seen) {
         (0, _) => Some(KeyOp::Expect { key: pick(rng, &REGISTERS).into(), value: None }),
-        (1, Some(Version(since))) => Some(KeyOp::Unchanged { key: any_key(rng), is_prefix: false, since }),
-        (2, Some(Version(since))) => {
-            Some(KeyOp::Unchanged { key: pick(rng, &PREFIXES).into(), is_prefix: true, since })
+        (1, Some(Version(since))) => {
+            Some(KeyOp::Unchanged { key: any_key(rng), is_prefix: false, since, bounds: Default::default() })
         }
+        (2, Some(Version(since))) => Some(KeyOp::Unchanged {
+            key: pick(rng, &PREFIXES).into(),
+            is_prefix: true,
+            since,
+            bounds: Default::default(),
+        }),
         _ => None,
     };
     let write = |rng: &mut Rng| match rng.below(5) {
@@ -95,6 +100,7 @@ pub(super) fn update(rng: &mut Rng, number: usize, seen: Option<Version>) -> Ops
         kind => KeyOp::Put {
             key: pick(rng, &REGISTERS).into(),
             value: (kind > 2).then(|| number.to_string().into()),
+            ttl: None,
         },
     };
     for op in [condition, Some(write(rng)), rng.chance(1, 2).then(|| write(rng))].into_iter().flatten() {

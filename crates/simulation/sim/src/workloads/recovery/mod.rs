@@ -173,7 +173,7 @@ impl Recoveries {
         let mut work = BTreeMap::<&str, Vec<KeyOp>>::new();
         for place in &places {
             let ops = work.entry(place.keyspace).or_default();
-            ops.push(KeyOp::Put { key: place.key(number), value: Some("1".into()) });
+            ops.push(KeyOp::Put { key: place.key(number), value: Some("1".into()), ttl: None });
             // Prepared work that has read a key needs its value after each restart.
             if !cluster.is_settling && self.rng.chance(1, 3) {
                 ops.push(KeyOp::Expect { key: place.anchor.into(), value: Some("0".into()) });

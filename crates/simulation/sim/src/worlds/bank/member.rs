@@ -245,7 +245,7 @@ fn first_balances(state: &Machine, accounts: u64) -> ByParticipant {
         let space = state.registry().keyspace(&key)?;
         let value = Some(Bytes::from(BALANCE.to_string()));
         let expect = KeyOp::Expect { key: key.clone(), value: None };
-        Some((NodeId(space.id.0), vec![expect, KeyOp::Put { key, value }].to_bytes()))
+        Some((NodeId(space.id.0), vec![expect, KeyOp::Put { key, value, ttl: None }].to_bytes()))
     };
     accounts_of(accounts).filter_map(branch).collect()
 }

@@ -69,7 +69,8 @@ routes!(
     /// Delete a keyspace
     ///
     /// Refused if the keyspace contains keys, unless `force` is set, and if it takes part in a transaction.
-    /// For a causal or eventual keyspace, only the keys that this member has seen are checked.
+    /// For a causal or eventual keyspace, only the keys that this member has seen are checked. The keyspace
+    /// `default` cannot be deleted.
     #[route("DELETE /v1/keyspaces/{keyspace}", Access::Admin, any_member, parameters(&[KEYSPACE, FORCE]))]
     fn delete(cx: &mut Context<'_, '_>) -> Handled<api::Keyspace> {
         let force = is_forced(cx)?;
@@ -198,6 +199,7 @@ impl From<Refusal> for ApiError {
             Refusal::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::KeyspaceUnknown),
             Refusal::Full(_) => (StatusCode::CONFLICT, ErrorCode::TooMany),
             Refusal::TooLong(_) => (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge),
+            Refusal::Permanent => (StatusCode::CONFLICT, ErrorCode::Refused),
             Refusal::HoldsKeys(_) => (StatusCode::CONFLICT, ErrorCode::KeyspaceHoldsKeys),
             Refusal::InTransaction(_) => (StatusCode::CONFLICT, ErrorCode::KeyspaceInTransaction),
             Refusal::InCommit(_) => (StatusCode::CONFLICT, ErrorCode::ParticipantInTransaction),

@@ -7,6 +7,7 @@ mod keyspaces;
 mod locks;
 mod messages;
 mod monitoring;
+mod orders;
 mod participants;
 mod recovery;
 mod sagas;
@@ -44,6 +45,7 @@ pub(super) static ALL: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let areas = [
         keys::routes,
         transactions::routes,
+        orders::routes,
         locks::routes,
         sagas::routes,
         messages::routes,
@@ -84,6 +86,7 @@ mod tests {
     fn the_api_has_the_names_of_the_data_models() {
         assert_eq!(Model::ALL.map(|model| model.to_string()), Consistency::NAMES);
         assert_eq!(weak::Kind::ALL.map(|kind| kind.to_string()), Kind::NAMES);
+        assert_eq!(synod_keyspaces::DEFAULT_NAME, synod_api::keyspaces::DEFAULT);
         assert_eq!(STATES, TransactionState::NAMES);
         assert_eq!(SAGA_FILTERS[..], [SagaState::NAMES, &["open", "stuck"]].concat());
     }

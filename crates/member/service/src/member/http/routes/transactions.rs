@@ -1,5 +1,6 @@
 //! Transactions: atomic operations on one or several participants.
 
+use super::orders;
 use super::prelude::*;
 use crate::member::transactions::{ParticipantQuery, QueryResult, registration, service_work};
 use crate::member::{self, Notice};
@@ -43,7 +44,7 @@ routes!(
     ///
     /// All operations take effect, or none. A transaction on keyspaces of this cluster is one log entry, or
     /// reads a snapshot. Otherwise it uses two-phase commit. It waits for locks until its timeout. An aborted
-    /// transaction also returns 200.
+    /// transaction also returns 200. If its `order` exists, the response is that of the first request.
     #[route(
         "POST /v1/transactions",
         Access::Write(Scope::Transactions),
@@ -63,20 +64,25 @@ routes!(
             },
             timeout: body.timeout_ms.map_or(TIMEOUT, Duration::from_millis),
             at: body.at.as_deref().map(version).transpose()?,
-            key: cx.idempotency_key()?,
+            key: orders::key_of(cx, body.order.as_ref())?,
             guard: cx.guard()?,
         };
-        if transaction.adds_data(cx.state().registry()) {
+        let order = transaction.key.as_ref().filter(|_| transaction.is_order()).map(|key| key.id.clone());
+        let stored_order = move |cx: &Context<'_, '_>| {
+            order.as_ref().map_or(Ok(None), |id| cx.state().keyspaces().stored_receipt(id))
+        };
+        if transaction.adds_data(cx.state().registry()) && stored_order(cx)?.is_none() {
             cx.require_space(Growth::Data)?;
         }
 
         body.branches.iter().for_each(|branch| cx.note_history_gap(&branch.participant));
-        cx.coordinate(Request::Run(transaction)).map(|cx, response| {
-            let ended = outcome_of(response?);
+        let is_order = transaction.is_order();
+        cx.coordinate(Request::Run(transaction)).map(move |cx, response| {
+            let ended = outcome_of(response.map_err(|error| orders::failure(error, is_order))?);
             if let Some(abort) = ended.abort.as_ref().filter(|it| it.refusal() == Some(&Refusal::TooMuch)) {
                 cx.notify(Notice::Limit { name: Limit::Fixed.name(), message: abort.why.clone() });
             }
-            Ok(describe_outcome(ended))
+            Ok(describe_outcome(ended, stored_order(cx)?.as_ref().and_then(orders::result_of)))
         })
     }
 
@@ -199,10 +205,11 @@ pub(super) fn version(text: &str) -> Result<Version, ApiError> {
     text.parse().map(Version).map_err(invalid)
 }
 
-/// A request without a valid body stays here, to be decoded or refused.
+/// A request without a valid body stays here, to be decoded or refused. Orders are in the first group.
 fn has_participants(cx: &member::Context<'_>, request: &member::http::Request) -> bool {
-    let mut branches = request.body::<TransactionRequest>().into_iter().flat_map(|body| &body.branches);
-    branches.all(|branch| cx.state().registry().keyspace(&branch.participant).is_some())
+    let Ok(body) = request.body::<TransactionRequest>() else { return true };
+    let is_known = |branch: &api::Branch| cx.state().registry().keyspace(&branch.participant).is_some();
+    body.order.is_none() && body.branches.iter().all(is_known)
 }
 
 fn permitted_branch(
@@ -291,7 +298,7 @@ fn unknown(txn: TxnId, unreachable: &[UnreachableDatabase]) -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, ErrorCode::TransactionUnknown, why)
 }
 
-fn describe_outcome(ended: Ended) -> TransactionOutcome {
+pub(super) fn describe_outcome(ended: Ended, result: Option<Value>) -> TransactionOutcome {
     let decision = in_api(ended.decision());
     let Ended { txn, abort, route, version, answers, .. } = ended;
     TransactionOutcome {
@@ -306,7 +313,7 @@ fn describe_outcome(ended: Ended) -> TransactionOutcome {
         code: abort.as_ref().map(|abort| in_api(abort.code())),
         retry: abort.as_ref().map(Abort::should_retry),
         why: abort.map(|abort| abort.why),
-        result: None,
+        result,
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A transaction's *home* is the owner of its first key in its newest keyspace. It coordinates and stores the
 //! receipt, and `state::groups::receipts` explains why all retries find it. The first group is the home of
-//! sagas' steps, and of transactions with a participant that is not a linearizable keyspace.
+//! orders, of sagas' steps, and of transactions with a participant that is not a linearizable keyspace.
 
 use super::{Context, RETRY, TransactionHost};
 use crate::state::{LOCKS, Parts, participant_in};
@@ -83,7 +83,9 @@ impl TransactionHost {
     /// Divides the work of a job whose home is this group. False if it must wait for a move.
     fn divide(&mut self, job: &mut Job, membership: &Membership, context: &Context<'_>) -> bool {
         let Membership { own, layout, .. } = membership;
-        let is_fenced = !job.work.guard.is_empty() && context.state.division().is_some();
+        // An order without work has no version that would have to precede the lock's next holder.
+        let has_work = !job.work.keys.is_empty() || !job.work.others.is_empty();
+        let is_fenced = has_work && !job.work.guard.is_empty() && context.state.division().is_some();
         if job.routing.divided.as_ref().is_none_or(|(placement, _)| *placement != layout.placement) {
             let mut parts = Parts::new(layout, *own, job.branches_in(context.state));
             // An empty branch shows the transaction to `Keyspaces::has_undecided_fenced`.

@@ -4,17 +4,19 @@ use super::super::prelude::*;
 use super::super::{keyspaces, transactions};
 use super::{AT, Change, KeyWrite, List, Target, continue_session, only_registers, session_token};
 use crate::member::groups::EventualRead;
-use crate::member::session::{catch_up, seal};
+use crate::member::http::error::behind;
+use crate::member::session::{catch_up, ensure_seal, seal};
 use bytes::Bytes;
 use synod_api::keyspaces::{Entry, KeyPage, KeyRead, Scalar, Written};
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
-use synod_keyspaces::session::{Session, SessionError, to_text};
+use synod_keyspaces::session::{Session, to_text};
 use synod_keyspaces::transactions::{Abort, Branch, HostError, Request, Transaction, Work};
 use synod_keyspaces::writes::{Put, operations};
 use synod_keyspaces::{Keyspace, Limit, Model, Pager, Version};
 use synod_protocols::Wire;
 use synod_protocols::commit::{Found, KeyOp, Refusal};
+use synod_protocols::log::Index;
 
 /// The keys that a read has found.
 struct Snapshot {
@@ -22,13 +24,13 @@ struct Snapshot {
     /// True if a page was ended without knowing that it is the last one.
     may_continue: bool,
     version: Version,
-    /// The session's next token.
-    token: String,
+    /// The session's next token, if the cluster has a secret.
+    token: Option<String>,
 }
 
 impl Snapshot {
     /// Converts the result of a scan, or of the read of `key`.
-    fn new(key: Bytes, found: Found, version: Version, token: String) -> Snapshot {
+    fn new(key: Bytes, found: Found, version: Version, token: Option<String>) -> Snapshot {
         let may_continue = matches!(found, Found::Pairs { more: true, .. });
         let pairs = match found {
             Found::Value { value } => vec![(key, value)],
@@ -49,7 +51,7 @@ pub(super) fn read(cx: &mut Context<'_, '_>, target: Target, key: Bytes) -> Hand
                 entry: entry(key, pairs.pop().map(|(_, value)| value)),
                 consistency: in_api(level),
                 version: public_version(level, version),
-                session: continue_session(cx, Some(token)),
+                session: continue_session(cx, token),
             })
         },
     )
@@ -69,7 +71,7 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
             keys: pairs.into_iter().map(|(key, value)| entry(key, Some(value))).collect(),
             consistency: in_api(level),
             version: public_version(level, version),
-            session: continue_session(cx, Some(token)),
+            session: continue_session(cx, token),
         })
     })
 }
@@ -77,18 +79,27 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
 /// Writes keys on the leader, in a transaction. It takes one log entry.
 pub(super) fn write(cx: &mut Context<'_, '_>, space: &Keyspace, writes: Vec<KeyWrite>) -> Handled<Written> {
     let written = writes.len();
-    let put = |KeyWrite { key, change, condition }| match change {
-        Change::Put(value) => Ok(Put { key, value, condition }),
+    let put = |KeyWrite { key, change, condition, ttl }| match change {
+        Change::Put(value) => Ok(Put { key, value, ttl, condition }),
         _ => Err(only_registers(space)),
     };
     let work = operations(writes.into_iter().map(put).collect::<Result<_, _>>()?)?;
-    let session = open_session(cx, space)?;
     let key = cx.idempotency_key()?;
+    let transaction = Transaction { key, guard: cx.guard()?, ..transaction(cx, space, work) };
     cx.require_leader()?;
     cx.require_fresh_state()?;
 
-    let request = Request::Run(Transaction { key, guard: cx.guard()?, ..transaction(cx, space, work) });
-    cx.coordinate(request).map(move |cx, response| {
+    open_session(cx, space.clone(), space.model)?
+        .then(move |cx, session| run(cx, transaction, session, written))
+}
+
+fn run(
+    cx: &mut Context<'_, '_>,
+    transaction: Transaction,
+    session: Option<Session>,
+    written: usize,
+) -> Handled<Written> {
+    cx.coordinate(Request::Run(transaction)).map(move |cx, response| {
         let ended = match response {
             Err(HostError::Unknown(name)) => return Err(keyspaces::unknown(&name).into()),
             response => transactions::outcome_of(response?),
@@ -97,7 +108,11 @@ pub(super) fn write(cx: &mut Context<'_, '_>, space: &Keyspace, writes: Vec<KeyW
             return Err(aborted(abort).into());
         }
         let version = Some(ended.version.unwrap_or_default().to_string());
-        Ok(Written { written, version, session: continue_session(cx, Some(session.token(ended.index))) })
+        Ok(Written {
+            written,
+            version,
+            session: continue_session(cx, session.map(|it| it.token(ended.index))),
+        })
     })
 }
 
@@ -107,13 +122,22 @@ fn read_keys(
     keys: Keys,
     at: Option<Version>,
 ) -> Handled<Snapshot> {
-    if cx.state().keyspaces().is_divided(space.id) {
-        return read_ranges(cx, &space, level, keys, at);
-    }
+    open_session(cx, space.clone(), level)?.then(move |cx, session| {
+        let read = if cx.state().keyspaces().is_divided(space.id) { read_ranges } else { read_locally };
+        read(cx, Target { space, level }, session, keys, at)
+    })
+}
 
-    let session = open_session(cx, &space)?;
+fn read_locally(
+    cx: &mut Context<'_, '_>,
+    Target { space, level }: Target,
+    session: Option<Session>,
+    keys: Keys,
+    at: Option<Version>,
+) -> Handled<Snapshot> {
     let deadline = cx.now + cx.config.request_timeout;
-    let request = ReadRequest { space: space.id, level, keys, at, seen: session.seen, deadline };
+    let seen = session.map_or(Index::ZERO, |session| session.seen);
+    let request = ReadRequest { space: space.id, level, keys, at, seen, deadline };
     let mut read = Read::new(cx.now, coordinator_of(cx.config.cluster), request);
     let mut barrier = None;
     Ok(Wait::new(move |cx| {
@@ -131,7 +155,7 @@ fn read_keys(
                         pairs,
                         may_continue: false,
                         version,
-                        token: session.token(index),
+                        token: session.map(|it| it.token(index)),
                     }));
                 }
             }
@@ -142,8 +166,8 @@ fn read_keys(
 /// Reads across the groups. Unless the read is eventual, the leader takes a linearizable snapshot.
 fn read_ranges(
     cx: &mut Context<'_, '_>,
-    space: &Keyspace,
-    level: Model,
+    Target { space, level }: Target,
+    session: Option<Session>,
     keys: Keys,
     at: Option<Version>,
 ) -> Handled<Snapshot> {
@@ -155,27 +179,27 @@ fn read_ranges(
             KeyOp::Scan { prefix: text(prefix)?, after: text(after)?, limit: max as u64 }
         }
     };
-    let session = open_session(cx, space)?;
+    let token = move |cx: &Context<'_, '_>| session.map(|it| it.token(cx.replica.applied()));
     let key = Bytes::from(op.key().to_owned());
     if level == Model::Eventual {
         let mut read = EventualRead::new(cx, Pager::new(space.id, &op));
         return Ok(Wait::new(move |cx| {
             let found = ready!(read.poll(cx))?;
             let version = cx.state().keyspaces().version();
-            Poll::Ready(Ok(Snapshot::new(key.clone(), found, version, session.token(cx.replica.applied()))))
+            Poll::Ready(Ok(Snapshot::new(key.clone(), found, version, token(cx))))
         }));
     }
 
     cx.require_leader()?;
     cx.require_fresh_state()?;
-    let request = Request::Page(Transaction { at, ..transaction(cx, space, vec![op]) });
+    let request = Request::Page(Transaction { at, ..transaction(cx, &space, vec![op]) });
     cx.coordinate(request).map(move |cx, response| {
         let ended = transactions::outcome_of(response?);
         if let Some(abort) = &ended.abort {
             return Err(range_failure(abort, at).into());
         }
         let found = ended.answers.into_iter().flat_map(|(_, found)| found).next().unwrap_or(Found::Missing);
-        Ok(Snapshot::new(key, found, ended.version.unwrap_or_default(), session.token(cx.replica.applied())))
+        Ok(Snapshot::new(key, found, ended.version.unwrap_or_default(), token(cx)))
     })
 }
 
@@ -184,15 +208,24 @@ fn transaction(cx: &Context<'_, '_>, space: &Keyspace, ops: Vec<KeyOp>) -> Trans
     Transaction::new(vec![Branch { participant: space.name.clone(), work: Work::Keys(ops) }], timeout)
 }
 
-fn open_session(cx: &Context<'_, '_>, space: &Keyspace) -> Result<Session, SessionError> {
-    let seal = seal(cx).expect("the first keyspace creates the secret");
-    match Session::open(seal, space.id, session_token(cx)) {
-        // The token may be from another group, which only served linearizable reads.
-        Err(_) if space.model == Model::Linearizable && cx.state().keyspaces().membership().is_some() => {
-            Session::open(seal, space.id, None)
-        }
-        opened => opened,
+/// Opens the request's session, and creates the cluster's secret if this is the first one. An eventual read
+/// must not need a quorum, so it has no session until then.
+fn open_session(cx: &Context<'_, '_>, space: Keyspace, level: Model) -> Handled<Option<Session>> {
+    if level == Model::Eventual && seal(cx).is_none() {
+        return done(None);
     }
+    let mut pending = None;
+    Ok(Wait::new(move |cx| {
+        let seal = ready!(ensure_seal(cx, &mut pending)).map_err(behind)?;
+        let session = match Session::open(seal, space.id, session_token(cx)) {
+            // The token may be from another group, which only served linearizable reads.
+            Err(_) if space.model == Model::Linearizable && cx.state().keyspaces().membership().is_some() => {
+                Session::open(seal, space.id, None)
+            }
+            opened => opened,
+        };
+        Poll::Ready(Ok(Some(session?)))
+    }))
 }
 
 fn entry(key: Bytes, value: Option<Bytes>) -> Entry {

@@ -1,8 +1,9 @@
 //! Reads and writes of keys, at the requested consistency level.
 //!
 //! This file checks requests. [`log`] executes them for keyspaces on the replicated log, and [`weak`] for
-//! causal and eventual keyspaces.
+//! causal and eventual keyspaces. [`changes`] delays a read until its keys change.
 
+mod changes;
 mod log;
 pub(super) mod weak;
 mod write;
@@ -32,6 +33,14 @@ const START_AFTER: Parameter = Parameter::query(
 .format(Format::Bytes);
 const AT: Parameter =
     Parameter::query("at", "Field `version` of an earlier response. Reads the snapshot at that version.");
+const SINCE: Parameter = Parameter::query(
+    "since",
+    "Field `version` of an earlier read. The response waits until the keys may have changed since then.",
+);
+const WAIT: Parameter = Parameter::query(
+    "wait",
+    "With `since`: maximum time to wait, such as 500ms. By default 30s, at most 1m.",
+);
 const CONTEXT: Parameter = Parameter::query("context", "Field `context` of an earlier read.");
 const KIND: Parameter = Parameter::query(
     "kind",
@@ -62,20 +71,22 @@ routes!(
         "GET /v1/keyspaces/{keyspace}/keys/{key}",
         Access::Read(Scope::Keyspace),
         any_group(has_keyspace),
-        parameters(&[KEYSPACE, KEY, KIND, AT, LEVEL, LEVEL_HEADER, SESSION])
+        parameters(&[KEYSPACE, KEY, KIND, AT, SINCE, WAIT, LEVEL, LEVEL_HEADER, SESSION])
     )]
     fn get(cx: &mut Context<'_, '_>) -> Handled<KeyRead> {
         permit_read(cx)?;
         let target = Target::of(cx)?;
         let key = checked_key(cx, cx.request.bytes(&KEY))?;
         let kind = target.kind(cx)?.unwrap_or(Kind::Register);
-        target.maybe_observe(cx, || KeyOperation::Read(kind, key.clone()));
 
-        let read = match target.space.model.is_on_log() {
-            true => log::read(cx, target, key)?,
-            false => weak::read(cx, &target, kind, key)?,
-        };
-        read.map(|cx, read| permit_read(cx).map(|()| read))
+        let read = changes::wait(cx, &target, Keys::One(&key))?.then(move |cx, ()| {
+            target.maybe_observe(cx, || KeyOperation::Read(kind, key.clone()));
+            match target.space.model.is_on_log() {
+                true => log::read(cx, target, key),
+                false => weak::read(cx, &target, kind, key),
+            }
+        });
+        read?.map(|cx, read| permit_read(cx).map(|()| read))
     }
 
     /// Write a key
@@ -141,17 +152,19 @@ routes!(
         "GET /v1/keyspaces/{keyspace}/keys",
         Access::Read(Scope::Keyspace),
         any_group(has_keyspace),
-        parameters(&[KEYSPACE, PREFIX, LIMIT, AFTER, START_AFTER, AT, KIND, LEVEL, LEVEL_HEADER, SESSION])
+        parameters(&[KEYSPACE, PREFIX, LIMIT, AFTER, START_AFTER, AT, SINCE, WAIT, KIND, LEVEL, LEVEL_HEADER, SESSION])
     )]
     fn list(cx: &mut Context<'_, '_>) -> Handled<KeyPage> {
         permit_read(cx)?;
         let target = Target::of(cx)?;
         let list = List::of(cx, &target)?;
-        let page = match target.space.model.is_on_log() {
-            true => log::list(cx, target, list)?,
-            false => weak::list(cx, target, list)?,
-        };
-        page.map(|cx, page| permit_read(cx).map(|()| page))
+        let page = changes::wait(cx, &target, Keys::Prefix(&list.prefix))?.then(move |cx, ()| {
+            match target.space.model.is_on_log() {
+                true => log::list(cx, target, list),
+                false => weak::list(cx, target, list),
+            }
+        });
+        page?.map(|cx, page| permit_read(cx).map(|()| page))
     }
 );
 
@@ -168,6 +181,7 @@ impl Target {
         let has_key = !cx.request.route.is_read() && cx.request.headers.idempotency_key.is_some();
         let needs_log = [
             (cx.query(&AT).is_some(), ErrorCode::At, "`at`"),
+            (cx.query(&SINCE).is_some(), ErrorCode::Since, "`since`"),
             (has_key, ErrorCode::IdempotencyNotHere, "an Idempotency-Key"),
             (!cx.guard()?.is_empty(), ErrorCode::SequencerNotHere, "a sequencer"),
         ];
@@ -256,6 +270,15 @@ fn apply(cx: &mut Context<'_, '_>, target: Target, writes: Vec<KeyWrite>) -> Han
     }
 
     let is_on_log = target.space.model.is_on_log();
+    if writes.iter().any(|write| write.ttl.is_some()) {
+        if !is_on_log {
+            let Keyspace { name, model, .. } = target.space;
+            let why =
+                format!("the keyspace `{name}` is {model} and does not support a time to live: omit it");
+            return Err(bad_request(ErrorCode::Ttl, why).into());
+        }
+        cx.note_history_gap(&target.space.name);
+    }
     // The leader shows the requests that are redirected to it.
     if !is_on_log || cx.conditions.is_leader {
         target.maybe_observe(cx, || KeyOperation::Write(writes.clone()));

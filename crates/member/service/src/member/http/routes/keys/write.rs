@@ -3,10 +3,12 @@
 use super::super::prelude::*;
 use super::{checked_key, parse_kind};
 use bytes::Bytes;
+use std::time::Duration;
 use synod_api::Text;
 use synod_api::keyspaces::Write;
 use synod_etcd::Limit;
 use synod_keyspaces::session;
+use synod_keyspaces::transactions::ops;
 use synod_protocols::Wire;
 use synod_protocols::weak::{Dot, Kind};
 
@@ -21,6 +23,8 @@ pub struct KeyWrite {
     pub change: Change,
     /// The expected value, or `Some(None)` if the key must not exist. Only for keyspaces on the log.
     pub condition: Option<Option<Bytes>>,
+    /// Time to live of a register's new value. Only for keyspaces on the log.
+    pub ttl: Option<Duration>,
 }
 
 /// The change to a key.
@@ -62,7 +66,7 @@ pub(super) fn of_put(cx: &Context<'_, '_>, key: Bytes, body: &Write) -> Result<K
     if body.key.is_some() {
         return Err(ApiError::malformed("the path already contains the key: omit it in the body"));
     }
-    let write = KeyWrite { key, change: change(body)?, condition: condition(body) };
+    let write = KeyWrite { key, change: change(body)?, condition: condition(body), ttl: ttl(body)? };
     check_size(cx, std::slice::from_ref(&write))?;
     Ok(write)
 }
@@ -77,7 +81,7 @@ pub(super) fn of_delete(context: Option<&str>, key: Bytes, kind: Kind) -> Result
             return Err(bad_request(ErrorCode::KindNotHere, why));
         }
     };
-    Ok(KeyWrite { key, change, condition: None })
+    Ok(KeyWrite { key, change, condition: None, ttl: None })
 }
 
 /// Validates the writes of a batch.
@@ -97,7 +101,7 @@ pub(super) fn of_batch(cx: &Context<'_, '_>, batch: &[Write]) -> Result<Vec<KeyW
                        requests";
             return Err(bad_request(ErrorCode::Elements, why));
         }
-        writes.push(KeyWrite { key, change, condition: condition(write) });
+        writes.push(KeyWrite { key, change, condition: condition(write), ttl: ttl(write)? });
     }
     check_size(cx, &writes)?;
     Ok(writes)
@@ -143,6 +147,13 @@ fn change(write: &Write) -> Result<Change, ApiError> {
 
 fn condition(write: &Write) -> Option<Option<Bytes>> {
     write.condition.as_ref().map(|condition| condition.value.as_ref().map(bytes))
+}
+
+fn ttl(write: &Write) -> Result<Option<Duration>, ApiError> {
+    if write.ttl_ms.is_some() && write.value.as_ref().is_none_or(Option::is_none) {
+        return Err(bad_request(ErrorCode::Ttl, "only a new value can have a time to live: omit `ttl-ms`"));
+    }
+    Ok(write.ttl_ms.map(ops::ttl).transpose()?)
 }
 
 fn bytes(text: &Text) -> Bytes {

@@ -2,6 +2,7 @@
 
 mod plan;
 
+use super::orders;
 use super::prelude::*;
 use crate::member::http::permissions::denied;
 use crate::member::transactions::registration;
@@ -59,7 +60,11 @@ routes!(
         status(StatusCode::CREATED)
     )]
     fn begin(cx: &mut Context<'_, '_>, body: &api::SagaRequest) -> Handled<SagaAccepted> {
-        let key = cx.idempotency_key()?;
+        if body.order.as_ref().is_some_and(|order| order.result.is_some()) {
+            let why = "the result of a saga is the outputs of its steps: omit `result`";
+            return Err(bad_request(ErrorCode::Order, why).into());
+        }
+        let key = orders::key_of(cx, body.order.as_ref())?;
         // The services of a retried request may no longer exist.
         if let Some(key) = &key
             && let Some(Receipt::Saga { saga }) = cx.state().keyspaces().receipt(key)?
@@ -74,7 +79,7 @@ routes!(
     /// Show a saga, or wait for its end
     ///
     /// With `wait`, the response comes when the saga has ended or the time is up, so check `state`.
-    /// A finished saga is kept for `outcome-retention`, and then gets 410.
+    /// A finished saga is kept for `outcome-retention` or as long as its order, and then gets 410.
     #[route(
         "GET /v1/sagas/{id}",
         Access::Any(Scope::Sagas),
@@ -263,9 +268,12 @@ fn intervene(cx: &mut Context<'_, '_>, what: Intervention) -> Handled<SagaAccept
 }
 
 fn change(cx: &mut Context<'_, '_>, request: SagaRequest) -> Handled<SagaAccepted> {
-    cx.coordinate(Request::Saga(request)).map(|_, response| match response? {
-        Response::Saga(result) => Ok(SagaAccepted { saga: result.map_err(failure)?.to_string() }),
-        _ => unreachable!("a response has the kind of its request"),
+    let is_order = cx.request.body::<api::SagaRequest>().is_ok_and(|body| body.order.is_some());
+    cx.coordinate(Request::Saga(request)).map(move |_, response| {
+        match response.map_err(|error| orders::failure(error, is_order))? {
+            Response::Saga(result) => Ok(SagaAccepted { saga: result.map_err(failure)?.to_string() }),
+            _ => unreachable!("a response has the kind of its request"),
+        }
     })
 }
 
@@ -291,7 +299,7 @@ fn is_visible(cx: &Context<'_, '_>, saga: &SagaStatus) -> bool {
     may_read_all(cx) || (!cx.user().is_empty() && saga.label.user == cx.user())
 }
 
-fn parse_wait(text: &str) -> Result<Duration, ApiError> {
+pub(super) fn parse_wait(text: &str) -> Result<Duration, ApiError> {
     let invalid = |_| ApiError::malformed("`wait` is invalid: use a time such as 500ms, 30s or 1m");
     Ok(humantime::parse_duration(text).map_err(invalid)?.min(WAIT_MAX))
 }
