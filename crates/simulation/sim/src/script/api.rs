@@ -22,12 +22,14 @@ pub enum Api {
     Recovery,
     /// An operator who upgrades and rolls back members, and then finalizes the upgrade.
     Upgrades,
+    /// An application with orders, limited scans, waiting reads and keys that expire, while its ranges move.
+    Jobs,
 }
 
 impl Api {
     /// The APIs that a random script may draw.
     pub const ALL: &[Api] =
-        &[Api::Locks, Api::Consul, Api::ZooKeeper, Api::Keyspaces, Api::Ranges, Api::Greedy];
+        &[Api::Locks, Api::Consul, Api::ZooKeeper, Api::Keyspaces, Api::Ranges, Api::Greedy, Api::Jobs];
 
     /// Name in scripts and on the command line.
     pub fn name(self) -> &'static str {
@@ -37,6 +39,7 @@ impl Api {
             Api::ZooKeeper => "zookeeper",
             Api::Keyspaces => "keyspaces",
             Api::Ranges => "ranges",
+            Api::Jobs => "jobs",
             Api::Greedy => "greedy",
             Api::Recovery => "recovery",
             Api::Upgrades => "upgrades",

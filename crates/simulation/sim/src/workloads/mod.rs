@@ -10,6 +10,7 @@ mod etcd;
 mod greedy;
 mod holders;
 pub(crate) mod http;
+mod jobs;
 pub(crate) mod joining;
 mod keyspaces;
 mod locks;
@@ -63,6 +64,7 @@ pub(crate) fn situations(apis: &[Api], only: Option<Fault>) -> Vec<Situation> {
         Api::Consul => [holders::ALL, consul::ALL].concat(),
         Api::ZooKeeper => zookeeper::ALL.to_vec(),
         Api::Keyspaces => [keyspaces::ALL, clocks::ALL].concat(),
+        Api::Jobs => jobs::ALL.to_vec(),
         Api::Greedy => greedy::ALL.to_vec(),
         Api::Upgrades => upgrades::ALL.to_vec(),
         Api::Ranges => [ranges::ALL, joining::ALL, situations::IN_GROUPS].concat(),
@@ -88,6 +90,7 @@ fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
         Api::Consul => Box::new(consul::ConsulWorkload::new(script)),
         Api::ZooKeeper => Box::new(zookeeper::ZooKeeper::new(script)),
         Api::Keyspaces => Box::new(keyspaces::Transactions::new(script)),
+        Api::Jobs => Box::new(jobs::Jobs::new(script)),
         Api::Greedy => Box::new(greedy::Greedy::new(script)),
         Api::Ranges => Box::new(ranges::Ranges::new(script)),
         Api::Recovery => Box::new(recovery::Recoveries::new(script)),

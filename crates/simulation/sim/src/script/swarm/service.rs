@@ -129,18 +129,20 @@ fn draw_workloads(script: &mut Script, rng: &mut Rng) {
             Api::Locks | Api::Consul | Api::ZooKeeper => 3,
             Api::Keyspaces => 5,
             Api::Ranges => 7,
-            Api::Greedy | Api::Recovery | Api::Upgrades => continue,
+            Api::Greedy | Api::Jobs | Api::Recovery | Api::Upgrades => continue,
         };
         script.apis.extend(rng.chance(1, rarity * one_in).then_some(api));
     }
     script.apis.extend((script.seed % 7 == 6).then_some(Api::Greedy));
+    script.apis.extend((script.seed % 5 == 3).then_some(Api::Jobs));
     if rng.chance(1, 4) {
         script.users = 2;
     }
 }
 
 fn draw_topology(script: &mut Script, rng: &mut Rng) {
-    let one_in = if script.apis.contains(&Api::Upgrades) { 2 } else { 10 };
+    let one_in =
+        if script.apis.contains(&Api::Upgrades) || script.apis.contains(&Api::Jobs) { 2 } else { 10 };
     if script.apis.contains(&Api::Ranges) || rng.chance(1, one_in) {
         script.groups = pick(rng, &[2, 3, 3, 3]);
     }

@@ -29,7 +29,7 @@ mod locks;
 mod operator;
 mod requests;
 
-pub(super) use operator::leftover;
+pub(super) use operator::{change_layout, leftover};
 
 use super::http::Request;
 use super::setup::{self, OpenWork, layout};

@@ -22,7 +22,7 @@ use crate::workloads::http::Request;
 use crate::workloads::setup::{self, layout};
 use std::time::Duration;
 use synod_api::groups::{ChangeRange, RangeAction};
-use synod_keyspaces::{Change, GroupId, GroupState, Keyspaces, Layout, Membership, Transfer};
+use synod_keyspaces::{Change, GroupId, GroupState, KeyspaceId, Keyspaces, Layout, Membership, Transfer};
 use synod_keyspaces::{Command, GroupCommand, Model};
 use synod_protocols::Rng;
 use synod_protocols::log::Index;
@@ -271,7 +271,7 @@ pub(super) fn set_muted(cluster: &mut Cluster<'_>, is_muted: bool) {
 }
 
 /// Requests a change of the layout.
-pub(super) fn change_layout(cluster: &mut Cluster<'_>, change: Change) {
+pub(crate) fn change_layout(cluster: &mut Cluster<'_>, change: Change) {
     let range = |action, space, key, to| {
         let known = layout(cluster).and_then(|layout| layout.keyspaces.iter().find(|it| it.id == space));
         Request::post(
@@ -309,13 +309,12 @@ fn temporary_in(map: &SimMap) -> Option<&'static str> {
 }
 
 fn any_change(layout: &Layout, rng: &mut Rng) -> Option<Change> {
-    let span = pick(rng, &layout.ranges).span;
+    let used: Vec<_> = layout.ranges.iter().filter(|range| range.span.space != KeyspaceId::DEFAULT).collect();
+    let span = pick(rng, &used).span.clone();
     let space = span.space;
     let to = GroupId(1 + rng.below(layout.groups.len() as u64));
     Some(match rng.below(16) {
-        0..=3 if layout.ranges.len() < layout.keyspaces.len() + 5 => {
-            Change::Split { space, key: any_key(rng) }
-        }
+        0..=3 if used.len() < layout.keyspaces.len() + 4 => Change::Split { space, key: any_key(rng) },
         4 => Change::Merge { space, key: span.start },
         5 => Change::Cancel { id: layout.moving.as_ref()?.id },
         6..=12 => Change::Move { space, key: span.start, to },
