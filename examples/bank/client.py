@@ -36,7 +36,7 @@ def by_transaction(db, order_id, withdrawal, deposit):
         tx.enlist(*deposit)
 
     try:
-        db.transact(transfer, order_id=order_id)
+        db.transact(transfer, order_id=order_id, fingerprint=[withdrawal, deposit])
     except synod.Aborted as abort:
         if abort.code != "declined":
             raise

@@ -25,11 +25,11 @@ def find_package():
     paths = [str(root / "clients/python/src"), str(root / "target/python-packages")]
     sys.path[:0] = paths
     os.environ["PYTHONPATH"] = os.pathsep.join([*paths, *filter(None, [os.environ.get("PYTHONPATH")])])
-    if not importlib.util.find_spec("urllib3"):
+    if not importlib.util.find_spec("httpcore2"):
         if subprocess.run(
-            [sys.executable, "-m", "pip", "install", "--target", paths[1], "urllib3<3"]
+            [sys.executable, "-m", "pip", "install", "--target", paths[1], "httpcore2<3"]
         ).returncode:
-            sys.exit("Cannot install urllib3. On Debian: apt-get install python3-urllib3")
+            sys.exit("Cannot install httpcore2. It needs pip, on Debian: apt-get install python3-pip")
         importlib.invalidate_caches()
 
 

@@ -1,32 +1,35 @@
-"""Twelve customers compete for five seats. Start a cluster with `synod`, and run this any number of times."""
+"""Twelve customers compete for five seats. Start `synod demo`, and run this any number of times."""
 
-from concurrent.futures import ThreadPoolExecutor
+import asyncio
 
 import synod
 
-SEATS = ["1a", "1b", "1c", "2a", "2b"]
-
-db = synod.Client()
-seats = db.create_keyspace("seats")
+SEATS = ["seats/1a", "seats/1b", "seats/1c", "seats/2a", "seats/2b"]
 
 
-def book(customer: str) -> str | None:
+async def book(db: synod.AsyncClient, customer: str) -> str | None:
     """Returns the customer's seat, or None if all are taken."""
 
-    def choose(tx: synod.Transaction) -> str | None:
-        taken = tx.scan("seats")
+    async def choose(tx: synod.AsyncTransaction) -> str | None:
+        taken = await tx.scan("seats/")
         seat = next((seat for seat in SEATS if seat not in taken), None)
         if seat:
-            tx.put("seats", seat, customer)
+            tx.put(seat, customer)
         return seat
 
-    return db.transact(choose, order_id=f"booking/{customer}")
+    return await db.transact(choose, order_id=f"booking/{customer}")
 
 
-customers = [f"customer-{number}" for number in range(12)]
-with ThreadPoolExecutor(len(customers)) as threads:
-    booked = sorted((seat, name) for seat, name in zip(threads.map(book, customers), customers) if seat)
+async def main() -> None:
+    customers = [f"customer-{number}" for number in range(12)]
+    async with synod.AsyncClient() as db:
+        seats = await asyncio.gather(*(book(db, customer) for customer in customers))
+        stored = {seat: customer.decode() async for seat, customer in db.scan("seats/")}
 
-assert booked == list(seats.scan()) and len(booked) == len(SEATS)
-for seat, name in booked:
-    print(seat, name)
+    assert stored == {seat: customer for seat, customer in zip(seats, customers) if seat}
+    assert list(stored) == SEATS
+    for seat, customer in stored.items():
+        print(seat, customer)
+
+
+asyncio.run(main())

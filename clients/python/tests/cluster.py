@@ -134,12 +134,13 @@ def serve(respond, tls=None):
 
 
 def lossy(address):
-    """Returns a proxy that executes every request, but loses the first response to each idempotency key."""
+    """Returns a proxy that executes every request, but loses the first response to each write."""
     seen = {None}
 
     def respond(request):
         response = request.forward(address)
-        key = request.headers["Idempotency-Key"]
+        order = json.loads(request.body or "{}").get("order")
+        key = order["id"] if order else request.headers["Idempotency-Key"]
         return response if key in seen else seen.add(key)
 
     return serve(respond)

@@ -1,12 +1,14 @@
 """The client against real members, with lost responses and other interference."""
 
+import asyncio
 import json
 import os
+import queue
 import re
-import ssl
 import subprocess
 import sys
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -18,13 +20,25 @@ from cluster import TIMEOUT, Cluster, exchange, free_address, lossy, serve, unti
 PACKAGE = Path(__file__).parents[1]
 
 
-def error(status, code):
-    return status, json.dumps({"error": {"code": code, "message": code}}).encode()
+def error(status, code, **properties):
+    return status, json.dumps({"error": {"code": code, "message": code, **properties}}).encode()
+
+
+def abort(code):
+    return 200, json.dumps({"decision": "abort", "code": code, "why": code, "retry": True}).encode()
+
+
+def is_order(request):
+    return bool(json.loads(request.body or "{}").get("order"))
+
+
+def bank(tx):
+    return tx.keyspace("bank")
 
 
 def increment(tx):
-    count = int(tx.get("bank", "count") or 0) + 1
-    tx.put("bank", "count", count)
+    count = int(bank(tx).get("count") or 0) + 1
+    bank(tx).put("count", count)
     return count
 
 
@@ -39,8 +53,9 @@ class Case(unittest.TestCase):
     def setUp(self):
         with mock.patch.dict(os.environ, self.cluster.environment):
             self.db = self.enterContext(synod.Client(timeout=TIMEOUT))
-        self.bank = self.db.keyspace("bank")
-        self.db.transact(lambda tx: [tx.delete("bank", key) for key in tx.scan("bank")])
+            self.other = self.enterContext(synod.Client(timeout=TIMEOUT))
+        self.bank = self.other.keyspace("bank")
+        self.db.transact(lambda tx: [bank(tx).delete(key) for key in bank(tx).scan()])
 
     def through(self, server):
         return self.enterContext(synod.Client(self.enterContext(server), timeout=TIMEOUT))
@@ -61,19 +76,19 @@ class Transactions(Case):
             if len(seen) == 1:
                 interfere()
             self.assertEqual(read(tx), seen[-1])
-            tx.put("bank", "Z", len(seen))
+            bank(tx).put("Z", len(seen))
 
         self.db.transact(function)
         return seen
 
     def test_an_absent_key_that_appears_is_a_conflict(self):
         self.assertEqual(
-            self.attempts(lambda tx: tx.get("bank", "a3"), lambda: self.bank.put("a3", 1)), [None, "1"]
+            self.attempts(lambda tx: bank(tx).get("a3"), lambda: self.bank.put("a3", 1)), [None, b"1"]
         )
 
     def test_a_phantom_in_a_scan_is_a_conflict(self):
         def scan(tx):
-            return list(tx.scan("bank", "a"))
+            return list(bank(tx).scan("a"))
 
         self.assertEqual(self.attempts(scan, lambda: self.bank.put("a5", 1)), [[], ["a5"]])
         self.assertEqual(self.attempts(scan, lambda: self.bank.delete("a5")), [["a5"], []])
@@ -81,7 +96,7 @@ class Transactions(Case):
 
     def test_concurrent_insertions_respect_a_limit(self):
         def insert(key):
-            self.db.transact(lambda tx: len(tx.scan("bank", "a")) < 3 and tx.put("bank", key, 1))
+            self.db.transact(lambda tx: len(bank(tx).scan("a")) < 3 and bank(tx).put(key, 1))
 
         with ThreadPoolExecutor(6) as threads:
             list(threads.map(insert, [f"a{number}" for number in range(6)]))
@@ -89,24 +104,24 @@ class Transactions(Case):
 
     def test_reads_see_own_writes_and_an_exception_discards_them(self):
         def function(tx):
-            tx.delete("bank", "a1")
-            tx.put("bank", "a0", 7)
-            tx.put("bank", "b", 8)
-            raise KeyError(tx.get("bank", "a1"), tx.scan("bank", "a"))
+            bank(tx).delete("a1")
+            bank(tx).put("a0", 7)
+            bank(tx).put("b", 8)
+            raise KeyError(bank(tx).get("a1"), bank(tx).scan("a"))
 
         self.bank.put("a1", 1)
         with self.assertRaises(KeyError) as caught:
             self.db.transact(function)
-        self.assertEqual(caught.exception.args, (None, {"a0": "7"}))
-        self.assertEqual(dict(self.bank.scan()), {"a1": "1"})
+        self.assertEqual(caught.exception.args, (None, {"a0": b"7"}))
+        self.assertEqual(dict(self.bank.scan()), {"a1": b"1"})
 
     def test_scans_span_pages_of_many_keys_and_of_large_values(self):
-        pairs = {f"a{number}": "" for number in range(1100)}
-        self.db.transact(lambda tx: [tx.put("bank", *pair) for pair in pairs.items()])
+        pairs = {f"a{number}": b"" for number in range(1100)}
+        self.db.transact(lambda tx: [bank(tx).put(*pair) for pair in pairs.items()])
         for key in "xy":
-            pairs[key] = key * 600_000
+            pairs[key] = key.encode() * 600_000
             self.bank.put(key, pairs[key])
-        self.assertTrue(self.db.transact(lambda tx: tx.scan("bank")) == pairs)
+        self.assertTrue(self.db.transact(lambda tx: bank(tx).scan()) == pairs)
         pages = self.bank.scan()
         first = next(pages)
         self.bank.delete("y")
@@ -118,14 +133,15 @@ class Transactions(Case):
         db.transact(lambda tx: tx.enlist("bank", synod.add("count", 1)))
         saga = synod.Saga("add").step("add", "bank", synod.add("count", 1), pivot=True)
         self.assertTrue(db.wait_for_saga(db.start_saga(saga)).done)
-        self.assertEqual(self.bank.get("count"), "3")
+        self.assertEqual(db.transact(increment, order_id="lossy"), 4)
+        self.assertEqual(self.bank.get("count"), b"4")
 
     def crash_during_commit(self, function, order_id):
         """Returns a function that delivers the commit of a client that has given up."""
         commits = []
 
         def respond(request):
-            if "Idempotency-Key" not in request.headers:
+            if not is_order(request):
                 return request.forward(self.address)
             commits.append(request)
             return error(401, "unauthenticated") if commits[1:] else None
@@ -158,7 +174,7 @@ class Transactions(Case):
         result = self.db.transact(again, order_id=f"{moment}/{balance}")
         deliver()
         self.assertEqual(result, "second" if moment == "after" else "first")
-        self.assertEqual(self.bank.get("a3"), str(balance - 1))
+        self.assertEqual(self.bank.get("a3"), b"%d" % (balance - 1))
 
     def test_a_refused_order_stays_refused_even_if_a_late_commit_could_succeed(self):
         def withdraw(tx):
@@ -170,33 +186,182 @@ class Transactions(Case):
         self.bank.put("a3", 1)
         deliver()
         self.assert_refused("overdraft", self.db.transact, withdraw, order_id="refused")
-        self.assertEqual(self.bank.get("a3"), "1")
+        self.assertEqual(self.bank.get("a3"), b"1")
 
     def test_a_snapshot_that_has_expired_is_replaced(self):
         responses = [None, error(410, "too-old")]
         proxy = serve(lambda request: (responses and responses.pop(0)) or request.forward(self.address))
-        self.assertEqual(self.through(proxy).transact(lambda tx: tx.get("bank", "a") or increment(tx)), 1)
+        self.assertEqual(self.through(proxy).transact(lambda tx: bank(tx).get("a") or increment(tx)), 1)
 
     def test_misuse_fails_before_anything_is_written(self):
         self.assertRaises(TypeError, self.db.transact, lambda tx: (increment(tx), 1), order_id="tuple")
-        self.assertRaises(TypeError, self.db.transact, lambda tx: tx.put("bank", "count", None))
-        self.assertRaises(RuntimeError, self.db.transact(lambda tx: tx).put, "bank", "count", 1)
-        self.assertRaises(synod.Refused, self.db.transact, increment, order_id="")
+        self.assertRaises(TypeError, self.db.transact, lambda tx: bank(tx).put("count", None))
+        self.assertRaises(TypeError, self.db.transact, lambda tx: increment(tx) * 10**30, order_id="large")
+        self.assertRaises(TypeError, self.db.transact, lambda tx: bank(tx).put(b"count", 1))
+        self.assertRaises(RuntimeError, self.db.transact(bank).put, "count", 1)
+        self.assertRaises(RuntimeError, self.db.transact(bank).get, "count")
+        self.assertRaises(ValueError, self.db.transact, increment, order_id="")
+        self.assertRaises(ValueError, self.db.transact, increment, fingerprint="without an order")
         self.assertIsNone(self.bank.get("count"))
+
+    def test_the_client_is_refused_inside_of_its_own_transaction(self):
+        for call in (
+            lambda: self.db.keyspace("bank").put("count", 1),
+            lambda: self.db.get("a"),
+            lambda: self.db.transact(increment),
+        ):
+            self.assertRaises(RuntimeError, self.db.transact, lambda _: call())
+        self.assertIsNone(self.bank.get("count"))
+
+    def test_a_read_whose_error_is_caught_commits_nothing(self):
+        def careless(tx):
+            try:
+                count = int(bank(tx).get("count"))
+            except Exception:
+                count = 0
+            bank(tx).put("count", count + 1)
+
+        self.bank.put("count", 10)
+        responses = [error(403, "permission-denied"), error(410, "too-old")]
+        db = self.through(
+            serve(lambda request: responses.pop(0) if responses else request.forward(self.address))
+        )
+        self.assert_refused("permission-denied", db.transact, careless)
+        db.transact(careless)
+        self.assertEqual(self.bank.get("count"), b"11")
+
+    def test_a_limited_scan_conflicts_only_with_what_it_has_read(self):
+        def scan(tx):
+            return list(bank(tx).scan("a", after="a0", limit=2))
+
+        self.bank.put("a1", 1)
+        self.assertEqual(self.attempts(scan, lambda: self.bank.put("a5", 1)), [["a1"], ["a1", "a5"]])
+        for unread in ("a0", "a6"):
+            self.assertEqual(self.attempts(scan, lambda: self.bank.put(unread, 1)), [["a1", "a5"]])
+        self.assertEqual(self.attempts(scan, lambda: self.bank.put("a3", 1)), [["a1", "a5"], ["a1", "a3"]])
+
+    def test_a_limited_scan_sees_own_writes(self):
+        def function(tx):
+            bank(tx).delete("a1")
+            bank(tx).delete("a2")
+            bank(tx).put("a0", 1)
+            bank(tx).put("a9", 1)
+            return [list(bank(tx).scan("a", limit=limit)) for limit in (0, 1, 2, 9)]
+
+        for number in range(1, 5):
+            self.bank.put(f"a{number}", 1)
+        self.assertEqual(self.db.transact(function), [[], ["a0"], ["a0", "a3"], ["a0", "a3", "a4", "a9"]])
+
+    def test_a_watch_sees_keys_appear_and_expire(self):
+        key = self.bank.watch("a3", timeout=TIMEOUT)
+        prefix = self.bank.watch_prefix("a", timeout=TIMEOUT)
+        self.assertEqual((next(key), next(prefix)), (None, {}))
+        self.bank.put("a3", 1)
+        self.assertEqual((next(key), next(prefix)), (b"1", {"a3": b"1"}))
+
+        began = time.monotonic()
+        self.db.transact(lambda tx: bank(tx).put("a3", 1, ttl=0.5))
+        self.assertEqual((next(key), next(prefix)), (None, {}))
+        self.assertGreaterEqual(time.monotonic() - began, 0.5)
 
 
 class TransactionsAcrossGroups(Transactions):
     options = {"groups": 3}
 
 
+class Orders(Case):
+    def test_an_order_keeps_its_result_even_without_writes(self):
+        for result in ("declined", None, [0.1, {"a": 2**63}]):
+            self.assertEqual(self.db.transact(lambda _: result, order_id=f"kept/{result}"), result)
+            self.assertEqual(self.db.transact(self.fail, order_id=f"kept/{result}"), result)
+
+    def test_an_id_with_other_arguments_is_an_error_that_does_not_deny_the_first_order(self):
+        saga = synod.Saga("put").step("put", "bank", synod.put("a", 1), pivot=True)
+        other = synod.Saga("put").step("put", "bank", synod.put("a", 2), pivot=True)
+        self.db.transact(increment, order_id="pay", fingerprint=("ann", 1), retention=90 * 86400)
+        self.db.wait_for_saga(self.db.start_saga(saga, order_id="saga"))
+
+        self.assertRaises(
+            synod.OrderReused, self.db.transact, increment, order_id="pay", fingerprint=("ann", 2)
+        )
+        self.assertRaises(synod.OrderReused, self.db.transact, increment, order_id="pay")
+        self.assertRaises(synod.OrderReused, self.db.start_saga, saga, order_id="pay", fingerprint=("ann", 1))
+        self.assertRaises(synod.OrderReused, self.db.start_saga, other, order_id="saga")
+        self.assertFalse(issubclass(synod.OrderReused, synod.NotApplied))
+
+    def test_an_order_that_cannot_be_read_has_an_unknown_outcome(self):
+        saga = synod.Saga("put").step("put", "bank", synod.put("a", 1), pivot=True)
+        for db in (
+            synod.Client(free_address(), timeout=0.2),
+            self.through(serve(lambda _: error(401, "no"))),
+        ):
+            self.assertRaises(synod.OutcomeUnknown, db.transact, increment, order_id="earlier")
+            self.assertRaises(synod.OutcomeUnknown, db.start_saga, saga, order_id="earlier")
+
+    def test_a_lost_commit_leaves_the_outcome_unknown_in_later_rounds(self):
+        responses = [None, abort("timeout"), error(403, "permission-denied")]
+        proxy = serve(
+            lambda request: responses.pop(0) if is_order(request) else request.forward(self.address)
+        )
+        self.assertRaises(synod.OutcomeUnknown, self.through(proxy).transact, increment, order_id="rounds")
+
+    def test_a_function_that_fails_after_a_concurrent_call_has_committed_gets_that_result(self):
+        def second(_):
+            self.other.transact(increment, order_id="twice")
+            raise ValueError("the money is gone")
+
+        self.assertEqual(self.db.transact(second, order_id="twice"), 1)
+
+    def test_a_slow_participant_gets_the_whole_deadline_and_one_request(self):
+        prepares = []
+
+        def respond(request):
+            if request.path == "/prepare":
+                prepares.append(request)
+                time.sleep(9)  # Longer than the default timeout, and than one attempt.
+            return 200, b'{"prepared": []}'
+
+        address = self.enterContext(serve(respond))
+        self.cluster.synod("participant", "add", "slow", "--http", f"http://{address}", "--two-phase")
+        for count, order_id in enumerate([None, "slow"], 1):
+            self.db.transact(lambda tx: tx.enlist("slow", increment(tx)), order_id=order_id)
+            self.assertEqual(len(prepares), count)
+
+
 class Keyspaces(Case):
+    def test_calls_without_a_keyspace_use_the_default_one(self):
+        self.db.put("plain", "ü")
+        self.db.transact(lambda tx: tx.put("plain", tx.get("plain") + b"!"))
+        self.assertEqual(self.db.keyspace("default").get("plain"), "ü!".encode())
+
+    def test_a_conditional_write_reports_its_outcome_although_responses_are_lost(self):
+        space = self.through(lossy(self.address)).keyspace("bank")
+        changes = [(None, 1), (None, 2), (1, 2), (1, None), (b"2", None)]
+        outcomes = [space.compare_and_set("a", *change) for change in changes]
+        self.assertEqual(outcomes, [True, False, True, False, True])
+
+    def test_a_watch_without_changes_does_not_poll_and_continues_after_its_timeout(self):
+        requests = []
+        db = self.through(serve(lambda request: requests.append(request) or request.forward(self.address)))
+        watch = db.keyspace("bank").watch_prefix("a", timeout=2)
+        next(watch)["changed by the reader"] = b""
+        self.assertRaises(TimeoutError, next, watch)
+        self.assertLessEqual(len(requests), 5)
+        self.bank.put("a", 1)
+        self.assertEqual(next(watch), {"a": b"1"})
+
+    def test_the_member_says_which_errors_are_temporary(self):
+        responses = [error(409, "new-code", temporary=True)]
+        proxy = serve(lambda request: responses.pop() if responses else request.forward(self.address))
+        self.assertIsNone(self.through(proxy).get("absent"))
+
     def test_any_key_and_value_survives_at_every_level(self):
         keys = sorted([".", "..", "a/../b", "a b+c&d=e?#%41", "ü"])
         for model in ("linearizable", "sequential", "causal", "eventual"):
             space = self.db.create_keyspace(model, model)
             for key in keys:
                 space.put(key, b"\xff\0")
-                self.assertEqual(space.get(key).encode(errors="surrogateescape"), b"\xff\0")
+                self.assertEqual(space.get(key), b"\xff\0")
                 self.assertIn(key, dict(space.scan(key)))
             space.delete(keys[0])
             self.assertEqual(list(dict(space.scan())), keys[1:])
@@ -208,11 +373,11 @@ class Keyspaces(Case):
         for value in "ab":
             space.replace("key", nothing, value)
             space.insert("key", value)
-        self.assertCountEqual(space.siblings("key").values, "ab")
+        self.assertCountEqual(space.siblings("key").values, [b"a", b"b"])
         space.replace("key", space.siblings("key"), "c")
         space.remove("key", "a")
-        self.assertEqual(space.siblings("key").values, ["c"])
-        self.assertEqual(space.elements("key"), {"b"})
+        self.assertEqual(space.siblings("key").values, [b"c"])
+        self.assertEqual(space.elements("key"), {b"b"})
 
     def test_a_weak_write_is_not_retried_after_a_lost_response(self):
         def respond(request):
@@ -227,10 +392,16 @@ class Keyspaces(Case):
         responses = [error(409, "locked")]
         proxy = serve(lambda request: responses.pop() if responses else request.forward(self.address))
         self.through(proxy).keyspace("bank").put("a", 1)
-        self.assertEqual(self.bank.get("a"), "1")
+        self.assertEqual(self.bank.get("a"), b"1")
 
     def test_calls_reuse_their_connection(self):
-        with mock.patch("urllib3.util.connection.create_connection", side_effect=AssertionError):
+        with mock.patch("socket.create_connection", side_effect=AssertionError):
+            self.assertEqual(self.db.transact(increment), 1)
+
+    def test_an_idle_connection_that_is_closed_just_before_its_use_is_replaced(self):
+        with mock.patch("httpcore2.HTTPConnection.has_expired", return_value=False):
+            self.cluster.groups[0].kill()
+            self.cluster.groups[0].start()
             self.assertEqual(self.db.transact(increment), 1)
 
     def test_a_write_that_reached_nobody_is_not_applied(self):
@@ -260,7 +431,7 @@ class Failover(Case):
                 writer.put("key", "new")
                 reader = synod.Client(self.cluster.endpoints, timeout=TIMEOUT)
                 self.assertIsNone(reader.keyspace(model).get("key"))
-                self.assertEqual(reader.keyspace(model, session=writer.session).get("key"), "new")
+                self.assertEqual(reader.keyspace(model, session=writer.session).get("key"), b"new")
 
     def test_a_member_that_has_not_heard_of_a_saga_is_passed_over(self):
         stale, *others = self.cluster.groups[0]
@@ -268,6 +439,17 @@ class Failover(Case):
             starter = synod.Client([member.address() for member in others], timeout=TIMEOUT)
             saga_id = starter.start_saga(synod.Saga("put").step("put", "bank", synod.put("a", 1), pivot=True))
             self.assertTrue(synod.Client(self.cluster.endpoints, timeout=TIMEOUT).wait_for_saga(saga_id).done)
+
+    def test_a_watch_outlasts_an_outage_that_is_longer_than_the_timeout(self):
+        watch = synod.Client(self.cluster.endpoints, timeout=2).keyspace("bank").watch("a", timeout=TIMEOUT)
+        until("the first state", lambda: next(watch) is None)
+        with ThreadPoolExecutor() as threads:
+            change = threads.submit(next, watch)
+            self.cluster.groups[0].kill()
+            time.sleep(3)
+            self.cluster.groups[0].start()
+            self.bank.put("a", 1)
+            self.assertEqual(change.result(), b"1")
 
     def test_a_silent_leader_is_passed_over(self):
         with self.cluster.pause(self.cluster.leader()):
@@ -297,6 +479,45 @@ class Sagas(Case):
         (saga_id,) = {self.db.start_saga(saga, order_id="größe 1") for _ in range(2)}
         self.assertRaises(synod.OutcomeUnknown, self.db.wait_for_saga, saga_id, timeout=0.2)
 
+    def start_paused_saga(self, name):
+        saga = synod.Saga(name).step("first", "bank", synod.put("a", 1), synod.delete("a"))
+        saga.step("second", "bank", synod.put("b", 1), pivot=True, waits_for_person=True)
+        saga_id = self.db.start_saga(saga)
+        until("the pause", lambda: self.db.saga(saga_id).steps["second"] == "paused")
+        return saga_id
+
+    def test_an_approval_can_be_repeated(self):
+        saga_id = self.start_paused_saga("approved")
+        self.assertEqual([saga.id for saga in self.db.sagas(state="open", name="approved")], [saga_id])
+        self.db.approve_step(saga_id, "second")
+        self.assertTrue(self.db.wait_for_saga(saga_id).done)
+        self.db.approve_step(saga_id, "second")
+        self.assert_refused("too-late", self.db.cancel_saga, saga_id)
+
+    def test_a_cancellation_can_be_repeated(self):
+        saga_id = self.start_paused_saga("cancelled")
+        self.db.cancel_saga(saga_id)
+        self.assertEqual(self.db.wait_for_saga(saga_id).state, "compensated")
+        self.db.cancel_saga(saga_id)
+        self.assert_refused("too-late", self.db.approve_step, saga_id, "second")
+
+    def test_a_service_reports_its_result_later(self):
+        keys = queue.Queue()
+        address = self.enterContext(serve(lambda it: keys.put(it.headers["Idempotency-Key"]) or (202, b"")))
+        self.cluster.synod("participant", "add", "late", "--http", f"http://{address}")
+        saga = synod.Saga("ship").step("ship", "late", synod.post("/ship"), pivot=True)
+
+        def start():
+            saga_id = self.db.start_saga(saga)
+            return saga_id, next(key for key in iter(keys.get, None) if f"/{saga_id}/" in key)
+
+        saga_id, key = start()
+        self.db.complete_step(key, {"parcel": 7})
+        self.assertEqual(self.db.wait_for_saga(saga_id).outputs, {"ship": {"parcel": 7}})
+        saga_id, key = start()
+        self.db.decline_step(key, "sold out")
+        self.assertIn("sold out", self.db.wait_for_saga(saga_id).why)
+
 
 class Locks(Case):
     def claims(self, name):
@@ -313,7 +534,7 @@ class Locks(Case):
 
         with ThreadPoolExecutor(4) as threads:
             self.assertEqual(len(set(threads.map(work, range(8)))), 8)
-        self.assertEqual(self.bank.get("count"), "8")
+        self.assertEqual(self.bank.get("count"), b"8")
         self.assertEqual(self.claims("turns"), [])
 
     def test_a_client_that_gives_up_leaves_the_queue(self):
@@ -326,7 +547,7 @@ class Locks(Case):
         def outlasts_lease():
             try:
                 with self.db.lock("kept", ttl=2) as lock:
-                    lock.lost.wait(3)
+                    lock.wait_until_lost(3)
                     return self.db.transact(increment, sequencer=lock.sequencer)
             except (synod.LockLost, synod.Refused):
                 return False  # A busy machine can lose any lease.
@@ -344,11 +565,21 @@ class Locks(Case):
             self.assert_refused("sequencer-stale", db.transact, increment, sequencer=old.sequencer)
             self.assert_refused("sequencer-stale", db.keyspace("bank", sequencer=old.sequencer).put, "a", 1)
 
+    def test_others_read_and_follow_the_value_of_the_leader(self):
+        leaders = self.other.watch_lock("election", timeout=TIMEOUT)
+        self.assertEqual(next(leaders), [])
+        with self.db.lock("election", value=b"\xff", ttl=TIMEOUT) as lock:
+            self.assertEqual([holder.value for holder in next(leaders)], [b"\xff"])
+            self.assertEqual([holder.value for holder in self.other.lock_holders("election")], [b"\xff"])
+            self.assertTrue(self.other.check_sequencer(lock.sequencer))
+        self.assertEqual(next(leaders), [])
+        self.assertFalse(self.other.check_sequencer(lock.sequencer))
+
     def test_a_broken_lock_is_reported(self):
         with self.assertRaises(synod.LockLost), self.db.lock("broken", ttl=3) as lock:
             for claim in self.claims("broken"):
                 exchange("DELETE", f"{self.address}/v1/locks/broken/claims/{claim}")
-            self.assertTrue(lock.lost.wait(TIMEOUT))
+            self.assertTrue(lock.wait_until_lost(TIMEOUT))
 
 
 class Security(Case):
@@ -358,7 +589,7 @@ class Security(Case):
         with mock.patch.dict(os.environ, self.cluster.environment | variables):
             return self.enterContext(synod.Client(timeout=timeout))
 
-    def test_the_login_follows_the_redirect_to_the_leader(self):
+    def test_any_one_member_is_enough_with_a_login(self):
         for count, endpoint in enumerate(self.cluster.endpoints, 1):
             self.assertEqual(self.client(SYNOD_ENDPOINTS=endpoint).transact(increment), count)
         self.assert_refused("unauthenticated", self.client(SYNOD_USER="root:wrong").transact, increment)
@@ -367,16 +598,17 @@ class Security(Case):
         with self.assertRaises(synod.Unavailable):
             synod.Client(self.cluster.endpoints, timeout=1).keyspace("bank").get("a")
 
-    def test_the_login_is_never_redirected_to_an_unencrypted_address(self):
-        requests = []
-        plain = self.enterContext(serve(requests.append))
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls.load_cert_chain(self.cluster.directory / "member.pem", self.cluster.directory / "member.key")
-        responses = [error(400, "end"), (307, b"", ("Location", f"http://{plain}/"))]
-        secure = self.enterContext(serve(lambda _: responses.pop(), tls))
-        self.assert_refused("end", self.client(SYNOD_ENDPOINTS=f"https://{secure}").transact, increment)
-        self.assertEqual(requests, [])
-        self.assertRaises(ValueError, self.client, SYNOD_ENDPOINTS=plain)
+    def test_the_login_is_never_sent_to_an_unencrypted_address(self):
+        self.assertRaises(ValueError, self.client, SYNOD_ENDPOINTS=free_address())
+
+    def test_the_asyncio_client_logs_in_over_tls(self):
+        async def main():
+            async with synod.AsyncClient(timeout=TIMEOUT) as db:
+                await db.keyspace("bank").put("a", 1)
+
+        with mock.patch.dict(os.environ, self.cluster.environment):
+            asyncio.run(main())
+        self.assertEqual(self.bank.get("a"), b"1")
 
 
 class Documents(Case):
@@ -385,15 +617,12 @@ class Documents(Case):
             [sys.executable, "-c", source], env=os.environ | self.cluster.environment
         )
 
-    def examples(self, readme):
-        return self.python("\n".join(re.findall(r"```python\n(.*?)```", readme.read_text(), re.S)))
-
-    def test_the_readme_of_the_package(self):
-        self.assertIn(b"nobody", self.examples(PACKAGE / "README.md"))
-
-    def test_the_readme_of_the_project(self):
-        self.examples(PACKAGE / "../../README.md")
-        self.assertEqual(dict(self.bank.scan()), {"ann": "400", "bob": "100"})
+    def test_the_examples_of_the_readmes_work_in_any_order_and_repeatedly(self):
+        text = (PACKAGE / "README.md").read_text() + (PACKAGE / "../../README.md").read_text()
+        examples = re.findall(r"```python\n(.*?)```", text, re.S)
+        for example in [*reversed(examples), *examples]:
+            self.python(example)
+        self.assertEqual((self.db.get("ann"), self.db.get("bob")), (b"400", b"100"))
 
     def test_the_booking_gives_the_same_seats_when_it_runs_again(self):
         source = (PACKAGE / "examples/booking.py").read_text()

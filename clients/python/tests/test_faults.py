@@ -21,19 +21,20 @@ CLIENTS = 4
 
 def transfer(call, tx):
     """Empty accounts are deleted, so that absent keys matter too."""
-    left = int(tx.get("bank", call["from"]) or 0) - call["amount"]
+    bank = tx.keyspace("bank")
+    left = int(bank.get(call["from"]) or 0) - call["amount"]
     if left < 0:
         return False
     if left:
-        tx.put("bank", call["from"], left)
+        bank.put(call["from"], left)
     else:
-        tx.delete("bank", call["from"])
-    tx.put("bank", call["to"], int(tx.scan("bank", call["to"]).get(call["to"], 0)) + call["amount"])
+        bank.delete(call["from"])
+    bank.put(call["to"], int(bank.scan(call["to"], limit=1).get(call["to"], 0)) + call["amount"])
     return None
 
 
 def read(tx):
-    return {account: int(tx.get("bank", account) or 0) for account in BALANCES}
+    return {account: int(tx.keyspace("bank").get(account) or 0) for account in BALANCES}
 
 
 def place(db, function, order_id):
@@ -79,7 +80,7 @@ class Bank(unittest.TestCase):
     def check(self, groups):
         cluster = self.enterContext(Cluster(size=3, groups=groups))
         with synod.Client(cluster.endpoints, timeout=TIMEOUT) as db:
-            db.transact(lambda tx: [tx.put("bank", *pair) for pair in BALANCES.items()])
+            db.transact(lambda tx: [tx.keyspace("bank").put(*pair) for pair in BALANCES.items()])
         history = cluster.directory / "history.jsonl"
         file = self.enterContext(history.open("ab", buffering=0))
 

@@ -1,30 +1,38 @@
-"""Client for Synod's keyspaces, transactions, sagas and locks. Start with `Client`."""
+"""Client for Synod's keyspaces, transactions, sagas and locks. Start with `Client` or `AsyncClient`."""
 
 from ._barrier import Barrier, Decline, Response
-from ._client import Client
-from ._errors import Aborted, Error, LockLost, NotApplied, OutcomeUnknown, Refused, Unavailable
-from ._keyspace import Consistency, Keyspace, Siblings
-from ._lock import Lock
-from ._saga import Saga, SagaOutcome, add, delete, expect, post, put
-from ._transaction import ORDER_MARKERS, Transaction
+from ._blocking import Client, Keyspace, Lock, Transaction
+from ._client import AsyncClient
+from ._errors import Aborted, Error, LockLost, NotApplied, OrderReused, OutcomeUnknown, Refused, Unavailable
+from ._keyspace import AsyncKeyspace, Siblings
+from ._lock import AsyncLock, Holder
+from ._saga import Saga, add, delete, expect, post, put
+from ._saga_status import SagaStatus
+from ._session import Consistency
+from ._transaction import AsyncTransaction
 
 __all__ = [
-    "ORDER_MARKERS",
     "Aborted",
+    "AsyncClient",
+    "AsyncKeyspace",
+    "AsyncLock",
+    "AsyncTransaction",
     "Barrier",
     "Client",
     "Consistency",
     "Decline",
     "Error",
+    "Holder",
     "Keyspace",
     "Lock",
     "LockLost",
     "NotApplied",
+    "OrderReused",
     "OutcomeUnknown",
     "Refused",
     "Response",
     "Saga",
-    "SagaOutcome",
+    "SagaStatus",
     "Siblings",
     "Transaction",
     "Unavailable",

@@ -1,31 +1,38 @@
-"""The entry point."""
+"""The client for asyncio. The blocking client executes the same methods."""
 
+import functools
 import math
 import os
 import socket
 import ssl
 import uuid
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
-from typing import Self, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import ClassVar, Literal, Self, TypeVar
 
-from ._errors import OutcomeUnknown, Refused, Unavailable
-from ._keyspace import Consistency, Keyspace
-from ._lock import Lock, hold
-from ._saga import Saga, SagaOutcome
-from ._text import segment
-from ._transaction import Transaction, transact
-from ._transport import Effect, Transport, now
+from ._errors import Refused
+from ._keyspace import AsyncKeys, AsyncKeyspace
+from ._lock import AsyncLock, Holder, hold, lock_path, read_holders
+from ._network import AsyncNetwork, BlockingNetwork
+from ._order import make_order
+from ._saga import Saga
+from ._saga_status import SagaState, SagaStatus, decode_status, intervene, read_status, wait_for_end
+from ._session import DEFAULT_KEYSPACE, Consistency, Session
+from ._text import Value, encode, milliseconds, present, segment
+from ._transaction import AsyncTransaction, Call
+from ._transport import Effect, Request, Transport
+from ._watch import AsyncWatch
 
 T = TypeVar("T")
 
-DEMO_ENDPOINTS = "127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793"
-# Time for which one request waits for the end of a saga, in seconds. A member that is cut off never sees it.
-SAGA_POLL = 5
 
+class AsyncClient(AsyncKeys):
+    """A client of a cluster, for asyncio. Its own `get`, `put` and so on use the keyspace `default`.
 
-class Client:
-    """A client of a cluster. Threads can share it, but a forked process needs its own."""
+    Tasks, event loops and forked processes can share it. A write that is cancelled may still take effect.
+    """
+
+    _network: ClassVar[type[AsyncNetwork | BlockingNetwork]] = AsyncNetwork
 
     def __init__(
         self,
@@ -43,131 +50,201 @@ class Client:
         Without `endpoints`, the client reads the variables of the command line: `SYNOD_ENDPOINTS` (by default
         the demo's), `SYNOD_USER`, `SYNOD_CACERT`, `SYNOD_CERT` and `SYNOD_KEY`.
         """
-        if endpoints is None:
-            endpoints = os.environ.get("SYNOD_ENDPOINTS", DEMO_ENDPOINTS)
-            user = user or os.environ.get("SYNOD_USER")
-            tls = tls or tls_from_environment()
-        if not 0 < timeout < math.inf:
-            raise ValueError("The timeout is invalid. Use a positive number of seconds.")
-        self._transport = Transport(
-            endpoints.split(",") if isinstance(endpoints, str) else endpoints, user, tls, timeout
-        )
+        self._transport = Transport(endpoints, user, tls, timeout, self._network)
+        # Linearizable reads need no session, so each call has its own and waits for no other.
+        super().__init__(functools.partial(Session, self._transport))
 
-    def __enter__(self) -> Self:
+    async def __aenter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Closes the idle connections."""
-        self._transport.close()
+        await self._transport.network.close()
 
-    def create_keyspace(self, name: str, model: Consistency = "linearizable") -> Keyspace:
+    async def create_keyspace(self, name: str, model: Consistency = "linearizable") -> AsyncKeyspace:
         """Creates a keyspace unless it exists with this model, and begins a session with it."""
-        self._transport.call(
-            "PUT", f"/v1/keyspaces/{segment(name)}", {"model": model}, effect=Effect.IDEMPOTENT
-        )
+        request = Request("PUT", f"/v1/keyspaces/{segment(name)}", {"model": model}, effect=Effect.IDEMPOTENT)
+        await self._transport.call(request, self._transport.begin())
         return self.keyspace(name)
 
     def keyspace(
         self,
-        name: str,
+        name: str = DEFAULT_KEYSPACE,
         consistency: Consistency | None = None,
         *,
         session: str | None = None,
         sequencer: str | None = None,
-    ) -> Keyspace:
+    ) -> AsyncKeyspace:
         """Begins a session with a keyspace, or continues the one whose token is `session`.
 
         Reads use the keyspace's model, or the weaker level `consistency`. With a `sequencer`, writes take
         effect only while its lock is held.
         """
-        return Keyspace(self._transport, name, consistency, session, sequencer)
+        return AsyncKeyspace(Session(self._transport, name, consistency, session, sequencer))
 
-    def transact(
+    async def transact(
         self,
-        function: Callable[[Transaction], T],
+        function: Callable[[AsyncTransaction], Awaitable[T]],
         *,
         order_id: str | None = None,
+        fingerprint: object = None,
+        retention: float | None = None,
         sequencer: str | None = None,
         timeout: float | None = None,
     ) -> T:
         """Runs a function as a strictly serializable transaction, and returns its result.
 
         After a conflict the function runs again, so it must have no other effects. If it raises an exception,
-        nothing is written.
+        nothing is written. With a `sequencer`, it writes only while that lock is held.
 
         At most one transaction with the same `order_id` commits, even across crashes. Later calls get its
-        result, which must therefore be JSON. With a `sequencer`, it writes only while that lock is held.
+        result, which must therefore be JSON, or `OrderReused` if their `fingerprint` differs. The order is
+        kept for 30 days, or for a longer `retention` in seconds.
         """
-        deadline = now() + (self._transport.timeout if timeout is None else timeout)
-        return transact(self._transport, function, order_id, sequencer, deadline)
+        order = make_order(order_id, fingerprint, retention)
+        call: Call[T] = Call(self._transport, function, order, sequencer, self._transport.begin(timeout))
+        return await call.run()
 
-    def start_saga(self, saga: Saga, *, order_id: str | None = None, sequencer: str | None = None) -> str:
+    async def start_saga(
+        self,
+        saga: Saga,
+        *,
+        order_id: str | None = None,
+        fingerprint: object = None,
+        retention: float | None = None,
+        sequencer: str | None = None,
+        timeout: float | None = None,
+    ) -> str:
         """Starts a saga, and returns its id. The cluster runs it to its end, even if this client crashes.
 
-        The same `order_id` returns the same saga while the cluster keeps its outcome: by default, until 24
-        hours after its end.
+        The same `order_id` returns the same saga, as in `transact`. The default `fingerprint` is the plan.
         """
-        key = uuid.uuid4().hex if order_id is None else segment(order_id)
-        headers = {"Idempotency-Key": key, "Synod-Sequencer": sequencer}
-        plan = {"name": saga.name, "steps": saga.steps}
-        return str(
-            self._transport.call("POST", "/v1/sagas", plan, effect=Effect.IDEMPOTENT, headers=headers)["saga"]
-        )
+        plan = {"name": saga.name, "steps": list(saga.steps)}
+        if order_id is not None and fingerprint is None:
+            fingerprint = plan
+        order = make_order(order_id, fingerprint, retention)
+        deadline = self._transport.begin(timeout)
 
-    def wait_for_saga(self, saga_id: str, *, timeout: float | None = None) -> SagaOutcome:
+        headers = {"Synod-Sequencer": sequencer, "Idempotency-Key": None if order else uuid.uuid4().hex}
+        body = {**plan, "order": order.to_json() if order else None}
+        request = Request("POST", "/v1/sagas", body, headers=headers, effect=Effect.IDEMPOTENT)
+        if order is None:
+            return str((await self._transport.call(request, deadline))["saga"])
+        if saga_id := await order.find(self._transport, "saga", deadline):
+            return str(saga_id)
+        return str((await order.submit(self._transport, request, deadline))["saga"])
+
+    async def wait_for_saga(self, saga_id: str, *, timeout: float | None = None) -> SagaStatus:
         """Waits until a saga has ended. Otherwise raises `OutcomeUnknown`, and the saga continues."""
-        deadline = now() + (self._transport.timeout if timeout is None else timeout)
-        path = f"/v1/sagas/{segment(saga_id)}?wait={SAGA_POLL}s"
-        why = None
+        return await wait_for_end(self._transport, saga_id, self._transport.begin(timeout))
+
+    async def saga(self, saga_id: str) -> SagaStatus:
+        """Returns the current state of a saga."""
+        return await read_status(self._transport, saga_id, self._transport.begin())
+
+    async def sagas(
+        self,
+        *,
+        state: SagaState | Literal["open", "stuck"] | None = None,
+        name: str | None = None,
+        service: str | None = None,
+        user: str | None = None,
+    ) -> AsyncIterator[SagaStatus]:
+        """Yields the sagas that match all arguments and that this user may see, newest first."""
+        query = {"state": state, "name": name, "service": service, "user": user}
         while True:
-            try:
-                saga = self._transport.call("GET", path, deadline=deadline, wait=SAGA_POLL)
-            except Refused as refusal:
-                raise OutcomeUnknown(f"Cannot read the saga {saga_id}: {refusal}") from refusal
-            except Unavailable as error:
-                raise OutcomeUnknown(
-                    f"The saga {saga_id} has no outcome yet ({why or 'timeout'}). Wait again."
-                ) from error
-            why = saga.get("why")
-            if saga["state"] in ("done", "compensated"):
-                outputs = {step["name"]: step["output"] for step in saga["steps"] if "output" in step}
-                return SagaOutcome(saga["state"] == "done", why, outputs)
+            page = await self._transport.call(
+                Request("GET", "/v1/sagas", query=query), self._transport.begin()
+            )
+            for saga in page["sagas"]:
+                yield decode_status(saga)
+            if not page["more"]:
+                return
+            query["after"] = page["next"]
+
+    async def cancel_saga(self, saga_id: str) -> None:
+        """Compensates a saga, unless that has begun already. It is refused once the pivot has started."""
+
+        def is_cancelled(saga: SagaStatus) -> bool:
+            return saga.state in ("compensating", "compensated")
+
+        await intervene(self._transport, saga_id, "cancel", is_cancelled)
+
+    async def approve_step(self, saga_id: str, step: str) -> None:
+        """Starts a step that waits for approval, unless it has started already."""
+
+        def has_started(saga: SagaStatus) -> bool:
+            return saga.steps.get(step) not in (None, "pending", "paused")
+
+        await intervene(self._transport, saga_id, f"steps/{segment(step)}/resume", has_started)
+
+    async def resume_saga(self, saga_id: str) -> None:
+        """Ends a saga's suspension after a restore. Check its services first: steps may have run since."""
+        await intervene(self._transport, saga_id, "resume", lambda saga: not saga.restored)
+
+    async def complete_step(self, key: str, output: object = None) -> None:
+        """Reports the success of a request that a service has accepted with 202, by its `Idempotency-Key`."""
+        await self._report({"key": key, "output": output})
+
+    async def decline_step(self, key: str, why: str) -> None:
+        """Reports that such a request has had no effect, and never will."""
+        await self._report({"key": key, "refused": why})
 
     def lock(
         self,
         name: str,
         *,
+        value: Value | None = None,
         shared: bool = False,
         wait: float = math.inf,
         ttl: float = 10,
         lock_delay: float = 0,
-    ) -> AbstractContextManager[Lock]:
+    ) -> AbstractAsyncContextManager[AsyncLock]:
         """Holds a lock during a `with` block, and renews its lease of `ttl` seconds in the background.
 
         Raises `Refused` if the lock is not available within `wait` seconds, and `LockLost` at the end of a
         block that has outlasted it. After a loss or an exception, nobody gets it for `lock_delay` seconds.
+        Others can read the `value` with `lock_holders` and `watch_lock`.
         """
         if ttl < 1:
             raise ValueError("The lease is too short to be renewed. Use a ttl of at least one second.")
-        request = {
+        body = {
             "mode": "shared" if shared else "exclusive",
-            "ttl-ms": round(ttl * 1000),
-            "lock-delay-ms": round(lock_delay * 1000),
+            "value": None if value is None else encode(value),
+            "ttl-ms": milliseconds(ttl),
+            "lock-delay-ms": milliseconds(lock_delay),
             "label": f"{socket.gethostname():.64}, pid {os.getpid()}",
             "queue": wait > 0,
         }
-        return hold(self._transport, name, request, wait)
+        return hold(self._transport, name, present(body), wait)
 
+    async def lock_holders(self, name: str) -> list[Holder]:
+        """Returns the holders of a lock. An exclusive lock has at most one: the leader of an election."""
+        holders, _ = await read_holders(self._transport, name, self._transport.begin())
+        return holders
 
-def tls_from_environment() -> ssl.SSLContext | None:
-    authorities = os.environ.get("SYNOD_CACERT")
-    certificate = os.environ.get("SYNOD_CERT")
-    if not authorities and not certificate:
-        return None
-    context = ssl.create_default_context(cafile=authorities)
-    if certificate:
-        context.load_cert_chain(certificate, os.environ.get("SYNOD_KEY"))
-    return context
+    def watch_lock(self, name: str, *, timeout: float | None = None) -> AsyncWatch[list[Holder]]:
+        """Yields the holders of a lock, now and whenever they have changed.
+
+        It raises `TimeoutError` after `timeout` seconds without a change.
+        """
+        read = functools.partial(read_holders, self._transport, name)
+        return AsyncWatch(self._transport, read, Request("GET", lock_path(name)), timeout)
+
+    async def check_sequencer(self, sequencer: str) -> bool:
+        """True if the holder with this sequencer still has its lock."""
+        request = Request("GET", f"/v1/sequencers/{segment(sequencer)}")
+        try:
+            await self._transport.call(request, self._transport.begin())
+        except Refused as refusal:
+            if refusal.code != "sequencer-stale":
+                raise
+            return False
+        return True
+
+    async def _report(self, result: dict[str, object]) -> None:
+        request = Request("POST", "/v1/saga-results", result, effect=Effect.IDEMPOTENT)
+        await self._transport.call(request, self._transport.begin())

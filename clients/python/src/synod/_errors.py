@@ -20,6 +20,8 @@ class Refused(NotApplied):
         super().__init__(code, message)
         self.code = code
         self.message = message
+        # True if the refusal also holds for earlier attempts, whose responses were lost.
+        self._is_conclusive = False
 
     def __str__(self) -> str:
         return f"{self.message} ({self.code})"
@@ -31,6 +33,10 @@ class Aborted(Refused):
 
 class OutcomeUnknown(Error):
     """The call may have taken effect, or may still do so."""
+
+
+class OrderReused(Error):
+    """The order id was used before with another fingerprint. That earlier order may have taken effect."""
 
 
 class LockLost(Error):

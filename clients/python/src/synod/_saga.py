@@ -1,7 +1,6 @@
-"""Plans and outcomes of sagas."""
+"""Plans of sagas."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Self
 
 from ._text import Value, encode
@@ -50,13 +49,15 @@ class Saga:
         *,
         after: Sequence[str] | None = None,
         pivot: bool = False,
+        waits_for_person: bool = False,
         timeout: float | None = None,
         deadline: float | None = None,
     ) -> Self:
         """Adds a step at a service or a keyspace. It follows the previous step, unless `after` is given.
 
         Once the `pivot` is done the saga cannot be undone, so only earlier steps need a compensation.
-        `timeout` limits one attempt, and `deadline` all of them, in seconds.
+        `timeout` limits one attempt, and `deadline` all of them, in seconds. A step that `waits_for_person`
+        starts only after `approve_step`.
         """
         self.steps.append(
             {
@@ -66,23 +67,12 @@ class Saga:
                 "compensation": None if compensation is None else wrap(compensation),
                 "after": [step["name"] for step in self.steps[-1:]] if after is None else list(after),
                 "pivot": pivot,
+                "waits-for-person": waits_for_person,
                 "timeout-ms": None if timeout is None else round(timeout * 1000),
                 "deadline-ms": None if deadline is None else round(deadline * 1000),
             }
         )
         return self
-
-
-@dataclass(frozen=True)
-class SagaOutcome:
-    """The end of a saga."""
-
-    done: bool
-    """True if all steps have taken effect, and False if all are compensated."""
-    why: str | None
-    """Reason for the compensation."""
-    outputs: dict[str, Any]
-    """Outputs by the names of their steps."""
 
 
 def wrap(work: Work | list[Work]) -> Work:

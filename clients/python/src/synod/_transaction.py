@@ -1,217 +1,340 @@
 """Optimistic transactions, as in FoundationDB.
 
 The first read chooses a snapshot, and all others read the same one. Writes are buffered. The commit has a
-condition `unchanged` for every key and prefix that was read, so the transaction is serialized at its commit.
+condition `unchanged` for every key and range that was read, so the transaction is serialized at its commit.
 One that only reads is serialized at its snapshot.
 """
 
+import contextlib
+import inspect
 import json
 import uuid
 from collections import defaultdict
-from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar, cast
 
 from ._callbacks import completed
-from ._errors import Aborted, Refused
-from ._text import Value, decode, encode, to_text
-from ._transport import Effect, Transport, back_off, now
+from ._errors import Aborted, Error, NotApplied, OutcomeUnknown, Refused
+from ._network import now, process
+from ._order import Order, checked_result
+from ._session import DEFAULT_KEYSPACE, PAGE_KEYS
+from ._text import Value, checked_limit, checked_name, decode, encode, milliseconds, present, to_bytes
+from ._transport import Effect, Request, Transport, margin, transactions, unknown_outcome
 
 T = TypeVar("T")
 
-ORDER_MARKERS = "order-markers"
-"""Keyspace with the outcome of each order id."""
 
-# Number of keys that a scan asks for at once. It is reduced if their values exceed a response.
-PAGE_KEYS = 1000
+class AsyncTransaction:
+    """One attempt of `AsyncClient.transact`. Reads see one snapshot, and the attempt's own writes.
 
+    Reads can run concurrently. Writes are only buffered, so they are not awaited.
+    """
 
-class Conflict(Aborted):
-    """An abort after which a new attempt may commit."""
+    def __init__(self, attempt: "Attempt", keyspace: str = DEFAULT_KEYSPACE) -> None:
+        self._attempt = attempt
+        self._keyspace = checked_name(keyspace)
 
+    def keyspace(self, name: str) -> "AsyncTransaction":
+        """Returns the same transaction, for the keys of another linearizable or sequential keyspace."""
+        return AsyncTransaction(self._attempt, name)
 
-class Transaction:
-    """One attempt of `Client.transact`. Reads see one snapshot, and the attempt's own writes."""
-
-    def __init__(self, transport: Transport, deadline: float) -> None:
-        self._transport = transport
-        self._deadline = deadline
-        self._is_open = True
-        self._version: str | None = None
-        self._keys: defaultdict[str, set[str]] = defaultdict(set)
-        self._prefixes: defaultdict[str, set[str]] = defaultdict(set)
-        self._writes: defaultdict[str, dict[str, str | None]] = defaultdict(dict)
-        self._enlisted: defaultdict[str, list[object]] = defaultdict(list)
-
-    def get(self, keyspace: str, key: str) -> str | None:
+    def get(self, key: str) -> Coroutine[Any, Any, bytes | None]:
         """Returns the value of a key, or None if it does not exist."""
-        if key in self._writes.get(keyspace, {}):
-            return self._writes[keyspace][key]
-        value: str | None = decode(self._read(keyspace, {"get": {"key": key}}))
-        self._keys[keyspace].add(key)
-        return value
+        return self._attempt.track(lambda: self._attempt.get(self._keyspace, checked_name(key)))
 
-    def scan(self, keyspace: str, prefix: str = "") -> dict[str, str]:
-        """Returns all keys with a prefix in order. Any change among them is a conflict, even a new key."""
-        found: dict[str, str | None] = {}
-        scan = {"prefix": prefix}
-        limit = PAGE_KEYS
-        while True:
-            try:
-                page = self._read(keyspace, {"scan": {**scan, "limit": limit}})
-            except Aborted as abort:
-                if abort.code != "too-much" or limit == 1:
-                    raise
-                limit = max(1, limit // 4)
-                continue
-            found.update((pair["key"], decode(pair["value"])) for pair in page["keys"])
-            if not page["more"]:
-                break
-            scan["after"] = page["next"]
+    def scan(
+        self, prefix: str = "", *, after: str | None = None, limit: int | None = None
+    ) -> Coroutine[Any, Any, dict[str, bytes]]:
+        """Returns the keys with a prefix in order: those `after` a key, and at most `limit`.
 
-        self._prefixes[keyspace].add(prefix)
-        found.update(self._writes.get(keyspace, {}))
-        return {
-            key: value for key, value in sorted(found.items()) if key.startswith(prefix) and value is not None
-        }
+        Any change among them is a conflict, even a new key. Keys beyond the limit do not matter.
+        """
+        return self._attempt.track(
+            lambda: self._attempt.scan(self._keyspace, checked_name(prefix), after, checked_limit(limit))
+        )
 
-    def put(self, keyspace: str, key: str, value: Value) -> None:
-        """Sets the value of a key at the commit."""
-        self._check_open()
-        self._writes[keyspace][key] = to_text(value)
+    def put(self, key: str, value: Value, *, ttl: float | None = None) -> None:
+        """Sets the value of a key at the commit. With a `ttl`, it is deleted after that many seconds."""
+        self._attempt.write(self._keyspace, checked_name(key), Write(to_bytes(value), milliseconds(ttl)))
 
-    def delete(self, keyspace: str, key: str) -> None:
+    def delete(self, key: str) -> None:
         """Deletes a key at the commit."""
-        self._check_open()
-        self._writes[keyspace][key] = None
+        self._attempt.write(self._keyspace, checked_name(key), Write(None))
 
     def enlist(self, participant: str, work: object) -> None:
         """Adds work to the commit: JSON for a service, SQL for a database, or an operation such as `add`.
 
         It runs after the puts and deletes, and this transaction's reads do not see it.
         """
-        self._check_open()
-        self._enlisted[participant].append(json.loads(json.dumps(work)))
+        self._attempt.enlist(participant, work)
 
-    def _check_open(self) -> None:
-        if not self._is_open:
-            raise RuntimeError("The transaction has ended. Use it only inside of its function.")
 
-    def _read(self, keyspace: str, operation: object) -> Any:
-        self._check_open()
-        request = {"branches": [{"participant": keyspace, "work": [operation]}], "at": self._version}
-        outcome = self._send(request, Effect.NONE, {})
-        self._version = self._version or outcome["version"]
-        return outcome["answers"][keyspace][0]
+class Conflict(Aborted):
+    """An abort after which a new attempt may commit."""
 
-    def _commit(self, sequencer: str | None) -> None:
-        if not self._writes and not self._enlisted:
-            return
+
+@dataclass(frozen=True)
+class Write:
+    value: bytes | None
+    ttl_ms: int | None = None
+
+    def to_json(self, key: str) -> object:
+        if self.value is None:
+            return {"delete": {"key": key}}
+        return {"put": present({"key": key, "value": encode(self.value), "ttl-ms": self.ttl_ms})}
+
+
+class Attempt:
+    """The reads and writes of one run of the function."""
+
+    def __init__(self, transport: Transport, deadline: float) -> None:
+        self._transport = transport
+        self._deadline = deadline
+        self._process = process()
+        self._is_open = True
+        # Concurrent first reads may see different versions. The first in this list is the snapshot.
+        self._versions: list[str] = []
+        self._unfinished_reads: set[object] = set()
+        self._failure: Exception | None = None
+        self._keys: defaultdict[str, set[str]] = defaultdict(set)
+        self._ranges: defaultdict[str, list[dict[str, str | None]]] = defaultdict(list)
+        self._writes: defaultdict[str, dict[str, Write]] = defaultdict(dict)
+        self._enlisted: defaultdict[str, list[object]] = defaultdict(list)
+
+    async def run(self, function: Callable[[AsyncTransaction], Awaitable[T] | T]) -> T:
+        """Runs the function. Its result counts only if all its reads have succeeded, whatever it catches."""
+        outer = transactions.get()
+        try:
+            transactions.set((*outer, lambda: self._transport if self._is_usable() else None))
+            returned = function(AsyncTransaction(self))
+            result = completed(await returned if inspect.isawaitable(returned) else returned)
+            self._check_usable()
+        except Exception:
+            if not isinstance(self._failure, Conflict):
+                raise
+        finally:
+            self._is_open = False
+            transactions.set(outer)
+
+        if self._failure:
+            raise self._failure
+        if self._unfinished_reads:
+            raise RuntimeError(
+                "Nothing was written, because a read of the transaction has not finished. Await all of them."
+            )
+        return cast(T, result)
+
+    def branches(self) -> list[object]:
+        """Returns the work of the commit, which is empty if the function has only read."""
+        if not any(self._writes.values()) and not self._enlisted:
+            return []
+
         work: defaultdict[str, list[object]] = defaultdict(list)
-        for field, reads in (("key", self._keys), ("prefix", self._prefixes)):
-            for keyspace, names in reads.items():
-                work[keyspace] += (
-                    {"unchanged": {field: name, "since": self._version}} for name in sorted(names)
-                )
+        for keyspace, keys in self._keys.items():
+            work[keyspace] += (self._unchanged({"key": key}) for key in sorted(keys))
+        for keyspace, ranges in self._ranges.items():
+            work[keyspace] += map(self._unchanged, ranges)
         for keyspace, writes in self._writes.items():
-            for key, value in writes.items():
-                work[keyspace].append(
-                    {"delete": {"key": key}}
-                    if value is None
-                    else {"put": {"key": key, "value": encode(value)}}
-                )
+            work[keyspace] += (write.to_json(key) for key, write in writes.items())
         for participant, enlisted in self._enlisted.items():
             work[participant] += enlisted
+        return [{"participant": name, "work": items} for name, items in work.items() if items]
 
-        request = {"branches": [{"participant": name, "work": items} for name, items in work.items()]}
-        self._send(
-            request, Effect.IDEMPOTENT, {"Idempotency-Key": uuid.uuid4().hex, "Synod-Sequencer": sequencer}
-        )
+    def track(self, read: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
+        """Registers a read at once, so that it is noticed if it fails, is cancelled or is never awaited."""
 
-    def _send(self, request: object, effect: Effect, headers: dict[str, str | None]) -> Any:
-        try:
-            outcome = self._transport.call(
-                "POST", "/v1/transactions", request, effect=effect, headers=headers, deadline=self._deadline
+        async def finish() -> T:
+            try:
+                result = await read()
+            except Exception as error:
+                self._failure = self._failure or error
+                raise
+            self._check_usable()
+            self._unfinished_reads.remove(read)
+            return result
+
+        self._check_usable()
+        self._unfinished_reads.add(read)
+        return finish()
+
+    async def get(self, keyspace: str, key: str) -> bytes | None:
+        writes = self._writes[keyspace]
+        if key in writes:
+            return writes[key].value
+        stored: bytes | None = decode(await self._read(keyspace, {"get": {"key": key}}))
+        self._keys[keyspace].add(key)
+        # A concurrent task of the same function may have written the key in the meantime.
+        return writes[key].value if key in writes else stored
+
+    async def scan(self, keyspace: str, prefix: str, after: str | None, limit: float) -> dict[str, bytes]:
+        if limit == 0:
+            return {}
+
+        stored: dict[str, bytes | None] = {}
+        position = after
+        while True:
+            # Each of the attempt's own writes may hide a stored key.
+            wanted = limit + len(self._writes[keyspace])
+            page = await self._read_page(keyspace, prefix, position, int(min(wanted, PAGE_KEYS)))
+            stored.update((pair["key"], decode(pair["value"])) for pair in page["keys"])
+            position = page["next"] if page["more"] else None
+            if position is not None and len(stored) < limit:
+                continue
+
+            visible = self._with_own_writes(keyspace, stored, prefix, after, position)
+            if position is None or len(visible) >= limit:
+                break
+
+        last = None
+        if len(visible) >= limit:
+            visible = visible[: int(limit)]
+            last, _ = visible[-1]
+        self._ranges[keyspace].append({"prefix": prefix, "after": after, "last": last})
+        return dict(visible)
+
+    def write(self, keyspace: str, key: str, write: Write) -> None:
+        self._check_usable()
+        self._writes[keyspace][key] = write
+
+    def enlist(self, participant: str, work: object) -> None:
+        self._check_usable()
+        copy = json.loads(json.dumps(work, allow_nan=False))
+        self._enlisted[participant].append(copy)
+
+    def _is_usable(self) -> bool:
+        return self._is_open and self._process == process()
+
+    def _check_usable(self) -> None:
+        if not self._is_usable():
+            raise RuntimeError(
+                "The transaction has ended, or belongs to the parent process. Use it only in its function."
             )
+
+    def _unchanged(self, keys: dict[str, str | None]) -> object:
+        return {"unchanged": present({**keys, "since": self._versions[0]})}
+
+    def _with_own_writes(
+        self, keyspace: str, stored: dict[str, bytes | None], prefix: str, after: str | None, last: str | None
+    ) -> list[tuple[str, bytes]]:
+        """Returns the keys of a range in order, as the attempt sees them."""
+        written = {
+            key: write.value
+            for key, write in self._writes[keyspace].copy().items()
+            if key.startswith(prefix) and (after is None or key > after) and (last is None or key <= last)
+        }
+        return sorted((key, value) for key, value in (stored | written).items() if value is not None)
+
+    async def _read_page(self, keyspace: str, prefix: str, after: str | None, limit: int) -> Any:
+        """Asks for fewer keys if their values exceed a response."""
+        while True:
+            try:
+                return await self._read(
+                    keyspace, {"scan": present({"prefix": prefix, "after": after, "limit": limit})}
+                )
+            except Aborted as abort:
+                if abort.code != "too-much" or limit == 1:
+                    raise
+                limit = max(1, limit // 4)
+
+    async def _read(self, keyspace: str, operation: object) -> Any:
+        at = self._versions[0] if self._versions else None
+        body = {"branches": [{"participant": keyspace, "work": [operation]}], "at": at}
+        try:
+            request = Request("POST", "/v1/transactions", body, sends_timeout=True)
+            outcome = committed(await self._transport.call(request, self._deadline))
         except Refused as refusal:
             if refusal.code == "too-old":
                 raise Conflict(refusal.code, refusal.message) from None
             raise
-        if outcome["decision"] != "commit":
-            raise (Conflict if outcome["retry"] else Aborted)(outcome["code"], outcome["why"])
-        return outcome
+
+        if at is None:
+            self._versions.append(outcome["version"])
+            if outcome["version"] != self._versions[0]:
+                return await self._read(keyspace, operation)
+        return outcome["answers"][keyspace][0]
 
 
-def transact(
-    transport: Transport,
-    function: Callable[[Transaction], T],
-    order_id: str | None,
-    sequencer: str | None,
-    deadline: float,
-) -> T:
-    conflicts = 0
-    while True:
-        tx = Transaction(transport, deadline)
+@dataclass
+class Call(Generic[T]):
+    """A call of `transact`, with all of its attempts."""
+
+    transport: Transport
+    function: Callable[[AsyncTransaction], Awaitable[T] | T]
+    order: Order | None
+    sequencer: str | None
+    deadline: float
+    doubt: str | None = None
+    """Failure of a commit of the order that may still take effect, although a later one has aborted."""
+
+    async def run(self) -> T:
+        if self.order is None:
+            return await self._retry_conflicts()
+
+        if stored := await self.order.find(self.transport, "transaction", self.deadline):
+            return cast(T, committed(stored).get("result"))
         try:
-            if order_id is not None:
-                return attempt_order(tx, function, order_id, sequencer)
-            result = completed(function(tx))
-            tx._commit(sequencer)
-            return result
-        except Conflict as conflict:
-            conflicts += 1
-            back_off(conflicts, deadline)
-            if now() >= deadline:
-                raise Aborted(conflict.code, conflict.message) from None
-        finally:
-            tx._is_open = False
-
-
-def attempt_order(
-    tx: Transaction, function: Callable[[Transaction], T], order_id: str, sequencer: str | None
-) -> T:
-    if (marker := read_marker(tx, order_id)) is not None:
-        outcome = json.loads(marker)
-        if "aborted" in outcome:
-            raise Aborted(outcome["aborted"]["code"], outcome["aborted"]["message"])
-        return cast(T, outcome["result"])
-
-    result = completed(function(tx))
-    marker = json.dumps({"result": result}, allow_nan=False)
-    if json.loads(marker)["result"] != result:
-        raise TypeError(
-            "The result of an order is stored as JSON, which would change it. Use lists and string keys."
-        )
-    tx.put(ORDER_MARKERS, order_id, marker)
-    try:
-        tx._commit(sequencer)
-    except Conflict:
-        raise
-    except Aborted as abort:
-        # The commit of a crashed client may have caused this abort, or may still be on its way. So the abort
-        # is the order's outcome only once it is in the marker, and only if the reads still hold.
-        tx._writes.clear()
-        tx._enlisted.clear()
-        tx.put(
-            ORDER_MARKERS, order_id, json.dumps({"aborted": {"code": abort.code, "message": abort.message}})
-        )
-        tx._commit(sequencer)
-        raise
-    return result
-
-
-def read_marker(tx: Transaction, order_id: str) -> str | None:
-    try:
-        return tx.get(ORDER_MARKERS, order_id)
-    except Refused as refusal:
-        if refusal.code not in ("participant-unknown", "keyspace-unknown"):
+            return await self._retry_conflicts()
+        except Exception as error:
+            if self._is_final(error):
+                raise
+            # The function may have failed only because a concurrent call has executed the order.
+            with contextlib.suppress(OutcomeUnknown):
+                if stored := await self.order.find(self.transport, "transaction", self.deadline):
+                    return cast(T, committed(stored).get("result"))
+            if self.doubt:
+                raise unknown_outcome(f"{self.doubt}; then: {error!r}") from error
             raise
-    try:
-        tx._transport.call(
-            "PUT", f"/v1/keyspaces/{ORDER_MARKERS}", {"model": "linearizable"}, deadline=tx._deadline
+
+    def _is_final(self, error: Exception) -> bool:
+        """True if an error is the right answer, without another look at the order."""
+        if isinstance(error, NotApplied):
+            return self.doubt is None or (isinstance(error, Refused) and error._is_conclusive)
+        return isinstance(error, Error)
+
+    async def _retry_conflicts(self) -> T:
+        # A commit that is sent just before the deadline would have an unknown outcome.
+        last_start = self.deadline - margin(self.deadline - now())
+        conflicts = 0
+        while True:
+            attempt = Attempt(self.transport, self.deadline)
+            try:
+                result = await attempt.run(self.function)
+                if self.order:
+                    return await self._commit_order(self.order, attempt.branches(), result)
+                await self._commit(attempt.branches())
+                return result
+            except Conflict as conflict:
+                conflicts += 1
+                await self.transport.back_off(conflicts, last_start)
+                if now() >= last_start:
+                    raise Aborted(conflict.code, conflict.message) from None
+
+    async def _commit(self, branches: list[object]) -> None:
+        if branches:
+            request = self._request({"branches": branches}, uuid.uuid4().hex)
+            committed(await self.transport.call(request, self.deadline))
+
+    async def _commit_order(self, order: Order, branches: list[object], result: T) -> T:
+        """Returns the stored result, which is that of another call if that was faster."""
+        body = {"branches": branches, "order": order.to_json() | {"result": checked_result(result)}}
+        request = self._request(body, None)
+        try:
+            return cast(
+                T, committed(await order.submit(self.transport, request, self.deadline)).get("result")
+            )
+        finally:
+            self.doubt = self.doubt or request.doubt
+
+    def _request(self, body: dict[str, Any], idempotency_key: str | None) -> Request:
+        headers = {"Idempotency-Key": idempotency_key, "Synod-Sequencer": self.sequencer}
+        return Request(
+            "POST", "/v1/transactions", body, headers=headers, effect=Effect.IDEMPOTENT, sends_timeout=True
         )
-    except Refused as refusal:
-        advice = (
-            f"Order ids need the linearizable keyspace `{ORDER_MARKERS}`. Ask an administrator to create it"
-        )
-        raise Refused(refusal.code, f"{advice}: {refusal.message}") from None
-    return tx.get(ORDER_MARKERS, order_id)
+
+
+def committed(outcome: Any) -> Any:
+    """Returns the outcome of a commit, and raises that of an abort."""
+    if outcome["decision"] != "commit":
+        raise (Conflict if outcome.get("retry") else Aborted)(outcome["code"], outcome["why"])
+    return outcome

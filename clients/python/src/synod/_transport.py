@@ -1,57 +1,39 @@
-"""Requests with failover, redirects and retries."""
+"""Requests with failover and retries."""
 
 import base64
+import contextvars
+import copy
 import enum
 import json
+import math
+import os
 import random
 import ssl
-import threading
-import time
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any
+import urllib.parse
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Self
 
-import urllib3
-from urllib3.exceptions import ConnectTimeoutError, HTTPError
+import httpcore2
 
 from ._errors import OutcomeUnknown, Refused, Unavailable
+from ._network import BlockingNetwork, Network, now
+from ._text import present, segment
 
-# Seconds after which a silent member is given up for the next one. Members time out after five.
+DEMO_ENDPOINTS = "127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793"
+# Seconds after which a request is sent to the next member, because a frozen member looks like a slow one. A
+# slow transaction loses nothing by that: it continues, and the next member reports its outcome.
 ATTEMPT_TIMEOUT = 7.0
-CONNECT_TIMEOUT = 2.0
 # Longest pause between two attempts, in seconds.
 PAUSE_MAX = 0.5
 # Number of times that the pause between two members doubles. It stays short to find a new leader soon.
 FAILOVER_DOUBLINGS = 4
-# Number of redirects in a row after which the next endpoint is tried.
-REDIRECTS_MAX = 3
-# Number of idle connections that are kept to each member. Additional ones are closed after their request.
-IDLE_MAX = 64
-# Size above which a response counts as lost, in bytes.
-RESPONSE_BYTES_MAX = 64 << 20
-# Codes of requests that had no effect, and that may succeed at another member or later.
-TEMPORARY = {
-    "behind",
-    "busy",
-    "damaged",
-    "disk-full",
-    "group-unavailable",
-    "joining",
-    "no-leader",
-    "no-leader-address",
-    "not-leader",
-    "not-started",
-    "wrong-clock",
-}
-# Codes of refusals that also hold for earlier attempts. Others do not, such as a revoked login or a gateway's
-# 404.
-CONCLUSIVE = {
-    "idempotency-key-reused",
-    "idempotency-not-here",
-    "keyspace-exists",
-    "locked",
-    "sequencer-stale",
-}
+# Longest timeout that a member can be configured to grant, in seconds.
+TIMEOUT_MAX = 600.0
+
+# The transaction functions that the current thread or task is in. Each entry returns its client's transport,
+# or None once the function has ended, because a task that it has started can outlive it.
+transactions = contextvars.ContextVar[tuple[Callable[[], "Transport | None"], ...]]("synod", default=())
 
 
 class Effect(enum.Enum):
@@ -62,166 +44,208 @@ class Effect(enum.Enum):
     EACH_TIME = "is not retried"
 
 
-@dataclass
+@dataclass(eq=False)
+class Request:
+    """A request with all of its attempts. Parameters and headers that are None are left out."""
+
+    method: str
+    path: str
+    body: Mapping[str, object] | None = None
+    query: Mapping[str, object] = field(default_factory=dict)
+    headers: Mapping[str, str | None] = field(default_factory=dict)
+    effect: Effect = Effect.NONE
+    wait: float = 0
+    """Seconds for which the member may hold the request."""
+    sends_timeout: bool = False
+    """True if the body tells the member how much time is left."""
+    doubt: str | None = None
+    """Failure of an attempt that may have taken effect, or may still do so. The transport sets it."""
+
+
 class Failure(Exception):
     """An attempt without a final response."""
 
-    why: str
-    is_unknown: bool = False
-    redirect: str | None = None
-
-
-def now() -> float:
-    """Returns monotonic seconds, including the time for which the machine was suspended."""
-    clock = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-    return time.monotonic() if clock is None else time.clock_gettime(clock)
-
-
-def back_off(failures: int, deadline: float) -> None:
-    pause = random.uniform(0.5, 1) * min(0.005 * 2 ** min(failures, 10), PAUSE_MAX)
-    time.sleep(max(0, min(pause, deadline - now())))
-
-
-def origin(address: str) -> str:
-    """Returns the scheme, the host and the port of an address."""
-    url = urllib3.util.parse_url(address if "://" in address else f"http://{address}")
-    if url.scheme not in ("http", "https") or not url.host or url.auth:
-        raise ValueError("An endpoint is invalid. Write HOST:PORT or https://HOST:PORT, without a login.")
-    return f"{url.scheme}://{url.netloc}"
+    def __init__(self, why: str, *, is_unknown: bool) -> None:
+        super().__init__(why)
+        self.is_unknown = is_unknown
 
 
 class Transport:
-    """Connections to a cluster, for any number of threads."""
+    """Access to a cluster, for any number of threads, event loops and forked processes."""
 
     def __init__(
-        self, endpoints: Sequence[str], user: str | None, tls: ssl.SSLContext | None, timeout: float
+        self,
+        endpoints: str | Sequence[str] | None,
+        user: str | None,
+        tls: ssl.SSLContext | None,
+        timeout: float,
+        network: Callable[[ssl.SSLContext | None], Network],
     ) -> None:
-        self.timeout = timeout
-        self._endpoints = [origin(endpoint.strip()) for endpoint in endpoints]
+        if endpoints is None:
+            endpoints = os.environ.get("SYNOD_ENDPOINTS", DEMO_ENDPOINTS)
+            user = user or os.environ.get("SYNOD_USER")
+            tls = tls or tls_from_environment()
+        addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        self._endpoints = [parse_endpoint(address.strip()) for address in addresses]
+        schemes = {endpoint.scheme for endpoint in self._endpoints}
+
         if not self._endpoints:
             raise ValueError("There are no endpoints. List the client addresses of the members.")
-        if tls and not all(endpoint.startswith("https:") for endpoint in self._endpoints):
+        if tls and "http" in schemes:
             raise ValueError("TLS is configured, but an endpoint would not use it. Write https://HOST:PORT.")
         if user and ":" not in user:
             raise ValueError("The user has no password. Write NAME:PASSWORD.")
+        if not 0 < timeout < math.inf:
+            raise ValueError("The timeout is invalid. Use a positive number of seconds.")
 
         self._headers = {"Content-Type": "application/json"}
         if user:
             self._headers["Authorization"] = "Basic " + base64.b64encode(user.encode()).decode()
-        self._pools = urllib3.PoolManager(maxsize=IDLE_MAX, ssl_context=tls, retries=False)
-        self._mutex = threading.Lock()
-        self._turn = 0
-        self._target = self._endpoints[0]
+        self._tls = tls or (ssl.create_default_context() if "https" in schemes else None)
+        self._preferred = 0
+        self.timeout = timeout
+        self.network = network(self._tls)
 
-    def close(self) -> None:
-        self._pools.clear()
+    def blocking(self) -> Self:
+        """Returns a transport to the same cluster with its own blocking connections."""
+        other = copy.copy(self)
+        other.network = BlockingNetwork(self._tls)
+        return other
 
-    def call(
-        self,
-        method: str,
-        path: str,
-        body: object = None,
-        *,
-        effect: Effect = Effect.NONE,
-        headers: Mapping[str, str | None] | None = None,
-        deadline: float | None = None,
-        wait: float = 0,
-    ) -> Any:
-        """Returns the JSON of a successful response. The member may hold the request for `wait` seconds."""
-        deadline = now() + self.timeout if deadline is None else deadline
-        data = None if body is None else json.dumps(body, allow_nan=False).encode()
-        fields = self._headers | {name: value for name, value in (headers or {}).items() if value is not None}
-        target = self._target
+    def begin(self, timeout: float | None = None) -> float:
+        """Begins a call of the application, and returns its deadline."""
+        if any(transport() is self for transport in transactions.get()):
+            raise RuntimeError(
+                "The client was used inside of a transaction's function, but the call would not be part of "
+                "the transaction. Use the function's argument, or make the call before or after `transact`."
+            )
+        return now() + (self.timeout if timeout is None else timeout)
+
+    async def call(self, request: Request, deadline: float) -> Any:
+        """Returns the JSON of a successful response."""
+        if request.wait:
+            return await self._fail_over(request, deadline)
+        async with self.network.admission(deadline):
+            return await self._fail_over(request, deadline)
+
+    async def back_off(self, failures: int, deadline: float) -> None:
+        pause = random.uniform(0.5, 1) * min(0.005 * 2 ** min(failures, 10), PAUSE_MAX)
+        await self.network.sleep(max(0, min(pause, deadline - now())))
+
+    async def _fail_over(self, request: Request, deadline: float) -> Any:
         tried: dict[str, str] = {}
-        unknown: str | None = None
         failures = 0
-        redirects = 0
-
-        while (left := deadline - now()) > 0:
+        while now() < deadline:
+            index = self._preferred
+            endpoint = self._endpoints[index]
             try:
-                return self._attempt(target, method, path, data, fields, min(left, ATTEMPT_TIMEOUT + wait))
+                return await self._attempt(endpoint, request, deadline)
             except Refused as refusal:
-                if unknown is None or refusal.code in CONCLUSIVE:
+                if request.doubt is None or refusal._is_conclusive:
                     raise
-                unknown += f"; then: {refusal}"
-                break
+                raise unknown_outcome(f"{request.doubt}; then: {refusal}") from refusal
             except Failure as failure:
                 # An attempt that ends with the deadline does not say why the earlier ones failed.
-                if target not in tried or now() < deadline:
-                    tried[target] = failure.why
-                if failure.redirect and redirects < REDIRECTS_MAX:
-                    redirects += 1
-                    target = self._target = failure.redirect
-                    continue
-                if failure.is_unknown and effect is not Effect.NONE:
-                    unknown = f"{target}: {failure.why}"
-                target = self._after(target)
-                if unknown and effect is Effect.EACH_TIME:
-                    break
-                redirects = 0
-                failures += 1
-                back_off(min(failures, FAILOVER_DOUBLINGS), deadline)
+                if endpoint.netloc not in tried or now() < deadline:
+                    tried[endpoint.netloc] = str(failure)
+                if failure.is_unknown and request.effect is not Effect.NONE:
+                    request.doubt = f"{endpoint.netloc}: {failure}"
 
-        if unknown:
-            raise OutcomeUnknown(
-                f"The outcome is unknown ({unknown}). Retry with the same order id, or read first."
-            )
-        reasons = (
-            "; ".join(f"{endpoint}: {why}" for endpoint, why in tried.items()) or "the deadline has passed"
-        )
+            # Concurrent requests that fail at the same member advance only once.
+            if self._preferred == index:
+                self._preferred = (index + 1) % len(self._endpoints)
+            if request.doubt and request.effect is Effect.EACH_TIME:
+                break
+            failures += 1
+            await self.back_off(min(failures, FAILOVER_DOUBLINGS), deadline)
+
+        if request.doubt:
+            raise unknown_outcome(request.doubt)
+        reasons = "; ".join(f"{name}: {why}" for name, why in tried.items()) or "the deadline has passed"
         raise Unavailable(
             f"No member could serve the request ({reasons}). Check the cluster and the endpoints."
         )
 
-    def _after(self, failed: str) -> str:
-        """Returns the next member to try. Threads that fail at the same one advance only once."""
-        with self._mutex:
-            for _ in self._endpoints:
-                if self._target == failed:
-                    self._turn += 1
-                    self._target = self._endpoints[self._turn % len(self._endpoints)]
-            return self._target
-
-    def _attempt(
-        self, target: str, method: str, path: str, data: bytes | None, headers: dict[str, str], seconds: float
-    ) -> Any:
+    async def _attempt(self, endpoint: urllib.parse.SplitResult, request: Request, deadline: float) -> Any:
         """Returns the JSON of a success. Otherwise raises `Refused` or `Failure`."""
-        timeout = urllib3.Timeout(total=seconds, connect=CONNECT_TIMEOUT)
+        message = self._encode(endpoint, request, deadline - now())
         try:
-            # The pool sends the path as it is, while the manager would resolve a key named `..`.
-            pool = self._pools.connection_from_url(target)
-            with pool.urlopen(
-                method, path, data, headers, redirect=False, timeout=timeout, preload_content=False
-            ) as response:
-                content = response.read(RESPONSE_BYTES_MAX)
-            response.release_conn()
-        except HTTPError as error:
-            is_untrusted = any(isinstance(cause, ssl.SSLCertVerificationError) for cause in error.args)
-            is_unsent = is_untrusted or isinstance(error, ConnectTimeoutError)
-            raise Failure(str(error), is_unknown=not is_unsent) from error
+            status, content = await self.network.exchange(
+                message, min(deadline, now() + ATTEMPT_TIMEOUT + request.wait)
+            )
+        except (httpcore2.ConnectError, httpcore2.ConnectTimeout, httpcore2.ConnectionNotAvailable) as error:
+            raise Failure(str(error) or "cannot connect", is_unknown=False) from error
+        except (
+            httpcore2.NetworkError,
+            httpcore2.TimeoutException,
+            httpcore2.ProtocolError,
+            OSError,
+        ) as error:
+            raise Failure(str(error) or "no response", is_unknown=True) from error
+        return decode_response(status, content)
 
-        status = response.status
-        if status == 307:
-            raise redirection(target, response.headers.get("Location", ""))
-        try:
-            parsed = json.loads(content)
-            if status < 300:
-                return parsed
-            refusal = Refused(parsed["error"]["code"], parsed["error"]["message"])
-        except (ValueError, LookupError, TypeError):
-            refusal = Refused(f"http-{status}", f"unexpected response {content[:200]!r}")
-        if refusal.code in TEMPORARY:
-            raise Failure(str(refusal))
-        if 400 <= status < 500 or status == 507:
-            raise refusal
-        raise Failure(str(refusal), is_unknown=True)
+    def _encode(self, endpoint: urllib.parse.SplitResult, request: Request, left: float) -> httpcore2.Request:
+        body = request.body
+        if body is not None and request.sends_timeout:
+            body = {**body, "timeout-ms": math.ceil(max(0.001, min(left - margin(left), TIMEOUT_MAX)) * 1000)}
+        content = b"" if body is None else json.dumps(body, allow_nan=False).encode()
+
+        headers = self._headers | {"Host": endpoint.netloc, "Content-Length": str(len(content))}
+        for name, value in request.headers.items():
+            if value is not None:
+                if not (value.isascii() and value.isprintable()):
+                    raise ValueError(f"{value!r} is not a valid {name}. Pass it on as you have received it.")
+                headers[name] = value
+
+        query = "&".join(f"{name}={segment(str(value))}" for name, value in present(request.query).items())
+        target = f"{request.path}?{query}" if query else request.path
+        url = httpcore2.URL(
+            scheme=endpoint.scheme, host=endpoint.hostname or "", port=endpoint.port, target=target
+        )
+        return httpcore2.Request(request.method, url, headers=list(headers.items()), content=content)
 
 
-def redirection(source: str, location: str) -> Failure:
+def margin(seconds: float) -> float:
+    """Returns the part of a timeout that is reserved for the response."""
+    return min(1, seconds / 10)
+
+
+def unknown_outcome(why: str) -> OutcomeUnknown:
+    return OutcomeUnknown(f"The outcome is unknown ({why}). Retry with the same order id, or read first.")
+
+
+def decode_response(status: int, content: bytes) -> Any:
     try:
-        leader = origin(location)
-    except ValueError:
-        return Failure("it redirects to an invalid address")
-    if source.startswith("https:") and not leader.startswith("https:"):
-        return Failure(f"it redirects to {leader}, which is not encrypted")
-    return Failure(f"it redirects to {leader}", redirect=leader)
+        parsed = json.loads(content)
+        if status < 300:
+            return parsed
+        error = parsed["error"]
+        refusal = Refused(error["code"], error["message"])
+    except (ValueError, LookupError, TypeError):
+        error = {}
+        refusal = Refused(f"http-{status}", f"unexpected response {content[:200]!r}")
+
+    if error.get("temporary"):
+        raise Failure(str(refusal), is_unknown=False)
+    if 300 <= status < 500 or status == 507:
+        refusal._is_conclusive = error.get("conclusive", False)
+        raise refusal
+    raise Failure(str(refusal), is_unknown=True)
+
+
+def parse_endpoint(address: str) -> urllib.parse.SplitResult:
+    url = urllib.parse.urlsplit(address if "://" in address else f"http://{address}")
+    if url.scheme not in ("http", "https") or not url.hostname or url.port == 0 or "@" in url.netloc:
+        raise ValueError("An endpoint is invalid. Write HOST:PORT or https://HOST:PORT, without a login.")
+    return url
+
+
+def tls_from_environment() -> ssl.SSLContext | None:
+    authorities = os.environ.get("SYNOD_CACERT")
+    certificate = os.environ.get("SYNOD_CERT")
+    if not authorities and not certificate:
+        return None
+    context = ssl.create_default_context(cafile=authorities)
+    if certificate:
+        context.load_cert_chain(certificate, os.environ.get("SYNOD_KEY"))
+    return context

@@ -22,13 +22,13 @@ fn python(script: &str, arguments: &[&str]) -> String {
 
 #[test]
 fn the_example_transfers_by_two_phase_commit_and_by_a_saga() {
-    require_python_with(&["urllib3"]);
+    require_python_with(&["httpcore2"]);
     assert!(python("run.py", &[]).contains("ann has 300 at north, and bob has 200 at south"));
 }
 
 #[test]
 fn each_order_takes_effect_once_while_members_banks_and_clients_are_killed() {
-    require_python_with(&["urllib3"]);
+    require_python_with(&["httpcore2"]);
     assert!(python("orders.py", &["--orders", "200"]).contains("exactly once"));
 }
 
@@ -75,7 +75,7 @@ fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn participant_test_names_the_rule_that_a_service_breaks() {
-    require_python_with(&["urllib3"]);
+    require_python_with(&["httpcore2"]);
     // The check for a duplicate and the effect are in two transactions.
     let gap = "db = self._connection; db.commit(); SERVER.lock.release(); __import__('time').sleep(0.05); \
         SERVER.lock.acquire(); db.execute('BEGIN'); return Response(self._advance";

@@ -28,7 +28,7 @@ fn a_secure_cluster_refuses_other_keys_and_survives_a_crash() {
 
 #[test]
 fn a_transfer_from_python_happens_exactly_once() {
-    require_python_with(&["urllib3"]);
+    require_python_with(&["httpcore2"]);
     follow("python-transfer", Some(&Demo::steady("tutorial")), &[]);
 }
 

@@ -12,7 +12,7 @@ pub(crate) fn require_python_with(packages: &[&str]) {
 }
 
 fn unittest(name: &str) {
-    require_python_with(&["urllib3"]);
+    require_python_with(&["httpcore2", "anyio"]);
     let output =
         python().args(["-m", "unittest", name]).current_dir(package("tests")).output().expect("python3 runs");
     print!("{}", String::from_utf8_lossy(&output.stdout));
@@ -22,6 +22,11 @@ fn unittest(name: &str) {
 #[test]
 fn the_client_and_its_documented_examples_work() {
     unittest("test_client");
+}
+
+#[test]
+fn the_client_survives_forks_threads_and_cancellation() {
+    unittest("test_concurrency");
 }
 
 #[test]

@@ -1,0 +1,94 @@
+"""Orders: transactions and sagas that take effect at most once, however often they are requested."""
+
+import hashlib
+import json
+from dataclasses import dataclass
+from typing import Any
+
+from ._errors import NotApplied, OrderReused, Refused
+from ._text import checked_name, milliseconds, segment
+from ._transport import Request, Transport, unknown_outcome
+
+# Size of the longest id or fingerprint that the cluster stores, in bytes.
+NAME_BYTES_MAX = 255
+
+
+@dataclass(frozen=True)
+class Order:
+    id: str
+    fingerprint: str
+    retention_ms: int | None
+
+    def to_json(self) -> dict[str, object]:
+        return {"id": self.id, "fingerprint": self.fingerprint, "retention-ms": self.retention_ms}
+
+    async def find(self, transport: Transport, kind: str, deadline: float) -> Any:
+        """Returns the stored `transaction` or `saga`, or None if the order is new."""
+        try:
+            stored = await transport.call(Request("GET", f"/v1/orders/{segment(self.id)}"), deadline)
+        except NotApplied as error:
+            if isinstance(error, Refused) and error.code == "order-unknown":
+                return None
+            # An earlier call may have executed the order.
+            raise unknown_outcome(f"cannot read the order `{self.id}`: {error}") from error
+
+        if stored["fingerprint"] != self.fingerprint or kind not in stored:
+            raise self._reused()
+        return stored[kind]
+
+    async def submit(self, transport: Transport, request: Request, deadline: float) -> Any:
+        try:
+            return await transport.call(request, deadline)
+        except Refused as refusal:
+            if refusal.code == "order-reused":
+                raise self._reused() from None
+            raise
+
+    def _reused(self) -> OrderReused:
+        return OrderReused(
+            f"The order id `{self.id}` was used before for something else. Give each order its own id."
+        )
+
+
+def make_order(order_id: str | None, fingerprint: object, retention: float | None) -> Order | None:
+    if order_id is None:
+        if fingerprint is not None or retention is not None:
+            raise ValueError("A fingerprint or a retention belongs to an order. Pass an `order_id` too.")
+        return None
+    if not 0 < len(checked_name(order_id).encode()) <= NAME_BYTES_MAX:
+        raise ValueError(f"The order id is empty or too long. Use 1 to {NAME_BYTES_MAX} bytes.")
+    return Order(order_id, encode_fingerprint(fingerprint), milliseconds(retention))
+
+
+def encode_fingerprint(fingerprint: object) -> str:
+    """Keeps a short string as it is, so that clients in other languages can send the same."""
+    if fingerprint is None:
+        return ""
+    if isinstance(fingerprint, str) and len(fingerprint.encode()) <= NAME_BYTES_MAX:
+        return fingerprint
+    try:
+        data = (
+            fingerprint
+            if isinstance(fingerprint, bytes)
+            else json.dumps(fingerprint, sort_keys=True).encode()
+        )
+    except TypeError as error:
+        raise TypeError(f"The fingerprint is invalid ({error}). Use a string, bytes or JSON.") from None
+    return hashlib.sha256(data).hexdigest()
+
+
+def checked_result(result: object) -> object:
+    """Returns the result of an order's function, unless a later call would get a different one."""
+
+    def parse_integer(digits: str) -> int | None:
+        return int(digits) if -(2**63) <= int(digits) < 2**64 else None
+
+    try:
+        if json.loads(json.dumps(result, allow_nan=False), parse_int=parse_integer) == result:
+            return result
+    except (TypeError, ValueError):
+        pass
+    raise TypeError(
+        f"Nothing was written, because an order stores its result as JSON, which changes {result!r:.80}. "
+        "Return only None, booleans, 64-bit numbers, strings, lists, and dictionaries with string keys."
+    )
