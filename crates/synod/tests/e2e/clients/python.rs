@@ -30,6 +30,11 @@ fn the_client_survives_forks_threads_and_cancellation() {
 }
 
 #[test]
+fn the_job_queue_does_each_job_once_while_its_processes_and_members_are_killed() {
+    unittest("test_jobs");
+}
+
+#[test]
 fn the_barrier_works_on_sqlite() {
     unittest("test_barrier.Sqlite");
 }
