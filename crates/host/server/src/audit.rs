@@ -26,7 +26,6 @@ pub(crate) fn report(member::Audit { address, user, route, target, result }: mem
         AuditResult::Done => (AuditKind::Done, None),
         AuditResult::Failed(error) => (AuditKind::Failed, Some(error)),
         AuditResult::Refused(error) => (AuditKind::Refused, Some(error)),
-        AuditResult::Redirected => return,
     };
     let audit = Audit {
         client: address.map_or_else(|| "unknown".to_owned(), |address| address.to_string()),

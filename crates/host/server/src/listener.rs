@@ -10,6 +10,7 @@ use self::connection::{Api, Port};
 use self::http::Audience;
 use self::workers::Workers;
 use crate::api::consul;
+use crate::api::http::forwarded;
 use crate::config::{Config, Url};
 use crate::handle::Handle;
 use crate::host::{self, Host, Runtime};
@@ -24,7 +25,9 @@ use synod_runtime::Error;
 use synod_runtime::runtime::{Listener, Waits, is_public, listen};
 use synod_runtime::task::{spawn_connection, spawn_local};
 use synod_runtime::tls::{client_port, outgoing};
+use tokio::io::DuplexStream;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
 /// Pause after a connection could not be accepted.
@@ -105,6 +108,7 @@ impl Listener<Host> for ClientPorts {
         for port in ports {
             spawn_local(accept_clients(host::handle(member), Rc::clone(&workers), port));
         }
+        spawn_local(accept_tunnels(member.accept_tunnels(), workers));
         let member = Rc::clone(member);
         spawn_local(async move {
             while !(member.has_applied_admission()
@@ -161,6 +165,18 @@ async fn accept_clients(handle: Handle, workers: Rc<Workers>, open: OpenPort) {
                 });
             });
         }
+    }
+}
+
+/// Assigns the tunnels in which other members forward requests to the workers, forever.
+async fn accept_tunnels(mut tunnels: UnboundedReceiver<DuplexStream>, workers: Rc<Workers>) {
+    while let Some(tunnel) = tunnels.recv().await {
+        workers.assign(|handle, load| {
+            spawn_connection(async move {
+                forwarded::serve(&handle, tunnel, None).await;
+                drop(load);
+            });
+        });
     }
 }
 

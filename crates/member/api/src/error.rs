@@ -41,9 +41,8 @@ impl ErrorDetail {
                 | DiskFull
                 | GroupUnavailable
                 | Joining
+                | MemberUnreachable
                 | NoLeader
-                | NoLeaderAddress
-                | NotLeader
                 | NotStarted
                 | Stopping
                 | WrongClock
@@ -108,7 +107,7 @@ names!(
         Force = "force",
         /// Requests from this web page, or for this host name, are refused.
         ForeignOrigin = "foreign-origin",
-        /// The group with some of the keys did not serve them in time. Nothing was done.
+        /// Another group did not serve the request in time. Nothing was done.
         GroupUnavailable = "group-unavailable",
         /// The header Idempotency-Key is invalid.
         IdempotencyKey = "idempotency-key",
@@ -164,10 +163,8 @@ names!(
         Name = "name",
         /// Another participant already has this name.
         NameTaken = "name-taken",
-        /// No leader is known. Nothing was done.
+        /// No leader is known, or it cannot be reached. Nothing was done.
         NoLeader = "no-leader",
-        /// Another member is the leader, but its address for clients is unknown.
-        NoLeaderAddress = "no-leader-address",
         /// Abort: the value of a key is not a number, so nothing can be added to it.
         NoNumber = "no-number",
         /// Eventual keyspaces do not support sessions.
@@ -176,8 +173,6 @@ names!(
         NoSuchPath = "no-such-path",
         /// The transaction is not in doubt at this participant, so it cannot be resolved manually.
         NotInDoubt = "not-in-doubt",
-        /// Another member is the leader. The header Location contains its address.
-        NotLeader = "not-leader",
         /// The keyspace is neither linearizable nor sequential.
         NotOnTheLog = "not-on-the-log",
         /// The step is not in a state that the intervention applies to.
@@ -194,8 +189,6 @@ names!(
         OrderUnknown = "order-unknown",
         /// The messages are for another cluster, or for another process in this cluster.
         OtherCluster = "other-cluster",
-        /// The first group serves the request. The header Location contains its address.
-        OtherGroup = "other-group",
         /// Abort: a participant has already given the transaction up.
         Over = "over",
         /// Abort: a sum would be less than `at-least`.

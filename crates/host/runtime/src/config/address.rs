@@ -15,7 +15,7 @@ pub struct MemberAddress {
     pub name: String,
     /// Address for peers, `host:port`.
     pub peers: String,
-    /// Address for clients, `host:port`. Clients see it in the member list and in redirects.
+    /// Address for clients, `host:port`. Clients see it in the member list.
     #[serde(default)]
     pub clients: Option<String>,
 }

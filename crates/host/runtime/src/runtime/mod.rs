@@ -21,7 +21,8 @@
 //! | `events.rs` | event stream for watchers |
 //! | `elections.rs`, `request_times.rs` | record of the recent elections; durations of requests |
 //! | `wall_clock.rs` | the wall clock, and its comparison with the peers |
-//! | `peer_calls.rs` | requests between the front ends of members |
+//! | `peer_calls.rs` | small requests between the front ends of members |
+//! | `tunnels.rs` | byte streams between them |
 //! | `service.rs` | interface to the layers above: [`Service`], [`Listener`] |
 
 mod admission;
@@ -39,6 +40,7 @@ mod request_times;
 mod running;
 mod scrub;
 mod service;
+mod tunnels;
 mod wall_clock;
 mod watchdog;
 pub mod weak;
@@ -49,7 +51,7 @@ pub use elections::{Election, ElectionEvent, ElectionResult};
 pub use events::role_name;
 pub use handle::RequestError;
 pub use members::Peers;
-pub use peer_calls::{PEER_CALL_BYTES_MAX, PeerCall, PeerCallError};
+pub use peer_calls::{PeerCall, PeerCallError};
 pub use running::{Running, Stop, bootstrap_restored, is_public, listen};
 pub use service::{Listener, Service};
 pub use synod_replica::address::MemberInfo;
@@ -81,6 +83,7 @@ use synod_replica::{Change, Input, Outbox, PersistError, Replica, Request, State
 use synod_storage::key::SIGNATURE_BYTES;
 use synod_storage::{Directory, DiskThread};
 use tokio::sync::{Notify, watch};
+use tunnels::Tunnels;
 use wall_clock::WallClock;
 use watchdog::Watchdog;
 use weak::Weak;
@@ -207,6 +210,7 @@ pub struct Runtime<S: Service> {
     /// Tasks that wait for the outcome of a request.
     requests: Requests<S::Machine>,
     peer_calls: PeerCalls,
+    tunnels: Tunnels,
     wall_clock: WallClock,
     connections: Cell<u64>,
     /// Notified once, when the record of this start is synced.
@@ -287,6 +291,7 @@ impl<S: Service> Runtime<S> {
             applied: Applied::default(),
             requests: Requests::default(),
             peer_calls: PeerCalls::default(),
+            tunnels: Tunnels::default(),
             wall_clock: WallClock::default(),
             connections: Cell::new(0),
             begun: Notify::new(),

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 /// Maximum size of a request or response, in bytes. A larger one is not sent. Neither is one for a link that
 /// already holds as much, because these calls must not fill its queue.
-pub const PEER_CALL_BYTES_MAX: usize = 8 << 20;
+const PEER_CALL_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of requests that wait for one peer, and of received ones that wait for the front end.
 const CALLS_MAX: usize = 64;
 

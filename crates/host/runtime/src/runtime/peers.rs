@@ -65,7 +65,7 @@ impl<S: Service> Runtime<S> {
     }
 
     async fn read_frames(
-        &self,
+        self: &Rc<Self>,
         peer: NodeId,
         connection: u64,
         arriving: &Cell<Option<PartialFrame>>,
@@ -103,6 +103,10 @@ impl<S: Service> Runtime<S> {
                     }
                     Kind::Request | Kind::Response => {
                         self.on_peer_call(peer, connection, kind, body);
+                        continue;
+                    }
+                    Kind::TunnelOpen | Kind::TunnelData => {
+                        self.on_tunnel_frame(peer, kind, body);
                         continue;
                     }
                     Kind::Hello | Kind::Refusal | Kind::Verdict | Kind::Application | Kind::Answer => {

@@ -27,7 +27,7 @@ use synod_storage::{Directory, DirectoryError, DiskThread, FileDisk};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::sync::{Notify, mpsc as mpsc_async};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::dispatcher;
 use tracing::subscriber::NoSubscriber;
 
@@ -39,13 +39,13 @@ const PROCESS_BYTES_MAX: usize = 4 << 20;
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which a stopping member continues to send completed responses.
 const FAREWELL: Duration = Duration::from_millis(50);
-/// Maximum time for which a leader finishes its requests before a planned stop.
+/// Maximum time for which a member finishes its requests before a planned stop.
 const DRAIN_MAX: Duration = Duration::from_secs(6);
 /// Interval at which it checks for their end.
 const DRAIN_POLL: Duration = Duration::from_millis(2);
 /// Maximum time for the leadership transfer before a planned stop, unless the election timeout is longer.
 const TRANSFER_MAX: Duration = Duration::from_secs(3);
-/// Time for which the old leader still redirects the clients that other members have sent to it.
+/// Time for which the old leader hands its requests over, and declines those that others still forward.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// A running member. Dropping it stops the member.
@@ -293,22 +293,32 @@ fn supervise<S: Service>(member: Rc<Runtime<S>>) {
 async fn stop_as_planned<S: Service>(member: Rc<Runtime<S>>, stop: Arc<Requests>) {
     stop.planned.notified().await;
     let has_peer = member.links().values().any(|link| link.connection.is_some());
-    if member.log_status().role == Role::Leader && has_peer {
+    let deadline = Instant::now() + DRAIN_MAX;
+    if has_peer {
         member.service_mut().begin_to_drain();
-        let drained = async {
-            while !member.service().is_drained() {
-                sleep(DRAIN_POLL).await;
-            }
-        };
-        // Requests that are still open then get an unknown outcome.
-        let _ = timeout(DRAIN_MAX, drained).await;
+        drain(&member, deadline).await;
+    }
+    if has_peer && member.log_status().role == Role::Leader {
         let limit = TRANSFER_MAX.max(member.settings.peer_timeout());
         match timeout(limit, member.request(Request::Change(Change::TransferLeadership(None)))).await {
-            Ok(Ok(_)) => sleep(LINGER).await,
+            Ok(Ok(_)) => {
+                sleep(LINGER).await;
+                drain(&member, deadline).await;
+            }
             _ => tracing::warn!("no other member has taken the leadership: stopping nevertheless"),
         }
     }
     stop.at_once.notify_one();
+}
+
+/// Waits for the requests in progress. Those that take too long get an unknown outcome.
+async fn drain<S: Service>(member: &Runtime<S>, deadline: Instant) {
+    let drained = async {
+        while !member.service().is_drained() {
+            sleep(DRAIN_POLL).await;
+        }
+    };
+    let _ = timeout_at(deadline, drained).await;
 }
 
 /// Listens on an address. Also returns the actual address, which differs if the port is 0.

@@ -83,8 +83,7 @@ pub trait Service: Sized + 'static {
     /// Handles a change of this member's role or of the known leader.
     fn on_role(&mut self, _role: Role, _epoch: Epoch, _leader: Option<NodeId>) {}
 
-    /// Begins no further work that a change of the leader would interrupt, because this leader is about to
-    /// stop.
+    /// Begins no further work that a stop would interrupt, because this member is about to stop.
     fn begin_to_drain(&mut self) {}
 
     /// True if no such work is in progress.

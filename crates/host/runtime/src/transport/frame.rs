@@ -71,9 +71,13 @@ pub enum Kind {
     Request,
     /// The response to a request, in the same form.
     Response,
+    /// The beginning of a tunnel: its number in eight bytes.
+    TunnelOpen,
+    /// The number of a tunnel, and its next bytes. Without any, the tunnel ends.
+    TunnelData,
 }
 
-const ALL_KINDS: [Kind; 13] = [
+const ALL_KINDS: [Kind; 15] = [
     Kind::Hello,
     Kind::Refusal,
     Kind::Message,
@@ -87,6 +91,8 @@ const ALL_KINDS: [Kind; 13] = [
     Kind::Pong,
     Kind::Request,
     Kind::Response,
+    Kind::TunnelOpen,
+    Kind::TunnelData,
 ];
 
 impl Kind {
@@ -424,7 +430,7 @@ mod tests {
             .concat()
         );
         assert_eq!(Hello::from_bytes(Bytes::copy_from_slice(&bytes[9..])), Ok(hello()));
-        assert_eq!(ALL_KINDS.map(|kind| kind as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]);
+        assert_eq!(ALL_KINDS.map(|kind| kind as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14]);
         let mut body = Vec::new();
         messages()[2].encode(&mut body);
         assert_eq!(body, [2, 1, 172, 2, 0, 1, 3]);

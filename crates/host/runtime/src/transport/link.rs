@@ -12,8 +12,9 @@ use super::secure::{ReadHalf, WriteHalf, split};
 use crate::metrics::Histogram;
 use crate::os::{close_when_silent, close_when_stuck};
 use crate::task::lock;
+use bytes::Bytes;
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, Weak};
@@ -22,7 +23,7 @@ use synod_protocols::{NodeId, Time};
 use synod_replica::Introduction;
 use synod_replica::clock::{ClockReading, ClockSample};
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 /// Maximum size of the output queue for one peer, in bytes, not including kernel buffers. The connection is
@@ -42,7 +43,9 @@ pub struct Connection {
     read: Option<(ReadHalf, FrameBuffer)>,
     /// The frame of which only a part has arrived, if any. The task that reads updates it.
     arriving: Rc<Cell<Option<PartialFrame>>>,
-    /// Tasks that hold a part of the socket.
+    /// Receivers of the bytes that arrive in tunnels, by their numbers.
+    pub(crate) tunnels: HashMap<u64, mpsc::UnboundedSender<Bytes>>,
+    /// Tasks that hold a part of the socket, or serve a tunnel.
     tasks: Vec<AbortHandle>,
     /// Dropped with the connection, which notifies the dialling task.
     _closed: Option<oneshot::Sender<()>>,
@@ -61,6 +64,7 @@ impl Connection {
             write: Arc::new(write),
             read: Some((read, buffer)),
             arriving: Rc::default(),
+            tunnels: HashMap::new(),
             tasks: Vec::new(),
             _closed: None,
         }
@@ -233,7 +237,8 @@ impl Link {
             return;
         }
         self.messages_sent += u64::from(!matches!(kind, Kind::Ping | Kind::Pong));
-        if self.fault.delay.is_zero() {
+        // A frame must not overtake the delayed ones when the fault ends.
+        if self.fault.delay.is_zero() && self.delayed.is_empty() {
             match is_bulk {
                 true => lock(&self.output).queue.push_bulk(kind, body),
                 false => lock(&self.output).queue.push(kind, body),
@@ -420,6 +425,7 @@ mod tests {
             write: Arc::new(split(Stream::Plain(socket)).1),
             read: None,
             arriving: Rc::default(),
+            tunnels: HashMap::new(),
             tasks: Vec::new(),
             _closed: None,
         }));

@@ -1,5 +1,7 @@
 //! The front end of Synod's own HTTP API. [`synod_service::member::http`] has the routes.
 
+pub(crate) mod forwarded;
+
 use crate::handle::{Call, Handle};
 use crate::net::http1::{self, Content};
 use crate::net::{Caller, Upload};

@@ -1,7 +1,8 @@
 //! Links: TLS connections between the members of all groups, on their client ports.
 //!
 //! A link begins with [`PREFACE`] in both directions. Then both sides prove the keys of their groups in a TLS
-//! handshake, whether or not the port has certificates. After that, requests and responses alternate.
+//! handshake, whether or not the port has certificates. After that, requests and responses alternate. An
+//! empty request ends that, and leaves the link to forwarded requests of the HTTP API.
 
 use bytes::Bytes;
 use std::cell::RefCell;
@@ -125,6 +126,13 @@ impl Dialler {
     }
 }
 
+/// Opens a link for forwarded requests.
+pub(crate) async fn dial_for_forwarding(route: &Route) -> io::Result<Stream> {
+    let mut stream = connect(route).await?;
+    send(&mut stream, &[]).await?;
+    Ok(stream)
+}
+
 /// The accepting side of a link.
 pub(crate) struct Incoming {
     stream: Stream,
@@ -154,6 +162,10 @@ impl Incoming {
 
     pub(crate) async fn respond(&mut self, response: &[u8]) -> io::Result<()> {
         timeout(self.message_timeout, send(&mut self.stream, response)).await?
+    }
+
+    pub(crate) fn into_stream(self) -> Stream {
+        self.stream
     }
 }
 

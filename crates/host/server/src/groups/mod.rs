@@ -7,6 +7,7 @@ pub(crate) use link::{Dialler, MARK};
 
 use crate::handle::Handle;
 use crate::net::ClientConnection;
+use bytes::Bytes;
 use link::{Incoming, RESPONSE_BYTES_MAX, Route, STRANGER_BYTES_MAX};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,7 +15,10 @@ use synod_keyspaces::transactions::PARTICIPANTS_MAX;
 use synod_keyspaces::{GroupKey, LIST_BYTES_MAX};
 use synod_protocols::Wire;
 use synod_protocols::commit::READ_BYTES_MAX;
-use synod_service::member::groups::{LinkCall, LinkRequest, LinkResponse, Request, Response, base_timeout};
+use synod_runtime::tls::Stream;
+use synod_service::member::groups::{
+    LinkCall, LinkRequest, LinkResponse, LinkRoute, Request, Response, base_timeout,
+};
 use synod_service::member::{self, Caller, Completion, Rejection};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -37,11 +41,18 @@ pub(crate) async fn call(dialler: Rc<Dialler>, call: LinkCall) -> Completion {
     })
 }
 
-/// Serves an incoming link until it closes.
+/// Opens a link on which this member forwards requests of the HTTP API.
+pub(crate) async fn dial_for_forwarding(route: LinkRoute) -> Option<Stream> {
+    let route = Route { own: route.private.0, endpoint: route.endpoint, pinned: Some(route.recipient) };
+    link::dial_for_forwarding(&route).await.ok()
+}
+
+/// Serves an incoming link until it closes. One for forwarded requests goes to `serve_forwarded`.
 pub(crate) async fn serve(
     handle: &Handle,
     socket: TcpStream,
     connection: &Arc<ClientConnection>,
+    serve_forwarded: impl AsyncFnOnce(Stream, GroupKey),
 ) -> Option<()> {
     let (recipient, private) = match request(handle, Request::Keys).await {
         Ok(Response::Keys(Some((public, private)))) => (Some(public), private.0),
@@ -52,23 +63,43 @@ pub(crate) async fn serve(
     let mut link = Incoming::accept(socket, &private, base).await.ok()?;
 
     if request_bytes_max(handle, link.sender).await.is_none() {
-        return timeout(base * STRANGER_TIMEOUTS, exchange(handle, &mut link, recipient)).await.ok()?;
+        let exchange = async {
+            let message = receive(handle, &mut link).await?;
+            respond(handle, &mut link, recipient, message).await
+        };
+        return timeout(base * STRANGER_TIMEOUTS, exchange).await.ok()?;
     }
     // With an open stream, the connection is not closed to make room for a client.
     let _stream = connection.begin_stream();
     loop {
         connection.memory.trust();
-        exchange(handle, &mut link, recipient).await?;
+        let message = receive(handle, &mut link).await?;
+        if message.is_empty() {
+            let sender = link.sender;
+            serve_forwarded(link.into_stream(), sender).await;
+            return Some(());
+        }
+        respond(handle, &mut link, recipient, message).await?;
     }
 }
 
-/// Serves one request. Returns `None` if the link has failed.
-async fn exchange(handle: &Handle, link: &mut Incoming, recipient: Option<GroupKey>) -> Option<()> {
+/// Waits for a request. Returns `None` if the link has failed.
+async fn receive(handle: &Handle, link: &mut Incoming) -> Option<Bytes> {
     let sender = link.sender;
     let fits = async |bytes| {
         bytes <= STRANGER_BYTES_MAX || request_bytes_max(handle, sender).await.is_some_and(|max| bytes <= max)
     };
-    let message = link.request(fits).await.ok()?;
+    link.request(fits).await.ok()
+}
+
+/// Serves a request. Returns `None` if the link has failed.
+async fn respond(
+    handle: &Handle,
+    link: &mut Incoming,
+    recipient: Option<GroupKey>,
+    message: Bytes,
+) -> Option<()> {
+    let sender = link.sender;
     let version = *message.first()?;
     let received = LinkRequest::from_bytes(message.slice(1..)).ok()?;
     let response =

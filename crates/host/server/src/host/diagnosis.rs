@@ -1,6 +1,6 @@
 //! The effects of the member's diagnosis, and its lines in the log.
 
-use super::http::relay::{self, PeerRequest};
+use super::http::reports::{self, PeerRequest};
 use super::{Completer, Runtime, integrity};
 use std::rc::Rc;
 use synod_api::activity::{Client, SlowRequest};
@@ -14,7 +14,7 @@ pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     match effect {
         Effect::Inspect => done.complete(Health(Completion::Inspected(inspect(&member)))),
         Effect::AskPeer(peer) => done.spawn(async move {
-            Health(Completion::Reported(relay::report(&member, peer, &PeerRequest::Health).await.ok()))
+            Health(Completion::Reported(reports::report(&member, peer, &PeerRequest::Health).await.ok()))
         }),
     }
 }

@@ -117,7 +117,8 @@ impl Service for Host {
     }
 
     fn is_drained(&self) -> bool {
-        !self.member().services().transactions.has_changes()
+        let services = self.member().services();
+        !services.transactions.has_changes() && !services.http.has_forwarded_changes()
     }
 
     fn stop(&mut self) {

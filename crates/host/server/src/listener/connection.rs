@@ -66,7 +66,8 @@ async fn serve_client(
         return None;
     }
     if port.api == Api::Etcd(Audience::Clients) && is_link(&stream, client).await? {
-        return Box::pin(crate::groups::serve(handle, stream, client)).await;
+        let forward = async |link, group| crate::api::http::forwarded::serve(handle, link, Some(group)).await;
+        return Box::pin(crate::groups::serve(handle, stream, client, forward)).await;
     }
     let begun = match &port.tls {
         Some(tls) => Box::pin(secure::begin(handle, tls, stream, client)).await,

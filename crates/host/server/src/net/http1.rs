@@ -72,14 +72,18 @@ pub(crate) async fn serve(
         let in_progress = client.begin(client.memory.charge(Pool::Requests, CALL_BYTES));
         let response = match sender {
             Ok(page) => {
-                within_memory(client, request, async |request| answer(request, page.clone()).await).await
+                let (head, body) = request.into_parts();
+                let read = head.method.is_safe().then(|| head.clone());
+                let response =
+                    answer(Request::from_parts(head, axum::body::Body::new(body)), page.clone()).await;
+                let reread =
+                    read.map(|head| move || answer(Request::from_parts(head, Default::default()), page));
+                within_memory(client, response, reread).await
             }
             Err(refused) if is_agent => text(StatusCode::FORBIDDEN, &refused.to_string()),
             Err(refused) => error(&origin::refusal(&refused)),
         };
-        if let Some(LimitReached { option, message }) = response.extensions().get() {
-            client.note_limit(option, message);
-        }
+        note_limit(client, &response);
         Ok::<_, Infallible>(response.map(|content| Counted { content, request: in_progress }))
     };
 
@@ -105,26 +109,30 @@ pub(crate) async fn serve(
     }
 }
 
-/// Executes a request, and counts a large response as unread. If the client has no memory for that, a read is
-/// dropped and repeated later. The response to a change cannot wait.
-async fn within_memory(
+/// Counts and logs a response that refuses a request at a limit.
+pub(crate) fn note_limit(client: &ClientConnection, response: &Response<Content>) {
+    if let Some(LimitReached { option, message }) = response.extensions().get() {
+        client.note_limit(option, message);
+    }
+}
+
+/// Counts a large response as unread. If the client has no memory for that, a read is dropped, and `reread`
+/// repeats it later. The response to a change cannot wait.
+pub(crate) async fn within_memory<F: Future<Output = Response<Content>>>(
     client: &ClientConnection,
-    request: Request<Incoming>,
-    answer: impl AsyncFn(Request<axum::body::Body>) -> Response<Content>,
+    mut response: Response<Content>,
+    reread: Option<impl FnOnce() -> F>,
 ) -> Response<Content> {
-    let (head, body) = request.into_parts();
-    let read = head.method.is_safe().then(|| head.clone());
-    let mut response = answer(Request::from_parts(head, axum::body::Body::new(body))).await;
     let bytes = response.body().size_hint().lower() as usize;
-    match read {
+    match reread {
         _ if bytes <= PIECE_BYTES => return response,
-        Some(head) if !client.memory.has_room(Pool::Responses, bytes) => {
+        Some(reread) if !client.memory.has_room(Pool::Responses, bytes) => {
             drop(response);
             // All waiting reads of a client see the same room, so they take turns.
             let holder = client.memory.client();
             let turn = holder.rereads.lock().await;
             client.memory.room(Pool::Responses, bytes).await;
-            let mut repeated = Box::pin(answer(Request::from_parts(head, axum::body::Body::empty())));
+            let mut repeated = Box::pin(reread());
             let early = timeout(REREAD_TURN_MAX, &mut repeated).await;
             drop(turn);
             response = match early {

@@ -14,6 +14,7 @@ pub(crate) mod http1;
 mod limit_counts;
 mod memory;
 mod metered;
+pub(crate) mod multiplex;
 mod origin;
 mod upload;
 

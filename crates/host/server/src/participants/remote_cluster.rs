@@ -1,8 +1,8 @@
 //! Two-phase commit between Synod clusters: the transport over HTTP.
 //!
 //! The participant is a keyspace of the other cluster, which runs the same code as a local one. Messages are
-//! posted in an [`Envelope`] to `/v1/participant/messages` of any endpoint. Its member redirects to the
-//! leader. A redirect is followed only to another of the known endpoints.
+//! posted in an [`Envelope`] to `/v1/participant/messages` of any endpoint. Its member forwards them to the
+//! leader.
 //!
 //! Answers arrive in the HTTP response, in an envelope for the opposite direction. Later answers are posted
 //! to one of the endpoints in `reply`. A participant stores these endpoints durably with its promise, because
@@ -21,16 +21,6 @@ use bytes::Bytes;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use synod_protocols::commit::{Message, one_line};
-
-/// Maximum number of redirects followed for one request.
-const REDIRECTS_MAX: usize = 3;
-
-/// Result of a request to one endpoint.
-enum Posted {
-    Answered(Vec<Message>),
-    /// The leader has this address, which is not among the endpoints.
-    Redirected(String),
-}
 
 /// HTTP client for messages to one participant or coordinator in another cluster.
 #[derive(Debug)]
@@ -96,58 +86,34 @@ impl ClusterPeer {
     /// Tries all endpoints, starting with the one that answered last.
     async fn post(&self, body: &Bytes) -> Result<Vec<Message>, PeerError> {
         let first = self.latest.load(Ordering::Relaxed);
-        let mut silent = None;
-        let mut unknown = String::new();
-        for place in 0..self.endpoints.len() {
-            match self.post_to((first + place) % self.endpoints.len(), body).await {
-                Ok(Posted::Answered(answers)) => return Ok(answers),
-                Ok(Posted::Redirected(to)) => unknown = to,
-                Err(PeerError::NoAnswer(reason)) => silent = Some(reason),
+        let mut silence = String::new();
+        for offset in 0..self.endpoints.len() {
+            let place = (first + offset) % self.endpoints.len();
+            match self.post_to(&self.endpoints[place], body).await {
+                Ok(answers) => {
+                    self.latest.store(place, Ordering::Relaxed);
+                    return Ok(answers);
+                }
+                Err(PeerError::NoAnswer(reason)) => silence = reason,
                 Err(refused) => return Err(refused),
             }
         }
-        Err(silent.map_or_else(
-            || {
-                PeerError::Refused(format!(
-                    "its leader is at {unknown}, which is not registered: register the participant again, \
-                     with the endpoints of all its members"
-                ))
-            },
-            PeerError::NoAnswer,
-        ))
+        Err(PeerError::NoAnswer(silence))
     }
 
-    /// Sends an envelope to the endpoint at `place`, and follows redirects to other known endpoints.
-    async fn post_to(&self, mut place: usize, body: &Bytes) -> Result<Posted, PeerError> {
-        for _ in 0..=REDIRECTS_MAX {
-            let base = &self.endpoints[place];
-            let bounds = (self.timeout, ENVELOPE_BYTES_MAX);
-            let answer = self.client.post(base, MESSAGES_PATH, &[], body, bounds).await;
-            let answer = answer.map_err(PeerError::NoAnswer)?;
-            let status = answer.status;
-            if status.is_redirection() {
-                let location = Base::parse(answer.header("location").unwrap_or_default());
-                let location =
-                    location.map_err(|why| PeerError::NoAnswer(format!("{base} redirects: {why}")))?;
-                match self.endpoints.iter().position(|known| known.is_same_origin(&location)) {
-                    Some(known) => place = known,
-                    None => return Ok(Posted::Redirected(location.origin().to_string())),
-                }
-                continue;
-            }
-            if status.is_success() {
-                let answers = self.open(&answer.body)?;
-                self.latest.store(place, Ordering::Relaxed);
-                return Ok(Posted::Answered(answers));
-            }
-            let why =
-                one_line(&format!("{base} answered {status}: {}", String::from_utf8_lossy(&answer.body)));
-            return Err(match status.as_u16() {
-                400 | 401 | 403 | 404 | 409 | 413 => PeerError::Refused(why),
-                _ => PeerError::NoAnswer(why),
-            });
+    async fn post_to(&self, base: &Base, body: &Bytes) -> Result<Vec<Message>, PeerError> {
+        let bounds = (self.timeout, ENVELOPE_BYTES_MAX);
+        let answer = self.client.post(base, MESSAGES_PATH, &[], body, bounds).await;
+        let answer = answer.map_err(PeerError::NoAnswer)?;
+        let status = answer.status;
+        if status.is_success() {
+            return self.open(&answer.body);
         }
-        Err(PeerError::NoAnswer(format!("its members redirected more than {REDIRECTS_MAX} times")))
+        let why = one_line(&format!("{base} answered {status}: {}", String::from_utf8_lossy(&answer.body)));
+        Err(match status.as_u16() {
+            400 | 401 | 403 | 404 | 409 | 413 => PeerError::Refused(why),
+            _ => PeerError::NoAnswer(why),
+        })
     }
 
     /// Decodes a response, and checks that it belongs to this coordinator and participant.

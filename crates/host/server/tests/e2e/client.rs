@@ -140,7 +140,7 @@ pub(crate) fn lines(endpoint: &str, target: &str, headers: &[(&str, &str)], body
     lines.skip(1).map(|line| serde_json::from_str(&line).expect("JSON")).collect()
 }
 
-/// Like [`exchange`], but follows a redirect to the leader, and panics if there is no answer.
+/// Like [`exchange`], but panics if there is no answer.
 pub(crate) fn ask(
     endpoint: &str,
     method: &str,
@@ -148,30 +148,12 @@ pub(crate) fn ask(
     headers: &[(&str, &str)],
     body: &str,
 ) -> Answer {
-    exchange_with_leader(endpoint, method, target, headers, body).expect("an answer")
+    exchange(endpoint, method, target, headers, body).expect("an answer")
 }
 
-/// Sends a request and follows a redirect to the leader. Returns `None` if a connection breaks or the leader
-/// is gone.
-pub(crate) fn follow(endpoint: &str, method: &str, target: &str, body: &Value) -> Option<Answer> {
-    exchange_with_leader(endpoint, method, target, &[], &body.to_string())
-}
-
-fn exchange_with_leader(
-    endpoint: &str,
-    method: &str,
-    target: &str,
-    headers: &[(&str, &str)],
-    body: &str,
-) -> Option<Answer> {
-    let mut answer = exchange(endpoint, method, target, headers, body)?;
-    // A leader that is about to stop redirects once more.
-    for _ in 0..2 {
-        let (307, Some(location)) = (answer.status, answer.header("location")) else { break };
-        let (endpoint, target) = location.strip_prefix("http://")?.split_once('/')?;
-        answer = exchange(endpoint, method, &format!("/{target}"), headers, body)?;
-    }
-    Some(answer)
+/// Like [`exchange`], for JSON without headers.
+pub(crate) fn exchange_json(endpoint: &str, method: &str, target: &str, body: &Value) -> Option<Answer> {
+    exchange(endpoint, method, target, &[], &body.to_string())
 }
 
 /// Posts a request whose response may be streamed, and returns all of it as JSON.

@@ -121,7 +121,7 @@ fn invalid_envelopes_are_refused_with_a_reason() {
 }
 
 #[test]
-fn dead_endpoints_are_skipped_and_redirects_to_the_leader_are_followed() {
+fn dead_endpoints_are_skipped() {
     run(async {
         let asked = Arc::new(Mutex::new(Vec::new()));
         let leader = {
@@ -132,31 +132,21 @@ fn dead_endpoints_are_skipped_and_redirects_to_the_leader_are_followed() {
                 async { answer(vec![ack()]) }
             })
         };
-        let location = format!("{}{MESSAGES_PATH}", leader.url());
         let behind = Web::start(|_| async { Some((503, None, "no leader is known".into())) });
         let silent = Web::start(|_| async { std::future::pending().await });
-        let follower = {
-            let asked = Arc::clone(&asked);
-            Web::start(move |request: WebRequest| {
-                let envelope = Envelope::decode(&request.body).expect("an envelope");
-                asked.lock().expect("no panic").push(("follower".into(), envelope));
-                let location = location.clone();
-                async { Some((307, Some(location), String::new())) }
-            })
-        };
-        let endpoints = [nobody(), behind.url(), silent.url(), follower.url(), leader.url()];
+        let endpoints = [nobody(), behind.url(), silent.url(), leader.url()];
         let peer = peer(&endpoints);
         assert_eq!(peer.send(vec![decide()]).await, Ok(vec![ack()]));
         assert_eq!(peer.send(vec![decide()]).await, Ok(vec![ack()]));
         let asked = asked.lock().expect("no panic");
         let places: Vec<&str> = asked.iter().map(|(place, _)| place.as_str()).collect();
-        assert_eq!(places, ["follower", MESSAGES_PATH, MESSAGES_PATH]);
+        assert_eq!(places, [MESSAGES_PATH, MESSAGES_PATH]);
         assert!(asked.iter().all(|(_, sent)| *sent == envelope(vec![decide()])), "whole, the reply included");
     });
 }
 
 #[test]
-fn a_redirect_to_an_unregistered_address_is_not_followed() {
+fn a_redirect_is_not_followed() {
     run(async {
         let asked = Arc::new(Mutex::new(0));
         let counted = Arc::clone(&asked);
@@ -167,7 +157,7 @@ fn a_redirect_to_an_unregistered_address_is_not_followed() {
         let location = format!("{}/admin", internal.url());
         let web = Web::start(move |_| std::future::ready(Some((307, Some(location.clone()), String::new()))));
         let error = peer(&[web.url()]).send(vec![decide()]).await.expect_err("no answer");
-        assert!(matches!(&error, PeerError::Refused(why) if why.contains("not registered")), "{error}");
+        assert!(matches!(&error, PeerError::NoAnswer(why) if why.contains("307")), "{error}");
         assert_eq!(*asked.lock().expect("no panic"), 0);
     });
 }
@@ -175,12 +165,11 @@ fn a_redirect_to_an_unregistered_address_is_not_followed() {
 #[test]
 fn errors_of_the_other_cluster_are_passed_on() {
     run(async {
-        let cases: [(Answered, bool, &str); 6] = [
+        let cases: [(Answered, bool, &str); 5] = [
             (Some((404, None, "there is no keyspace bank2".into())), true, "there is no keyspace bank2"),
             (Some((503, None, "no leader is known".into())), false, "no leader is known"),
             (Some((200, None, "hello".into())), false, "invalid envelope"),
             (Some((403, None, "this request needs".into())), true, "this request needs"),
-            (Some((307, Some("ftp://h/".into()), String::new())), false, "neither with http://"),
             (None, false, "http://127.0.0.1"),
         ];
         for (text, is_refused, reason) in cases {

@@ -113,19 +113,17 @@ fn clients_of_zookeeper_get_sessions_only_at_the_first_group() {
 }
 
 #[test]
-fn http_clients_are_redirected_to_the_first_group_while_it_responds() {
+fn http_clients_are_forwarded_to_the_first_group_while_it_responds() {
     let (mut first, second) = groups();
     let here = second.endpoint(0);
-    let get = |headers, status| {
-        until("a refusal", || {
-            exchange(&here, "GET", "/v1/locks", headers, "").filter(|it| it.status == status)
-        })
+    let respond = |method, path, body, status| {
+        until("a response", || exchange(&here, method, path, &[], body).filter(|it| it.status == status))
     };
-    assert_eq!(get(&[], 307).header("location"), Some(&*format!("http://{}/v1/locks", first.endpoint(0))));
-    assert!(get(&[("synod-member", "leader")], 421).text.contains(&first.endpoint(0)));
+    respond("POST", "/v1/locks/job/claims", r#"{"ttl-ms":60000}"#, 201);
+    assert!(respond("GET", "/v1/locks", "", 200).text.contains("job"));
 
     first.down(0);
-    assert!(get(&[], 503).text.contains("group 1"));
-    assert_eq!(figure(&here, "synod_first_group_reachable"), 0);
+    assert!(respond("GET", "/v1/locks", "", 503).text.contains("group 1"));
+    until("it notices", || (figure(&here, "synod_first_group_reachable") == 0).then_some(()));
     assert_eq!(ask(&here, "GET", "/readyz", &[], "").status, 200);
 }

@@ -231,8 +231,7 @@ fn maybe_audit(cx: &mut Context<'_>, policy: &Policy, result: Option<&Result<Res
     let result = match (cx.task.audit.take(), result) {
         (Some(refused @ AuditResult::Refused(_)), _) => refused,
         (_, Some(Err(Rejection::Access(error)))) => AuditResult::Refused(error.to_string()),
-        (Some(AuditResult::Redirected), _) => return,
-        _ if !policy.is_audited => return,
+        _ if !policy.is_audited || cx.task.is_reported_elsewhere => return,
         (_, Some(Err(rejection))) => AuditResult::Failed(rejection.to_string()),
         (result, Some(Ok(_))) => result.unwrap_or(AuditResult::Done),
         (_, None) => {

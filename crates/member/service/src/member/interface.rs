@@ -134,7 +134,7 @@ pub enum Input {
     Participant(Box<transactions::ParticipantEvent>),
     /// Fault injection: if true, this member sends no envelopes, and refuses all requests on links.
     CutGroups(bool),
-    /// This leader is about to stop, so it should begin no work that a change of leader would interrupt.
+    /// This member is about to stop, so it should begin no work whose outcome would then be unknown.
     Drain,
     /// The member stops. All calls end with [`Rejection::Stopped`].
     Stop,
@@ -328,8 +328,6 @@ pub enum AuditResult {
     Failed(String),
     /// Access was refused with this error.
     Refused(String),
-    /// Another member executes and reports it.
-    Redirected,
 }
 
 /// Kind of memory that a call needs for its client.

@@ -130,6 +130,8 @@ pub(super) struct TaskState {
     pub has_window_turn: bool,
     pub needs_admission: bool,
     pub audit: Option<AuditResult>,
+    /// True if another call audits and counts the request, because it is forwarded or sent again.
+    pub is_reported_elsewhere: bool,
     pub is_cancelled: bool,
     /// Number of responses that the client has not taken.
     pub unread: usize,

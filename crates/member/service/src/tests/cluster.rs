@@ -123,6 +123,11 @@ impl<M: DataModel> Cluster<M> {
         }
     }
 
+    /// True if two members run, and have a link.
+    pub(super) fn are_linked(&self, one: usize, other: usize) -> bool {
+        [one, other].iter().all(|at| self.members[*at].replica.is_some() && self.isolated != Some(*at))
+    }
+
     pub(super) fn heal(&mut self) {
         let at = self.isolated.take().expect("a member is isolated");
         self.number += 1;

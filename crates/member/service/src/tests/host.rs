@@ -5,7 +5,7 @@
 
 use super::cluster::Cluster;
 use crate::Models;
-use crate::member::http::{HealthFacts, HostCall, HostResult};
+use crate::member::http::{Destination, ForwardError, Forwarded, HealthFacts, HostCall, HostResult};
 use crate::member::maintenance::Measurement;
 use crate::member::transactions::{ParticipantQuery, QueryResult};
 use crate::member::*;
@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 use synod_auth::Password;
 use synod_keyspaces::weak::WeakError;
-use synod_protocols::log::Member as LogMember;
+use synod_protocols::log::{Member as LogMember, Ticket};
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::ClusterId;
 use synod_replica::clock::{Clock, TOLERANCE};
@@ -44,8 +44,19 @@ pub(super) struct Host {
     pub(super) caller: Caller,
     /// True if a test that runs a member itself leaves requests to the replica in the outbox.
     pub(super) is_stalled: bool,
+    /// The calls in progress that other members have forwarded.
+    pub(super) forwarded: BTreeMap<TaskId, Forward>,
+    /// True if the links drop the responses to forwarded requests, without failing.
+    pub(super) drops_responses: bool,
     environment: Roomy,
     last_call: TaskId,
+}
+
+pub(super) struct Forward {
+    from: usize,
+    to: usize,
+    ticket: Ticket,
+    request: http::Request,
 }
 
 impl Host {
@@ -77,6 +88,8 @@ impl Host {
             unread: BTreeMap::new(),
             caller: Caller::default(),
             is_stalled: false,
+            forwarded: BTreeMap::new(),
+            drops_responses: false,
             environment: Roomy { clock, now: Time::ZERO, rng: Rng::new(7) },
             last_call: TaskId(0),
         }
@@ -129,14 +142,20 @@ impl Host {
                 self.members[at].step(Input::Reply(reply));
             }
 
+            let is_cut = |_: &TaskId, it: &mut Forward| !self.cluster.are_linked(it.from, it.to);
+            for (call, forward) in Vec::from_iter(self.forwarded.extract_if(.., is_cut)) {
+                self.members[forward.to].step(Input::Cancel(call));
+                self.complete(forward.from, forward.ticket, Err(ForwardError::Lost));
+            }
+
             let mut is_idle = true;
             for at in self.cluster.running() {
                 self.run_member(at);
                 is_idle &= self.out.requests.is_empty();
                 self.execute_outbox(at);
-                is_idle &= self.members[at].deadline().is_none_or(|deadline| deadline > self.cluster.now);
             }
-            if is_idle {
+            let has_work = |at: usize| self.members[at].deadline().is_some_and(|it| it <= self.cluster.now);
+            if is_idle && !self.cluster.running().into_iter().any(has_work) {
                 return;
             }
         }
@@ -147,13 +166,42 @@ impl Host {
             self.cluster.submit(at, ticket, request);
         }
         for (_, ticket, effect) in take(&mut self.out.effects) {
-            if let Some(completion) = self.execute(at, effect) {
+            if let Effect::Http(call) = &effect
+                && let HostCall::Forward(Destination::Member(to), request) = &**call
+            {
+                self.forward(at, to.0 as usize - 1, ticket, request);
+            } else if let Some(completion) = self.execute(at, effect) {
                 self.members[at].step(Input::Completed(ticket, completion));
             }
         }
-        for (call, output) in take(&mut self.out.outputs) {
-            self.unread.entry(call).and_modify(|unread| unread.push_back(output));
+        for ticket in take(&mut self.out.abandoned) {
+            for (call, forward) in self.forwarded.extract_if(.., |_, it| (it.from, it.ticket) == (at, ticket))
+            {
+                self.members[forward.to].step(Input::Cancel(call));
+            }
         }
+        for (call, output) in take(&mut self.out.outputs) {
+            match (self.forwarded.remove(&call), output) {
+                (Some(_), _) if self.drops_responses => {}
+                (Some(it), Output::End(end)) => self.complete(it.from, it.ticket, it.request.conclude(end)),
+                (_, output) => _ = self.unread.entry(call).and_modify(|unread| unread.push_back(output)),
+            }
+        }
+    }
+
+    fn forward(&mut self, from: usize, to: usize, ticket: Ticket, request: &Forwarded) {
+        if !self.cluster.are_linked(from, to) {
+            return self.complete(from, ticket, Err(ForwardError::NotExecuted));
+        }
+        let received = Forwarded::decode(&request.encode()).expect("it was just encoded");
+        let caller = received.caller();
+        let request = received.into_request(None, usize::MAX).expect("all members have the same routes");
+        let call = self.open(to, caller, Request::Http(Box::new(request.clone())));
+        self.forwarded.insert(call, Forward { from, to, ticket, request });
+    }
+
+    fn complete(&mut self, at: usize, ticket: Ticket, result: Result<http::Response, ForwardError>) {
+        self.members[at].step(Input::Completed(ticket, Completion::Http(HostResult::Forwarded(result))));
     }
 
     /// Returns the result of an effect, if it gets one.

@@ -100,14 +100,6 @@ fn only_one_of_two_conditional_writes_succeeds() {
 }
 
 #[test]
-fn followers_redirect_to_the_leader() {
-    let leader = Client::of(Host::new(3));
-    let answer = leader.at_next().http(RUN, "{}");
-    let location = format!("http://n{}:2379/v1/transactions", leader.member + 1);
-    assert_eq!((answer.error(), answer.header("location")), ((307, "not-leader"), Some(location.as_str())));
-}
-
-#[test]
 fn a_refusal_of_one_participant_aborts_the_transaction() {
     let client = two_banks(Host::new(1));
     client.write("bank2", "word", "word");

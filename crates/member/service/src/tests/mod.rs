@@ -8,6 +8,7 @@
 mod applications;
 mod client;
 mod cluster;
+mod forwarding;
 mod host;
 mod keyspaces;
 mod leases;

@@ -1,6 +1,7 @@
-//! Requests between members of different groups or clusters. They share the network and its faults with the
-//! messages of the replicas.
+//! Requests between members, mostly of different groups or clusters. They share the network and its
+//! faults with the messages of the replicas.
 
+use super::forwarding::{Forward, completed};
 use super::member::Owner;
 use super::settings::machine_at;
 use super::{Cluster, Output, root};
@@ -13,13 +14,14 @@ use synod_protocols::log::Ticket;
 use synod_protocols::{Describe, Wire};
 use synod_replica::PeerMessage;
 use synod_service::member::groups::{self, LinkCall, LinkRequest, LinkResponse};
+use synod_service::member::http::ForwardError;
 use synod_service::member::transactions::{
     Envelope, MESSAGES_PATH, ParticipantEffect, ParticipantEvent, ParticipantQuery, QueryResult, Remote,
 };
 use synod_service::member::{Caller, Completion, Input, Request, Response, http};
 
 /// Time in which a machine refuses a connection to a process that is down.
-const REFUSAL: Span = Span::millis(2);
+pub(super) const REFUSAL: Span = Span::millis(2);
 
 /// A message on the network.
 #[derive(Clone)]
@@ -31,17 +33,19 @@ pub(super) enum Packet {
 
 /// A request, and the process that waits for its response.
 pub(super) struct Exchange {
-    machine: u8,
+    pub(super) machine: u8,
     incarnation: u32,
-    request: RemoteRequest,
+    pub(super) request: RemoteRequest,
 }
 
-enum RemoteRequest {
+pub(super) enum RemoteRequest {
+    Forward(Box<Forward>),
     Group(Ticket, Box<LinkCall>),
     Cluster(Box<Remote>, ProcessMessage),
 }
 
 pub(super) enum Answer {
+    Forward(Result<http::Response, ForwardError>),
     Group(LinkResponse),
     Cluster(Vec<Message>),
 }
@@ -51,10 +55,12 @@ impl Packet {
         match self {
             Packet::Peer(message) => message.encode(out),
             Packet::Request(exchange) => match &exchange.request {
+                RemoteRequest::Forward(forward) => out.extend_from_slice(&forward.message),
                 RemoteRequest::Group(_, call) => call.request.encode(out),
                 RemoteRequest::Cluster(_, sent) => sent.message.encode(out),
             },
             Packet::Response(_, answer) => match &**answer {
+                Answer::Forward(result) => result.clone().ok().map(|it| it.encode().body).encode(out),
                 Answer::Group(response) => response.encode(out),
                 Answer::Cluster(messages) => messages.encode(out),
             },
@@ -75,10 +81,12 @@ impl Describe for Packet {
         match self {
             Packet::Peer(message) => message.detail(),
             Packet::Request(exchange) => match &exchange.request {
+                RemoteRequest::Forward(forward) => format!("{:?}", forward.request),
                 RemoteRequest::Group(_, call) => format!("{:?}", call.request),
                 RemoteRequest::Cluster(_, sent) => format!("{:?}", sent.message),
             },
             Packet::Response(_, answer) => match &**answer {
+                Answer::Forward(result) => format!("{result:?}"),
                 Answer::Group(response) => format!("{response:?}"),
                 Answer::Cluster(messages) => format!("{messages:?}"),
             },
@@ -105,11 +113,15 @@ impl Cluster<'_> {
     pub(super) fn call_participant(&mut self, from: u8, effect: ParticipantEffect) {
         match effect {
             ParticipantEffect::SendToCluster(remote, sent) => {
-                // The server's client tries the endpoints in turn, so it may reach any member that claims to
-                // lead.
+                // The server's client tries the endpoints in turn, so it may reach any member, including each
+                // one that claims to lead.
                 let group = self.node(machine_at(&remote.endpoints[0])).group;
-                let leaders: Vec<u8> = self.machines_of(group).filter(|index| self.leads(*index)).collect();
-                for to in leaders {
+                let mut rng = self.fork_rng(from);
+                let receivers: Vec<u8> = match rng.chance(1, 2) {
+                    true => self.any_member(group, &mut rng).into_iter().collect(),
+                    false => self.machines_of(group).filter(|index| self.leads(*index)).collect(),
+                };
+                for to in receivers {
                     self.send_request(
                         from,
                         to,
@@ -147,6 +159,13 @@ impl Cluster<'_> {
 
     pub(super) fn on_remote_request(&mut self, at: u8, exchange: Rc<Exchange>) {
         let (caller, request) = match &exchange.request {
+            RemoteRequest::Forward(forward) => {
+                let is_refused = forward.is_within_group && !self.are_peers(exchange.machine, at);
+                if forward.has_arrived.replace(true) || is_refused {
+                    return;
+                }
+                (forward.caller.clone(), Request::Http(Box::new(forward.request.clone())))
+            }
             RemoteRequest::Group(_, call) => {
                 let message = groups::Request::Message {
                     sender: call.sender,
@@ -178,6 +197,13 @@ impl Cluster<'_> {
     /// Sends the response to a request. Without one, the other member times out or retries.
     pub(super) fn respond(&mut self, from: u8, exchange: Rc<Exchange>, output: Output) {
         let answer = match (&exchange.request, output) {
+            (RemoteRequest::Forward(forward), Output::End(end)) => {
+                Answer::Forward(forward.request.conclude(end))
+            }
+            (RemoteRequest::Forward(forward), Output::Lost) if self.is_awaited(&exchange) => {
+                let lost = completed(forward.ticket, Err(ForwardError::Lost));
+                return self.tell_later(exchange.machine, REFUSAL.0, lost);
+            }
             (_, Output::End(Ok(Response::Link(groups::Response::Message(response))))) => {
                 Answer::Group(response)
             }
@@ -202,6 +228,9 @@ impl Cluster<'_> {
 
     pub(super) fn on_remote_response(&mut self, exchange: &Exchange, answer: &Answer) {
         let input = match (&exchange.request, answer) {
+            (RemoteRequest::Forward(forward), Answer::Forward(result)) => {
+                completed(forward.ticket, result.clone())
+            }
             (RemoteRequest::Group(ticket, _), Answer::Group(response)) => {
                 Input::Completed(*ticket, Completion::Link(Ok(response.clone())))
             }
@@ -213,12 +242,17 @@ impl Cluster<'_> {
             }
             _ => unreachable!("a request is answered in kind"),
         };
-        if self.node(exchange.machine).state.incarnation == exchange.incarnation {
+        if self.is_awaited(exchange) {
             self.tell(exchange.machine, input);
         }
     }
 
-    fn send_request(&mut self, machine: u8, to: u8, request: RemoteRequest) {
+    /// True unless the sender of a request has restarted.
+    pub(super) fn is_awaited(&self, exchange: &Exchange) -> bool {
+        self.node(exchange.machine).state.incarnation == exchange.incarnation
+    }
+
+    pub(super) fn send_request(&mut self, machine: u8, to: u8, request: RemoteRequest) {
         let exchange = Exchange { machine, incarnation: self.node(machine).state.incarnation, request };
         self.run.send(&mut self.flight, machine, to, Packet::Request(Rc::new(exchange)), false);
     }

@@ -22,6 +22,7 @@ use synod_replica::clock::Clock;
 use synod_replica::identity::{Admission, MemberRecord};
 use synod_replica::{ClientError, Outcome, Reply};
 use synod_service::member::health::Timings;
+use synod_service::member::http::HostCall;
 use synod_service::member::sharing::Usage;
 use synod_service::member::{
     self, Caller, Completion, Config, ConnectionId, Effect, Environment, Input, Member, Message, Notice,
@@ -75,7 +76,7 @@ pub(super) enum Owner {
     /// An operation of the plain clients, by its number.
     Operation(u32),
     Workload(u8),
-    /// A member of another group or cluster.
+    /// Another member, of any group or cluster.
     Remote(Rc<Exchange>),
 }
 
@@ -213,6 +214,17 @@ impl Cluster<'_> {
         id
     }
 
+    /// Finds an open call that another member has begun in its current incarnation, and returns it with its
+    /// machine.
+    pub(super) fn remote_call(&self, is_wanted: impl Fn(&Exchange) -> bool) -> Option<(TaskId, u8)> {
+        self.calls.open.iter().find_map(|(call, open)| match &open.owner {
+            Owner::Remote(exchange) if self.is_awaited(exchange) && is_wanted(exchange) => {
+                Some((*call, open.machine))
+            }
+            _ => None,
+        })
+    }
+
     pub(super) fn tell_later(&mut self, machine: u8, delay: u64, input: Input) {
         self.calls.count += 1;
         let number = self.calls.count;
@@ -225,7 +237,9 @@ impl Cluster<'_> {
         let Delayed { machine, incarnation, input } =
             self.calls.delayed.remove(&number).expect("it is due once");
         if self.node(machine).state.incarnation == incarnation {
-            self.tell(machine, input);
+            if !self.maybe_answer_ping(machine, &input) {
+                self.tell(machine, input);
+            }
         } else if let Some((_, twin)) =
             self.twin.as_mut().filter(|(at, it)| *at == machine && it.state.incarnation == incarnation)
             && let Some(services) = &mut twin.services
@@ -325,6 +339,7 @@ impl Cluster<'_> {
         out.notices.into_iter().for_each(|notice| self.on_notice(machine, notice));
         out.requests.into_iter().for_each(|(ticket, request)| self.on_request(machine, ticket, request));
         out.effects.into_iter().for_each(|(_, ticket, effect)| self.execute(machine, ticket, effect));
+        out.abandoned.into_iter().for_each(|ticket| self.abandon(machine, ticket));
         for (call, output) in out.outputs {
             match output {
                 member::Output::Part(part) => {
@@ -388,6 +403,10 @@ impl Cluster<'_> {
             }
             Effect::Maintenance(effect) => Completion::Maintenance(self.maintain(machine, &effect)),
             Effect::Link(call) => return self.call_group(machine, ticket, call),
+            Effect::Http(call) => match *call {
+                HostCall::Forward(to, request) => return self.forward(machine, ticket, &to, &request),
+                other => unreachable!("no simulated client causes {other:?}"),
+            },
             Effect::Health(effect) => return self.execute_health(machine, ticket, effect),
             Effect::Participant(effect) => return self.call_participant(machine, *effect),
             Effect::QueryParticipant(query) => {
@@ -397,6 +416,11 @@ impl Cluster<'_> {
         };
         let delay = self.delay(machine);
         self.tell_later(machine, delay, Input::Completed(ticket, completion));
+    }
+
+    /// Returns a generator for a random choice of a member's host.
+    pub(super) fn fork_rng(&mut self, machine: u8) -> Rng {
+        Rng::new(self.nodes[usize::from(machine)].services.as_mut().expect("it has just run").rng.next())
     }
 
     fn delay(&mut self, machine: u8) -> u64 {

@@ -8,6 +8,7 @@ pub(crate) mod clients;
 pub(crate) mod clocks;
 mod disaster;
 mod faults;
+mod forwarding;
 mod health;
 mod identity;
 mod io;

@@ -127,7 +127,7 @@ impl Answer {
         let error = match result {
             Ok(member::Response::Http(http::Response::Success(success))) => return Answer::Success(success),
             Ok(member::Response::Http(http::Response::Failure(error))) => error,
-            // The request only affects the wording, and the address of a redirect.
+            // The request only affects the wording.
             Err(rejection) => {
                 ApiError::rejected(rejection, &Request::new("POST", "/v1/transactions").decoded())
             }

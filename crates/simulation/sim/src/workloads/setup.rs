@@ -97,7 +97,7 @@ impl OpenWork {
                 .and_then(|it| it.keyspaces().saga_below(SagaId(u64::MAX), true).ok()?);
             match saga {
                 Some(saga) => Some(format!("the saga {saga} of group {} is open", group + 1)),
-                None if idle.contains(&group) || was_removed_while_waiting(cluster, group) => None,
+                None if idle.contains(&group) || was_removed(cluster, group) => None,
                 None => Some(format!("group {} has open transactions", group + 1)),
             }
         })
@@ -105,17 +105,15 @@ impl OpenWork {
 
     pub(super) fn on_answer(&mut self, call: TaskId, answer: &Answer) {
         let is_empty = answer.body::<TransactionList>().is_some_and(|list| list.transactions.is_empty());
-        // A group that was removed refers all clients to the first one.
-        let is_removed = answer.code() == Some("other-group");
-        self.idle.extend(self.asked.remove(&call).filter(|_| is_empty || is_removed));
+        self.idle.extend(self.asked.remove(&call).filter(|_| is_empty));
     }
 }
 
-/// True if a group was added and removed again before it received a layout that contains it. Nobody sends it
-/// one afterwards, so it refuses all clients forever, and has never had a transaction.
-fn was_removed_while_waiting(cluster: &Cluster<'_>, group: u8) -> bool {
+/// True if a group was removed, and refuses all clients. One that was removed before it received a layout
+/// that contains it gets none afterwards, and has never had a transaction.
+fn was_removed(cluster: &Cluster<'_>, group: u8) -> bool {
     let entry = layout(cluster).and_then(|layout| layout.group(GroupId(u64::from(group) + 1)));
     let membership = cluster.state_of(group).and_then(|state| state.keyspaces().membership());
     entry.is_some_and(|it| it.state == GroupState::Removed)
-        && membership.is_some_and(|it| it.own == GroupId(0))
+        && membership.is_some_and(|it| it.own == GroupId(0) || !it.is_live())
 }

@@ -1,7 +1,7 @@
 //! `GET /elections`: the recent elections, merged from the records of all members that this one reaches.
 
 use super::history::wall_micros;
-use super::relay::{self, PeerRequest};
+use super::reports::{self, PeerRequest};
 use crate::host::Runtime;
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -73,7 +73,7 @@ async fn fetch(member: &Runtime, from: NodeId) -> Vec<Election> {
     }
     let asked = wall_micros();
     let Ok(Report { mut elections, time_us: theirs }) =
-        relay::report(member, from, &PeerRequest::Elections).await
+        reports::report(member, from, &PeerRequest::Elections).await
     else {
         return Vec::new();
     };

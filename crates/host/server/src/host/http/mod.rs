@@ -3,9 +3,10 @@
 mod elections;
 mod events;
 mod fault;
+mod forwarding;
 mod history;
 mod metrics;
-pub(super) mod relay;
+pub(super) mod reports;
 mod status;
 mod top;
 
@@ -37,12 +38,13 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
 pub(super) struct HttpState {
     pub history: history::Recorder,
     subscriptions: events::Subscriptions,
+    channels: forwarding::Channels,
 }
 
 /// Starts the background tasks.
 pub(super) fn spawn_tasks(member: &Rc<Runtime>) {
     spawn_local(history::record(Rc::clone(member)));
-    spawn_local(relay::serve(Rc::clone(member)));
+    spawn_local(reports::serve(Rc::clone(member)));
 }
 
 /// Begins a call. Those that change subscriptions or emit events are executed at once, to keep their order.
@@ -73,8 +75,10 @@ pub(super) fn start(member: &Rc<Runtime>, call: HostCall, done: Completer) {
         HostCall::Inject(faults) => {
             return done.spawn(async move { finished(fault::inject(&member, &faults).await) });
         }
-        HostCall::Forward(peer, request) => {
-            return done.spawn(async move { finished(relay::forward(&member, peer, request).await) });
+        HostCall::Forward(to, request) => {
+            return done.spawn(async move {
+                Completion::Http(HostResult::Forwarded(forwarding::send(&member, to, &request).await))
+            });
         }
         HostCall::Weak(space, request) => {
             return done.spawn(async move {

@@ -1,7 +1,7 @@
 //! The status of this member and of the cluster.
 
 use super::history;
-use super::relay::{self, PeerRequest};
+use super::reports::{self, PeerRequest};
 use crate::engine::InFiles;
 use crate::host::{Runtime, health, integrity, services};
 use futures_util::future::join_all;
@@ -130,7 +130,7 @@ pub(super) fn verify(member: &Runtime) -> Checks {
 async fn describe(member: &Runtime, info: MemberInfo) -> ClusterMember {
     let status = match info.id == member.id {
         true => Ok(report(member)),
-        false => relay::report(member, info.id, &PeerRequest::Status).await,
+        false => reports::report(member, info.id, &PeerRequest::Status).await,
     };
     ClusterMember {
         id: info.id.0,

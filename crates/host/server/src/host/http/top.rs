@@ -1,6 +1,6 @@
 //! `GET /top`: the busiest clients and keys of all members of this group.
 
-use super::relay::{self, PeerRequest};
+use super::reports::{self, PeerRequest};
 use crate::host::{Runtime, services};
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -28,5 +28,5 @@ async fn fetch(member: &Runtime, id: NodeId) -> Top {
         return report(member);
     }
     let missing = |_| Top { missing: vec![member.name_of(id)], ..Top::default() };
-    relay::report(member, id, &PeerRequest::Top).await.unwrap_or_else(missing)
+    reports::report(member, id, &PeerRequest::Top).await.unwrap_or_else(missing)
 }

@@ -14,8 +14,7 @@ use synod_replica::ClusterId;
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// Finds a keyspace and the id of its cluster. Endpoints that do not answer are skipped, as long as one does.
-/// Adds the endpoints of the other members, because messages must reach the leader and follow no redirect to
-/// an unregistered address.
+/// Adds the endpoints of the other members, so that messages still arrive when the given ones are down.
 ///
 /// # Errors
 /// A message with the problem, and what to do.

@@ -154,7 +154,7 @@ fn another_group_follows_the_users_of_the_first() {
     add_group(&root.endpoint, &root.headers(), &second);
     assert_eq!(ann.nobody().get("/status").status, 401);
 
-    // Redirects are not followed, so the second group decides.
+    // The second group has this keyspace, so it decides.
     let expect = |client: &As, key: &str, status| {
         let read = || {
             client::exchange(

@@ -77,7 +77,7 @@ impl As {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         until(target, || {
             let answer = ask(&self.endpoint, method, target, &self.headers(), &body);
-            (![307, 429, 503].contains(&answer.status)).then_some(answer)
+            (![429, 503].contains(&answer.status)).then_some(answer)
         })
     }
 

@@ -1,8 +1,7 @@
-//! Keyspaces on the log: replication, redirects, sizes and encodings.
+//! Keyspaces on the log: replication, sizes and encodings.
 
 use super::{cluster, create, surely};
 use crate::client::exchange;
-use crate::common::*;
 use serde_json::json;
 
 #[test]
@@ -21,15 +20,7 @@ fn a_linearizable_keyspace_has_the_same_content_on_every_member() {
             );
         }
     }
-    // On a busy machine, the leader may change before the request arrives.
-    let follower = until("a follower redirects to the leader", || {
-        let leader = cluster.leader();
-        let follower = (leader + 1) % 3;
-        let answer = exchange(&endpoints[follower], "DELETE", key, &[], "").expect("an answer");
-        let location = format!("http://{}{key}", endpoints[leader]);
-        let is_redirect = (answer.status, answer.header("location")) == (307, Some(location.as_str()));
-        (is_redirect && answer.code() == "not-leader").then_some(follower)
-    });
+    let follower = (cluster.leader() + 1) % 3;
     assert_eq!(surely(&endpoints[follower], "DELETE", key, &[], "").status, 200);
     assert_eq!(surely(&endpoints[0], "GET", key, &[], "").json()["value"], json!(null));
 }
@@ -48,7 +39,7 @@ fn values_above_the_size_limit_are_refused() {
         Some(limit - 200)
     );
     let begun = exchange(&endpoints[0], "PUT", key, &[], &body(3 * limit));
-    assert!(begun.is_some_and(|answer| answer.status == 413 || answer.status == 307));
+    assert!(begun.is_some_and(|answer| answer.status == 413));
 }
 
 #[test]

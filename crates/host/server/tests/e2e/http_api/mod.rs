@@ -3,6 +3,7 @@
 mod auth;
 mod document;
 mod etcd;
+mod forwarding;
 mod gateway;
 mod log;
 mod origin;
@@ -18,12 +19,12 @@ fn cluster() -> (Cluster, Vec<String>) {
     Cluster::start(3).with_endpoints()
 }
 
-/// Repeats a request while it is refused or redirected again and again because of an election.
+/// Repeats a request while it is refused because of an election.
 fn surely(endpoint: &str, method: &str, target: &str, headers: &[(&str, &str)], body: &str) -> Answer {
     until("an answer", || {
         let answer = ask(endpoint, method, target, headers, body);
         let is_lost = answer.status == 504 && can_be_repeated(method, body);
-        (!is_lost && ![307, 429, 503].contains(&answer.status)).then_some(answer)
+        (!is_lost && ![429, 503].contains(&answer.status)).then_some(answer)
     })
 }
 

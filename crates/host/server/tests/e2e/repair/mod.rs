@@ -5,7 +5,7 @@ mod logs;
 mod random;
 mod states;
 
-use crate::client::{exchange, follow, page};
+use crate::client::{exchange, exchange_json, page};
 use crate::common::keyspaces::{Api, Session};
 use crate::common::*;
 use serde_json::{Value, json};
@@ -41,8 +41,14 @@ fn start(protocol: &str, segment_size: u64) -> Cluster {
     }
     (0..3).for_each(|i| cluster.up(i));
     for name in KEYSPACES {
-        let create =
-            || follow(&cluster.endpoint(0), "PUT", &format!("/v1/keyspaces/{name}"), &json!({"model": name}));
+        let create = || {
+            exchange_json(
+                &cluster.endpoint(0),
+                "PUT",
+                &format!("/v1/keyspaces/{name}"),
+                &json!({"model": name}),
+            )
+        };
         until("the keyspace is created", || create().filter(|answer| answer.status < 300));
     }
     cluster

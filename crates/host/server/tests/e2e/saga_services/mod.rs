@@ -3,7 +3,7 @@
 //! The service records every movement of money by its idempotency key. The test relies only on this record,
 //! not on the cluster, to find movements that happened twice.
 
-use crate::client::{Answer, follow};
+use crate::client::{Answer, exchange_json};
 use crate::common::processes::Processes;
 use crate::common::*;
 use crate::external::bank::{Bank, Mishap};
@@ -28,8 +28,8 @@ const TIMED_OUT: Duration = Duration::from_millis(2_500);
 /// idempotent.
 fn surely(endpoints: &[String], method: &str, target: &str, body: &Value) -> Answer {
     until("an answer", || {
-        let answers = endpoints.iter().filter_map(|endpoint| follow(endpoint, method, target, body));
-        answers.into_iter().find(|answer| ![307, 429, 503, 504].contains(&answer.status))
+        let answers = endpoints.iter().filter_map(|endpoint| exchange_json(endpoint, method, target, body));
+        answers.into_iter().find(|answer| ![429, 503, 504].contains(&answer.status))
     })
 }
 

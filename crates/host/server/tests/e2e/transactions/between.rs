@@ -271,20 +271,12 @@ impl Link {
         self.ask(to, "POST", MESSAGES_PATH, &body)
     }
 
-    /// Sends a request to the leader of a cluster. Returns `None` if the leader crashes meanwhile or there is
-    /// none.
+    /// Sends a request to a cluster. Returns `None` if its member crashes meanwhile.
     fn ask(&self, to: Side, method: &str, path: &str, body: &str) -> Option<Answer> {
         let members = if to == Side::Here { &self.here } else { &self.there };
         // A message that one member has received is not sent to another, which would duplicate it.
         let member = members.iter().find(|member| TcpStream::connect(member).is_ok())?;
-        let answer = exchange(member, method, path, &[], body)?;
-        match (answer.status, answer.header("location")) {
-            (307, Some(location)) => {
-                let (leader, path) = location.strip_prefix("http://")?.split_once('/')?;
-                exchange(leader, method, &format!("/{path}"), &[], body)
-            }
-            _ => Some(answer),
-        }
+        exchange(member, method, path, &[], body)
     }
 }
 

@@ -54,7 +54,8 @@ fn audit(endpoint: &str) -> Option<(i64, i64)> {
     let body = json!({"branches": [
         {"participant": "bank1", "work": get("x")}, {"participant": "far", "work": get("y")},
     ]});
-    let read = follow(endpoint, "POST", "/v1/transactions", &body).filter(|read| read.status == 200)?.json();
+    let read =
+        exchange_json(endpoint, "POST", "/v1/transactions", &body).filter(|read| read.status == 200)?.json();
     let one = |name: &str| read["answers"][name][0].as_str()?.parse().ok();
     (read["decision"] == "commit").then_some(())?;
     Some((one("bank1")?, one("far")?))
@@ -320,7 +321,7 @@ fn a_restarted_coordinator_aborts_undecided_transactions() {
     let gate = gate(there[0].clone(), Lost::Votes);
     banks(&here[0], &there, std::slice::from_ref(&gate.url));
     std::thread::scope(|scope| {
-        let client = scope.spawn(|| follow(&here[0], "POST", "/v1/transactions", &payment(30)));
+        let client = scope.spawn(|| exchange_json(&here[0], "POST", "/v1/transactions", &payment(30)));
         until("it is promised there", || {
             open(&there[0]).iter().any(|open| open["in-doubt"] == true).then_some(())
         });

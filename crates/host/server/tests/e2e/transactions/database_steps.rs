@@ -149,7 +149,8 @@ impl Scene {
             let still = self.wire.proxy.stop(cut, at);
             let endpoint = self.endpoints[self.cluster.lead()].clone();
             let body = body.clone();
-            let client = std::thread::spawn(move || follow(&endpoint, "POST", "/v1/transactions", &body));
+            let client =
+                std::thread::spawn(move || exchange_json(&endpoint, "POST", "/v1/transactions", &body));
             first(&still.stands, || client.is_finished())?;
             Some((before, client, still))
         });
@@ -223,7 +224,7 @@ impl Scene {
             {"participant": "ledger", "work": [{"sql": sql, "rows": 1}]},
             {"participant": "bank1", "work": [{"get": {"key": "x"}}]},
         ], "timeout-ms": 1_000});
-        let ask = |endpoint: &String| follow(endpoint, "POST", "/v1/transactions", &body);
+        let ask = |endpoint: &String| exchange_json(endpoint, "POST", "/v1/transactions", &body);
         let read = self.endpoints.iter().filter_map(ask).find(|read| read.status == 200)?.json();
         (read["decision"] == "commit").then_some(())?;
         let found: Value = serde_json::from_str(read["answers"]["ledger"][0].as_str()?).expect("JSON");

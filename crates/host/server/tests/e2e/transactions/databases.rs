@@ -163,7 +163,7 @@ fn the_next_leader_completes_prepared_transactions_at_a_database() {
                 while !stop.load(Ordering::Relaxed) {
                     // Ignore the outcome: some payments are lost with their leader.
                     for endpoint in &endpoints {
-                        let _ = follow(endpoint, "POST", "/v1/transactions", &payment(1));
+                        let _ = exchange_json(endpoint, "POST", "/v1/transactions", &payment(1));
                     }
                 }
             });

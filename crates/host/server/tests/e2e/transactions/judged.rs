@@ -262,24 +262,16 @@ impl Drop for End<'_> {
     }
 }
 
-/// Sends a request once, and follows one redirect to the leader.
+/// Sends a request once.
 fn ask(endpoint: &str, body: &Value) -> Heard {
     // A request that could not be sent has certainly failed. The checker works better with fewer unknown
     // outcomes.
-    let post = |endpoint: &str| match TcpStream::connect(endpoint) {
+    match TcpStream::connect(endpoint) {
         Err(_) => Heard::Unsent,
         Ok(_) => match exchange(endpoint, "POST", "/v1/transactions", &[], &body.to_string()) {
             Some(answer) => Heard::Answer(answer),
             None => Heard::Lost,
         },
-    };
-    match post(endpoint) {
-        Heard::Answer(answer) if answer.status == 307 => {
-            let location = answer.header("location").expect("where the leader is");
-            let leader = location.strip_prefix("http://").and_then(|rest| rest.split('/').next());
-            post(leader.expect("an address"))
-        }
-        heard => heard,
     }
 }
 

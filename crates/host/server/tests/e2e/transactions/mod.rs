@@ -20,15 +20,15 @@ mod services;
 mod steps;
 mod versions;
 
-use crate::client::{Answer, ask, exchange, follow};
+use crate::client::{Answer, ask, exchange, exchange_json};
 use crate::common::*;
 use serde_json::{Value, json};
 
 /// Repeats a request while it is refused because of an election. Reads are also repeated without an answer.
 fn surely(endpoint: &str, method: &str, target: &str, body: &Value) -> Answer {
     until("an answer", || {
-        follow(endpoint, method, target, body)
-            .filter(|answer| ![307, 429, 503].contains(&answer.status))
+        exchange_json(endpoint, method, target, body)
+            .filter(|answer| ![429, 503].contains(&answer.status))
             .filter(|answer| answer.status != 504 || method != "GET")
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 fn keyed(endpoint: &str, (method, path): (&str, &str), key: &str, body: &Value) -> Answer {
     until("an answer", || {
         let answer = ask(endpoint, method, path, &[("idempotency-key", key)], &body.to_string());
-        (![307, 503, 504].contains(&answer.status)).then_some(answer)
+        (![503, 504].contains(&answer.status)).then_some(answer)
     })
 }
 
@@ -104,7 +104,7 @@ fn a_planned_stop_of_the_leader_causes_no_errors_at_the_other_members() {
     let mut two_phase = transfer("x", "y", 0);
     two_phase["route"] = "two-phase".into();
     let post = |path: &str, body: &Value| {
-        let answer = follow(follower, "POST", path, body).expect("an answer");
+        let answer = exchange_json(follower, "POST", path, body).expect("an answer");
         assert!(answer.status < 300 && answer.json()["decision"] != "abort", "{answer:?}");
     };
     let requests: [&(dyn Fn() + Sync); 4] = [

@@ -34,7 +34,7 @@ pub(super) struct Read {
 pub(super) fn read_all(endpoints: &[String]) -> Option<Read> {
     let get = |key: &str| json!({"get": {"key": key}});
     let body = branches(&[("bank1", vec![get("x")]), ("far", vec![get("y"), get("z")])], READ_MS);
-    let ask = |endpoint: &String| follow(endpoint, "POST", "/v1/transactions", &body);
+    let ask = |endpoint: &String| exchange_json(endpoint, "POST", "/v1/transactions", &body);
     let read = endpoints.iter().filter_map(ask).find(|read| read.status == 200)?.json();
     (read["decision"] == "commit").then_some(())?;
     let one = |bank: &str, place: usize| read["answers"][bank][place].as_str()?.parse().ok();
@@ -163,7 +163,7 @@ impl Pair {
         let stops = self.between.aim(at, loss);
         let endpoint = self.here[self.one.lead()].clone();
         let body = body.clone();
-        let client = std::thread::spawn(move || follow(&endpoint, "POST", "/v1/transactions", &body));
+        let client = std::thread::spawn(move || exchange_json(&endpoint, "POST", "/v1/transactions", &body));
         let stopped = first(&stops, || client.is_finished())?;
         Some((client, stopped))
     }
@@ -201,7 +201,7 @@ pub(super) fn is_true(answer: Option<&Answer>, committed: bool) -> bool {
 
 /// Returns the open transactions that a cluster's leader lists, or `None` without a leader.
 pub(super) fn open(endpoints: &[String]) -> Option<Vec<Value>> {
-    let ask = |endpoint: &String| follow(endpoint, "GET", "/v1/transactions", &Value::Null);
+    let ask = |endpoint: &String| exchange_json(endpoint, "GET", "/v1/transactions", &Value::Null);
     let open = endpoints.iter().filter_map(ask).find(|open| open.status == 200)?.json();
     open["transactions"].as_array().cloned()
 }

@@ -118,7 +118,7 @@ fn a_transaction_with_a_database_ends_after_a_restart_of_all_members() {
             let still = wire.proxy.stop(Cut::AfterAnswer, at);
             let endpoint = endpoints[cluster.lead()].clone();
             let client =
-                std::thread::spawn(move || follow(&endpoint, "POST", "/v1/transactions", &payment(1)));
+                std::thread::spawn(move || exchange_json(&endpoint, "POST", "/v1/transactions", &payment(1)));
             first(&still.stands, || client.is_finished())?;
             Some((client, still))
         });

@@ -57,6 +57,9 @@ impl Trace {
     /// Counts the outputs of a poll. A stream is counted as it goes, because it may never end.
     pub(in crate::member) fn after_poll(&mut self, cx: &mut Context<'_>) {
         let Some(operation) = &mut self.operation else { return };
+        if cx.task.is_reported_elsewhere {
+            return;
+        }
         let record = cx.task.record;
         let work = record.work + cx.task.charged + cx.env.stopwatch().since(self.poll_began);
         let new_work = work.saturating_sub(self.counted_work);
@@ -179,9 +182,7 @@ fn classify(result: &Result<Response, Rejection>, operation: &Operation) -> Endi
             error(refusal.code == Code::Unavailable || refusal.message == Refusal::NO_SPACE.message)
         }
         Ok(Response::Etcd(etcd::Response::Message(message, _))) if message.is_change() => Ending::Written,
-        Ok(Response::Http(http::Response::BodyNeeded)) => Ending::Uncounted,
         Ok(Response::Http(http::Response::Failure(failure))) => match failure.status.as_u16() {
-            ..400 => Ending::Uncounted,
             404 if !operation.is_write => Ending::Read,
             status => error(status >= 500),
         },

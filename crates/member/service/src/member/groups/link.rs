@@ -59,13 +59,26 @@ pub enum Response {
 }
 
 /// The private Ed25519 key of a group.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PrivateKey(pub [u8; 32]);
 
 impl fmt::Debug for PrivateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PrivateKey")
     }
+}
+
+/// The two ends of a link for forwarded requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkRoute {
+    /// Client URL of the other member.
+    pub endpoint: String,
+    /// This group's public key.
+    pub sender: GroupKey,
+    /// Its private key.
+    pub private: PrivateKey,
+    /// The key that the other member must prove.
+    pub recipient: GroupKey,
 }
 
 /// A request that the host sends on a link. The member abandons it after a timeout.

@@ -20,7 +20,7 @@ pub(super) use incoming::call_for;
 pub(super) use joining::AddGroup;
 pub use joining::{AddError, GroupSecret, ShortSecret};
 pub(super) use link::Rpc;
-pub use link::{LinkCall, LinkError, LinkRequest, LinkResponse, PrivateKey, Request, Response};
+pub use link::{LinkCall, LinkError, LinkRequest, LinkResponse, LinkRoute, PrivateKey, Request, Response};
 pub(super) use reads::{EventualRead, leave_readers};
 pub(super) use recovery::suspension;
 pub(super) use users::RefreshUsers;
@@ -118,8 +118,6 @@ pub enum GroupRejection {
     OtherGroup {
         /// Its endpoints. Members that respond and know a leader come first.
         endpoints: Vec<String>,
-        /// False if none of them has responded for some seconds.
-        is_reachable: bool,
     },
     /// The first group has newer users and roles than this one could copy.
     #[error("this member lacks the newest users: try again")]
@@ -129,7 +127,7 @@ pub enum GroupRejection {
 impl From<GroupRejection> for synod_etcd::Refusal {
     fn from(rejection: GroupRejection) -> Self {
         match rejection {
-            GroupRejection::OtherGroup { endpoints, .. } => Self::other_group(&endpoints),
+            GroupRejection::OtherGroup { endpoints } => Self::other_group(&endpoints),
             other => Self::new(synod_etcd::Code::Unavailable, other.to_string()),
         }
     }
@@ -220,11 +218,25 @@ pub(super) fn lacks_users(cx: &Context<'_>) -> bool {
 
 /// Returns the rejection of a request that only the first group serves.
 pub(super) fn referral(cx: &Context<'_>) -> GroupRejection {
-    GroupRejection::OtherGroup {
-        endpoints: first_group(cx).map(|first| first.endpoints).unwrap_or_default(),
-        // The first group no longer responds to a removed one, but still serves its clients.
-        is_reachable: !is_live(cx) || !cx.services.groups.is_first_unreachable(),
+    GroupRejection::OtherGroup { endpoints: first_group(cx).map(|first| first.endpoints).unwrap_or_default() }
+}
+
+/// Returns the link on which to forward a request to the first group, unless that is unreachable. Each
+/// failure selects the next member.
+pub(super) fn route_to_first(cx: &mut Context<'_>, failures: usize) -> Option<LinkRoute> {
+    if cx.services.groups.is_cut_off || cx.services.groups.is_first_unreachable() {
+        return None;
     }
+    let first = first_group(cx)?;
+    let endpoint = first.endpoints.iter().cycle().nth(failures)?.clone();
+    let (sender, private) = link::key_pair(cx)?;
+    Some(LinkRoute { endpoint, sender, private, recipient: first.key })
+}
+
+/// True if the group with this key may forward requests to this member. Like its tokens, they name any user.
+pub(super) fn accepts_forwarded(cx: &Context<'_>, sender: GroupKey) -> bool {
+    !cx.services.groups.is_cut_off
+        && layout(cx).is_some_and(|layout| layout.live_groups().any(|group| group.key == sender))
 }
 
 /// Returns the key of the group with this coordinator, unless it was removed.
@@ -274,7 +286,8 @@ fn layout<'a>(cx: &'a Context<'_>) -> Option<&'a Layout> {
     Some(&cx.state().keyspaces().membership()?.layout)
 }
 
-fn is_live(cx: &Context<'_>) -> bool {
+/// True if this member's group was added, and was not removed.
+pub(super) fn is_live(cx: &Context<'_>) -> bool {
     cx.state().keyspaces().membership().is_some_and(|it| it.is_live())
 }
 

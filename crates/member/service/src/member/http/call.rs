@@ -1,11 +1,12 @@
 //! The course of an admitted request: forwarding, the checks of its route, its handler, and retries.
 
 use super::context::{Attempt, Context};
-use super::error::{bad_request, behind};
+use super::error::{bad_request, behind, stopping};
+use super::forwarding::{Forwarding, Hop};
 use super::permissions::replying_participant;
 use super::route::SEQUENCER;
 use super::wait::{Halt, Handled, Wait, done};
-use super::{ApiError, Forwarded, HostCall, Request, Response};
+use super::{ApiError, Destination, ForwardError, HostCall, Request, Response};
 use crate::member::logins::Refresh;
 use crate::member::{self, AuditResult, Call, Check, Effect, Needs, Policy, Rejection, groups};
 use http::StatusCode;
@@ -13,9 +14,10 @@ use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_api::error::ErrorCode;
-use synod_auth::{Access, Scope};
+use synod_auth::{Access, Login, Scope};
 use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
+use synod_replica::ClientError;
 
 /// Maximum time for which a request waits for a leader. That covers a leadership transfer. After a failure,
 /// another member may serve the client sooner.
@@ -32,14 +34,23 @@ pub(in crate::member) struct HttpCall {
     is_addressee: bool,
     has_refreshed_users: bool,
     election_deadline: Option<Time>,
+    /// True if the request was here before another member led. A stopping member still forwards it.
+    is_handed_over: bool,
+    /// Number of times that forwarding has failed. It selects the member of the first group.
+    failures: usize,
 }
 
 enum Stage {
     New,
     CatchingUp(Option<Ticket>),
     RefreshingUsers(Refresh),
-    AwaitingLeader { retry_at: Time },
+    AwaitingLeader {
+        retry_at: Time,
+    },
     Running(Wait<Response>),
+    /// This member does not lead, so the request goes to the one that does.
+    SeekingLeader,
+    Forwarding(Forwarding),
 }
 
 impl Call for HttpCall {
@@ -54,7 +65,7 @@ impl Call for HttpCall {
             access => access,
         };
         Policy {
-            needs: self.needs(cx),
+            needs: if self.is_for_first_group(cx) { Needs::State } else { self.needs(cx) },
             check: if route.is_read() { Check::Continuously } else { Check::Once },
             is_audited: route.checks.is_audited,
             // The query may contain anything, even a secret that was sent by mistake.
@@ -69,18 +80,30 @@ impl Call for HttpCall {
                 Ok(response) => break response,
                 Err(halt) => halt,
             };
-            if let Halt::Failed(error) | Halt::Denied(error) = &halt {
-                self.end_observation(cx, || Some(Response::Failure(error.clone())));
+            match &halt {
+                Halt::Failed(error) | Halt::Denied(error) | Halt::Unreachable(error) => {
+                    self.end_observation(cx, || Some(Response::Failure(error.clone())));
+                }
+                Halt::NotLeader => {
+                    self.end_observation(cx, || Some(Response::Failure(ClientError::NoLeader.into())));
+                }
+                Halt::Stale => {}
             }
             self.stage = match halt {
                 Halt::Stale => Stage::CatchingUp(None),
+                Halt::NotLeader => Stage::SeekingLeader,
                 Halt::Denied(_) if !self.has_refreshed_users => {
                     Stage::RefreshingUsers(Refresh::best_effort(cx))
                 }
-                Halt::Failed(error) if error.code == ErrorCode::NoLeader && self.may_await_leader(cx.now) => {
+                Halt::Failed(error) if error.code == ErrorCode::NoLeader && self.may_await_leader(cx) => {
                     Stage::AwaitingLeader { retry_at: cx.now + ELECTION_POLL }
                 }
-                Halt::Failed(error) | Halt::Denied(error) => break Response::Failure(error),
+                Halt::Unreachable(_) if self.may_await_leader(cx) => {
+                    Stage::AwaitingLeader { retry_at: cx.now + ELECTION_POLL }
+                }
+                Halt::Failed(error) | Halt::Denied(error) | Halt::Unreachable(error) => {
+                    break Response::Failure(error);
+                }
             };
         };
 
@@ -90,6 +113,7 @@ impl Call for HttpCall {
 
     fn on_rejected(&mut self, cx: &mut member::Context<'_>, rejection: &Rejection) {
         let error = ApiError::rejected(rejection.clone(), &self.request);
+        cx.task.is_reported_elsewhere = false;
         self.report(cx, &Response::Failure(error));
     }
 
@@ -97,6 +121,7 @@ impl Call for HttpCall {
         let id = cx.id();
         self.end_observation(cx, || None);
         cx.services.transactions.leave(id);
+        cx.services.http.forwarded_changes.remove(&id);
         groups::leave_readers(cx);
         member::watches::end(cx);
         if cx.services.http.observers.remove(&id) {
@@ -115,6 +140,8 @@ impl HttpCall {
             is_addressee: false,
             has_refreshed_users: false,
             election_deadline: None,
+            is_handed_over: false,
+            failures: 0,
         }
     }
 
@@ -133,6 +160,10 @@ impl HttpCall {
         if is_served_here { Needs::State } else { checks.needs }
     }
 
+    fn is_for_first_group(&self, cx: &member::Context<'_>) -> bool {
+        groups::is_further(cx) && groups::is_live(cx) && self.needs(cx) == Needs::FirstGroup
+    }
+
     /// Continues the current stage. A new attempt passes admission again, because the users may have changed.
     fn advance(&mut self, member: &mut member::Context<'_>) -> Poll<Result<Response, Halt>> {
         match &mut self.stage {
@@ -144,17 +175,39 @@ impl HttpCall {
                 });
             }
             Stage::New => {
-                let addressee = self.addressee().map(|name| find_peer(member, name)).transpose()?;
-                let cx = &mut Context { member, request: &self.request, attempt: &mut self.attempt };
-                self.stage = match addressee {
-                    None => Stage::Running(run(cx)?),
-                    Some(Some(peer)) => Stage::Running(forward(cx, peer)?),
-                    Some(None) => {
-                        self.is_addressee = true;
-                        return member.readmit();
-                    }
-                };
+                if let Some(name) = self.addressee()
+                    && find_member(member, name)? == member.config.id
+                {
+                    self.is_addressee = true;
+                    return member.readmit();
+                }
+                self.stage = self.begin(member)?;
                 return self.advance(member);
+            }
+            Stage::SeekingLeader => {
+                let leader = member.conditions.leader.filter(|id| *id != member.config.id);
+                let leader = Destination::Member(leader.ok_or(ClientError::NoLeader)?);
+                self.stage = self.forward(member, Hop::Leader, leader)?;
+                return self.advance(member);
+            }
+            Stage::Forwarding(forwarding) => {
+                let result = ready!(forwarding.poll(member, &self.request));
+                let hop = forwarding.hop;
+                member.services.http.forwarded_changes.remove(&member.task.id);
+                match result {
+                    Ok(response) if self.has_ignored_login(member, &response) => {
+                        self.stage = Stage::RefreshingUsers(Refresh::best_effort(member));
+                        member.task.is_reported_elsewhere = false;
+                        return self.advance(member);
+                    }
+                    Ok(response) => {
+                        if let Response::Encoded(encoded) = &response {
+                            member.reserve(encoded.body.len());
+                        }
+                        return Poll::Ready(Ok(response));
+                    }
+                    Err(error) => return Poll::Ready(Err(self.on_forward_error(member, hop, error))),
+                }
             }
             Stage::CatchingUp(ticket) => {
                 ready!(member.barrier(ticket)).map_err(behind)?;
@@ -166,7 +219,7 @@ impl HttpCall {
             }
             Stage::AwaitingLeader { retry_at } => {
                 ready!(member.until(*retry_at));
-                // A leader that is about to stop keeps its requests until it can redirect them.
+                // A leader that is about to stop keeps its requests until it can forward or decline them.
                 if member.conditions.is_draining && member.conditions.is_leader {
                     self.election_deadline = None;
                     member.wake_on_leader_change();
@@ -180,8 +233,69 @@ impl HttpCall {
         member.readmit()
     }
 
-    fn may_await_leader(&mut self, now: Time) -> bool {
-        now < *self.election_deadline.get_or_insert(now + ELECTION_WAIT)
+    /// Runs the request, unless it names another member or belongs to another group.
+    fn begin(&mut self, member: &mut member::Context<'_>) -> Result<Stage, Halt> {
+        if self.request.origin.group.is_some_and(|sender| !groups::accepts_forwarded(member, sender)) {
+            return Err(Hop::FirstGroup.unavailable().into());
+        }
+        self.is_handed_over |= member.conditions.leader.is_none_or(|id| id == member.config.id);
+
+        if let Some(name) = self.addressee() {
+            let addressee = Destination::Member(find_member(member, name)?);
+            return self.forward(member, Hop::Named, addressee);
+        }
+        if self.is_for_first_group(member) {
+            let route = groups::route_to_first(member, self.failures).ok_or(Hop::FirstGroup.unavailable())?;
+            return self.forward(member, Hop::FirstGroup, Destination::FirstGroup(route));
+        }
+        run(&mut Context { member, request: &self.request, attempt: &mut self.attempt }).map(Stage::Running)
+    }
+
+    fn forward(&mut self, cx: &mut member::Context<'_>, hop: Hop, to: Destination) -> Result<Stage, Halt> {
+        if self.request.origin.hop >= Some(hop) {
+            return Err(hop.unavailable().into());
+        }
+        if self.request.decoded().is_none() {
+            return done(Response::BodyNeeded).map(Stage::Running);
+        }
+
+        // A member stops only after these, because their outcomes would be unknown.
+        if !self.request.route.is_read() && !self.request.is_long_poll() {
+            let may_begin = !cx.conditions.is_draining || (hop == Hop::Leader && self.is_handed_over);
+            if !may_begin {
+                return Err(stopping().into());
+            }
+            cx.services.http.forwarded_changes.insert(cx.task.id);
+        }
+        cx.task.is_reported_elsewhere = true;
+        Ok(Stage::Forwarding(Forwarding::start(cx, &self.request, hop, to)))
+    }
+
+    /// True if another member wants a login that this one has ignored, because it has not learned yet that
+    /// authentication is enabled.
+    fn has_ignored_login(&self, cx: &member::Context<'_>, response: &Response) -> bool {
+        response.status() == Some(StatusCode::UNAUTHORIZED)
+            && matches!(cx.login(), Login::Password(None) | Login::Token(None))
+            && !self.has_refreshed_users
+    }
+
+    fn on_forward_error(&mut self, cx: &mut member::Context<'_>, hop: Hop, error: ForwardError) -> Halt {
+        cx.task.is_reported_elsewhere = false;
+        self.failures += 1;
+        if error == ForwardError::Lost && !self.request.route.is_read() {
+            return ApiError::unknown_outcome("the member that received the request has not responded")
+                .into();
+        }
+        match hop {
+            Hop::Named => Halt::Failed(hop.unavailable()),
+            Hop::FirstGroup | Hop::Leader => Halt::Unreachable(hop.unavailable()),
+        }
+    }
+
+    /// A follower declines a request for the leader at once, because its sender waits for the election.
+    fn may_await_leader(&mut self, cx: &member::Context<'_>) -> bool {
+        (cx.conditions.is_leader || self.request.origin.hop != Some(Hop::Leader))
+            && cx.now < *self.election_deadline.get_or_insert(cx.now + ELECTION_WAIT)
     }
 
     fn end_observation(&mut self, cx: &mut member::Context<'_>, response: impl FnOnce() -> Option<Response>) {
@@ -193,7 +307,13 @@ impl HttpCall {
     /// Reports the result to subscribers and the audit log.
     fn report(&mut self, cx: &mut member::Context<'_>, response: &Response) {
         self.end_observation(cx, || Some(response.clone()));
-        cx.audit(audit_result(response));
+        match response {
+            Response::BodyNeeded => cx.task.is_reported_elsewhere = true,
+            Response::Failure(error) if self.request.is_declined(error) => {
+                cx.task.is_reported_elsewhere = true;
+            }
+            _ => cx.audit(audit_result(response)),
+        }
     }
 }
 
@@ -221,49 +341,26 @@ fn run(cx: &mut Context<'_, '_>) -> Handled<Response> {
     (route.handler)(cx)
 }
 
-/// Returns the other member that `Synod-Member` names. Without a leader, `leader` names this member.
-fn find_peer(cx: &member::Context<'_>, name: &str) -> Result<Option<NodeId>, ApiError> {
+/// Returns the member that the header `Synod-Member` names.
+fn find_member(cx: &member::Context<'_>, name: &str) -> Result<NodeId, ApiError> {
     let members = member::members::list(cx);
     let by_id = members.iter().find(|member| member.id.0.to_string() == name);
     let by_name = || members.iter().find(|member| member.name == name);
-    let found = match by_id.or_else(by_name) {
-        _ if name == "leader" => cx.conditions.leader,
-        Some(member) => Some(member.id),
-        None => {
-            let why = "the header Synod-Member names no member: send an id, a name or `leader`";
-            return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::MemberUnknown, why));
-        }
-    };
-    Ok(found.filter(|id| *id != cx.config.id))
-}
-
-/// Forwards a request for a web page, which cannot follow a redirect to another origin.
-fn forward(cx: &mut Context<'_, '_>, peer: NodeId) -> Handled<Response> {
-    if cx.request.decoded().is_none() {
-        return done(Response::BodyNeeded);
-    }
-    let request = Forwarded {
-        method: cx.request.route.method,
-        target: cx.request.target.clone(),
-        headers: cx.request.headers.clone(),
-        body: cx.request.raw_body.clone(),
-        address: cx.caller().address,
-        login: cx.login().clone(),
-    };
-    cx.delegate(HostCall::Forward(peer, request))
+    by_id.or_else(by_name).map(|member| member.id).ok_or_else(|| {
+        let why = "the header Synod-Member names no member: send an id or a name";
+        ApiError::new(StatusCode::NOT_FOUND, ErrorCode::MemberUnknown, why)
+    })
 }
 
 fn audit_result(response: &Response) -> AuditResult {
     match response {
-        Response::BodyNeeded => AuditResult::Redirected,
         Response::Failure(error) => match error.status {
-            StatusCode::TEMPORARY_REDIRECT => AuditResult::Redirected,
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => AuditResult::Refused(error.message.clone()),
             _ => AuditResult::Failed(error.message.clone()),
         },
         Response::Encoded(other) if !other.status.is_success() => {
             AuditResult::Failed(other.status.to_string())
         }
-        Response::Success(_) | Response::Encoded(_) => AuditResult::Done,
+        _ => AuditResult::Done,
     }
 }

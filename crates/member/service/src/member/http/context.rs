@@ -1,6 +1,6 @@
 //! The request and the member, as a handler sees them.
 
-use super::error::{bad_request, no_space, unavailable};
+use super::error::{bad_request, no_space};
 use super::route::{Format, IDEMPOTENCY_KEY, Parameter, SEQUENCER};
 use super::wait::{Halt, Handled, Wait};
 use super::{ApiError, HostCall, HostResult, Request, Response};
@@ -101,9 +101,10 @@ impl<'a> Context<'a, '_> {
         Ok(sequencer.map(|sequencer| sequencer.guard()).unwrap_or_default())
     }
 
-    /// Returns the end of a long poll. A member that has forwarded the request does not wait for long.
+    /// Returns the end of a long poll. It counts from the arrival at the first member, so that a change of
+    /// the leader does not prolong it.
     pub(super) fn end_of_wait(&self, wait: Duration) -> Time {
-        self.now + if self.request.is_forwarded { wait.min(self.config.request_timeout) } else { wait }
+        self.task.record.arrived + wait.saturating_sub(self.request.origin.waited)
     }
 }
 
@@ -115,28 +116,9 @@ impl Context<'_, '_> {
         if self.attempt.is_fresh { Ok(()) } else { Err(Halt::Stale) }
     }
 
-    /// Redirects the client unless this member is the leader.
-    pub(super) fn require_leader(&self) -> Result<(), ApiError> {
-        if self.conditions.is_leader {
-            return Ok(());
-        }
-        let leader =
-            self.conditions.leader.filter(|id| *id != self.config.id).ok_or(ClientError::NoLeader)?;
-        let info = member::members::list(self).into_iter().find(|info| info.id == leader);
-        let Some(address) = info.and_then(|info| info.clients) else {
-            let why = format!(
-                "{leader} is the leader, but this member does not know its address for clients: send the \
-                 request to {leader} directly"
-            );
-            return Err(unavailable(ErrorCode::NoLeaderAddress, why));
-        };
-
-        let why = format!("{leader} is the leader: send the same request there (curl --location does)");
-        let redirect = ApiError::new(StatusCode::TEMPORARY_REDIRECT, ErrorCode::NotLeader, why);
-        Err(redirect.with_header(
-            "location",
-            format!("{}://{address}{}", self.config.client_scheme, self.request.target),
-        ))
+    /// Forwards the request to the leader, unless this member leads.
+    pub(super) fn require_leader(&self) -> Result<(), Halt> {
+        if self.conditions.is_leader { Ok(()) } else { Err(Halt::NotLeader) }
     }
 
     /// Refuses a request for which the cluster has no space, unless it is a retry that has its outcome.

@@ -13,7 +13,7 @@ use synod_protocols::weak::TokenError;
 use synod_replica::ClientError;
 use synod_replica::model::ModelError;
 
-/// An error response, or a redirect.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
@@ -66,7 +66,7 @@ impl ApiError {
             Rejection::TooManyLogins => ClientError::Busy.into(),
             Rejection::NotStarted(_) => unavailable(ErrorCode::NotStarted, rejection.to_string()),
             Rejection::Damaged | Rejection::Corrupt => ClientError::Damaged.into(),
-            Rejection::Group(rejection) => rejected_by_group(&rejection, request),
+            Rejection::Group(rejection) => rejected_by_group(&rejection),
             Rejection::NoSpace(limit) => no_space(limit),
             Rejection::Behind(error) => behind(error),
             Rejection::Replica(error) => error.into(),
@@ -75,11 +75,6 @@ impl ApiError {
             Rejection::Stopped if request.route.is_read() => stopping(),
             Rejection::Stopped => Self::unknown_outcome("this member has stopped before it responded"),
         }
-    }
-
-    /// Returns the target of a redirect.
-    pub fn location(&self) -> Option<&str> {
-        self.header.as_ref().filter(|(name, _)| *name == "location").map(|(_, url)| url.as_str())
     }
 
     /// Encodes the error as a response.
@@ -139,27 +134,18 @@ pub(super) fn no_space(limit: SpaceLimit) -> ApiError {
     ApiError::new(StatusCode::INSUFFICIENT_STORAGE, ErrorCode::DiskFull, why).at(limit.name())
 }
 
-fn rejected_by_group(rejection: &GroupRejection, request: &Request) -> ApiError {
-    let GroupRejection::OtherGroup { endpoints, is_reachable } = rejection else {
-        let code = if *rejection == GroupRejection::Waiting {
-            ErrorCode::NotStarted
-        } else {
-            ErrorCode::GroupUnavailable
-        };
-        return unavailable(code, rejection.to_string());
-    };
-    // A client that names a member cannot follow redirects.
-    if request.headers.member.is_some() {
-        return ApiError::new(StatusCode::MISDIRECTED_REQUEST, ErrorCode::OtherGroup, rejection.to_string());
+fn rejected_by_group(rejection: &GroupRejection) -> ApiError {
+    match rejection {
+        GroupRejection::Waiting => unavailable(ErrorCode::NotStarted, rejection.to_string()),
+        // All other groups forward the request.
+        GroupRejection::OtherGroup { endpoints } => {
+            let first = endpoints.join(",");
+            let why =
+                format!("this member's group was removed, so nothing was done: use --endpoints {first}");
+            unavailable(ErrorCode::GroupUnavailable, why)
+        }
+        _ => unavailable(ErrorCode::GroupUnavailable, rejection.to_string()),
     }
-    let Some(endpoint) = endpoints.first().filter(|_| *is_reachable) else {
-        let why = "group 1 has this data and cannot be used, so nothing was done: none of its members \
-                   answers. Try again later";
-        return unavailable(ErrorCode::GroupUnavailable, why);
-    };
-    let why = "the first group serves this request: send it there (curl --location does)";
-    ApiError::new(StatusCode::TEMPORARY_REDIRECT, ErrorCode::OtherGroup, why)
-        .with_header("location", format!("{endpoint}{}", request.target))
 }
 
 impl From<ClientError> for ApiError {

@@ -1,16 +1,13 @@
 //! Work of admitted requests that needs the host's files, links or counters.
 
-use super::{Headers, KeyWrite, Response};
+use super::{Destination, ForwardError, Forwarded, KeyWrite, Response};
 use crate::member::TaskId;
 use bytes::Bytes;
-use core::net::SocketAddr;
 use synod_api::monitoring::{self, Faults, KeyspaceName};
-use synod_auth::Login;
 use synod_keyspaces::transactions::Stats;
 use synod_keyspaces::transactions::groups::LastReport;
 use synod_keyspaces::weak::WeakError;
 use synod_keyspaces::{Keyspace, KeyspaceId, Model};
-use synod_protocols::NodeId;
 use synod_protocols::weak::{Content, Kind, Name, Write};
 use synod_replica::Readiness;
 
@@ -52,8 +49,8 @@ pub enum HostCall {
     Verify,
     /// Injects faults, if that is enabled.
     Inject(Faults),
-    /// Lets another member execute a request.
-    Forward(NodeId, Forwarded),
+    /// Lets another member execute a request. Yields [`HostResult::Forwarded`].
+    Forward(Destination, Box<Forwarded>),
     /// Uses the replica of a causal or eventual keyspace. Yields [`HostResult::Weak`].
     Weak(Keyspace, WeakRequest),
     /// Subscribes a call to the member's events. Yields empty [`HostResult::Events`], or a refusal.
@@ -75,6 +72,8 @@ pub enum HostCall {
 pub enum HostResult {
     /// The response for the client.
     Response(Response),
+    /// The response of another member.
+    Forwarded(Result<Response, ForwardError>),
     /// The facts for health checks.
     Health(HealthFacts),
     /// The response of a weak keyspace.
@@ -94,23 +93,6 @@ pub struct HealthFacts {
     pub stall: Option<String>,
     /// Explanation if a weak keyspace lacks data.
     pub missing_data: Option<String>,
-}
-
-/// A request for another member, which checks its permissions. It has no password or token of the user.
-#[derive(Debug)]
-pub struct Forwarded {
-    /// HTTP method.
-    pub method: &'static str,
-    /// Path and query.
-    pub target: String,
-    /// The headers.
-    pub headers: Headers,
-    /// The body.
-    pub body: Bytes,
-    /// Address of the client.
-    pub address: Option<SocketAddr>,
-    /// Identity that this member has verified.
-    pub login: Login,
 }
 
 /// A request to this member's replica of a causal or eventual keyspace.

@@ -5,8 +5,8 @@
 //! and documentation. `call.rs` makes the checks that all routes share, and then runs the handler.
 //!
 //! A handler first checks its request, and then returns a `Wait` for its result. If a check needs a newer
-//! state, the member catches up and runs the handler again from its beginning. So a handler must make all
-//! checks before it changes anything.
+//! state, the member catches up and runs the handler again from its beginning. If it needs the leader, the
+//! request is forwarded (`forwarding.rs`). So a handler must make all checks before it changes anything.
 
 #[macro_use]
 mod route;
@@ -14,6 +14,7 @@ mod route;
 mod call;
 mod context;
 mod error;
+mod forwarding;
 mod host;
 #[cfg(feature = "openapi")]
 pub mod openapi;
@@ -25,9 +26,8 @@ mod wait;
 
 pub(super) use call::HttpCall;
 pub use error::ApiError;
-pub use host::{
-    Forwarded, HealthFacts, HostCall, HostResult, KeyOperation, KeyRequest, WeakRequest, WeakResponse,
-};
+pub use forwarding::{Destination, ForwardError, Forwarded};
+pub use host::{HealthFacts, HostCall, HostResult, KeyOperation, KeyRequest, WeakRequest, WeakResponse};
 pub use request::{Headers, Request, check_json};
 pub use response::{Encoded, Response, Success};
 pub use route::Route;
@@ -58,4 +58,13 @@ impl Default for Config {
 pub struct Http {
     /// Calls that stream `/events`.
     observers: BTreeSet<TaskId>,
+    /// Calls that wait for another member to make a change.
+    forwarded_changes: BTreeSet<TaskId>,
+}
+
+impl Http {
+    /// True while this member waits for a forwarded change, whose outcome would be unknown after a stop.
+    pub fn has_forwarded_changes(&self) -> bool {
+        !self.forwarded_changes.is_empty()
+    }
 }

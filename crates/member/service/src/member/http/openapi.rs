@@ -6,7 +6,6 @@ use super::permissions::described;
 use super::request::FromBody;
 use super::response::IntoResponse;
 use super::route::{Format, Location, Parameter, Route};
-use crate::member::Needs;
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas, Transform};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
@@ -17,10 +16,10 @@ use synod_auth::Access;
 use synod_keyspaces::transactions::SAGA_EVENTS;
 
 const INTRODUCTION: &str = "Keyspaces with different consistency models, transactions and sagas, over HTTP \
-    and JSON. Every member serves this API. A client's session is a token in the header Synod-Session: send \
-    the token of each response with the next request, to any member. With authentication enabled, `x-needs` \
-    names the permission of each operation. With the header Synod-Member, a member forwards the request to \
-    the one with this id or name, or to the `leader`.";
+    and JSON. Every member serves every request. A client's session is a token in the header Synod-Session: \
+    send the token of each response with the next request, to any member. With authentication enabled, \
+    `x-needs` names the permission of each operation. With the header Synod-Member, a member forwards the \
+    request to the one with this id or name.";
 
 const ERRORS: &str = "The request failed. Nothing was done, unless the code is `unknown-outcome`. 400: \
     invalid request; 401: login missing or wrong; 403: permission missing, or origin or host name not \
@@ -56,11 +55,6 @@ pub fn document() -> Value {
             "schemas": definitions(generator),
             "responses": {
                 "Refused": {"description": ERRORS, "content": error},
-                "Redirected": {
-                    "description": "The leader or the first group serves the request. Send it there.",
-                    "headers": {"Location": {"required": true, "schema": {"type": "string"}}},
-                    "content": error,
-                },
             },
         },
     })
@@ -122,9 +116,6 @@ fn responses(route: &Route, generator: &mut SchemaGenerator) -> Value {
     for (status, description) in documentation.other_responses.iter().chain([&success]) {
         responses[status.to_string()] =
             without_nulls(json!({"description": description, "content": content, "headers": headers}));
-    }
-    if route.checks.needs == Needs::FirstGroup {
-        responses["307"] = json!({"$ref": "#/components/responses/Redirected"});
     }
     responses
 }

@@ -1,6 +1,7 @@
 //! Requests, and their decoding. This code needs no state, so it runs on the threads of the front end.
 
 use super::error::bad_request;
+use super::forwarding::Origin;
 use super::route::{Decoded, Format, IDEMPOTENCY_KEY, Location, Parameter};
 use super::{ApiError, Route};
 use crate::member::Limit;
@@ -33,8 +34,7 @@ pub struct Request {
     pub target: String,
     /// The headers that the API knows.
     pub headers: Headers,
-    /// True if another member waits for the response, which it does for the request timeout.
-    pub is_forwarded: bool,
+    pub(super) origin: Origin,
     path: Vec<(&'static str, Bytes)>,
     query: Vec<(String, Bytes)>,
     /// The body as received. A front end may set it until it [decodes](Request::decode) the request.
@@ -61,7 +61,6 @@ pub struct Headers {
     #[serde(skip)]
     pub member: Option<String>,
     /// `Authorization` of a keyspace in another cluster that replies to this cluster's coordinator.
-    #[serde(skip)]
     pub reply_token: Option<String>,
 }
 
@@ -112,7 +111,7 @@ impl Request {
             route,
             target: target.to_owned(),
             headers,
-            is_forwarded: false,
+            origin: Origin::default(),
             path: parameters,
             query: parse_query(route, query)?,
             raw_body: body,
@@ -140,6 +139,11 @@ impl Request {
             self.fingerprint = self.compute_fingerprint();
         }
         Request { body: Some(body), ..self }
+    }
+
+    /// True if the request changes nothing, so that it can be repeated.
+    pub fn is_read(&self) -> bool {
+        self.route.is_read()
     }
 
     /// Returns the result of [`Request::decode`], if that was called.

@@ -17,7 +17,7 @@ use synod_api::header;
 pub enum Response {
     /// A body of [`synod_api`].
     Success(Success),
-    /// An error or a redirect.
+    /// An error.
     Failure(ApiError),
     /// Text, a part of a stream, or the response of another member.
     Encoded(Encoded),
@@ -65,6 +65,15 @@ impl Response {
     pub fn of(output: crate::member::Response) -> Response {
         let crate::member::Response::Http(response) = output else { unreachable!("not HTTP: {output:?}") };
         response
+    }
+
+    pub(super) fn status(&self) -> Option<StatusCode> {
+        match self {
+            Response::Success(success) => Some(success.status),
+            Response::Failure(error) => Some(error.status),
+            Response::Encoded(encoded) => Some(encoded.status),
+            Response::BodyNeeded => None,
+        }
     }
 
     /// Encodes the response.

@@ -177,7 +177,7 @@ impl Route {
         self
     }
 
-    /// Redirects a read to the leader.
+    /// Forwards a read to the leader.
     pub(super) fn leader_only(mut self) -> Route {
         self.checks.needs_leader = true;
         self

@@ -16,6 +16,10 @@ pub(super) enum Halt {
     Stale,
     /// The user lacks a permission. The handler runs once more, because the member may be behind.
     Denied(ApiError),
+    /// The leader runs the handler instead.
+    NotLeader,
+    /// Forwarding has had no effect. It is tried again for as long as an election may take.
+    Unreachable(ApiError),
 }
 
 impl<E: Into<ApiError>> From<E> for Halt {

@@ -60,11 +60,6 @@ impl Base {
         })
     }
 
-    /// True if both URLs have the same scheme, host and port.
-    pub fn is_same_origin(&self, other: &Base) -> bool {
-        self.is_secure == other.is_secure && self.address.eq_ignore_ascii_case(&other.address)
-    }
-
     /// Returns the URL without its path.
     pub fn origin(&self) -> Base {
         Base { prefix: String::new(), ..self.clone() }

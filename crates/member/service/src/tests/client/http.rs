@@ -1,4 +1,4 @@
-//! Synod's own HTTP API. Requests are named like `GET /status`, and redirects are not followed.
+//! Synod's own HTTP API. Requests are named like `GET /status`.
 
 use super::Client;
 use crate::member;

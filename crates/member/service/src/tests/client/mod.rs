@@ -121,6 +121,14 @@ impl Client {
         self.host().cluster.heal();
     }
 
+    /// Lets this client's member, which leads, hand over to another one.
+    pub(super) fn transfer_leadership(&self) {
+        let transfer = synod_replica::Request::Change(synod_replica::Change::TransferLeadership(None));
+        let mut host = self.host();
+        host.cluster.submit(self.member, synod_protocols::log::Ticket(0), transfer);
+        host.wait_until(|host| host.cluster.find_leader().is_some_and(|leader| leader != self.member));
+    }
+
     pub(super) fn crash(&self) {
         self.host().cluster.crash(self.member);
     }

@@ -7,7 +7,7 @@ use super::{
     ABORT_BY_CHANGE, ABORT_BY_LOCK, COMMIT_ACROSS_CLUSTERS, COMMIT_WITHOUT_ANSWER, KEYSPACES,
     OLD_SNAPSHOT_READ, OUTCOME_UNKNOWN, READ_OF_UNAPPLIED_COMMIT, READ_WAITED_FOR_OUTCOME,
     READ_WAITED_FOR_SESSION, REPEAT_AFTER_UNKNOWN, RESULT_REPORTED, SAGA_CANCELLED, SAGA_COMPENSATED,
-    SAGA_DONE, SERVICE_LATE, SERVICE_MOVED, STALE_READ, group_of, site_of,
+    SAGA_DONE, SERVED_BY_FOLLOWER, SERVICE_LATE, SERVICE_MOVED, STALE_READ, group_of, site_of,
 };
 use crate::cluster::settings::endpoints;
 use crate::cluster::{Alarms, Cluster, Output, Workload};
@@ -206,10 +206,11 @@ impl Transactions {
             return self.schedule(cluster, client);
         };
 
-        // This stands for the redirect to the leader that the member knows.
+        // Some clients prefer the leader that the member knows, even if that is an old one.
         let replica = cluster.node(member).replica().expect("it runs");
-        let is_local = matches!(operation.purpose, Purpose::Read(_) | Purpose::Reread(_))
-            && (replica.machine().keyspaces().division().is_none() || self.rng.chance(1, 2));
+        let is_local = self.rng.chance(1, 2)
+            || matches!(operation.purpose, Purpose::Read(_) | Purpose::Reread(_))
+                && replica.machine().keyspaces().division().is_none();
         let leader = replica.log_status().leader.map(|id| cluster.logs[member].machine_of(id));
         member = leader.filter(|leader| !is_local && cluster.node(*leader).is_up()).unwrap_or(member);
 
@@ -274,6 +275,9 @@ impl Transactions {
         match (&operation.purpose, answer, answer.ended()) {
             (Purpose::Audit(reads), _, Some(ended)) => self.on_audit(*client, reads, ended)?,
             (Purpose::Update(number), _, Some(ended)) => {
+                if !cluster.leads(open.member) {
+                    cluster.run.reach(SERVED_BY_FOLLOWER);
+                }
                 self.on_ended(cluster, *client, operation.site, *number, &ended)?
             }
             (Purpose::Update(number), Answer::Success(_), None) => {

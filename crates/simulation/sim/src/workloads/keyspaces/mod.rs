@@ -24,6 +24,7 @@ situations! {
     /// Situations of a long campaign.
     ALL {
         COMMIT_ACROSS_CLUSTERS = "transaction committed across clusters",
+        SERVED_BY_FOLLOWER = "follower returned the outcome of a transaction",
         ABORT_BY_LOCK = "transaction aborted by a lock",
         OUTCOME_UNKNOWN = "outcome of a transaction unknown to its client",
         COMMIT_WITHOUT_ANSWER = "transaction committed without an answer",

@@ -184,22 +184,22 @@ impl Ranges {
         self.send(cluster, self.requests.len() - 1);
     }
 
-    /// Sends a request to any member that believes that it leads.
+    /// Sends a request to any member of any group, or to one that believes that it leads.
     pub(super) fn send(&mut self, cluster: &mut Cluster<'_>, number: usize) {
         let asked = &self.requests[number];
-        let groups = if matches!(asked.kind, Kind::Saga { .. }) { 1 } else { setup::joined(cluster) };
+        let needs_leader = self.rng.chance(1, 2);
         let is_removed = |group: &u8| {
             layout(cluster).is_some_and(|it| it.groups[usize::from(*group)].state == GroupState::Removed)
         };
-        let leaders: Vec<u8> = (0..groups)
+        let members: Vec<u8> = (0..setup::joined(cluster))
             .filter(|group| !cluster.is_settling || !is_removed(group))
             .flat_map(|group| cluster.machines_of(group))
-            .filter(|it| cluster.leads(*it))
+            .filter(|it| if needs_leader { cluster.leads(*it) } else { cluster.node(*it).is_up() })
             .collect();
-        if leaders.is_empty() {
+        if members.is_empty() {
             return self.think(cluster, number, GIVE_UP);
         }
-        let call = asked.request.send(cluster, pick(&mut self.rng, &leaders));
+        let call = asked.request.send(cluster, pick(&mut self.rng, &members));
         self.open.insert(call, number);
         self.alarms.set(cluster, GIVE_UP, Alarm::GiveUp(call));
     }

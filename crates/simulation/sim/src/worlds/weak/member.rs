@@ -56,8 +56,8 @@ pub(super) enum Output {
     Unknown {
         ticket: Ticket,
     },
-    /// The session must send its write to the leader.
-    Redirect {
+    /// The member forwards the write to the leader.
+    Forward {
         ticket: Ticket,
         leader: NodeId,
     },
@@ -73,7 +73,7 @@ impl Output {
             | Output::Event(Event::Refused { ticket, .. })
             | Output::Refused { ticket, .. }
             | Output::Unknown { ticket }
-            | Output::Redirect { ticket, .. } => Some(*ticket),
+            | Output::Forward { ticket, .. } => Some(*ticket),
             Output::Event(_) | Output::Broken(_) => None,
         }
     }

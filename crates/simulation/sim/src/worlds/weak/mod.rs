@@ -5,7 +5,7 @@
 //!
 //! All members run the server's own code on a simulated disk. Causal and eventual ones are replicas of one
 //! keyspace (`weak_host.rs`). Linearizable and sequential ones have a keyspace on Raft (`on_log.rs`). As over
-//! HTTP, they redirect writes to the leader.
+//! HTTP, they forward writes to the leader.
 //!
 //! At the end, all faults stop. The members must then converge to the same state and accept writes. The
 //! checker tests the sessions' history against the consistency models of the level.

@@ -11,7 +11,6 @@ use crate::workloads::setup;
 use crate::worlds::log_machine::{Context, LogMachine, MemberSettings, Service, ServiceInput};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_api::error::ErrorCode;
 use synod_api::keyspaces as api;
 use synod_keyspaces::reads::Keys;
 use synod_protocols::log::{Role, Ticket};
@@ -24,7 +23,8 @@ use synod_replica::map::AnyMap;
 use synod_replica::{ClusterId, LogProtocol, Replica};
 use synod_replica::{Reply, StateMachine};
 use synod_service::Machine;
-use synod_service::member::{self, Config, ConnectionId, Environment, Input, Notice, Room, TaskId};
+use synod_service::member::http::{Destination, HostCall};
+use synod_service::member::{self, Config, ConnectionId, Effect, Environment, Input, Notice, Room, TaskId};
 
 /// Name of the keyspace.
 const KEYSPACE: &str = "keys";
@@ -168,11 +168,19 @@ impl Service for Keyspace {
             if let member::Output::End(result) = output
                 && let Some(Some(ticket)) = self.calls.remove(&call)
             {
-                context.out.events.push(output_of(
-                    ticket,
-                    &Answer::of(result),
-                    context.replica.log_status().leader,
-                ));
+                context.out.events.push(output_of(ticket, &Answer::of(result)));
+            }
+        }
+
+        // The world carries a forwarded request and its response, so the call ends here.
+        for (call, _, effect) in out.effects {
+            if let Effect::Http(effect) = effect
+                && let HostCall::Forward(Destination::Member(leader), _) = *effect
+            {
+                let ticket = self.calls.remove(&call).flatten();
+                context.out.events.extend(ticket.map(|ticket| Output::Forward { ticket, leader }));
+                self.member.step(Input::Cancel(call));
+                self.flush(context);
             }
         }
     }
@@ -223,19 +231,16 @@ impl Environment for Facts {
     fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}
 }
 
-fn output_of(ticket: Ticket, answer: &Answer, leader: Option<NodeId>) -> Output {
+fn output_of(ticket: Ticket, answer: &Answer) -> Output {
     if let Some(mut page) = answer.page() {
         let contents = vec![Content::Value(page.pairs.pop().map(|(_, value)| value))];
         return Output::Event(Event::Read { ticket, contents, token: page.session.map(Into::into) });
     }
-    match (answer, leader) {
-        (Answer::Success(success), _) => {
+    match answer {
+        Answer::Success(success) => {
             Output::Event(Event::Written { ticket, token: success.session.clone().map(Into::into) })
         }
-        (Answer::Refused(error), Some(leader)) if error.code == ErrorCode::NotLeader => {
-            Output::Redirect { ticket, leader }
-        }
-        (Answer::Refused(error), _) => Output::Refused { ticket, why: error.message.clone() },
-        (Answer::Unknown, _) => Output::Unknown { ticket },
+        Answer::Refused(error) => Output::Refused { ticket, why: error.message.clone() },
+        Answer::Unknown => Output::Unknown { ticket },
     }
 }

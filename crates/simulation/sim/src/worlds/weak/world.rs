@@ -62,9 +62,9 @@ pub(super) enum Alarm {
     Start(NodeId),
     /// A removed member is switched off.
     Retire(NodeId),
-    /// A redirected request arrives at this member.
-    Redirected(Ticket, NodeId),
-    /// The answer of this member to a redirected request arrives at its session.
+    /// A forwarded request arrives at this member.
+    Forwarded(Ticket, NodeId),
+    /// The answer of this member to a forwarded request arrives at its session.
     Answered(NodeId, Box<Output>),
 }
 
@@ -257,7 +257,7 @@ impl<'a, M: Member> World<'a> for Replicas<'a, M> {
             Alarm::Start(id) if !self.hosts.machine(id).is_up() => self.start(index(id)),
             Alarm::Start(_) => {}
             Alarm::Retire(id) => self.retire(id),
-            Alarm::Redirected(ticket, id) => self.send(ticket, id),
+            Alarm::Forwarded(ticket, id) => self.send(ticket, id),
             Alarm::Answered(id, output) => self.on_output(id, *output),
         }
     }
@@ -365,9 +365,9 @@ impl<M: Member> Replicas<'_, M> {
             (_, None) => {}
             (Output::Refused { why, .. }, Some(number)) => self.answer(number, Ended::fail(&why), None),
             (Output::Unknown { ticket }, Some(number)) => self.give_up(number, ticket),
-            (Output::Redirect { ticket, leader }, Some(_)) => {
+            (Output::Forward { ticket, leader }, Some(_)) => {
                 let at = self.arrival();
-                self.hosts.alarm(at, Alarm::Redirected(ticket, leader));
+                self.hosts.alarm(at, Alarm::Forwarded(ticket, leader));
             }
         }
     }

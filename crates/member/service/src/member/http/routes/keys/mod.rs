@@ -279,7 +279,7 @@ fn apply(cx: &mut Context<'_, '_>, target: Target, writes: Vec<KeyWrite>) -> Han
         }
         cx.note_history_gap(&target.space.name);
     }
-    // The leader shows the requests that are redirected to it.
+    // The leader shows the requests that are forwarded to it.
     if !is_on_log || cx.conditions.is_leader {
         target.maybe_observe(cx, || KeyOperation::Write(writes.clone()));
     }
