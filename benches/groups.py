@@ -20,7 +20,6 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from urllib.parse import urlsplit
 
 sys.path.append(f'{sys.path[0]}/../tests')
 from harness import Synod
@@ -32,16 +31,14 @@ SECONDS = float(sys.argv[2]) if len(sys.argv) > 2 else 10
 
 class Client:
     def __init__(self, cluster):
-        self.connection = http.client.HTTPConnection(cluster.endpoints[0])
+        self.connection = http.client.HTTPConnection(cluster.endpoints[cluster.leader().number])
 
     def ask(self, method, path, body=None):
         while True:
             self.connection.request(method, path, json.dumps(body).encode())
             response = self.connection.getresponse()
             answer = json.load(response)
-            if response.status == 307:
-                self.connection = http.client.HTTPConnection(urlsplit(response.headers['location']).netloc)
-            elif response.status < 500 and not answer.get('retry'):
+            if response.status < 500 and not answer.get('retry'):
                 assert response.status < 300 and 'why' not in answer, answer
                 return answer
 

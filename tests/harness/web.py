@@ -11,11 +11,8 @@ Response = collections.namedtuple('Response', 'status body headers')
 
 
 def request(method, url, body=None, **options):
-    """Follows redirects, and returns the JSON, or else the text. Raises ConnectionError for an error."""
+    """Returns the JSON, or else the text. Raises ConnectionError for an error."""
     response = exchange(method, url, body, **options)
-    if response.status == 307:
-        return request(method, response.headers['Location'], body, **options)
-
     text = response.body.decode(errors='replace')
     if response.status >= 300:
         raise ConnectionError(f'{method} {url}: {response.status} {text[:300]}')

@@ -24,11 +24,11 @@ export class ApiError extends Error {
   }
 }
 
-/** The refusal of a request that only the first group serves. */
+/** The refusal of a request that only the first group serves, in etcd's or Consul's API. */
 export class Referral extends ApiError {
   /** @param {string[]} endpoints those of the first group, with the reachable ones first */
   constructor(endpoints) {
-    super('Only the first group has this data.', 421, 'other-group');
+    super('Only the first group has this data.', 421, 'referral');
     // The user logs in there, so a page with TLS never leads to one without.
     this.endpoints = endpoints.filter(
       (url) => url.startsWith('https://') || url.startsWith(`${location.protocol}//`),
@@ -42,7 +42,7 @@ export function cancelReads() {
 }
 
 /**
- * Reads a resource. `member` names another member that answers, or `leader`.
+ * Reads a resource. `member` names another member that answers.
  * @param {string} path @param {Record<string, any>} [query] byte strings and numbers
  * @param {{member?:string, signal?:AbortSignal}} [options]
  */
@@ -65,16 +65,11 @@ export async function read(name, body = {}) {
 
 /**
  * Makes a change. It is never repeated.
- * @param {string} path @param {object} [body] @param {{method?:string, member?:string}} [options]
+ * @param {string} path @param {object} [body] @param {{method?:string}} [options]
  */
-export async function change(path, body = {}, { method = 'POST', member = 'leader' } = {}) {
+export async function change(path, body = {}, { method = 'POST' } = {}) {
   try {
-    // Every member serves etcd's calls itself.
-    const options = {
-      member: path.startsWith('/v3/') ? '' : member,
-      signal: AbortSignal.timeout(CHANGE_MS_MAX),
-    };
-    return await (await send(method, path, body, options)).json();
+    return await (await send(method, path, body, { signal: AbortSignal.timeout(CHANGE_MS_MAX) })).json();
   } catch (/** @type {any} */ error) {
     // Errors with a code state the outcome themselves.
     const isKnown = error instanceof ApiError && (error.code || (error.status >= 400 && error.status < 500));
@@ -139,17 +134,12 @@ async function send(method, path, body, { member, signal }) {
     headers,
     signal,
     body: JSON.stringify(body),
-    redirect: 'manual',
+    redirect: 'error',
     cache: 'no-store',
   }).catch(() => {
     throw new ApiError('The member does not respond.', 0);
   });
   if (response.ok) return response;
-  // With several groups, a leader or the first group may have to answer. Nothing was done yet.
-  if (response.type === 'opaqueredirect' && !member)
-    return send(method, path, body, { member: 'leader', signal });
-  if (response.type === 'opaqueredirect')
-    throw new ApiError('The leader has changed, and nothing was done. Try again.', 307, 'not-leader');
   // Consul's errors are plain text.
   const isText = path.startsWith('/consul/');
   const { error } = isText ? { error: await response.text() } : await response.json().catch(() => ({}));

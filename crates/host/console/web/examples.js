@@ -72,7 +72,7 @@ export async function addExamples() {
 /** Runs a two-phase commit with the cluster that the demo is starting. Returns the outcome as a sentence. */
 export async function transfer() {
   await keyspace('bank1', 'linearizable');
-  const isRegistered = () => get('/v1/participants/bank3', {}, { member: 'leader' }).catch(() => false);
+  const isRegistered = () => get('/v1/participants/bank3').catch(() => false);
   for (let i = 0; i < LOOKS_MAX && !(await isRegistered()); i++)
     await new Promise((resume) => setTimeout(resume, 500));
   await account('bank1', 'ann');

@@ -1,8 +1,7 @@
 //! HTTP client of one server, over a persistent connection.
 
 use bytes::Bytes;
-use http::header::LOCATION;
-use http::{Method, StatusCode};
+use http::Method;
 use std::io;
 use synod_http_client::http1::{Connection, Lines, Request};
 use synod_tls::{Client, Protocol, TlsError, dial};
@@ -88,13 +87,6 @@ impl HttpClient {
         self.connect().await.map_err(|error| NoAnswer::NotSent(error.to_string()))?;
         Ok(self.connection.take().expect("it has just connected"))
     }
-}
-
-/// Returns the [`endpoint`] to which an answer redirects.
-pub fn redirect(answer: &Answer) -> Option<String> {
-    let location =
-        answer.header(LOCATION.as_str()).filter(|_| answer.status == StatusCode::TEMPORARY_REDIRECT);
-    location.filter(|location| !authority(location).is_empty()).map(endpoint)
 }
 
 /// Returns `host:port` of an address with or without a scheme and a path, after `https://` if it uses TLS.

@@ -120,19 +120,12 @@ fn containers_advertise_their_addresses_and_not_the_wildcard() {
     containers.iter().for_each(|container| container.wait_for(&readiness()));
     let hosts: Vec<String> = ports.iter().map(|(_, clients)| format!("localhost:{clients}")).collect();
     let urls: Vec<Value> = hosts.iter().map(|host| json!([format!("http://{host}")])).collect();
-    let mut redirects = 0;
     for host in &hosts {
         let list =
             exchange(host, &Method::POST, "/v3/cluster/member/list", &[], "{}").expect("an answer").json();
         let members = list["members"].as_array().expect("a list");
         assert_eq!(members.iter().map(|member| member["clientURLs"].clone()).collect::<Vec<_>>(), urls);
-        let answer = exchange(host, &Method::POST, "/v1/sagas", &[], "").expect("an answer");
-        if let Some(leader) = synod::common::http::redirect(&answer) {
-            assert!(hosts.contains(&leader), "{leader}");
-            redirects += 1;
-        }
     }
-    assert!(redirects > 0);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::support::{Demo, again_if_idle};
 use serde_json::Value;
 use std::process::Command;
 
-/// Runs a short benchmark, and checks that requests succeed and that none is redirected or rejected.
+/// Runs a short benchmark, and checks that requests succeed and that none is rejected.
 fn measure(demo: &Demo, options: &str) {
     let line = format!("bench --clients 3 --for 500ms --warmup 0s --json {options}");
     let run = || {
@@ -18,7 +18,7 @@ fn measure(demo: &Demo, options: &str) {
     assert!(report["operations"].as_u64() > Some(0), "{line}: {report}");
     for error in report["errors"].as_array().expect("a list") {
         let code = error["code"].as_str().expect("a code");
-        assert!(!code.contains("307") && !code.contains("40"), "{line}: {report}");
+        assert!(!code.contains("40"), "{line}: {report}");
     }
 }
 

@@ -81,7 +81,7 @@ fn ask(demo: &Demo, line: &str, headers: &[(&str, &str)], body: &Value) -> (u16,
     let host = demo.endpoints.split(',').next();
     demo.eventually(line, || {
         let answer = exchange(host?, &method, path, headers, &body.to_string())?;
-        let status = Some(answer.status.as_u16()).filter(|status| *status < 500 && *status != 307)?;
+        let status = Some(answer.status.as_u16()).filter(|status| *status < 500)?;
         Some((status, serde_json::from_slice(&answer.body).ok()?))
     })
 }

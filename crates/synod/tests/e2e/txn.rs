@@ -163,7 +163,6 @@ fn order(demo: &Demo, keyspace: &str, message: Message) {
         messages: vec![message],
     };
     let body = String::from_utf8(envelope.encode().to_vec()).expect("JSON");
-    // Only the leader accepts the message. The other members redirect to it.
     demo.eventually("the leader takes it", || {
         hosts().find(|host| {
             exchange(host, &Method::POST, MESSAGES_PATH, &[], &body)

@@ -30,7 +30,7 @@ pub enum Api {
     /// Consul's keys. A get has `?consistent`, and a serializable get `?stale`.
     Consul,
     /// Synod's keyspaces. The prefix of the keys is the name of an existing keyspace, followed by `/`. A get
-    /// has the keyspace's consistency, and a serializable get is eventual. A redirect counts as a failure.
+    /// has the keyspace's consistency, and a serializable get is eventual.
     Keyspace,
 }
 

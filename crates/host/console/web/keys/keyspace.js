@@ -99,11 +99,8 @@ export class Keyspace {
     // Without a condition, this at least notices the changes that have arrived here.
     if (kind === 'register' && !this.hasConditions && (await this.read(key, kind)).values[0] !== values[0])
       throw new Error(CONFLICT);
-    await change(
-      `${this.path}/batch`,
-      { writes: [{ key: toJson(key), kind, ...content }] },
-      { member: this.hasConditions ? 'leader' : '' },
-    ).catch((error) => {
+    const writes = [{ key: toJson(key), kind, ...content }];
+    await change(`${this.path}/batch`, { writes }).catch((error) => {
       throw error.code === 'precondition' ? new Error(CONFLICT) : error;
     });
   }

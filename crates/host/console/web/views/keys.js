@@ -208,7 +208,7 @@ const newKeyspace = () => ({
   ],
   command: ({ name, model }) => cli('keyspace create', [name || 'NAME'], { consistency: model }),
   async run({ name, model }) {
-    await change(`/v1/keyspaces/${name}`, { model }, { method: 'PUT', member: '' });
+    await change(`/v1/keyspaces/${name}`, { model }, { method: 'PUT' });
     state.cluster.keyspaces.push({ name, model });
     location.hash = address('keys', { space: name });
   },

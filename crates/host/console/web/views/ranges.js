@@ -38,7 +38,7 @@ export function ranges() {
       empty('One group has all keys', '`synod group add` divides linearizable keyspaces among more members.'),
     ];
   }
-  return { draw, load: async () => (layout = await get('/v1/groups', {}, { member: 'leader' })) };
+  return { draw, load: async () => (layout = await get('/v1/groups')) };
 }
 
 /** @param {Layout} layout */

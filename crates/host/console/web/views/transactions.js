@@ -67,7 +67,7 @@ export function transactions({ text = '' }) {
         ),
     ];
   }
-  return { draw, load: async () => (list = await get('/v1/transactions', {}, { member: 'leader' })) };
+  return { draw, load: async () => (list = await get('/v1/transactions')) };
 }
 
 /** @param {Transaction} transaction */

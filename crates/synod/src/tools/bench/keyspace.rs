@@ -2,7 +2,7 @@
 
 use crate::common::api::{self, insist};
 use crate::common::arguments::Login;
-use crate::common::failure::{Done, Failure};
+use crate::common::failure::Done;
 use crate::common::runtime::block_on;
 use http::Method;
 use std::time::{Duration, Instant};
@@ -16,9 +16,8 @@ pub fn name(options: &Options) -> &str {
     options.key_prefix.trim_end_matches('/')
 }
 
-/// Creates the keyspace, and returns the endpoints that accept its writes. For a level on the log, that is
-/// only the leader, because the other members redirect.
-pub fn create(options: &Options, login: &Login, level: &str) -> Result<Vec<String>, Failure> {
+/// Creates the keyspace, and waits until all endpoints accept its writes.
+pub fn create(options: &Options, login: &Login, level: &str) -> Done {
     let path = format!("/v1/keyspaces/{}", name(options));
     block_on(async {
         let client = api::client_at(&options.endpoints, login, TIMEOUT)?;
@@ -26,14 +25,12 @@ pub fn create(options: &Options, login: &Login, level: &str) -> Result<Vec<Strin
         client.call::<Keyspace>(&api::request(Method::PUT, &path, &form)).await?;
 
         let probe = api::request(Method::PUT, &format!("{path}/keys/probe"), &Write::put(""));
-        let mut writers = Vec::new();
         for endpoint in &options.endpoints {
             let client = api::client_at(std::slice::from_ref(endpoint), login, TIMEOUT)?;
             // The member may not have started its replica of the keyspace yet.
             insist(Instant::now() + TIMEOUT, async || client.call::<Written>(&probe).await).await?;
-            writers.push(client.endpoint());
         }
-        Ok(writers)
+        Ok(())
     })
 }
 

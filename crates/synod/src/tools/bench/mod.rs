@@ -192,7 +192,7 @@ fn measure(options: &Bench) -> Done {
     name_keys_if_interrupted(&base);
     base.with_row(rows[0]).check().map_err(not_run)?;
     if let Some(level) = &options.consistency {
-        base.endpoints = keyspace::create(&base, login, level)?;
+        keyspace::create(&base, login, level)?;
     }
     if api == Api::ZooKeeper {
         zookeeper::create_nodes(&base, login)?;

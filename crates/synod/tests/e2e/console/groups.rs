@@ -34,8 +34,11 @@ fn another_group_opens_the_data_at_the_first_group_without_passing_on_the_login(
     go(&mut page, "admin");
     shows(&mut page, "#top a", first);
 
-    // These views use the HTTP API, Consul's and etcd's.
-    for view in ["ranges", "services", "keys?key=greeting"] {
+    // The member forwards the requests of the HTTP API.
+    assert_eq!(api(&mut page, "get('/v1/groups')")["groups"][0]["endpoints"][0], first);
+
+    // These views use Consul's API and etcd's.
+    for view in ["services", "keys?key=greeting"] {
         page.open(&format!("{second}/ui/#{view}"));
         page.wait_for(view, &format!("location.href === '{first}/ui/#{view}'"));
         shows(&mut page, ".login", "Log in");

@@ -37,15 +37,7 @@ pub fn workloads_with(repeats: bool) -> Vec<Workload> {
         let workload = mix.workload(move |route, shared| {
             let count = if mix == Mix::GetPut { 1 } else { 2 };
             let names = (0..count).map(|number| format!("{}_{number}", shared.identifier())).collect();
-            Box::new(Keyspaces {
-                route,
-                level,
-                repeats,
-                names,
-                clients: [None, None],
-                token: None,
-                operations: 0,
-            })
+            Box::new(Keyspaces { route, level, repeats, names, client: None, token: None, operations: 0 })
         });
         Workload { name, model, ..workload }
     };
@@ -58,8 +50,7 @@ struct Keyspaces {
     repeats: bool,
     /// The run's keyspaces. Transactions span two.
     names: Vec<String>,
-    /// One connection for reads, and one for other requests, which follows redirects to the leader.
-    clients: [Option<Client>; 2],
+    client: Option<Client>,
     token: Option<String>,
     operations: u64,
 }
@@ -94,7 +85,7 @@ impl Driver for Keyspaces {
             };
             if self.operations.is_multiple_of(MOVE_EVERY) {
                 self.route.advance();
-                self.clients = [None, None];
+                self.client = None;
             }
             reply
         })
@@ -140,13 +131,13 @@ impl Keyspaces {
             Err(Error::OutcomeUnknown(why)) => (false, why),
             Err(other) => (other.is_not_applied(), other.to_string()),
         };
-        self.clients = [None, None];
+        self.client = None;
         Err(RequestError { is_definite, ..self.route.fail_over(why) })
     }
 
     async fn send(&mut self, method: &Method, path: &str, body: Option<Value>) -> Result<Value, Error> {
         let timeout = self.route.timeout * if self.repeats { REPEAT_TIMEOUTS } else { 1 };
-        let client = match &mut self.clients[usize::from(method != Method::GET)] {
+        let client = match &mut self.client {
             Some(client) => client,
             none => none.insert(client(&self.route, self.route.node(), timeout)?),
         };
