@@ -14,7 +14,7 @@
 {{ dict "synod/cluster" (include "synod.name" .) | toJson }}
 {{- end }}
 
-{{/* Domain of the pods. Clients are redirected to them, so it must be valid in other namespaces too. */}}
+{{/* Domain of the pods. The member list names them, so it must be valid in other namespaces too. */}}
 {{- define "synod.domain" -}}
 {{ include "synod.name" . }}-peers.{{ .Release.Namespace }}.svc
 {{- end }}
