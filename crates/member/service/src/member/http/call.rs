@@ -153,6 +153,9 @@ impl HttpCall {
     /// A further group serves the keyspaces that it shares, but only the first one can check a sequencer.
     fn needs(&self, cx: &member::Context<'_>) -> Needs {
         let checks = &self.request.route.checks;
+        if checks.is_served_after_removal && groups::is_further(cx) && !groups::is_live(cx) {
+            return Needs::State;
+        }
         let is_served_here = cx.state().keyspaces().membership().is_some_and(|it| it.is_live())
             && checks.is_in_group.is_some_and(|has_keyspaces| has_keyspaces(cx, &self.request))
             && self.request.headers.sequencer.is_none()

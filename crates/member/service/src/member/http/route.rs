@@ -69,6 +69,7 @@ pub(super) struct Checks {
     pub needs: Needs,
     /// Returns true if a further group has all keyspaces that a request names.
     pub is_in_group: Option<fn(&member::Context<'_>, &Request) -> bool>,
+    pub is_served_after_removal: bool,
     pub needs_leader: bool,
     pub needs_fresh_state: bool,
     pub needs_space: bool,
@@ -107,6 +108,7 @@ impl Route {
         let checks = Checks {
             needs: if uses_state { Needs::FirstGroup } else { Needs::Process },
             is_in_group: None,
+            is_served_after_removal: false,
             needs_leader: is_change,
             needs_fresh_state: is_change,
             needs_space: is_change && method != "DELETE",
@@ -174,6 +176,12 @@ impl Route {
     /// Lets a further group serve the requests for which `has_keyspaces` returns true.
     pub(super) fn any_group(mut self, has_keyspaces: fn(&member::Context<'_>, &Request) -> bool) -> Route {
         self.checks.is_in_group = Some(has_keyspaces);
+        self
+    }
+
+    /// Lets a removed group serve the request, because it can no longer forward it.
+    pub(super) fn after_removal(mut self) -> Route {
+        self.checks.is_served_after_removal = true;
         self
     }
 

@@ -27,8 +27,12 @@ const GROUP: Parameter = Parameter::path("group", "Number of the group.", "2");
 
 routes!(
     /// Show groups, ranges and the current move
-    #[route("GET /v1/groups", Access::Admin, leader_only, linearizable)]
+    #[route("GET /v1/groups", Access::Admin, leader_only, linearizable, after_removal)]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Layout> {
+        // A removed group shows its last layout, so that its own clients learn of the removal.
+        if groups::is_further(cx) {
+            return done(describe(cx, None));
+        }
         cx.coordinate(Request::Reports).map(|cx, reports| Ok(describe(cx, Some(reports?))))
     }
 
