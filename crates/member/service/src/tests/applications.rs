@@ -145,6 +145,18 @@ fn a_read_does_not_wait_after_a_change_or_with_an_unknown_version() {
 }
 
 #[test]
+fn a_member_that_is_cut_off_sends_its_waiting_clients_away() {
+    let follower = Client::of(Host::new(3)).at_next();
+    let wait = format!("{KEYS}/a?since={}&wait=50s", version(&follower));
+    let began = follower.now();
+    let waiting = follower.begin_http(&format!("GET {wait}"), "");
+    follower.isolate();
+
+    assert_eq!([waiting().status, follower.show(&wait).status], [503, 503]);
+    assert!(follower.now().since(began) < SECOND * 20);
+}
+
+#[test]
 fn a_scan_with_a_limit_conflicts_only_with_what_it_has_read() {
     let client = Client::of(Host::new(1));
     for (written, decision) in

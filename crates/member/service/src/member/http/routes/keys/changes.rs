@@ -21,10 +21,13 @@ pub(super) fn wait(cx: &mut Context<'_, '_>, target: &Target, keys: Keys<'_>) ->
     }
 
     let deadline = cx.end_of_wait(wait);
+    // A member without a leader sees no changes. Its read fails, so that the client tries another one.
     let leader = cx.conditions.leader;
+    if leader.is_none() && target.level == Model::Linearizable {
+        return done(());
+    }
     watches::begin(cx, watched)?;
     Ok(Wait::new(move |cx| {
-        // A member that has lost its leader would not see changes, so its client must find another one.
         let is_current = cx.conditions.leader == leader && !cx.conditions.is_draining;
         if is_current && watches::is_waiting(cx) {
             cx.wake_on_leader_change();
