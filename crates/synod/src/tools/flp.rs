@@ -13,7 +13,7 @@ use synod_sim::flp::{Findings, Run, TIMEOUT_MS, Turn};
 pub const EXAMPLE: &str = "\
 Examples:
   synod flp
-  synod flp --steps 100000 --limit 20
+  synod flp --steps 100000 --seeds 200 --limit 20
   synod flp --json
 
 Fischer, Lynch and Paterson proved that no deterministic protocol can guarantee
@@ -25,11 +25,11 @@ Paxos never decides. Randomisation (Ben-Or) or bounded delays end this.";
 #[derive(Args, Debug)]
 pub struct Flp {
     /// Number of steps in which the adversary keeps Paxos from deciding
-    #[arg(long, value_name = "NUMBER", default_value_t = 2_000,
+    #[arg(long, value_name = "NUMBER", default_value_t = 500,
           value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     pub steps: u64,
     /// Number of runs of the randomised protocol, and of Paxos with bounded delays
-    #[arg(long, value_name = "NUMBER", default_value_t = 200,
+    #[arg(long, value_name = "NUMBER", default_value_t = 10,
           value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub seeds: u64,
     /// Number of retries of the proposers in the exhaustive search, at most 2

@@ -34,42 +34,50 @@ pub struct CostsOptions {
 
 pub fn run(options: &CostsOptions) -> Done {
     let protocols = named_or_all(&options.protocol);
+    if !options.json {
+        println!("without faults, for each of {} commands with {VALUE_BYTES} bytes:", options.commands);
+    }
+
     let mut rows = Vec::new();
-    for nodes in &options.nodes {
-        for protocol in &protocols {
-            let measured = costs(protocol, *nodes, options.commands);
-            rows.push(measured.map_err(|e| Failure::Usage(e.to_string()))?);
+    for &nodes in &options.nodes {
+        let measurements = protocols.iter().map(|protocol| {
+            costs(protocol, nodes, options.commands).map_err(|e| Failure::Usage(e.to_string()))
+        });
+        if options.json {
+            rows.extend(measurements.collect::<Result<Vec<_>, _>>()?);
+        } else {
+            print_table(nodes, measurements)?;
         }
     }
+
     if options.json {
         println!("{}", json!({"commands": options.commands, "value-bytes": VALUE_BYTES, "costs": rows}));
-        return Ok(());
-    }
-    println!("without faults, for each of {} commands with {VALUE_BYTES} bytes:", options.commands);
-    for members in rows.chunk_by(|a, b| a.nodes == b.nodes) {
-        print_table(members);
     }
     Ok(())
 }
 
-fn print_table(rows: &[Costs]) {
-    let Some(first) = rows.first() else { return };
-    println!("\n{:<14}{:<21}{:<32}many outstanding", format!("{} members", first.nodes), "", "one at a time");
+/// Prints each row as soon as it is measured, because a measurement can take seconds.
+fn print_table(nodes: u8, measurements: impl Iterator<Item = Result<Costs, Failure>>) -> Done {
+    println!("\n{:<14}{:<21}{:<32}many outstanding", format!("{nodes} members"), "", "one at a time");
     println!(
         "{:<14}{:<21}{:<32}messages, bytes, syncs",
         "", "delays, syncs in seq.", "messages, bytes, syncs"
     );
-    for row in rows {
-        let Costs { protocol, delays, syncs_in_sequence, alone, together, .. } = row;
+    let mut rows = Vec::new();
+    for measured in measurements {
+        let Costs { protocol, delays, syncs_in_sequence, alone, together, .. } = measured?;
         let in_sequence = format!("{delays}, {syncs_in_sequence}");
-        println!("{protocol:<14}{in_sequence:<21}{:<32}{}", counts(alone), counts(together));
+        println!("{protocol:<14}{in_sequence:<21}{:<32}{}", counts(&alone), counts(&together));
+        rows.push((protocol, alone));
     }
+
     println!("of which, one at a time");
-    for Costs { protocol, alone, .. } in rows {
+    for (protocol, alone) in rows {
         let kinds: Vec<String> =
             alone.kinds.iter().map(|(name, each)| format!("{} {name}", short(*each))).collect();
         println!("{protocol:<14}{}", kinds.join(", "));
     }
+    Ok(())
 }
 
 fn counts(cost: &Cost) -> String {
