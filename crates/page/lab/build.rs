@@ -8,7 +8,7 @@ use std::{env, fs};
 const PROTOCOLS: (&str, &str) = ("consensus", "protocols");
 const KEYSPACES: (&str, &str) = ("models", "keyspaces");
 
-/// Name of a quotation in `web/course/essay.md`, and its package, file and functions.
+/// Name of a quotation in `web/essay/essay.md`, and its package, file and functions.
 type Excerpt = (&'static str, (&'static str, &'static str), &'static str, &'static [&'static str]);
 
 const EXCERPTS: &[Excerpt] = &[

@@ -63,7 +63,7 @@ export const host = {
         ),
       ),
       (demo.cuts.length > 0 || !demo.nodes.every(isAwake)) && button('End all faults', endFaults),
-      link('/', 'Course and lab'),
+      link('/', 'Essay and lab'),
     );
   },
 

@@ -1,24 +1,18 @@
 // Returns an election as an animated SVG image. `animation.rs` evaluates this file in the page.
 (async () => {
-  const FRAMES_PER_EVENT = 10;
-  const FRAME_S = 0.08;
+  const FRAMES_PER_CAPTION = 24;
+  const FRAME_S = 0.07;
   /** Time to read a caption. */
-  const EVENT_S = 1.2;
+  const CAPTION_S = 0.9;
   const CAPTION_HEIGHT = 56;
   const STYLES = `fill stroke stroke-width stroke-dasharray stroke-linecap stroke-linejoin opacity paint-order
     font-size font-weight text-anchor dominant-baseline`.split(/\s+/);
 
-  const { ELECTION } = await import(new URL('course/consensus.js', document.baseURI)),
-    picture = ELECTION.scenes[0].picture(document.querySelector('#learn .figure'), {
-      still: true,
-      done() {},
-    });
-  await picture.open();
-  picture.allow();
-  await picture.show();
-  await new Promise((drawn) => requestAnimationFrame(() => setTimeout(drawn)));
-  const { player, cluster } = picture,
-    { width, height } = cluster.box.getBoundingClientRect();
+  const figure = document.querySelector('.figure');
+  const slider = figure.querySelector('.playback input');
+  figure.querySelector('.action').click();
+  while (figure.ariaBusy) await new Promise((later) => setTimeout(later, 10));
+  const { width, height } = figure.querySelector('.canvas').getBoundingClientRect();
   // Each style and each shape is stored once.
   const styles = [],
     shapes = [];
@@ -27,33 +21,30 @@
   function copy(el) {
     const computed = getComputedStyle(el),
       style = STYLES.map((name) => `${name}:${computed.getPropertyValue(name)}`).join(';'),
-      { a, d, e, f } = el.getCTM(),
+      { a, b, c, d, e, f } = el.getCTM(),
       shape = el.cloneNode(true);
     shape.setAttribute('class', `c${number(styles, style)}`);
-    shape.setAttribute('transform', `matrix(${a} 0 0 ${d} ${e} ${f + CAPTION_HEIGHT})`);
-    return shape.outerHTML.replace(/(\.\d\d)\d+/g, '$1');
+    shape.setAttribute('transform', `matrix(${a} ${b} ${c} ${d} ${e} ${f + CAPTION_HEIGHT})`);
+    return shape.outerHTML.replace(/-?[\d.]+e-\d+/g, '0').replace(/(\.\d\d)\d+/g, '$1');
   }
 
-  function frame(t, seconds) {
-    player.seek(t);
-    for (const transition of document.getAnimations()) transition.finish();
-    const drawn = [
-      ...cluster.box.querySelectorAll('g :is(circle, line, path, rect, text):not(.hit, .halo, .hatch)'),
-    ].filter((el) => !el.closest('.disk, .none') && el.checkVisibility());
-    const caption = `<text class="caption" x="50%" y="40">${player.caption.textContent}</text>`;
+  function frame(position, seconds) {
+    slider.value = position;
+    slider.dispatchEvent(new Event('input'));
+    const drawn = [...figure.querySelectorAll('.canvas :is(circle, path, rect, text)')];
+    const { textContent } = figure.querySelector('.figure-says');
+    const caption = `<text class="caption" x="50%" y="36">${textContent}</text>`;
     return {
       seconds,
       uses: [caption, ...drawn.map(copy)].map((shape) => `<use href="#s${number(shapes, shape)}"/>`),
     };
   }
 
-  const frames = player.events.flatMap(({ t }, i) => {
-    const next = player.events[i + 1];
-    if (!next) return [frame(t, 3 * EVENT_S)];
-    return Array.from({ length: FRAMES_PER_EVENT }, (_, k) =>
-      frame(t + ((next.t - t) * k) / FRAMES_PER_EVENT, k ? FRAME_S : EVENT_S),
-    );
-  });
+  const last = Number(slider.max);
+  const frames = Array.from({ length: last * FRAMES_PER_CAPTION }, (_, i) =>
+    frame(i / FRAMES_PER_CAPTION, i % FRAMES_PER_CAPTION ? FRAME_S : CAPTION_S),
+  );
+  frames.push(frame(last, 4 * CAPTION_S));
   // The frames lie below each other, and the animation jumps from one to the next.
   const step = Math.ceil(height) + CAPTION_HEIGHT + 12,
     start = (i) => frames.slice(0, i).reduce((sum, one) => sum + one.seconds, 0),
@@ -62,7 +53,7 @@
   return [
     `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 ${width} ${step}" width="${width}">`,
     '<style>text{font-family:system-ui,sans-serif}',
-    '.caption{font:20px Georgia,serif;text-anchor:middle;fill:#1b1f27}',
+    '.caption{font:16px Georgia,serif;text-anchor:middle;fill:#1b1f27}',
     ...styles.map((style, i) => `.c${i}{${style}}`),
     `@keyframes play{${keys.join('')}}`,
     '@media(prefers-reduced-motion:no-preference){',

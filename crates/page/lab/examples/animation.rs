@@ -10,8 +10,8 @@ fn main() -> Result<(), &'static str> {
     let browser = Browser::start();
     let mut page = browser.page(820, 590);
     page.prefer("prefers-color-scheme", "light");
-    page.open(&format!("{url}#figure/5/1"));
-    page.wait_for("the figure", "document.getElementById('learn').dataset.ready");
+    page.open(&format!("{url}#figure/election"));
+    page.wait_for("the figure", "document.querySelector('.figure[data-opened]')");
     let image = page.evaluate(include_str!("animation.js"));
     page.assert_clean();
     println!("{}", image.as_str().ok_or("The page returned no image.")?);

@@ -7,12 +7,14 @@ use crate::excerpts::EXCERPTS;
 use crate::runs::{Observer, RUN_TIME_MAX, Runs};
 use crate::trace::TRACE_VERSION;
 use crate::verdicts::{Clock, Refused};
-use crate::{cap, flp, timestamps, transfer, verdicts};
+use crate::{flp, timestamps, transfer, verdicts};
 use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::time::Duration;
 use synod_sim::script::NODES_MAX;
+use synod_sim::weak::{Cap, CapScenario, Level, cap};
 use synod_sim::{Fault, Span, Swarm, paused_holder};
 
 /// Error message for requests about a live cluster if there is none.
@@ -66,6 +68,7 @@ impl Api {
     ) -> Answer {
         let answer = match (method.as_str(), path) {
             ("GET", "/api/about") => Ok(self.about()),
+            ("GET", "/api/cap") => Ok(Answer::json(&partitioned())),
             ("GET", "/api/events") => self.events(query),
             ("GET", "/api/excerpts") => Ok(Answer::json(&EXCERPTS)),
             ("GET", "/api/lamport") => Ok(Answer::json(&timestamps::lamport())),
@@ -77,9 +80,6 @@ impl Api {
             ("POST", "/api/flp") => parsed(body, "schedule").and_then(|asked| made(flp::play(&asked))),
             ("POST", "/api/transfer") => {
                 parsed(body, "transfer").and_then(|asked| made(transfer::recordings(&asked)))
-            }
-            ("POST", "/api/cap") => {
-                parsed(body, "measurement").and_then(|asked| made(cap::recordings(&asked)))
             }
             ("POST", "/api/paused-holder") => parsed(body, "run")
                 .map(|PausedHolder { fenced }| Answer::json(&paused_holder::record(fenced))),
@@ -179,6 +179,12 @@ struct CellRun {
     nodes: u8,
     /// Duration of the run in nanoseconds.
     until: u64,
+}
+
+/// Measures each consistency level, strongest first, while one of three members is cut off for a second.
+fn partitioned() -> [Cap; 4] {
+    let scenario = CapScenario { partition: Duration::from_secs(1), ..CapScenario::default() };
+    Level::ALL.map(|level| cap(level, &scenario))
 }
 
 /// Returns the script for a seed of the fault matrix.

@@ -8,7 +8,6 @@
 //! the `Origin` header of each request that changes something.
 
 mod api;
-mod cap;
 mod excerpts;
 mod flp;
 mod lessons;

@@ -1,4 +1,4 @@
-//! Two fixed schedules for the scenes about timestamps. The server's own clock types compute the timestamps
+//! Two fixed schedules for the figures about timestamps. The server's own clock types compute the timestamps
 //! and the end of a commit wait.
 
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,6 @@
 /** The page: it loads runs, and draws them at the current moment. */
 
 import { Compare, LOCKSTEP_SCRIPT, Lockstep } from './compare/compare.js';
-import { installation } from './data/ask.js';
 import { lessonOf } from './data/lessons.js';
 import { PROTOCOLS } from './data/protocols.js';
 import { LabError, request } from './data/request.js';
@@ -35,7 +34,7 @@ import {
   step,
   toEnd,
 } from './page/time.js';
-import { TIMELESS, course, enter, timelessView } from './page/views.js';
+import { TIMELESS, enter, openTimeless } from './page/views.js';
 import { byId, put } from './shell/dom.js';
 import { showHelp } from './shell/help.js';
 import { closeMenu, showMenu } from './shell/menu.js';
@@ -432,12 +431,8 @@ const DAMAGED =
 async function navigate() {
   keepAddress();
   closeMenu(false);
-  const view = timelessView(location.hash);
-  if (view?.place !== 'learn') course.close();
-  if (view) {
+  if (openTimeless()) {
     pause();
-    enter(view.place);
-    view.open();
     return;
   }
   const address = readAddress(location.hash);
@@ -586,7 +581,6 @@ async function open() {
   });
   request('/api/about')
     .then((about) => {
-      byId('place-live').hidden = !about.live && !installation;
       if (about.live) byId('place-live').href = 'ui/';
     })
     .catch(() => {});

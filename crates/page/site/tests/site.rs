@@ -196,7 +196,7 @@ fn the_site_answers_as_the_server_does() {
     let crash = json!({ "at": 70_000_000, "kind": "crash", "whom": "c" });
     let transfer = json!({ "faults": [crash], "until": 2_000_000_000 });
     pair.ask("POST", "/api/transfer", &transfer.to_string());
-    pair.ask("POST", "/api/cap", r#"{"members":3,"seed":1,"cut_ms":1000,"delay_ms":10}"#);
+    pair.ask("GET", "/api/cap", "");
     pair.ask("GET", "/api/about", "");
     // Errors.
     pair.ask("POST", "/api/run", "synod-script 1\nprotocol raft\nnodes many\n");
@@ -217,7 +217,10 @@ fn a_visitor_crashes_the_leader_and_the_others_elect_a_new_one() {
     println!(
         "first picture after {first:.0} ms, next one {next:.0} ms after a click, {frames} frames a second"
     );
-    page.wait_for("the new leader", "document.getElementById('learn').dataset.state === 'why'");
+    page.wait_for(
+        "the new leader",
+        "document.querySelector('.landing-todo').textContent.includes('survived')",
+    );
     page.assert_clean();
 }
 
@@ -245,16 +248,15 @@ fn the_recorded_answers_are_those_of_the_simulator() {
 
 #[test]
 fn every_view_of_the_site_opens() {
-    const VIEWS: [(&str, &str); 9] = [
+    const VIEWS: [(&str, &str); 8] = [
         ("sim", "#spacetime canvas"),
         ("compare", "#compare .lane[data-leader^=n]"),
         ("matrix", "#matrix [data-cell]"),
         ("verdicts&e=late", "#verdicts[data-judged]"),
-        ("cap&m=3&cut=1", "#cap[data-refused]"),
         ("transfer&e=death", "#transfer [data-rung='2pc']"),
-        ("learn/9", "#learn [data-step][data-mark=bivalent]"),
-        ("learn/6", "#learn .node.leader"),
-        ("learn/11", "#learn [href='install.html']"),
+        ("challenge/undecided", "#playground [data-step][data-mark=bivalent]"),
+        ("challenge", "#playground .node.leader"),
+        ("live", "#playground [href='install.html']"),
     ];
     let (_host, _browser, mut page) = open();
     for (address, element) in VIEWS {
@@ -268,7 +270,7 @@ fn every_view_of_the_site_opens() {
 }
 
 #[test]
-fn the_chapter_draws_all_its_figures() {
+fn the_essay_draws_all_its_figures() {
     let (_host, _browser, mut page) = open();
     page.evaluate("location.hash = 'chapter'");
     let figures = page.wait_for("the text", "document.querySelectorAll('.chapter .figure').length");
@@ -316,10 +318,12 @@ fn the_site_opens_without_a_network_and_says_how_to_install_synod() {
     drop(host);
     page.reload();
     page.wait_for("the first run without a network", READY);
-    page.click(".landing-more [href='#sim']");
     page.click("#place-live");
-    page.wait_for("the link to the guide", "document.querySelector('#learn [href=\"install.html\"]')?.href");
-    page.click("#learn [href='install.html']");
+    page.wait_for(
+        "the link to the guide",
+        "document.querySelector('#playground [href=\"install.html\"]')?.href",
+    );
+    page.click("#playground [href='install.html']");
     page.wait_for("the guide", "document.body.textContent.includes('cargo install')");
     page.assert_clean();
 }
@@ -327,7 +331,7 @@ fn the_site_opens_without_a_network_and_says_how_to_install_synod() {
 #[test]
 fn the_landing_view_leads_to_the_manual_and_its_search_finds_common_terms() {
     let (host, _browser, mut page) = open();
-    page.click(".landing-more [href='manual/index.html']");
+    page.click(".landing-manual");
     page.wait_for("the manual", "document.title.includes('Synod manual')");
     for term in ["bootstrap", "mTLS", "RBAC", "troubleshooting"] {
         page.open(&format!("{}manual/index.html?search={term}", host.url));

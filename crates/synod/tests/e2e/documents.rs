@@ -299,7 +299,7 @@ fn all() -> Vec<Found> {
     let mut paths = vec![root.join("README.md")];
     files(&root.join("docs"), &mut paths);
     files(&root.join("examples"), &mut paths);
-    paths.push(root.join("crates/page/lab/web/course/essay.md"));
+    paths.push(root.join("crates/page/lab/web/essay/essay.md"));
     for path in paths {
         let Ok(text) = std::fs::read_to_string(&path) else { continue };
         let name = path.strip_prefix(&root).expect("below the root").display().to_string();

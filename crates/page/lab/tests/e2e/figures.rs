@@ -1,184 +1,308 @@
-//! The figures of Paxos, elections, CAP and transfers: each choice shows the run that the course describes.
+//! The figures of the essay.
+//!
+//! A figure reports an error if a run contradicts one of its captions, so `assert_clean` checks the captions
+//! of every run that a test has played.
 
-use crate::course::{Hand, IS_EXPLAINED, activate, open, wait_for_part};
+use crate::essay::{LAPTOP, PHONE, figure, go, open};
 use crate::page::hold;
-use crate::support::Served;
+use crate::support::{Served, with_puppet};
 use serde_json::json;
 use synod_testkit::browser::{Browser, Page};
 
-/// Opens a scene, and answers its question.
-fn enter(page: &mut Page, place: &str) {
-    page.evaluate(&format!("location.hash = '{place}'"));
-    wait_for_part(page, place);
-    activate(page, Hand::Mouse, ".question .answer");
+/// Maximum height of a figure on a laptop, in pixels. It leaves room for the header and a paragraph.
+const HEIGHT_MAX: u64 = 460;
+
+/// Opens the essay at a figure.
+fn open_at(browser: &Browser, lab: &Served, name: &str) -> Page {
+    let mut page = open(browser, lab, LAPTOP, &format!("chapter/{name}"));
+    wait_until_opened(&mut page, name);
+    page
 }
 
-/// Makes a choice. Returns the captions of all its events.
-fn choose(page: &mut Page, choice: &str) -> String {
-    activate(page, Hand::Mouse, &format!("[data-verb={choice}]"));
-    page.wait_for(
-        choice,
-        &format!("document.querySelector('#learn .stepper').dataset.choice === '{choice}'"),
-    );
-    let captions = page.evaluate(
-        "((slider) => Array.from({ length: Number(slider.max) + 1 }, (_, i) => { \
-             slider.value = i; slider.dispatchEvent(new Event('input')); \
-             return document.querySelector('#learn .playback-caption').textContent }).join(' ')) \
-         (document.querySelector('#learn .playback input'))",
-    );
-    captions.as_str().expect("text").to_owned()
+fn wait_until_opened(page: &mut Page, name: &str) {
+    page.wait_for(name, &format!("{}.matches('[data-opened]')", figure(name)));
 }
 
-/// Returns the texts of all matching elements of the figure.
-fn texts(page: &mut Page, selector: &str) -> Vec<String> {
-    let all = format!("document.querySelector('#learn .figure').querySelectorAll({})", json!(selector));
+/// Presses a button of a figure. Returns the caption afterwards.
+fn choose(page: &mut Page, name: &str, label: &str) -> String {
+    page.evaluate(&format!("reader.choose({}, {})", figure(name), json!(label)));
+    says(page, name)
+}
+
+fn says(page: &mut Page, name: &str) -> String {
+    page.text(&format!("[data-figure={name}] .figure-says"))
+}
+
+/// Returns the texts of all matching elements of a figure.
+fn texts(page: &mut Page, name: &str, selector: &str) -> Vec<String> {
+    let all = format!("{}.querySelectorAll({})", figure(name), json!(selector));
     serde_json::from_value(page.evaluate(&format!("[...{all}].map((el) => el.textContent.trim())")))
         .expect("texts")
 }
 
-#[test]
-fn a_proposer_adopts_a_reported_value_and_a_duel_ends_when_one_waits() {
-    let browser = Browser::start();
-    let lab = Served::start();
-    let mut page = open(&browser, &lab, 1366, 768, "learn/8/2");
-    enter(&mut page, "learn/8/2");
-    assert_eq!(texts(&mut page, ".ballot-request b"), ["Prepare 1.n1", "Accept 1.n1"]);
-    let captions = choose(&mut page, "play");
-    assert!(captions.contains("n3 wants blue, but must propose red"), "{captions}");
-    assert_eq!(texts(&mut page, "[data-acceptor=n3] > span"), ["promised 1.n3", "accepted red 1.n3"]);
-    enter(&mut page, "learn/8/3");
-    assert!(!choose(&mut page, "play").contains("chosen"));
-    assert_eq!(texts(&mut page, ".refused span"), ["promised 1.n3", "promised 2.n1", "promised 2.n3"]);
-    assert!(choose(&mut page, "other").ends_with("red is chosen."));
-    page.assert_clean();
+/// Waits until all figures of the essay have opened, and returns their names.
+fn all_figures(page: &mut Page) -> Vec<String> {
+    let names = page.evaluate("[...document.querySelectorAll('.figure')].map((one) => one.dataset.figure)");
+    let names: Vec<String> = serde_json::from_value(names).expect("names");
+    assert!(names.len() > 30, "{names:?}");
+    for name in &names {
+        wait_until_opened(page, name);
+    }
+    names
 }
 
 #[test]
-fn each_election_marks_the_messages_in_which_its_protocol_differs() {
+fn every_figure_fits_on_a_laptop_and_each_of_its_runs_bears_out_its_captions() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1366, 768, "learn/8/4");
-    enter(&mut page, "learn/8/4");
-    choose(&mut page, "play");
-    for (protocol, marked) in [
-        ("raft", "RequestVote term 2, refused term 2"),
-        ("multi-paxos", "Prepare ballot 2.n2, Promise ballot 2.n2x=1"),
-        ("zab", "Diff epoch 2, Propose epoch 2x=1, NewLeader epoch 2, Ack epoch 2"),
-        ("viewstamped", "StartViewChange view 2, DoViewChange view 2"),
-    ] {
+    let mut page = open(&browser, &lab, LAPTOP, "chapter");
+    for name in all_figures(&mut page) {
+        let height = page.evaluate(&format!("{}.offsetHeight", figure(&name)));
+        assert!(height.as_u64().expect("a number") <= HEIGHT_MAX, "{name} is {height} px high");
+        assert_eq!(page.evaluate(&format!("reader.explore({})", figure(&name))), "", "{name}");
         assert_eq!(
-            texts(&mut page, &format!("[data-election={protocol}] [data-key] .arrow")).join(", "),
-            marked
+            page.evaluate(&format!("{}.offsetHeight", figure(&name))),
+            height,
+            "{name} moves the text"
         );
     }
-    assert_eq!(texts(&mut page, "[data-leads]"), ["n3", "n2", "n3", "n2"]);
     page.assert_clean();
 }
 
 #[test]
-fn an_isolated_node_is_available_or_linearizable() {
+fn every_frame_of_every_figure_is_readable_on_a_phone() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1366, 768, "learn/4");
-    enter(&mut page, "learn/4");
-    for (choice, isolated, healed, verdict) in [
-        ("answer", "Ann", "Ann", "✗ not linearizable, ✓ available, paid twice"),
-        ("refuse", "bank", "Ben", "✓ linearizable, ✗ not available"),
-    ] {
-        choose(&mut page, choice);
-        assert_eq!(texts(&mut page, "[data-copy] .value-tag"), [isolated, "Ben", "Ben"]);
-        activate(&mut page, Hand::Mouse, "[data-verb=resume]");
-        page.wait_for("the healed network", "document.querySelector('.cap-sides:not([data-split])')");
-        assert_eq!(texts(&mut page, "[data-copy] .value-tag"), [healed; 3]);
-        assert_eq!(texts(&mut page, ".cap-verdict li").join(", "), verdict);
+    let mut page = open(&browser, &lab, PHONE, "chapter");
+    for name in all_figures(&mut page) {
+        assert_eq!(page.evaluate(&format!("reader.explore({})", figure(&name))), "", "{name}");
     }
     page.assert_clean();
 }
 
 #[test]
-fn a_choice_that_is_made_before_the_first_run_arrives_is_played() {
+fn a_run_that_contradicts_a_caption_is_reported() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1366, 768, "learn/8/7");
+    let mut page = open_at(&browser, &lab, "replication");
+    // The captions say that n3 is the slow one.
+    page.evaluate(
+        "const plain = fetch; onerror = (text) => { window.reported = text }; \
+         fetch = (url, how) => plain(url, { ...how, body: how.body?.replace('disk n3', 'disk n2') }); 0",
+    );
+    choose(&mut page, "replication", "Let it arrive");
+    page.wait_for("the error", "reported.includes('n2 saves the entry')");
+}
+
+#[test]
+fn a_prediction_is_marked_only_beside_the_frame_that_answers_it() {
+    const NAME: &str = "stale-replica";
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, NAME);
+    choose(&mut page, NAME, "$100");
+    choose(&mut page, NAME, "Ask a little later");
+    assert_eq!(texts(&mut page, NAME, "[data-mark]"), [""; 0]);
+
+    choose(&mut page, NAME, "Ask n2 now");
+    assert_eq!(texts(&mut page, NAME, "[data-mark=wrong]"), ["$100"]);
+    assert_eq!(texts(&mut page, NAME, "[data-mark=right]"), ["$0"]);
+
+    page.evaluate(&format!("{}.querySelector('input').focus()", figure(NAME)));
+    page.press("ArrowLeft");
+    assert!(says(&mut page, NAME).starts_with("Ann asks n2"));
+    assert_eq!(texts(&mut page, NAME, "[data-mark]"), [""; 0]);
+    page.assert_clean();
+}
+
+#[test]
+fn a_figure_without_a_decision_plays_while_it_is_in_view_unless_motion_is_reduced() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, "pre-vote");
+    let position = format!("Number({}.querySelector('input').value)", figure("pre-vote"));
+    let toggle = format!("{}.querySelector('.playback-toggle').ariaLabel", figure("pre-vote"));
+    all_figures(&mut page);
+    assert_eq!(page.evaluate(&position), 0);
+
+    let show = |page: &mut Page, name: &str| {
+        page.evaluate(&format!("{}.scrollIntoView()", figure(name)));
+        page.evaluate("new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))");
+    };
+    page.prefer("prefers-reduced-motion", "no-preference");
+    show(&mut page, "saga");
+    show(&mut page, "pre-vote");
+    page.wait_for("a moment between two captions", &format!("{position} % 1 > 0"));
+    show(&mut page, "saga");
+    page.wait_for("a pause", &format!("{toggle} === 'Play'"));
+    assert_eq!(page.evaluate(&format!("{}.querySelector('input').value", figure("saga"))), "0");
+    page.assert_clean();
+}
+
+#[test]
+fn a_choice_that_is_made_before_the_figure_has_opened_is_played() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open(&browser, &lab, LAPTOP, "live");
     hold(&mut page, "/api/transfer");
-    page.evaluate("location.hash = 'learn/10/2'");
+    page.evaluate("location.hash = 'figure/two-phases'");
     page.wait_for("the first request", "held.length === 1");
-    activate(&mut page, Hand::Mouse, ".question .answer");
-    activate(&mut page, Hand::Mouse, "[data-verb=other]");
+    page.click(".action + .action");
     page.evaluate("release()");
-    wait_for_part(&mut page, "learn/10/2");
-    page.wait_for("the reason", IS_EXPLAINED);
-    assert_eq!(texts(&mut page, ".playback-caption"), ["Not transferred: no money moved."]);
+    wait_until_opened(&mut page, "two-phases");
+    page.wait_for(
+        "the abort",
+        "document.querySelector('.figure-says').textContent.includes('still has her')",
+    );
     page.assert_clean();
 }
 
 #[test]
-fn each_transfer_has_the_events_and_balances_that_its_scene_describes() {
+fn equal_timeouts_win_no_vote_and_random_ones_elect_a_leader() {
+    const NAME: &str = "split-vote";
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1366, 768, "learn/10");
-    for (scene, choice, caption, (a, b)) in [
-        ("", "play", "The client receives “refused” from bank 2.", (0, 100)),
-        ("/2", "play", "The coordinator receives “yes” from both banks.", (0, 200)),
-        ("/2", "other", "“no” from bank 2. The coordinator decides to abort.", (100, 100)),
-        ("/3", "play", "“decision?” from each other. It does not reach the coordinator.", (100, 100)),
-        ("/3", "other", "Both banks receive “abort” from the coordinator.", (100, 100)),
-        ("/4", "play", "Both banks receive “pre-commit”, sent before the coordinator crashed.", (0, 200)),
-        ("/5", "play", "“pre-commit” from the coordinator. It does not reach bank 2.", (0, 100)),
-        ("/5", "other", "Bank 1 has committed. Blocked: bank 2 still holds its lock.", (0, 100)),
-        ("/6", "play", "“compensate” from the coordinator. A now has $100.", (100, 100)),
-        ("/7", "play", "A now has $0, and B now has $200.", (0, 200)),
-        ("/7", "other", "“no such account”", (100, 100)),
-        ("/8", "play", "is elected leader", (0, 200)),
-        ("/8", "other", "Blocked: both banks", (100, 100)),
-    ] {
-        if choice == "play" {
-            enter(&mut page, &format!("learn/10{scene}"));
+    let mut page = open_at(&browser, &lab, NAME);
+    choose(&mut page, NAME, "Equal timeouts");
+    assert_eq!(texts(&mut page, NAME, ".pill:not([data-tone=candidate])"), ["No"; 6]);
+    choose(&mut page, NAME, "Random timeouts");
+    assert_eq!(texts(&mut page, NAME, ".pill:not([data-tone=candidate])"), ["No", "No", "Yes", "leader"]);
+    page.assert_clean();
+}
+
+#[test]
+fn quorums_of_three_share_a_node_and_quorums_of_two_need_not() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, "quorums");
+    let pick = |page: &mut Page, nodes: &str| {
+        for node in nodes.split(' ') {
+            page.click(&format!("[data-figure=quorums] [data-node={node}]"));
         }
-        let captions = choose(&mut page, choice);
-        assert!(captions.contains(caption), "{scene} {choice}: {captions}");
-        let balances = [format!("A ${a}"), format!("B ${b}"), format!("${}", a + b)];
-        assert_eq!(texts(&mut page, "[data-balance]"), balances, "{scene} {choice}");
-    }
-    enter(&mut page, "learn/10/9");
-    page.wait_for("the reason", IS_EXPLAINED);
-    assert_eq!(texts(&mut page, "[data-head^=Messages]")[0], page.text("#learn .answer[data-mark=right]"));
+        says(page, "quorums")
+    };
+    assert!(pick(&mut page, "n1 n2 n3 n5 n4 n3").contains("overlap in n3"));
+    assert!(pick(&mut page, "n1 n2 n5").contains("overlap in n1 and n2"));
+    choose(&mut page, "quorums", "Quorums of 2");
+    assert!(pick(&mut page, "n1 n2 n4 n5").contains("split brain"));
     page.assert_clean();
 }
 
 #[test]
-fn an_answer_is_marked_only_beside_a_frame_that_shows_it() {
-    const MARKS: &str = "document.querySelectorAll('.answer[data-mark], .guess').length";
+fn the_marks_can_be_placed_only_if_the_read_overlaps_the_deposit() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1366, 768, "learn/10/2");
-    // The answer is that A keeps its $100 after a no.
-    enter(&mut page, "learn/10/2");
-    for (choice, balance, marks) in [("play", "A $0", 0), ("other", "A $100", 2)] {
-        choose(&mut page, choice);
-        assert_eq!(texts(&mut page, "[data-balance=a]"), [balance]);
-        assert_eq!(page.evaluate(MARKS), marks, "{choice}");
-    }
-    page.press(",");
-    assert_eq!(page.evaluate(MARKS), 0);
+    let mut page = open_at(&browser, &lab, "marks");
+    let mark = |client: &str| format!("document.querySelector('.handle[aria-label$={client}]')");
+    // The mouse moves the deposit as late as possible, and the keyboard Ben's read after it.
+    let place = |page: &mut Page| {
+        let at = page.evaluate(&format!("{}.getBoundingClientRect().toJSON()", mark("Ann")));
+        let x = at["x"].as_f64().expect("a number") + 24.0;
+        let y = at["y"].as_f64().expect("a number") + 24.0;
+        page.drag((x, y), (x + 500.0, y));
+        assert_eq!(page.evaluate(&format!("{}.ariaValueNow", mark("Ann"))), "5.2");
+        page.evaluate(&format!("{}.focus()", mark("Ben")));
+        (0..15).for_each(|_| page.press("ArrowRight"));
+        says(page, "marks")
+    };
+    assert!(says(&mut page, "marks").starts_with("The phone read $0"));
+    assert!(place(&mut page).ends_with("the history is linearizable."));
+    choose(&mut page, "marks", "The phone asks late");
+    assert!(place(&mut page).starts_with("The checker finds no placement"));
     page.assert_clean();
 }
 
 #[test]
-fn timestamps_alone_give_wrong_answers_which_a_log_or_commit_wait_prevents() {
+fn the_adversary_prevents_a_decision_until_it_lets_a_message_through() {
+    const NAME: &str = "adversary";
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, 1366, 768, "learn/6/4");
-    for (place, answers) in [
-        ("learn/6/4", ["✗ tells Ben “it’s yours”", "tells Ann “it’s yours”"]),
-        ("learn/6/5", ["tells Ann “it’s yours”", "tells Ben “it’s taken”"]),
-    ] {
-        enter(&mut page, place);
-        choose(&mut page, "play");
-        assert_eq!(texts(&mut page, ".ordering-step b"), answers);
+    let mut page = open_at(&browser, &lab, NAME);
+    for _ in 0..6 {
+        assert!(choose(&mut page, NAME, "Hold it back").contains("settle the matter"));
+        assert_eq!(texts(&mut page, NAME, ".pill"), ["red", "blue"]);
     }
-    enter(&mut page, "learn/10/10");
-    assert!(choose(&mut page, "play").ends_with("11. ✗ That is before 14, so he misses the transfer."));
-    assert!(choose(&mut page, "other").ends_with("25. ✓ That is after 19, so he sees the transfer."));
+    assert!(choose(&mut page, NAME, "Deliver it").starts_with("The nodes decide"));
+    assert_eq!(texts(&mut page, NAME, ".pill").len(), 1);
+    assert!(choose(&mut page, NAME, "Start again").contains("would settle the matter for blue"));
     page.assert_clean();
+}
+
+#[test]
+fn the_wait_of_every_approach_includes_the_round_trip_of_the_client() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, "approaches");
+    let waits = texts(&mut page, "approaches", "[data-head='Ann waits']");
+    // Messages take 30 ms and syncs 5 ms. Two-phase commit has two round trips and two syncs, and a single
+    // bank has one of each.
+    assert_eq!((&*waits[0], &*waits[4]), ("130 ms", "65 ms"));
+}
+
+#[test]
+fn a_crashed_coordinator_blocks_the_banks_until_it_restarts() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, "blocking");
+    let locked = ".rung-balance.locked";
+    choose(&mut page, "blocking", "Crash and restart it");
+    assert_eq!(texts(&mut page, "blocking", locked), [""; 0]);
+    choose(&mut page, "blocking", "only wait");
+    choose(&mut page, "blocking", "Crash it");
+    assert_eq!(texts(&mut page, "blocking", locked), ["Ann $100", "Bob $100", "$200"]);
+    page.evaluate("document.activeElement.blur(); scrollBy(0, -188)");
+    page.picture("essay");
+    page.assert_clean();
+}
+
+#[test]
+fn a_figure_opens_its_run_in_the_lab() {
+    let browser = Browser::start();
+    let lab = Served::start();
+    let mut page = open_at(&browser, &lab, "silence");
+    choose(&mut page, "silence", "Cut n1 off");
+    page.click("[data-figure=silence] .figure-lab");
+    page.wait_for("the script", "document.getElementById('script').value.includes('clock n1 rate 0.2')");
+    page.assert_clean();
+}
+
+#[test]
+#[ignore = "needs axe-core, which `.ci/nightly` installs"]
+fn axe_reports_nothing_serious_and_every_view_has_a_main_landmark() {
+    const AXE: &str =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/axe/node_modules/axe-core/axe.min.js");
+    const SERIOUS: &str = "axe.run({ preload: false }).then(({ violations }) => violations \
+        .filter(({ id, impact }) => /serious|critical/.test(impact) || /main/.test(id)) \
+        .map(({ id, nodes }) => `${location.hash} ${id}: ${nodes[0].html.slice(0, 200)}\\n`).join(''))";
+    /// Views, each with an element that shows that it is drawn.
+    const VIEWS: [(&str, &str); 10] = [
+        ("figure/election", "#alone .disc"),
+        ("challenge", "#playground .logs td"),
+        ("challenge/undecided", "#playground [data-step]"),
+        ("challenge/blocked", "#playground .rung-svg"),
+        ("live", "#playground .node"),
+        ("sim", "#lab[data-place=sim] .node"),
+        ("compare", "#compare .lane[data-leader]"),
+        ("matrix", "#matrix [data-cell]"),
+        ("verdicts", "#verdicts[data-judged]"),
+        ("transfer", "#transfer [data-rung]"),
+    ];
+    let axe = std::fs::read_to_string(AXE).expect("run `npm install --no-save --prefix target/axe axe-core`");
+    let browser = Browser::start();
+    let (_puppet, lab) = with_puppet();
+    let mut found = String::new();
+    for (theme, screen) in [("light", LAPTOP), ("dark", PHONE)] {
+        let mut page = open(&browser, &lab, screen, "");
+        page.evaluate(&format!("{axe}; document.documentElement.dataset.theme = '{theme}'"));
+        found += page.evaluate(SERIOUS).as_str().expect("a text");
+        go(&mut page, "chapter");
+        all_figures(&mut page);
+        found += page.evaluate(SERIOUS).as_str().expect("a text");
+        for (place, element) in VIEWS {
+            page.evaluate(&format!("location.hash = '{place}'"));
+            page.wait_for(place, &format!("document.querySelector('{element}') !== null"));
+            found += page.evaluate(SERIOUS).as_str().expect("a text");
+        }
+    }
+    assert!(found.is_empty(), "{found}");
 }

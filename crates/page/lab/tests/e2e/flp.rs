@@ -1,13 +1,14 @@
-//! The graph of FLP.
+//! The challenge about FLP, with its graph.
 
-use crate::course::{self, Hand, IS_EXPLAINED, activate};
+use crate::essay::{LAPTOP, open};
+use crate::play::IS_EXPLAINED;
 use crate::support::Served;
 use synod_testkit::browser::{Browser, Page};
 
 /// Delivers a message that keeps both decisions possible, or else lets the proposers time out in turn.
 const SAFE_STEP: &str = "(() => { \
-    const moves = document.querySelector('#learn .score').dataset.moves, \
-        safe = [...document.querySelectorAll('#learn [data-step][data-mark=bivalent]')]; \
+    const moves = document.querySelector('#playground .score').dataset.moves, \
+        safe = [...document.querySelectorAll('#playground [data-step][data-mark=bivalent]')]; \
     const step = safe.find((one) => one.dataset.step[0] === 'd') ?? safe[moves % safe.length]; \
     step.dispatchEvent(new MouseEvent('click')); return moves })()";
 /// Maximum number of moves to win the challenge.
@@ -19,13 +20,13 @@ pub(crate) fn stay_undecided(page: &mut Page) {
         let before = page.evaluate(SAFE_STEP);
         page.wait_for(
             "the move",
-            &format!("document.querySelector('#learn .score').dataset.moves !== {before}"),
+            &format!("document.querySelector('#playground .score').dataset.moves !== {before}"),
         );
-        if page.evaluate(&format!("!!({IS_EXPLAINED})")) == true {
+        if page.evaluate(IS_EXPLAINED) == true {
             return;
         }
     }
-    panic!("the challenge is not won: {}", page.text("#learn .score"));
+    panic!("the challenge is not won: {}", page.text("#playground .score"));
 }
 
 /// Takes a step with the keyboard. Returns the description of the new configuration.
@@ -35,7 +36,7 @@ fn take(page: &mut Page, step: &str) -> String {
     page.evaluate(&format!("document.querySelector('[data-step={step}]').focus()"));
     page.press("Enter");
     page.wait_for(step, &format!("{moves} !== {before}"));
-    assert_eq!(page.evaluate("!!document.activeElement.closest('.stepper')"), true, "focus after {step}");
+    assert_eq!(page.evaluate("!!document.activeElement.closest('.picture')"), true, "focus after {step}");
     page.text(".score")
 }
 
@@ -43,8 +44,7 @@ fn take(page: &mut Page, step: &str) -> String {
 fn a_decision_is_called_the_only_one_with_its_evidence_and_is_then_made() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = course::open(&browser, &lab, 1440, 900, "learn/9");
-    activate(&mut page, Hand::Keyboard, ".question .answer");
+    let mut page = open(&browser, &lab, LAPTOP, "challenge/undecided");
     let mut bounds = String::new();
     for step in "d1 d2 d3 d4 d8 w1 d6 d9 d12 d13".split(' ') {
         let score = take(&mut page, step);
@@ -57,7 +57,7 @@ fn a_decision_is_called_the_only_one_with_its_evidence_and_is_then_made() {
         let evidence = &claim["0: ".len()..];
         assert!(evidence.starts_with("searched all ") || evidence.starts_with("a majority"), "{claim}");
     }
-    assert_eq!(page.evaluate(&format!("!!({IS_EXPLAINED})")), false, "a decision does not reach the goal");
+    assert_eq!(page.evaluate(IS_EXPLAINED), false, "a decision does not reach the goal");
     page.assert_clean();
 }
 
@@ -65,8 +65,7 @@ fn a_decision_is_called_the_only_one_with_its_evidence_and_is_then_made() {
 fn a_search_that_reached_its_limit_claims_no_only_decision() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = course::open(&browser, &lab, 1440, 900, "learn/9");
-    activate(&mut page, Hand::Keyboard, ".question .answer");
+    let mut page = open(&browser, &lab, LAPTOP, "challenge/undecided");
     for step in "d2 d4 d8 d3 w1 d10".split(' ') {
         take(&mut page, step);
     }
@@ -74,22 +73,5 @@ fn a_search_that_reached_its_limit_claims_no_only_decision() {
     assert!(choice.contains("unknown after 4000 configurations") && !choice.contains("only"), "{choice}");
     assert_eq!(page.text("[data-step=d12] .empty"), "?");
     assert_eq!(page.text("[data-step=d12] .value-1"), "1", "a schedule has reached this decision");
-    page.assert_clean();
-}
-
-#[test]
-fn the_adversary_prevents_a_decision_until_messages_arrive_on_time() {
-    let browser = Browser::start();
-    let lab = Served::start();
-    let mut page = course::open(&browser, &lab, 1440, 900, "learn/9/2");
-    activate(&mut page, Hand::Keyboard, ".question .answer");
-    let score = page.text(".score");
-    let delivered: u32 = score.split(' ').next().and_then(|word| word.parse().ok()).expect("a count");
-    assert!(delivered >= 12, "{score}");
-    assert!(page.text(".score").contains("can still be 0 or 1"));
-    let graph = page.text(".flp-graph");
-    assert!(graph.contains(": searched all "), "it stops before a step that fixes the decision: {graph}");
-    page.click("[data-verb=timely]");
-    page.wait_for("a decision", "document.querySelector('.score').dataset.mark === 'decided'");
     page.assert_clean();
 }

@@ -3,13 +3,12 @@
 #[path = "../support/mod.rs"]
 mod support;
 
-mod cap;
-mod course;
+mod essay;
 mod figures;
 mod flp;
 mod page;
 mod pages;
-mod reading;
+mod play;
 mod regressions;
 mod transfer;
 mod verdicts;

@@ -248,7 +248,7 @@ fn other_views_close_the_event_stream_of_the_live_cluster() {
          window.EventSource = class extends Plain { constructor(url) { super(url); streams.push(this) } }; 0",
     );
     for place in ["compare", "matrix"] {
-        page.evaluate("location.hash = 'learn/11'");
+        page.evaluate("location.hash = 'live'");
         page.wait_for("the stream", "streams.at(-1).readyState === EventSource.OPEN");
         page.evaluate(&format!("location.hash = '{place}'"));
         page.wait_for(place, &format!("document.getElementById('lab').dataset.place === '{place}'"));

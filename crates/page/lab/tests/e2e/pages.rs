@@ -18,9 +18,8 @@ fn four_protocols_move_in_lockstep_and_a_click_injects_a_fault_into_all() {
     );
     page.press("End");
     page.wait_for("costs", "[...document.querySelectorAll('.costs tbody tr:first-child td')].every((td) => Number(td.textContent) > 5)");
-    page.wait_for("the enlarged election", "document.querySelectorAll('.election [data-key]').length === 4");
     let text = page.text("#compare");
-    for words in ["ballot", "term", "epoch", "view", "Chubby, Spanner", "StartViewChange, DoViewChange"] {
+    for words in ["ballot", "term", "epoch", "view", "StartViewChange, DoViewChange"] {
         assert!(text.contains(words), "{words}: {text}");
     }
     let before = text_of(&mut page, "hash");
@@ -114,8 +113,8 @@ fn an_exported_page_shows_its_run_from_a_file_without_a_server() {
 fn two_proposers_duel_over_one_value_until_it_is_chosen() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, "#compare");
-    page.click("[data-duel]");
+    let mut page = open(&browser, &lab, "#figure/users");
+    page.click(".overview a");
     page.wait_for("its run", &format!("{READY} && document.getElementById('lab').dataset.place === 'sim'"));
     page.wait_for("the words", "document.querySelector('#story h1').textContent === 'Agreeing on one value'");
     page.press("End");
@@ -149,23 +148,19 @@ fn a_node_is_added_by_a_click_counts_once_it_has_caught_up_and_is_removed_again(
 }
 
 #[test]
-fn the_row_of_places_fits_beside_the_tools_at_every_width() {
+fn the_header_and_the_tools_of_the_lab_fit_at_every_width() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, "#cap&m=3&cut=1");
-    // Shows all tabs, as in a laboratory with a live cluster. The page hides that tab when it learns that it
-    // has none, which can happen at any time.
-    page.evaluate("document.querySelector('#place-live').style.setProperty('display', 'flex', 'important')");
-    for width in [1440, 1366, 1280, 1200, 1181, 1100, 1024, 901, 900, 768, 390, 360] {
+    let mut page = open(&browser, &lab, "#matrix");
+    for width in [1440, 1024, 901, 900, 768, 390, 360] {
         page.resize(width, 844);
         let beyond = page.evaluate(
-            "(() => { const at = (s) => document.querySelector(s).getBoundingClientRect(), [row, tools] = [at('.places'), at('.tools')]; \
-             const last = document.querySelector('#place-transfer').getBoundingClientRect(); \
-             if (tools.right > innerWidth + 1) return `tools end at ${tools.right}`; \
-             if (document.documentElement.scrollWidth > innerWidth) return `the page is ${document.documentElement.scrollWidth} wide`; \
-             return row.top === tools.top && last.right > tools.left ? `places end at ${last.right}, tools begin at ${tools.left}` : '' })()",
+            "[...document.querySelectorAll('.top a, .top button, .tools button')] \
+             .filter((one) => one.getBoundingClientRect().right > innerWidth).map((one) => one.id).join()",
         );
         assert_eq!(beyond, "", "at {width}");
     }
+    let entries = "[...document.querySelectorAll('.top .places a')].map((one) => one.textContent).join()";
+    assert_eq!(page.evaluate(entries), "Essay,Challenges,Lab,Live");
     page.assert_clean();
 }

@@ -1,6 +1,5 @@
-// A reader who does not follow the instructions. `reading.rs` evaluates this file in the page.
+// A reader who tries everything. The tests evaluate this file in the page.
 {
-  const all = (selector) => [...document.querySelectorAll(`#learn :is(${selector})`)];
   const task = () => new Promise((done) => setTimeout(done));
 
   /** Requests whose answers the page has not read yet. */
@@ -28,41 +27,64 @@
     el.dispatchEvent(new MouseEvent('click', { bubbles: true }));
   };
 
-  /** Pauses at once, so that the next move does not depend on the speed of the machine. */
-  const pause = () =>
-    all('.run-play')
-      .find((el) => el.textContent === 'Pause')
-      ?.click();
-
-  /** Returns what is wrong with the page after a move. */
-  const flaw = () =>
-    document.querySelector('#toast:not([hidden])')?.textContent ??
-    /.*\b(undefined|NaN|null|Infinity)\b.*|\[object/.exec(document.getElementById('learn').innerText)?.[0] ??
-    (document.activeElement.matches('body, :disabled') || !document.activeElement.checkVisibility()
-      ? 'the focus is lost'
-      : '');
+  /** Returns what is wrong with a part of the page; empty if nothing is. */
+  const flaw = (part) => {
+    const texts = [...part.querySelectorAll('*')].filter(
+      (el) => [...el.childNodes].some((child) => child.data?.trim()) && el.checkVisibility(),
+    );
+    const tiny = texts.find((el) => {
+      const { a, b } = el.getScreenCTM?.() ?? { a: 1, b: 0 };
+      return parseFloat(getComputedStyle(el).fontSize) * Math.hypot(a, b) < 10;
+    });
+    const outside = texts.find((el) => {
+      const { left, right } = el.getBoundingClientRect();
+      return !el.closest('nav') && (left < 0 || right > innerWidth);
+    });
+    return (
+      document.querySelector('#toast:not([hidden])')?.textContent ??
+      /.{0,60}\b(undefined|NaN|null|Infinity)\b|\[object/.exec(
+        part.innerHTML.replace(/href="[^"]*"/g, ''),
+      )?.[0] ??
+      (tiny && `“${tiny.textContent}” is too small`) ??
+      (outside && `“${outside.textContent}” is outside the window`) ??
+      ''
+    );
+  };
 
   window.reader = {
-    async answerWrongly() {
-      const { PARTS } = await import(new URL('course/places.js', document.baseURI)),
-        { right } = PARTS.find((part) => part.address === location.hash).scene;
-      click(all('.answer').findLast((_, i) => i !== right));
+    flaw,
+
+    /** Presses a button of a figure, and waits for its run. */
+    async choose(figure, label) {
+      click([...figure.querySelectorAll('button')].find((button) => button.textContent === label));
       await settle();
     },
 
-    /** Pauses and resumes the picture, and steps through its remaining events. */
-    async interrupt() {
-      await settle();
-      const [play] = all('.run-play'),
-        [on] = all('.playback-on');
-      if (play?.textContent !== 'Pause') return;
-      for (let i = 0; i < 3; i++) play.click();
-      while (on.ariaDisabled !== 'true') on.click();
-      await settle();
+    /** Moves the slider of a figure to a caption, or between two. */
+    seek(figure, position) {
+      const slider = figure.querySelector('.playback input');
+      slider.value = position;
+      slider.dispatchEvent(new Event('input'));
+    },
+
+    /** Makes each choice of a figure, and looks at its frames. Returns the first flaw, or an empty text. */
+    async explore(figure) {
+      const says = () => figure.querySelector('.figure-says').textContent;
+      const slider = figure.querySelector('.playback input');
+      const opening = slider && says();
+      for (const { textContent: label } of figure.querySelectorAll('.action')) {
+        await reader.choose(figure, label);
+        if (slider && says() === opening) return `${label}: the figure opened with this result`;
+        for (let position = 0; position <= Number(slider?.max ?? 0); position += 0.25) {
+          if (slider) reader.seek(figure, position);
+          if (flaw(figure)) return `${label}, at ${position}: ${flaw(figure)}`;
+        }
+      }
+      return flaw(figure);
     },
 
     /** Clicks random controls. Returns the first flaw with the moves that led to it, or an empty text. */
-    async wander(seed, count) {
+    async wander(part, seed, count) {
       const moves = [];
       const pick = (items) => {
         seed = (Math.imul(seed, 1664525) + 1013904223) >>> 0;
@@ -70,16 +92,18 @@
       };
       await settle();
       for (let i = 0; i < count; i++) {
-        const controls = all('.figure :is(button:enabled, [role=button][tabindex])'),
-          visible = controls.filter((el) => el.checkVisibility({ visibilityProperty: true }));
-        // The first move comes before the prediction.
-        const el = (i === 1 && pick(all('.answer'))) || pick(visible);
+        const controls = [...part.querySelectorAll('button, [role=button][tabindex]')];
+        const el = pick(controls.filter((one) => one.checkVisibility({ visibilityProperty: true })));
         if (!el) continue;
         moves.push(el.ariaLabel ?? el.textContent);
         click(el);
-        pause();
+        // The next move must not depend on the speed of the machine.
+        part.querySelector('[aria-label=Pause]')?.click();
         await settle();
-        if (flaw()) return `${flaw()}, after: ${moves.join(' | ')}`;
+        const isFocusLost =
+          document.activeElement === document.body || !document.activeElement.checkVisibility();
+        const found = isFocusLost ? 'the focus is lost' : flaw(part);
+        if (found) return `${found}, after: ${moves.join(' | ')}`;
       }
       return '';
     },

@@ -44,9 +44,9 @@ fn links_that_a_chat_program_has_changed_still_open_and_damaged_ones_say_so() {
 fn changed_links_to_views_without_a_run_open_too_and_unknown_ones_say_so() {
     let browser = Browser::start();
     let lab = Served::start();
-    let mut page = open(&browser, &lab, "#learn%2F6%2F2.");
+    let mut page = open(&browser, &lab, "#challenge%2Fsplit.");
     let shown = [
-        ("learn%2F6%2F2.", "document.querySelector('#learn .eyebrow').textContent === 'Step 6 of 11'"),
+        ("challenge%2Fsplit.", "document.querySelector('#playground h1').textContent.startsWith('Split')"),
         ("challenge/nowhere", "document.getElementById('toast').textContent.includes('names no challenge')"),
         (
             "transfer&amp;x=70%3Acrash%3Ac%2C4500%3Astart%3Ac",
@@ -85,7 +85,7 @@ fn the_landing_view_says_so_if_another_module_is_missing() {
     let mut page = browser.page(1440, 900);
     page.call("Network.setBlockedURLs", json!({ "urls": ["*/compare/compare.js"] }));
     page.open(&lab.url);
-    page.wait_for("the picture", "document.querySelector('#learn .node.leader')");
+    page.wait_for("the picture", "document.querySelector('#playground .node.leader')");
     page.wait_for("the text", "document.getElementById('toast').textContent.includes('could not be loaded')");
 }
 
@@ -142,9 +142,9 @@ fn no_screen_hides_the_header_or_the_title_and_no_drawing_is_blurred() {
         page
     };
     let mut page = opened("#sim", 1280, 720);
-    for view in ["verdicts", "compare", "matrix", "transfer", "learn/6", "sim"] {
+    for view in ["verdicts", "compare", "matrix", "transfer", "challenge", "sim"] {
         page.evaluate(&format!("location.hash = '{view}'"));
-        let place = view.split('/').next().unwrap_or_default();
+        let place = if view == "challenge" { "playground" } else { view };
         page.wait_for(view, &format!("document.getElementById('lab').dataset.place === '{place}'"));
         // The third window is a laptop with a zoom of 200 %.
         for (width, height) in [(1280, 720), (1024, 768), (720, 450), (390, 844)] {

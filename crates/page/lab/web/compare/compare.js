@@ -2,12 +2,10 @@
 /** One fault script on several protocols at once, with one cursor over all of them. */
 
 import { h, put, update } from '../shell/dom.js';
-import { omissionNote, toast } from '../shell/notices.js';
-import { elections } from './elections.js';
 import { Measures } from './measures.js';
-import { DUEL_SCRIPT, PROTOCOLS, WORDS, aboutProtocol } from '../data/protocols.js';
+import { PROTOCOLS, WORDS, aboutProtocol } from '../data/protocols.js';
 import { Cluster } from '../drawings/cluster.js';
-import { DEFAULT_SCRIPT, simAddress, withProtocol } from '../data/script.js';
+import { simAddress, withProtocol } from '../data/script.js';
 import { SpaceTime } from '../drawings/spacetime.js';
 import { Trace } from '../data/trace.js';
 import { leaderOf, view } from '../data/view.js';
@@ -38,8 +36,6 @@ const ABOUT =
   'All protocols get the same requests and the same faults at the same times. All of them store one log ' +
   'on a majority of the nodes. They differ in how they elect a leader, and in their terms. Click a node ' +
   'to crash it in all of them.';
-const ELECTION =
-  'Here one node lacks a committed write. Time runs downwards, and the key difference is shaded.';
 
 /** Runs of several protocols, with the interface of a single trace. */
 export class Lockstep {
@@ -180,15 +176,7 @@ export class Compare {
       h('h2', { text }),
       h('div', { class: 'wide', tabindex: 0 }, table),
     ];
-    this.election = h('div', { class: 'stepper-drawing' });
-    const tables = [
-      h('h2', { text: 'One election, enlarged' }),
-      h('p', {}, ELECTION),
-      h('div', { class: 'lab-figure' }, this.election, omissionNote()),
-      ...section('Costs up to the cursor', this.costs),
-      ...section('Protocols', algorithms(true)),
-      ...section('Terms', dictionary()),
-    ];
+    const tables = [...section('Costs up to the cursor', this.costs), ...section('Terms', dictionary())];
     box.replaceChildren(head, this.list, h('section', { class: 'tables' }, ...tables));
   }
 
@@ -203,12 +191,6 @@ export class Compare {
     this.rows.forEach((row, i) => row.show(runs[i].trace));
     update(this.chooser, ...PROTOCOLS.map((p) => this.#chip(p.id, p.name)));
     this.costsKey = '';
-    if (!this.election.firstChild) this.#drawElection().catch((error) => toast(error.message));
-  }
-
-  async #drawElection() {
-    const { draw, events } = await elections(PROTOCOLS.map((p) => p.id));
-    draw(this.election, events.length - 1);
   }
 
   /** @param {string} id @param {string} text */
@@ -332,35 +314,6 @@ function count(n) {
 function oneWay(script) {
   const ms = /^latency (\d+)ms$/m.exec(script)?.[1];
   return ms ? Number(ms) * 1e6 : null;
-}
-
-/** The table of protocols. The name in each row opens a run. @param {boolean} hasSources */
-export function algorithms(hasSources) {
-  const paxos = [
-    h('a', { href: simAddress({ script: DUEL_SCRIPT }), 'data-duel': '', text: 'Paxos' }),
-    'the basis of Multi-Paxos',
-    'Agrees on one value in two phases: prepare and accept. Known as hard to understand.',
-    'Lamport, Paxos Made Simple, 2001',
-  ];
-  const others = PROTOCOLS.map((p) => {
-    const href = simAddress({ script: withProtocol(DEFAULT_SCRIPT, p.id) });
-    return [h('a', { href, text: p.name }), p.use, p.idea, p.paper];
-  });
-  return overview(['Protocol', 'Used by', 'Key idea', ...(hasSources ? ['Source'] : [])], [paxos, ...others]);
-}
-
-/** A table with the columns that `head` names. @param {string[]} head @param {(Node|string)[][]} rows */
-export function overview(head, rows) {
-  const row = (/** @type {(Node|string)[]} */ cells) =>
-    head.map((name, i) =>
-      i ? h('td', { 'data-head': name }, cells[i]) : h('th', { scope: 'row' }, cells[i]),
-    );
-  return h(
-    'table',
-    { class: 'overview' },
-    h('thead', {}, h('tr', {}, ...head.map((text) => h('th', { scope: 'col', text })))),
-    h('tbody', {}, ...rows.map((cells) => h('tr', {}, ...row(cells)))),
-  );
 }
 
 /** The table of terms. */

@@ -131,10 +131,11 @@ function operation(row, id) {
  * Parses a history. Each line is `client start end put|get key value`, in seconds; `-` is no value.
  * @param {string} text @returns {Held}
  */
-function example(text) {
+export function example(text) {
   const operations = text
     .trim()
     .split('\n')
+    .filter(Boolean)
     .map((line, id) => {
       const [client, start, end, op, key, value] = line.trim().split(/\s+/);
       const got = value === '-' ? null : value;

@@ -1,5 +1,5 @@
 // @ts-check
-/** The events of the demo’s cluster as they arrive, for the last step of the course. */
+/** The events of the demo’s cluster as they arrive, for the view *Live*. */
 
 import { Chunk, Moment } from './trace.js';
 import { BLANK } from './view.js';

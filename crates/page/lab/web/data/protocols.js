@@ -1,9 +1,9 @@
 // @ts-check
-/** The four replicated logs: users, ideas, sources and terms. */
+/** The four replicated logs: users, ideas and terms. */
 
 /**
  * @typedef {{id:string, name:string, use:string, idea:string, leader:string, ask:string, replicate:string,
- * entry:string, epoch:string, follower:string, paper:string}} About
+ * entry:string, epoch:string, follower:string}} About
  */
 
 /** @type {About[]} */
@@ -19,7 +19,6 @@ export const PROTOCOLS = [
     ask: 'Prepare, Promise',
     replicate: 'Accept, Accepted',
     entry: 'slot',
-    paper: 'Lamport, Paxos Made Simple, 2001',
   },
   {
     id: 'raft',
@@ -33,7 +32,6 @@ export const PROTOCOLS = [
     ask: 'RequestVote, Vote',
     replicate: 'AppendEntries',
     entry: 'entry',
-    paper: 'Ongaro, Consensus: Bridging Theory and Practice, 2014',
   },
   {
     id: 'zab',
@@ -47,7 +45,6 @@ export const PROTOCOLS = [
     ask: 'Notification, AckEpoch',
     replicate: 'Propose, Ack, Commit',
     entry: 'transaction (zxid)',
-    paper: 'Junqueira, Reed and Serafini, Zab, DSN 2011',
   },
   {
     id: 'viewstamped',
@@ -60,7 +57,6 @@ export const PROTOCOLS = [
     ask: 'StartViewChange, DoViewChange',
     replicate: 'Prepare, PrepareOk',
     entry: 'operation (op-number)',
-    paper: 'Liskov and Cowling, Viewstamped Replication Revisited, 2012',
   },
 ];
 

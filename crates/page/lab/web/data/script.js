@@ -29,8 +29,8 @@ heartbeat 120ms
 disk 10ms
 `;
 
-/** Three nodes of Raft, and one write. It is the first run that a visitor sees. */
-export const THREE_NODES = `${threeNodes('raft')}at 700ms put x 1 on n1\n`;
+/** Three nodes of Raft, and Ann's first deposit. It is the first run that a visitor sees. */
+export const THREE_NODES = `${threeNodes('raft')}at 700ms put Ann $100 on n1\n`;
 
 /**
  * The same nodes, which notice faults only by their timeouts, as in the Raft paper. The slow clock keeps n3
@@ -94,7 +94,7 @@ export function nanoseconds(text) {
 }
 
 /** Views that an address can open. */
-const PLACES = ['sim', 'compare', 'matrix', 'verdicts', 'cap', 'transfer'];
+const PLACES = ['sim', 'compare', 'matrix', 'verdicts', 'transfer'];
 
 /**
  * Splits an address into its view and its parameters. Chat programs change addresses: they write `&amp;` for

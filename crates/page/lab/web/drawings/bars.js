@@ -17,8 +17,6 @@ import { clock } from '../data/words.js';
  * Overlay
  */
 
-/** @typedef {(o:Operation) => [string, string]} Words */
-
 const ROW = 58,
   BAR = 30,
   TOP = 26,
@@ -28,26 +26,17 @@ const ROW = 58,
 const GAP_MIN = 16,
   GAP_MAX = 150,
   GAP_MEAN = 58;
-/** The same for bars with two lines of text, which fit on a phone without scrolling. */
-const SHORT_MIN = 5,
-  SHORT_MEAN = 8,
-  SHORT_PAD = 9,
-  SHORT_CHAR = 6.9;
 /** Distance from a bar's end at which dragging moves the end, in pixels. */
 const GRIP = 14;
-/** Width that a short history needs with the names of its clients, before it is enlarged. */
-const FITTED_WIDTH = 400;
 
 export class Bars {
   /**
    * @param {HTMLElement} box
    * @param {{move:(id:number, start:number, end:number|null) => void, done:() => void,
    * select:(id:number|null) => void, tip:(text:string|null, at?:DOMRect) => void}} callbacks
-   * @param {Words} [words] the text of a bar in two lines, which make it shorter
    */
-  constructor(box, callbacks, words) {
+  constructor(box, callbacks) {
     this.callbacks = callbacks;
-    this.words = words;
     this.names = h('div', { class: 'bar-names' });
     this.view = h('div', { class: 'bar-view' });
     box.replaceChildren(h('div', { class: 'bars' }, this.names, this.view));
@@ -60,11 +49,10 @@ export class Bars {
       notes: [],
     };
     /** @type {Overlay} */ this.overlay = { order: null, timed: false, own: [], links: [] };
-    this.scale = scaleOf(this.history, 0, words);
+    this.scale = scaleOf(this.history, 0);
     /** Scale while the user drags a bar. @type {Scale|null} */ this.held = null;
     /** Vertical position of each operation. @type {Map<number, number>} */ this.top = new Map();
     this.editable = true;
-    /** Pixels for each unit of the drawing. */ this.zoom = 1;
   }
 
   /** @param {Held} held @param {Overlay} overlay @param {boolean} editable */
@@ -74,7 +62,7 @@ export class Bars {
     this.editable = editable;
     const lanes = laneRows(held.operations);
     // The scale does not change while the user drags a bar.
-    const scale = this.held ?? scaleOf(held, (this.view.clientWidth || 600) / this.zoom, this.words);
+    const scale = this.held ?? scaleOf(held, this.view.clientWidth || 600);
     this.scale = scale;
     const rows = lanes.reduce((sum, lane) => sum + lane.rows, 0),
       height = TOP + rows * ROW + 8;
@@ -82,7 +70,7 @@ export class Bars {
     let row = 0;
     const label = (/** @type {string} */ text, /** @type {number} */ size) => {
       const el = h('div', { class: 'bar-name', title: text }, h('span', { text }));
-      el.style.height = `${size * this.zoom}px`;
+      el.style.height = `${size}px`;
       return el;
     };
     this.names.replaceChildren(
@@ -98,8 +86,8 @@ export class Bars {
     const svg = s(
       'svg',
       {
-        width: scale.width * this.zoom,
-        height: height * this.zoom,
+        width: scale.width,
+        height: height,
         viewBox: `0 0 ${scale.width} ${height}`,
         class: 'bar-svg',
         role: 'group',
@@ -118,15 +106,6 @@ export class Bars {
     );
     this.view.replaceChildren(svg);
     if (focus) svg.querySelector(`[data-op="${focus}"]`)?.focus({ preventScroll: true });
-  }
-
-  /**
-   * Enlarges the next drawing of a history, up to a size in pixels.
-   * @param {Held} held @param {number} width @param {number} height
-   */
-  fit(held, width, height) {
-    const rows = laneRows(held.operations).reduce((sum, lane) => sum + lane.rows, 0);
-    this.zoom = Math.max(1, Math.min(width / FITTED_WIDTH, height / (TOP + rows * ROW + 8)));
   }
 
   /** Scrolls to the latest operations. @param {boolean} follow */
@@ -151,7 +130,7 @@ export class Bars {
       x = scale.x(o.start),
       end = o.end === null ? scale.width - 4 : scale.x(o.end);
     const own = this.overlay.own.includes(o.id),
-      description = this.words ? this.words(o).join(' ') : `${called(o)} ${heard(o)}`.trim(),
+      description = `${called(o)} ${heard(o)}`.trim(),
       words = `${o.client}: ${description}`;
     const open = o.outcome === 'unknown',
       isSelected = this.selected === o.id,
@@ -171,7 +150,7 @@ export class Bars {
       own ? s('rect', { x, y, width: Math.max(4, end - x), height: BAR, rx: 5, class: 'bar-hatch' }) : '',
       s('path', { d: `M${x} ${y}v${BAR}`, class: 'bar-end' }),
       open ? '' : s('path', { d: `M${end} ${y}v${BAR}`, class: 'bar-end' }),
-      ...this.text(o, x + 8, y + BAR / 2),
+      this.text(o, x + 8, y + BAR / 2),
     );
     bar.addEventListener('pointerdown', (/** @type {PointerEvent} */ e) => this.grab(e, o));
     bar.addEventListener('pointermove', (/** @type {PointerEvent} */ e) => {
@@ -185,13 +164,7 @@ export class Bars {
   text(o, x, y) {
     const call = { class: 'bar-call' },
       answer = { class: 'bar-heard' };
-    if (!this.words)
-      return [s('text', { x, y }, s('tspan', call, called(o)), s('tspan', { ...answer, dx: 7 }, heard(o)))];
-    const [first, second] = this.words(o);
-    return [
-      s('text', { x: x - 2, y: y - 7, ...call }, `${first} `),
-      s('text', { x: x - 2, y: y + 7, ...answer }, second),
-    ];
+    return s('text', { x, y }, s('tspan', call, called(o)), s('tspan', { ...answer, dx: 7 }, heard(o)));
   }
 
   /**
@@ -199,7 +172,7 @@ export class Bars {
    * @returns {'start'|'end'|'body'}
    */
   gripOf(e, o) {
-    const x = (e.clientX - this.view.firstElementChild.getBoundingClientRect().left) / this.zoom,
+    const x = e.clientX - this.view.firstElementChild.getBoundingClientRect().left,
       from = this.scale.x(o.start),
       to = o.end === null ? Infinity : this.scale.x(o.end);
     const grip = Math.min(GRIP, (to - from) / 3);
@@ -219,7 +192,7 @@ export class Bars {
     const at = (/** @type {number|null} */ t, /** @type {number} */ by) =>
       t === null ? null : scale.t(scale.x(t) + by);
     const move = (/** @type {PointerEvent} */ to) => {
-      const by = (to.clientX - from) / this.zoom;
+      const by = to.clientX - from;
       this.callbacks.move(
         o.id,
         part === 'end' ? start : /** @type {number} */ (at(start, by)),
@@ -378,39 +351,35 @@ function laneRows(operations) {
 /**
  * Maps times to pixels, piecewise between neighbouring events. Long waits are shortened and short ones
  * widened, so that each bar has room for its text. The order of events stays the same.
- * @param {Held} held @param {number} room @param {Words} [words] @returns {Scale}
+ * @param {Held} held @param {number} room @returns {Scale}
  */
-function scaleOf(held, room, words) {
+function scaleOf(held, room) {
   const times = moments(held);
   const gaps = times.slice(1).map((t, i) => t - times[i]),
-    mean = gaps.reduce((sum, gap) => sum + gap, 0) / Math.max(1, gaps.length),
-    [least, usual] = words ? [SHORT_MIN, SHORT_MEAN] : [GAP_MIN, GAP_MEAN];
-  const wide = gaps.map((gap) => Math.max(least, Math.min(GAP_MAX, (gap / (mean || 1)) * usual)));
+    mean = gaps.reduce((sum, gap) => sum + gap, 0) / Math.max(1, gaps.length);
+  const wide = gaps.map((gap) => Math.max(GAP_MIN, Math.min(GAP_MAX, (gap / (mean || 1)) * GAP_MEAN)));
   const place = new Map(times.map((t, i) => [t, i]));
   for (const o of held.operations) {
     if (o.end === null) continue;
     const from = place.get(o.start) ?? 0,
       to = place.get(o.end) ?? 0,
-      letters = words
-        ? Math.max(...words(o).map((line) => line.length))
-        : called(o).length + heard(o).length + 2,
-      need = words ? letters * SHORT_CHAR + 10 : letters * CHAR + 14;
+      letters = called(o).length + heard(o).length + 2,
+      need = letters * CHAR + 14;
     const has = wide.slice(from, to).reduce((sum, gap) => sum + gap, 0);
     if (to > from && has < need) for (let i = from; i < to; i += 1) wide[i] *= need / has;
   }
-  const pad = words ? SHORT_PAD : PAD,
-    tail = held.operations.some((o) => o.end === null) ? 150 : pad;
+  const tail = held.operations.some((o) => o.end === null) ? 150 : PAD;
   const needed = wide.reduce((sum, gap) => sum + gap, 0),
-    stretch = Math.max(1, (room - pad - tail) / Math.max(1, needed));
+    stretch = Math.max(1, (room - PAD - tail) / Math.max(1, needed));
   /** @type {[number, number][]} */ const stops = [];
-  let x = pad;
+  let x = PAD;
   times.forEach((t, i) => {
     stops.push([t, x]);
     x += (wide[i] ?? 0) * stretch;
   });
-  if (stops.length === 0) stops.push([0, pad]);
+  if (stops.length === 0) stops.push([0, PAD]);
   const slope =
-    (stops[stops.length - 1][1] - pad) / Math.max(1, stops[stops.length - 1][0] - stops[0][0]) || 1e-7;
+    (stops[stops.length - 1][1] - PAD) / Math.max(1, stops[stops.length - 1][0] - stops[0][0]) || 1e-7;
   const along = (/** @type {number} */ value, /** @type {0|1} */ a, /** @type {0|1} */ b) => {
     let i = stops.findIndex((stop) => stop[a] >= value);
     const k = a === 0 ? slope : 1 / slope;

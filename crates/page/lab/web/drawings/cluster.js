@@ -13,7 +13,7 @@ import { Ring, roleText } from './ring.js';
  * @typedef {import('../data/view.js').MessageView} MessageView @typedef {{x:number, y:number}} Point
  * @typedef {import('./ring.js').Layout} Layout
  * @typedef {{nodes:string[], what:string}} Count
- * @typedef {{id:number, node:string, t:number, asks:string, end:number, answer:string}} Request
+ * @typedef {{node:string, t:number, asks:string, end:number, answer:string}} Request
  * @typedef {import('./ring.js').Gestures & {messageMenu?:(m:MessageView, at:DOMRect) => void,
  *   delay?:(m:MessageView, ns:number) => void}} Gestures
  * @typedef {object} Notes
@@ -271,7 +271,7 @@ function clients(requests, t, at, { width, r, points }) {
         'g',
         { transform: moved(place) },
         s('rect', { x: -CLIENT.width / 2, y: -CLIENT.height / 2, ...CLIENT, rx: 8 }),
-        s('text', { y: -19, class: 'who', text: 'client' }),
+        s('text', { y: -19, class: 'who', text: 'Ann' }),
         s('text', { y: -2, text: request.asks }),
         s('text', { y: 17, class: 'result', text: isAnswered ? `“${request.answer}”` : 'no answer' }),
       ),

@@ -1,5 +1,5 @@
 // @ts-check
-/** The fault matrix: every protocol under every fault. Each cell opens a run. */
+/** The faults that break consensus, from the fault matrix, and the lessons. Each opens a run. */
 
 import { h, update } from '../shell/dom.js';
 import { installation } from '../data/ask.js';
@@ -70,7 +70,7 @@ export async function drawMatrix(box, showError) {
       h('div', { class: 'breaks' }, ...[...broken].map((fault) => card(matrix, fault, showError))),
       ...lessons(),
       h('h2', { text: 'Tolerated faults' }),
-      h('div', { class: 'wide' }, table(matrix, tolerated, showError)),
+      toleratedFaults(matrix, tolerated),
       command(),
     ),
   );
@@ -115,27 +115,12 @@ function about({ cells, seeds, nodes }) {
   );
 }
 
-/** @param {Matrix} matrix @param {string[]} faults @param {(why:string) => void} showError */
-function table(matrix, faults, showError) {
-  const { cells } = matrix,
-    protocols = [...new Set(cells.map((cell) => cell.protocol))];
-  const head = ['Fault', ...protocols.map((p) => aboutProtocol(p)?.name ?? p)];
-  const rows = faults.map((fault) => {
-    const row = protocols.map((protocol) => cells.find((c) => c.fault === fault && c.protocol === protocol));
-    const name = h(
-      'th',
-      { scope: 'row' },
-      h('code', { text: fault }),
-      h('span', { text: aboutFault(fault) }),
-    );
-    return h('tr', {}, name, ...row.map((cell) => h('td', {}, cell && button(matrix, cell, showError))));
-  });
-  return h(
-    'table',
-    { class: 'matrix' },
-    h('thead', {}, h('tr', {}, ...head.map((text) => h('th', { scope: 'col', text })))),
-    h('tbody', {}, ...rows),
-  );
+/** @param {Matrix} matrix @param {string[]} faults */
+function toleratedFaults({ cells }, faults) {
+  const runs = cells.filter((cell) => faults.includes(cell.fault)).reduce((sum, cell) => sum + cell.runs, 0);
+  const text = `The other ${faults.length} kinds of faults, such as crashes, partitions, damaged disks and
+    wrong clocks, broke no guarantee in ${runs.toLocaleString('en')} runs. `;
+  return h('p', {}, text, h('a', { href: 'matrix/matrix.json', text: 'All results as JSON' }));
 }
 
 /** Runs of protocols without one of their rules. */

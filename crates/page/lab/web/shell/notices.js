@@ -1,7 +1,7 @@
 // @ts-check
 /** Short texts over the page: messages, tips beside elements, and announcements to screen readers. */
 
-import { byId, h } from './dom.js';
+import { byId } from './dom.js';
 
 /** Announces a text to screen readers. @param {string} text */
 export function announce(text) {
@@ -38,10 +38,4 @@ export function tip(text, at) {
   const left = at.left + (at.width - box.width) / 2;
   tipBox.style.left = `${Math.max(8, Math.min(innerWidth - box.width - 8, left))}px`;
   tipBox.style.top = `${at.top - box.height - 8 > 4 ? at.top - box.height - 8 : at.bottom + 8}px`;
-}
-
-/** Returns the note below a figure that shows only the messages of the papers. */
-export function omissionNote() {
-  const link = h('a', { href: '#chapter/pre-vote-leases-and-fencing-tokens', text: 'Synod adds' });
-  return h('p', { class: 'omission-note' }, 'Not drawn: the extra election messages that ', link, '.');
 }

@@ -1,135 +1,169 @@
 // @ts-check
-/** Playback of a picture, event by event: one caption for each event, and controls that move between them. */
+/** Playback of a picture: a caption, a button that plays and pauses, and a slider. */
 
-import { h, put, s } from './dom.js';
+import { calm, h, put, s } from './dom.js';
 
-/** @typedef {{t:number, text:string}} Caption an event at a moment, in the picture's own unit of time */
+/** @typedef {{t:number, text:string}} Caption a text from a moment on, in the picture's own unit of time */
 
-/** Time from one event to the next: a fixed part, and reading time for each letter of the caption. */
-const EVENT_MS = 600;
-const LETTER_MS = 20;
-/** A longer frame counts as this long, so that a hidden tab skips no events. */
+/** Time for which a caption is shown: a fixed part, and reading time for each letter. */
+const CAPTION_MS = 600;
+const LETTER_MS = 28;
+/** A longer frame counts as this long, so that a hidden tab skips no captions. */
 const FRAME_MS_MAX = 250;
+const ICONS = { Play: 'M6 4l10 6-10 6z', Pause: 'M5 4h3.500v12H5zM11.500 4H15v12h-3.500z' };
+/** Number of captions by which a key moves the slider. @type {Record<string, number>} */
+const KEYS = { ArrowRight: 1, ArrowUp: 1, ArrowLeft: -1, ArrowDown: -1 };
 
 export class Player {
   /**
    * @param {(t:number) => void} draw
-   * @param {boolean} still true if `play` jumps to its end; the Play button always animates
+   * @param {HTMLElement} caption
    * @param {number} [speedMax] maximum of the picture's time that passes in a millisecond, on average
    */
-  constructor(draw, still, speedMax = Infinity) {
+  constructor(draw, caption, speedMax = Infinity) {
     this.draw = draw;
-    this.still = still;
+    this.caption = caption;
     this.speedMax = speedMax;
-    /** @type {Caption[]} */ this.events = [];
+    /** @type {Caption[]} */ this.captions = [];
+    /** @type {number[]} */ this.moments = [];
+    /** Number of the current caption. Its fraction is the progress towards the next one. */
+    this.position = 0;
     this.t = 0;
     this.frame = 0;
-    /** End of the current play. A pause keeps it. @type {{t:number, then?:() => void}|null} */
-    this.goal = null;
-    this.caption = h('p', { class: 'playback-caption run-says', role: 'status' });
-    this.toggle = h('button', { type: 'button', class: 'run-play', onclick: () => this.#toggle() });
-    this.back = arrow('back', 'Previous event (,)', 'M13 5l-5 5 5 5M5 5v10', () => this.#step(-1));
-    this.on = arrow('on', 'Next event (.)', 'M7 5l5 5-5 5M15 5v10', () => this.#step(1));
-    const oninput = () => this.#jump(this.events[Number(this.slider.value)]);
-    this.slider = h('input', { type: 'range', min: 0, max: 0, 'aria-label': 'Event', oninput });
-    this.count = h('span', { class: 'playback-count' });
-    this.controls = h('div', { class: 'playback' }, this.back, this.toggle, this.on, this.slider, this.count);
-    this.stop();
-  }
+    /**
+     * Called at the end of the current play, also if the reader moves there.
+     * @type {(() => void)|undefined}
+     */
+    this.then = undefined;
 
-  /** Replaces the events, and cancels the current play. @param {Caption[]} events in order of time */
-  load(events) {
-    this.stop();
-    this.goal = null;
-    this.events = events;
-    put(this.slider, { max: events.length - 1 });
-  }
-
-  /** @param {number} t */
-  seek(t) {
-    this.t = t;
-    const { events } = this,
-      at = events.findLastIndex((e) => e.t <= t),
-      text = events[at]?.text ?? '';
-    put(this.caption, { text });
-    put(this.slider, { 'aria-valuetext': text });
-    this.slider.value = String(at);
-    put(this.count, { text: `${at + 1} / ${events.length}` });
-    // A disabled button would lose the focus.
-    put(this.back, { 'aria-disabled': String(!events.some((e) => e.t < t)) });
-    put(this.on, { 'aria-disabled': String(at === events.length - 1 && !this.goal) });
-    this.draw(t);
+    this.icon = s('path');
+    this.toggle = h(
+      'button',
+      { type: 'button', class: 'playback-toggle', onclick: () => this.#toggle() },
+      s('svg', { viewBox: '0 0 20 20', 'aria-hidden': 'true' }, this.icon),
+    );
+    this.slider = h('input', {
+      type: 'range',
+      min: 0,
+      step: 'any',
+      'aria-label': 'Time',
+      oninput: () => this.#jump(Number(this.slider.value)),
+      onkeydown: (/** @type {KeyboardEvent} */ e) => this.#onKey(e),
+    });
+    this.controls = h('div', { class: 'playback' }, this.toggle, this.slider);
+    this.pause();
   }
 
   /**
-   * Plays up to a moment. Calls `then` on arrival, also if the reader pauses or steps there.
-   * @param {number} until @param {() => void} [then]
+   * Replaces the captions, and cancels the current play.
+   * @param {Caption[]} captions in order of time
+   * @param {number[]} [moments] at which the picture changes. Long waits between them pass faster
    */
-  play(until, then) {
-    this.goal = { t: until, then };
-    if (this.still || this.t >= until) this.#jump(this.goal);
-    else this.#animate(until);
+  load(captions, moments = []) {
+    this.pause();
+    this.then = undefined;
+    this.captions = captions;
+    this.moments = moments;
+    put(this.slider, { max: this.last });
   }
 
-  stop() {
+  /** Position of the last caption. */
+  get last() {
+    return Math.max(0, this.captions.length - 1);
+  }
+
+  /** @param {number} position */
+  seek(position) {
+    const { text } = this.captions[Math.floor(position)];
+    this.position = position;
+    this.t = this.#timeAt(position);
+    put(this.caption, { text });
+    put(this.slider, { 'aria-valuetext': text });
+    this.slider.value = String(position);
+    this.draw(this.t);
+  }
+
+  /**
+   * Plays to the end, or jumps there if the reader has asked for reduced motion.
+   * @param {number} position @param {() => void} [then]
+   */
+  play(position, then) {
+    this.then = then;
+    if (calm()) return this.#jump(this.last);
+    this.seek(position);
+    this.resume();
+  }
+
+  resume() {
+    let before = performance.now();
+    const frame = (/** @type {number} */ now) => {
+      const passed = Math.min(FRAME_MS_MAX, Math.max(0, now - before));
+      const position = this.position + passed / this.#lengthMs();
+      before = now;
+      if (position >= this.last) return this.#jump(this.last);
+      this.frame = requestAnimationFrame(frame);
+      this.seek(position);
+    };
+    cancelAnimationFrame(this.frame);
+    this.frame = requestAnimationFrame(frame);
+    this.#offer('Pause');
+  }
+
+  pause() {
     cancelAnimationFrame(this.frame);
     this.frame = 0;
-    put(this.toggle, { text: 'Play' });
+    this.#offer('Play');
   }
 
-  /** Moves to the next event, and from there on to `until`. @param {number} until */
-  #animate(until) {
-    cancelAnimationFrame(this.frame);
-    this.seek(this.t);
-    const from = this.t,
-      to = Math.min(until, this.events.find((e) => e.t > from)?.t ?? until),
-      readingMs = EVENT_MS + LETTER_MS * this.caption.textContent.length,
-      lengthMs = Math.max(readingMs, (to - from) / this.speedMax);
-    let last = performance.now(),
-      share = 0;
-    const frame = (/** @type {number} */ now) => {
-      share += Math.min(FRAME_MS_MAX, Math.max(0, now - last)) / lengthMs;
-      last = now;
-      if (share >= 1) {
-        this.t = to;
-        return to < until ? this.#animate(until) : this.#jump({ t: until });
-      }
-      this.frame = requestAnimationFrame(frame);
-      // Time slows down around events, and is steady during a long wait.
-      this.seek(from + (to - from) * (lengthMs > readingMs ? share : share * share * (3 - 2 * share)));
-    };
-    this.frame = requestAnimationFrame(frame);
-    put(this.toggle, { text: 'Pause' });
+  /** @param {'Play'|'Pause'} action */
+  #offer(action) {
+    put(this.toggle, { 'aria-label': action, title: action });
+    put(this.icon, { d: ICONS[action] });
   }
 
-  /** @param {{t:number}|null|undefined} moment */
-  #jump(moment) {
-    if (!moment) return;
-    this.stop();
-    const { goal } = this,
-      hasArrived = goal && (moment.t >= goal.t || moment === this.events.at(-1));
-    if (hasArrived) this.goal = null;
-    this.seek(hasArrived ? Math.max(moment.t, goal.t) : moment.t);
-    if (hasArrived) goal.then?.();
+  /** Returns the time for which the current caption is shown. */
+  #lengthMs() {
+    const [{ t, text }, next] = this.captions.slice(Math.floor(this.position));
+    return Math.max(CAPTION_MS + LETTER_MS * text.length, ((next?.t ?? t) - t) / this.speedMax);
   }
 
-  /** @param {number} by */
-  #step(by) {
-    const { events, t } = this;
-    this.#jump(by > 0 ? (events.find((e) => e.t > t) ?? this.goal) : events.findLast((e) => e.t < t));
+  /** @param {number} position */
+  #timeAt(position) {
+    const [from, to] = this.captions.slice(Math.floor(position));
+    if (!to) return from.t;
+
+    const knots = [from.t, ...this.moments.filter((t) => t > from.t && t < to.t), to.t];
+    const weights = knots.slice(1).map((t, i) => Math.sqrt(t - knots[i]));
+    let rest = (position % 1) * weights.reduce((sum, weight) => sum + weight);
+    for (const [i, weight] of weights.entries()) {
+      if (rest < weight) return knots[i] + (rest / weight) * (knots[i + 1] - knots[i]);
+      rest -= weight;
+    }
+    return to.t;
+  }
+
+  /** @param {number} position */
+  #jump(position) {
+    const { then } = this;
+    if (!this.captions.length) return;
+    this.pause();
+    this.seek(Math.max(0, Math.min(this.last, position)));
+    if (position < this.last) return;
+    this.then = undefined;
+    then?.();
+  }
+
+  /** @param {KeyboardEvent} e */
+  #onKey(e) {
+    const by = KEYS[e.key];
+    if (!by) return;
+    e.preventDefault();
+    this.#jump((by > 0 ? Math.floor(this.position) : Math.ceil(this.position)) + by);
   }
 
   #toggle() {
-    const end = this.goal ?? this.events.at(-1);
-    if (this.frame || !end) return this.stop();
-    if (this.t >= end.t) this.t = this.events[0].t;
-    this.#animate(end.t);
+    if (this.frame || !this.captions.length) return this.pause();
+    if (this.position === this.last) this.seek(0);
+    this.resume();
   }
-}
-
-/** @param {string} name @param {string} label @param {string} d @param {() => void} onclick */
-function arrow(name, label, d, onclick) {
-  const icon = s('svg', { viewBox: '0 0 20 20', 'aria-hidden': 'true' }, s('path', { d })),
-    words = { title: label, 'aria-label': label };
-  return h('button', { type: 'button', class: `playback-${name}`, ...words, onclick }, icon);
 }

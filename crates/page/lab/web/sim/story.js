@@ -408,7 +408,7 @@ export function election(trace, t) {
  * Explains why the winner won, or why nobody did. @param {any} trace @param {Election|null} e
  * @returns {string[]}
  */
-export function why(trace, e) {
+function why(trace, e) {
   if (!e) return [];
   if (!e.winner) return [whyNobody(trace, e)];
   return [...whyFirst(trace, e, e.winner), ...whyElected(trace, e, e.winner)];

@@ -7,6 +7,7 @@
 import { duration, sentence } from '../data/words.js';
 import { put, s } from '../shell/dom.js';
 import {
+  OWNERS,
   TOTAL,
   accountsOf,
   hasVotes,
@@ -33,10 +34,11 @@ const BAND = 30,
   TOP = 12;
 /** Width of the names and balances: below `NARROW_MAX`, and above. */
 const GUTTER_NARROW = 80,
-  GUTTER = 116,
+  GUTTER = 118,
   NARROW_MAX = 560;
 /** Approximate size of a letter. */
 const LETTER = 7.8,
+  LABEL_LETTER = 7,
   LINE = 15;
 /** A message shows its content if there is room for this many letters after its name. */
 const CONTENT_LETTERS = 7;
@@ -104,7 +106,7 @@ export class Ladder {
       span = this.spans.findLast((one) => one.t <= t) ?? this.spans[0];
     put(this.cursor, { d: t < this.until && `M${x} 0V${height - AXIS + 6}` });
     put(this.later, { x, width: Math.max(0, width - x) });
-    put(this.box, { 'aria-label': `At ${duration(t)}, A has $${span.a} and B has $${span.b}.` });
+    put(this.box, { 'aria-label': `At ${duration(t)}, Ann has $${span.a} and Bob has $${span.b}.` });
     for (const [from, sign] of this.signs) put(sign, { 'data-later': from > t });
     for (const read of this.readings) read(span);
   }
@@ -127,13 +129,13 @@ export class Ladder {
     }
     const accounts = accountsOf(this.recording, id);
     const look = (/** @type {Span} */ span) => {
-      const balance = accounts.map((one) => `${one.toUpperCase()} $${span[one]}`).join(', '),
+      const balance = accounts.map((one) => `${OWNERS[one]} $${span[one]}`).join(', '),
         kind = span.down.includes(id) ? 'down' : span.locked.includes(id) ? 'locked' : 'plain',
         texts = kind === 'plain' ? [balance] : [`${balance}, ${kind}`, kind];
       return { kind, texts: accounts.length > 1 ? texts : [...texts, `$${span[accounts[0]]}`] };
     };
     const balances = accounts.flatMap((one, i) =>
-      this.#reading(y + 22 * i, one, look, (span) => `${one.toUpperCase()} $${span[one]}`),
+      this.#reading(y + 18 * i, one, look, (span) => `${OWNERS[one]} $${span[one]}`),
     );
     return [...this.#band(y, name, look), ...balances, ...lines];
   }
@@ -149,7 +151,7 @@ export class Ladder {
     };
     const y = this.rows.sum;
     return [
-      ...this.#band(y, 'A + B', look),
+      ...this.#band(y, 'Total', look),
       ...this.#reading(y, 'sum', look, ({ a, b, down }) => (down.length ? '?' : `$${a + b}`)),
     ];
   }
@@ -219,11 +221,12 @@ export class Ladder {
   #label(message, [x1, y1, dx, dy], angle) {
     const { t, at, content } = message,
       whole = `${message.name} ${content}`.trim(),
-      name = (message.name.length + CONTENT_LETTERS) * LETTER <= dx - 4 ? whole : message.name,
-      size = name.length * LETTER,
+      name = (message.name.length + CONTENT_LETTERS) * LABEL_LETTER <= dx - 4 ? whole : message.name,
+      size = name.length * LABEL_LETTER,
       isLevel = size <= dx - 4,
       [width, height] = isLevel ? [size, LINE] : [LINE, size * 0.7];
-    if (!isLevel && size > Math.hypot(dx, dy)) return;
+    // Slanted names of crossing messages would cover each other.
+    if (!isLevel && (size > Math.hypot(dx, dy) || name === 'decision?')) return;
     for (const part of isAcross(message) ? [0.25] : isLevel ? [0.5, 0.25] : [0.5]) {
       const [x, y] = [x1 + dx * part, y1 + dy * part],
         overlaps = (/** @type {number[]} */ [ox, oy, ow, oh]) =>

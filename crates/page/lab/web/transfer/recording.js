@@ -1,7 +1,8 @@
 // @ts-check
-/** Recordings of a transfer, and all sentences about them. Times are in nanoseconds. */
+/** Recordings of a transfer, and their outcomes. Times are in nanoseconds. */
 
-import { duration, list, sentence } from '../data/words.js';
+import { request } from '../data/request.js';
+import { duration, sentence } from '../data/words.js';
 
 /**
  * @typedef {{t:number, kind:string, who:string, to:string|null, what:string|null, at:number|null}} Event
@@ -18,11 +19,19 @@ import { duration, list, sentence } from '../data/words.js';
  * @typedef {{t:number, end:number, a:number, b:number, locked:string[], down:string[]}} Span
  */
 
+/**
+ * The response of `/api/transfer`. A cost is that of a transfer without faults.
+ * @typedef {{recording:Recording, cost:{messages:number, delays:number, syncs:number}}} Measured
+ * @typedef {{recordings:Measured[], asked_at:number, latency:number, sync:number}} Answer
+ */
+
+/** The owners of the two accounts. */
+export const OWNERS = { a: 'Ann', b: 'Bob' };
 /** Sum of both accounts before the transfer. */
 export const TOTAL = 200;
 /** Names and ideas, in the order of the page. @type {Record<string, [string, string]>} */
 export const APPROACHES = {
-  none: ['No protocol', 'debit A, then credit B'],
+  none: ['No protocol', 'debit Ann, then credit Bob'],
   '2pc': ['Two-phase commit', 'all participants vote, then the coordinator decides'],
   '3pc': ['Three-phase commit', 'one more phase, so that the banks can decide without the coordinator'],
   '2pc-replicated': ['Replicated coordinator', 'two-phase commit with a coordinator on three machines'],
@@ -36,6 +45,7 @@ const MESSAGES = {
   Acted: 'done',
   Finished: 'done',
   Failed: 'refused',
+  Compensate: 'refund',
   Compensated: 'done',
   CanCommit: 'prepare',
   PreCommit: 'pre-commit',
@@ -49,6 +59,28 @@ const MESSAGES = {
 /** Outcomes mention locks and missing money that last longer. */
 const LONG_NS = 1e9;
 
+/**
+ * Runs the transfer with every protocol, or with the `only` one.
+ * @param {{faults:Fault[], refused:boolean, until:number, only?:string}} body @returns {Promise<Answer>}
+ */
+export function record(body) {
+  return request('/api/transfer', { body });
+}
+
+/**
+ * Returns the time for which the client waits without faults. A cost begins at the machine that talks to the
+ * banks. If that is a coordinator, the client's round trip to it comes on top.
+ * @param {Answer} answer @param {Measured} measured
+ */
+export function answerTime({ latency, sync }, { recording, cost }) {
+  return (cost.delays + (hasCoordinator(recording) ? 2 : 0)) * latency + cost.syncs * sync;
+}
+
+/** False if the client talks to the banks itself. @param {Recording} recording */
+function hasCoordinator({ protocol }) {
+  return protocol !== 'none' && protocol !== 'avoid';
+}
+
 /** Returns the address of a transfer in the lab. @param {Fault[]} faults @param {boolean} refused */
 export function transferAddress(faults, refused) {
   const parts = faults.map((one) => `${Math.round(one.at / 1e6)}:${one.kind}:${one.whom}`);
@@ -56,10 +88,10 @@ export function transferAddress(faults, refused) {
 }
 
 /** @param {Recording} recording @param {string} id */
-export function machineName({ protocol }, id) {
+export function machineName(recording, id) {
   if (id.startsWith('b')) return `bank ${id.slice(1)}`;
-  if (protocol === '2pc-replicated') return `coordinator ${id.slice(1)}`;
-  return protocol === 'none' || protocol === 'avoid' ? 'client' : 'coordinator';
+  if (recording.protocol === '2pc-replicated') return `coordinator ${id.slice(1)}`;
+  return hasCoordinator(recording) ? 'coordinator' : 'client';
 }
 
 /** Returns the accounts at a bank. @param {Recording} recording @param {string} id @returns {('a'|'b')[]} */
@@ -173,98 +205,11 @@ function endOf(recording, spans) {
   const isCompensated = events.some((e) => e.what === 'Compensated' && e.who === 'b1');
   return [
     'good',
-    isCompensated ? 'Compensated: A was debited, and got its $100 back.' : 'A crash undid the debit.',
+    isCompensated ? 'Compensated: Ann was debited, and got her $100 back.' : 'A crash undid the debit.',
   ];
-}
-
-/**
- * Returns one caption for each moment at which something happens.
- * @param {Recording} recording @param {number} until
- */
-export function captionsOf(recording, until) {
-  const spans = spansOf(recording, until),
-    messages = messagesOf(recording),
-    arrivals = [...new Set(messages.map((one) => one.at))];
-  const arrivalsAt = (/** @type {number} */ t) => messages.filter((one) => one.at === t);
-  const describe = (/** @type {Event[]} */ some) =>
-    some.map((e) => ({ t: e.t, text: eventSays(recording, e) }));
-  const facts = [
-    { t: 0, text: `A has $${spans[0].a}, and B has $${spans[0].b}. A wants to pay $100.` },
-    ...arrivals.map((t) => ({ t, text: messagesSay(recording, arrivalsAt(t)) })),
-    ...describe(recording.events.filter((e) => e.kind === 'decided')),
-    ...describe(replicationOf(recording)),
-    ...spans.slice(1).map((span, i) => ({ t: span.t, text: changeSays(spans[i], span) })),
-    // A fault takes effect after all other events of its moment.
-    ...describe(recording.events.filter((e) => e.kind in HAPPENS)),
-  ].filter(({ t, text }) => text && t < until);
-  const times = [...new Set(facts.map(({ t }) => t))].sort((a, b) => a - b),
-    textAt = (/** @type {number} */ t) => facts.flatMap((one) => (one.t === t ? one.text : [])).join(' ');
-  return [
-    ...times.map((t) => ({ t, text: textAt(t) })),
-    { t: until, text: outcomeOf(recording, until).says },
-  ];
-}
-
-/** Names machines in a sentence. @param {Recording} recording @param {string[]} ids */
-function named(recording, ids) {
-  const names = [...new Set(ids)].sort().map((id) => machineName(recording, id));
-  return list(names.map((name) => (/\d/.test(name) ? name : `the ${name}`))).replace(
-    /bank 1(,| and) bank 2/,
-    'both banks',
-  );
-}
-
-/**
- * Describes arrivals, not sending, because a sender may have crashed while its message was in flight.
- * @param {Recording} recording @param {Message[]} messages that end at the same moment
- */
-function messagesSay(recording, messages) {
-  const who = (/** @type {Message[]} */ some, /** @type {'from'|'to'} */ end) =>
-    named(
-      recording,
-      some.map((one) => one[end]),
-    );
-  const outlivesSender = (/** @type {Message} */ { from, t, at }) =>
-    recording.events.some((e) => e.kind === 'crash' && e.who === from && e.t >= t && e.t < at);
-  const sentences = [...new Set(messages.map((one) => one.name))].map((name) => {
-    const same = messages.filter((one) => one.name === name),
-      [lost, arrived] = [same.filter((one) => one.isLost), same.filter((one) => !one.isLost)];
-    if (!arrived.length) return `The “${name}” from ${who(lost, 'from')} does not reach ${who(lost, 'to')}.`;
-    const [from, to] = [who(arrived, 'from'), who(arrived, 'to')],
-      verb = arrived.every((one) => one.to === arrived[0].to) ? 'receives' : 'receive',
-      source = arrived.every(outlivesSender)
-        ? `, sent before ${from} crashed`
-        : ` from ${from === to ? 'each other' : from}`,
-      missed = lost.length ? ` It does not reach ${who(lost, 'to')}.` : '';
-    return sentence(`${to} ${verb} “${name}”${source}.${missed}`);
-  });
-  return sentences.join(' ');
-}
-
-/** @param {Recording} recording @param {Event} e */
-function eventSays(recording, { kind, who, what }) {
-  const subject = sentence(named(recording, [who]));
-  if (kind === 'logs') return 'It sends its decision to the other coordinators.';
-  if (kind === 'leads') return `${subject} is elected leader, and recovers from the log.`;
-  if (kind === 'heal') return `${sentence(HAPPENS.heal)}.`;
-  if (kind === 'crash' || kind === 'start' || kind === 'cut') return `${subject} ${HAPPENS[kind]}.`;
-  return hasVotes(recording) ? `${subject} decides to ${what}.` : '';
 }
 
 /** True if the protocol decides between commit and abort after a vote. @param {Recording} recording */
 export function hasVotes({ protocol }) {
   return /^\dpc/.test(protocol);
-}
-
-/** @param {Span} before @param {Span} after */
-function changeSays(before, after) {
-  const account = (/** @type {'a'|'b'} */ name, /** @type {string} */ bank) => {
-    const [was, is] = [before.locked.includes(bank), after.locked.includes(bank)],
-      subject = name.toUpperCase();
-    if (before[name] !== after[name]) return [`${subject} now has $${after[name]}`];
-    if (was === is || after.down.includes(bank)) return [];
-    return [is ? `${subject} is locked` : `${subject} is unlocked, unchanged`];
-  };
-  const changes = [...account('a', 'b1'), ...account('b', 'b2')];
-  return changes.length ? `${changes.join(', and ')}.` : '';
 }

@@ -5,8 +5,7 @@
  */
 
 import { Ladder, withoutSilence } from './ladder.js';
-import { APPROACHES, HAPPENS, messagesOf, transferAddress } from './recording.js';
-import { request } from '../data/request.js';
+import { APPROACHES, HAPPENS, answerTime, messagesOf, record, transferAddress } from './recording.js';
 import { partsOf, unpack } from '../data/script.js';
 import { sentence } from '../data/words.js';
 import { calm, h, onWidth, put, update } from '../shell/dom.js';
@@ -14,7 +13,7 @@ import { showMenu } from '../shell/menu.js';
 import { pushAddress } from '../shell/past.js';
 
 /** @typedef {import('./recording.js').Recording} Shown @typedef {import('./recording.js').Fault} Fault */
-/** @typedef {{messages:number, delays:number, syncs:number}} Cost */
+/** @typedef {import('./recording.js').Answer} Answer @typedef {import('./recording.js').Measured} Measured */
 
 const MS = 1e6;
 /** Length of the recording. */
@@ -90,8 +89,8 @@ const ABOUT =
   'transfer and the same faults. Click a machine’s line to inject a fault there.';
 
 const COSTS =
-  'Messages are counted without faults, and so are the delays and syncs before the answer. The other ' +
-  'figures are measured in the run above.';
+  'The messages with the banks, the syncs before the answer and the client’s wait are those of a transfer ' +
+  'without faults. The other figures are measured in the run above.';
 
 export class Transfer {
   /**
@@ -108,7 +107,7 @@ export class Transfer {
     this.t = UNTIL;
     this.playing = 0;
     /** @type {Ladder[]} */ this.ladders = [];
-    /** @type {{recordings:{recording:Shown, cost:Cost}[], asked_at:number}|null} */ this.answer = null;
+    /** @type {Answer|null} */ this.answer = null;
     this.about = h('p');
     this.scenes = h('div', { class: 'verb-list', role: 'group', 'aria-label': 'Examples' });
     this.clock = h('span', { class: 'now' });
@@ -141,7 +140,7 @@ export class Transfer {
       h(
         'header',
         { class: 'page-head' },
-        h('p', { class: 'eyebrow', text: 'Transactions' }),
+        h('p', { class: 'eyebrow', text: 'Transfer' }),
         h('h1', { text: '$100 moves from bank 1 to bank 2' }),
         this.about,
       ),
@@ -176,8 +175,7 @@ export class Transfer {
   async load(t) {
     const asked = ++this.asked;
     try {
-      const body = { faults: this.injected, refused: this.refused, until: UNTIL },
-        answer = await request('/api/transfer', { body });
+      const answer = await record({ faults: this.injected, refused: this.refused, until: UNTIL });
       if (asked !== this.asked) return;
       this.answer = answer;
       this.t = t;
@@ -242,7 +240,7 @@ export class Transfer {
     update(this.scenes, ...SCENES.map((one) => this.link(one)));
     update(this.list, ...this.faults());
     update(this.lanes, ...this.ladders.map(lane));
-    update(this.costs, this.table(shown));
+    update(this.costs, this.table(answer, shown));
     this.seek(this.t);
   }
 
@@ -270,24 +268,25 @@ export class Transfer {
     });
   }
 
-  /** @param {{recording:Shown, cost:Cost}[]} shown */
-  table(shown) {
+  /** @param {Answer} answer @param {Measured[]} shown */
+  table(answer, shown) {
     const head = [
       'approach',
       'messages',
-      'delays',
       'syncs',
-      'answer to the client',
+      'client waits',
+      'decision',
       'locks held',
       'money missing',
       'outcome',
     ];
     const rows = shown.map(({ recording, cost }, i) => {
       const { locked, missing, says } = this.ladders[i].outcome,
-        answer = recording.told
-          ? `${recording.told[1]} after ${span(recording.told[0] - (this.answer?.asked_at ?? 0))}`
+        waits = span(answerTime(answer, { recording, cost })),
+        decision = recording.told
+          ? `${recording.told[1]} after ${span(recording.told[0] - answer.asked_at)}`
           : 'none';
-      const cells = [cost.messages, cost.delays, cost.syncs, answer, span(locked), span(missing), says];
+      const cells = [cost.messages, cost.syncs, waits, decision, span(locked), span(missing), says];
       const name = h('th', { scope: 'row', text: APPROACHES[recording.protocol][0] });
       return h('tr', {}, name, ...cells.map((text) => h('td', { text: String(text) })));
     });

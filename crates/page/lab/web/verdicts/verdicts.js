@@ -432,7 +432,7 @@ export class Verdicts {
   drawHead(title, text) {
     update(
       this.head,
-      h('p', { class: 'eyebrow', text: 'Consistency' }),
+      h('p', { class: 'eyebrow', text: 'Histories' }),
       h('h1', { text: title }),
       h('p', { text }),
     );

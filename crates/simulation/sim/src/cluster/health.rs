@@ -1,6 +1,6 @@
 //! The effects of the members' diagnosis, and the checks of their readiness.
 //!
-//! Reports respect crashes, pauses and cuts. But they bypass the simulated network, so that the course shows
+//! Reports respect crashes, pauses and cuts. But they bypass the simulated network, so that the essay shows
 //! only the messages of the protocols.
 
 use super::node::REQUEST_ELECTIONS;

@@ -1,4 +1,4 @@
-//! The small worlds that the course draws or that run your own code, and the choice of a script's world.
+//! The small worlds that the essay draws or that run your own code, and the choice of a script's world.
 
 pub mod bank;
 pub mod flp;

@@ -1,4 +1,4 @@
-//! A run for the course: two clients add money to an account under a lock, and the first one is paused.
+//! A run for the essay: two clients add money to an account under a lock, and the first one is paused.
 //!
 //! The lock service is the real data model with the leader's count of the leases, on one machine.
 

@@ -1,0 +1,161 @@
+// @ts-check
+/**
+ * Commit wait: two banks' clocks as intervals that slide along the axis of time. Times are in milliseconds.
+ */
+
+import { request } from '../data/request.js';
+import { s } from '../shell/dom.js';
+import { narrate, steps, story } from './story.js';
+
+/**
+ * The response of `/api/commit-wait`.
+ * @typedef {{intervals:number[][][], transfer_at:number, transfer_timestamp:number, replicated_at:number,
+ *   answered_at:number, read_at:number, read_timestamp:number, is_stale:boolean}} Recording
+ */
+
+const ERROR_MS = 5;
+const START_MS = 9;
+const TICKS_MS = [0, 5, 10, 15, 20, 25, 30, 35];
+const MARGIN = 22;
+
+/** @typedef {Recording & {t:number}} State */
+
+/** @param {State} state */
+const isStamped = ({ t, transfer_at }) => t >= transfer_at;
+
+export const COMMIT_WAIT = story({
+  height: 250,
+  choices: [
+    clocks('Trust the clocks', 0, [
+      [
+        'Bank 1 stamps Ann’s transfer with the time on its clock: 14.',
+        (s) => isStamped(s) && s.transfer_timestamp === 14,
+      ],
+      [
+        'The transfer is stored. Ann gets her “done” at once, and phones Bob.',
+        (s) => s.t >= s.answered_at && s.answered_at === s.replicated_at,
+      ],
+      [
+        'Bank 2’s slow clock stamps Bob’s read with 11. That is before 14, so he misses the transfer.',
+        (s) => s.t >= s.read_at && s.read_timestamp === 11 && s.is_stale,
+      ],
+    ]),
+    clocks('Admit the uncertainty', ERROR_MS, [
+      [
+        'Bank 1 stamps Ann’s transfer with the upper end of its interval: 19.',
+        (s) => isStamped(s) && s.transfer_timestamp === 19,
+      ],
+      [
+        'The transfer is stored, but 19 may still be in the future. Bank 1 waits.',
+        (s) => s.t >= s.replicated_at && s.intervals[s.t][0][0] <= 19,
+      ],
+      [
+        'The whole interval has passed 19. Ann gets her “done”, and phones Bob.',
+        (s) => s.t >= s.answered_at && s.intervals[s.t][0][0] > 19,
+      ],
+      [
+        'Bank 2 stamps Bob’s read with 25. That is after 19, so he sees the money.',
+        (s) => s.t >= s.read_at && s.read_timestamp === 25 && !s.is_stale,
+      ],
+    ]),
+  ],
+});
+
+/**
+ * @param {string} label @param {number} error that the clocks declare
+ * @param {import('./story.js').Captions<State>} captions
+ */
+function clocks(label, error, captions) {
+  const load = async () => {
+    /** @type {Recording} */ const run = await request('/api/commit-wait', { body: { error_ms: error } });
+    const told = narrate(steps(START_MS, run.read_at), (t) => ({ ...run, t }), [
+      [
+        'Bank 1’s clock is fast, and bank 2’s is slow. Neither knows the true time.',
+        ({ t, intervals }) => intervals[t][0][0] + error > t && intervals[t][1][1] - error < t,
+      ],
+      ...captions,
+    ]);
+    /** @type {import('./story.js').Run['draw']} */ const draw = (t, size) => drawing(run, t, size);
+    return { ...told, draw };
+  };
+  return { label, load };
+}
+
+/** @param {Recording} run @param {number} t @param {{width:number, height:number}} size */
+function drawing(run, t, { width, height }) {
+  const x = (/** @type {number} */ ms) => MARGIN + (ms / Math.max(...TICKS_MS)) * (width - 2 * MARGIN),
+    rows = [0.26, 0.5].map((share) => share * height),
+    clients = 0.755 * height,
+    axis = height - 26;
+  /** @param {number} ms @param {number} y @param {string} text @param {string} [anchor] */
+  const label = (ms, y, text, anchor = 'middle') => s('text', { x: x(ms), y, 'text-anchor': anchor, text });
+  /** @param {number} from @param {number} to @param {number} y @param {string} kind */
+  const bar = (from, to, y, kind) =>
+    s('rect', { class: kind, x: x(from), y: y - 12, width: Math.max(0, x(to) - x(from)), height: 24, rx: 4 });
+  /** @param {number} ms @param {number} from @param {number} to */
+  const line = (ms, from, to) => s('path', { d: `M${x(ms)} ${from}V${to}` });
+
+  const clocks = run.intervals[Math.floor(t)].map(([earliest, latest], i) => {
+    const middle = (earliest + latest) / 2,
+      y = rows[i],
+      reading = `Bank ${i + 1}: ${earliest === latest ? latest : `${earliest} to ${latest}`}`;
+    return s(
+      'g',
+      { class: 'clock', transform: `translate(${x(t % 1) - x(0)})` },
+      bar(earliest, latest, y, 'clock-interval'),
+      s('circle', { cx: x(middle), cy: y, r: 13 }),
+      s('path', {
+        d: 'M0 2V-10',
+        transform: `translate(${x(middle)} ${y}) rotate(${6 * (middle + (t % 1))})`,
+      }),
+      label(middle, y - 24, reading),
+    );
+  });
+  const { transfer_timestamp: transfer, read_timestamp: read } = run,
+    hasBegun = t >= run.transfer_at,
+    hasRead = t >= run.read_at,
+    waited = Math.min(t, run.answered_at);
+  return s(
+    'svg',
+    { class: 'canvas clocks', viewBox: `0 0 ${width} ${height}`, 'aria-hidden': 'true' },
+    s(
+      'g',
+      { class: 'clock-axis' },
+      ...[...rows, axis].map((y) => s('path', { d: `M${MARGIN} ${y}H${width - MARGIN}` })),
+      ...TICKS_MS.flatMap((ms) => [line(ms, axis, axis + 5), label(ms, axis + 16, ms ? `${ms}` : '0 ms')]),
+    ),
+    s(
+      'g',
+      { class: 'clock-now' },
+      line(t, rows[0] - 17, axis),
+      label(t + 0.4, axis - 12, `true time: ${Math.floor(t)}`, 'start'),
+    ),
+    s(
+      'g',
+      { class: 'clock-stamp', 'data-later': !hasBegun },
+      line(transfer, 20, rows[1] + 20),
+      label(transfer, 10, `transfer’s timestamp: ${transfer}`),
+    ),
+    s(
+      'g',
+      { class: 'clock-stamp', 'data-later': !hasRead, 'data-stale': run.is_stale },
+      line(read, rows[1] - 13, rows[1] + 20),
+      label(read, rows[1] + 30, `read’s timestamp: ${read}`),
+    ),
+    ...clocks,
+    s(
+      'g',
+      { 'data-later': !hasBegun },
+      label(run.transfer_at - 0.4, clients, 'Ann’s transfer', 'end'),
+      bar(run.transfer_at, Math.min(t, run.replicated_at), clients, 'clock-work'),
+      bar(run.replicated_at, waited, clients, 'clock-wait'),
+      waited > run.replicated_at && label(run.replicated_at + 0.3, clients, 'waits', 'start'),
+    ),
+    s(
+      'g',
+      { 'data-later': !hasRead },
+      bar(run.read_at, run.read_at + 1, clients, 'clock-work'),
+      label(run.read_at + 1.4, clients, 'Bob’s read', 'start'),
+    ),
+  );
+}

@@ -1,0 +1,326 @@
+// @ts-check
+/** Figures about Ann's transfer to Bob, with each way to commit it. Plans have times in milliseconds. */
+
+import { Ladder, withoutSilence } from '../transfer/ladder.js';
+import { messagesOf, record, replicationOf, spansOf, transferAddress } from '../transfer/recording.js';
+import { MS } from './simulation.js';
+import { narrate, story } from './story.js';
+
+/**
+ * @typedef {import('../transfer/recording.js').Fault} Fault
+ * @typedef {import('../transfer/recording.js').Event} Event
+ * @typedef {object} Plan
+ * @property {string} protocol
+ * @property {Fault[]} [faults]
+ * @property {boolean} [refused] true if the account to credit does not exist
+ * @property {number} opens
+ * @property {number} ends
+ * @typedef {object} State
+ * @property {number} a Ann's balance
+ * @property {number} b Bob's balance
+ * @property {string[]} locked the banks that hold a lock
+ * @property {boolean} isOver true at the end of the recording
+ * @property {(who:string, what:string) => boolean} did true if a machine has sent such a message, or had an
+ *   event of that kind. `who` may be the beginning of a name: `c` is any coordinator
+ * @typedef {import('./story.js').Captions<State>} Captions
+ */
+
+const HEIGHT = 250;
+/** @type {Fault} */ const CRASH = { at: 88 * MS, kind: 'crash', whom: 'c' };
+/** @type {Fault} */ const RESTART = { at: 400 * MS, kind: 'start', whom: 'c' };
+/** @type {Fault} */ const CUT = { at: 110 * MS, kind: 'cut', whom: 'b2' };
+
+/** @param {State} state */
+const isPaid = ({ a, b, locked }) => a === 0 && b === 200 && !locked.length;
+/** @param {State} state */
+const isUnchanged = ({ a, b, locked }) => a === 100 && b === 100 && !locked.length;
+/** @param {State} state */
+const isMissing = ({ a, b, locked }) => a + b === 100 && !locked.length;
+/** @param {State} state */
+const areLocked = ({ locked }) => locked.length === 2;
+
+/** @type {Captions[0]} */
+const DEBITED = ['Bank 1 has taken $100 out of Ann’s account. The credit is next.', isMissing];
+/** @type {Captions[0]} */
+const IN_DOUBT = [
+  'Both banks have voted yes and locked their accounts. They are waiting to hear from the coordinator.',
+  (s) => areLocked(s) && s.did('b1', 'Yes') && s.did('b2', 'Yes'),
+];
+/** @type {Captions} */
+const BLOCKED = [
+  [
+    'The coordinator crashes before anyone has heard a decision.',
+    (s) => s.did('c', 'crash') && !s.did('c', 'Commit'),
+  ],
+  [
+    'The banks ask the coordinator and each other, but nobody who answers knows the decision.',
+    (s) => s.did('b', 'Ask') && areLocked(s),
+  ],
+];
+/** @type {Captions[0]} */
+const STILL_BLOCKED = [
+  'Neither bank may decide alone, so both accounts stay locked.',
+  (s) => s.isOver && areLocked(s),
+];
+
+export const NO_PROTOCOL = story({
+  height: HEIGHT,
+  question: {
+    ask: 'If bank 2 refuses, where is the $100?',
+    answers: ['with Ann', 'with Bob', 'nowhere'],
+    right: 'nowhere',
+  },
+  choices: [
+    transfer('Bank 2 refuses', { protocol: 'none', refused: true, opens: 84, ends: 170 }, [
+      DEBITED,
+      [
+        'The credit goes out, but bank 2 refuses it.',
+        (s) => s.did('c', 'Act') && s.did('b1', 'Acted') && isMissing(s),
+      ],
+      [
+        'Nobody tells bank 1 to undo the debit. Ann’s $100 is gone.',
+        (s) => s.isOver && isMissing(s) && s.did('b2', 'Failed'),
+      ],
+    ]),
+    transfer('Bank 2 accepts', { protocol: 'none', opens: 84, ends: 170 }, [
+      DEBITED,
+      ['The credit goes out. Until it arrives, the money is in neither account.', isMissing],
+      ['Bank 2 credits Bob.', isPaid],
+      ['The total is right again, but only because nothing went wrong.', (s) => s.isOver && isPaid(s)],
+    ]),
+  ],
+});
+
+/** @type {Captions[0]} */
+const PREPARING = [
+  'The coordinator asks both banks to prepare. No money has moved.',
+  (s) => s.did('c', 'Prepare') && s.a + s.b === 200,
+];
+
+export const TWO_PHASE_COMMIT = story({
+  height: HEIGHT,
+  choices: [
+    transfer('Bank 2 votes yes', { protocol: '2pc', opens: 45, ends: 170 }, [
+      PREPARING,
+      ['Each bank locks its account, saves its part, and votes yes.', areLocked],
+      [
+        'All votes are yes, so the coordinator saves the decision to commit, and announces it.',
+        (s) => s.did('c', 'Commit'),
+      ],
+      [
+        'Both banks commit and unlock. No reader ever saw a total other than $200.',
+        (s) => s.isOver && isPaid(s),
+      ],
+    ]),
+    transfer('Bank 2 votes no', { protocol: '2pc', refused: true, opens: 45, ends: 170 }, [
+      PREPARING,
+      [
+        'Bank 1 locks Ann’s account and votes yes. Bank 2 votes no.',
+        (s) => s.did('b2', 'No') && s.locked.join() === 'b1',
+      ],
+      ['One no is enough. The coordinator tells bank 1 to abort.', (s) => s.did('c', 'Abort')],
+      ['Bank 1 had only prepared the debit, so Ann still has her $100.', (s) => s.isOver && isUnchanged(s)],
+    ]),
+  ],
+});
+
+export const BLOCKING = story({
+  height: HEIGHT,
+  question: {
+    ask: 'What can the banks do without it?',
+    answers: ['commit', 'abort', 'only wait'],
+    right: 'only wait',
+  },
+  choices: [
+    transfer('Crash it', { protocol: '2pc', faults: [CRASH], opens: 85, ends: 800 }, [
+      IN_DOUBT,
+      ...BLOCKED,
+      STILL_BLOCKED,
+    ]),
+    transfer('Crash and restart it', { protocol: '2pc', faults: [CRASH, RESTART], opens: 85, ends: 600 }, [
+      IN_DOUBT,
+      ...BLOCKED,
+      [
+        'The coordinator restarts. It finds no decision on its disk, so its answer is to abort.',
+        (s) => s.did('c', 'start') && !s.did('c', 'Commit'),
+      ],
+      ['Only now can the banks unlock. No money has moved.', (s) => s.isOver && isUnchanged(s)],
+    ]),
+  ],
+});
+
+export const THREE_PHASE_COMMIT = story({
+  height: HEIGHT,
+  choices: [
+    transfer('Crash the coordinator', { protocol: '3pc', faults: [CRASH], opens: 85, ends: 950 }, [
+      IN_DOUBT,
+      [
+        'The coordinator crashes, but its pre-commit is already on the way.',
+        (s) => s.did('c', 'PreCommit') && s.did('c', 'crash'),
+      ],
+      [
+        'After a timeout, bank 1 takes over and asks bank 2 how far it has got.',
+        (s) => s.did('b1', 'StateAsk'),
+      ],
+      [
+        'Pre-commit proves that all votes were yes. Bank 1 makes sure that bank 2 has it, and commits.',
+        (s) => s.did('b1', 'PreCommit'),
+      ],
+      [
+        'Bob is paid, and nobody had to wait for the coordinator.',
+        (s) => s.isOver && isPaid(s) && !s.did('c', 'start'),
+      ],
+    ]),
+  ],
+});
+
+export const SPLIT_DECISION = story({
+  height: HEIGHT,
+  question: { ask: 'Under 3PC, what will bank 2 do?', answers: ['wait', 'commit', 'abort'], right: 'abort' },
+  choices: [
+    transfer('Cut it off under 3PC', { protocol: '3pc', faults: [CUT], opens: 84, ends: 1600 }, [
+      IN_DOUBT,
+      [
+        'Bank 2 is cut off, so only bank 1 receives the pre-commit.',
+        (s) => s.did('b2', 'cut') && !s.did('b2', 'PreCommitted'),
+      ],
+      ['The coordinator takes bank 2 for dead, and tells bank 1 to commit.', (s) => s.did('c', 'Commit')],
+      [
+        'Bank 2 takes the others for dead. It has seen no pre-commit, so it aborts.',
+        (s) => s.did('b2', 'StateAsk'),
+      ],
+      ['Bank 1 has committed and bank 2 has aborted. Ann’s $100 is gone.', (s) => s.isOver && isMissing(s)],
+    ]),
+    transfer('Under 2PC', { protocol: '2pc', faults: [CUT], opens: 84, ends: 380 }, [
+      IN_DOUBT,
+      [
+        'Bank 2 is cut off, so only bank 1 hears the decision to commit.',
+        (s) => s.did('b2', 'cut') && s.did('c', 'Commit'),
+      ],
+      [
+        'Bank 2 keeps its lock and keeps asking. That is slow, but no reader sees a wrong total.',
+        (s) => s.isOver && s.locked.join() === 'b2',
+      ],
+    ]),
+  ],
+});
+
+export const SAGA = story({
+  height: HEIGHT,
+  choices: [
+    transfer('Bank 2 refuses', { protocol: 'saga', refused: true, opens: 94, ends: 260 }, [
+      DEBITED,
+      ['Bank 2 refuses the credit. Meanwhile, anyone can see that $100 is missing.', isMissing],
+      ['The coordinator runs the compensation of the debit: a refund.', (s) => s.did('c', 'Compensate')],
+      ['Ann has her $100 back, and no account was ever locked.', (s) => s.isOver && isUnchanged(s)],
+    ]),
+  ],
+});
+
+/** @type {Captions[0]} */
+const ONE_REQUEST = [
+  'The debit and the credit go to bank 1 in a single request.',
+  (s) => s.did('c', 'OnePhase'),
+];
+
+export const AVOIDANCE = story({
+  height: 200,
+  choices: [
+    transfer('Pay Bob at this bank', { protocol: 'avoid', opens: 45, ends: 100 }, [
+      ONE_REQUEST,
+      ['One log entry changes both balances.', isPaid],
+      [
+        'There was no coordinator, no lock, and no moment at which money was missing.',
+        (s) => s.isOver && isPaid(s),
+      ],
+    ]),
+    transfer('Pay Carol at another', { protocol: 'avoid', refused: true, opens: 45, ends: 100 }, [
+      ONE_REQUEST,
+      [
+        'Carol has no account at bank 1, and its log cannot change another bank’s.',
+        (s) => s.did('b1', 'Finished'),
+      ],
+      [
+        'It refuses the whole transfer. No money is lost, but none can leave the bank.',
+        (s) => s.isOver && isUnchanged(s),
+      ],
+    ]),
+  ],
+});
+
+export const REPLICATED_COORDINATOR = story({
+  height: 310,
+  choices: [
+    transfer('Crash its leader', { protocol: '2pc-replicated', faults: [CRASH], opens: 85, ends: 600 }, [
+      IN_DOUBT,
+      [
+        'The leader crashes, just after sending its decision to the other two nodes.',
+        (s) => s.did('c', 'logs') && s.did('c', 'crash') && areLocked(s),
+      ],
+      [
+        'They elect a new leader, which finds the decision in its log.',
+        (s) => s.did('c', 'Vote') && areLocked(s),
+      ],
+      ['The new leader announces the decision.', (s) => s.did('c', 'leads') && s.did('c', 'Commit')],
+      [
+        'Bob is paid, although the crashed machine never came back.',
+        (s) => s.isOver && isPaid(s) && !s.did('c', 'start'),
+      ],
+    ]),
+    transfer('Crash a single coordinator', { protocol: '2pc', faults: [CRASH], opens: 85, ends: 600 }, [
+      IN_DOUBT,
+      ...BLOCKED,
+      STILL_BLOCKED,
+    ]),
+  ],
+});
+
+/** @param {string} label @param {Plan} plan @param {Captions} captions */
+function transfer(label, { protocol, faults = [], refused = false, opens, ends }, captions) {
+  const load = async () => {
+    const until = ends * MS;
+    const { recordings } = await record({ faults, refused, until, only: protocol });
+    const [{ recording }] = recordings;
+    // With three coordinators, retries and the banks' questions would hide everything else.
+    if (protocol === '2pc-replicated') recording.events = recording.events.filter(isEssential);
+
+    const events = [...recording.events, ...replicationOf(recording)];
+    const spans = spansOf(recording, until);
+    /** @param {number} t @returns {State} */
+    const stateAt = (t) => ({
+      ...spans[spans.findLastIndex((span) => span.t <= t)],
+      isOver: t === until,
+      did: (who, what) =>
+        events.some(
+          (e) => e.t <= t && e.who.startsWith(who) && (e.kind === 'send' ? e.what : e.kind) === what,
+        ),
+    });
+
+    const messages = messagesOf(recording);
+    const knots = withoutSilence(messages, until);
+    /** @type {Ladder|undefined} */ let ladder;
+    /** @type {import('./story.js').Run['draw']} */
+    const draw = (t, { width, height }) => {
+      if (ladder?.layout.width !== width) ladder = new Ladder(recording, { width, height, knots });
+      ladder.moveTo(t);
+      return ladder.box;
+    };
+
+    const changes = [...events, ...spans].map((one) => one.t);
+    const times = [opens * MS, ...changes, ...messages.map((one) => one.at), until];
+    const told = narrate(
+      times.filter((t) => t >= opens * MS && t <= until),
+      stateAt,
+      captions,
+    );
+    return { ...told, draw, lab: transferAddress(faults, refused) };
+  };
+  return { label, load };
+}
+
+/** @param {Event} e @param {number} at @param {Event[]} all */
+function isEssential(e, at, all) {
+  if (e.kind !== 'send' || e.what === 'AppendEntries') return true;
+  const first = all.findIndex((one) => one.what === e.what && one.who === e.who && one.to === e.to);
+  return e.what !== 'Ask' && at === first;
+}
