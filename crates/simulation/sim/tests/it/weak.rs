@@ -7,8 +7,7 @@ use synod_check::history::History;
 use synod_check::judge::{Object, judge};
 use synod_check::linearizable::Limits;
 use synod_sim::weak::{
-    CapScenario, Cell, FAULTS, Level, Matrix, SITUATIONS, Scenario, SideStats, Slice, cap, judged,
-    record_cap, run, separate,
+    CapScenario, Cell, FAULTS, Level, Matrix, SITUATIONS, Scenario, cap, judged, run, separate,
 };
 use synod_sim::{Fault, Faults, Lines, NoTrace, Situations, Trace};
 
@@ -189,32 +188,4 @@ fn slow_messages_alone_refuse_nothing() {
             assert!(cap.calm.asked > 60 && cap.violations.is_empty(), "{cap:?}");
         }
     }
-}
-
-#[test]
-fn the_slices_of_a_recording_add_up_to_its_sums_and_the_past_grows_while_the_cut_lasts() {
-    let what = CapScenario::default();
-    let slice = Duration::from_millis(250);
-    let recording = record_cap(Level::Sequential, &what, slice);
-    assert_eq!((recording.slices.len(), recording.split_ms, recording.end_ms), (40, 5_000.0, 10_000.0));
-    let sum = |side: fn(&Slice) -> SideStats, from: usize| {
-        recording.slices[from..].iter().map(side).fold((0, 0, 0), |(asked, refused, stale), one| {
-            let puts = one.puts;
-            let gets = one.gets;
-            assert!(one.puts_refused <= puts && one.gets_refused + one.gets_stale <= gets, "{one:?}");
-            (asked + puts + gets, refused + one.puts_refused + one.gets_refused, stale + one.gets_stale)
-        })
-    };
-    // The partition begins with slice 21.
-    let alone = sum(|slice| slice.alone, 20);
-    let others = sum(|slice| slice.others, 20);
-    let minority = recording.cap.minority;
-    let majority = recording.cap.majority;
-    assert_eq!(alone, (minority.asked, minority.refused, minority.stale));
-    assert_eq!(others, (majority.asked, majority.refused, majority.stale));
-    // On the isolated side, the values become more and more outdated.
-    let early = recording.slices[24].alone.behind_ms;
-    // A slice has no reads while both sessions wait for a leader.
-    let late = recording.slices[36..].iter().map(|slice| slice.alone.behind_ms).fold(0.0, f64::max);
-    assert!(early > 500.0 && late > early + 3_000.0 && late <= 5_000.0, "{early} {late}");
 }

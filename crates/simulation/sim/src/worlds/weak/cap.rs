@@ -91,48 +91,6 @@ pub struct Cap {
     pub violations: Vec<String>,
 }
 
-/// Results of the requests that one side's sessions started within a time slice.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct SideStats {
-    /// Number of puts.
-    pub puts: u64,
-    /// Number of puts that were refused or not answered within a second.
-    pub puts_refused: u64,
-    /// Number of gets.
-    pub gets: u64,
-    /// Number of gets that were refused or not answered within a second.
-    pub gets_refused: u64,
-    /// Number of stale gets.
-    pub gets_stale: u64,
-    /// Maximum staleness in milliseconds: age of the oldest acknowledged write that a get missed, when the
-    /// get began. 0 if no get was stale.
-    pub behind_ms: f64,
-}
-
-/// Results of the requests that started within a time slice.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Slice {
-    /// Sessions of the isolated member.
-    pub alone: SideStats,
-    /// All other sessions.
-    pub others: SideStats,
-}
-
-/// Timeline of a measurement, from the first request to the last.
-#[derive(Clone, Debug, Serialize)]
-pub struct CapRecording {
-    /// Summary.
-    pub cap: Cap,
-    /// Start of the partition, in milliseconds since the start of the load.
-    pub split_ms: f64,
-    /// End of the load, in milliseconds since its start. The partition ends with the last request.
-    pub end_ms: f64,
-    /// Length of a slice, in milliseconds. The last one may be shorter.
-    pub slice_ms: f64,
-    /// All slices in order, from the start of the load.
-    pub slices: Vec<Slice>,
-}
-
 /// Maximum message latency for which the default timeouts of a replicated log are suitable.
 const DELAY_USUAL: Duration = Duration::from_millis(10);
 
@@ -159,37 +117,8 @@ impl CapScenario {
     }
 }
 
-/// Minimum length of a time slice.
-pub const SLICE_MIN: Duration = Duration::from_millis(10);
-
 /// Measures the effects of a partition on one level.
 pub fn cap(level: Level, what: &CapScenario) -> Cap {
-    measure(level, what).0
-}
-
-/// Measures one level and also returns a timeline. A slice is at least [`SLICE_MIN`] long.
-pub fn record_cap(level: Level, what: &CapScenario, slice: Duration) -> CapRecording {
-    let slice = slice.max(SLICE_MIN);
-    let (cap, seen) = measure(level, what);
-    let span = what.calm + what.partition;
-    let mut slices = vec![Slice::default(); span.as_nanos().div_ceil(slice.as_nanos()) as usize];
-    for one in seen {
-        let at = one.at.saturating_sub(what.begin(level)).as_nanos() / slice.as_nanos();
-        let Some(slice) = slices.get_mut(at as usize) else { continue };
-        let side = if one.is_alone { &mut slice.alone } else { &mut slice.others };
-        side.count(&one);
-    }
-    CapRecording {
-        cap,
-        split_ms: milliseconds(what.calm),
-        end_ms: milliseconds(span),
-        slice_ms: milliseconds(slice),
-        slices,
-    }
-}
-
-/// Returns the summary and all requests of the sessions.
-fn measure(level: Level, what: &CapScenario) -> (Cap, Vec<Seen>) {
     let split = what.begin(level) + what.calm;
     let end = split + what.partition;
     let scenario = Scenario {
@@ -210,7 +139,7 @@ fn measure(level: Level, what: &CapScenario) -> (Cap, Vec<Seen>) {
     let outcome = run_with(&scenario, &plan, &mut NoTrace);
     let seen = seen(&outcome.history, scenario.give_up);
     let between = |from: Duration, to: Duration| seen.iter().filter(move |one| one.at >= from && one.at < to);
-    let cap = Cap {
+    Cap {
         level,
         // Requests in flight when the partition begins count for neither period.
         calm: side(between(Duration::ZERO, split - scenario.give_up)),
@@ -219,8 +148,7 @@ fn measure(level: Level, what: &CapScenario) -> (Cap, Vec<Seen>) {
         convergence_ms: outcome.convergence.map(milliseconds),
         messages_per_request: outcome.messages as f64 / outcome.answered.max(1) as f64,
         violations: outcome.violations,
-    };
-    (cap, seen)
+    }
 }
 
 /// One request, as its session saw it.
@@ -232,25 +160,7 @@ struct Seen {
     /// Latency of a successful request.
     took: Option<Duration>,
     is_refused: bool,
-    /// Staleness of a read; `None` if it was not stale.
-    behind: Option<Duration>,
-}
-
-impl SideStats {
-    fn count(&mut self, one: &Seen) {
-        match one.is_put {
-            true => {
-                self.puts += 1;
-                self.puts_refused += u64::from(one.is_refused);
-            }
-            false => {
-                self.gets += 1;
-                self.gets_refused += u64::from(one.is_refused);
-                self.gets_stale += u64::from(one.behind.is_some());
-            }
-        }
-        self.behind_ms = self.behind_ms.max(one.behind.map_or(0.0, milliseconds));
-    }
+    is_stale: bool,
 }
 
 /// Returns all requests of the sessions, in order of their start.
@@ -268,7 +178,7 @@ fn seen(history: &History, give_up: Duration) -> Vec<Seen> {
             is_put: &*operation.call.op == "put",
             took: span.filter(|_| is_ok),
             is_refused: !is_ok || span.is_none_or(|span| span > give_up),
-            behind: replaced.behind(operation),
+            is_stale: replaced.is_stale(operation),
         }
     };
     history.operations.iter().filter(is_asked).map(one).collect()
@@ -288,7 +198,7 @@ fn side<'a>(seen: impl Iterator<Item = &'a Seen>) -> Side {
         asked: seen.len() as u64,
         refused: seen.iter().filter(|one| one.is_refused).count() as u64,
         reads: gets.len() as u64,
-        stale: seen.iter().filter(|one| one.behind.is_some()).count() as u64,
+        stale: seen.iter().filter(|one| one.is_stale).count() as u64,
         put_ms_p50: percentile(&puts, 50).unwrap_or_default(),
         put_ms_p99: percentile(&puts, 99).unwrap_or_default(),
         get_ms_p50: percentile(&gets, 50).unwrap_or_default(),
@@ -310,21 +220,19 @@ impl<'a> Replaced<'a> {
         Replaced(puts)
     }
 
-    /// Returns the staleness of a read, or `None` if it was not stale.
-    fn behind(&self, read: &Operation) -> Option<Duration> {
-        let (Outcome::Ok(reply), "get") = (&read.outcome, &*read.call.op) else { return None };
-        let puts = self.0.get(&read.call.key.as_deref())?;
-        let own = puts.iter().find(|put| put.call.value == reply.value);
+    /// True for a read that began after a newer write was acknowledged.
+    fn is_stale(&self, read: &Operation) -> bool {
+        let (Outcome::Ok(reply), "get") = (&read.outcome, &*read.call.op) else { return false };
+        let Some(puts) = self.0.get(&read.call.key.as_deref()) else { return false };
+        let own = puts.iter().find(|put| put.call.value == reply.value).and_then(|put| put.returned);
         let known = match (own, reply.value.as_ref().is_none_or(serde_json::Value::is_null)) {
-            (Some(put), _) => put.returned?.order,
+            (Some(acknowledged), _) => acknowledged.order,
             (None, true) => 0,
             // The write of this value was never acknowledged, so its age is unknown.
-            (None, false) => return None,
+            (None, false) => return false,
         };
         let later = puts.iter().filter(|put| put.invoked.order > known);
-        let before = later.filter_map(|put| put.returned).filter(|moment| moment.order < read.invoked.order);
-        let first = before.filter_map(|moment| moment.time).min()?;
-        Some(Duration::from_nanos(read.invoked.time?.0 - first.0))
+        later.filter_map(|put| put.returned).any(|moment| moment.order < read.invoked.order)
     }
 }
 

@@ -28,7 +28,7 @@ mod separate;
 mod weak_host;
 mod world;
 
-pub use cap::{Cap, CapRecording, CapScenario, SLICE_MIN, Side, SideStats, Slice, cap, record_cap};
+pub use cap::{Cap, CapScenario, Side, cap};
 pub use faults::FAULTS;
 pub use matrix::{Cell, Matrix};
 pub use outcome::Outcome;
