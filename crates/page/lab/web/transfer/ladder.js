@@ -149,11 +149,11 @@ export class Ladder {
       if (span.locked.length) return { kind: 'locked', texts: ['locked: readers wait', 'locked'] };
       return { kind: 'whole', texts: [`$${sum}`] };
     };
+    // Half a transfer behind a lock is no total that anyone can read.
+    const total = (/** @type {Span} */ { a, b, down, locked }) =>
+      down.length || (locked.length && a + b !== TOTAL) ? '?' : `$${a + b}`;
     const y = this.rows.sum;
-    return [
-      ...this.#band(y, 'Total', look),
-      ...this.#reading(y, 'sum', look, ({ a, b, down }) => (down.length ? '?' : `$${a + b}`)),
-    ];
+    return [...this.#band(y, 'Total', look), ...this.#reading(y, 'sum', look, total)];
   }
 
   /** @param {number} y @param {string} name @param {(span:Span) => Look} look */
