@@ -141,6 +141,7 @@ fn request(options: &Lock, name: &str) -> Result<ClaimRequest, Failure> {
         ttl_ms: millis(options.holding.ttl),
         delay_ms: millis(options.lock_delay),
         label: options.label.clone().unwrap_or_else(|| format!("{program:.50}, pid {}", std::process::id())),
+        value: None,
         key: None,
     };
     claim.check().map_err(|why| Failure::Usage(why.to_string()))?;
@@ -149,6 +150,7 @@ fn request(options: &Lock, name: &str) -> Result<ClaimRequest, Failure> {
         ttl_ms: Some(claim.ttl_ms),
         lock_delay_ms: claim.delay_ms,
         label: claim.label,
+        value: None,
         queue: options.wait_max != Some(Duration::ZERO),
     })
 }

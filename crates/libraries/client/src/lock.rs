@@ -77,6 +77,7 @@ impl Client {
             ttl_ms: Some(millis(options.ttl)),
             lock_delay_ms: millis(options.lock_delay),
             label: format!("pid {}", std::process::id()),
+            value: None,
             queue: !options.wait.is_zero(),
         };
         // A claim whose response is lost expires by itself.

@@ -1,5 +1,6 @@
 //! Locks, claims and sequencers, below `/v1/locks` and `/v1/sequencers`.
 
+use crate::Text;
 use serde::{Deserialize, Serialize};
 
 names!(
@@ -31,6 +32,9 @@ pub struct ClaimRequest {
     /// Description of the client, for operators.
     #[serde(default)]
     pub label: String,
+    /// Data for those who read the lock, such as the address of an elected leader. At most 4 KiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<Text>,
     /// True to wait in the queue if the lock is not available.
     #[serde(default)]
     pub queue: bool,
@@ -48,6 +52,9 @@ pub struct Claim {
     pub mode: LockMode,
     /// Description of the client.
     pub label: String,
+    /// Data for those who read the lock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<Text>,
     /// Time to live.
     pub ttl_ms: u64,
     /// Time for which nobody gets the lock after this holder has failed.
@@ -114,6 +121,8 @@ pub struct Lock {
     pub lock: String,
     /// State of the lock.
     pub state: LockState,
+    /// Opaque text that changes with the state and the holders. Send it as `since` to wait for that.
+    pub version: String,
     /// Mode, unless the lock is free.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<LockMode>,

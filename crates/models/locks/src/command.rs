@@ -15,6 +15,8 @@ pub(crate) const GUARD_TAG: u8 = 0x81;
 pub const NAME_BYTES_MAX: usize = 256;
 /// Maximum length of a claim's label and of its key, in bytes. A longer one is refused.
 pub const LABEL_BYTES_MAX: usize = 256;
+/// Maximum size of a claim's value in bytes. A larger one is refused.
+pub const VALUE_BYTES_MAX: usize = 4 << 10;
 
 /// A client's request for a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,11 +31,13 @@ pub struct Claim {
     pub delay_ms: u64,
     /// Description of the client, for operators.
     pub label: String,
+    /// Data for those who read the lock, such as the client's address.
+    pub value: Option<Bytes>,
     /// Idempotency key. While the claim lasts, a repetition with this key gets the same claim.
     pub key: Option<Bytes>,
 }
 
-wire_format!(struct Claim { lock, mode, ttl_ms, delay_ms, label, key });
+wire_format!(struct Claim { lock, mode, ttl_ms, delay_ms, label, value, key });
 
 /// A change of the locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +92,9 @@ pub enum Refusal {
     /// See [`LABEL_BYTES_MAX`].
     #[error("the label is invalid: use at most {LABEL_BYTES_MAX} bytes of printable text")]
     Label,
+    /// See [`VALUE_BYTES_MAX`].
+    #[error("the lock's value is too large: use at most {VALUE_BYTES_MAX} bytes")]
+    Value,
     /// The lock is held in a conflicting mode, or others wait for it.
     #[error("the lock is held: try again later, or wait for it")]
     Held,
@@ -133,6 +140,8 @@ impl Claim {
             Err(Refusal::Delay)
         } else if self.label.len() > LABEL_BYTES_MAX || self.label.contains(char::is_control) {
             Err(Refusal::Label)
+        } else if self.value.as_ref().is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
+            Err(Refusal::Value)
         } else if self.key.as_ref().is_some_and(|key| key.len() > LABEL_BYTES_MAX) {
             Err(Refusal::Malformed)
         } else {

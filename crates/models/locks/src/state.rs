@@ -8,9 +8,11 @@
 //! | `n` | the last id |
 //! | `w`, a lock's name, a zero, an id in eight bytes | the id of a claim that waits |
 
+use crate::changes::{Changes, Topic};
 use crate::command::{Claim, Command, GUARD_TAG, Refusal, TAG};
 use crate::sequencer::Sequencer;
 use bytes::Bytes;
+use std::mem;
 use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
 use synod_protocols::Wire;
@@ -42,6 +44,7 @@ pub struct Status {
 #[derive(Debug)]
 pub struct Locks {
     table: Table,
+    changes: Changes,
 }
 
 /// Reads.
@@ -125,6 +128,11 @@ impl Locks {
 
 /// Changes.
 impl Locks {
+    /// Returns the changes since the last call.
+    pub fn take_changes(&mut self) -> Changes {
+        mem::take(&mut self.changes)
+    }
+
     /// Continues after a lost history, whose generations were at most `last`.
     ///
     /// All claims end, because their sequencers may have become stale in that history. A holder may still
@@ -179,8 +187,11 @@ impl Locks {
                 continue;
             }
             if locks::is_delay(id) {
-                let freed = locks::end_delay(&mut self.table, id)?;
-                changed.extend(freed.iter().map(|name| String::from_utf8_lossy(name).into_owned()));
+                for name in locks::end_delay(&mut self.table, id)? {
+                    let lock = String::from_utf8_lossy(&name).into_owned();
+                    self.changes.record(Topic::Lock(lock.clone()));
+                    changed.push(lock);
+                }
             } else {
                 changed.extend(self.end(Owner(id), |claim| claim.delay_ms)?);
             }
@@ -198,7 +209,10 @@ impl Locks {
         let waiting = waiting_key(&claim.lock, id);
         if self.table.get(&waiting)?.is_some() {
             self.table.remove(&waiting);
+        } else {
+            self.changes.record(Topic::Lock(claim.lock.clone()));
         }
+        self.changes.record(Topic::Claim(id));
         if let Some(key) = &claim.key {
             self.table.remove(&idempotency_key(key));
         }
@@ -221,6 +235,8 @@ impl Locks {
     fn grant(&mut self, id: Owner, claim: &Claim) -> Result<(), ModelError> {
         let acquired = locks::acquire(&mut self.table, claim.lock.as_bytes(), id, claim.mode)?;
         assert!(acquired.is_ok(), "a claim is granted only without an obstacle");
+        self.changes.record(Topic::Lock(claim.lock.clone()));
+        self.changes.record(Topic::Claim(id));
         Ok(())
     }
 }
@@ -235,10 +251,11 @@ impl DataModel for Locks {
     type Response = Result<Option<Status>, Refusal>;
 
     fn open(map: SharedMap) -> Result<Self, ModelError> {
-        Ok(Locks { table: Table::open(map, PREFIX)? })
+        Ok(Locks { table: Table::open(map, PREFIX)?, changes: Changes::default() })
     }
 
     fn reload(&mut self) -> Result<(), ModelError> {
+        self.changes = Changes::Everything;
         self.table.reload()
     }
 

@@ -12,7 +12,15 @@ fn map() -> SharedMap {
 }
 
 fn request(mode: Mode) -> Claim {
-    Claim { lock: "a:b".into(), mode, ttl_ms: 100, delay_ms: 50, label: String::new(), key: None }
+    Claim {
+        lock: "a:b".into(),
+        mode,
+        ttl_ms: 100,
+        delay_ms: 50,
+        label: String::new(),
+        value: None,
+        key: None,
+    }
 }
 
 impl Locks {
@@ -144,7 +152,7 @@ fn the_lock_delay_of_many_locks_ends_in_parts() -> Result<(), Box<dyn std::error
 #[test]
 fn commands_have_the_documented_bytes() {
     let claim = Command::Claim { claim: request(Shared), queues: true };
-    assert_eq!(claim.to_log(), b"\x80\x01\x03a:b\x01\x64\x32\0\0\x01"[..]);
+    assert_eq!(claim.to_log(), b"\x80\x01\x03a:b\x01\x64\x32\0\0\0\x01"[..]);
     let sequencer: Sequencer = "a:shared:1:2".parse().expect("a sequencer");
     assert_eq!(sequencer.guard(), b"\x81a:shared:1:2\0"[..]);
 }

@@ -209,6 +209,7 @@ impl Member {
         services.activity.follow(now, replica, env.timings());
         services.etcd.follow(replica.machine_mut(), tasks);
         services.watches.follow(replica, tasks);
+        services.http.lock_waiters.wake(replica.machine_mut().models_mut().locks.take_changes(), tasks);
         services.maintenance.follow(config.id, replica);
         tasks.wake_due(replica.applied(), env);
 

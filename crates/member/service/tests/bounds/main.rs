@@ -259,8 +259,15 @@ fn commands_of_locks_and_alarms_are_bounded() {
     use synod_locks::{Claim, Command, Mode};
 
     let claim = |mode| {
-        let claim =
-            Claim { lock: "l".into(), mode, ttl_ms: 10_000, delay_ms: 0, label: String::new(), key: None };
+        let claim = Claim {
+            lock: "l".into(),
+            mode,
+            ttl_ms: 10_000,
+            delay_ms: 0,
+            label: String::new(),
+            value: None,
+            key: None,
+        };
         Command::Claim { claim, queues: true }.to_log()
     };
     let mut state = State::new();

@@ -33,7 +33,7 @@ use synod_service::{Machine, Query};
 /// Maximum number of turns at one virtual time. More count as a busy loop.
 const TURNS_MAX: u32 = 10_000;
 /// A call that sleeps for this long waits only for changes.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE: Duration = Duration::from_secs(30);
 /// Budget for long reads, in bytes. It has room for three ranges, so others have to wait.
 const LONG_READS_BYTES: usize = 16 << 20;
 /// First ticket of [`Cluster::submit`], between those of the operator and those of a member.

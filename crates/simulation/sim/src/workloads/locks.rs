@@ -6,6 +6,7 @@
 use super::MS;
 use super::holders::{Departure, Holder, Holders, check_fenced};
 use super::http::{Answer, Request};
+use super::lock_readers::Readers;
 use super::{Cluster, Workload, rng_of};
 use crate::cluster::{Logged, Output, etcd_command, root};
 use crate::report::situations::situations;
@@ -54,6 +55,7 @@ pub(super) struct LockWorkload {
     /// The claims that have not ended.
     claims: BTreeMap<Owner, Status>,
     holders: Holders,
+    readers: Readers,
 }
 
 struct Sent {
@@ -101,6 +103,7 @@ impl LockWorkload {
             responses: BTreeMap::new(),
             claims: BTreeMap::new(),
             holders: Holders::default(),
+            readers: Readers::new(script, &NAMES, CLIENTS),
         }
     }
 
@@ -151,11 +154,15 @@ impl LockWorkload {
 impl Workload for LockWorkload {
     fn begin(&mut self, cluster: &mut Cluster<'_>) {
         (0..CLIENTS).for_each(|client| cluster.set_alarm(MS, client));
+        self.readers.begin(cluster);
     }
 
     fn on_alarm(&mut self, cluster: &mut Cluster<'_>, number: u32) {
         if cluster.is_settling {
             return;
+        }
+        if number >= CLIENTS {
+            return self.readers.on_alarm(cluster, number);
         }
         let client = &mut self.clients[number as usize];
         let is_paused = client.rng.chance(1, 20);
@@ -201,6 +208,7 @@ impl Workload for LockWorkload {
         } else if let Some(command) = Command::from_log(&entry) {
             let checked = self.observe(cluster, &command);
             cluster.require("locks", checked);
+            self.readers.observe(index, self.reference.locks());
             self.check_jeopardy(cluster);
         }
         self.responses.insert(index, comparable(&response));
@@ -216,12 +224,18 @@ impl Workload for LockWorkload {
     }
 
     fn on_output(&mut self, cluster: &mut Cluster<'_>, _: u8, call: TaskId, output: Output) {
-        let Some(sent) = self.sent.remove(&call) else { return };
+        let Some(sent) = self.sent.remove(&call) else {
+            return self.readers.on_output(cluster, call, output);
+        };
         let answer = Answer::receive(cluster, call, output);
         if self.clients[sent.client].attempt == sent.attempt {
             self.clients[sent.client].on_answer(cluster, sent.at, &answer);
             self.check_jeopardy(cluster);
         }
+    }
+
+    fn on_served(&mut self, cluster: &mut Cluster<'_>, member: u8) {
+        self.readers.check_waiting(cluster, member);
     }
 
     fn on_bumped(&mut self, cluster: &mut Cluster<'_>, successor: &Machine) {
@@ -324,6 +338,7 @@ fn random_claim(lock: &str, rng: &mut Rng) -> Request {
         ttl_ms: Some(TTL_MS),
         lock_delay_ms: pick(rng, &DELAYS_MS),
         label: String::new(),
+        value: rng.chance(3, 4).then(|| rng.next().to_string().into()),
         queue: rng.chance(1, 2),
     };
     Request::post(format!("/v1/locks/{lock}/claims"), &claim).with_key(Some(rng.next().to_string()))

@@ -13,6 +13,7 @@ pub(crate) mod http;
 mod jobs;
 pub(crate) mod joining;
 mod keyspaces;
+mod lock_readers;
 mod locks;
 mod outage;
 mod ranges;
@@ -60,7 +61,7 @@ pub(crate) fn run_script(protocol: LogProtocol, script: &Script, sink: &mut dyn 
 pub(crate) fn situations(apis: &[Api], only: Option<Fault>) -> Vec<Situation> {
     let of_api = |api: &Api| match api {
         Api::Recovery => recovery::ALL.to_vec(),
-        Api::Locks => [holders::ALL, locks::ALL].concat(),
+        Api::Locks => [holders::ALL, locks::ALL, lock_readers::ALL].concat(),
         Api::Consul => [holders::ALL, consul::ALL].concat(),
         Api::ZooKeeper => zookeeper::ALL.to_vec(),
         Api::Keyspaces => [keyspaces::ALL, clocks::ALL].concat(),

@@ -92,7 +92,15 @@ pub fn record(checks_tokens: bool) -> Vec<Event> {
 fn claim(locks: &mut Locks) -> Option<Status> {
     let lock = "account".to_owned();
     let ttl_ms = TTL.as_millis() as u64;
-    let claim = Claim { lock, mode: Mode::Exclusive, ttl_ms, delay_ms: 0, label: String::new(), key: None };
+    let claim = Claim {
+        lock,
+        mode: Mode::Exclusive,
+        ttl_ms,
+        delay_ms: 0,
+        label: String::new(),
+        value: None,
+        key: None,
+    };
     apply(locks, &Command::Claim { claim, queues: false })
 }
 

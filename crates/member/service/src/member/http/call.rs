@@ -124,6 +124,7 @@ impl Call for HttpCall {
         cx.services.http.forwarded_changes.remove(&id);
         groups::leave_readers(cx);
         member::watches::end(cx);
+        cx.services.http.lock_waiters.leave(id);
         if cx.services.http.observers.remove(&id) {
             cx.emit(Effect::Http(Box::new(HostCall::Unsubscribe(id))));
         }

@@ -16,6 +16,7 @@ mod context;
 mod error;
 mod forwarding;
 mod host;
+mod lock_waiters;
 #[cfg(feature = "openapi")]
 pub mod openapi;
 mod permissions;
@@ -58,6 +59,7 @@ impl Default for Config {
 pub struct Http {
     /// Calls that stream `/events`.
     observers: BTreeSet<TaskId>,
+    pub(super) lock_waiters: lock_waiters::LockWaiters,
     /// Calls that wait for another member to make a change.
     forwarded_changes: BTreeSet<TaskId>,
 }

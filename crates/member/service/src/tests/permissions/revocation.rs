@@ -84,3 +84,16 @@ fn a_revocation_ends_the_wait_for_a_lock() {
     root.permit("ann", &[]);
     assert_eq!(renewal().status, 403);
 }
+
+#[test]
+fn a_revocation_ends_the_wait_for_the_value_of_a_lock() {
+    let root = single();
+    let ann = root.add_user("ann");
+    root.permit("ann", &[keys("", "l/", Readwrite)]);
+    let version = ann.show("/v1/locks/l").text("version").to_owned();
+    let reader = ann.begin_http(&format!("GET /v1/locks/l?since={version}"), "");
+
+    root.permit("ann", &[]);
+    root.http("POST /v1/locks/l/claims", json!({"value": "secret"}));
+    assert_eq!(reader().status, 403);
+}

@@ -4,16 +4,22 @@
 //! store, as etcd's lock of that name has.
 
 use super::prelude::*;
+use super::sagas::parse_wait;
 use crate::member::http::context::parse_sequencer;
+use crate::member::http::lock_waiters::wait_for;
 use bytes::Bytes;
+use sha2::{Digest, Sha256};
 use std::mem;
 use std::time::Duration;
+use synod_api::Text;
 use synod_api::locks::{
     self as api, ClaimRequest, ClaimState, ClaimStatus, LockMode, LockPage, LockState, Released,
     ValidSequencer,
 };
 use synod_etcd::{Limit, prefix_end};
-use synod_locks::{Claim, Command, Locks, Mode, Owner, Refusal, Sequencer, Status, check_name, mode_name};
+use synod_locks::{
+    Claim, Command, Locks, Mode, Owner, Refusal, Sequencer, Status, Topic, check_name, mode_name,
+};
 use synod_replica::expiry::DRIFT_PPM;
 use synod_replica::model::{DataModel, ModelError, locks};
 use synod_replica::{Outcome, Request};
@@ -22,10 +28,10 @@ use synod_replica::{Outcome, Request};
 const TTL_MS: u64 = 10_000;
 /// Maximum time for which a renewal waits for the lock. It then reports that the claim still waits.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Interval at which such a renewal looks at its claim, if the log has advanced.
-const WAIT_POLL: Duration = Duration::from_millis(20);
 /// Maximum number of waiting claims that are shown for a lock. The response says how to get the next ones.
 const WAITING_SHOWN_MAX: usize = 100;
+/// Size of the values in a page of locks at which the page ends, in bytes.
+const PAGE_VALUE_BYTES_MAX: usize = 1 << 20;
 
 const LOCK: Parameter =
     Parameter::path("lock", "Name of the lock. It has the permissions of the prefix `NAME/`.", "backup");
@@ -36,6 +42,14 @@ const WAIT: Parameter =
     Parameter::query("wait-ms", "Time to wait for the lock: at most half the time to live, and 30 s.")
         .format(Format::Integer)
         .example("0");
+const SINCE: Parameter = Parameter::query(
+    "since",
+    "Field `version` of an earlier response. Waits until the lock has another one.",
+);
+const SINCE_WAIT: Parameter = Parameter::query(
+    "wait",
+    "Longest wait for `since`, such as 500ms. The default is 30s, and at most 1m is used.",
+);
 const FAILED: Parameter =
     Parameter::query("failed", "True if the holder has failed, so that its lock-delay follows.")
         .format(Format::Boolean)
@@ -66,10 +80,12 @@ routes!(
             ttl_ms: body.ttl_ms.unwrap_or(TTL_MS),
             delay_ms: body.lock_delay_ms,
             label: body.label.clone(),
+            value: body.value.clone().map(|value| value.0),
             key: cx.idempotency_key()?.map(|key| key.id),
         };
         claim.check()?;
-        cx.require_space(Growth::of_record(claim.lock.len() + claim.label.len()))?;
+        let value_bytes = claim.value.as_ref().map_or(0, Bytes::len);
+        cx.require_space(Growth::of_record(claim.lock.len() + claim.label.len() + value_bytes))?;
         if !cx.state().locks().has_room(&claim, cx.config.etcd.leases_max)? {
             let why = "the cluster has too many claims on locks: release some, or try again later";
             return Err(conflict(ErrorCode::TooMany, why).at(Limit::Leases.name()).into());
@@ -106,7 +122,7 @@ routes!(
         lease_time(cx, id, true)?.then(move |cx, remaining| {
             let deadline = cx.end_of_wait(wait.min(remaining / 2).min(WAIT_MAX));
             let is_held = |cx: &Context<'_, '_>| Ok(find_permitted(cx)?.sequencer.is_some());
-            Wait::until(deadline, WAIT_POLL, is_held)
+            wait_for(cx, Topic::Claim(id), deadline, is_held)
                 .map(move |cx, ()| Ok(describe_status(find_permitted(cx)?, remaining)))
         })
     }
@@ -163,15 +179,33 @@ routes!(
         done(ValidSequencer { lock, mode: in_api(mode_name(mode)), generation: generation.0.to_string() })
     }
 
-    /// Show a lock
+    /// Show a lock, or wait for new holders
     ///
-    /// Linearizable. Shows up to 100 claims that wait.
-    #[route("GET /v1/locks/{lock}", Access::Keys, linearizable, parameters(&[LOCK, AFTER]))]
+    /// Linearizable. Shows up to 100 claims that wait. With `since`, the response may come before a change,
+    /// and may skip holders, so compare it with the previous one.
+    #[route(
+        "GET /v1/locks/{lock}",
+        Access::Keys,
+        linearizable,
+        parameters(&[LOCK, AFTER, SINCE, SINCE_WAIT])
+    )]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Lock> {
-        let name = cx.segment(&LOCK);
+        let name = cx.segment(&LOCK).into_owned();
         permit(cx, &name)?;
         let from = cx.query(&AFTER).unwrap_or("0").parse().map_err(|_| invalid_after())?;
-        done(describe_lock(cx.state().locks(), &name, Owner(from))?)
+        let wait = parse_wait(cx.query(&SINCE_WAIT).unwrap_or("30s"))?;
+        let Some(since) = cx.query(&SINCE).map(str::to_owned) else {
+            return done(describe_lock(cx.state().locks(), &name, Owner(from))?);
+        };
+
+        let deadline = cx.end_of_wait(wait);
+        let has_changed = move |cx: &Context<'_, '_>| {
+            let name = cx.segment(&LOCK);
+            permit(cx, &name)?;
+            Ok(version_of(locks::get(cx.state().locks().table(), name.as_bytes())?.as_ref()) != since)
+        };
+        wait_for(cx, Topic::Lock(name.clone()), deadline, has_changed)
+            .map(move |cx, ()| Ok(describe_lock(cx.state().locks(), &name, Owner(from))?))
     }
 
     /// List the locks that are not free
@@ -187,9 +221,10 @@ routes!(
 
         // A page ends only at a readable lock, because its position would reveal the name of another one.
         let mut page = Vec::new();
+        let mut value_bytes = 0;
         Ok(Wait::new(move |cx| {
             let model = cx.state().locks();
-            let more = page.len() == limit;
+            let more = page.len() == limit || value_bytes >= PAGE_VALUE_BYTES_MAX;
             let following = locks::list(model.table(), format!("{last}\0").as_bytes(), 1)?.pop();
             let Some((name, _)) = following.filter(|_| !more) else {
                 return Poll::Ready(Ok(LockPage {
@@ -202,7 +237,10 @@ routes!(
             last = String::from_utf8_lossy(&name).into_owned();
             let (first, end) = range_of(&last);
             if cx.may_read(&first, &end) {
-                page.push(describe_lock(model, &last, Owner(0))?);
+                let lock = describe_lock(model, &last, Owner(0))?;
+                let values = lock.holders.iter().chain(&lock.waiting).flat_map(|claim| &claim.value);
+                value_bytes += values.map(|value| value.0.len()).sum::<usize>();
+                page.push(lock);
             }
             cx.yield_now()
         }))
@@ -273,6 +311,7 @@ fn describe_claim(id: Owner, claim: Claim) -> api::Claim {
         id: id.0.to_string(),
         mode: in_api(mode_name(claim.mode)),
         label: claim.label,
+        value: claim.value.map(Text),
         ttl_ms: claim.ttl_ms,
         lock_delay_ms: claim.delay_ms,
     }
@@ -303,6 +342,7 @@ fn describe_lock(model: &Locks, name: &str, from: Owner) -> Result<api::Lock, Mo
             Some(lock) if lock.failed.is_empty() => LockState::Held,
             Some(_) => LockState::LockDelay,
         },
+        version: version_of(lock.as_ref()),
         mode: lock.as_ref().map(|lock| in_api(mode_name(lock.mode))),
         generation: lock.as_ref().map(|lock| lock.generation.0.to_string()),
         holders: lock
@@ -316,6 +356,17 @@ fn describe_lock(model: &Locks, name: &str, from: Owner) -> Result<api::Lock, Mo
     })
 }
 
+/// Returns a digest of a lock's state and holders, because a free lock has no record for a counter.
+fn version_of(lock: Option<&locks::Lock>) -> String {
+    let mut digest = Sha256::new();
+    if let Some(lock) = lock {
+        digest.update(lock.generation.0.to_be_bytes());
+        digest.update([u8::from(lock.failed.is_empty())]);
+        lock.holders.iter().for_each(|holder| digest.update(holder.0.to_be_bytes()));
+    }
+    digest.finalize()[..12].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> ApiError {
         let (status, code) = match refusal {
@@ -323,6 +374,7 @@ impl From<Refusal> for ApiError {
             Refusal::Ttl | Refusal::Delay | Refusal::Label | Refusal::Malformed => {
                 (StatusCode::BAD_REQUEST, ErrorCode::Malformed)
             }
+            Refusal::Value => (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge),
             Refusal::Held => (StatusCode::CONFLICT, ErrorCode::LockHeld),
             Refusal::Delayed => (StatusCode::CONFLICT, ErrorCode::LockDelay),
             Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, ErrorCode::IdempotencyKeyReused),
