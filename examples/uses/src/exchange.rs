@@ -39,8 +39,6 @@ impl From<std::io::Error> for Error {
 /// Answer of a member.
 pub struct Answer {
     status: u16,
-    /// Address of a redirect.
-    location: Option<String>,
     body: Value,
 }
 
@@ -55,22 +53,8 @@ impl Answer {
     }
 }
 
-/// Sends a request and returns the answer. Follows a redirect to the leader.
+/// Sends a request and returns the answer.
 pub fn exchange(
-    member: SocketAddr,
-    method: &str,
-    path: &str,
-    session: Option<&str>,
-    body: Option<&Value>,
-) -> Result<Answer, Error> {
-    let answer = exchange_once(member, method, path, session, body)?;
-    let Some(location) = &answer.location else { return Ok(answer) };
-    let host = location.trim_start_matches("http://").split('/').next().unwrap_or_default();
-    let leader = host.parse().map_err(|_| Error::Broken(format!("nobody can go to {location}")))?;
-    exchange_once(leader, method, path, session, body)
-}
-
-fn exchange_once(
     member: SocketAddr,
     method: &str,
     path: &str,
@@ -90,7 +74,5 @@ fn exchange_once(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let asked = runtime.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, ask).await });
     let (answer, _) = asked.map_err(|why| broken(&why))??;
-    let status = answer.status.as_u16();
-    let location = answer.header("location").filter(|_| status == 307).map(str::to_owned);
-    Ok(Answer { status, location, body: answer.json() })
+    Ok(Answer { status: answer.status.as_u16(), body: answer.json() })
 }
