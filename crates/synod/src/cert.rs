@@ -36,6 +36,7 @@ Then use it with the client's certificate:
   export SYNOD_CERT=certs/client.pem SYNOD_KEY=certs/client.key
   synod put greeting hello
   synod get greeting
+  synod put --etcd greeting hello
   etcdctl --endpoints=$SYNOD_ENDPOINTS --cacert=certs/ca.pem \\
       --cert=certs/client.pem --key=certs/client.key get greeting
 

@@ -6,9 +6,9 @@ mod conventions;
 mod reference;
 
 use crate::{
-    agent, auth, cert, delete, elect, etcd, get, group, health, import, keyspace, lease, lock, manual,
-    member, move_leader, participant, put, range, recover, role, saga, serve, snapshot, space, status, top,
-    txn, upgrade, user, verify, watch,
+    agent, auth, cert, delete, etcd, get, group, health, import, keyspace, lock, manual, member, move_leader,
+    participant, put, range, recover, role, saga, serve, snapshot, space, status, top, txn, upgrade, user,
+    verify, watch,
 };
 use clap::builder::StyledStr;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -18,7 +18,7 @@ use std::fmt::Write;
 const GROUPS: &[(&str, &[&str])] = &[
     #[cfg(feature = "tools")]
     ("Try and learn", &["demo", "lab", "flp"]),
-    ("Keys and coordination", &["put", "get", "delete", "watch", "lease", "lock", "elect", "keyspace"]),
+    ("Keys and coordination", &["put", "get", "delete", "watch", "lock", "keyspace"]),
     ("Transactions and sagas", &["txn", "saga", "participant"]),
     (
         "Run a cluster",
@@ -102,15 +102,9 @@ pub enum Command {
     /// Watch a key, or all keys with a prefix, for changes
     #[command(after_help = watch::EXAMPLE)]
     Watch(watch::Watch),
-    /// Grant and revoke leases, which make keys expire
-    #[command(subcommand, after_help = lease::EXAMPLE)]
-    Lease(lease::LeaseCommand),
-    /// Run a command while holding a distributed lock, or inspect locks
+    /// Run a command while holding a lock or leading an election, or inspect locks
     #[command(subcommand, after_help = lock::EXAMPLE)]
     Lock(lock::LockCommand),
-    /// Run a command after winning a leader election
-    #[command(after_help = elect::EXAMPLE)]
-    Elect(elect::Elect),
     /// Create and delete keyspaces, each with its own consistency level
     #[command(subcommand, after_help = keyspace::EXAMPLE)]
     Keyspace(keyspace::KeyspaceCommand),

@@ -1,37 +1,31 @@
-//! `synod get`: reads a key, or all keys with a prefix, from the etcd store or a keyspace.
+//! `synod get`: reads a key, or all keys with a prefix.
 
-use crate::common::api::{print_json, segment};
+use crate::common::api::{self, print_json};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::grpc;
-use crate::common::runtime::block_on;
-use crate::keys::{InKeyspace, KeyspaceClient, api_name};
+use crate::keys::{InKeyspace, Level, etcd_range};
 use bytes::Bytes;
 use clap::Args;
-use http::Method;
+use futures_util::TryStreamExt;
 use serde_json::json;
 use synod_api::Text;
-use synod_api::keyspaces::{Entry, KeyPage, KeyRead, Scalar};
-use synod_etcd::prefix_end;
+use synod_api::keyspaces::{Entry, Scalar};
 use synod_etcd::proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # From the etcd store
   synod put greeting hello
   synod get greeting
   synod get --prefix user/ --json
-  # From a keyspace. Reads of the session `me` never go back in time
+  # From another keyspace. Reads of the session `me` never go back in time
   synod keyspace create feed --consistency causal
   synod put post hello --keyspace feed --session me
   synod get post --keyspace feed --session me
   # A weaker level than the keyspace's own
   synod get post --keyspace feed --session me --consistency eventual
-  # All keys
-  synod get --prefix '' --keyspace feed";
-
-/// Maximum number of keys in one answer to a list request.
-const PAGE: i64 = 1_000;
+  # All keys of etcd's clients
+  synod get --prefix '' --etcd";
 
 const TRUNCATED: &str = "There are more keys: raise --limit, or omit it to read all of them.";
 
@@ -43,15 +37,9 @@ pub struct Get {
     /// Read all keys that begin with KEY
     #[arg(long)]
     pub prefix: bool,
-    /// Revision to read at; 0 means the latest
-    #[arg(long, default_value_t = 0, conflicts_with = "keyspace")]
-    pub revision: i64,
     /// Maximum number of keys; 0 means all
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
-    pub limit: i64,
-    /// Read from one member without a quorum, so the result may be stale. etcd calls this a serializable read
-    #[arg(long, conflicts_with = "keyspace")]
-    pub allow_stale: bool,
+    pub limit: u32,
     #[command(flatten)]
     pub place: InKeyspace,
     #[command(flatten)]
@@ -59,21 +47,56 @@ pub struct Get {
 }
 
 pub fn run(options: &Get) -> Done {
-    match &options.place.keyspace {
-        Some(keyspace) => get_from(options, keyspace),
-        None => get(options),
+    match (options.place.etcd, options.prefix) {
+        (true, _) => get_from_etcd(options),
+        (false, true) => list(options),
+        (false, false) => get(options),
     }
 }
 
 fn get(options: &Get) -> Done {
-    let key = Bytes::from(options.key.clone());
+    let Get { key, place, cluster, .. } = options;
+    let kind = place.api_kind().unwrap_or_default();
+    let read = place.in_session(&api::client(cluster)?, async |keyspace| keyspace.read(key, kind).await)?;
+
+    let lines = content(&read.entry);
+    match cluster.json {
+        true => print_json(&read),
+        false => lines.iter().for_each(|line| println!("{line}")),
+    }
+    match lines.is_empty() {
+        true => Err(Failure::No(format!("There is no key `{key}` in the keyspace {}.", place.keyspace))),
+        false => Ok(()),
+    }
+}
+
+fn list(options: &Get) -> Done {
+    let Get { key, limit, place, cluster, .. } = options;
+    place.in_session(&api::client(cluster)?, async |keyspace| {
+        let mut entries = keyspace.entries(key, place.api_kind());
+        let mut printed = 0_u64;
+        while let Some(entry) = entries.try_next().await? {
+            if *limit > 0 && printed == u64::from(*limit) {
+                eprintln!("{TRUNCATED}");
+                break;
+            }
+            match cluster.json {
+                true => print_json(&entry),
+                false => println!("{} = {}", entry.key, content(&entry).join(", ")),
+            }
+            printed += 1;
+        }
+        Ok(())
+    })
+}
+
+fn get_from_etcd(options: &Get) -> Done {
+    let (key, range_end) = etcd_range(&options.key, options.prefix);
     let request = RangeRequest {
-        range_end: if options.prefix { prefix_end(&key) } else { Bytes::new() },
-        // etcd has no empty key, so the range of all keys begins at the smallest key.
-        key: if options.prefix && key.is_empty() { Bytes::from_static(b"\0") } else { key },
-        revision: options.revision,
-        limit: options.limit,
-        serializable: options.allow_stale,
+        key,
+        range_end,
+        limit: options.limit.into(),
+        serializable: options.place.consistency.is_some_and(|level| level != Level::Linearizable),
         ..RangeRequest::default()
     };
     let answer: RangeResponse = grpc::call_from(&options.cluster, "/etcdserverpb.KV/Range", &request)?;
@@ -101,60 +124,11 @@ fn get(options: &Get) -> Done {
         eprintln!("{TRUNCATED}");
     }
     match answer.count {
-        0 if !options.prefix => Err(Failure::No(format!("There is no key `{}`.", options.key))),
+        0 if !options.prefix => {
+            Err(Failure::No(format!("There is no key `{}` in the etcd store.", options.key)))
+        }
         _ => Ok(()),
     }
-}
-
-fn get_from(options: &Get, keyspace: &str) -> Done {
-    let mut client = KeyspaceClient::of(&options.place, &options.cluster)?;
-    let kind = options.place.kind.map(|kind| ("kind", api_name(&kind)));
-    if options.prefix {
-        return block_on(list(options, keyspace, &mut client, kind));
-    }
-    let path = format!("/v1/keyspaces/{}/keys/{}", segment(keyspace), segment(&options.key));
-    let answer: KeyRead = block_on(client.ask(Method::GET, &path, kind.as_slice(), &()))?;
-    if options.cluster.json {
-        print_json(&answer);
-    } else {
-        content(&answer.entry).iter().for_each(|line| println!("{line}"));
-    }
-    match content(&answer.entry).is_empty() {
-        true => Err(Failure::No(format!("There is no key `{}` in {keyspace}.", options.key))),
-        false => Ok(()),
-    }
-}
-
-/// Prints all keys with a prefix, page by page.
-async fn list(
-    options: &Get,
-    keyspace: &str,
-    client: &mut KeyspaceClient,
-    kind: Option<(&'static str, String)>,
-) -> Done {
-    let path = format!("/v1/keyspaces/{}/keys", segment(keyspace));
-    let mut left = if options.limit > 0 { options.limit } else { i64::MAX };
-    let mut next: Option<String> = None;
-    while left > 0 {
-        let mut query = vec![("prefix", options.key.clone()), ("limit", left.min(PAGE).to_string())];
-        query.extend(kind.clone());
-        query.extend(next.take().map(|next| ("after", next)));
-        let answer: KeyPage = client.ask(Method::GET, &path, &query, &()).await?;
-        let keys = &answer.keys;
-        for entry in keys {
-            match options.cluster.json {
-                true => print_json(entry),
-                false => println!("{} = {}", entry.key, content(entry).join(", ")),
-            }
-        }
-        left -= keys.len() as i64;
-        match answer.next {
-            Some(more) if !keys.is_empty() => next = Some(more),
-            _ => return Ok(()),
-        }
-    }
-    eprintln!("{TRUNCATED}");
-    Ok(())
 }
 
 /// Returns the content of a key as lines. A key without content gives no lines.

@@ -2,7 +2,7 @@
 
 mod recovery;
 
-use crate::common::api::{self, new_key, print_json};
+use crate::common::api::{self, print_json};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::http::{endpoint, is_secure};
@@ -166,7 +166,7 @@ fn add(GroupAdd { members, secret_file, clock_error_max, cluster }: &GroupAdd) -
     let error = clock_error_max.map(|error| u64::try_from(error.as_micros()).unwrap_or(u64::MAX));
     let form = AddGroup { members, clock_error_max_us: error, secret: secret.map(str::to_owned) };
     let request = api::request(Method::POST, "/v1/groups", &form);
-    let answer: GroupAdded = block_on(api::call_once(&api::client(cluster)?, request, &new_key()))?;
+    let answer: GroupAdded = block_on(api::call_once(&api::client(cluster)?, request))?;
     report(cluster, &answer, &format!("Added group {}. `synod group list` shows its ranges.", answer.group))
 }
 

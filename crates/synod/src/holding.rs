@@ -1,78 +1,14 @@
-//! Code that `synod lock` and `synod elect` share: a program that runs only while a lease certainly lasts.
-//! [`Estimate`] makes the decisions.
+//! The program of `synod lock run`, which runs only while its lock is certainly held.
 
 use crate::common::failure::{Done, Failure};
-use clap::Args;
-use std::cell::Cell;
-use std::convert::Infallible;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
-use std::time::Duration;
+use synod_client::{Lock, Standing};
 use synod_launcher::{Job, JobEvent};
-use synod_locks::{Estimate, Standing};
-use synod_server::{clock, parse_duration};
-use tokio::time::sleep;
 
-/// Pause before a failed request is repeated.
-pub const PAUSE: Duration = Duration::from_millis(100);
-/// Longest time between two readings of the clock. Timers stand still while the machine is suspended.
-const TICK: Duration = Duration::from_millis(50);
-
-/// Options for the lease.
-#[derive(Args, Debug)]
-pub struct Holding {
-    /// TTL of the lease, after which others take over if this process or its machine fails
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
-    pub ttl: Duration,
-    /// Time for which the command stays suspended while the cluster is unreachable. After that it is killed
-    #[arg(long, value_name = "TIME", default_value = "45s", value_parser = parse_duration)]
-    pub grace: Duration,
-}
-
-/// Result of one attempt to renew a lease: its remaining time, or `None` if it has ended.
-pub type Renewal = Result<Option<Duration>, Failure>;
-
-/// Renews a lease whenever that is due.
-pub async fn keep(estimate: &Cell<Estimate>, mut renew: impl AsyncFnMut() -> Renewal) -> Infallible {
-    loop {
-        let sent = clock::now();
-        if sent < estimate.get().renew_at() {
-            sleep(estimate.get().renew_at().since(sent).min(TICK)).await;
-            continue;
-        }
-        let renewal = renew().await;
-        if let Ok(remaining) = renewal {
-            let mut renewed = estimate.get();
-            renewed.on_renewal(sent, remaining);
-            estimate.set(renewed);
-        }
-        if !matches!(renewal, Ok(Some(_))) {
-            sleep(PAUSE).await;
-        }
-    }
-}
-
-/// Waits until the standing is another one than `known`, and returns it.
-pub async fn changed(estimate: &Cell<Estimate>, known: Standing) -> Standing {
-    loop {
-        let now = clock::now();
-        let estimate = estimate.get();
-        match estimate.standing(now) {
-            standing if standing != known => return standing,
-            Standing::Safe => sleep(estimate.jeopardy_at().since(now).min(TICK)).await,
-            _ => sleep(TICK).await,
-        }
-    }
-}
-
-/// Runs a command until its whole process group has ended, while the caller [keeps](keep) the lease. In
-/// jeopardy, the processes are suspended. Their end counts only once the lease is known to have lasted until
-/// then.
-pub async fn supervise(
-    command: &[String],
-    variables: &[(&str, String)],
-    estimate: &Cell<Estimate>,
-) -> Result<ExitStatus, Failure> {
+/// Runs a command until its whole process group has ended. In jeopardy, the processes are suspended. Their
+/// end counts only once the lease is known to have lasted until then.
+pub async fn supervise(command: &[String], lock: &Lock) -> Result<ExitStatus, Failure> {
     let (program, arguments) = command.split_first().expect("clap requires a command");
     let mut job = Job::new().await.map_err(|error| {
         Failure::Usage(format!(
@@ -84,22 +20,24 @@ pub async fn supervise(
         biased;
         // Without a command, the only event is a request to stop.
         _ = job.next() => return Err(stopped()),
-        standing = changed(estimate, Standing::Jeopardy) => standing,
+        standing = lock.changed(Standing::Jeopardy) => standing,
     };
     if standing == Standing::Expired {
         return Err(Failure::Unreachable("The lease ended before the command was run. Try again.".into()));
     }
-    job.start(Command::new(program).args(arguments).envs(variables.iter().cloned()))
+    let token = lock.fencing_token().to_string();
+    let variables = [("SYNOD_SEQUENCER", lock.sequencer()), ("SYNOD_FENCING_TOKEN", &token)];
+    job.start(Command::new(program).args(arguments).envs(variables))
         .map_err(|error| Failure::Usage(format!("Cannot run `{program}`: {error}.")))?;
 
     let lost = |why| Failure::Unreachable(format!("Cannot wait for `{program}` ({why}), so it was killed."));
     while standing != Standing::Expired {
         let event = tokio::select! {
             biased;
-            _ = changed(estimate, standing) => None,
+            _ = lock.changed(standing) => None,
             event = job.next() => Some(event.map_err(lost)?),
         };
-        let before = std::mem::replace(&mut standing, estimate.get().standing(clock::now()));
+        let before = std::mem::replace(&mut standing, lock.standing());
         match (event, standing) {
             (Some(JobEvent::Ended(status)), Standing::Safe) => return Ok(status),
             (Some(JobEvent::Lingering), _) => report_lingering(program),

@@ -1,28 +1,28 @@
-//! Code that `synod put`, `get` and `delete` share: the options for keyspaces, and requests in a session.
+//! Options that the commands for keys, transactions and sagas share, and sessions across commands.
 
-use crate::common::api::{self, Client, Error, new_key, segment};
+use crate::common::api::{self, Client, Error};
 use crate::common::arguments::Cluster;
 use crate::common::failure::Failure;
-use crate::session_file::{self, Place};
+use crate::common::runtime::block_on;
+use crate::session_file;
+use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use http::Method;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use synod_api::header;
-use synod_api::keyspaces::{KeyPage, KeyRead, Written};
+use synod_api::keyspaces::{self, DEFAULT};
+use synod_client::Keyspace;
+use synod_etcd::prefix_end;
 use synod_locks::Sequencer;
 
 /// Keyspace of a key, and consistency of the request.
 #[derive(Args, Debug)]
 pub struct InKeyspace {
-    /// Keyspace of the key [default: the etcd store]
-    #[arg(long, value_name = "NAME")]
-    pub keyspace: Option<String>,
+    /// Keyspace of the key
+    #[arg(long, value_name = "NAME", default_value = DEFAULT)]
+    pub keyspace: String,
     /// Consistency level of a read, if weaker than the keyspace's own
-    #[arg(long, value_enum, requires = "keyspace", value_name = "LEVEL")]
+    #[arg(long, value_enum, value_name = "LEVEL")]
     pub consistency: Option<Level>,
     /// Session that provides read-your-writes and monotonic reads: a name, a file such as ./me, or a token
-    #[arg(long, requires = "keyspace", value_name = "NAME|FILE|TOKEN")]
+    #[arg(long, value_name = "NAME|FILE|TOKEN")]
     pub session: Option<String>,
     /// Data type of the key, in causal and eventual keyspaces [default: register]
     #[arg(long, value_enum, requires = "keyspace")]
@@ -30,6 +30,48 @@ pub struct InKeyspace {
     /// Causal context from `get --json`. The write replaces exactly the siblings that the read returned
     #[arg(long, requires = "keyspace", value_name = "TEXT")]
     pub context: Option<String>,
+    /// Use the keys of etcd's clients instead of a keyspace
+    #[arg(long, conflicts_with_all = ["keyspace", "session", "kind", "context"])]
+    pub etcd: bool,
+}
+
+impl InKeyspace {
+    /// Runs requests in the session of the command, and saves it for the next command.
+    pub fn in_session<T>(
+        &self,
+        client: &Client,
+        requests: impl AsyncFnOnce(&mut Keyspace) -> Result<T, Error>,
+    ) -> Result<T, Failure> {
+        let (place, token) = self.session.as_deref().map(session_file::open).transpose()?.unzip();
+        let mut keyspace = client.keyspace(&self.keyspace);
+        keyspace.session = token.flatten();
+        keyspace.consistency =
+            self.consistency.map(|level| api_name(&level).parse().expect("the names are the API's"));
+
+        let result = block_on(requests(&mut keyspace))?;
+        if let Some((place, token)) = place.zip(keyspace.session) {
+            session_file::keep(&place, &token)?;
+        }
+        Ok(result)
+    }
+
+    /// Returns the data type, if the command names one.
+    pub fn api_kind(&self) -> Option<keyspaces::Kind> {
+        self.kind.map(|kind| api_name(&kind).parse().expect("the names are the API's"))
+    }
+
+    /// Returns a key for messages, with its keyspace unless that is the default.
+    pub fn qualified(&self, key: &str) -> String {
+        if self.keyspace == DEFAULT { key.to_owned() } else { format!("{}/{key}", self.keyspace) }
+    }
+}
+
+/// Returns etcd's `key` and `range_end` for a key or a prefix.
+pub fn etcd_range(key: &str, is_prefix: bool) -> (Bytes, Bytes) {
+    let key = Bytes::from(key.to_owned());
+    let end = if is_prefix { prefix_end(&key) } else { Bytes::new() };
+    // etcd has no empty key, so the range of all keys begins at the smallest key.
+    if is_prefix && key.is_empty() { (Bytes::from_static(b"\0"), end) } else { (key, end) }
 }
 
 /// The lock on which a write depends.
@@ -41,33 +83,13 @@ pub struct Fencing {
 }
 
 impl Fencing {
-    pub fn sequencer(&self) -> Option<String> {
-        self.sequencer.as_ref().map(Sequencer::to_string)
-    }
-
-    /// Posts a request with the sequencer, under an idempotency key. The default is a random one.
-    pub fn post<T: DeserializeOwned>(
-        &self,
-        cluster: &Cluster,
-        path: &str,
-        body: &impl Serialize,
-        key: Option<&str>,
-    ) -> Result<T, Error> {
-        let client = self.apply(api::client(cluster)?);
-        let key = key.map_or_else(new_key, str::to_owned);
-        crate::common::runtime::block_on(api::call_once(
-            &client,
-            api::request(Method::POST, path, body),
-            &key,
-        ))
-    }
-
-    /// Makes the writes of a client depend on the sequencer, if there is one.
-    fn apply(&self, client: Client) -> Client {
-        match self.sequencer() {
-            Some(sequencer) => client.with_sequencer(&sequencer),
+    /// Creates the client of a command, whose writes depend on the sequencer if there is one.
+    pub fn client(&self, cluster: &Cluster) -> Result<Client, Error> {
+        let client = api::client(cluster)?;
+        Ok(match &self.sequencer {
+            Some(sequencer) => client.with_sequencer(&sequencer.to_string()),
             None => client,
-        }
+        })
     }
 }
 
@@ -100,78 +122,4 @@ pub enum Kind {
 /// Returns the name of a level or data type in the API. It is the same on the command line.
 pub fn api_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("no value is hidden").get_name().to_owned()
-}
-
-/// Requests of one command, with its session if it has one.
-pub struct KeyspaceClient {
-    client: Client,
-    token: Option<String>,
-    place: Option<Place>,
-    consistency: Option<String>,
-}
-
-impl KeyspaceClient {
-    pub fn of(place: &InKeyspace, cluster: &Cluster) -> Result<KeyspaceClient, Failure> {
-        let opened = place.session.as_deref().map(session_file::open).transpose()?;
-        let (kept, token) = opened.map_or((None, None), |(kept, token)| (Some(kept), token));
-        let consistency = place.consistency.as_ref().map(api_name);
-        Ok(KeyspaceClient { client: api::client(cluster)?, token, place: kept, consistency })
-    }
-
-    pub fn fenced(self, fencing: &Fencing) -> KeyspaceClient {
-        KeyspaceClient { client: fencing.apply(self.client), ..self }
-    }
-
-    pub async fn ask<T: InSession>(
-        &mut self,
-        method: Method,
-        path: &str,
-        query: &[(&str, String)],
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        let level = self.consistency.clone().map(|level| ("consistency", level));
-        let pairs: Vec<String> =
-            query.iter().chain(&level).map(|(name, value)| format!("{name}={}", segment(value))).collect();
-        let target = if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) };
-        let request =
-            api::request(method.clone(), &target, body).header(header::SESSION, self.token.as_deref());
-        let answer: T = match method {
-            Method::GET => self.client.call(&request).await,
-            _ => match api::call_once(&self.client, request.clone(), &new_key()).await {
-                // The keyspace is causal or eventual.
-                Err(error) if error.code() == Some("idempotency-not-here") => {
-                    self.client.call(&request).await
-                }
-                answer => answer,
-            },
-        }?;
-        if let (Some(place), Some(token)) = (&self.place, answer.session()) {
-            session_file::keep(place, token)?;
-            self.token = Some(token.to_owned());
-        }
-        Ok(answer)
-    }
-}
-
-/// A response that continues a session.
-pub trait InSession: DeserializeOwned {
-    fn session(&self) -> Option<&str>;
-}
-
-impl InSession for KeyRead {
-    fn session(&self) -> Option<&str> {
-        self.session.as_deref()
-    }
-}
-
-impl InSession for KeyPage {
-    fn session(&self) -> Option<&str> {
-        self.session.as_deref()
-    }
-}
-
-impl InSession for Written {
-    fn session(&self) -> Option<&str> {
-        self.session.as_deref()
-    }
 }

@@ -17,7 +17,6 @@ mod cli;
 pub mod common;
 mod delete;
 mod development_build;
-mod elect;
 mod etcd;
 mod get;
 mod group;
@@ -26,7 +25,6 @@ mod holding;
 mod import;
 mod keys;
 mod keyspace;
-mod lease;
 mod lock;
 mod manual;
 mod member;
@@ -79,9 +77,7 @@ pub fn run() -> ExitCode {
         Command::Get(options) => get::run(&options),
         Command::Delete(options) => delete::run(&options),
         Command::Watch(options) => watch::run(&options),
-        Command::Lease(command) => lease::run(&command),
         Command::Lock(command) => lock::run(&command),
-        Command::Elect(options) => elect::run(&options),
         Command::Keyspace(command) => keyspace::run(&command),
         Command::Health(options) => health::run(&options),
         Command::Status(options) => status::run(&options),

@@ -1,22 +1,22 @@
-//! `synod lock`: runs a command while holding a lock, checks a sequencer, or lists the locks.
+//! `synod lock`: runs a command while holding a lock, reads the values of its holders, checks a sequencer, or
+//! lists the locks.
 
-use crate::common::api::{self, Client, Error, new_key, segment};
+use crate::common::api::{self, Error, print_json, segment};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::runtime::{asked_to_stop, block_on};
-use crate::holding::{Holding, PAUSE, exit, keep, stopped, supervise};
+use crate::holding::{exit, stopped, supervise};
 use crate::table;
 use clap::{Args, Subcommand};
+use futures_util::{StreamExt, TryStreamExt};
 use http::Method;
 use serde_json::json;
-use std::cell::Cell;
 use std::ffi::OsString;
-use std::process::ExitStatus;
 use std::time::Duration;
-use synod_api::locks::{ClaimRequest, ClaimStatus, LockMode, LockPage, Released, ValidSequencer};
-use synod_locks::{Claim, Estimate, Mode, Sequencer, mode_name};
-use synod_server::{clock, parse_duration};
-use tokio::time::{sleep, timeout};
+use synod_api::locks::LockPage;
+use synod_client::{Holder, LockMode, LockOptions};
+use synod_locks::{Sequencer, mode_name};
+use synod_server::parse_duration;
 
 pub const EXAMPLE: &str = "\
 Examples:
@@ -28,6 +28,9 @@ Examples:
   synod lock run job -- sh -c 'synod put done 1 --sequencer \"$SYNOD_SEQUENCER\"'
   # A resource checks that its client still holds the lock
   synod lock run job -- sh -c 'synod lock check \"$SYNOD_SEQUENCER\"'
+  # An election: the holder leads, and others read its value
+  synod lock run scheduler --value host1:8080 -- synod lock show scheduler
+  synod lock watch scheduler --limit 1
   synod lock list
 
 The lock is held until the command's whole process group has ended. If the lease
@@ -39,16 +42,28 @@ fencing token keeps late writes out.
 The exit code is the command's. It is 1 if the lock was not available or the
 sequencer is stale, and 3 if the lock was lost.";
 
-/// Shortest time to live. A shorter one leaves no time to renew it.
-const TTL_MIN: Duration = Duration::from_secs(1);
-/// Longest time for which one request waits in the queue.
-const POLL_MAX: Duration = Duration::from_secs(10);
-
 /// Subcommands of `synod lock`.
 #[derive(Subcommand, Debug)]
 pub enum LockCommand {
     /// Run a command while holding a lock
     Run(Lock),
+    /// Print the value of a lock's holder. The exit code is 1 if there is no holder
+    Show {
+        /// Name of the lock
+        name: String,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+    /// Print the value of a lock's holder whenever that changes, or an empty line if there is none
+    Watch {
+        /// Name of the lock
+        name: String,
+        /// Stop after this number of lines
+        #[arg(long, value_name = "NUMBER")]
+        limit: Option<usize>,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
     /// List the locks with their holders and queues
     List(Cluster),
     /// Check that a sequencer is still valid
@@ -65,6 +80,9 @@ pub enum LockCommand {
 pub struct Lock {
     /// Name of the lock
     pub name: String,
+    /// Value that others read with `synod lock show`, such as this machine's address
+    #[arg(long, value_name = "TEXT")]
+    pub value: Option<String>,
     /// Share the lock with other readers
     #[arg(long)]
     pub shared: bool,
@@ -77,8 +95,12 @@ pub struct Lock {
     /// Description of this holder in `synod lock list` [default: the command and the process id]
     #[arg(long, value_name = "TEXT")]
     pub label: Option<String>,
-    #[command(flatten)]
-    pub holding: Holding,
+    /// TTL of the lease, after which others take over if this process or its machine fails
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    pub ttl: Duration,
+    /// Time for which the command stays suspended while the cluster is unreachable. After that it is killed
+    #[arg(long, value_name = "TIME", default_value = "45s", value_parser = parse_duration)]
+    pub grace: Duration,
     #[command(flatten)]
     pub cluster: Cluster,
     /// Command to run, with its arguments. It receives the variables SYNOD_SEQUENCER and SYNOD_FENCING_TOKEN
@@ -89,6 +111,8 @@ pub struct Lock {
 pub fn run(command: &LockCommand) -> Done {
     match command {
         LockCommand::Run(options) => block_on(hold(options)),
+        LockCommand::Show { name, cluster } => show(cluster, name),
+        LockCommand::Watch { name, limit, cluster } => block_on(watch(cluster, name, *limit)),
         LockCommand::List(cluster) => list(cluster),
         LockCommand::Check { sequencer, cluster } => check(cluster, sequencer),
     }
@@ -104,169 +128,94 @@ pub fn maybe_insert_run(arguments: &mut Vec<OsString>) {
 }
 
 async fn hold(options: &Lock) -> Done {
-    let name = options.name.as_str();
-    let request = request(options, name)?;
-    let mut claimant = Claimant { options, name, client: api::client(&options.cluster)?, path: None };
-    let wait = options.wait_max.filter(|wait| !wait.is_zero()).unwrap_or(Duration::MAX);
-    let acquired = tokio::select! {
-        acquired = timeout(wait, claimant.acquire(&request)) => acquired.unwrap_or_else(|_| {
-            Err(Failure::No(format!("The lock was not available within {wait:?}. See `synod lock list`.")))
-        }),
-        () = asked_to_stop() => Err(stopped()),
-    };
-    let ended = match acquired {
-        Ok((sequencer, estimate)) => claimant.run(&sequencer, estimate).await,
-        Err(failure) => Err(failure),
-    };
+    let lock = acquire(options).await?;
+    let ended = supervise(&options.command, &lock).await;
+
     // A command that a signal has ended may have left requests in flight.
     let has_failed = match &ended {
         Ok(status) => status.code().is_none(),
         Err(failure) => matches!(failure, Failure::Unreachable(_)),
     };
-    claimant.release(has_failed).await;
+    if has_failed {
+        lock.abandon().await;
+    } else {
+        // Ignore a loss: the lock was held until the command had ended.
+        let _ = lock.release().await;
+    }
     exit(ended?)
 }
 
-/// Returns the body of the claim.
-fn request(options: &Lock, name: &str) -> Result<ClaimRequest, Failure> {
-    if options.holding.ttl < TTL_MIN {
-        return Err(Failure::Usage(format!("--ttl is too short: use at least {TTL_MIN:?}.")));
+async fn acquire(options: &Lock) -> Result<synod_client::Lock, Failure> {
+    let client = api::client(&options.cluster)?;
+    let stop = asked_to_stop();
+    tokio::pin!(stop);
+    let claimed = tokio::select! {
+        claimed = client.claim(&options.name, lock_options(options)) => claimed,
+        () = &mut stop => return Err(stopped()),
+    };
+    let mut claim = claimed.map_err(|error| match error {
+        Error::Invalid(why) | Error::Refused { status: 400 | 413, message: why, .. } => Failure::Usage(why),
+        other => other.into(),
+    })?;
+
+    if claim.is_waiting() {
+        eprintln!("Waiting for the lock `{}`.", options.name);
     }
-    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let acquired = tokio::select! {
+        acquired = claim.acquire() => acquired.map_err(Failure::from),
+        () = stop => Err(stopped()),
+    };
+    // The process ends before a release in the background would.
+    claim.withdraw().await;
+    acquired
+}
+
+fn lock_options(options: &Lock) -> LockOptions {
     // Arguments may contain secrets.
     let program = options.command[0].rsplit('/').next().unwrap_or_default();
-    let claim = Claim {
-        lock: name.to_owned(),
-        mode: if options.shared { Mode::Shared } else { Mode::Exclusive },
-        ttl_ms: millis(options.holding.ttl),
-        delay_ms: millis(options.lock_delay),
-        label: options.label.clone().unwrap_or_else(|| format!("{program:.50}, pid {}", std::process::id())),
-        value: None,
-        key: None,
-    };
-    claim.check().map_err(|why| Failure::Usage(why.to_string()))?;
-    Ok(ClaimRequest {
+    LockOptions {
         mode: if options.shared { LockMode::Shared } else { LockMode::Exclusive },
-        ttl_ms: Some(claim.ttl_ms),
-        lock_delay_ms: claim.delay_ms,
-        label: claim.label,
-        value: None,
-        queue: options.wait_max != Some(Duration::ZERO),
-    })
-}
-
-/// A client with at most one claim.
-struct Claimant<'a> {
-    options: &'a Lock,
-    name: &'a str,
-    client: Client,
-    /// Path of the claim.
-    path: Option<String>,
-}
-
-impl Claimant<'_> {
-    /// Waits for the lock. If the claim expires meanwhile, it makes a new one.
-    async fn acquire(&mut self, request: &ClaimRequest) -> Result<(Sequencer, Estimate), Failure> {
-        let Holding { ttl, grace } = self.options.holding;
-        let mut key = new_key();
-        let mut has_waited = false;
-        let mut failures = 0;
-        loop {
-            let sent = clock::now();
-            let answer = match &self.path {
-                Some(_) => self.renew((ttl / 4).min(POLL_MAX)).await,
-                None => self.claim(request, &key).await,
-            };
-            match answer {
-                Ok(Some(claim)) => match claim.sequencer.as_ref().and_then(|text| text.parse().ok()) {
-                    Some(sequencer) => {
-                        let estimate = Estimate::new(sent, remaining(&claim), grace);
-                        // After a slow response, the command would begin close to jeopardy.
-                        if clock::now() < estimate.renew_at() {
-                            return Ok((sequencer, estimate));
-                        }
-                    }
-                    None if has_waited => {}
-                    None => {
-                        eprintln!("Waiting for the lock `{}`.", self.name);
-                        has_waited = true;
-                    }
-                },
-                Ok(None) => (self.path, key) = (None, new_key()),
-                Err(error @ Error::Refused { status: 400..=499, .. }) => return Err(error.into()),
-                // A silent member has used up the timeout. Another one may answer.
-                Err(Error::OutcomeUnknown(_)) if failures < self.options.cluster.endpoints().len() => {
-                    failures += 1;
-                }
-                Err(_) if has_waited || self.path.is_some() => sleep(PAUSE).await,
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    async fn run(&self, sequencer: &Sequencer, estimate: Estimate) -> Result<ExitStatus, Failure> {
-        let estimate = Cell::new(estimate);
-        let command = &self.options.command;
-        let token = sequencer.generation.0.to_string();
-        let variables = [("SYNOD_SEQUENCER", sequencer.to_string()), ("SYNOD_FENCING_TOKEN", token)];
-        let renew = async || Ok(self.renew(Duration::ZERO).await?.as_ref().map(remaining));
-        tokio::select! {
-            biased;
-            ended = supervise(command, &variables, &estimate) => ended,
-            never = keep(&estimate, renew) => match never {},
-        }
-    }
-
-    async fn claim(&mut self, request: &ClaimRequest, key: &str) -> Result<Option<ClaimStatus>, Error> {
-        let claims = format!("/v1/locks/{}/claims", segment(self.name));
-        let request = api::request(Method::POST, &claims, request);
-        let answer = api::call_once::<ClaimStatus>(&self.client, request, key).await;
-        if let Ok(status) = &answer {
-            self.path = Some(format!("{claims}/{}", status.claim.id));
-        }
-        Self::unless_ended(answer)
-    }
-
-    /// Renews the claim. The timeout leaves time to ask other members before jeopardy.
-    async fn renew(&self, wait: Duration) -> Result<Option<ClaimStatus>, Error> {
-        let Some(path) = &self.path else { return Ok(None) };
-        let path = format!("{path}/renew?wait-ms={}", wait.as_millis());
-        let client =
-            self.client.with_timeout(wait + self.options.cluster.timeout.min(self.options.holding.ttl / 4));
-        Self::unless_ended(client.call(&api::request(Method::POST, &path, &())).await)
-    }
-
-    /// Ends the claim. If no member answers, it expires.
-    async fn release(&mut self, has_failed: bool) {
-        let Some(path) = self.path.take().map(|path| format!("{path}?failed={has_failed}")) else { return };
-        let client = self.client.with_timeout(self.options.cluster.timeout.min(self.options.holding.ttl));
-        let request = api::request(Method::DELETE, &path, &()).idempotency_key(&new_key());
-        let answer = client.call::<Released>(&request).await;
-        if Self::unless_ended(answer).is_err() {
-            eprintln!("The lock `{}` could not be released. It expires by itself.", self.name);
-        }
-    }
-
-    /// Returns `None` for a claim that has ended.
-    fn unless_ended<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
-        match answer {
-            Err(Error::Refused { code, .. }) if code == "claim-unknown" => Ok(None),
-            answer => answer.map(Some),
-        }
+        value: options.value.clone().map(Into::into),
+        label: options.label.clone().or_else(|| Some(format!("{program:.50}, pid {}", std::process::id()))),
+        wait: options.wait_max.unwrap_or(Duration::MAX),
+        ttl: options.ttl,
+        lock_delay: options.lock_delay,
+        grace: options.grace,
     }
 }
 
-fn remaining(claim: &ClaimStatus) -> Duration {
-    Duration::from_millis(claim.remaining_ms)
+fn show(cluster: &Cluster, name: &str) -> Done {
+    let holders = block_on(api::client(cluster)?.holders(name))?;
+    if cluster.json || !holders.is_empty() {
+        print_holders(&holders, cluster.json);
+    }
+    if holders.is_empty() { Err(Failure::No(format!("Nobody holds the lock `{name}`."))) } else { Ok(()) }
+}
+
+async fn watch(cluster: &Cluster, name: &str, limit: Option<usize>) -> Done {
+    let mut changes = api::client(cluster)?.watch_holders(name).take(limit.unwrap_or(usize::MAX));
+    while let Some(holders) = changes.try_next().await? {
+        print_holders(&holders, cluster.json);
+    }
+    Ok(())
+}
+
+/// Prints one line. A shared lock may have several values.
+fn print_holders(holders: &[Holder], as_json: bool) {
+    if as_json {
+        let describe = |holder: &Holder| {
+            let generation = holder.fencing_token.to_string();
+            json!({"claim": holder.claim, "value": holder.value, "generation": generation})
+        };
+        print_json(&json!({"holders": Vec::from_iter(holders.iter().map(describe))}));
+    } else {
+        let values = holders.iter().flat_map(|holder| &holder.value).map(ToString::to_string);
+        println!("{}", Vec::from_iter(values).join(", "));
+    }
 }
 
 fn check(cluster: &Cluster, sequencer: &Sequencer) -> Done {
-    let path = format!("/v1/sequencers/{}", segment(&sequencer.to_string()));
-    let is_valid = match api::call(cluster, Method::GET, &path) {
-        Ok(ValidSequencer { .. }) => true,
-        Err(Error::Refused { code, .. }) if code == "sequencer-stale" => false,
-        Err(error) => return Err(error.into()),
-    };
+    let is_valid = block_on(api::client(cluster)?.check_sequencer(&sequencer.to_string()))?;
     let lock = &sequencer.lock;
     let mode = mode_name(sequencer.mode);
     let generation = sequencer.generation.0;

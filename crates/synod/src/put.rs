@@ -1,31 +1,28 @@
-//! `synod put`: stores a key, in the etcd store or in a keyspace.
+//! `synod put`: writes a key.
 
-use crate::common::api::{print_json, segment};
+use crate::common::api::print_json;
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
 use crate::common::grpc;
-use crate::common::runtime::block_on;
-use crate::keys::{Fencing, InKeyspace, KeyspaceClient, Kind, api_name};
-use crate::lease::parse_id;
+use crate::keys::{Fencing, InKeyspace, Kind, api_name};
 use bytes::Bytes;
 use clap::Args;
-use http::Method;
 use serde_json::json;
 use std::io::Read;
+use std::time::Duration;
 use synod_api::Text;
-use synod_api::keyspaces::{Condition, Write, Written};
-use synod_etcd::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use synod_etcd::proto::etcdserverpb::request_op::Request;
-use synod_etcd::proto::etcdserverpb::{
-    Compare, PutRequest, PutResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
-};
+use synod_api::keyspaces::{Condition, Write};
+use synod_etcd::proto::etcdserverpb::{PutRequest, PutResponse};
+use synod_server::parse_duration;
 
 pub const EXAMPLE: &str = "\
 Examples:
-  # In the etcd store, with the value as an argument or from standard input
+  # With the value as an argument or from standard input
   synod put greeting hello
   date | synod put today
-  # In a keyspace, ordered after everything that the session `me` has seen
+  # A key that is deleted after a minute, unless it is written again
+  synod put workers/host1 alive --ttl 1m
+  # In another keyspace, ordered after everything that the session `me` has seen
   synod keyspace create feed --consistency causal
   synod put post 'Is anybody there?' --keyspace feed --session me
   # Add to a counter; insert into a set, or remove from it
@@ -40,8 +37,12 @@ Examples:
 /// Maximum size in bytes of a value from standard input. The cluster may allow less.
 const VALUE_BYTES_MAX: u64 = 64 << 20;
 
+/// Options that cannot be combined with `--etcd`.
+const ONLY_IN_KEYSPACES: [&str; 5] = ["remove", "condition", "if_absent", "ttl", "sequencer"];
+
 /// Options of `synod put`.
 #[derive(Args, Debug)]
+#[command(mut_arg("etcd", |etcd| etcd.conflicts_with_all(ONLY_IN_KEYSPACES)))]
 pub struct Put {
     /// Key to write
     pub key: String,
@@ -57,9 +58,9 @@ pub struct Put {
     /// Write only if the key does not exist
     #[arg(long)]
     pub if_absent: bool,
-    /// Attach the key to this lease, so that it is deleted when the lease expires
-    #[arg(long, value_name = "ID", value_parser = parse_id, conflicts_with = "keyspace")]
-    pub lease: Option<i64>,
+    /// Delete the key after this time, unless it is written again
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub ttl: Option<Duration>,
     #[command(flatten)]
     pub place: InKeyspace,
     #[command(flatten)]
@@ -73,10 +74,7 @@ pub fn run(options: &Put) -> Done {
         Some(value) => Bytes::from(value.clone()),
         None => read_value(&mut std::io::stdin().lock())?,
     };
-    match &options.place.keyspace {
-        Some(keyspace) => put_in(options, keyspace, &value),
-        None => put(options, value),
-    }
+    if options.place.etcd { put_in_etcd(options, value) } else { put(options, &value) }
 }
 
 /// Reads a value to the end of the input, with its last line break.
@@ -90,62 +88,26 @@ fn read_value(input: &mut impl Read) -> Result<Bytes, Failure> {
     }
 }
 
-fn put(options: &Put, value: Bytes) -> Done {
-    let key = Bytes::from(options.key.clone());
-    let lease = options.lease.unwrap_or(0);
-    let request = PutRequest { key, value, lease, ..PutRequest::default() };
-    let header = if options.condition.is_some() || options.if_absent {
-        put_if(options, request)?
-    } else {
-        let sequencer = options.fencing.sequencer();
-        grpc::write_from::<_, PutResponse>(&options.cluster, sequencer, "/etcdserverpb.KV/Put", &request)?
-            .header
-    };
-
-    let revision = header.unwrap_or_default().revision;
-    if options.cluster.json {
-        println!("{}", json!({"revision": revision}));
-    } else {
-        println!("Wrote {} at revision {revision}.", options.key);
+fn put(options: &Put, value: &[u8]) -> Done {
+    let Put { key, place, fencing, cluster, .. } = options;
+    let write = written(options, value).map_err(Failure::Usage)?;
+    let answer =
+        place.in_session(&fencing.client(cluster)?, async |keyspace| keyspace.write(key, &write).await)?;
+    match cluster.json {
+        true => print_json(&answer),
+        false => println!("Wrote {}.", place.qualified(key)),
     }
     Ok(())
 }
 
-/// Writes in a transaction that checks `--if` or `--if-absent`.
-fn put_if(options: &Put, request: PutRequest) -> Result<Option<ResponseHeader>, Failure> {
-    let (target, expected) = match &options.condition {
-        Some(value) => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
-        None => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
-    };
-    let equals = Compare {
-        key: request.key.clone(),
-        target: target.into(),
-        target_union: Some(expected),
-        ..Compare::default()
-    };
-    let txn = TxnRequest {
-        compare: vec![equals],
-        success: vec![RequestOp { request: Some(Request::RequestPut(request)) }],
-        failure: Vec::new(),
-    };
-
-    let response: TxnResponse =
-        grpc::write_from(&options.cluster, options.fencing.sequencer(), "/etcdserverpb.KV/Txn", &txn)?;
-    if response.succeeded {
-        return Ok(response.header);
-    }
-    let problem = if options.if_absent { "already exists" } else { "does not have the value of --if" };
-    Err(Failure::No(format!("The key `{}` {problem}, so nothing was written.", options.key)))
-}
-
-fn put_in(options: &Put, keyspace: &str, value: &[u8]) -> Done {
-    let body = written(options, value).map_err(Failure::Usage)?;
-    let path = format!("/v1/keyspaces/{}/keys/{}", segment(keyspace), segment(&options.key));
-    let mut client = KeyspaceClient::of(&options.place, &options.cluster)?.fenced(&options.fencing);
-    let answer: Written = block_on(client.ask(Method::PUT, &path, &[], &body))?;
-    match options.cluster.json {
-        true => print_json(&answer),
-        false => println!("Wrote {keyspace}/{}.", options.key),
+fn put_in_etcd(options: &Put, value: Bytes) -> Done {
+    let request = PutRequest { key: options.key.clone().into(), value, ..PutRequest::default() };
+    let answer: PutResponse = grpc::call_from(&options.cluster, "/etcdserverpb.KV/Put", &request)?;
+    let revision = answer.header.unwrap_or_default().revision;
+    if options.cluster.json {
+        println!("{}", json!({"revision": revision}));
+    } else {
+        println!("Wrote {} at revision {revision}.", options.key);
     }
     Ok(())
 }
@@ -158,6 +120,7 @@ fn written(options: &Put, bytes: &[u8]) -> Result<Write, String> {
         kind: Some(api_name(&kind)),
         context: options.place.context.clone(),
         condition: (condition.is_some() || options.if_absent).then_some(Condition { value: condition }),
+        ttl_ms: options.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
         ..Write::default()
     };
     let body = match kind {

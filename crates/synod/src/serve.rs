@@ -37,7 +37,8 @@ Then use the cluster, with synod or with etcdctl:
   export SYNOD_ENDPOINTS=127.0.0.1:2379,127.0.0.1:2479,127.0.0.1:2579
   synod put greeting hello
   synod get greeting
-  etcdctl --endpoints=$SYNOD_ENDPOINTS get greeting
+  etcdctl --endpoints=$SYNOD_ENDPOINTS put motto hello
+  etcdctl --endpoints=$SYNOD_ENDPOINTS get motto
 
 The same options in a file, for `synod serve --config n1.toml`:
   name = \"n1\"

@@ -3,6 +3,7 @@
 use crate::common::api::{self, print_json, segment};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
+use crate::common::runtime::block_on;
 use crate::keys::Fencing;
 use crate::ops;
 use clap::{Args, Subcommand, ValueEnum};
@@ -13,6 +14,7 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use synod_api::check_numbers;
+use synod_api::keyspaces::DEFAULT;
 use synod_api::transactions::{
     Branch, BranchOutcome, BranchState, BranchStatus, Decision, Found, Operation, Resolution,
     ResolveTransaction, ResolvedTransaction, Route as UsedRoute, RouteChoice, Transaction, TransactionList,
@@ -21,6 +23,10 @@ use synod_api::transactions::{
 
 pub const EXAMPLE: &str = "\
 Examples:
+  # In the keyspace `default`
+  synod txn run 'put stock 10; put sold 0'
+  synod txn run 'add stock -1 min 0; add sold 1' --order-id sale-17
+  # Across keyspaces
   synod keyspace create bank1 --consistency linearizable
   synod keyspace create bank2 --consistency linearizable
   synod txn run --at bank1 'put a 500' --at bank2 'put b 0'
@@ -54,8 +60,8 @@ Operations at a participant, separated by `;`:
 A participant is a linearizable or sequential keyspace, or an external system.
 An HTTP service gets its work as JSON: --at shop '{\"reserve\": \"book\"}'.
 
-After a lost response, the command retries with the same idempotency key.
-To retry the whole command safely, choose the key with --idempotency-key.";
+The command retries without applying anything twice. To repeat the whole
+command safely, for example after a crash, give it an --order-id.";
 
 /// Maximum size of a transaction's file in bytes. The cluster may allow less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -65,9 +71,6 @@ const OPEN: &str = "/v1/transactions?state=open";
 
 /// Output if there is none.
 const NONE_OPEN: &str = "There are no open transactions.";
-
-/// Time to wait for the answer after the cluster's own timeout.
-const ANSWER_MARGIN: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Subcommands of `synod txn`.
 #[derive(Subcommand, Debug)]
@@ -85,9 +88,12 @@ pub enum TxnCommand {
 /// Options of `synod txn run`.
 #[derive(Args, Debug)]
 pub struct TxnRun {
+    /// Operations in the keyspace `default`, separated by `;`
+    #[arg(conflicts_with = "file")]
+    pub operations: Option<String>,
     /// Participant and its operations; repeat it for each participant
     #[arg(long, num_args = 2, value_names = ["PARTICIPANT", "OPERATIONS"], action = clap::ArgAction::Append,
-          required_unless_present = "file", allow_hyphen_values = true)]
+          required_unless_present_any = ["operations", "file"], allow_hyphen_values = true)]
     pub at: Vec<String>,
     /// File with the transaction in the HTTP API's JSON format, or - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "at")]
@@ -98,9 +104,9 @@ pub struct TxnRun {
     /// Read the snapshot at this version, which an earlier read has printed
     #[arg(long, value_name = "VERSION")]
     pub snapshot: Option<u64>,
-    /// Key that makes the command safe to retry: a retry returns the first outcome [default: random]
-    #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
-    pub idempotency_key: Option<String>,
+    /// Id that makes the command safe to repeat: it takes effect once, and prints the first outcome again
+    #[arg(long, value_name = "ID")]
+    pub order_id: Option<String>,
     #[command(flatten)]
     pub fencing: Fencing,
     #[command(flatten)]
@@ -184,10 +190,11 @@ pub fn run(command: &TxnCommand) -> Done {
 fn execute(options: &TxnRun) -> Done {
     let mut request = match &options.file {
         Some(path) => from_file(path)?,
-        None => TransactionRequest {
-            branches: branches(&options.at).map_err(Failure::Usage)?,
-            ..Default::default()
-        },
+        None => {
+            let in_default = options.operations.iter().flat_map(|text| [DEFAULT.to_owned(), text.clone()]);
+            let pairs: Vec<String> = in_default.chain(options.at.iter().cloned()).collect();
+            TransactionRequest { branches: branches(&pairs).map_err(Failure::Usage)?, ..Default::default() }
+        }
     };
     if let Some(route) = options.route {
         request.route = route.into();
@@ -195,12 +202,8 @@ fn execute(options: &TxnRun) -> Done {
     if let Some(version) = options.snapshot {
         request.at = Some(version.to_string());
     }
-    if request.timeout_ms.is_none() {
-        let time = options.cluster.timeout.saturating_sub(ANSWER_MARGIN).max(options.cluster.timeout / 2);
-        request.timeout_ms = Some(time.as_millis() as u64);
-    }
-    let key = options.idempotency_key.as_deref();
-    let answer = options.fencing.post(&options.cluster, "/v1/transactions", &request, key)?;
+    let client = options.fencing.client(&options.cluster)?;
+    let answer = block_on(client.execute(request.clone(), options.order_id.clone().map(Into::into)))?;
     match options.cluster.json {
         true => print_json(&answer),
         false => print!("{}", ended(&request, &answer)),
@@ -256,12 +259,6 @@ fn branches(pairs: &[String]) -> Result<Vec<Branch>, String> {
 fn json_of(text: &str) -> Result<Value, String> {
     check_numbers(text).map_err(|why| why.to_string())?;
     serde_json::from_str(text).map_err(|why| format!("invalid JSON: {why}"))
-}
-
-/// Parses the value of `--idempotency-key`.
-pub(crate) fn idempotency_key(text: &str) -> Result<String, &'static str> {
-    let is_valid = (1..=255).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
-    if is_valid { Ok(text.into()) } else { Err("use 1 to 255 printable ASCII characters, without spaces") }
 }
 
 /// Formats the outcome of a transaction and the values that it read.

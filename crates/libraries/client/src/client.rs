@@ -1,17 +1,18 @@
-//! Calls with failover, redirects and retries.
+//! Calls with failover and retries.
 
 use crate::pool::{Endpoint, Pool};
 use crate::request::Effect;
 use crate::{Config, EndpointFailure, Error, Login, Request, Result};
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use serde::de::DeserializeOwned;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_api::error::{ErrorCode, ErrorDetail, ErrorResponse};
 use synod_api::header;
 use synod_http_client::http1::{Answer, NoAnswer};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// Time after which a silent member is given up for the next one. Members time out after five seconds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(7);
@@ -22,12 +23,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 const FAILOVER_DOUBLINGS: u32 = 4;
 /// Longest timeout. A longer one is shortened to this, so that deadlines cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// Number of redirects in a row after which the next endpoint is tried.
-const REDIRECTS_MAX: u32 = 3;
+/// Longest interval between two checks that a slow member is alive, and the timeout of such a check.
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(3);
+/// Shortest such interval, for clients with a very short timeout.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Size above which a response counts as lost, in bytes.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// A client of a cluster. Clones share their connections. Calls need a `tokio` runtime.
+/// A client of a cluster. Clones share their connections, and work in any thread and any `tokio` runtime.
 ///
 /// If the future of a change is dropped, its outcome is unknown.
 #[derive(Clone, Debug)]
@@ -43,7 +46,6 @@ pub struct Client {
 enum Attempt {
     Done(Bytes),
     Refused(u16, ErrorDetail),
-    Redirected(Endpoint),
     NotDone(String),
     Unknown(String),
 }
@@ -75,6 +77,11 @@ impl Client {
         Client { sequencer: Some(sequencer.to_owned()), ..self.clone() }
     }
 
+    /// Returns a clone for changes that cannot depend on a lock.
+    pub(crate) fn without_sequencer(&self) -> Client {
+        Client { sequencer: None, ..self.clone() }
+    }
+
     /// Returns the address of the member that gets the next request.
     pub fn endpoint(&self) -> String {
         self.pool.target().to_string()
@@ -93,7 +100,18 @@ impl Client {
         request: &Request,
         deadline: Instant,
     ) -> Result<T> {
-        let body = self.send(request, deadline).await?;
+        self.call_again(request, deadline, &mut None).await
+    }
+
+    /// Sends a change that may be the same as an earlier one. `lost` describes the latest attempt of either
+    /// whose response was lost. While there is one, only a conclusive refusal says that nothing was applied.
+    pub(crate) async fn call_again<T: DeserializeOwned>(
+        &self,
+        request: &Request,
+        deadline: Instant,
+        lost: &mut Option<String>,
+    ) -> Result<T> {
+        let body = self.send(request, deadline, lost).await?;
         serde_json::from_slice(if body.is_empty() { b"null" } else { &body }).map_err(|why| {
             Error::OutcomeUnknown(format!(
                 "the response is invalid ({why}): use the cluster's release of Synod"
@@ -101,35 +119,29 @@ impl Client {
         })
     }
 
-    async fn send(&self, request: &Request, deadline: Instant) -> Result<Bytes> {
+    async fn send(&self, request: &Request, deadline: Instant, lost: &mut Option<String>) -> Result<Bytes> {
         let headers = self.headers(request)?;
         let mut target = self.pool.target();
         let mut tried: Vec<EndpointFailure> = Vec::new();
-        let mut unknown = None;
         let mut failures = 0;
-        let mut redirects = 0;
 
         while Instant::now() < deadline {
-            let why = match self.attempt(&target, request, &headers, deadline).await {
+            let why = match self.attempt(target, request, &headers, deadline).await {
                 Attempt::Done(body) => return Ok(body),
+                Attempt::Refused(_, ErrorDetail { code: ErrorCode::OrderReused, message, .. }) => {
+                    return Err(Error::OrderReused(message));
+                }
                 Attempt::Refused(status, ErrorDetail { code, message, conclusive, .. }) => {
-                    return Err(match unknown.filter(|_| !conclusive) {
+                    return Err(match lost.as_ref().filter(|_| !conclusive) {
                         Some(why) => Error::OutcomeUnknown(format!("{why}; then: {message}")),
-                        None => Error::Refused { status, code: code.to_string(), message },
+                        None => Error::Refused { status, code, message },
                     });
                 }
-                Attempt::Redirected(leader) if redirects < REDIRECTS_MAX => {
-                    redirects += 1;
-                    self.pool.redirect(&leader);
-                    target = leader;
-                    continue;
-                }
-                Attempt::Redirected(leader) => format!("it redirects to {leader}, which does not lead"),
                 Attempt::Unknown(why) if request.effect != Effect::None => {
                     // The deadline may have cut off the retry of a slow refusal.
                     let earlier =
                         tried.last().map(|last| format!("; before that, {}: {}", last.endpoint, last.why));
-                    unknown = Some(format!("{why}{}", earlier.unwrap_or_default()));
+                    *lost = Some(format!("{why}{}", earlier.unwrap_or_default()));
                     why
                 }
                 Attempt::NotDone(why) | Attempt::Unknown(why) => why,
@@ -142,15 +154,14 @@ impl Client {
                 Some(failure) => failure.why = why,
                 None => tried.push(EndpointFailure { endpoint, why }),
             }
-            target = self.pool.after(&target);
-            if unknown.is_some() && request.effect == Effect::EachTime {
+            target = self.pool.after(target);
+            if lost.is_some() && request.effect == Effect::EachTime {
                 break;
             }
-            redirects = 0;
             failures += 1;
             back_off(failures.min(FAILOVER_DOUBLINGS), deadline).await;
         }
-        Err(unknown.map_or(Error::Unavailable(tried), Error::OutcomeUnknown))
+        Err(lost.clone().map_or(Error::Unavailable(tried), Error::OutcomeUnknown))
     }
 
     fn headers<'a>(&'a self, request: &'a Request) -> Result<Vec<(&'a str, &'a str)>> {
@@ -181,17 +192,57 @@ impl Client {
             Err(_) => return Attempt::NotDone("no connection before the timeout".into()),
         };
 
-        let Request { method, path, body, wait, .. } = request;
-        let sent = synod_http_client::http1::Request { method, path, headers, body };
-        let deadline = deadline.min(after(wait.saturating_add(ATTEMPT_TIMEOUT)));
-        match timeout_at(deadline, connection.ask(&sent, RESPONSE_BYTES_MAX)).await {
+        let body = &request.encode(deadline.saturating_duration_since(Instant::now()));
+        let sent =
+            synod_http_client::http1::Request { method: &request.method, path: &request.path, headers, body };
+        let deadline = match request.has_timeout {
+            true => deadline,
+            false => deadline.min(after(request.wait.saturating_add(ATTEMPT_TIMEOUT))),
+        };
+        let answered = tokio::select! {
+            biased;
+            answered = timeout_at(deadline, connection.ask(&sent, RESPONSE_BYTES_MAX)) => answered,
+            () = self.until_frozen(to, request) => {
+                return Attempt::Unknown(format!("{to} has stopped responding"));
+            }
+        };
+        match answered {
             Ok(Ok((answer, connection))) => {
                 self.pool.keep(to, connection);
-                classify(to, answer)
+                classify(answer)
             }
             Ok(Err(NoAnswer::NotSent(why))) => Attempt::NotDone(why),
             Ok(Err(NoAnswer::Lost(why))) => Attempt::Unknown(why),
             Err(_) => Attempt::Unknown(format!("no answer from {to} before the timeout")),
+        }
+    }
+
+    /// Waits until a member with a slow request does not even answer a health check, provided that another
+    /// one could take the request. So a slow transaction gets all of the caller's time, and a frozen member
+    /// only a part of it.
+    async fn until_frozen(&self, member: &Endpoint, request: &Request) {
+        if request.effect == Effect::EachTime || !self.pool.can_fail_over() {
+            return pending().await;
+        }
+        let interval = (self.timeout / 4).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
+        sleep_until(after(request.wait)).await;
+        loop {
+            sleep(interval).await;
+            if timeout_at(after(interval), self.probe(member)).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns when the member has reacted in any way. One that stops refuses connections, but still finishes
+    /// its requests.
+    async fn probe(&self, member: &Endpoint) {
+        let Ok(connection) = self.pool.connect(member).await else { return };
+        let body = &Bytes::new();
+        let request =
+            synod_http_client::http1::Request { method: &Method::GET, path: "/livez", headers: &[], body };
+        if let Ok((_, connection)) = connection.ask(&request, RESPONSE_BYTES_MAX).await {
+            self.pool.keep(member, connection);
         }
     }
 }
@@ -208,20 +259,10 @@ pub(crate) async fn back_off(failures: u32, deadline: Instant) {
     sleep_until(deadline.min(after(longest * percent / 100))).await;
 }
 
-fn classify(from: &Endpoint, answer: Answer) -> Attempt {
+fn classify(answer: Answer) -> Attempt {
     let status = answer.status;
     if status.is_success() {
         return Attempt::Done(answer.body);
-    }
-    if status == StatusCode::TEMPORARY_REDIRECT {
-        return match answer.header("location").and_then(Endpoint::parse) {
-            // The next request would show the login to the network.
-            Some(leader) if from.is_secure && !leader.is_secure => {
-                Attempt::NotDone(format!("it redirects to {leader}, which is not encrypted"))
-            }
-            Some(leader) => Attempt::Redirected(leader),
-            None => Attempt::NotDone("it is not the leader, and does not know the leader".into()),
-        };
     }
 
     let error = match serde_json::from_slice(&answer.body) {

@@ -1,10 +1,12 @@
 //! Errors, by what they say about the effect of a call.
 
+use synod_api::error::ErrorCode;
+
 /// Result of a call.
-pub type Result<T> = std::result::Result<T, Error>;
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Error of a call. [`Error::is_not_applied`] tells if the call may have taken effect.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// Not applied: no member could serve the call before its deadline.
@@ -15,16 +17,16 @@ pub enum Error {
     Refused {
         /// HTTP status.
         status: u16,
-        /// One of the [API's codes](synod_api::error::ErrorCode), or empty if the response had none.
-        code: String,
+        /// The reason, for programs.
+        code: ErrorCode,
         /// The reason, and what to do.
         message: String,
     },
     /// Not applied: a participant has refused the transaction.
     #[error("the transaction has aborted: {message}")]
     Aborted {
-        /// Abort code, such as `declined` or `overdraft`.
-        code: String,
+        /// The reason for programs, such as [`ErrorCode::Declined`].
+        code: ErrorCode,
         /// The reason.
         message: String,
     },
@@ -35,9 +37,9 @@ pub enum Error {
     /// Not applied: the configuration, an argument or a stored value is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// Not applied: a transaction's function has returned this error of its own.
-    #[error(transparent)]
-    Application(Box<dyn std::error::Error + Send + Sync>),
+    /// The order id belongs to an order with other arguments, which **may have taken effect**.
+    #[error("{0}")]
+    OrderReused(String),
     /// The call **may have taken effect**, or may still do so.
     #[error("the outcome is unknown ({0}). Retry with the same order id, or read first")]
     OutcomeUnknown(String),
@@ -56,15 +58,17 @@ pub struct EndpointFailure {
 }
 
 impl Error {
-    /// True if this call has had no effect, and never will.
+    /// True if this call has had no effect, and never will. With an order id, the same holds for the calls
+    /// with that id that had completed before.
     pub fn is_not_applied(&self) -> bool {
-        !matches!(self, Error::OutcomeUnknown(_) | Error::LockLost)
+        !matches!(self, Error::OutcomeUnknown(_) | Error::OrderReused(_) | Error::LockLost)
     }
 
     /// Returns the code of a refusal or an abort.
-    pub fn code(&self) -> Option<&str> {
+    pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            Error::Refused { code, .. } | Error::Aborted { code, .. } => Some(code),
+            Error::Refused { code, .. } | Error::Aborted { code, .. } => Some(*code),
+            Error::OrderReused(_) => Some(ErrorCode::OrderReused),
             _ => None,
         }
     }

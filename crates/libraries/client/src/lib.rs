@@ -1,25 +1,33 @@
 #![doc = include_str!("../README.md")]
 
 mod client;
+mod commit;
 mod config;
 mod error;
 mod keyspace;
 mod lock;
+mod order;
 mod pool;
 mod request;
 mod saga;
 mod transaction;
+mod watch;
 
 pub use client::Client;
 pub use config::{Config, Login};
 pub use error::{EndpointFailure, Error, Result};
 pub use http::Method;
-pub use keyspace::{Keyspace, Scan, Siblings};
-pub use lock::{Lock, LockOptions};
+pub use keyspace::{Keyspace, Siblings};
+pub use lock::{Claim, Holder, Lock, LockOptions};
+pub use order::Order;
 pub use request::{Request, new_key, segment};
-pub use saga::Saga;
-pub use synod_api as api;
+pub use saga::{Saga, SagaFilter};
 pub use synod_api::Text;
+pub use synod_api::error::ErrorCode;
 pub use synod_api::keyspaces::Consistency;
+pub use synod_api::lease::Standing;
+pub use synod_api::locks::LockMode;
+pub use synod_api::sagas::{Post, Saga as SagaStatus, SagaState, Step, StepState, StepStatus, Work};
+pub use synod_api::transactions::{Operation, Statement};
 pub use synod_tls::ClientFiles;
-pub use transaction::{ORDER_MARKERS, Transaction};
+pub use transaction::Transaction;

@@ -3,9 +3,10 @@
 use crate::{Config, Error, Result};
 use http::Uri;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
-use std::{fmt, io};
+use std::{fmt, io, mem, process};
 use synod_http_client::http1::Connection;
 use synod_tls::{ClientFiles, Protocol, TlsError, dial};
+use tokio::runtime::{self, Handle};
 
 /// Maximum number of idle connections. Additional ones are closed after their request.
 const IDLE_MAX: usize = 64;
@@ -14,12 +15,12 @@ const IDLE_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     authority: String,
-    pub(crate) is_secure: bool,
+    is_secure: bool,
 }
 
 impl Endpoint {
     /// Parses `HOST:PORT`, or a URL, whose path is ignored.
-    pub(crate) fn parse(address: &str) -> Option<Endpoint> {
+    fn parse(address: &str) -> Option<Endpoint> {
         let (scheme, rest) = address.trim().split_once("://").unwrap_or(("http", address.trim()));
         let uri: Uri = rest.split('/').next().filter(|authority| !authority.contains('@'))?.parse().ok()?;
         let authority = format!("{}:{}", uri.host()?, uri.port_u16()?);
@@ -44,12 +45,12 @@ pub(crate) struct Pool {
 
 #[derive(Debug)]
 struct State {
-    /// Position of the configured endpoint that was chosen last.
+    /// Position of the endpoint that gets the next request.
     turn: usize,
-    /// That endpoint, or the member to which it has redirected.
-    target: Endpoint,
-    /// Connections to the target.
-    idle: Vec<Connection>,
+    /// Connections to it. Each is used only in the runtime that drives it, because another may be blocked.
+    idle: Vec<(runtime::Id, Connection)>,
+    /// Id of the process that has opened them.
+    process: u32,
 }
 
 impl Pool {
@@ -61,7 +62,7 @@ impl Pool {
         let endpoints: Option<Vec<Endpoint>> =
             config.endpoints.iter().map(|address| Endpoint::parse(address)).collect();
         let endpoints = endpoints.filter(|endpoints| !endpoints.is_empty()).ok_or_else(invalid)?;
-        let state = Mutex::new(State { turn: 0, target: endpoints[0].clone(), idle: Vec::new() });
+        let state = Mutex::new(State { turn: 0, idle: Vec::new(), process: process::id() });
         let pool = Pool { endpoints, files: config.tls.clone(), tls: OnceLock::new(), state };
 
         if pool.files != ClientFiles::default() {
@@ -75,29 +76,24 @@ impl Pool {
         Ok(pool)
     }
 
-    pub(crate) fn target(&self) -> Endpoint {
-        self.state().target.clone()
+    pub(crate) fn target(&self) -> &Endpoint {
+        &self.endpoints[self.state().turn]
     }
 
-    pub(crate) fn redirect(&self, to: &Endpoint) {
-        let mut state = self.state();
-        if state.target != *to {
-            state.target = to.clone();
-            state.idle.clear();
-        }
+    pub(crate) fn can_fail_over(&self) -> bool {
+        self.endpoints.len() > 1
     }
 
     /// Returns the next member to try. Tasks that fail at the same one advance only once.
-    pub(crate) fn after(&self, failed: &Endpoint) -> Endpoint {
+    pub(crate) fn after(&self, failed: &Endpoint) -> &Endpoint {
         let mut state = self.state();
         for _ in &self.endpoints {
-            if state.target == *failed {
+            if self.endpoints[state.turn] == *failed {
                 state.turn = (state.turn + 1) % self.endpoints.len();
-                state.target = self.endpoints[state.turn].clone();
                 state.idle.clear();
             }
         }
-        state.target.clone()
+        &self.endpoints[state.turn]
     }
 
     pub(crate) async fn connect(&self, to: &Endpoint) -> io::Result<Connection> {
@@ -111,15 +107,17 @@ impl Pool {
 
     pub(crate) fn keep(&self, to: &Endpoint, connection: Connection) {
         let mut state = self.state();
-        if state.target == *to && state.idle.len() < IDLE_MAX {
-            state.idle.push(connection);
+        if self.endpoints[state.turn] == *to && state.idle.len() < IDLE_MAX {
+            state.idle.push((Handle::current().id(), connection));
         }
     }
 
     fn take_idle(&self, to: &Endpoint) -> Option<Connection> {
         let mut state = self.state();
-        state.idle.retain(|connection| !connection.is_closed());
-        if state.target == *to { state.idle.pop() } else { None }
+        state.idle.retain(|(_, connection)| !connection.is_closed());
+        let current = Handle::current().id();
+        let position = state.idle.iter().rposition(|(runtime, _)| *runtime == current)?;
+        (self.endpoints[state.turn] == *to).then(|| state.idle.remove(position).1)
     }
 
     fn tls(&self) -> io::Result<&synod_tls::Client> {
@@ -128,6 +126,12 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.process != process::id() {
+            // After a fork, the parent still uses the sockets, so they must not even be shut down.
+            mem::forget(mem::take(&mut state.idle));
+            state.process = process::id();
+        }
+        state
     }
 }

@@ -2,10 +2,14 @@
 
 use bytes::Bytes;
 use http::Method;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde::Serialize;
+use serde_json::Value;
 use std::time::Duration;
 use synod_api::{header, to_json};
+
+/// Part of the caller's time that is left for the response after a transaction's timeout, at most.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 
 /// A request for [`Client::call`](crate::Client::call). After a lost response, it is retried only if it is a
 /// `GET` or has an idempotency key.
@@ -14,10 +18,12 @@ use synod_api::{header, to_json};
 pub struct Request {
     pub(crate) method: Method,
     pub(crate) path: String,
-    pub(crate) body: Bytes,
+    body: Option<Value>,
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) effect: Effect,
     pub(crate) wait: Duration,
+    /// True if the body tells the member how much time the caller has left.
+    pub(crate) has_timeout: bool,
 }
 
 /// The effect of a request, which decides what happens after a lost response.
@@ -38,19 +44,20 @@ impl Request {
         Request {
             method,
             path: path.into(),
-            body: Bytes::new(),
+            body: None,
             headers: Vec::new(),
             effect,
             wait: Duration::ZERO,
+            has_timeout: false,
         }
     }
 
-    /// Sets the body, usually a type of [`api`](crate::api).
+    /// Sets the body, usually a type of [`synod_api`].
     ///
     /// # Panics
     /// If it cannot be converted to JSON.
     pub fn json(self, body: &impl Serialize) -> Request {
-        Request { body: to_json(body).to_string().into(), ..self }
+        Request { body: Some(to_json(body)), ..self }
     }
 
     /// Adds a [header], unless the value is `None`.
@@ -72,6 +79,24 @@ impl Request {
     pub(crate) fn effect(self, effect: Effect) -> Request {
         Request { effect, ..self }
     }
+
+    /// Passes the caller's deadline to a transaction.
+    pub(crate) fn with_timeout(self) -> Request {
+        Request { has_timeout: true, ..self }
+    }
+
+    /// Returns the body of an attempt that has this much time.
+    pub(crate) fn encode(&self, left: Duration) -> Bytes {
+        match &self.body {
+            None => Bytes::new(),
+            Some(body) if self.has_timeout => {
+                let mut body = body.clone();
+                body["timeout-ms"] = millis(left.saturating_sub(RESPONSE_MARGIN).max(left / 2)).max(1).into();
+                body.to_string().into()
+            }
+            Some(body) => body.to_string().into(),
+        }
+    }
 }
 
 /// Returns a random idempotency key of 32 hexadecimal digits.
@@ -85,7 +110,12 @@ pub fn new_key() -> String {
 }
 
 /// Percent-encodes a name for a path or a query.
-pub fn segment(name: &str) -> String {
+pub fn segment(name: &(impl AsRef<[u8]> + ?Sized)) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-    utf8_percent_encode(name, ESCAPED).to_string()
+    percent_encode(name.as_ref(), ESCAPED).to_string()
+}
+
+/// Converts a time to the API's milliseconds. It rounds up, because a TTL must not end early.
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

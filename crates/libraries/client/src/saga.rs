@@ -1,13 +1,18 @@
 //! Plans and outcomes of sagas.
 
 use crate::client::after;
-use crate::{Client, Error, Request, Result, new_key, segment};
+use crate::order::OrderCall;
+use crate::request::Effect;
+use crate::{Client, Error, Order, Request, Result, SagaState, SagaStatus, new_key, segment};
+use futures_util::{Stream, TryStreamExt, stream};
 use http::Method;
 use std::time::Duration;
-use synod_api::sagas::{self, SagaAccepted, SagaRequest, Step, Work};
+use synod_api::sagas::{SagaAccepted, SagaPage, SagaRequest, Step, Work};
 
 /// Time for which one request waits for the end of a saga. A member that is cut off never sees that end.
 const POLL: Duration = Duration::from_secs(5);
+/// Number of sagas in a page of a list.
+const PAGE_SAGAS: usize = 100;
 
 /// The plan of a saga, for [`Client::start_saga`].
 #[derive(Clone, Debug, PartialEq)]
@@ -43,34 +48,120 @@ impl Saga {
     }
 }
 
+/// Uses a plan that was read from JSON.
+impl From<SagaRequest> for Saga {
+    fn from(plan: SagaRequest) -> Saga {
+        Saga(SagaRequest { order: None, ..plan })
+    }
+}
+
+/// Conditions of [`Client::sagas`]. The default selects all sagas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SagaFilter {
+    /// State of the sagas.
+    pub state: Option<SagaState>,
+    /// Name in their plans.
+    pub name: Option<String>,
+    /// Keyspace or service of one of their steps.
+    pub service: Option<String>,
+}
+
 /// Sagas.
 impl Client {
     /// Starts a saga, and returns its id. The cluster runs it to its end, even if this client crashes.
     ///
-    /// The same `order_id` returns the same saga while the cluster keeps its outcome: by default, until 24
-    /// hours after its end.
+    /// # Errors
+    /// As [`Client::call`].
+    pub async fn start_saga(&self, saga: &Saga) -> Result<String> {
+        let request = Request::new(Method::POST, "/v1/sagas").json(&saga.0).idempotency_key(&new_key());
+        Ok(self.call::<SagaAccepted>(&request).await?.saga)
+    }
+
+    /// Like [`Client::start_saga`], but later calls with this order id return the same saga. The order's
+    /// fingerprint defaults to a digest of the plan.
+    ///
+    /// # Errors
+    /// As [`Client::call`], and [`Error::OrderReused`]. After any of them, it is safe to call again.
+    pub async fn start_saga_once(&self, order: impl Into<Order>, saga: &Saga) -> Result<String> {
+        let mut call = OrderCall::new(self, order.into().of_plan(&saga.0), after(self.timeout))?;
+        if let Some(id) = call.find_saga().await? {
+            return Ok(id);
+        }
+        let plan = SagaRequest { order: Some(call.request.clone()), ..saga.0.clone() };
+        Ok(call.send::<SagaAccepted>(Request::new(Method::POST, "/v1/sagas").json(&plan)).await?.saga)
+    }
+
+    /// Returns the state of a saga, with its steps and its history.
     ///
     /// # Errors
     /// As [`Client::call`].
-    pub async fn start_saga(&self, saga: &Saga, order_id: Option<&str>) -> Result<String> {
-        let request = Request::new(Method::POST, "/v1/sagas")
-            .json(&saga.0)
-            .idempotency_key(&order_id.map_or_else(new_key, segment));
-        Ok(self.call::<SagaAccepted>(&request).await?.saga)
+    pub async fn saga(&self, id: &str) -> Result<SagaStatus> {
+        self.call(&Request::new(Method::GET, format!("/v1/sagas/{}", segment(id)))).await
+    }
+
+    /// Returns the sagas that the user may see, newest first and without their histories.
+    pub fn sagas(
+        &self,
+        filter: &SagaFilter,
+    ) -> impl Stream<Item = Result<SagaStatus>> + Send + Unpin + use<> {
+        let conditions = [
+            ("state", filter.state.map(SagaState::name)),
+            ("name", filter.name.as_deref()),
+            ("service", filter.service.as_deref()),
+        ];
+        let query =
+            conditions.into_iter().filter_map(|(name, value)| Some(format!("&{name}={}", segment(value?))));
+        let first = format!("/v1/sagas?limit={PAGE_SAGAS}{}", query.collect::<String>());
+
+        let start = (self.clone(), first.clone(), Some(first));
+        let pages = stream::try_unfold(start, |(client, first, path)| async move {
+            let Some(path) = path else { return Ok::<_, Error>(None) };
+            let page: SagaPage = client.call(&Request::new(Method::GET, path)).await?;
+            let next = page.next.map(|after| format!("{first}&after={}", segment(&after)));
+            Ok(Some((stream::iter(page.sagas.into_iter().map(Ok)), (client, first, next))))
+        });
+        Box::pin(pages.try_flatten())
+    }
+
+    /// Starts the compensation of a saga. [`Client::wait_for_saga`] waits for its end.
+    ///
+    /// # Errors
+    /// As [`Client::call`]. It is refused once the pivot has started, and for a saga from a backup.
+    pub async fn cancel_saga(&self, id: &str) -> Result<()> {
+        self.intervene(id, "cancel").await
+    }
+
+    /// Lets a step start that waits for a person.
+    ///
+    /// # Errors
+    /// As [`Client::call`]. It is refused before the step waits, and for a saga from a backup.
+    pub async fn approve_saga(&self, id: &str, step: &str) -> Result<()> {
+        self.intervene(id, &format!("steps/{}/resume", segment(step))).await
+    }
+
+    async fn intervene(&self, id: &str, action: &str) -> Result<()> {
+        // Either action would also end the pause after a restore, which is an operator's decision.
+        if self.saga(id).await?.restored {
+            return Err(Error::Invalid(format!(
+                "the saga {id} was restored from a backup: ask an operator to run `synod saga resume`"
+            )));
+        }
+        let request = Request::new(Method::POST, format!("/v1/sagas/{}/{action}", segment(id)));
+        self.without_sequencer().call::<SagaAccepted>(&request.effect(Effect::Idempotent)).await.map(drop)
     }
 
     /// Waits until a saga is done or compensated, at most for the client's timeout.
     ///
     /// # Errors
     /// Always [`Error::OutcomeUnknown`], because the saga continues.
-    pub async fn wait_for_saga(&self, id: &str) -> Result<sagas::Saga> {
+    pub async fn wait_for_saga(&self, id: &str) -> Result<SagaStatus> {
         let deadline = after(self.timeout);
         let request =
             Request::new(Method::GET, format!("/v1/sagas/{}?wait={}s", segment(id), POLL.as_secs()))
                 .wait(POLL);
         let mut delay = None;
         loop {
-            match self.call_until::<sagas::Saga>(&request, deadline).await {
+            match self.call_until::<SagaStatus>(&request, deadline).await {
                 Ok(saga) if saga.state.has_ended() => return Ok(saga),
                 Ok(saga) => delay = Some(saga.why.unwrap_or_else(|| format!("it is {}", saga.state))),
                 Err(error) => {

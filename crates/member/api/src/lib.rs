@@ -17,6 +17,7 @@ pub mod diagnosis;
 pub mod error;
 pub mod groups;
 pub mod keyspaces;
+pub mod lease;
 pub mod locks;
 pub mod monitoring;
 mod numbers;

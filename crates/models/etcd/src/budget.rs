@@ -112,8 +112,8 @@ impl DeletionBudget {
             let keys = self.keys;
             let text = format!(
                 "the deletion needs more memory than delete-buffer ({mebibytes} MiB), which has room for \
-                 {keys} of these keys: delete smaller ranges, as `synod delete --prefix --batch` does. \
-                 A lease with so many keys still expires"
+                 {keys} of these keys: delete smaller ranges, as `synod delete --etcd --prefix --batch` \
+                 does. A lease with so many keys still expires"
             );
             return Err(Refusal::exhausted(Limit::DeleteBuffer, text));
         }

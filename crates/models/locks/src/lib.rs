@@ -7,7 +7,8 @@
 //!   of arrival, and then holds the lock. It may have a value, which others read: that makes the lock an
 //!   election.
 //! - [`Sequencer`] (§2.4), the proof of a holder. A command of any data model can depend on one.
-//! - [`Estimate`] (§2.8), the client's own count of its lease, with jeopardy and the grace period.
+//!
+//! Jeopardy and the grace period (§2.8) belong to the client: see `synod_api::lease`.
 //!
 //! # Differences from the paper
 //!
@@ -19,7 +20,6 @@
 
 mod changes;
 mod command;
-mod estimate;
 mod sequencer;
 mod state;
 #[cfg(test)]
@@ -27,7 +27,6 @@ mod tests;
 
 pub use changes::{Changes, Topic};
 pub use command::{Claim, Command, LABEL_BYTES_MAX, NAME_BYTES_MAX, Refusal, VALUE_BYTES_MAX, check_name};
-pub use estimate::{Estimate, Standing};
 pub use sequencer::{InvalidSequencer, Sequencer, mode_name};
 pub use state::{HOLDERS_MAX, Locks, Status};
 pub use synod_replica::leases::TTL_MAX;

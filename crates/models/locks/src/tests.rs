@@ -3,7 +3,6 @@ use Mode::{Exclusive, Shared};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::time::Duration;
-use synod_protocols::Time;
 use synod_replica::map::{AnyMap, MemoryState};
 use synod_replica::model::{Context, DataModel, SharedMap, Table, locks as mechanism};
 
@@ -155,21 +154,4 @@ fn commands_have_the_documented_bytes() {
     assert_eq!(claim.to_log(), b"\x80\x01\x03a:b\x01\x64\x32\0\0\0\x01"[..]);
     let sequencer: Sequencer = "a:shared:1:2".parse().expect("a sequencer");
     assert_eq!(sequencer.guard(), b"\x81a:shared:1:2\0"[..]);
-}
-
-#[test]
-fn jeopardy_begins_before_the_lease_ends_and_lasts_for_the_grace_period() {
-    use Standing::{Expired, Jeopardy, Safe};
-    let ttl = Duration::from_nanos(100);
-    let mut estimate = Estimate::new(Time(0), ttl, Duration::from_nanos(50));
-    assert_eq!(
-        [89, 90, 139, 140].map(|now| estimate.standing(Time(now))),
-        [Safe, Jeopardy, Jeopardy, Expired]
-    );
-    estimate.on_renewal(Time(120), Some(ttl));
-    estimate.on_renewal(Time(30), Some(ttl));
-    assert_eq!([209, 210].map(|now| estimate.standing(Time(now))), [Safe, Jeopardy]);
-    estimate.on_renewal(Time(130), None);
-    estimate.on_renewal(Time(140), Some(ttl));
-    assert_eq!(estimate.standing(Time(150)), Expired);
 }

@@ -33,7 +33,7 @@ const SYNONYMS: [(&str, &[&str]); 12] = [
 /// Flags whose kind of value depends on the command, such as a file or a directory for `--out`.
 const VARYING: [&str; 5] = ["join", "member", "out", "prefix", "to"];
 
-/// Returns all commands below this one with their paths, such as `lease list`. A parent precedes its children.
+/// Returns all commands below this one with their paths, such as `lock list`. A parent precedes its children.
 pub(super) fn descendants(parent: &Command) -> Vec<(String, &Command)> {
     let mut found = Vec::new();
     for child in parent.get_subcommands().filter(|child| child.get_name() != "help") {
@@ -148,8 +148,6 @@ fn every_client_command_has_logins_tls_and_json() {
         let needed: &[&str] = match path.as_str() {
             // Health checks need no login, and accept any certificate.
             "health" => &["cert", "key", "json"],
-            // All output comes from the command that it runs.
-            "elect" => &["user", "cacert", "cert", "key"],
             _ => &["user", "cacert", "cert", "key", "json"],
         };
         let names: Vec<&str> = flags(command).map(|(name, _)| name).collect();

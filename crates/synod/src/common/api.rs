@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use synod_api::to_json;
 use synod_client::Config;
 
-pub use synod_client::{Client, EndpointFailure, Error, Request, new_key, segment};
+pub use synod_client::{Client, EndpointFailure, Error, ErrorCode, Request, new_key, segment};
 
 /// Pause between the attempts of [`insist`].
 const AGAIN: Duration = Duration::from_millis(50);
@@ -85,22 +85,12 @@ pub fn send<T: DeserializeOwned>(
     block_on(client(cluster)?.call(&request(method, path, body)))
 }
 
-/// Sends a change with an idempotency key, so that it takes effect at most once. If its outcome stays
-/// unknown, the error names the key, with which the user can retry.
+/// Sends a change with an idempotency key, so that it takes effect at most once although it is retried.
 ///
 /// # Errors
 /// See [`Error`], which tells if the request may have been applied.
-pub async fn call_once<T: DeserializeOwned>(
-    client: &Client,
-    request: Request,
-    key: &str,
-) -> Result<T, Error> {
-    match client.call(&request.idempotency_key(key)).await {
-        Err(Error::OutcomeUnknown(why)) => {
-            Err(Error::OutcomeUnknown(format!("{why}; the idempotency key was {key}")))
-        }
-        result => result,
-    }
+pub async fn call_once<T: DeserializeOwned>(client: &Client, request: Request) -> Result<T, Error> {
+    client.call(&request.idempotency_key(&new_key())).await
 }
 
 /// Repeats an idempotent request until it succeeds, is refused with a status from 400 to 499, or the time is
@@ -145,5 +135,5 @@ impl From<Error> for Failure {
 
 /// True if the request itself is at fault, so that a retry cannot succeed.
 fn is_final(error: &Error) -> bool {
-    matches!(error, Error::Refused { status: 400..=499, .. } | Error::Invalid(_))
+    matches!(error, Error::Refused { status: 400..=499, .. } | Error::Invalid(_) | Error::OrderReused(_))
 }

@@ -7,7 +7,7 @@ use super::tls;
 use crate::common::arguments::{Cluster, Login, PasswordError};
 use crate::common::failure::Failure;
 use crate::common::runtime::block_on;
-use http::header::{HeaderMap, HeaderValue};
+use http::header::HeaderValue;
 use prost::Message;
 use std::time::Duration;
 use synod_etcd::proto::etcdserverpb::watch_request::RequestUnion;
@@ -104,16 +104,9 @@ impl Targets {
 
     /// Returns the next endpoint, or `None` once all were tried.
     pub fn next_untried(&mut self) -> Option<String> {
-        (self.attempts < self.endpoints.len()).then(|| self.next_in_turn())
-    }
-
-    /// Returns the next endpoint, and begins again after the last one.
-    ///
-    /// # Panics
-    /// If there is no endpoint.
-    pub fn next_in_turn(&mut self) -> String {
+        let endpoint = self.endpoints.get(self.attempts)?.clone();
         self.attempts += 1;
-        self.endpoints[(self.attempts - 1) % self.endpoints.len()].clone()
+        Some(endpoint)
     }
 
     /// Switches to the first group and returns true, if `message` is a referral from the member at `from`.
@@ -227,37 +220,6 @@ pub async fn call_as<Request: Message, Answer: Message + Default>(
     method: &str,
     request: &Request,
 ) -> Result<Answer, CallError> {
-    call_with((token, &HeaderMap::new()), endpoints, timeout, method, request).await
-}
-
-/// Same as [`call_from`], for a write that may depend on a sequencer.
-///
-/// # Errors
-/// See [`CallError`], which tells if the call may have been applied.
-pub fn write_from<Request: Message, Answer: Message + Default>(
-    cluster: &Cluster,
-    sequencer: Option<String>,
-    method: &str,
-    request: &Request,
-) -> Result<Answer, CallError> {
-    let mut metadata = HeaderMap::new();
-    let endpoints = cluster.endpoints();
-    if let Some(sequencer) = sequencer {
-        metadata.insert("synod-sequencer", sequencer.try_into().expect("a sequencer is printable ASCII"));
-    }
-    block_on(async {
-        let token = authenticate(&cluster.login, endpoints, cluster.timeout).await?;
-        call_with((token.as_ref(), &metadata), endpoints, cluster.timeout, method, request).await
-    })
-}
-
-async fn call_with<Request: Message, Answer: Message + Default>(
-    (token, metadata): (Option<&HeaderValue>, &HeaderMap),
-    endpoints: &[String],
-    timeout: Duration,
-    method: &str,
-    request: &Request,
-) -> Result<Answer, CallError> {
     let is_read = READS.contains(&method);
     let mut tried = Vec::new();
     let mut refused = None;
@@ -276,7 +238,6 @@ async fn call_with<Request: Message, Answer: Message + Default>(
             }
         };
         connection.token = token.cloned();
-        connection.metadata.extend(metadata.clone());
         let why = match timeout_at(until, connection.call(method, request)).await {
             Ok(Ok(Ok(answer))) => return Ok(answer),
             Ok(Ok(Err((_, message)))) if targets.follow(endpoint, &message) => {

@@ -6,6 +6,7 @@ mod plan;
 use crate::common::api::{self, print_json, segment};
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
+use crate::common::runtime::block_on;
 use crate::keys::Fencing;
 use crate::{ops, table, txn};
 use clap::{Args, Subcommand};
@@ -91,9 +92,9 @@ pub struct SagaRun {
     /// Set one of the file's parameters; can be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// Key that makes the command safe to retry: a retry returns the first saga [default: random]
-    #[arg(long, value_name = "KEY", value_parser = txn::idempotency_key)]
-    pub idempotency_key: Option<String>,
+    /// Id that makes the command safe to repeat: it starts the saga once, and prints the same saga again
+    #[arg(long, value_name = "ID")]
+    pub order_id: Option<String>,
     #[command(flatten)]
     pub fencing: Fencing,
     #[command(flatten)]
@@ -272,8 +273,12 @@ fn work(work: &Value) -> String {
 fn begin(options: &SagaRun) -> Done {
     let request = read(&options.file, &options.set)?;
     let cluster = &options.cluster;
-    let answer: SagaAccepted =
-        options.fencing.post(cluster, "/v1/sagas", &request, options.idempotency_key.as_deref())?;
+    let client = options.fencing.client(cluster)?;
+    let saga = match options.order_id.as_deref() {
+        Some(order) => block_on(client.start_saga_once(order, &request.into()))?,
+        None => block_on(client.start_saga(&request.into()))?,
+    };
+    let answer = SagaAccepted { saga };
     let id = &answer.saga;
     if !options.wait {
         match cluster.json {

@@ -4,8 +4,8 @@ use clap::Command;
 
 const PREFIX: &str = "SYNOD_";
 
-/// Variables that `synod lock` and `synod elect` pass to their command, without the prefix.
-const OF_LOCKS: &[&str] = &["FENCING_TOKEN", "LOCK_KEY", "SEQUENCER"];
+/// Variables that `synod lock run` passes to its command, without the prefix.
+const OF_LOCKS: &[&str] = &["FENCING_TOKEN", "SEQUENCER"];
 
 /// Beginnings of the variables that control Synod's tests, without the prefix. Members inherit them.
 const OF_TESTS: &[&str] = &[

@@ -1,6 +1,6 @@
 //! `synod bench watchers` and `synod bench leases` with small counts, against Synod and etcd.
 
-use crate::support::{Demo, again_if_idle};
+use crate::support::{Demo, Etcdctl, again_if_idle};
 use serde_json::Value;
 use std::process::Command;
 use synod_testkit::etcd::Etcd;
@@ -65,18 +65,18 @@ fn assert_leases_stay(endpoints: &str) {
 #[test]
 fn watchers_and_leases_are_measured_on_synod_and_nothing_is_left() {
     let demo = Demo::start("bench-streams");
-    demo.surely(&["put", "sb-", "mine"]);
+    demo.surely(&["put", "--etcd", "sb-", "mine"]);
     assert_all_events_arrive(&demo.endpoints);
     assert_leases_stay(&demo.endpoints);
-    assert_eq!(demo.synod(&["get", "--prefix", ""]), (0, "sb- = mine\n".into()));
-    assert_eq!(demo.synod(&["lease", "list"]), (0, String::new()));
+    assert_eq!(demo.synod(&["get", "--etcd", "--prefix", ""]), (0, "sb- = mine\n".into()));
+    assert_eq!(Etcdctl::new(&demo.endpoints).ok(&["lease", "list"]), "found 0 leases\n");
 }
 
 #[test]
 fn watchers_and_leases_are_measured_on_etcd() {
     let etcd = Etcd::start("http", &[]);
     // Waits for the election.
-    let (code, _, why) = synod(&etcd.endpoint, "put ready yes --timeout 30s");
+    let (code, _, why) = synod(&etcd.endpoint, "put --etcd ready yes --timeout 30s");
     assert_eq!(code, Some(0), "{why}");
     assert_all_events_arrive(&etcd.endpoint);
     assert_leases_stay(&etcd.endpoint);

@@ -32,17 +32,14 @@ fn start_with_login(name: &str) -> Demo {
 }
 
 #[test]
-fn conditional_puts_behave_alike_in_the_etcd_store_and_in_a_keyspace() {
+fn conditional_puts_write_only_if_their_condition_holds() {
     let demo = start("conditions");
-    demo.make_keyspaces(&["names"]);
-    for options in ["--timeout 60s", "--timeout 60s --keyspace names"] {
-        for (put, code) in
-            [("a --if=", 1), ("b --if-absent", 0), ("c --if-absent", 1), ("d --if b", 0), ("e --if b", 1)]
-        {
-            expect(&demo, &format!("put k {put} {options}"), code);
-        }
-        assert_eq!(expect(&demo, &format!("get k {options}"), 0), "d\n");
+    for (put, code) in
+        [("a --if=", 1), ("b --if-absent", 0), ("c --if-absent", 1), ("d --if b", 0), ("e --if b", 1)]
+    {
+        expect(&demo, &format!("put k {put} --timeout 60s"), code);
     }
+    assert_eq!(expect(&demo, "get k --timeout 60s", 0), "d\n");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Client commands find the demo that runs, and never mix two clusters. Benchmarks leave no keys behind.
 
-use crate::support::Demo;
+use crate::support::{Demo, Etcdctl};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -73,13 +73,13 @@ fn clients_find_the_demo_and_two_clusters_have_two_tables() {
 fn a_benchmark_deletes_its_keys_and_no_others() {
     let demo = Demo::start("bench-keys");
     for key in ["00000001", "sb-00001", "sb/00001"] {
-        demo.surely(&["put", key, "mine"]);
+        demo.surely(&["put", "--etcd", key, "mine"]);
     }
     let out = demo.surely(&["bench", "--clients", "4", "--for", "300ms", "--warmup", "100ms", "--json"]);
     let report: serde_json::Value = serde_json::from_str(&out).expect("JSON");
     assert!(report["operations"].as_u64().is_some_and(|operations| operations > 0), "{report}");
     let kept = "00000001 = mine\nsb-00001 = mine\nsb/00001 = mine\n";
-    assert_eq!(demo.synod(&["get", "--prefix", ""]), (0, kept.into()));
+    assert_eq!(demo.synod(&["get", "--etcd", "--prefix", ""]), (0, kept.into()));
 }
 
 #[test]
@@ -88,10 +88,10 @@ fn a_benchmark_can_leave_its_keys() {
     let load = ["bench", "--keys", "1", "--keep-keys", "--clients", "4", "--for", "300ms", "--warmup", "0s"];
     demo.eventually("a measurement", || {
         // A run without an answer in its time fails, and may leave a key too.
-        demo.surely(&["delete", "--prefix", "sb-"]);
+        demo.surely(&["delete", "--etcd", "--prefix", "sb-"]);
         (demo.synod(&load).0 == 0).then_some(())
     });
-    let (code, out) = demo.synod(&["get", "--prefix", "sb-", "--json"]);
+    let (code, out) = demo.synod(&["get", "--etcd", "--prefix", "sb-", "--json"]);
     let found: serde_json::Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!((code, found["count"].as_u64()), (0, Some(1)), "{found}");
 }
@@ -101,22 +101,15 @@ fn reads_of_a_benchmark_find_values() {
     let demo = Demo::start("bench-reads");
     let load = ["bench", "--reads", "100", "--clients", "2", "--for", "200ms", "--warmup", "0s"];
     demo.surely(&load);
+    let etcdctl = Etcdctl::new(&demo.endpoints);
     let keys_at = |revision: i64| -> serde_json::Value {
-        let (_, out) = demo.synod(&[
-            "get",
-            "--prefix",
-            "sb-",
-            "--revision",
-            &revision.to_string(),
-            "--limit",
-            "1",
-            "--json",
-        ]);
+        let out =
+            etcdctl.ok(&["get", "--prefix", "sb-", &format!("--rev={revision}"), "--limit=1", "-w", "json"]);
         serde_json::from_str(&out).expect("JSON")
     };
     let now = keys_at(0);
-    assert_eq!(now["count"], 0, "{now}");
-    let before_the_deletion = keys_at(now["revision"].as_i64().expect("a revision") - 1);
+    assert!(now["kvs"].is_null(), "{now}");
+    let before_the_deletion = keys_at(now["header"]["revision"].as_i64().expect("a revision") - 1);
     assert!(before_the_deletion["count"].as_u64() > Some(900), "{before_the_deletion}");
     assert_eq!(before_the_deletion["kvs"][0]["value"].as_str().map(|value| !value.is_empty()), Some(true));
 }

@@ -156,7 +156,7 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     });
 
     // Requests that must fail.
-    refused(&["get", "nothing", "--keyspace", "names"], 1, "There is no key `nothing` in names");
+    refused(&["get", "nothing", "--keyspace", "names"], 1, "There is no key `nothing` in the keyspace names");
     refused(
         &["get", "k", "--keyspace", "feed", "--consistency", "linearizable"],
         1,
@@ -164,7 +164,7 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     );
     refused(&["get", "k", "--keyspace", "none"], 1, "no keyspace or participant `none`");
     refused(&["put", "n", "many", "--keyspace", "feed", "--kind", "counter"], 2, "which a counter needs");
-    refused(&["get", "k", "--consistency", "causal"], 2, "--keyspace");
+    refused(&["get", "k", "--kind", "set"], 2, "--keyspace");
     refused(&["keyspace", "create", "x", "--consistency", "strong"], 2, "strong");
     refused(&["keyspace", "delete", "names"], 1, "contains keys");
     std::fs::write(folder.0.join("diary"), "dear diary").expect("written");

@@ -103,16 +103,22 @@ fn status_says_which_member_cannot_serve_and_why() {
 fn our_own_client_commands_work_and_exit_as_documented() {
     let demo = Demo::steady("client");
     let run = |arguments: &[&str]| demo.synod(arguments);
-    assert_eq!(run(&["put", "greeting", "hello"]).0, 0);
-    assert_eq!(run(&["get", "greeting"]), (0, "hello\n".into()));
-    assert_eq!(run(&["get", "--prefix", ""]), (0, "greeting = hello\n".into()));
-    assert_eq!(run(&["get", "missing"]).0, 1);
-    for key in ["f", "f1", "f11", "f2", "f3"] {
-        assert_eq!(run(&["put", key, "x"]).0, 0);
+    for store in ["--keyspace=default", "--etcd"] {
+        let run = |arguments: &[&str]| run(&[arguments, &[store]].concat());
+        assert_eq!(run(&["put", "greeting", "hello"]).0, 0);
+        assert_eq!(run(&["get", "greeting"]), (0, "hello\n".into()));
+        assert_eq!(run(&["get", "missing"]).0, 1);
+        for key in ["f", "f1", "f11", "f2", "f3"] {
+            assert_eq!(run(&["put", key, "x"]).0, 0);
+        }
+        assert_eq!(run(&["delete", "--prefix", "f1"]), (0, "Deleted 2 keys.\n".into()));
     }
-    assert_eq!(run(&["delete", "--prefix", "f", "--batch", "2"]), (0, "Deleted 5 keys.\n".into()));
-    assert_eq!(run(&["delete", "--prefix", "f", "--batch", "0"]).0, 2);
-    assert_eq!(run(&["delete", "greeting"]), (0, "Deleted 1 key.\n".into()));
+    assert_eq!(run(&["delete", "--etcd", "--prefix", "f", "--batch", "2"]), (0, "Deleted 3 keys.\n".into()));
+    assert_eq!(run(&["delete", "--etcd", "--prefix", "f", "--batch", "0"]).0, 2);
+    assert_eq!(run(&["delete", "greeting"]), (0, "Deleted greeting.\n".into()));
+    assert_eq!(run(&["get", "--prefix", ""]), (0, "f = x\nf2 = x\nf3 = x\n".into()));
+    assert_eq!(run(&["get", "--etcd", "--prefix", ""]), (0, "greeting = hello\n".into()));
+    assert_eq!(run(&["put", "--etcd", "k", "v", "--ttl", "1s"]).0, 2);
     demo.eventually("a table with one leader", || {
         let (code, status) = run(&["status"]);
         // "leader" appears twice: as a column title, and as the role of one member.

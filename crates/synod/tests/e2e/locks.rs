@@ -146,7 +146,6 @@ fn no_process_outlives_a_killed_holder() {
     let demo = Demo::start("lock-guard");
     for (words, script) in [
         ("lock run plain", HOLD),
-        ("elect boss", HOLD),
         ("lock run orphan", "sleep 600 & echo holds $!"),
         ("lock run other-group", "setsid sh -c 'echo holds $$; exec sleep 600' & wait"),
         ("lock run signalled", "trap '' TERM HUP; kill 0; kill -HUP 0; sleep 600 & echo holds $!; wait"),
@@ -211,7 +210,7 @@ fn every_kind_of_write_needs_a_valid_sequencer_and_none_ignores_it() {
     let two_phase = format!("{txn}|--route|two-phase");
     let writes =
         ["delete|k", "put|k|VALUE", "delete|k|--keyspace|one", "put|k|VALUE|--keyspace|one", txn, &two_phase];
-    let once = "txn|run|--at|one|put once 1|--idempotency-key|once";
+    let once = "txn|run|--at|one|put once 1|--order-id|once";
     for write in writes.into_iter().chain([once]) {
         assert_eq!(fenced(&write.replace("VALUE", "valid")).0, 0, "{write}");
     }

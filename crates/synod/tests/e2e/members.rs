@@ -198,7 +198,16 @@ impl Cluster {
         let endpoints = self.clients.lock().expect("no panic").clone();
         for endpoint in &endpoints {
             self.eventually("everything is everywhere", |cluster| {
-                let get = ["get", "--allow-stale", "--prefix", "w/", "--json", "--endpoints", endpoint];
+                let get = [
+                    "get",
+                    "--etcd",
+                    "--consistency=eventual",
+                    "--prefix",
+                    "w/",
+                    "--json",
+                    "--endpoints",
+                    endpoint,
+                ];
                 let (code, out, _) = cluster.synod(&get);
                 (code == 0 && out.matches("w/").count() as u64 >= acknowledged).then_some(())
             });
@@ -243,7 +252,7 @@ impl Writer {
                 let key = format!("w/{:05}", done.load(Ordering::SeqCst));
                 let endpoints = clients.lock().expect("no panic").join(",");
                 let put = Command::new(env!("CARGO_BIN_EXE_synod"))
-                    .args(["put", &key, &value, "--json"])
+                    .args(["put", "--etcd", &key, &value, "--json"])
                     .env("SYNOD_ENDPOINTS", endpoints)
                     .output()
                     .expect("synod runs");
@@ -388,7 +397,7 @@ impl Cluster {
 #[test]
 fn after_a_lost_disk_the_printed_commands_replace_the_member() {
     let mut cluster = Cluster::start("raft", "lost-disk", 3);
-    cluster.ok(&["put", "a", "1", "--json"]);
+    cluster.ok(&["put", "--etcd", "a", "1", "--json"]);
     cluster.signal("n3", Signal::KILL);
     std::fs::remove_dir_all(cluster.folder.join("n3/data")).expect("removed");
     cluster.up("n3");
@@ -403,7 +412,7 @@ fn after_a_lost_disk_the_printed_commands_replace_the_member() {
     cluster.eventually("it votes", |cluster| cluster.members().contains(&voter).then_some(()));
     let clients = cluster.clients.lock().expect("no panic")[2].clone();
     cluster.eventually("it has the data", |cluster| {
-        let (code, out, _) = cluster.synod(&["get", "a", "--endpoints", &clients]);
+        let (code, out, _) = cluster.synod(&["get", "--etcd", "a", "--endpoints", &clients]);
         (code == 0 && out.trim() == "1").then_some(())
     });
 }
@@ -411,10 +420,11 @@ fn after_a_lost_disk_the_printed_commands_replace_the_member() {
 #[test]
 fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
     let mut cluster = Cluster::start("raft", "lost-majority", 3);
-    cluster.ok(&["put", "a", "1", "--json"]);
+    cluster.ok(&["put", "--etcd", "a", "1", "--json"]);
     let first = cluster.clients.lock().expect("no panic")[0].clone();
     cluster.eventually("n1 has it", |cluster| {
-        let (code, out, _) = cluster.synod(&["get", "a", "--allow-stale", "--endpoints", &first]);
+        let (code, out, _) =
+            cluster.synod(&["get", "--etcd", "a", "--consistency=eventual", "--endpoints", &first]);
         (code == 0 && out.trim() == "1").then_some(())
     });
     for name in ["n1", "n2", "n3"] {
@@ -434,7 +444,7 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
     cluster.paste("n1", &printed);
     *cluster.clients.lock().expect("no panic") = vec![first];
     cluster.eventually("n1 goes on alone", |cluster| {
-        let (code, out, _) = cluster.synod(&["get", "a"]);
+        let (code, out, _) = cluster.synod(&["get", "--etcd", "a"]);
         (code == 0 && out.trim() == "1").then_some(())
     });
     // The other members return with empty disks, as the message recommends.
@@ -447,7 +457,7 @@ fn after_a_lost_majority_the_printed_commands_make_a_new_cluster() {
 #[test]
 fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
     let mut cluster = Cluster::start("raft", "snapshot", 1);
-    cluster.ok(&["put", "a", "1", "--json"]);
+    cluster.ok(&["put", "--etcd", "a", "1", "--json"]);
     let path = |name: &str| cluster.folder.join(name).display().to_string();
     let file = path("a.snapshot");
     let again = path("b.snapshot");
@@ -474,7 +484,7 @@ fn a_saved_snapshot_becomes_a_new_cluster_that_grows() {
     assert!(printed.contains(&format!("with revision {} ", saved["revision"])), "{printed}");
     cluster.paste("n1", &printed);
     cluster.eventually("n1 has the data", |cluster| {
-        let (code, out, _) = cluster.synod(&["get", "a"]);
+        let (code, out, _) = cluster.synod(&["get", "--etcd", "a"]);
         (code == 0 && out.trim() == "1").then_some(())
     });
     assert_eq!(cluster.grow(), "n2");
@@ -495,7 +505,7 @@ fn a_snapshot_of_etcd_becomes_a_new_cluster_that_grows() {
     assert!(printed.contains("Imported users (2)") && printed.contains("revision 62"), "{printed}");
     cluster.paste("n1", &printed);
     cluster.eventually("n1 has the data", |cluster| {
-        let (code, out, _) = cluster.synod(&["get", "k25"]);
+        let (code, out, _) = cluster.synod(&["get", "--etcd", "k25"]);
         (code == 0 && out.trim() == "created again").then_some(())
     });
     assert_eq!(cluster.grow(), "n2");

@@ -50,7 +50,7 @@ impl Groups {
             ),
             (0, ""),
         );
-        groups.expect(1, "put greeting hello", (0, ""));
+        groups.expect(1, "put --etcd greeting hello", (0, ""));
         groups
     }
 
@@ -102,8 +102,8 @@ fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
         ("txn list", ""),
         ("saga list", ""),
         ("participant list", ""),
-        ("lease list", ""),
-        ("watch greeting --revision 1 --limit 1", "hello"),
+        ("put mode fast --ttl 1h", ""),
+        ("watch mode --limit 1", "put mode fast"),
         ("group list", &groups.addresses[0][1]),
         ("member list", &groups.addresses[1][1]),
         ("status", "leader"),
@@ -112,9 +112,9 @@ fn commands_work_at_another_group_with_the_permissions_of_their_own_user() {
         groups.expect(1, &format!("{arguments} {ROOT}"), (0, words));
     }
     groups.expect(1, &format!("lock run job {ROOT} -- echo held"), (0, "held"));
-    groups.expect(1, &format!("elect job {ROOT} -- echo leads"), (0, "leads"));
-    groups.expect(1, "get greeting", (0, "hello"));
-    groups.expect(1, "put greeting forged", (1, "permission denied"));
+    groups.expect(1, &format!("lock run job --value me {ROOT} -- \"$0\" lock show job {ROOT}"), (0, "me"));
+    groups.expect(1, "get --etcd greeting", (0, "hello"));
+    groups.expect(1, "put --etcd greeting forged", (1, "permission denied"));
     groups.expect(1, "snapshot save stolen", (1, "permission denied"));
     groups.expect(1, &format!("group remove 2 {ROOT}"), (0, "Removed"));
 }

@@ -139,8 +139,9 @@ fn units_of_etcd_work_after_the_import_that_the_error_names() {
         assert_eq!(&message, b"READY=1");
     }
     for port in 3..9 {
-        machine
-            .eventually(&format!("synod get a --user app:secret --endpoints 127.0.0.1:$P{port} | grep -x 3"));
+        machine.eventually(&format!(
+            "synod get --etcd a --user app:secret --endpoints 127.0.0.1:$P{port} | grep -x 3"
+        ));
     }
     machine.eventually("grep 'snapshot-count is ignored' log; grep 'peer port, which has no TLS' log");
 }

@@ -84,8 +84,8 @@ fn all_kinds_of_commands_use_tls() {
     let leases = ["bench", "leases", "--leases", "4", "--for", "200ms"];
     let large = "x".repeat(100_000);
     let cases: [(&[&str], &str); 8] = [
-        (&["put", "a", &large], "Wrote a"),
-        (&["get", "a"], &large),
+        (&["put", "--etcd", "a", &large], "Wrote a"),
+        (&["get", "--etcd", "a"], &large),
         (&["keyspace", "create", "space", "--consistency", "linearizable"], "space"),
         (&["status"], "leader"),
         (&["member", "list"], &member.address),
@@ -190,7 +190,7 @@ fn errors_say_which_tls_option_is_wrong() {
         (&wrong, &IDENTITY, 3, "use http://"),
     ];
     for (endpoint, options, code, expected) in cases {
-        for command in [&["put", "a", "1"][..], &["keyspace", "list"]] {
+        for command in [&["put", "--etcd", "a", "1"][..], &["keyspace", "list"]] {
             let run = |timeout| {
                 let end = ["--endpoints", endpoint, "--timeout", timeout];
                 synod(folder, &[command, &end, options].concat())

@@ -103,12 +103,12 @@ fn a_transfer_happens_at_both_banks_or_at_none() {
         assert_eq!(balances(), ["400", "100"], "after {one}");
     }
 
-    // Work in one cluster is a single log entry. A repetition with its key gets the first outcome.
-    let once =
-        ["--idempotency-key", "k", "--at", "bank1", "add a -1 min 0; add c 1", "--at", "bank2", "get b"];
+    // Work in one cluster is a single log entry. A repetition with its order id gets the first outcome.
+    let once = ["--order-id", "k", "--at", "bank1", "add a -1 min 0; add c 1", "--at", "bank2", "get b"];
     let (code, answer) = run(&once);
     assert_eq!((code, &answer["route"]), (0, &"one-entry".into()), "{answer}");
-    assert_eq!(run(&once).1, answer);
+    assert_eq!(run(&once).1["transaction"], answer["transaction"]);
+    assert_eq!(run(&["--order-id", "k", "--at", "bank1", "add a -2"]).0, 1, "the id is taken");
     assert_eq!(balances(), ["399", "100"]);
 
     // Refused: an unknown participant, a request that is too large, and the resolution of a finished

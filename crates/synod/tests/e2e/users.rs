@@ -27,10 +27,11 @@ fn commands_need_a_user_once_permissions_are_checked() {
     let file = folder.path().join("a.snapshot").display().to_string();
     for (arguments, expected) in [
         (&["get", "k"][..], "set --user or SYNOD_USER"),
+        (&["get", "--etcd", "k"], "set --user or SYNOD_USER"),
         (&["status"], "set --user or SYNOD_USER"),
         (&["keyspace", "list"], "set --user or SYNOD_USER"),
         (&["snapshot", "save", &file], "set --user or SYNOD_USER"),
-        (&["get", "k", "--user", "root:wrong"][..], "authentication failed"),
+        (&["get", "--etcd", "k", "--user", "root:wrong"], "authentication failed"),
     ] {
         let (code, _, error) = demo.synod_said(arguments);
         assert!(code == 1 && error.contains(expected), "{code} {error}");
@@ -41,11 +42,11 @@ fn commands_need_a_user_once_permissions_are_checked() {
     assert_eq!(demo.synod(&["snapshot", "save", &file, "--user", "root:secret"]).0, 0);
     let lock = ["lock", "run", "job", "--user", "root:secret", "--", "echo", "locked"];
     assert_eq!(demo.synod(&lock), (0, "locked\n".to_owned()));
-    assert_eq!(demo.synod(&["get", "--prefix", "job/", "--user", "root:secret"]).1, "", "it was given back");
+    assert_eq!(demo.synod(&["lock", "show", "job", "--user", "root:secret"]).0, 1, "it was given back");
     let (code, _, error) = demo.synod_said(&["lock", "run", "job", "--", "echo", "locked"]);
     assert!(code == 1 && error.contains("set --user or SYNOD_USER"), "{code} {error}");
-    let watch = ["watch", "k", "--revision", "1", "--limit", "1", "--user", "root:secret"];
-    assert!(demo.synod(&watch).1.ends_with(" put k 1\n"));
+    let watch = ["watch", "k", "--limit", "1", "--user", "root:secret"];
+    assert_eq!(demo.synod(&watch).1, "put k 1\n");
     run(&demo, "status --user root:secret");
     run(&demo, "member list --user root:secret");
     // The command outlasts its lease, which is renewed as the user.

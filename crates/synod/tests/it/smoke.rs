@@ -12,12 +12,12 @@ use synod_zookeeper::protocol::{Create, Request, Response};
 #[test]
 fn a_key_of_the_etcd_api_outlives_the_leader() {
     let demo = Demo::start("smoke-etcd");
-    demo.surely(&["put", "greeting", "hello"]);
+    demo.surely(&["put", "--etcd", "greeting", "hello"]);
 
     let old = demo.leader();
     demo.act("kill", &old);
     demo.eventually("another leader", || demo.try_leader().filter(|leader| *leader != old));
-    assert_eq!(demo.surely(&["get", "greeting"]), "hello\n");
+    assert_eq!(demo.surely(&["get", "--etcd", "greeting"]), "hello\n");
 
     let survivor = member(&demo.endpoints, usize::from(old == "n1"));
     let range = json!({"key": "Z3JlZXRpbmc="}).to_string();
@@ -72,7 +72,7 @@ fn a_transaction_and_a_saga_move_money_between_two_banks() {
     demo.surely(&["txn", "run", "--at", "bank1", "put ann 500", "--at", "bank2", "put bob 0"]);
 
     let saga = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/transfer.toml");
-    demo.surely(&["saga", "run", saga, "--wait", "--idempotency-key", "order-17"]);
+    demo.surely(&["saga", "run", saga, "--wait", "--order-id", "order-17"]);
     assert_eq!(demo.surely(&["get", "ann", "--keyspace", "bank1"]), "400\n");
     assert_eq!(demo.surely(&["get", "bob", "--keyspace", "bank2"]), "100\n");
 }

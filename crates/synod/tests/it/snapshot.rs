@@ -40,7 +40,7 @@ fn copy_with_damage(mut from: TcpStream, mut to: TcpStream) -> io::Result<()> {
 #[test]
 fn a_damaged_snapshot_is_discarded_and_the_next_member_is_asked() {
     let demo = Demo::steady("damaged-snapshot");
-    demo.surely(&["put", "k", &MARKER.repeat(10)]);
+    demo.surely(&["put", "--etcd", "k", &MARKER.repeat(10)]);
     let bad = damaging_proxy(demo.endpoints.split(',').next().expect("an endpoint").to_owned());
     let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("a.snapshot").display().to_string();

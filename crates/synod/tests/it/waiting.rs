@@ -1,14 +1,15 @@
-//! Commands that wait for others: leases, elections and watches.
+//! Commands that wait for others: TTLs, elections and watches.
 
 use crate::support::Demo;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
-/// Starts `synod` against a demo, with its standard output as a pipe.
+/// Starts `synod` against a demo, with pipes for its standard input and output.
 fn start(demo: &Demo, arguments: &[&str]) -> Child {
     Command::new(env!("CARGO_BIN_EXE_synod"))
         .args(arguments)
         .env("SYNOD_ENDPOINTS", &demo.endpoints)
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .expect("synod runs")
@@ -20,30 +21,36 @@ fn lines(child: &mut Child) -> impl Iterator<Item = String> + use<> {
 }
 
 #[test]
-fn a_key_disappears_with_its_lease() {
-    let demo = Demo::steady("lease");
-    assert_eq!(
-        demo.synod(&["lease", "grant", "1h", "--id", "a1"]),
-        (0, "Granted lease a1 with a TTL of 3600 s.\n".into())
-    );
-    assert_eq!(demo.synod(&["put", "me", "here", "--lease", "a1"]).0, 0);
-    assert!(demo.synod(&["lease", "show", "a1"]).1.ends_with(" of 3600 s\nme\n"));
-    assert_eq!(demo.synod(&["lease", "list"]), (0, "a1\n".into()));
-    assert_eq!(demo.synod(&["lease", "revoke", "a1"]).0, 0);
-    assert_eq!([["get", "me"].as_slice(), &["lease", "show", "a1"]].map(|words| demo.synod(words).0), [1, 1]);
+fn a_watch_shows_a_transaction_and_the_expiry_of_a_key() {
+    let demo = Demo::steady("watch");
+    demo.surely(&["put", "app/ann", "500"]);
+    let mut watch = start(&demo, &["watch", "app/", "--prefix", "--limit", "3"]);
+    let mut shown = lines(&mut watch);
+    assert_eq!(shown.next().as_deref(), Some("put app/ann 500"));
+
+    demo.surely(&["txn", "run", "add app/ann -100", "--order-id", "17"]);
+    demo.surely(&["txn", "run", "add app/ann -100", "--order-id", "17"]);
+    assert_eq!(shown.next().as_deref(), Some("put app/ann 400"));
+    demo.surely(&["put", "app/ann", "400", "--ttl", "100ms"]);
+    assert_eq!(shown.next().as_deref(), Some("delete app/ann"));
+    assert!(watch.wait().expect("it ends").success());
 }
 
 #[test]
-fn a_candidate_is_elected_and_a_watch_shows_it() {
-    let demo = Demo::start("elect");
-    let mut watch = start(&demo, &["watch", "boss/", "--prefix", "--revision", "1", "--limit", "2"]);
-    let (code, out) = demo.synod(&["elect", "boss", "--value", "me", "--", "echo", "elected"]);
-    assert_eq!((code, &out[..]), (0, "elected\n"));
-    let shown: Vec<String> = lines(&mut watch).collect();
-    assert_eq!(shown.len(), 2, "{shown:?}");
-    assert!(shown[0].contains(" put boss/") && shown[0].ends_with(" me"), "{shown:?}");
-    assert!(shown[1].contains(" delete boss/"), "{shown:?}");
+fn a_candidate_is_elected_and_others_follow_its_value() {
+    let demo = Demo::steady("elect");
+    let mut watch = start(&demo, &["lock", "watch", "boss", "--limit", "3"]);
+    let mut shown = lines(&mut watch);
+    assert_eq!(shown.next().as_deref(), Some(""));
+
+    let mut leader = start(&demo, &["lock", "run", "boss", "--value", "me", "--ttl", "5m", "--", "cat"]);
+    assert_eq!(shown.next().as_deref(), Some("me"));
+    assert_eq!(demo.surely(&["lock", "show", "boss"]), "me\n");
+    // This closes the input of `cat`.
+    assert!(leader.wait().expect("it ends").success());
+    assert_eq!(shown.next().as_deref(), Some(""));
     assert!(watch.wait().expect("it ends").success());
+
     let (code, _, error) = demo.synod_said(&["lock", "run", "job", "--", "/no/such/program"]);
     assert!(code == 2 && error.contains("Cannot run `/no/such/program`"), "{error}");
 }

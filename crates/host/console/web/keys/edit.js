@@ -95,6 +95,7 @@ export const deletion = (source, version) => ({
   command: () =>
     cli('delete', [{ bytes: version.key }], {
       keyspace: source.name,
+      etcd: !source.name,
       kind: version.kind === 'siblings' && version.kind,
       context: version.raw.context,
     }),

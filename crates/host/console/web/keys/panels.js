@@ -174,7 +174,7 @@ export class KeyPanel {
         ? note(end)
         : this.wanted < HISTORY_MAX
           ? row(button('Older versions', more))
-          : note('Older versions are not shown: read them with ', code('synod get --revision'), '.'),
+          : note('Older versions are not shown: read them with ', code('etcdctl get --rev'), '.'),
     );
   }
 }
@@ -321,8 +321,7 @@ export class ChangesPanel extends Task {
         rows.length
           ? table(['Key', 'Value', 'Time'], rows)
           : empty('No changes yet', 'Every write below this prefix appears here.'),
-        rows.length === ROWS_MAX &&
-          note(`Only the last ${ROWS_MAX} changes are shown: `, code('synod watch'), ' prints all.'),
+        rows.length === ROWS_MAX && note(`Only the last ${ROWS_MAX} changes are shown.`),
       ),
     ];
   }

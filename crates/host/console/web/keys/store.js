@@ -12,7 +12,7 @@ export const store = {
   name: '',
   title: 'etcd',
   scope: 'store',
-  example: 'synod put greeting hello',
+  example: 'etcdctl put greeting hello',
   kinds: ['register'],
   hasConditions: true,
 

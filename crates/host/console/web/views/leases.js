@@ -2,7 +2,7 @@
 
 import { change, get, read } from '../api.js';
 import { fromJson, label } from '../bytes.js';
-import { actionButton, cli } from '../dialog.js';
+import { actionButton } from '../dialog.js';
 import { h } from '../dom.js';
 import { count, duration, leaseName } from '../format.js';
 import { leaderOf } from '../health.js';
@@ -88,7 +88,7 @@ export function leases({ after, lease = '', lock = '' }) {
               ['Lease', 'Keys', 'Remaining time', 'Actions'],
               page.leases.map((one) => leaseRow(one, times)),
             )
-          : empty('No leases', '`synod lease grant 1m` creates one. You see those whose keys you may read.'),
+          : empty('No leases', '`etcdctl lease grant` creates one. You see those whose keys you may read.'),
         pager(after && '#leases', page.next && address('leases', { after: page.next })),
       ),
   ];
@@ -193,7 +193,6 @@ function revokeButton(id) {
     consequence:
       'All of its keys are deleted, and each of its locks passes to the next waiter. ' +
       'Its client may still act as the holder until it notices.',
-    command: () => cli('lease revoke', [leaseName(id)]),
     run: () => change('/v3/lease/revoke', { ID: id }),
   }));
 }

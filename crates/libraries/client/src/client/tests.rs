@@ -1,45 +1,90 @@
-//! Failover with scripted members. The tests with real clusters are in `crates/synod/tests/e2e/clients`.
+//! Failover, orders and snapshots with scripted members. The tests with real clusters are in
+//! `crates/synod/tests/e2e/clients`.
 
 use super::*;
-use http::Method;
+use crate::{Saga, Transaction};
+use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpListener;
+use std::sync::Mutex;
 use std::sync::mpsc::{self, Receiver};
 
 /// An address at which nobody listens.
 const GONE: &str = "127.0.0.1:1";
+/// The response that closes the connection instead.
+const LOST: &str = "";
 
 struct Member {
     address: String,
     requests: Receiver<String>,
 }
 
-/// Starts a member that always sends this response. `SELF` in it stands for its own address.
-fn member(response: String) -> Member {
+/// Starts a member that sends the response for each request. It ignores a request for which there is none.
+fn scripted(respond: impl Fn(&str) -> Option<String> + Send + Sync + 'static) -> Member {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
-    let response = response.replace("SELF", &address);
     let (sender, requests) = mpsc::channel();
+    let respond = Arc::new(respond);
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            let mut request = [0; 4096];
-            let length = stream.read(&mut request).unwrap_or(0);
-            let _ = sender.send(String::from_utf8_lossy(&request[..length]).into_owned());
-            let _ = stream.write_all(response.as_bytes());
+            let (sender, respond) = (sender.clone(), Arc::clone(&respond));
+            std::thread::spawn(move || {
+                let mut request = [0; 4096];
+                while let Ok(length @ 1..) = stream.read(&mut request) {
+                    let request = String::from_utf8_lossy(&request[..length]);
+                    let _ = sender.send(request.to_string());
+                    match respond(&request) {
+                        Some(response) if response == LOST => return,
+                        Some(response) => drop(stream.write_all(response.as_bytes())),
+                        None => {}
+                    }
+                }
+            });
         }
     });
     Member { address, requests }
 }
 
-fn responds(status: u16, headers: &str, body: &str) -> Member {
-    member(format!(
-        "HTTP/1.1 {status} X\r\ncontent-length: {}\r\nconnection: close\r\n{headers}\r\n{body}",
-        body.len()
-    ))
+/// Starts a member that always sends this response.
+fn member(response: String) -> Member {
+    scripted(move |_| Some(response.clone()))
 }
 
-fn refuses(status: u16, code: &str) -> Member {
-    responds(status, "", &format!(r#"{{"error":{{"code":"{code}","message":"because {code}"}}}}"#))
+/// Starts a member that sends these responses in order.
+fn in_turn<const N: usize>(responses: [String; N]) -> Member {
+    let responses = Mutex::new(responses.into_iter());
+    scripted(move |_| responses.lock().expect("no panic").next())
+}
+
+fn response(status: u16, body: &str) -> String {
+    format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+}
+
+fn refusal(status: u16, code: ErrorCode) -> String {
+    let error = ErrorDetail::new(code, format!("because {code}"));
+    response(status, &json!({"error": error}).to_string())
+}
+
+/// Returns the outcome of a transaction, which is a commit unless `fields` says otherwise.
+fn outcome(mut fields: Value) -> String {
+    let object = fields.as_object_mut().expect("an object");
+    for (name, value) in [("transaction", "1"), ("decision", "commit"), ("route", "one-entry")] {
+        object.entry(name).or_insert(value.into());
+    }
+    response(200, &fields.to_string())
+}
+
+fn responds(status: u16, body: &str) -> Member {
+    member(response(status, body))
+}
+
+fn refuses(status: u16, code: ErrorCode) -> Member {
+    member(refusal(status, code))
+}
+
+async fn write(tx: Transaction) -> Result<()> {
+    tx.put("a", "1");
+    Ok(())
 }
 
 fn client(endpoints: &[&str]) -> Client {
@@ -51,33 +96,17 @@ fn change() -> Request {
 }
 
 #[tokio::test]
-async fn a_call_follows_the_redirect_to_the_leader_and_stays_there() {
-    let leader = responds(201, "", "7");
-    let follower = responds(307, &format!("location: http://{}/v1/sagas\r\n", leader.address), "");
-    let client = client(&[&follower.address]);
-    assert_eq!(client.call::<u8>(&change()).await.expect("a response"), 7);
-    assert_eq!(client.endpoint(), leader.address);
-    assert!(leader.requests.recv().expect("a request").ends_with("\"plan\""));
-}
-
-#[tokio::test]
-async fn a_loop_of_redirects_has_pauses() {
-    let member = responds(307, "location: http://SELF/\r\n", "");
-    let client = client(&[&member.address]).with_timeout(Duration::from_secs(1));
-    client.call::<()>(&change()).await.expect_err("no leader");
-    assert!(member.requests.try_iter().count() <= 150);
-}
-
-#[tokio::test]
 async fn a_member_that_is_gone_or_knows_no_leader_is_passed_over() {
-    let client = client(&[GONE, &refuses(503, "no-leader").address, &responds(200, "", "").address]);
+    let client = client(&[GONE, &refuses(503, ErrorCode::NoLeader).address, &responds(200, "").address]);
     client.call::<()>(&change()).await.expect("a response");
 }
 
 #[tokio::test]
 async fn only_reads_and_changes_with_a_key_are_retried_after_an_unknown_outcome() {
-    for first in [member(String::new()), refuses(504, "unknown-outcome"), responds(502, "", "a gateway")] {
-        let second = responds(200, "", "");
+    for first in
+        [member(LOST.to_owned()), refuses(504, ErrorCode::UnknownOutcome), responds(502, "a gateway")]
+    {
+        let second = responds(200, "");
         let call = async |request| client(&[&first.address, &second.address]).call::<()>(&request).await;
         assert!(matches!(call(change()).await, Err(Error::OutcomeUnknown(_))));
         assert!(second.requests.try_recv().is_err());
@@ -89,9 +118,13 @@ async fn only_reads_and_changes_with_a_key_are_retried_after_an_unknown_outcome(
 
 #[tokio::test]
 async fn only_a_conclusive_refusal_ends_an_unknown_outcome() {
-    for (status, code) in [(409, "precondition"), (401, "unauthenticated"), (404, ""), (507, "keyspace-full")]
-    {
-        let client = client(&[&member(String::new()).address, &refuses(status, code).address]);
+    for (status, code) in [
+        (409, ErrorCode::Precondition),
+        (401, ErrorCode::Unauthenticated),
+        (404, ErrorCode::Other),
+        (507, ErrorCode::KeyspaceFull),
+    ] {
+        let client = client(&[&member(LOST.to_owned()).address, &refuses(status, code).address]);
         let error = client.call::<()>(&change().idempotency_key("k")).await.expect_err("refused");
         assert_eq!(error.is_not_applied(), status == 409, "{status}");
     }
@@ -99,7 +132,8 @@ async fn only_a_conclusive_refusal_ends_an_unknown_outcome() {
 
 #[tokio::test]
 async fn an_unknown_outcome_names_the_refusal_before_it() {
-    let client = client(&[&refuses(503, "group-unavailable").address, &member(String::new()).address]);
+    let client =
+        client(&[&refuses(503, ErrorCode::GroupUnavailable).address, &member(LOST.to_owned()).address]);
     let result = client.call::<()>(&change()).await;
     assert!(
         matches!(&result, Err(Error::OutcomeUnknown(why)) if why.contains("group-unavailable")),
@@ -113,19 +147,90 @@ async fn a_change_that_reached_nobody_is_not_applied() {
     assert!(matches!(&result, Err(Error::Unavailable(tried)) if tried[0].endpoint == GONE), "{result:?}");
 }
 
+#[tokio::test]
+async fn a_slow_commit_gets_all_of_the_callers_time_but_a_frozen_member_does_not() {
+    let frozen = scripted(|_| None);
+    let slow = scripted(|request| {
+        if request.starts_with("POST") {
+            std::thread::sleep(Duration::from_millis(1_500));
+        }
+        Some(outcome(json!({})))
+    });
+    let client = client(&[&frozen.address, &slow.address]).with_timeout(Duration::from_secs(2));
+    // The health checks have the interval of a client with this timeout.
+    let request = Request::new(Method::POST, "/").json(&json!({})).with_timeout().idempotency_key("k");
+    client.call_until::<Value>(&request, after(Duration::from_secs(100))).await.expect("committed");
+
+    let commits: Vec<String> =
+        slow.requests.try_iter().filter(|request| request.starts_with("POST")).collect();
+    let body: Value =
+        serde_json::from_str(commits[0].split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    assert!(body["timeout-ms"].as_u64().is_some_and(|left| (50_000..98_500).contains(&left)), "{body}");
+    assert_eq!(commits.len(), 1);
+}
+
 #[test]
-fn a_redirect_never_leaves_tls() {
-    let redirect = |to: &'static str| {
-        let headers = [(http::header::LOCATION, HeaderValue::from_static(to))].into_iter().collect();
-        let answer = Answer { status: StatusCode::TEMPORARY_REDIRECT, headers, body: Bytes::new() };
-        classify(&Endpoint::parse("https://a:1").expect("valid"), answer)
-    };
-    assert!(
-        matches!(redirect("https://[::1]:1/x"), Attempt::Redirected(to) if to.to_string() == "https://[::1]:1")
-    );
-    for to in ["http://b:1/x", "b:1", "//b:1", "HTTP://b:1"] {
-        assert!(matches!(redirect(to), Attempt::NotDone(_)), "{to}");
+fn a_client_does_not_depend_on_the_runtime_that_used_it_before() {
+    let client = client(&[&responds(200, "7").address]);
+    let runtimes = [0; 2].map(|_| tokio::runtime::Builder::new_current_thread().enable_all().build());
+    for runtime in runtimes.iter().flatten() {
+        assert_eq!(runtime.block_on(client.call::<u8>(&change())), Ok(7));
     }
+}
+
+#[tokio::test]
+async fn an_order_that_cannot_be_read_may_have_been_applied() {
+    for endpoint in [GONE.to_owned(), refuses(401, ErrorCode::Unauthenticated).address] {
+        let client = client(&[&endpoint]).with_timeout(Duration::from_millis(200));
+        assert!(matches!(client.transact_once("17", write).await, Err(Error::OutcomeUnknown(_))));
+        assert!(matches!(client.start_saga_once("17", &Saga::new("")).await, Err(Error::OutcomeUnknown(_))));
+    }
+}
+
+#[tokio::test]
+async fn the_error_of_a_rerun_does_not_hide_a_commit_whose_response_was_lost() {
+    let unknown = || refusal(404, ErrorCode::OrderUnknown);
+    let conflict = || outcome(json!({"decision": "abort", "retry": true}));
+    let committed = json!({"transaction": "1", "decision": "commit", "route": "one-entry"});
+    let stored = response(200, &json!({"id": "17", "fingerprint": "", "transaction": committed}).to_string());
+    for (at_last, is_known) in [(stored, true), (unknown(), false)] {
+        let member = in_turn([unknown(), LOST.to_owned(), conflict(), at_last]);
+        let mut runs = 0;
+        let function = |tx| {
+            runs += 1;
+            let is_rerun = runs > 1;
+            async move { if is_rerun { Err(Error::Invalid("no money".into())) } else { write(tx).await } }
+        };
+        let result = client(&[&member.address]).transact_once("17", function).await;
+        assert!(
+            matches!((&result, is_known), (Ok(()), true) | (Err(Error::OutcomeUnknown(_)), false)),
+            "{result:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_that_ignores_a_failed_read_does_not_commit() {
+    let member = in_turn([refusal(403, ErrorCode::PermissionDenied), outcome(json!({}))]);
+    let careless = async |tx: Transaction| {
+        tx.get("a").await.unwrap_or_default();
+        write(tx).await
+    };
+    let result = client(&[&member.address]).transact(careless).await;
+    assert_eq!(result.map_err(|error| error.code()), Err(Some(ErrorCode::PermissionDenied)));
+}
+
+#[tokio::test]
+async fn first_reads_that_race_see_one_snapshot() {
+    let read = |version: &str| outcome(json!({"version": version, "answers": {"default": [version]}}));
+    let first_reads = Mutex::new(vec![read("1"), read("2")]);
+    let member = scripted(move |request| match request.split_once(r#""at":""#) {
+        Some((_, version)) => Some(read(&version[..1])),
+        None => first_reads.lock().expect("no panic").pop(),
+    });
+    let both = async |tx: Transaction| tokio::try_join!(tx.get("a"), tx.get("b"));
+    let (a, b) = client(&[&member.address]).transact(both).await.expect("read");
+    assert_eq!((a, member.requests.try_iter().count()), (b, 3));
 }
 
 #[test]

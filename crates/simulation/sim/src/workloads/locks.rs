@@ -16,11 +16,12 @@ use crate::script::dice::pick;
 use crate::workloads::etcd::leases::guaranteed;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use synod_api::lease::{Estimate, Standing};
 use synod_api::locks::{ClaimRequest, ClaimStatus, LockMode};
 use synod_etcd::proto::etcdserverpb::PutRequest;
-use synod_locks::{Command, Estimate, Locks, Owner, Sequencer, Standing, Status};
+use synod_locks::{Command, Locks, Owner, Sequencer, Status};
+use synod_protocols::Rng;
 use synod_protocols::log::Index;
-use synod_protocols::{Rng, Time};
 use synod_replica::map::{AnyMap, MemoryState};
 use synod_replica::model::DataModel;
 use synod_replica::{Outcome, Reply, StateMachine};
@@ -61,7 +62,7 @@ pub(super) struct LockWorkload {
 struct Sent {
     client: usize,
     attempt: u64,
-    at: Time,
+    at: Duration,
 }
 
 /// A claim, as its client knows it.
@@ -78,7 +79,7 @@ struct Client {
     /// The lock of its latest claim.
     lock: &'static str,
     /// The claim's request and the time of its first transmission, until it is answered.
-    claiming: Option<(Request, Time)>,
+    claiming: Option<(Request, Duration)>,
     claim: Option<Claimed>,
     is_in_jeopardy: bool,
     /// Its latest sequencer, which may be stale.
@@ -143,7 +144,7 @@ impl LockWorkload {
             self.clients.iter().filter_map(|client| client.claim.as_ref())
         {
             if let Some(lost) = sequencer.as_ref().filter(|sequencer| !self.is_holder(sequencer))
-                && estimate.standing(Time(cluster.run.now)) == Standing::Safe
+                && estimate.standing(Duration::from_nanos(cluster.run.now)) == Standing::Safe
             {
                 cluster.require("jeopardy", Err(format!("a client still works with the lost lock {lost}")));
             }
@@ -170,7 +171,7 @@ impl Workload for LockWorkload {
         cluster.set_alarm(1 + pause_ms * MS, number);
         client.follow_standing(cluster);
         let Some(member) = cluster.any_member(0, &mut client.rng) else { return };
-        let now = Time(cluster.run.now);
+        let now = Duration::from_nanos(cluster.run.now);
         if let Some(sequencer) = client.sequencer.as_ref().filter(|_| client.rng.chance(1, 4)) {
             let mut put = etcd_command(&synod_etcd::Command::Put(PutRequest {
                 key: "fenced".into(),
@@ -261,7 +262,7 @@ impl Workload for LockWorkload {
 impl Client {
     fn follow_standing(&mut self, cluster: &mut Cluster<'_>) {
         let Some(Claimed { sequencer, estimate, .. }) = &self.claim else { return };
-        let standing = estimate.standing(Time(cluster.run.now));
+        let standing = estimate.standing(Duration::from_nanos(cluster.run.now));
         if self.is_in_jeopardy && standing != Standing::Jeopardy {
             cluster.run.reach(if standing == Standing::Safe { RESUMED } else { LOST });
         }
@@ -276,7 +277,7 @@ impl Client {
         self.attempt += 1;
     }
 
-    fn next_request(&mut self, now: Time) -> Option<Request> {
+    fn next_request(&mut self, now: Duration) -> Option<Request> {
         let Some(Claimed { path, sequencer, estimate }) = &self.claim else {
             let (request, _) = self.claiming.get_or_insert_with(|| {
                 self.lock = pick(&mut self.rng, &NAMES);
@@ -293,7 +294,7 @@ impl Client {
         (now >= estimate.renew_at()).then(|| Request::new("POST", format!("{path}/renew?wait-ms={TTL_MS}")))
     }
 
-    fn on_answer(&mut self, cluster: &mut Cluster<'_>, sent: Time, answer: &Answer) {
+    fn on_answer(&mut self, cluster: &mut Cluster<'_>, sent: Duration, answer: &Answer) {
         // Clocks that exceed the allowed drift shorten every lease.
         let script = cluster.run.script;
         let promised = |time: Duration| Duration::from_nanos(guaranteed(script, time.as_nanos() as u64));

@@ -331,7 +331,7 @@ fn name_keys_if_interrupted(options: &Options) {
 
 fn remaining_keys(options: &Options) -> String {
     let command = match options.api {
-        Api::Etcd => format!("synod delete --prefix {} --batch 20000", options.key_prefix),
+        Api::Etcd => format!("synod delete --etcd --prefix {} --batch 20000", options.key_prefix),
         Api::Consul => format!("consul kv delete -recurse {}", options.key_prefix),
         Api::Keyspace => format!("synod keyspace delete {} --force", keyspace::name(options)),
         Api::ZooKeeper => format!("zkCli.sh deleteall {}", zookeeper::parent(options)),

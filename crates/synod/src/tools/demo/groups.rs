@@ -1,7 +1,7 @@
 //! The further groups of `synod demo --groups`. The laboratory page shows only the first group.
 
 use super::Demo;
-use crate::common::api::{self, local_client, new_key};
+use crate::common::api::{self, local_client};
 use crate::tools::supervisor::{Supervisor, group_secret};
 use futures_util::future::try_join_all;
 use http::Method;
@@ -47,7 +47,7 @@ pub(super) async fn start(
             secret: Some(secret.clone()),
         };
         let request = api::request(Method::POST, "/v1/groups", &form);
-        if let Err(error) = api::call_once::<GroupAdded>(&client, request, &new_key()).await {
+        if let Err(error) = api::call_once::<GroupAdded>(&client, request).await {
             eprintln!("`synod group add {}` has failed: {}", members.join(","), api::describe(&error));
             continue;
         }

@@ -1,7 +1,7 @@
 //! Keyspaces of other clusters as participants, for two-phase commit between two clusters.
 
 use super::{Ports, Supervisor};
-use crate::common::api::{self, Error, local_client, new_key};
+use crate::common::api::{self, Error, local_client};
 use http::Method;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -27,7 +27,7 @@ impl Supervisor {
         let client = local_client(&self.endpoints(), TIMEOUT);
         let request = api::request(Method::PUT, &format!("/v1/participants/{name}"), registration);
         // With a key, the client retries after an unknown outcome too.
-        api::call_once::<IgnoredAny>(&client, request, &new_key()).await.map(drop)
+        api::call_once::<IgnoredAny>(&client, request).await.map(drop)
     }
 
     /// Creates a keyspace in another cluster, and registers it here under the same name.

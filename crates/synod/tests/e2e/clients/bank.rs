@@ -2,6 +2,8 @@
 //! the number of faults.
 
 use super::{Cluster, SYNOD};
+use futures_util::TryStreamExt;
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -84,13 +86,14 @@ async fn work(number: usize, client: Client, history: Arc<File>) {
         call["client"] = format!("c{number}").into();
         record(&history, &call);
 
-        let function = async |tx| {
+        let function = async |tx: Transaction| {
+            let tx = tx.keyspace("bank");
             if is_read { read(tx).await } else { transfer(tx, from, to, amount).await }
         };
         let result = if number == 0 && !is_read {
             // Calls again after every error, as a client does after a crash.
             loop {
-                match client.transact_once(&id.to_string(), function).await {
+                match client.transact_once(id.to_string(), function).await {
                     Err(error) => assert_eq!(error.code(), None, "{error}"),
                     outcome => break outcome,
                 }
@@ -110,24 +113,23 @@ async fn work(number: usize, client: Client, history: Arc<File>) {
 }
 
 /// Empty accounts are deleted, so that absent keys matter too.
-async fn transfer(mut tx: Transaction, from: &str, to: &str, amount: u64) -> Result<Value> {
-    match tx.get_as("bank", from).await?.unwrap_or(0_u64).checked_sub(amount) {
+async fn transfer(tx: Transaction, from: &str, to: &str, amount: u64) -> Result<Value> {
+    // These first reads race for the snapshot. The scan stops at its first key, if there is one.
+    let mut scan = tx.scan(to);
+    let (source, target) = tokio::try_join!(tx.get_as::<u64>(from), scan.try_next())?;
+    match source.unwrap_or(0).checked_sub(amount) {
         None => return Ok(false.into()),
-        Some(0) => tx.delete("bank", from),
-        Some(left) => tx.put("bank", from, left.to_string()),
+        Some(0) => tx.delete(from),
+        Some(left) => tx.put(from, left.to_string()),
     }
-    let found = tx.scan("bank", to).await?;
-    let balance: u64 = found.get(to).map_or(0, |text| text.to_string().parse().expect("a number"));
-    tx.put("bank", to, (balance + amount).to_string());
+    let balance: u64 = target.map_or(0, |(_, text)| text.to_string().parse().expect("a number"));
+    tx.put(to, (balance + amount).to_string());
     Ok(Value::Null)
 }
 
-async fn read(mut tx: Transaction) -> Result<Value> {
-    let mut balances = json!({});
-    for account in ACCOUNTS {
-        balances[account] = tx.get_as("bank", account).await?.unwrap_or(0_u64).into();
-    }
-    Ok(balances)
+async fn read(tx: Transaction) -> Result<Value> {
+    let balances = try_join_all(ACCOUNTS.map(|account| tx.get_as::<u64>(account))).await?;
+    Ok(ACCOUNTS.into_iter().zip(balances).map(|(account, balance)| (account, balance.unwrap_or(0))).collect())
 }
 
 fn draw(choices: usize) -> usize {

@@ -3,6 +3,7 @@
 mod bank;
 mod python;
 mod rust;
+mod rust_readme;
 
 pub(crate) use python::require_python_with;
 

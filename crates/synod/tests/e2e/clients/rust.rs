@@ -1,36 +1,31 @@
 //! The Rust client. With `--lossy`, the first response to every idempotency key is lost.
 
-#[path = "../../../../libraries/client/examples/tour.rs"]
-#[allow(dead_code, reason = "the test replaces `main`")]
-mod tour;
-
 use super::{Cluster, TIMEOUT};
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::time::Duration;
-use synod_client::api::locks;
-use synod_client::api::transactions::Operation;
+use synod_api::locks;
 use synod_client::{
-    Client, Consistency, Error, Keyspace, LockOptions, Login, Method, Request, Result, Text, Transaction,
+    Client, Consistency, Error, ErrorCode, Keyspace, LockOptions, Login, Method, Operation, Order, Request,
+    Result, Saga, SagaFilter, SagaState, Text, Transaction, Work,
 };
 
-async fn increment(mut tx: Transaction) -> Result<u64> {
-    let count = tx.get_as("bank", "count").await?.unwrap_or(0) + 1_u64;
-    tx.put("bank", "count", count.to_string());
+async fn increment(tx: Transaction) -> Result<u64> {
+    let count = tx.get_as("count").await?.unwrap_or(0) + 1_u64;
+    tx.put("count", count.to_string());
     Ok(count)
 }
 
 async fn keys(keyspace: &mut Keyspace) -> Result<Vec<String>> {
-    let mut keys = Vec::new();
-    let mut scan = keyspace.scan("");
-    while let Some((key, _)) = scan.next().await? {
-        keys.push(key.to_string());
-    }
-    Ok(keys)
+    keyspace.scan("").map_ok(|(key, _)| key.to_string()).try_collect().await
 }
 
-fn code<T>(result: &Result<T>) -> Option<&str> {
+fn code<T>(result: &Result<T>) -> Option<ErrorCode> {
     result.as_ref().err()?.code()
+}
+
+fn add(key: &str, by: i64) -> Operation {
+    Operation::Add { key: key.into(), by: by.into(), at_least: Some(0) }
 }
 
 fn lasting(ttl: Duration) -> LockOptions {
@@ -42,37 +37,25 @@ async fn show(client: &Client) -> Result<locks::Lock> {
 }
 
 #[tokio::test]
-async fn the_examples_of_the_readme_take_effect_once_although_responses_are_lost() -> Result<()> {
-    for block in include_str!("../../../../libraries/client/README.md").split("```").skip(1).step_by(2) {
-        let (_, example) = block.split_once('\n').expect("a language");
-        assert!(include_str!("../../../../libraries/client/examples/tour.rs").contains(example), "{example}");
-    }
+async fn absent_keys_and_phantoms_are_conflicts_but_keys_beyond_a_scan_are_not() -> Result<()> {
     let cluster = Cluster::start(&["--lossy"]);
     let client = cluster.client();
-    tour::tour(&client).await?;
-    let balances = client.transact(async |mut tx| tx.scan("bank", "").await).await?;
-    assert_eq!(balances, BTreeMap::from([("ann".into(), "300".into()), ("bob".into(), "200".into())]));
-    Ok(())
-}
-
-#[tokio::test]
-async fn absent_keys_and_phantoms_are_conflicts() -> Result<()> {
-    let cluster = Cluster::start(&["--lossy"]);
-    let client = cluster.client();
-    for (key, expected) in [("absent", 2), ("seat/1", 2), ("unrelated", 1)] {
+    client.default_keyspace().put("job/5", "").await?;
+    for (key, expected) in [("absent", 2), ("seat/1", 2), ("job/6", 1), ("job/4", 2), ("unrelated", 1)] {
         let attempts = Cell::new(0);
-        let function = async |mut tx: Transaction| {
+        let function = async |tx: Transaction| {
             attempts.set(attempts.get() + 1);
-            let absent = tx.get("bank", "absent").await?;
-            client.keyspace("bank").put(key, "1").await?;
-            assert_eq!(tx.get("bank", "absent").await?, absent);
-            tx.scan("bank", "seat/").await?;
+            let absent = tx.get("absent").await?;
+            client.default_keyspace().put(key, "1").await?;
+            assert_eq!(tx.get("absent").await?, absent);
+            tx.scan("seat/").try_collect::<Vec<_>>().await?;
+            tx.scan("job/").try_next().await?;
             increment(tx).await
         };
         client.transact(function).await?;
         assert_eq!(attempts.get(), expected, "{key}");
     }
-    assert_eq!(client.transact(increment).await?, 4);
+    assert_eq!(client.transact(increment).await?, 6);
     Ok(())
 }
 
@@ -81,20 +64,29 @@ async fn scans_span_pages_and_see_own_writes_which_an_error_discards() -> Result
     let cluster = Cluster::start(&[]);
     let client = cluster.client();
     let all: Vec<String> = (1_000..2_100).map(|number| number.to_string()).collect();
-    let fill = async |mut tx: Transaction| {
-        all.iter().for_each(|key| tx.put("bank", key, "x".repeat(1_100)));
+    let fill = async |tx: Transaction| -> Result<()> {
+        all.iter().for_each(|key| tx.keyspace("bank").put(key, "x".repeat(1_100)));
         Ok(())
     };
     client.transact(fill).await?;
-    let function = async |mut tx: Transaction| {
-        tx.delete("bank", "1000");
-        tx.put("bank", "2100", "");
-        assert_eq!(tx.get("bank", "1000").await?, None);
-        assert!(tx.scan("bank", "").await?.into_keys().eq((1_001..=2_100).map(|number| number.to_string())));
-        Err::<(), _>(Error::Application("no".into()))
+    let function = async |tx: Transaction| -> Result<(), Box<dyn std::error::Error>> {
+        let tx = tx.keyspace("bank");
+        tx.delete("1000");
+        tx.put("1500", "");
+        tx.put("2100", "");
+        assert_eq!(tx.get("1000").await?, None);
+        let keys: Vec<String> = tx.scan("").map_ok(|(key, _)| key).try_collect().await?;
+        assert!(keys.into_iter().eq((1_001..=2_100).map(|number| number.to_string())));
+        Err("no".into())
     };
-    assert!(matches!(client.transact(function).await, Err(Error::Application(_))));
-    assert_eq!(keys(&mut client.keyspace("bank")).await?, all);
+    assert_eq!(client.transact(function).await.expect_err("its own error").to_string(), "no");
+
+    let mut bank = client.keyspace("bank");
+    assert_eq!(keys(&mut bank).await?, all);
+    let mut states = bank.watch_prefix("").map_ok(|state| state.len());
+    assert_eq!(states.try_next().await?, Some(1_100));
+    assert_eq!(bank.delete_prefix("1").await?, 1_000);
+    assert_eq!(states.try_next().await?, Some(100));
     Ok(())
 }
 
@@ -103,8 +95,8 @@ async fn an_order_has_one_outcome_even_if_it_races_with_itself_or_is_refused() -
     let cluster = Cluster::start(&["--lossy"]);
     let client = cluster.client();
     let mut bank = client.keyspace("bank");
-    let withdraw = async |mut tx: Transaction| {
-        tx.enlist("bank", Operation::Add { key: "ann".into(), by: (-1).into(), at_least: Some(0) });
+    let withdraw = async |tx: Transaction| -> Result<u8> {
+        tx.enlist("bank", add("ann", -1));
         Ok(1)
     };
     let overtaken = async |tx| {
@@ -113,12 +105,49 @@ async fn an_order_has_one_outcome_even_if_it_races_with_itself_or_is_refused() -
     };
     bank.put("ann", "1").await?;
     assert_eq!(client.transact_once("raced", overtaken).await?, 1);
+    let other = client.transact_once(Order::new("raced").fingerprint("bob"), withdraw).await;
+    assert!(matches!(other, Err(Error::OrderReused(_))), "{other:?}");
 
-    assert_eq!(code(&client.transact_once("refused", withdraw).await), Some("overdraft"));
+    assert_eq!(code(&client.transact_once("refused", withdraw).await), Some(ErrorCode::Overdraft));
     bank.put("ann", "1").await?;
-    assert_eq!(code(&client.transact_once("refused", withdraw).await), Some("overdraft"));
+    assert_eq!(code(&client.transact_once("refused", withdraw).await), Some(ErrorCode::Overdraft));
     assert_eq!(bank.get("ann").await?, Some("1".into()));
     Ok(())
+}
+
+#[tokio::test]
+async fn sagas_are_listed_approved_and_cancelled() -> Result<()> {
+    let cluster = Cluster::start(&[]);
+    let client = cluster.client();
+    client.keyspace("bank").put("ann", "0").await?;
+    let mut saga = Saga::new("bonus");
+    saga.pivot("pay", "bank", Work::Ops(vec![add("ann", 1)])).waits_for_person = true;
+    let approved = client.start_saga_once("approved", &saga).await?;
+    let cancelled = client.start_saga(&saga).await?;
+    assert_eq!(client.start_saga_once("approved", &saga).await?, approved);
+
+    let paused = SagaFilter { state: Some(SagaState::Paused), ..SagaFilter::default() };
+    while client.sagas(&paused).try_collect::<Vec<_>>().await?.len() < 2 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    client.approve_saga(&approved, "pay").await?;
+    client.cancel_saga(&cancelled).await?;
+    assert_eq!(client.wait_for_saga(&approved).await?.state, SagaState::Done);
+    assert_eq!(client.wait_for_saga(&cancelled).await?.state, SagaState::Compensated);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_claim_is_released_even_if_its_future_is_dropped_before_the_response() -> Result<()> {
+    let cluster = Cluster::start(&[]);
+    let client = cluster.client();
+    let mut holders = client.watch_holders("job");
+    let mut acquiring = Box::pin(client.lock("job", lasting(TIMEOUT * 10)));
+    assert!(acquiring.as_mut().now_or_never().is_none());
+    while holders.next().await.expect("it never ends")?.is_empty() {}
+
+    drop(acquiring);
+    client.lock("job", LockOptions { wait: TIMEOUT, ..lasting(TIMEOUT) }).await?.release().await
 }
 
 #[tokio::test]
@@ -151,7 +180,7 @@ async fn keys_and_data_types_work_at_every_level() -> Result<()> {
     assert_eq!(space.siblings("key").await?.values, [Text::from("c")]);
     assert_eq!(space.elements("key").await?, [Text::from("b")]);
     space.session = Some("forged".into());
-    assert_eq!(code(&space.get("key").await), Some("session-malformed"));
+    assert_eq!(code(&space.get("key").await), Some(ErrorCode::SessionMalformed));
     Ok(())
 }
 
@@ -163,7 +192,7 @@ async fn a_lock_excludes_others_until_it_is_dropped() -> Result<()> {
     for wait in [Duration::ZERO, Duration::from_millis(200)] {
         assert_eq!(
             code(&client.lock("job", LockOptions { wait, ..lasting(TIMEOUT) }).await),
-            Some("lock-held")
+            Some(ErrorCode::LockHeld)
         );
     }
     assert_eq!(show(&client).await?.waiting, []);
@@ -202,20 +231,20 @@ async fn a_paused_holder_knows_at_once_and_is_fenced() -> Result<()> {
     assert!(!old.is_held());
     let _next = client.lock("job", lasting(TIMEOUT)).await?;
     let stale = client.with_sequencer(old.sequencer());
-    assert_eq!(code(&stale.transact(increment).await), Some("sequencer-stale"));
-    assert_eq!(code(&stale.keyspace("bank").put("a", "1").await), Some("sequencer-stale"));
+    assert_eq!(code(&stale.transact(increment).await), Some(ErrorCode::SequencerStale));
+    assert_eq!(code(&stale.keyspace("bank").put("a", "1").await), Some(ErrorCode::SequencerStale));
     assert!(matches!(old.release().await, Err(Error::LockLost)));
     Ok(())
 }
 
 #[tokio::test]
-async fn the_login_and_the_certificate_follow_the_redirect_to_the_leader() -> Result<()> {
+async fn any_one_member_serves_a_client_with_a_login_and_a_certificate() -> Result<()> {
     let mut cluster = Cluster::start(&["--size", "3", "--secure"]);
     for (count, endpoint) in (1..).zip(cluster.config.endpoints.clone()) {
         cluster.config.endpoints = vec![endpoint];
         assert_eq!(cluster.client().transact(increment).await?, count);
     }
     cluster.config.login = Some(Login::new("root", "wrong"));
-    assert_eq!(code(&cluster.client().transact(increment).await), Some("unauthenticated"));
+    assert_eq!(code(&cluster.client().transact(increment).await), Some(ErrorCode::Unauthenticated));
     Ok(())
 }

@@ -54,7 +54,7 @@ fn an_operator_manages_users_and_downloads_a_backup_that_can_be_restored() {
         press(&mut page, within, button);
         submit(&mut page, values);
     }
-    cluster.synod(&format!("put app/a 1 --user ann:{PASSWORD}"));
+    cluster.synod(&format!("put --etcd app/a 1 --user ann:{PASSWORD}"));
     press(&mut page, role, "×");
     submit(&mut page, &[]);
     shows(&mut page, role, "none");

@@ -10,7 +10,7 @@ fn another_group_opens_the_data_at_the_first_group_without_passing_on_the_login(
     let layout: Value = serde_json::from_str(&demo.surely(&["group", "list", "--json"])).expect("JSON");
     let password = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&password, PASSWORD).expect("written");
-    demo.surely(&["put", "greeting", "hello"]);
+    demo.surely(&["put", "--etcd", "greeting", "hello"]);
     demo.surely(&[
         "user",
         "add",

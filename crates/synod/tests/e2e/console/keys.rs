@@ -6,10 +6,13 @@ use super::*;
 fn a_read_only_user_sees_only_permitted_keys_and_changes_nothing() {
     let browser = Browser::start();
     let cluster = Cluster::start(1);
-    for (lock, lease) in [("public", "b2"), ("public", "a1"), ("secret", "c3")] {
-        cluster.synod(&format!("lease grant 3600s --id {lease}"));
-        cluster.synod(&format!("put {lock}/lock/{lease} value --lease {lease}"));
+    let mut writer = cluster.open(&browser, 0, "root");
+    for (lock, lease) in [("public", 0xb2), ("public", 0xa1), ("secret", 0xc3)] {
+        let put = format!("key: btoa('{lock}/lock/{lease:x}'), value: btoa('value'), lease: '{lease}'");
+        api(&mut writer, &format!("change('/v3/lease/grant', {{ ID: '{lease}', TTL: '3600' }})"));
+        api(&mut writer, &format!("change('/v3/kv/put', {{ {put} }})"));
     }
+    drop(writer);
     let mut page = cluster.open(&browser, 0, "reader");
     go(&mut page, "keys");
     shows(&mut page, ".tree", "public/");
@@ -45,7 +48,7 @@ fn hostile_keys_stay_text_and_an_edit_never_overwrites_an_unseen_change() {
     cluster.synod("keyspace create bank --consistency linearizable");
     let mut page = cluster.open(&browser, 0, "root");
     let key = format!("-$(touch hacked){MARKUP}");
-    for (space, option) in [("", ""), ("bank", "--keyspace bank")] {
+    for (space, option) in [("", "--etcd"), ("bank", "--keyspace bank")] {
         go(&mut page, &format!("keys?space={space}"));
         shows(&mut page, "#view", if space.is_empty() { "greeting" } else { "No keys" });
         press(&mut page, "", "New key");
@@ -125,7 +128,7 @@ fn the_tree_has_pages_sizes_live_changes_and_concurrent_versions() {
     shows(&mut page, ".panel dt", "Lease");
     go(&mut page, "keys?show=changes");
     shows(&mut page, ".panel", "following");
-    cluster.synod(&format!("put greeting '{MARKUP}'"));
+    cluster.synod(&format!("put --etcd greeting '{MARKUP}'"));
     shows(&mut page, ".panel td", MARKUP);
     assert_unharmed(&mut page);
 }

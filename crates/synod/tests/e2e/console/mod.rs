@@ -58,7 +58,7 @@ impl Cluster {
         };
         cluster.members = (1..=count).map(|i| Some(Server::start(config(i)).expect("it starts"))).collect();
         for command in [
-            "put greeting hello",
+            "put --etcd greeting hello",
             "role create reader",
             "role grant reader store --prefix public/ --read",
             "role grant reader sagas --read",

@@ -13,8 +13,8 @@ fn the_console_and_the_command_line_warn_before_a_restored_saga_continues() {
     let plan = "name = 'order'\n[[step]]\nname = 'pay'\nservice = 'bank'\naction = 'put ann 100'\n\
         compensation = 'delete ann'\nwaits-for-person = true";
     std::fs::write(cluster.folder.path().join("saga.toml"), plan).expect("written");
-    cluster.synod("saga run saga.toml --idempotency-key one");
-    cluster.synod("saga run saga.toml --idempotency-key two");
+    cluster.synod("saga run saga.toml --order-id one");
+    cluster.synod("saga run saga.toml --order-id two");
     cluster.synod("snapshot save backup");
 
     let addresses = local_addresses(2).expect("ports");
@@ -60,7 +60,7 @@ fn an_operator_resolves_a_stuck_saga_and_a_transaction_in_doubt_through_a_follow
         [[step]]\nname = 'ship'\nservice = 'bank'\nafter = ['pay']\naction = {plan}"
     );
     std::fs::write(cluster.folder.path().join("saga.toml"), plan).expect("written");
-    cluster.synod("saga run saga.toml --idempotency-key order");
+    cluster.synod("saga run saga.toml --order-id order");
     let mut page = cluster.open(&browser, cluster.follower(), "reader");
     go(&mut page, "sagas?state=stuck&service=bank");
     shows(&mut page, "td", "s1 order");

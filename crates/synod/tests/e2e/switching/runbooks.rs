@@ -40,7 +40,7 @@ impl Machine {
         synod_testkit::require("etcdctl");
         let mut machine = Machine::new();
         (0..2).for_each(|number| machine.start(&member(number, PAIR)));
-        machine.eventually(&at(0, "synod put a kept"));
+        machine.eventually(&at(0, "synod put --etcd a kept"));
         machine
     }
 
@@ -64,7 +64,7 @@ fn the_last_survivor_saves_a_stale_snapshot_and_is_recovered_only_once() {
     for (is_forced, recoveries) in [(true, 1), (true, 1), (false, 1), (true, 2)] {
         machine.kill(1);
         machine.start(&member(0, &format!("{PAIR} --force-new-cluster={is_forced}")));
-        machine.eventually(&at(0, "synod get a | grep kept"));
+        machine.eventually(&at(0, "synod get --etcd a | grep kept"));
         assert_eq!(machine.run(0, "ls d0/replaced-*/IDENTITY").lines().count(), recoveries);
     }
     machine.eventually("grep 'force-new-cluster is ignored' log");
@@ -89,7 +89,10 @@ fn restored_members_start_only_with_the_same_data_and_keep_that_of_all_apis() {
     machine.run(0, &restore(1, "backup", PAIR));
     machine.start(&member(1, ""));
     for number in 0..2 {
-        machine.eventually(&at(number, "synod get a | grep kept; synod get --keyspace notes b | grep also"));
+        machine.eventually(&at(
+            number,
+            "synod get --etcd a | grep kept; synod get --keyspace notes b | grep also",
+        ));
         machine.run(0, &format!("cd d{number}; test -f member; ls replaced-1/KEY replaced-2/member/snap/db"));
     }
     machine.eventually(&at(1, "synod member list | grep n0; synod verify"));
@@ -101,7 +104,7 @@ fn restored_members_keep_all_data_after_a_kill_or_a_power_loss_during_their_adop
     synod_testkit::require("strace");
     let mut machine = Machine::with_pair();
     machine.eventually(&at(0, "synod snapshot save backup"));
-    machine.eventually(&at(0, "synod put a later"));
+    machine.eventually(&at(0, "synod put --etcd a later"));
     machine.kill(2);
     for number in 0..2 {
         machine.run(0, &restore(number, "backup", PAIR));
@@ -112,7 +115,7 @@ fn restored_members_keep_all_data_after_a_kill_or_a_power_loss_during_their_adop
         .map(|it| format!("SYNOD_SEGMENT_SIZE=64KiB {}", member(it, &format!("--data-dir data/d{it}"))));
     let check = |machine: &Machine| {
         for number in 0..2 {
-            machine.eventually(&at(number, "synod get a | grep kept"));
+            machine.eventually(&at(number, "synod get --etcd a | grep kept"));
         }
         let compare = "cmp old/$d/$file data/$d/replaced-*/$file";
         machine
@@ -180,8 +183,10 @@ fn a_member_that_is_down_is_listed_with_its_latest_name_and_all_its_urls() {
     let mut machine = Machine::with_pair();
     machine.kill(1);
     machine.start(&member(1, "--name other --advertise-client-urls http://a:1,https://b:2"));
-    machine
-        .eventually(&at(0, "etcdctl member list | grep 'other, .*, http://a:1,https://b:2'; synod put a 1"));
+    machine.eventually(&at(
+        0,
+        "etcdctl member list | grep 'other, .*, http://a:1,https://b:2'; synod put --etcd a 1",
+    ));
     machine.kill(2);
     machine.start(&member(0, PAIR));
     // This request needs no quorum.
@@ -191,7 +196,7 @@ fn a_member_that_is_down_is_listed_with_its_latest_name_and_all_its_urls() {
 #[test]
 fn a_removed_member_leaves_its_emptied_directory_empty() {
     let mut machine = Machine::with_pair();
-    machine.eventually(&at(1, "synod get a"));
+    machine.eventually(&at(1, "synod get --etcd a"));
     machine.eventually("rm -r d1/*");
     machine.eventually(&at(0, "synod member remove n1 || test $(etcdctl member list | wc -l) = 1"));
     machine.members[1].wait().expect("it stops by itself");

@@ -94,7 +94,7 @@ fn a_nemesis_that_cannot_run_is_an_error_and_one_that_fails_is_inconclusive() {
     run_until(1, &words, &["./no-such-script"], |ended| ended.code == 3).expect(3, "could not run");
     let is_reported = |ended: &Ended| ended.reason().contains("the faults may be missing");
     run_until(1, &words, &["false"], is_reported).expect(2, "");
-    assert_eq!(demo.surely(&["get", "--prefix", "synod-test/"]), "", "no key is left");
+    assert_eq!(demo.surely(&["get", "--etcd", "--prefix", "synod-test/"]), "", "no key is left");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Two banks, each a keyspace: requests to them, and the meaning of the answers.
 
-use crate::common::api::{Client, Error, Request, insist};
+use crate::common::api::{Client, Error, ErrorCode, Request, insist};
 use http::Method;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -191,7 +191,7 @@ impl Ended {
     /// Returns the outcome of a call that failed.
     pub fn failed(error: Error) -> Ended {
         match error {
-            Error::Refused { code, message, .. } if code == "locked" => Ended::InTheWay(message),
+            Error::Refused { code: ErrorCode::Locked, message, .. } => Ended::InTheWay(message),
             Error::Refused { status: 400..=499, message, .. } => Ended::Refused(message),
             Error::OutcomeUnknown(why) => Ended::Unknown(why),
             Error::Unavailable(mut tried) => {
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn only_transfers_without_effect_count_as_failed() {
         let gone = EndpointFailure { endpoint: "h".into(), why: "gone".into() };
-        let refused = |status| Error::Refused { status, code: String::new(), message: "no".into() };
+        let refused = |status| Error::Refused { status, code: ErrorCode::Other, message: "no".into() };
         for (answer, outcome) in [
             (decided(json!({"decision": "commit"})), Outcome::Ok(Reply::value(true))),
             (decided(json!({"decision": "abort", "why": "a1 is locked"})), Outcome::fail("a1 is locked")),

@@ -4,7 +4,7 @@
 use super::Kill;
 use super::banks::{BANKS, Banks, Ended};
 use super::summary::Summary;
-use crate::common::api::{self, Client, Error, Request, local_client, new_key, segment};
+use crate::common::api::{self, Client, Error, Request, local_client, segment};
 use crate::tools::log::Log;
 use crate::tools::supervisor::Supervisor;
 use http::Method;
@@ -81,7 +81,7 @@ pub async fn pay(mut context: Context, number: usize, mut rng: Rng, pause: Durat
         let ended = match by_saga {
             false => {
                 let request = Request::new(Method::POST, "/v1/transactions").json(&transfer.transaction());
-                Ended::of(api::call_once(&client, request, &new_key()).await)
+                Ended::of(api::call_once(&client, request).await)
             }
             true => carry_out(&client, &transfer.saga()).await,
         };
@@ -96,7 +96,7 @@ pub async fn pay(mut context: Context, number: usize, mut rng: Rng, pause: Durat
 /// Starts a saga and waits until it ends.
 async fn carry_out(client: &Client, saga: &SagaRequest) -> Ended {
     let request = Request::new(Method::POST, "/v1/sagas").json(saga);
-    let begun: SagaAccepted = match api::call_once(client, request, &new_key()).await {
+    let begun: SagaAccepted = match api::call_once(client, request).await {
         Ok(begun) => begun,
         Err(error) => return Ended::failed(error),
     };

@@ -2,7 +2,7 @@
 
 use super::generated::{self, Driver, Mix};
 use super::{Endpoint, RequestError, Route, Workload, decoded};
-use crate::common::api::{self, Client, Error, new_key};
+use crate::common::api::{self, Client, Error};
 use crate::tools::test::wait::Boxed;
 use http::Method;
 use litemap::LiteMap;
@@ -144,7 +144,7 @@ impl Keyspaces {
         let request =
             api::request(method.clone(), path, &body).header(header::SESSION, self.token.as_deref());
         match self.repeats && method == Method::POST {
-            true => api::call_once(client, request, &new_key()).await,
+            true => api::call_once(client, request).await,
             false => client.call(&request).await,
         }
     }

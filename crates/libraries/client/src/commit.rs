@@ -1,0 +1,228 @@
+//! Runs and commits of transactions, with retries after conflicts.
+
+use crate::client::{after, back_off};
+use crate::order::OrderCall;
+use crate::transaction::{aborted, conflict_if_too_old};
+use crate::{Client, Error, Order, Request, Result, Transaction, new_key};
+use http::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::time::Duration;
+use synod_api::orders::OrderRequest;
+use synod_api::transactions::{Branch, Decision, TransactionOutcome, TransactionRequest};
+use tokio::time::Instant;
+
+/// Transactions.
+impl Client {
+    /// Runs a function as a strictly serializable transaction, and returns its result. After a conflict the
+    /// function runs again, so it must have no other effects.
+    ///
+    /// # Errors
+    /// Any error of the function, which then writes nothing. Also [`Error::Aborted`], [`Error::Conflict`],
+    /// and those of [`Client::call`].
+    // With `AsyncFnMut(&Transaction)`, the compiler cannot prove that a closure which borrows is `Send`.
+    pub async fn transact<T, E, F>(&self, mut function: impl FnMut(Transaction) -> F) -> Result<T, E>
+    where
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let mut retries = Retries { deadline: after(self.timeout), conflicts: 0 };
+        loop {
+            let failure = match self.run_and_commit(&mut function, retries.deadline).await {
+                Ok(result) => return Ok(result),
+                Err(failure) => failure,
+            };
+            if !(failure.is_conflict() && retries.pause().await) {
+                return Err(failure.into_error());
+            }
+        }
+    }
+
+    /// Like [`Client::transact`], but at most one transaction with this order id commits, even across
+    /// crashes. Later calls do not run their function. They get the first result, which the cluster stores as
+    /// JSON, or its [`Error::Aborted`].
+    ///
+    /// # Errors
+    /// As [`Client::transact`], and [`Error::OrderReused`]. After any of them, it is safe to call again.
+    pub async fn transact_once<T, E, F>(
+        &self,
+        order: impl Into<Order>,
+        mut function: impl FnMut(Transaction) -> F,
+    ) -> Result<T, E>
+    where
+        T: Serialize + DeserializeOwned,
+        E: From<Error>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let mut retries = Retries { deadline: after(self.timeout), conflicts: 0 };
+        let mut call = OrderCall::new(self, order.into(), retries.deadline)?;
+        if let Some(outcome) = call.find_transaction().await? {
+            return Ok(stored_result(outcome)?);
+        }
+
+        loop {
+            let run = self.run(&mut function, retries.deadline).await;
+            let run = run.and_then(|(result, branches)| Ok((encode(&result)?, branches)));
+            let failure = match run {
+                Ok((result, branches)) => {
+                    let order = Some(OrderRequest { result: Some(result), ..call.request.clone() });
+                    let plan = TransactionRequest { branches, order, ..TransactionRequest::default() };
+                    match call.send::<TransactionOutcome>(commit_request(&plan)).await {
+                        Ok(outcome) if outcome.decision == Decision::Commit => {
+                            return Ok(stored_result(outcome)?);
+                        }
+                        Ok(outcome) => Failure::Client(aborted(outcome)),
+                        Err(error) => match conflict_if_too_old(error) {
+                            conflict @ Error::Conflict(_) => Failure::Client(conflict),
+                            error => return Err(error.into()),
+                        },
+                    }
+                }
+                Err(failure) => failure,
+            };
+            if !(failure.is_conflict() && retries.pause().await) {
+                return match call.find_after_failure().await? {
+                    Some(outcome) => Ok(stored_result(outcome)?),
+                    None => Err(failure.into_error()),
+                };
+            }
+        }
+    }
+
+    /// Sends a complete transaction of [`synod_api`], as `synod txn run` does. An abort is an outcome, and is
+    /// not retried. The order's fingerprint defaults to a digest of the branches.
+    ///
+    /// # Errors
+    /// As [`Client::call`], and [`Error::OrderReused`].
+    pub async fn execute(
+        &self,
+        mut plan: TransactionRequest,
+        order: Option<Order>,
+    ) -> Result<TransactionOutcome> {
+        if plan.order.is_some() {
+            return Err(Error::Invalid("the transaction contains `order`: pass its id separately".into()));
+        }
+        let Some(order) = order else {
+            return self.call(&commit_request(&plan).idempotency_key(&new_key())).await;
+        };
+        let mut call = OrderCall::new(self, order.of_plan(&plan.branches), after(self.timeout))?;
+        if let Some(outcome) = call.find_transaction().await? {
+            return Ok(outcome);
+        }
+
+        plan.order = Some(call.request.clone());
+        let outcome: TransactionOutcome = call.send(commit_request(&plan)).await?;
+        match outcome.decision {
+            Decision::Abort if call.is_in_doubt() => Ok(call.find_after_failure().await?.unwrap_or(outcome)),
+            _ => Ok(outcome),
+        }
+    }
+
+    /// Runs the function once. Returns its result and the work to commit.
+    async fn run<T, E, F>(
+        &self,
+        function: &mut impl FnMut(Transaction) -> F,
+        deadline: Instant,
+    ) -> Result<(T, Vec<Branch>), Failure<E>>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        let transaction = Transaction::new(self.clone(), deadline);
+        let result = function(transaction.share()).await;
+        // The function may have wrapped or ignored the error of a read.
+        match (result, transaction.finish()) {
+            (Ok(result), Ok(branches)) => Ok((result, branches)),
+            (Ok(_), Err(error)) | (Err(_), Err(error @ Error::Conflict(_))) => Err(Failure::Client(error)),
+            (Err(own), _) => Err(Failure::Function(own)),
+        }
+    }
+
+    async fn run_and_commit<T, E, F>(
+        &self,
+        function: &mut impl FnMut(Transaction) -> F,
+        deadline: Instant,
+    ) -> Result<T, Failure<E>>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        let (result, branches) = self.run(function, deadline).await?;
+        if branches.is_empty() {
+            return Ok(result);
+        }
+        let plan = TransactionRequest { branches, ..TransactionRequest::default() };
+        let request = commit_request(&plan).idempotency_key(&new_key());
+        let outcome: TransactionOutcome =
+            self.call_until(&request, deadline).await.map_err(conflict_if_too_old)?;
+        match outcome.decision {
+            Decision::Commit => Ok(result),
+            Decision::Abort => Err(aborted(outcome).into()),
+        }
+    }
+}
+
+/// Failure of one run.
+enum Failure<E> {
+    Function(E),
+    Client(Error),
+}
+
+impl<E> From<Error> for Failure<E> {
+    fn from(error: Error) -> Failure<E> {
+        Failure::Client(error)
+    }
+}
+
+impl<E: From<Error>> Failure<E> {
+    fn is_conflict(&self) -> bool {
+        matches!(self, Failure::Client(Error::Conflict(_)))
+    }
+
+    fn into_error(self) -> E {
+        match self {
+            Failure::Function(own) => own,
+            Failure::Client(error) => error.into(),
+        }
+    }
+}
+
+struct Retries {
+    deadline: Instant,
+    conflicts: u32,
+}
+
+impl Retries {
+    /// Waits after a conflict. Returns true if there is time for another run.
+    async fn pause(&mut self) -> bool {
+        self.conflicts += 1;
+        back_off(self.conflicts, self.deadline).await;
+        Instant::now() < self.deadline
+    }
+}
+
+fn commit_request(plan: &TransactionRequest) -> Request {
+    let request = Request::new(Method::POST, "/v1/transactions").json(plan);
+    match plan.timeout_ms {
+        Some(timeout_ms) => request.wait(Duration::from_millis(timeout_ms)),
+        None => request.with_timeout(),
+    }
+}
+
+/// Converts a result to JSON, unless a later call could not read it back.
+fn encode<T: Serialize + DeserializeOwned>(result: &T) -> Result<Value> {
+    let invalid = |why| Error::Invalid(format!("the order's result cannot be stored as JSON: {why}"));
+    let json = serde_json::to_value(result).map_err(invalid)?;
+    T::deserialize(&json).map_err(invalid)?;
+    Ok(json)
+}
+
+fn stored_result<T: DeserializeOwned>(outcome: TransactionOutcome) -> Result<T> {
+    if outcome.decision == Decision::Abort {
+        return Err(aborted(outcome));
+    }
+    serde_json::from_value(outcome.result.unwrap_or_default()).map_err(|why| {
+        Error::OrderReused(format!(
+            "the order has committed with a result of another type ({why}): use a new id"
+        ))
+    })
+}
