@@ -271,6 +271,6 @@ fn a_participant_in_another_cluster_handles_repeated_messages() {
         assert_eq!(peer.send(vec![decide(), decide()]).await, Ok(vec![ack(), ack()]));
         let late = peer.send(vec![work("b", 100)]).await;
         assert_eq!(late, Ok(vec![Message::Vote { txn: TXN, vote: Vote::No { why: Refusal::Over } }]));
-        assert_eq!(other.lock().expect("no panic").0.resource().values()["b"], "100");
+        assert_eq!(other.lock().expect("no panic").0.resource().values()["b"].value, "100");
     });
 }
