@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use synod_api::to_json;
-use synod_api::transactions::{Amount, Operation, Statement};
+use synod_api::transactions::{Operation, Statement};
 
 /// Forms of an operation, for error messages.
 pub const FORMS: &str = "get KEY, put KEY VALUE, delete KEY, expect KEY VALUE|none, add KEY N [min N], \
@@ -86,14 +86,10 @@ fn operation(words: &[Word]) -> Result<Value, String> {
             value: (!value.is("none")).then(|| value.text.as_str().into()),
         },
         ("expect", _) => return form("expect KEY VALUE, or expect KEY none if the key must not exist"),
-        ("add", [key, by]) => {
-            Operation::Add { key: key.text.clone(), by: amount(by, &source())?, at_least: None }
+        ("add", [key, by]) => return add(key, by, None, &source()),
+        ("add", [key, by, min, least]) if min.is("min") => {
+            return add(key, by, Some(unsigned(least, &source())?), &source());
         }
-        ("add", [key, by, min, least]) if min.is("min") => Operation::Add {
-            key: key.text.clone(),
-            by: amount(by, &source())?,
-            at_least: Some(unsigned(least, &source())?),
-        },
         ("add", _) => return form("add KEY N [min N], for example add a -100 min 0"),
         ("scan", [prefix, options @ ..]) => {
             let mut after = None;
@@ -142,14 +138,13 @@ fn sql(statement: &Word, rest: &[Word], source: &str) -> Result<Value, String> {
     Ok(Statement { sql: statement.text.clone(), parameters, rows: rows.map(i64::unsigned_abs) }.into())
 }
 
-/// Parses a whole number. Text with `${STEP}` or `{{PARAMETER}}` is kept, since a saga replaces it.
-/// The cluster refuses it elsewhere.
-fn amount(word: &Word, source: &str) -> Result<Amount, String> {
-    if word.text.contains("${") || word.text.contains("{{") {
-        Ok(Amount::Reference(word.text.clone()))
-    } else {
-        Ok(whole(word, source)?.into())
-    }
+/// Parses an `add`. An amount with `{{PARAMETER}}` is kept as text, since a saga file replaces it. The
+/// cluster refuses it elsewhere.
+fn add(key: &Word, by: &Word, at_least: Option<u64>, source: &str) -> Result<Value, String> {
+    let mut op = Value::from(Operation::Add { key: key.text.clone(), by: 0, at_least });
+    op["add"]["by"] =
+        if by.text.contains("{{") { by.text.as_str().into() } else { whole(by, source)?.into() };
+    Ok(op)
 }
 
 fn unsigned(word: &Word, source: &str) -> Result<u64, String> {
@@ -225,7 +220,6 @@ mod tests {
         assert_eq!(one("expect a 7"), json!({"expect": {"key": "a", "value": "7"}}));
         assert_eq!(one("expect a none"), json!({"expect": {"key": "a", "value": null}}));
         assert_eq!(one("add a -100"), json!({"add": {"key": "a", "by": -100}}));
-        assert_eq!(one("add a -${take/0}"), json!({"add": {"key": "a", "by": "-${take/0}"}}));
         assert_eq!(one("add a -100 min 0"), json!({"add": {"key": "a", "by": -100, "at-least": 0}}));
         assert_eq!(
             one("sql \"update t set v = v - $1 where k = $2\" 100 a rows 1"),
@@ -287,7 +281,6 @@ mod tests {
             "expect a none",
             "expect a \"none\"",
             "add a -3 min 0",
-            "add a -${take/0} min 0",
             statement,
         ];
         for text in source {

@@ -2,8 +2,9 @@
 
 use futures_util::{StreamExt, TryStreamExt};
 use std::time::Duration;
-use synod_client::{Client, Config, Consistency, Error, LockOptions, Operation, Order, Result};
-use synod_client::{Saga, SagaState, Transaction, Work};
+use synod_client::plan::Operations;
+use synod_client::{Client, Config, Consistency, Error, LockOptions, Order, Result};
+use synod_client::{Saga, SagaState, Transaction};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), BankError> {
@@ -71,12 +72,10 @@ pub(crate) async fn orders(client: &Client) -> Result<(), BankError> {
 
 pub(crate) async fn sagas(client: &Client) -> Result<()> {
     client.default_keyspace().put("tour/cleo", "500").await?;
-    let add = |key: &str, by: i64| {
-        Work::Ops(vec![Operation::Add { key: key.into(), by: by.into(), at_least: Some(0) }])
-    };
     let mut saga = Saga::new("transfer");
-    saga.step("debit", "default", add("tour/cleo", -100), Some(add("tour/cleo", 100)));
-    saga.pivot("credit", "default", add("tour/nobody", 100));
+    saga.step("debit", "default", Operations::new().add_at_least("tour/cleo", -100, 0))
+        .compensation(Operations::new().add("tour/cleo", 100));
+    saga.step("credit", "default", Operations::new().add("tour/nobody", 100)).pivot();
 
     let id = client.start_saga_once("tour/transfer/18", &saga).await?;
     assert_eq!(client.wait_for_saga(&id).await?.state, SagaState::Compensated);

@@ -1,59 +1,18 @@
-//! Plans and outcomes of sagas.
+//! Starting, inspecting and controlling sagas.
 
 use crate::client::after;
 use crate::order::OrderCall;
 use crate::request::Effect;
-use crate::{Client, Error, Order, Request, Result, SagaState, SagaStatus, new_key, segment};
+use crate::{Client, Error, Order, Request, Result, Saga, SagaState, SagaStatus, new_key, segment};
 use futures_util::{Stream, TryStreamExt, stream};
 use http::Method;
 use std::time::Duration;
-use synod_api::sagas::{SagaAccepted, SagaPage, SagaRequest, Step, Work};
+use synod_api::sagas::{SagaAccepted, SagaPage, SagaRequest};
 
 /// Time for which one request waits for the end of a saga. A member that is cut off never sees that end.
 const POLL: Duration = Duration::from_secs(5);
 /// Number of sagas in a page of a list.
 const PAGE_SAGAS: usize = 100;
-
-/// The plan of a saga, for [`Client::start_saga`].
-#[derive(Clone, Debug, PartialEq)]
-pub struct Saga(SagaRequest);
-
-impl Saga {
-    /// Creates an empty plan. The name is for lists, and need not be unique.
-    pub fn new(name: &str) -> Saga {
-        Saga(SagaRequest { name: name.to_owned(), steps: Vec::new(), order: None })
-    }
-
-    /// Adds a step at an HTTP service or a keyspace, after the previous one. Returns it, so that its order
-    /// and its deadlines can be changed. Only the steps before the pivot need a compensation.
-    pub fn step(&mut self, name: &str, service: &str, action: Work, compensation: Option<Work>) -> &mut Step {
-        let steps = &mut self.0.steps;
-        let index = steps.len();
-        steps.push(Step {
-            name: name.to_owned(),
-            service: service.to_owned(),
-            action: action.into(),
-            compensation: compensation.map(Into::into),
-            after: steps.last().map(|previous| previous.name.clone()).into_iter().collect(),
-            ..Step::default()
-        });
-        &mut steps[index]
-    }
-
-    /// Adds the step after which the saga can no longer be undone.
-    pub fn pivot(&mut self, name: &str, service: &str, action: Work) -> &mut Step {
-        let step = self.step(name, service, action, None);
-        step.pivot = true;
-        step
-    }
-}
-
-/// Uses a plan that was read from JSON.
-impl From<SagaRequest> for Saga {
-    fn from(plan: SagaRequest) -> Saga {
-        Saga(SagaRequest { order: None, ..plan })
-    }
-}
 
 /// Conditions of [`Client::sagas`]. The default selects all sagas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Sagas, below `/v1/sagas` and `/v1/saga-results`.
 
+use crate::Text;
 use crate::orders::OrderRequest;
-use crate::transactions::Operation;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -62,8 +62,8 @@ pub struct Step {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case", deny_unknown_fields)]
 pub enum Work {
-    /// For a keyspace. In strings, `${STEP/PART}` is replaced by a part of an earlier step's output.
-    Ops(Vec<Operation>),
+    /// For a keyspace.
+    Ops(Vec<StepOperation>),
     /// For an HTTP service.
     Post(Post),
 }
@@ -74,6 +74,171 @@ impl From<Work> for Value {
     }
 }
 
+/// An `Operation` of a step, which can use the outputs of earlier steps.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case", deny_unknown_fields)]
+pub enum StepOperation {
+    /// Reads a key into the step's output.
+    Get {
+        /// The key.
+        key: Operand,
+    },
+    /// Writes a key.
+    Put {
+        /// The key.
+        key: Operand,
+        /// New value.
+        value: Operand,
+        /// Time after which the key is deleted, unless it is written again. Without it, the key stays.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ttl_ms: Option<u64>,
+    },
+    /// Deletes a key.
+    Delete {
+        /// The key.
+        key: Operand,
+    },
+    /// Refuses the step unless a key has a value.
+    Expect {
+        /// The key.
+        key: Operand,
+        /// Expected value, or null if the key must not exist.
+        value: Option<Operand>,
+    },
+    /// Adds to a value, which must be a decimal integer.
+    Add {
+        /// The key.
+        key: Operand,
+        /// Number to add.
+        by: Amount,
+        /// Minimum result. If it would be less, the step is refused.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        at_least: Option<u64>,
+    },
+    /// Reads the first keys with a prefix into the step's output.
+    Scan {
+        /// Beginning of the keys.
+        #[serde(default)]
+        prefix: String,
+        /// Key after which the scan begins.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        after: Option<String>,
+        /// Maximum number of keys: 1,000 by default, and at most 10,000.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        limit: Option<u64>,
+    },
+}
+
+/// A reference to the output of a step.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Output {
+    /// Name of the step, optionally followed by a JSON Pointer into its output: `pay/receipt`.
+    pub output: String,
+}
+
+impl Output {
+    /// Creates a reference from the name of a step and a JSON Pointer into its output, as in `pay/receipt`.
+    pub fn new(path: impl Into<String>) -> Output {
+        Output { output: path.into() }
+    }
+}
+
+/// A key or a value in a step's operation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(untagged, deny_unknown_fields)]
+pub enum Operand {
+    /// Data or an output.
+    Piece(Piece),
+    /// A concatenation.
+    Join {
+        /// The pieces, in order.
+        join: Vec<Piece>,
+    },
+}
+
+impl<T: Into<Piece>> From<T> for Operand {
+    fn from(piece: T) -> Operand {
+        Self::Piece(piece.into())
+    }
+}
+
+impl Operand {
+    /// Appends data or an output.
+    #[must_use]
+    pub fn join(self, piece: impl Into<Piece>) -> Operand {
+        let mut join = match self {
+            Self::Piece(first) => vec![first],
+            Self::Join { join } => join,
+        };
+        join.push(piece.into());
+        Self::Join { join }
+    }
+}
+
+/// A part of a key or a value.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(untagged)]
+pub enum Piece {
+    /// Data, which is never interpreted.
+    Data(Text),
+    /// An output. Strings and bytes are inserted unchanged, and anything else as JSON.
+    Output(Output),
+}
+
+impl<T: Into<Text>> From<T> for Piece {
+    fn from(data: T) -> Piece {
+        Piece::Data(data.into())
+    }
+}
+
+impl From<Output> for Piece {
+    fn from(output: Output) -> Piece {
+        Piece::Output(output)
+    }
+}
+
+/// Number that a step's operation adds.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(untagged, deny_unknown_fields)]
+pub enum Amount {
+    /// A constant.
+    Number(i64),
+    /// An output, which must be an integer.
+    Output {
+        /// Name of the step, optionally followed by a JSON Pointer into its output: `take/0`.
+        output: String,
+        /// True if the output is subtracted.
+        #[serde(default, skip_serializing_if = "crate::is_default")]
+        negated: bool,
+    },
+}
+
+impl From<i64> for Amount {
+    fn from(number: i64) -> Amount {
+        Amount::Number(number)
+    }
+}
+
+impl From<Output> for Amount {
+    fn from(Output { output }: Output) -> Amount {
+        Amount::Output { output, negated: false }
+    }
+}
+
+impl std::ops::Neg for Output {
+    type Output = Amount;
+
+    fn neg(self) -> Amount {
+        Amount::Output { output: self.output, negated: true }
+    }
+}
+
 /// A request to an HTTP service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -81,9 +246,15 @@ impl From<Work> for Value {
 pub struct Post {
     /// Path below the service's URL.
     pub path: String,
-    /// Fields of the body. Synod adds `given`, with the outputs of earlier steps.
+    /// Fields of the body, which are sent unchanged. Synod adds `given`, with the outputs of earlier steps.
     #[serde(default)]
     pub body: Map<String, Value>,
+}
+
+impl From<Post> for Work {
+    fn from(post: Post) -> Work {
+        Work::Post(post)
+    }
 }
 
 /// Confirmation that a saga has started, or has accepted a change.

@@ -17,7 +17,7 @@ pub struct TransactionRequest {
     /// Commit protocol.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub route: RouteChoice,
-    /// Time after which it aborts. The default is 5 s, and the limit `http-api.timeout-max`.
+    /// Time after which it aborts. The default is 5 s. It is shortened to `http-api.timeout-max`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
     /// Version to read, for a transaction that only reads keyspaces of this cluster.
@@ -83,7 +83,7 @@ pub enum Operation {
         /// The key.
         key: String,
         /// Number to add.
-        by: Amount,
+        by: i64,
         /// Minimum result. If it would be less, the transaction aborts.
         #[serde(skip_serializing_if = "Option::is_none")]
         at_least: Option<u64>,
@@ -122,23 +122,6 @@ pub enum Operation {
 impl From<Operation> for Value {
     fn from(operation: Operation) -> Value {
         crate::to_json(&operation)
-    }
-}
-
-/// Number that an operation adds.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(untagged)]
-pub enum Amount {
-    /// A constant.
-    Number(i64),
-    /// Only in a saga: a reference to an earlier step's output, such as `-${take/0}`.
-    Reference(String),
-}
-
-impl From<i64> for Amount {
-    fn from(number: i64) -> Amount {
-        Amount::Number(number)
     }
 }
 

@@ -11,14 +11,13 @@ use crate::keys::Fencing;
 use crate::{ops, table, txn};
 use clap::{Args, Subcommand};
 use http::Method;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_api::sagas::{
-    ResolveStep, Saga, SagaAccepted, SagaEvent, SagaPage, SagaRequest, SagaState, StepState, StepStatus, Work,
+    ResolveStep, Saga, SagaAccepted, SagaEvent, SagaPage, SagaRequest, SagaState, StepState, StepStatus,
 };
 use synod_keyspaces::transactions::SAGA_FILTERS;
 
@@ -263,10 +262,9 @@ fn check(options: &SagaCheck) -> Done {
 }
 
 fn work(work: &Value) -> String {
-    match Work::deserialize(work) {
-        Ok(Work::Ops(all)) => Vec::from_iter(all.into_iter().map(|op| ops::shown(&op.into()))).join("; "),
-        Ok(Work::Post(post)) => format!("POST {}", post.path),
-        Err(_) => work.to_string(),
+    match work["ops"].as_array() {
+        Some(all) => Vec::from_iter(all.iter().map(ops::shown)).join("; "),
+        None => format!("POST {}", work["post"]["path"].as_str().unwrap_or_default()),
     }
 }
 

@@ -7,6 +7,9 @@ use crate::common::api::segment;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
+/// Fields of operations whose values are numbers.
+const NUMBERS: [&str; 4] = ["by", "at-least", "limit", "ttl-ms"];
+
 /// The values of all parameters of a file.
 pub struct Parameters(BTreeMap<String, Value>);
 
@@ -53,16 +56,31 @@ impl Parameters {
         let ops = work.get_mut("ops").and_then(Value::as_array_mut).into_iter().flatten();
         let fields = ops.filter_map(Value::as_object_mut).flat_map(|op| op.values_mut());
         for (field, value) in fields.filter_map(Value::as_object_mut).flatten() {
-            let Some(text) = value.as_str().filter(|text| text.contains("{{")) else { continue };
-            let filled = self.text(text, |value| value.replace("${", "$${"))?;
-            *value = match filled.parse::<i64>() {
-                Ok(number) if ["by", "at-least", "limit"].contains(&field.as_str()) => number.into(),
-                _ => filled.into(),
-            };
+            match value.get_mut("join").and_then(Value::as_array_mut) {
+                Some(pieces) => pieces.iter_mut().try_for_each(|piece| self.fill_text(piece))?,
+                None if NUMBERS.contains(&field.as_str()) => self.fill_number(field, value)?,
+                None => self.fill_text(value)?,
+            }
         }
         let Some(post) = work.get_mut("post") else { return Ok(()) };
         post["path"] = self.text(post["path"].as_str().unwrap_or_default(), segment)?.into();
         post.get_mut("body").map_or(Ok(()), |body| self.fill_body(body))
+    }
+
+    fn fill_text(&self, value: &mut Value) -> Result<(), String> {
+        if let Value::String(text) = value {
+            *text = self.text(text, str::to_owned)?;
+        }
+        Ok(())
+    }
+
+    fn fill_number(&self, field: &str, value: &mut Value) -> Result<(), String> {
+        if let Value::String(text) = value {
+            let filled = self.text(text, str::to_owned)?;
+            let wrong = |_| format!("`{field}` is {filled:?}: use a whole number");
+            *value = filled.parse::<i64>().map_err(wrong)?.into();
+        }
+        Ok(())
     }
 
     /// A string that is only a parameter gets that parameter's type. A number may have a minus sign.

@@ -335,7 +335,7 @@ mod tests {
         "#;
         let read = |given: &str| super::read(text, &[given.to_owned()]).map(|saga| json!(saga.steps[0]));
         let step = read("to=a; delete ${b}").expect("a saga");
-        assert_eq!(step["action"], json!({"ops": [{"add": {"key": "a; delete $${b}", "by": -100}}]}));
+        assert_eq!(step["action"], json!({"ops": [{"add": {"key": "a; delete ${b}", "by": -100}}]}));
         let body = json!({"amount": 100, "note": "to a; delete ${b}"});
         assert_eq!(
             step["compensation"]["post"],
@@ -350,6 +350,25 @@ mod tests {
         let unknown =
             super::read(&text.replace("{{amount}}", "{{sum}}"), &[]).expect_err("no such parameter");
         assert!(unknown.text.contains("{{sum}}") && unknown.line == 7, "{unknown:?}");
+    }
+
+    #[test]
+    fn parameters_are_inserted_into_the_text_around_a_reference_and_never_become_one() {
+        let text = r#"
+            name = "t"
+            parameters = { note = "" }
+            [[step]]
+            name = "a"
+            service = "bank"
+            action = "get {{note}}"
+            compensation = [
+                { put = { key = { join = ["{{note}}/", { output = "a/0" }] }, value = "{{note}}" } },
+            ]
+        "#;
+        let note = r#"{"output":"a/0"}"#;
+        let saga = super::read(text, &[format!("note={note}")]).expect("a saga");
+        let put = json!({"key": {"join": [format!("{note}/"), {"output": "a/0"}]}, "value": note});
+        assert_eq!(saga.steps[0].compensation, Some(json!({"ops": [{"put": put}]})));
     }
 
     const UNDO: &str = "compensation = \"get a\"";
@@ -417,20 +436,21 @@ mod tests {
     fn references_to_missing_outputs_are_refused_with_their_line() {
         let saga = |action: &str, undo: &str| {
             let first = step("a", UNDO);
+            let get = |path: &str| format!("[{{ get = {{ key = {{ output = '{path}' }} }} }}]");
             format!(
-                "name = \"t\"\n{first}[[step]]\nname = \"b\"\nservice = \"bank\"\nafter = [\"a\"]\naction = \
-                 \"{action}\"\n\
-                 compensation = \"{undo}\"\n"
+                "name = 't'\n{first}[[step]]\nname = 'b'\nservice = 'bank'\nafter = ['a']\naction = {}\n\
+                 compensation = {}\n",
+                get(action),
+                get(undo)
             )
         };
-        let fine = read(&saga("add ${a/0} -${a/0}; get x", "put x ${b/0}")).expect("a saga");
-        assert_eq!(fine["steps"][1]["action"]["ops"][0], json!({"add": {"key": "${a/0}", "by": "-${a/0}"}}));
+        let fine = read(&saga("a/0", "b/0")).expect("a saga");
+        assert_eq!(fine["steps"][1]["action"]["ops"][0], json!({"get": {"key": {"output": "a/0"}}}));
         for (action, undo, line, words) in [
-            ("put x ${a/1}", UNDO, 11, "the action of \"b\": `${a/1}`: a has only the outputs"),
-            ("put x ${c}", UNDO, 11, "there is no step c"),
-            ("get x", "put x ${b/1}", 12, "the compensation of \"b\": `${b/1}`"),
+            ("a/1", "a/0", 11, "the action of \"b\": `a/1`: a has only the outputs"),
+            ("c", "a/0", 11, "there is no step c"),
+            ("a/0", "b/1", 12, "the compensation of \"b\": `b/1`"),
         ] {
-            let undo = if undo == UNDO { "get a" } else { undo };
             let problem = read(&saga(action, undo)).expect_err(words);
             assert!(problem.text.contains(words), "{problem:?}");
             assert_eq!(problem.line, line, "{problem:?}");

@@ -166,8 +166,7 @@ fn a_step_at_an_http_service_is_given_outputs_and_gives_its_own_to_a_keyspace() 
 
     // Writing the ticket fails, so the payment is refunded with its receipt.
     let text = std::fs::read_to_string(&file).expect("the example");
-    let refused =
-        Written::new("no-income", &text.replace("\"add income ${seat/0}\"", "\"add nothing ${seat/0}\""));
+    let refused = Written::new("no-income", &text.replacen("key = \"income\"", "key = \"nothing\"", 1));
     let saga = carry_out(&demo, refused.path());
     assert_eq!(saga["state"], "compensated", "{saga}");
     assert_eq!(train("get seats; get income; get ticket/r2"), json!(["1", "42", null]));
@@ -200,7 +199,12 @@ fn a_file_with_a_mistake_is_refused_with_its_line_and_a_remedy() {
         ("step", broken("after = [\"take\"]", "after = [\"tkae\"]"), "not a step", "take"),
         ("verb", broken("add bob {{amount}}", "pay bob 100"), "pay bob 100", "add KEY N"),
         ("field", broken("pivot = true", "pivto = true"), "pivto", "waits-for-person"),
-        ("output", broken("add bob {{amount}}", "add bob ${taek/0}"), "no step taek", "give"),
+        (
+            "output",
+            broken("\"add bob {{amount}}\"", "{ get = { key = { output = 'taek/0' } } }"),
+            "no step taek",
+            "give",
+        ),
         ("toml", broken("pivot = true", "pivot = "), "", "[[step]]"),
     ];
     for (name, text, what, remedy) in cases {

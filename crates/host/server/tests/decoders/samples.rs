@@ -244,7 +244,7 @@ pub(crate) fn samples(decoder: &str) -> Vec<Vec<u8>> {
             let texts = [
                 r#"{"kind":"postgres","url":"postgres://ada:secret@db:5432/ledger"}"#,
                 r#"{"kind":"cluster","endpoints":["http://a:1"],"keyspace":"accounts"}"#,
-                r#"{"ops":[{"put":{"key":"${a/0}","value":"v"}},{"add":{"key":"k","by":-1,"at-least":0}}]}"#,
+                r#"{"ops":[{"put":{"key":{"join":["k",{"output":"a/0"}]},"value":"v"}},{"add":{"key":"k","by":-1,"at-least":0}}]}"#,
                 r#"{"coordinator":"5","participant":"6","reply":["http://a:1"],"messages":[]}"#,
             ];
             texts.iter().map(|text| text.as_bytes().to_vec()).collect()

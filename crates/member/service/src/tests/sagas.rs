@@ -46,39 +46,34 @@ fn invalid_saga_plans_are_refused_with_a_reason() {
         (with("action", json!({"ops": [{"take": {}}]})), "operation", "`take` does not exist"),
         (with("name", json!("")), "plan", "is empty or too long"),
         (
-            with("action", json!({"ops": [{"put": {"key": "k", "value": "${nobody/0}"}}]})),
+            with("action", json!({"ops": [{"put": {"key": "k", "value": output("nobody/0")}}]})),
             "plan",
-            "the action of take: `${nobody/0}`: there is no step nobody",
+            "the action of take: `nobody/0`: there is no step nobody",
         ),
         (
-            with("action", json!({"ops": [{"get": {"key": "${take/0}"}}]})),
+            with("action", json!({"ops": [{"get": {"key": output("take/0")}}]})),
             "plan",
             "only its compensation can use it",
         ),
         (
-            with("compensation", json!({"ops": [{"get": {"key": "${take/7}"}}]})),
+            with("compensation", json!({"ops": [{"get": {"key": output("take/7")}}]})),
             "plan",
-            "the compensation of take: `${take/7}`: take has only the outputs ${take/0} to ${take/0}",
+            "the compensation of take: `take/7`: take has only the outputs take/0 to take/0",
         ),
         (
-            vec![plain(), step("give", "${take/0}", 1)],
+            vec![plain(), planned("give", "bank1", json!([get(output("take/0"))]), json!([]), &[])],
             "plan",
-            "the action of give: `${take/0}`: give does not run after take: add take to its `after`",
+            "the action of give: `take/0`: give does not run after take: add take to its `after`",
         ),
         (
-            with("action", json!({"ops": [{"add": {"key": "a", "by": 1, "at-least": "${take/0}"}}]})),
+            with("action", json!({"ops": [{"add": {"key": "a", "by": 1, "at-least": output("take/0")}}]})),
             "operation",
-            "`at-least` is not a whole number",
+            "`at-least` has an invalid reference",
         ),
         (
             with("action", json!({"ops": [{"add": {"key": "a", "by": "one"}}]})),
             "operation",
             "`by` is not a whole number",
-        ),
-        (
-            with("action", json!({"ops": [{"put": {"key": "${take", "value": ""}}]})),
-            "plan",
-            "has no closing brace",
         ),
     ] {
         let refused = client.http(BEGIN, json!({"name": "wrong", "steps": steps}));
@@ -182,12 +177,20 @@ fn planned(name: &str, service: &str, action: Value, compensation: Value, after:
     })
 }
 
-fn put(key: &str, value: &str) -> Value {
-    json!({"put": {"key": key, "value": value}})
+fn put(key: impl Into<Value>, value: impl Into<Value>) -> Value {
+    json!({"put": {"key": key.into(), "value": value.into()}})
 }
 
-fn get(key: &str) -> Value {
-    json!({"get": {"key": key}})
+fn get(key: impl Into<Value>) -> Value {
+    json!({"get": {"key": key.into()}})
+}
+
+fn output(path: &str) -> Value {
+    json!({"output": path})
+}
+
+fn join(first: impl Into<Value>, second: impl Into<Value>) -> Value {
+    json!({"join": [first.into(), second.into()]})
 }
 
 /// Returns a saga with these steps after its end.
@@ -211,16 +214,23 @@ fn outputs_of_a_step_are_used_by_later_steps_and_its_compensation() {
     client.http("PUT /v1/keyspaces/bank2/keys/seal", json!({"value": seal}));
 
     let action = json!([add("y", -1), get("owner"), get("price"), get("seal")]);
-    let look =
-        planned("look", "bank2", action, json!([add("y", 1), put("undone", "price was ${look/1}")]), &[]);
+    let look = planned(
+        "look",
+        "bank2",
+        action,
+        json!([add("y", 1), put("undone", join("price was ", output("look/1")))]),
+        &[],
+    );
     let action = json!([
-        {"add": {"key": "${look/0}", "by": "-${look/1}", "at-least": 0}},
-        put("paid/${look/0}", "${look/1} of $${price}"),
-        put("seal", "${look/2}"),
-        get("${look/0}"),
+        {"add": {"key": output("look/0"), "by": {"output": "look/1", "negated": true}, "at-least": 0}},
+        put(join("paid/", output("look/0")), join(output("look/1"), " of ${price}")),
+        put("seal", output("look/2")),
+        get(output("look/0")),
     ]);
-    let undo =
-        json!([{"add": {"key": "${look/0}", "by": "${look/1}"}}, {"delete": {"key": "paid/${look/0}"}}]);
+    let undo = json!([
+        {"add": {"key": output("look/0"), "by": output("look/1")}},
+        {"delete": {"key": join("paid/", output("look/0"))}},
+    ]);
     let pay = planned("pay", "bank1", action, undo, &["look"]);
 
     let done = run(&client, &[&look, &pay]);
@@ -240,20 +250,35 @@ fn outputs_of_a_step_are_used_by_later_steps_and_its_compensation() {
 }
 
 #[test]
+fn data_that_looks_like_a_reference_is_stored_unchanged() {
+    let client = two_banks(Host::new(1));
+    for note in ["${look/0}", "$${5}", r#"{"output":"look/0"}"#] {
+        client.write("bank2", "note", note);
+        for (key, value) in [("given", json!(note)), ("read", output("look/1"))] {
+            assert_eq!(run_with_output(&client, &["y", "note"], put(key, value))["state"], "done");
+            assert_eq!(client.read("bank1", key), note);
+        }
+    }
+}
+
+#[test]
 fn a_missing_output_refuses_the_step_permanently() {
     let client = two_banks(Host::new(3));
     client.write("bank2", "large", &"x".repeat(600_000));
     client.write("bank2", "own", "\u{0}saga-floor");
-    assert_eq!(run_with_output(&client, &["y"], put("${look/0}${look/0}", "x"))["state"], "done");
+    assert_eq!(
+        run_with_output(&client, &["y"], put(join(output("look/0"), output("look/0")), "x"))["state"],
+        "done"
+    );
 
     let mut ended = Value::Null;
     for (key, operation, why) in [
-        ("y", put("k", "${look/1}"), "use: `${look/1}`: the output of that step does not have this part"),
-        ("y", json!({"add": {"key": "x", "by": "${look/0}.5"}}), "`100.5`, which is not an integer"),
-        ("large", put("k", "${look/0}${look/0}"), "larger than 1048576 bytes"),
-        ("large", put("${look/0}", "x"), "a key has 600000 bytes"),
+        ("y", put("k", output("look/1")), "use: `look/1`: the output of that step does not have this part"),
+        ("large", json!({"add": {"key": "x", "by": output("look/0")}}), "which is not an integer"),
+        ("large", put("k", join(output("look/0"), output("look/0"))), "larger than 1048576 bytes"),
+        ("large", put(output("look/0"), "x"), "a key has 600000 bytes"),
         // Otherwise a step could write its own marker, and appear to be done.
-        ("own", put("${look/0}", "9"), "such keys are reserved"),
+        ("own", put(output("look/0"), "9"), "such keys are reserved"),
     ] {
         ended = run_with_output(&client, &[key, "nothing"], operation);
         assert_eq!(ended["state"], "compensated", "{why}");

@@ -1,9 +1,14 @@
 //! References to the outputs of a saga's steps, in the work of later steps at keyspaces.
 //!
-//! References are allowed in the keys and values of operations, and in the amount of `add`. `${STEP}` is
-//! replaced by the output of the step with that name. `${STEP/a/0}` is replaced by a part of it: the rest of
-//! the path is a JSON Pointer (RFC 6901) into the output. In a step's name, write `/` as `~1` and `~` as
-//! `~0`. Write `$${` for a literal `${`.
+//! A reference is a JSON object in place of a key, a value or an amount. Data there is a string, a number or
+//! `{"base64": …}`, so it can never be mistaken for one, and neither can an output that was inserted.
+//!
+//! | reference | stands for |
+//! |---|---|
+//! | `{"output": "STEP"}` | the output of that step, in whose name `/` is `~1` and `~` is `~0` |
+//! | `{"output": "STEP/a/0"}` | a part of it: the rest of the path is a JSON Pointer (RFC 6901) |
+//! | `{"output": "STEP/a", "negated": true}` | as an amount: that number with the opposite sign |
+//! | `{"join": ["ticket/", {"output": "STEP/a"}]}` | as a key or a value: the concatenation of the pieces |
 //!
 //! | service of the step | output |
 //! |---|---|
@@ -19,14 +24,16 @@
 //! contain the referenced part, the step is refused permanently, as if a condition had failed.
 //!
 //! A keyspace stores a step's output with its mark, so the output is available whenever there is something to
-//! compensate. HTTP services cannot use references. They receive the outputs in the field `given`, but not
-//! the output of a step that was given up without a response: only the service knows it. They should rely on
-//! idempotency keys instead.
+//! compensate. The work of an HTTP service is all data. Services receive the outputs in the field `given`,
+//! but not the output of a step that was given up without a response: only the service knows it. They should
+//! rely on idempotency keys instead.
 
+use super::{BadRequest, Problem, ops};
 use crate::text;
 use bytes::Bytes;
 use litemap::LiteMap;
 use serde_json::Value;
+use synod_protocols::commit::KeyOp;
 use synod_protocols::saga::Given;
 
 /// Maximum size of the outputs that are inserted into a piece of work, in bytes. With more, the step fails.
@@ -104,178 +111,130 @@ struct Scope<'a> {
 
 impl Scope<'_> {
     fn check(&self, work: &Value) -> Result<(), String> {
-        match work["ops"].as_array() {
-            Some(ops) => ops.iter().flat_map(texts).try_for_each(|text| self.check_text(text)),
-            None => self.check_request(work),
-        }
-    }
-
-    fn check_text(&self, text: &str) -> Result<(), String> {
-        for piece in pieces(text)? {
-            let Piece::Output { shown, step, pointer } = piece else { continue };
-            let Some(found) = self.yields.get(step.as_str()) else {
-                return Err(format!("`{shown}`: there is no step {step}"));
-            };
-            if step == self.step.name && self.own.is_none() {
-                return Err(format!(
-                    "`{shown}`: the output of a step exists only after the step: only its compensation can \
-                     use it"
-                ));
-            }
-            if step != self.step.name && !self.step.after.contains(&step.as_str()) {
-                return Err(format!(
-                    "`{shown}`: {} does not run after {step}: add {step} to its `after`",
-                    self.step.name
-                ));
-            }
-            if let OutputShape::Values(count) = found {
-                let last = count.checked_sub(1).ok_or_else(|| {
-                    format!(
-                        "`{shown}`: {step} has no output, because it reads nothing: add a `get` to its \
-                        operations"
-                    )
-                })?;
-                let place: Option<usize> = pointer.strip_prefix('/').and_then(|place| place.parse().ok());
-                if !pointer.is_empty() && place.is_none_or(|place| place > last) {
-                    return Err(format!(
-                        "`{shown}`: {step} has only the outputs ${{{step}/0}} to ${{{step}/{last}}}"
-                    ));
+        for (field, value) in work["ops"].as_array().into_iter().flatten().flat_map(fields) {
+            for piece in Template::parse(field, value)?.into_iter().flat_map(|it| it.pieces) {
+                if let Piece::Output(reference) = piece {
+                    self.check_reference(&reference).map_err(|why| format!("`{}`: {why}", reference.path))?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Refuses references in the work of an HTTP service, where they would not be replaced.
-    fn check_request(&self, work: &Value) -> Result<(), String> {
-        match work {
-            Value::String(text) => {
-                let named = pieces(text).unwrap_or_default().into_iter().find_map(|piece| match piece {
-                    Piece::Output { shown, step, .. } if self.yields.contains_key(step.as_str()) => {
-                        Some(shown)
-                    }
-                    _ => None,
-                });
-                named.map_or(Ok(()), |shown| {
-                    Err(format!(
-                        "`{shown}` can be used in keyspaces only: an HTTP service receives the outputs in \
-                         the field `given` of the body"
-                    ))
-                })
-            }
-            Value::Array(all) => all.iter().try_for_each(|one| self.check_request(one)),
-            Value::Object(fields) => fields.values().try_for_each(|one| self.check_request(one)),
-            Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
+    fn check_reference(&self, Reference { step, pointer, .. }: &Reference<'_>) -> Result<(), String> {
+        let found = self.yields.get(step.as_str()).ok_or_else(|| format!("there is no step {step}"))?;
+        if step == self.step.name && self.own.is_none() {
+            return Err(
+                "the output of a step exists only after the step: only its compensation can use it".into()
+            );
         }
-    }
-}
-
-/// Returns the strings of an operation that can contain references.
-fn texts(op: &Value) -> impl Iterator<Item = &str> {
-    let fields = op.as_object().into_iter().flat_map(|op| op.values()).filter_map(Value::as_object);
-    fields
-        .flatten()
-        .filter(|(field, _)| FIELDS.contains(&field.as_str()))
-        .filter_map(|(_, text)| text.as_str())
-}
-
-const FIELDS: [&str; 3] = ["key", "value", "by"];
-
-/// Replaces referenced amounts with zero, so that the operations can be validated before the outputs are
-/// known.
-pub fn stand_in(ops: &[Value]) -> Vec<Value> {
-    let mut ops = ops.to_vec();
-    for by in ops.iter_mut().filter_map(|op| op.get_mut("add")?.get_mut("by")) {
-        let names_output = |piece: &Piece<'_>| matches!(piece, Piece::Output { .. });
-        if by.as_str().is_some_and(|text| pieces(text).is_ok_and(|all| all.iter().any(names_output))) {
-            *by = 0.into();
+        if step != self.step.name && !self.step.after.contains(&step.as_str()) {
+            return Err(format!("{} does not run after {step}: add {step} to its `after`", self.step.name));
         }
+
+        let OutputShape::Values(count) = found else { return Ok(()) };
+        let last = count.checked_sub(1).ok_or_else(|| {
+            format!("{step} has no output, because it reads nothing: add a `get` to its operations")
+        })?;
+        let place: Option<usize> = pointer.strip_prefix('/').and_then(|place| place.parse().ok());
+        if !pointer.is_empty() && place.is_none_or(|place| place > last) {
+            return Err(format!("{step} has only the outputs {step}/0 to {step}/{last}"));
+        }
+        Ok(())
     }
-    ops
 }
 
-/// Returns the part of a key before its first reference, and true if that is the whole key. Nothing is known
-/// of a malformed key.
-pub fn known_prefix(key: &str) -> (String, bool) {
-    let Ok(pieces) = pieces(key) else { return (String::new(), false) };
-    let mut prefix = String::new();
-    for piece in pieces {
-        let Piece::Text(text) = piece else { return (prefix, false) };
-        prefix.push_str(text);
-    }
-    (prefix, true)
+/// An operation as far as it is known before the outputs are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outline {
+    /// The operation, with zero in place of each output.
+    pub op: KeyOp,
+    /// If the key contains an output, the bytes before it. The key may then be any that begins with them.
+    pub key_prefix: Option<Vec<u8>>,
+}
+
+/// Parses operations whose references cannot be replaced yet, for the checks of limits and permissions.
+///
+/// # Errors
+/// The first invalid operation.
+pub fn outline(ops: &[Value]) -> Result<Vec<Outline>, BadRequest> {
+    let outline = |op: &Value| {
+        let filled = fill_operation(op, &mut |_| Ok(Bytes::from("0"))).map_err(invalid)?;
+        let key = fields(op).find(|(field, _)| *field == "key");
+        let key = key.map(|(field, value)| Template::parse(field, value)).transpose().map_err(invalid)?;
+        Ok(Outline {
+            op: ops::read(&[filled])?.remove(0),
+            key_prefix: key.flatten().and_then(|it| it.prefix()),
+        })
+    };
+    ops.iter().map(outline).collect()
 }
 
 /// Inserts the referenced outputs into operations.
 ///
 /// # Errors
 /// The reason why this is permanently impossible.
-pub(super) fn fill(ops: &[Value], given: &[Given]) -> Result<Vec<Value>, String> {
+pub(super) fn fill(ops: &[Value], given: &[Given]) -> Result<Vec<Value>, BadRequest> {
     let outputs: LiteMap<&str, Value> =
         given.iter().map(|given| (given.step.as_str(), readable(&given.output))).collect();
-    let mut filling = Filling { outputs, room: FILLED_BYTES_MAX };
-    ops.iter().map(|op| filling.operation(op)).collect()
+    let mut room = FILLED_BYTES_MAX;
+    let mut look_up = |Reference { path, step, pointer }: &Reference<'_>| {
+        let output = outputs.get(step.as_str()).and_then(|output| output.pointer(pointer));
+        let bytes = plain(output.unwrap_or(&Value::Null)).map_err(|why| format!("`{path}`: {why}"))?;
+        room = room
+            .checked_sub(bytes.len())
+            .ok_or_else(|| format!("the inserted outputs are larger than {FILLED_BYTES_MAX} bytes"))?;
+        Ok(bytes)
+    };
+    ops.iter().map(|op| fill_operation(op, &mut look_up).map_err(invalid)).collect()
 }
 
-struct Filling<'a> {
-    outputs: LiteMap<&'a str, Value>,
-    /// Remaining number of bytes that can be inserted.
-    room: usize,
+fn invalid(why: String) -> BadRequest {
+    BadRequest { code: Problem::Operation, why }
 }
 
-impl Filling<'_> {
-    fn operation(&mut self, op: &Value) -> Result<Value, String> {
-        let mut op = op.clone();
-        let fields =
-            op.as_object_mut().into_iter().flat_map(|op| op.values_mut()).filter_map(Value::as_object_mut);
-        for (field, value) in fields.flatten() {
-            let Some(text) = value.as_str().filter(|_| FIELDS.contains(&field.as_str())) else { continue };
-            let filled = self.text(text)?;
-            *value = match (field.as_str(), std::str::from_utf8(&filled)) {
-                ("by", number) => {
-                    let number = number.ok().and_then(|number| number.parse::<i64>().ok());
-                    let found =
-                        || String::from_utf8_lossy(&filled).chars().take(SHOWN_MAX).collect::<String>();
-                    number
-                        .ok_or_else(|| format!("`{text}` is `{}`, which is not an integer", found()))?
-                        .into()
-                }
-                ("key", Err(_)) => {
-                    return Err(format!("`{text}` is not UTF-8, and a key must be"));
-                }
-                _ => text::shown(&filled),
-            };
-        }
-        Ok(op)
-    }
+/// Returns the bytes that replace a reference.
+type LookUp<'a> = dyn FnMut(&Reference<'_>) -> Result<Bytes, String> + 'a;
 
-    fn text(&mut self, text: &str) -> Result<Vec<u8>, String> {
-        let mut filled = Vec::new();
-        for piece in pieces(text)? {
-            let bytes = match piece {
-                Piece::Text(text) => {
-                    filled.extend_from_slice(text.as_bytes());
-                    continue;
-                }
-                Piece::Output { shown, step, pointer } => {
-                    let output = self.outputs.get(step.as_str()).and_then(|output| output.pointer(pointer));
-                    plain(output.unwrap_or(&Value::Null)).map_err(|why| format!("`{shown}`: {why}"))?
-                }
-            };
-            self.room = self
-                .room
-                .checked_sub(bytes.len())
-                .ok_or_else(|| format!("the inserted outputs are larger than {FILLED_BYTES_MAX} bytes"))?;
-            filled.extend_from_slice(&bytes);
-        }
-        Ok(filled)
+/// Returns the fields of an operation, with their names.
+fn fields(op: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    let kinds = op.as_object().into_iter().flat_map(|op| op.values());
+    kinds.filter_map(Value::as_object).flatten().map(|(field, value)| (field.as_str(), value))
+}
+
+fn fill_operation(op: &Value, look_up: &mut LookUp<'_>) -> Result<Value, String> {
+    let mut op = op.clone();
+    let kinds = op.as_object_mut().into_iter().flat_map(|op| op.values_mut());
+    for (field, value) in kinds.filter_map(Value::as_object_mut).flatten() {
+        let Some(template) = Template::parse(field, value)? else { continue };
+        let filled = template.fill(look_up)?;
+        let is_negated = template.is_negated;
+        *value = match field.as_str() {
+            "by" => amount(&filled, is_negated).map_err(|why| format!("{value} {why}"))?.into(),
+            "key" => String::from_utf8(filled)
+                .map_err(|_| format!("{value} is not UTF-8, and a key must be"))?
+                .into(),
+            _ => text::shown(&filled),
+        };
     }
+    Ok(op)
+}
+
+fn amount(output: &[u8], is_negated: bool) -> Result<i64, String> {
+    let text = String::from_utf8_lossy(output);
+    let number = text.parse::<i64>().ok();
+    number.and_then(|number| if is_negated { number.checked_neg() } else { Some(number) }).ok_or_else(|| {
+        format!(
+            "is `{}`, which is not an integer of 63 bits",
+            String::from_iter(text.chars().take(SHOWN_MAX))
+        )
+    })
 }
 
 /// Maximum number of an output's characters in an error message.
 const SHOWN_MAX: usize = 40;
 
-/// Returns the bytes that replace a reference.
+/// Converts a part of an output to bytes.
 fn plain(output: &Value) -> Result<Bytes, String> {
     match output {
         Value::Null => Err("the output of that step does not have this part".into()),
@@ -291,47 +250,86 @@ pub fn readable(output: &Bytes) -> Value {
     serde_json::from_slice(output).unwrap_or_else(|_| text::shown(output))
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum Piece<'a> {
-    Text(&'a str),
-    Output {
-        /// The reference as written.
-        shown: &'a str,
-        step: String,
-        pointer: &'a str,
-    },
+/// A key, a value or an amount that is not plain data.
+struct Template<'a> {
+    pieces: Vec<Piece<'a>>,
+    is_negated: bool,
 }
 
-/// Splits a string into literal text and references.
-fn pieces(text: &str) -> Result<Vec<Piece<'_>>, String> {
-    let mut pieces = Vec::new();
-    let mut rest = text;
-    while let Some(at) = rest.find("${") {
-        let (before, found) = rest.split_at(at);
-        if let Some(before) = before.strip_suffix('$') {
-            pieces.extend([Piece::Text(before), Piece::Text("${")]);
-            rest = &found[2..];
-            continue;
-        }
-        let end = found.find('}').ok_or_else(|| {
-            format!(
-                "`{found}` has no closing brace: write ${{STEP}} or ${{STEP/PART}}, or $${{ for a \
-                literal ${{"
-            )
-        })?;
-        let (shown, after) = found.split_at(end + 1);
-        let inside = &shown[2..end];
-        let (name, pointer) = inside.split_at(inside.find('/').unwrap_or(inside.len()));
-        if name.is_empty() {
-            return Err(format!("`{shown}` does not name a step: write ${{STEP}} or ${{STEP/PART}}"));
-        }
-        let step = name.replace("~1", "/").replace("~0", "~");
-        pieces.extend([Piece::Text(before), Piece::Output { shown, step, pointer }]);
-        rest = after;
+enum Piece<'a> {
+    Data(Bytes),
+    Output(Reference<'a>),
+}
+
+struct Reference<'a> {
+    /// The reference as written.
+    path: &'a str,
+    step: String,
+    pointer: &'a str,
+}
+
+impl<'a> Template<'a> {
+    /// Parses a field of an operation. Returns `None` if it is data.
+    fn parse(field: &str, value: &'a Value) -> Result<Option<Template<'a>>, String> {
+        let Some(object) =
+            value.as_object().filter(|it| it.contains_key("output") || it.contains_key("join"))
+        else {
+            return Ok(None);
+        };
+        let negated = value["negated"].as_bool();
+        let pieces = match (field, object.len(), value["join"].as_array()) {
+            ("key" | "value", 1, Some(pieces)) => pieces.iter().map(Piece::parse).collect(),
+            ("key" | "value" | "by", 1, None) => Piece::parse(value).map(|piece| vec![piece]),
+            ("by", 2, None) if negated.is_some() => Reference::parse(value).map(|it| vec![Piece::Output(it)]),
+            _ => None,
+        };
+        let pieces = pieces.ok_or_else(|| format!("`{field}` has an invalid reference: {FORMS}"))?;
+        Ok(Some(Template { pieces, is_negated: negated == Some(true) }))
     }
-    pieces.push(Piece::Text(rest));
-    pieces.retain(|piece| *piece != Piece::Text(""));
-    Ok(pieces)
+
+    /// Returns the data before the first output, if there is an output.
+    fn prefix(&self) -> Option<Vec<u8>> {
+        let mut prefix = Vec::new();
+        for piece in &self.pieces {
+            let Piece::Data(data) = piece else { return Some(prefix) };
+            prefix.extend_from_slice(data);
+        }
+        None
+    }
+
+    fn fill(&self, look_up: &mut LookUp<'_>) -> Result<Vec<u8>, String> {
+        let mut filled = Vec::new();
+        for piece in &self.pieces {
+            match piece {
+                Piece::Data(data) => filled.extend_from_slice(data),
+                Piece::Output(reference) => filled.extend_from_slice(&look_up(reference)?),
+            }
+        }
+        Ok(filled)
+    }
+}
+
+/// Syntax of all references, for error messages.
+const FORMS: &str = r#"use {"output":"STEP/PART"} as `key`, `value` or `by`, {"join":["text",{"output":"STEP/PART"}]} as `key` or `value`, or {"output":"STEP/PART","negated":true} as `by`"#;
+
+impl<'a> Piece<'a> {
+    fn parse(value: &'a Value) -> Option<Piece<'a>> {
+        if let Ok(data) = text::bytes(value, "a piece") {
+            return Some(Piece::Data(data));
+        }
+        Reference::parse(value)
+            .filter(|_| value.as_object().is_some_and(|it| it.len() == 1))
+            .map(Piece::Output)
+    }
+}
+
+impl<'a> Reference<'a> {
+    fn parse(value: &'a Value) -> Option<Reference<'a>> {
+        let path = value["output"].as_str()?;
+        let (name, pointer) = path.split_at(path.find('/').unwrap_or(path.len()));
+        let step = name.replace("~1", "/").replace("~0", "~");
+        (!step.is_empty()).then_some(Reference { path, step, pointer })
+    }
 }
 
 #[cfg(test)]
@@ -347,9 +345,13 @@ mod tests {
         outputs.iter().map(given).collect()
     }
 
-    fn filled(value: &str, outputs: &[(&str, &str)]) -> Result<Value, String> {
-        let ops = fill(&[json!({"put": {"key": "k", "value": value}})], &given(outputs))?;
-        Ok(ops[0]["put"]["value"].clone())
+    fn output(path: &str) -> Value {
+        json!({"output": path})
+    }
+
+    fn filled(value: &Value, outputs: &[(&str, &str)]) -> Result<Value, String> {
+        let ops = fill(&[json!({"put": {"key": "k", "value": value}})], &given(outputs));
+        Ok(ops.map_err(|error| error.why)?[0]["put"]["value"].clone())
     }
 
     #[test]
@@ -361,66 +363,99 @@ mod tests {
             ("a/b~c", r#"{"d/e": 1}"#),
         ];
         for (written, expected) in [
-            ("${book/booking}", json!("b7")),
-            ("seat ${book/seats/1} of ${book/booking}!", json!("seat 13 of b7!")),
-            ("${book/seats}", json!("[12,13]")),
-            ("${book/paid} ${book/price}", json!("true 12.5")),
-            ("${read/0}", json!("70")),
-            ("${read/2}", json!({"base64": "/wA="})),
-            ("x${read/2}", json!({"base64": "eP8A"})),
-            ("${text}", json!("no JSON")),
-            ("${a~1b~0c/d~1e}", json!("1")),
-            ("$${book} costs $5, ${read/0}", json!("${book} costs $5, 70")),
-            ("plain $ {}", json!("plain $ {}")),
+            (output("book/booking"), json!("b7")),
+            (json!({"join": ["seat ", output("book/seats/1"), "!"]}), json!("seat 13!")),
+            (output("book/seats"), json!("[12,13]")),
+            (json!({"join": [output("book/paid"), " ", output("book/price")]}), json!("true 12.5")),
+            (output("read/0"), json!("70")),
+            (output("read/2"), json!({"base64": "/wA="})),
+            (json!({"join": ["x", output("read/2")]}), json!({"base64": "eP8A"})),
+            (output("text"), json!("no JSON")),
+            (output("a~1b~0c/d~1e"), json!("1")),
         ] {
-            assert_eq!(filled(written, &outputs), Ok(expected), "{written}");
+            assert_eq!(filled(&written, &outputs), Ok(expected), "{written}");
         }
-        for (written, why) in [
-            ("${book/nothing}", "does not have this part"),
-            ("${book/note}", "does not have this part"),
-            ("${read/1}", "does not have this part"),
-            ("${gone}", "does not have this part"),
-            ("${book", "has no closing brace"),
-            ("${/x}", "does not name a step"),
+        for path in ["book/nothing", "book/note", "read/1", "gone"] {
+            let error = filled(&output(path), &outputs).expect_err(path);
+            assert!(error.contains("does not have this part") && error.contains(path), "{error}");
+        }
+    }
+
+    #[test]
+    fn data_and_outputs_that_look_like_references_stay_data() {
+        let text = r#"{"output":"pay/card"}"#;
+        let outputs = [("pay", r#"{"card": "4111"}"#), ("note", text)];
+        for data in ["${pay/card}", "$${5}", text] {
+            assert_eq!(filled(&json!(data), &outputs), Ok(json!(data)));
+            assert_eq!(filled(&json!({"join": [data]}), &outputs), Ok(json!(data)));
+        }
+        assert_eq!(filled(&output("note"), &outputs), Ok(json!(text)));
+    }
+
+    #[test]
+    fn malformed_references_are_refused() {
+        for (field, value) in [
+            ("key", output("/x")),
+            ("key", json!({"output": 7})),
+            ("key", json!({"output": "a", "negated": true})),
+            ("key", json!({"output": "a", "join": []})),
+            ("key", json!({"join": "a"})),
+            ("key", json!({"join": [{"join": ["a"]}]})),
+            ("by", json!({"join": ["-", output("a")]})),
+            ("by", json!({"output": "a", "negate": true})),
+            ("at-least", output("a")),
         ] {
-            let error = filled(written, &outputs).expect_err(written);
-            assert!(error.contains(why) && error.contains(written), "{written}: {error}");
+            let mut op = json!({"add": {"key": "k", "by": 1}});
+            op["add"][field] = value;
+            let error = outline(&[op]).expect_err(field);
+            assert!(error.why.contains("invalid reference"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_key_is_known_up_to_its_first_output() {
+        for (key, prefix) in [
+            (json!("a"), None),
+            (json!({"join": ["a", "b"]}), None),
+            (output("x"), Some("")),
+            (json!({"join": ["a", {"base64": "Yg=="}, output("x"), "c"]}), Some("ab")),
+        ] {
+            let outlines = outline(&[json!({"delete": {"key": key}})]).expect("an operation");
+            assert_eq!(outlines[0].key_prefix.as_deref(), prefix.map(str::as_bytes), "{key}");
         }
     }
 
     #[test]
     fn inserted_keys_must_be_text_and_amounts_integers() {
-        let outputs = given(&[("read", r#"["70", "many", {"base64": "/w=="}]"#)]);
-        let ops = [
-            json!({"add": {"key": "a/${read/0}", "by": "-${read/0}", "at-least": 0}}),
-            json!({"expect": {"key": "b", "value": null}}),
-            json!({"add": {"key": "b", "by": 7}}),
-        ];
+        let outputs = given(&[("read", r#"["70", "many", {"base64": "/w=="}, -5, -9223372036854775808]"#)]);
+        let negated = |path: &str| json!({"add": {"key": "a", "by": {"output": path, "negated": true}}});
+        let ops = [negated("read/0"), negated("read/3"), json!({"expect": {"key": "b", "value": null}})];
         let filled = fill(&ops, &outputs).expect("filled");
-        assert_eq!(filled[0], json!({"add": {"key": "a/70", "by": -70, "at-least": 0}}));
-        assert_eq!(filled[1..], ops[1..]);
-        assert_eq!(stand_in(&ops)[0]["add"]["by"], 0);
-        let refused = |op: Value| fill(&[op], &outputs).expect_err("it cannot be");
-        let many = refused(json!({"add": {"key": "a", "by": "${read/1}"}}));
-        assert!(many.contains("`many`, which is not an integer"), "{many}");
-        assert!(refused(json!({"get": {"key": "${read/2}"}})).contains("is not UTF-8"));
+        assert_eq!([&filled[0]["add"]["by"], &filled[1]["add"]["by"]], [-70, 5]);
+        assert_eq!(filled[2], ops[2]);
+
+        let refused = |op: Value| fill(&[op], &outputs).expect_err("it cannot be").why;
+        assert!(refused(negated("read/1")).contains("`many`, which is not an integer"));
+        assert!(refused(negated("read/4")).contains("not an integer"));
+        assert!(refused(json!({"get": {"key": output("read/2")}})).contains("is not UTF-8"));
     }
 
     #[test]
     fn inserted_outputs_are_bounded_and_keep_their_digits() {
-        let output = "x".repeat(FILLED_BYTES_MAX / 2);
-        assert!(filled("${a}${a}!", &[("a", &output)]).is_ok());
-        let error = filled("${a}${a}${b}", &[("a", &output), ("b", "x")]).expect_err("too large");
-        assert!(error.contains("larger than 1048576 bytes"), "{error}");
-        assert_eq!(filled("${a}", &[("a", "18446744073709551615")]), Ok(json!("18446744073709551615")));
-        let error = filled("${a}", &[("a", "123456789012345678901234567890")]).expect_err("digits are lost");
+        let half = "x".repeat(FILLED_BYTES_MAX / 2);
+        let a = output("a");
+        assert!(filled(&json!({"join": [a, a, "!"]}), &[("a", &half)]).is_ok());
+        let error = filled(&json!({"join": [a, a, output("b")]}), &[("a", &half), ("b", "x")]);
+        assert!(error.expect_err("too large").contains("larger than 1048576 bytes"));
+        assert_eq!(filled(&a, &[("a", "18446744073709551615")]), Ok(json!("18446744073709551615")));
+        let error = filled(&a, &[("a", "123456789012345678901234567890")]).expect_err("digits are lost");
         assert!(error.contains("may have lost digits"), "{error}");
     }
 
     #[test]
     fn references_to_unavailable_outputs_are_refused_at_submission() {
         let reads = json!({"ops": [{"get": {"key": "a"}}, {"get": {"key": "b"}}]});
-        let post = json!({"post": {"path": "/x", "body": {"deep": ["$5", "${odd"]}}});
+        let post = json!({"post": {"path": "/x", "body": {"key": output("nobody"), "note": "${read/0}"}}});
         let check_one = |action: Value, compensation: Value| {
             let steps = [
                 Planned { name: "read", after: vec![], action: &reads, compensation: Some(&reads) },
@@ -436,25 +471,23 @@ mod tests {
             check(&steps)
         };
         let put =
-            |value: &str| json!({"ops": [{"put": {"key": "k", "value": value}}, {"get": {"key": "k"}}]});
-        for (action, compensation) in
-            [("${read/0}${read/1}${read}", "${last/0}${read/1}"), ("${post/any/where}", "$${nobody}")]
-        {
+            |path| json!({"ops": [{"put": {"key": "k", "value": output(path)}}, {"get": {"key": "k"}}]});
+        for (action, compensation) in [("read/1", "last/0"), ("post/any/where", "read")] {
             assert_eq!(check_one(put(action), put(compensation)), Ok(()), "{action}");
         }
-        let request = |text: &str| json!({"post": {"path": "/x", "body": {"deep": [{"er": text}]}}});
+
+        let delete = json!({"ops": [{"delete": {"key": {"join": ["a", output("aside/0")]}}}]});
+        let add = json!({"ops": [{"add": {"key": "k", "by": output("nobody")}}]});
         for (action, compensation, why) in [
-            (put("${nobody}"), put(""), "there is no step nobody"),
-            (put("${aside/0}"), put(""), "last does not run after aside: add aside to its `after`"),
-            (put("${last/0}"), put(""), "only its compensation can use it"),
-            (put("${read/2}"), put(""), "read has only the outputs ${read/0} to ${read/1}"),
-            (put("${read/first}"), put(""), "read has only the outputs"),
-            (put("${read"), put(""), "has no closing brace"),
-            (put(""), put("${last/1}"), "last has only the outputs ${last/0} to ${last/0}"),
-            (put(""), json!({"ops": [{"delete": {"key": "${aside/0}"}}]}), "does not run after aside"),
-            (json!({"ops": [{"put": {"key": "k", "value": "x"}}]}), put("${last/0}"), "last has no output"),
-            (json!({"ops": [{"add": {"key": "k", "by": "${nobody}"}}]}), put(""), "there is no step nobody"),
-            (request("a ${read/0}"), put(""), "an HTTP service receives the outputs in the field `given`"),
+            (put("nobody"), put("read"), "there is no step nobody"),
+            (put("aside/0"), put("read"), "last does not run after aside: add aside to its `after`"),
+            (put("last/0"), put("read"), "only its compensation can use it"),
+            (put("read/2"), put("read"), "read has only the outputs read/0 to read/1"),
+            (put("read/first"), put("read"), "read has only the outputs"),
+            (put("read"), put("last/1"), "last has only the outputs last/0 to last/0"),
+            (put("read"), delete, "does not run after aside"),
+            (json!({"ops": [{"put": {"key": "k", "value": "x"}}]}), put("last/0"), "last has no output"),
+            (add, put("read"), "there is no step nobody"),
         ] {
             let misuse = check_one(action, compensation).expect_err(why);
             assert!(misuse.why.contains(why), "{misuse:?}");

@@ -102,9 +102,9 @@ impl KeyspaceStep {
 
 /// Parses the work and inserts the referenced outputs. An error is permanent.
 fn operations(work: &Bytes, given: &[Given]) -> Result<Vec<KeyOp>, BadRequest> {
-    let invalid = |why: String| BadRequest { code: Problem::Operation, why };
-    let ops: Vec<Value> = serde_json::from_slice(work).map_err(|_| invalid("the work is invalid".into()))?;
-    let ops = ops::read(&outputs::fill(&ops, given).map_err(invalid)?)?;
+    let invalid = |_| BadRequest { code: Problem::Operation, why: "the work is invalid".into() };
+    let ops: Vec<Value> = serde_json::from_slice(work).map_err(invalid)?;
+    let ops = ops::read(&outputs::fill(&ops, given)?)?;
     // An inserted output may be an invalid key: empty, too long or reserved.
     ops.iter().try_for_each(check_op)?;
     Ok(ops)

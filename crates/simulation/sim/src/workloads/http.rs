@@ -215,7 +215,7 @@ fn operation(op: KeyOp) -> Operation {
         }
         KeyOp::Put { key, value: None, .. } => Operation::Delete { key },
         KeyOp::Expect { key, value } => Operation::Expect { key, value: value.map(Into::into) },
-        KeyOp::Add { key, by, at_least } => Operation::Add { key, by: by.into(), at_least },
+        KeyOp::Add { key, by, at_least } => Operation::Add { key, by, at_least },
         KeyOp::Scan { prefix, after, limit } => {
             Operation::Scan { prefix, after: Some(after), limit: Some(limit) }
         }

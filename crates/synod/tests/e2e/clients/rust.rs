@@ -5,9 +5,10 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use std::cell::Cell;
 use std::time::Duration;
 use synod_api::locks;
+use synod_client::plan::Operations;
 use synod_client::{
     Client, Consistency, Error, ErrorCode, Keyspace, LockOptions, Login, Method, Operation, Order, Request,
-    Result, Saga, SagaFilter, SagaState, Text, Transaction, Work,
+    Result, Saga, SagaFilter, SagaState, Text, Transaction,
 };
 
 async fn increment(tx: Transaction) -> Result<u64> {
@@ -25,7 +26,7 @@ fn code<T>(result: &Result<T>) -> Option<ErrorCode> {
 }
 
 fn add(key: &str, by: i64) -> Operation {
-    Operation::Add { key: key.into(), by: by.into(), at_least: Some(0) }
+    Operation::Add { key: key.into(), by, at_least: Some(0) }
 }
 
 fn lasting(ttl: Duration) -> LockOptions {
@@ -121,7 +122,7 @@ async fn sagas_are_listed_approved_and_cancelled() -> Result<()> {
     let client = cluster.client();
     client.keyspace("bank").put("ann", "0").await?;
     let mut saga = Saga::new("bonus");
-    saga.pivot("pay", "bank", Work::Ops(vec![add("ann", 1)])).waits_for_person = true;
+    saga.step("pay", "bank", Operations::new().add("ann", 1)).pivot().waits_for_person();
     let approved = client.start_saga_once("approved", &saga).await?;
     let cancelled = client.start_saga(&saga).await?;
     assert_eq!(client.start_saga_once("approved", &saga).await?, approved);

@@ -65,8 +65,11 @@ fn transfer(number: usize) -> Value {
         },
         {
             "name": "give", "service": "bank2", "after": ["hold", "take"],
-            "action": {"ops": [add(bob, "${hold/moved}"), {"put": {"key": "ann-had", "value": "${take/0}"}}]},
-            "compensation": {"ops": [add(bob, "-${hold/moved}")]},
+            "action": {"ops": [
+                add(bob, json!({"output": "hold/moved"})),
+                {"put": {"key": "ann-had", "value": {"output": "take/0"}}},
+            ]},
+            "compensation": {"ops": [add(bob, json!({"output": "hold/moved", "negated": true}))]},
         },
     ]})
 }

@@ -162,7 +162,9 @@ fn definitions(mut generator: SchemaGenerator) -> Value {
 
     // These may be null, but not missing.
     all["Condition"]["required"] = json!(["value"]);
-    all["Operation"]["properties"]["expect"]["required"] = json!(["key", "value"]);
+    for name in ["Operation", "StepOperation"] {
+        all[name]["properties"]["expect"]["required"] = json!(["key", "value"]);
+    }
 
     // This field is a string in Rust, so that a client accepts the values of later releases.
     all["SagaEvent"]["properties"]["event"]["enum"] = json!(SAGA_EVENTS);

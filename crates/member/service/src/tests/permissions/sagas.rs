@@ -22,16 +22,22 @@ fn read() -> Value {
 #[test]
 fn neither_a_reference_nor_a_compensation_leads_out_of_the_permitted_keys() {
     let (_, ann) = root_and_ann();
-    let start = |key: &str, compensated: &str| {
-        let put = |key: &str| json!({"ops": [{"put": {"key": key, "value": "1"}}]});
+    let start = |key: Value, compensated: &str| {
+        let put = |key: Value| json!({"ops": [{"put": {"key": key, "value": "1"}}]});
         let steps = json!([
-            {"name": "read", "service": "bank", "action": read(), "compensation": put(compensated)},
+            {"name": "read", "service": "bank", "action": read(), "compensation": put(compensated.into())},
             {"name": "write", "service": "bank", "action": put(key), "after": ["read"], "pivot": true},
         ]);
         start(&ann, steps)
     };
-    assert_eq!([start("a${read/0}", "a"), start("a$${", "a")], [201, 201]);
-    assert_eq!([start("${read/0}", "a"), start("a", "b"), start("a", "${read/0}a")], [403; 3]);
+    let output = json!({"output": "read/0"});
+    let join = |first: &Value, second: &Value| json!({"join": [first, second]});
+    let [a, b, empty] = ["a", "b", ""].map(Value::from);
+    assert_eq!([start(join(&a, &output), "a"), start(join(&empty, &a), "a")], [201, 201]);
+    for key in [join(&output, &a), join(&empty, &output), join(&b, &output), join(&empty, &b), output] {
+        assert_eq!(start(key, "a"), 403);
+    }
+    assert_eq!(start(a, "b"), 403);
 }
 
 #[test]

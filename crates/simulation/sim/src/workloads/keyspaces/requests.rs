@@ -223,7 +223,7 @@ pub(super) fn saga(site: usize, number: usize, must_fail: bool) -> Operation {
             {"get": {"key": key}},
             {"add": {"key": SAGA_COUNTER, "by": 1}},
         ]);
-        let by = format!("-${{{name}/0}}");
+        let by = json!({"output": format!("{name}/0"), "negated": true});
         let compensation = json!([{"delete": {"key": key}}, {"add": {"key": SAGA_COUNTER, "by": by}}]);
         Step {
             name: name.into(),

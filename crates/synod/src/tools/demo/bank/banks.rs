@@ -5,7 +5,7 @@ use http::Method;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use synod_api::sagas::{SagaRequest, Step, Work};
+use synod_api::sagas::{SagaRequest, Step};
 use synod_api::to_json;
 use synod_api::transactions::{Branch, Decision, Found, Operation, TransactionOutcome, TransactionRequest};
 use synod_check::history::{Call, Header, Outcome, Reply};
@@ -142,7 +142,7 @@ impl Transfer {
     }
 
     fn work(&self) -> (Operation, Operation) {
-        let take = Operation::Add { key: account(self.from.1), by: (-self.amount).into(), at_least: Some(0) };
+        let take = Operation::Add { key: account(self.from.1), by: -self.amount, at_least: Some(0) };
         (take, add(self.to.1, self.amount))
     }
 
@@ -154,11 +154,11 @@ impl Transfer {
 
     /// Returns the transfer as a saga of two steps.
     pub fn saga(&self) -> SagaRequest {
-        let step = |name: &str, bank: usize, action, compensation| Step {
+        let step = |name: &str, bank: usize, action: Operation, compensation: Operation| Step {
             name: name.to_owned(),
             service: BANKS[bank].to_owned(),
-            action: Work::Ops(vec![action]).into(),
-            compensation: Some(Work::Ops(vec![compensation]).into()),
+            action: serde_json::json!({"ops": [action]}),
+            compensation: Some(serde_json::json!({"ops": [compensation]})),
             ..Step::default()
         };
         let (take, give) = self.work();
@@ -226,7 +226,7 @@ fn transaction<const N: usize>(branches: [(&str, Vec<Operation>); N]) -> Transac
 }
 
 fn add(number: u16, by: i64) -> Operation {
-    Operation::Add { key: account(number), by: by.into(), at_least: None }
+    Operation::Add { key: account(number), by, at_least: None }
 }
 
 fn account(number: u16) -> String {

@@ -104,7 +104,7 @@ mod tests {
             Operation::Put { key: key(), value: vec![0xff].into(), ttl_ms: None },
             Operation::Delete { key: key() },
             Operation::Expect { key: key(), value: None },
-            Operation::Add { key: key(), by: (-1).into(), at_least: Some(0) },
+            Operation::Add { key: key(), by: -1, at_least: Some(0) },
             Operation::Scan { prefix: key(), after: None, limit: None },
             Operation::Unchanged {
                 key: Some(key()),

@@ -9,8 +9,8 @@ use std::fmt::Display;
 use std::time::Duration;
 use synod_api::participants::Registration;
 use synod_api::sagas::{self as api, SagaRequest};
-use synod_keyspaces::transactions::outputs::{self, Misuse, Planned};
-use synod_keyspaces::transactions::{check_op, ops};
+use synod_keyspaces::transactions::check_op;
+use synod_keyspaces::transactions::outputs::{self, Misuse, Outline, Planned};
 use synod_keyspaces::{IdempotencyKey, Label};
 use synod_protocols::saga::{Plan, PlanError, Retry, STEPS_MAX, Step};
 use synod_protocols::{NodeId, Wire};
@@ -68,12 +68,11 @@ fn permit_step(cx: &Context<'_, '_>, step: &api::Step) -> Result<(), Halt> {
     cx.permit_named(Scope::Keyspace, &step.service)?;
     // The plan is refused later if its work is malformed.
     let works = step.compensation.iter().chain([&step.action]).filter_map(|work| work["ops"].as_array());
-    for op in works.filter_map(|ops| ops::read(&outputs::stand_in(ops)).ok()).flatten() {
-        let (text, is_whole) = outputs::known_prefix(op.key());
-        let keys = if is_whole && !op.is_prefix() {
-            Keys::One(text.as_bytes())
-        } else {
-            Keys::Prefix(text.as_bytes())
+    for Outline { op, key_prefix } in works.filter_map(|ops| outputs::outline(ops).ok()).flatten() {
+        let keys = match &key_prefix {
+            Some(prefix) => Keys::Prefix(prefix),
+            None if op.is_prefix() => Keys::Prefix(op.key().as_bytes()),
+            None => Keys::One(op.key().as_bytes()),
         };
         cx.permit_keys(&step.service, keys, access_of(&op))?;
     }
@@ -153,7 +152,7 @@ impl Service {
             invalid(&r#"the work of a keyspace has another form: send {"ops":[{"add":{"key":"a","by":-1}}]}"#)
         })?;
         // References to outputs are replaced when the outputs are known. The result is validated then.
-        let ops = ops::read(&outputs::stand_in(list))?;
+        let ops = Vec::from_iter(outputs::outline(list)?.into_iter().map(|outline| outline.op));
         cx.config.transactions.limits.check_work(&ops)?;
         ops.iter().try_for_each(check_op)?;
         Ok(Bytes::from(Value::from(list.as_slice()).to_string()))
