@@ -8,9 +8,11 @@ use synod_protocols::commit::{Decision, TxnId};
 pub struct Timing {
     /// Maximum time to wait for a lock. After that, the vote is no. Default 500 ms.
     pub lock: Duration,
-    /// Timeout of a statement, and of waiting for a session. Default 2 s.
+    /// Timeout of the adapter's own statements, and of their wait for a session. A client's statement may run
+    /// for this long after an abort. Default 2 s.
     pub statement: Duration,
-    /// Timeout of any response from PostgreSQL. After that, the connection counts as lost. Default 5 s.
+    /// Timeout of a response from PostgreSQL, after which the connection counts as lost. For a client's work
+    /// it begins at the transaction's deadline. Default 5 s.
     pub answer: Duration,
     /// Maximum idle time of a transaction with work before phase 1. Default 5 s.
     pub open: Duration,

@@ -95,7 +95,7 @@ names!(
         Context = "context",
         /// The data on this member's disk are damaged.
         Damaged = "damaged",
-        /// Abort: a database or a service has refused its work.
+        /// Abort: a database or a service has refused its work because of its data.
         Declined = "declined",
         /// The cluster is short of space. Nothing was done, so try again later.
         DiskFull = "disk-full",
@@ -103,6 +103,8 @@ names!(
         Elements = "elements",
         /// The request contains nothing to do.
         Empty = "empty",
+        /// Abort: a participant cannot execute its work until the work or the participant's setup is fixed.
+        Failed = "failed",
         /// `force` is neither true nor false.
         Force = "force",
         /// Requests from this web page, or for this host name, are refused.
@@ -237,7 +239,7 @@ names!(
         Stopping = "stopping",
         /// This member cannot read its state.
         Storage = "storage",
-        /// The timeout is out of range. As the reason for an abort: there was no decision in time.
+        /// The timeout is zero. As the reason for an abort: there was no decision in time.
         Timeout = "timeout",
         /// This member accepts only TLS connections: use `https`.
         TlsRequired = "tls-required",

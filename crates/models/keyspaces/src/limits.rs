@@ -12,7 +12,6 @@ synod_replica::limits! {
     Requests = "overload",
     SagaQuota = "http-api.saga-quota",
     Sagas = "http-api.sagas-max",
-    Timeout = "http-api.timeout-max",
     Waiting = "http-api.waiting-max",
     WeakQuota = "weak-keyspace-quota",
 }

@@ -15,7 +15,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use synod_protocols::NodeId;
 use synod_protocols::commit::{self, Decision, Refusal, Stamp, TxnId, Vote, one_line};
 use synod_protocols::saga::{self, Given, Message, SagaId};
@@ -134,6 +134,8 @@ struct Tester {
     coordinator: NodeId,
     /// Number of the latest saga or transaction.
     last: Cell<u64>,
+    /// Start of all sagas and transactions, since 1970.
+    began_ms: u64,
 }
 
 impl Tester {
@@ -162,7 +164,8 @@ impl Tester {
             identity,
         );
         let coordinator = NodeId(u64::from_str_radix(&run[..15], 16).expect("a key is hexadecimal"));
-        Ok(Tester { service, samples, coordinator, last: Cell::new(0) })
+        let began_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        Ok(Tester { service, samples, coordinator, last: Cell::new(0), began_ms })
     }
 
     /// Returns each rule, with the way in which it was broken. The first rule of a protocol is the base of
@@ -389,7 +392,7 @@ impl Tester {
     }
 
     async fn ask(&self, message: Message) -> Checked<Result<Bytes, String>> {
-        insist(async || match self.service.handle(message.clone(), TIMEOUT, "", None).await {
+        insist(async || match self.service.handle(message.clone(), TIMEOUT, "", self.began_ms, None).await {
             Some(Message::Acted { output, .. }) => Ok(Ok(output)),
             Some(Message::Failed { failure: saga::Failure::Refused { why, .. }, .. }) => Ok(Err(why)),
             Some(Message::Failed { failure, .. }) => Err(failure.why().to_owned()),
@@ -480,7 +483,7 @@ impl Tester {
     async fn prepare(&self, txn: TxnId) -> Checked<Result<(), String>> {
         let sample = self.samples.two_phase.as_ref().expect("its rules are checked only with a sample");
         let stamp = Stamp { epoch: 1, floor: txn };
-        let work = Some(service_work::branch(&sample.work, ""));
+        let work = Some(service_work::branch(&sample.work, "", self.began_ms));
         let message =
             commit::Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation: 0, work };
         insist(async || match self.take_part(message.clone()).await? {
@@ -500,7 +503,7 @@ impl Tester {
     }
 
     async fn take_part(&self, message: commit::Message) -> Result<Option<commit::Message>, String> {
-        self.service.take_part(PARTICIPANT, message).await.map_err(|why| why.to_string())
+        self.service.take_part(PARTICIPANT, message, TIMEOUT).await.map_err(|why| why.to_string())
     }
 
     async fn expect_listed(&self, txn: TxnId, is_prepared: bool) -> Checked {

@@ -107,7 +107,7 @@ pub enum Refusal {
     },
     /// The work reads more bytes, or is larger, than one transaction may.
     TooMuch,
-    /// An external system declined the work, for its own reason.
+    /// An external system declined the work because of its data, such as a balance that is too low.
     Declined {
         /// The reason, on one line for people.
         why: String,
@@ -129,6 +129,12 @@ pub enum Refusal {
         /// The reason, on one line for people.
         why: String,
     },
+    /// The participant cannot execute the work until someone corrects the work or the participant's setup.
+    /// This says nothing about its data.
+    Failed {
+        /// The reason, on one line for people.
+        why: String,
+    },
 }
 
 crate::wire_format!(enum Refusal {
@@ -147,6 +153,7 @@ crate::wire_format!(enum Refusal {
     13 => TooOld,
     14 => Conflict { why },
     15 => Unavailable { why },
+    16 => Failed { why },
 });
 
 impl Describe for Refusal {
@@ -167,6 +174,7 @@ impl Describe for Refusal {
             Refusal::TooOld => "too-old",
             Refusal::Conflict { .. } => "conflict",
             Refusal::Unavailable { .. } => "unavailable",
+            Refusal::Failed { .. } => "failed",
         }
     }
 
@@ -184,9 +192,10 @@ impl Describe for Refusal {
             Refusal::NoNumber { name } => alloc::format!("the value of {name} is not a whole number"),
             Refusal::Changed { name } => alloc::format!("{name} has changed since it was read"),
             Refusal::TooOld => "the version is no longer stored, or is not one of this cluster".into(),
-            Refusal::Declined { why } | Refusal::Conflict { why } | Refusal::Unavailable { why } => {
-                why.clone()
-            }
+            Refusal::Declined { why }
+            | Refusal::Conflict { why }
+            | Refusal::Unavailable { why }
+            | Refusal::Failed { why } => why.clone(),
         }
     }
 }

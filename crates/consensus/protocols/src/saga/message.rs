@@ -50,6 +50,14 @@ pub enum Failure {
         /// Minimum pause before the next attempt, in milliseconds.
         retry_after_ms: u64,
     },
+    /// The service cannot tell if the request has taken effect, and needs an operator. The step is stuck and
+    /// is never given up. The request is still repeated, because the service may learn the outcome.
+    InDoubt {
+        /// Status code of the response.
+        status: u64,
+        /// Reason, for people.
+        why: String,
+    },
 }
 
 crate::wire_format!(enum Failure {
@@ -57,6 +65,7 @@ crate::wire_format!(enum Failure {
     2 => Error { status, why },
     3 => Pending,
     4 => Throttled { status, why, retry_after_ms },
+    5 => InDoubt { status, why },
 });
 
 impl Failure {
@@ -75,7 +84,8 @@ impl Failure {
         match self {
             Failure::Refused { status, .. }
             | Failure::Error { status, .. }
-            | Failure::Throttled { status, .. } => *status,
+            | Failure::Throttled { status, .. }
+            | Failure::InDoubt { status, .. } => *status,
             Failure::Pending => 202,
         }
     }
@@ -83,7 +93,10 @@ impl Failure {
     /// Returns the reason, for people.
     pub fn why(&self) -> &str {
         match self {
-            Failure::Refused { why, .. } | Failure::Error { why, .. } | Failure::Throttled { why, .. } => why,
+            Failure::Refused { why, .. }
+            | Failure::Error { why, .. }
+            | Failure::Throttled { why, .. }
+            | Failure::InDoubt { why, .. } => why,
             Failure::Pending => "the service has accepted the request, and has not reported its result",
         }
     }

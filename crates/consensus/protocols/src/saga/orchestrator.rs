@@ -459,9 +459,10 @@ impl Change<'_> {
             Message::Failed { is_compensation, failure, .. } if is_asked && is_compensation == is_undoing => {
                 match failure {
                     Failure::Refused { .. } => self.on_refused(step, failure),
-                    Failure::Error { .. } | Failure::Throttled { .. } | Failure::Pending => {
-                        self.on_unfinished(step, failure)
-                    }
+                    Failure::Error { .. }
+                    | Failure::Throttled { .. }
+                    | Failure::Pending
+                    | Failure::InDoubt { .. } => self.on_unfinished(step, failure),
                 }
             }
             _ => return false,
@@ -507,8 +508,10 @@ impl Change<'_> {
         let attempt = progress.attempts.saturating_add(1);
         let is_change = progress.failure.as_ref().is_none_or(|last| last.status() != failure.status());
         let is_final = matches!(failure, Failure::Refused { .. });
-        (progress.attempts, progress.failure) = (attempt, Some(failure.clone()));
+        let was_overdue = progress.is_overdue;
+        progress.fail(attempt, failure.clone());
         if is_final
+            || progress.is_overdue != was_overdue
             || attempt <= RECORDED_ALL
             || attempt.is_power_of_two()
             || is_change && attempt <= RECORDED_CHANGES

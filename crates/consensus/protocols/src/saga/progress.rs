@@ -60,7 +60,7 @@ pub struct Progress {
     pub state: StepState,
     /// Reason, if the step waits for a person.
     pub paused: Option<PauseReason>,
-    /// True if the step has passed its deadline, and cannot be given up.
+    /// True if the step cannot be given up, and has passed its deadline or is [in doubt](Failure::InDoubt).
     pub is_overdue: bool,
     /// Number of failed attempts.
     pub attempts: u32,
@@ -127,6 +127,13 @@ impl Progress {
         self.spent = Duration::ZERO;
         self.since_ms = None;
         self.call = if self.is_unfinished() { Call::Queued { since: now } } else { Call::Idle };
+    }
+
+    /// Counts a failed attempt.
+    pub(super) fn fail(&mut self, attempt: u32, failure: Failure) {
+        self.is_overdue |= matches!(failure, Failure::InDoubt { .. });
+        self.attempts = attempt;
+        self.failure = Some(failure);
     }
 
     pub(super) fn pause(&mut self, why: PauseReason) {
@@ -202,7 +209,7 @@ impl Saga {
             }
             (Record::Undone { .. }, Some(progress)) => progress.change(StepState::Undone, now),
             (Record::Attempted { attempt, failure, .. }, Some(progress)) => {
-                (progress.attempts, progress.failure) = (attempt as u32, Some(failure));
+                progress.fail(attempt as u32, failure);
             }
             (Record::Waiting { since_ms, .. }, Some(progress)) => progress.since_ms = Some(since_ms),
             (Record::Overdue { .. }, Some(progress)) => progress.is_overdue = true,

@@ -76,7 +76,7 @@ impl Postgres {
             (None, None) if state.is_prepared => return Ok(None),
             (None, _) => {
                 self.lose(txn);
-                return Err(Failure::Declined(format!(
+                return Err(Failure::invalid(format!(
                     "{txn} was committed by its coordinator, but {} has neither the prepared transaction nor \
                      a mark of its commit. Someone rolled it back, or this is another database. The commit \
                      is not acknowledged: compare the data of all participants, and repair them manually",

@@ -14,8 +14,9 @@
 //!    concurrent attempt conflicts with it. A late `Prepare` therefore finds that the transaction is over.
 //! 3. *Fencing.* The coordinator's latest incarnation is stored in the database as a **fence**, with its
 //!    floor. Marks below the floor are deleted.
-//! 4. *Timeouts.* Every lock, statement and response has a timeout. If another transaction holds a lock, the
-//!    vote is no.
+//! 4. *Timeouts.* Work may run until its transaction's deadline. If another transaction holds a lock, the
+//! vote is no after a short wait, which resolves deadlocks between databases. The coordinator then tries
+//! again.
 //!
 //! # Lost connections
 //!
@@ -63,8 +64,8 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, Message, Peer, Refusal, Stamp, TxnId, Vote};
+use synod_protocols::{Describe, NodeId};
 use tokio_postgres::error::SqlState;
 use turn::{Progress, Turn};
 
@@ -170,10 +171,11 @@ impl std::fmt::Debug for Postgres {
 impl Postgres {
     /// Handles a message, and returns the answers for `from`. Returns nothing if the outcome is unknown, or
     /// if another message about the same transaction is in progress. The sender repeats the message.
-    /// An abort is not repeated, so it interrupts work in progress.
+    /// An abort is not repeated, so it interrupts work in progress. `timeout` limits the message's work.
     ///
     /// Requires a tokio runtime with I/O and time. Safe to cancel at any time.
-    pub fn handle(&self, from: NodeId, message: Message) -> Reply<'_, Vec<Message>> {
+    pub fn handle(&self, from: NodeId, message: Message, timeout: Duration) -> Reply<'_, Vec<Message>> {
+        let deadline = Instant::now() + timeout;
         Box::pin(async move {
             let Some(txn) = subject(&message) else { return Vec::new() };
             let Some(name) = Name::of(txn, self.participant) else { return Vec::new() };
@@ -185,16 +187,23 @@ impl Postgres {
             };
             let answer = match message {
                 Message::Work { stamp, sequence, work, .. } => {
-                    let work = self.on_work(CoordinatorRequest { stamp, txn, name }, sequence, &work);
+                    let work =
+                        self.on_work(CoordinatorRequest { stamp, txn, name }, sequence, &work, deadline);
                     self.unless_aborted(&turn, work).await
                 }
                 Message::Prepare { stamp, peers, incarnation, work, .. } => {
-                    let work =
-                        self.on_prepare(CoordinatorRequest { stamp, txn, name }, peers, incarnation, work);
+                    let work = self.on_prepare(
+                        CoordinatorRequest { stamp, txn, name },
+                        peers,
+                        incarnation,
+                        work,
+                        deadline,
+                    );
                     self.unless_aborted(&turn, work).await
                 }
                 Message::OnePhase { stamp, incarnation, work, .. } => {
-                    self.on_one_phase(CoordinatorRequest { stamp, txn, name }, incarnation, work).await
+                    self.on_one_phase(CoordinatorRequest { stamp, txn, name }, incarnation, work, deadline)
+                        .await
                 }
                 Message::Decide { stamp, decision, .. } => {
                     self.on_decide(CoordinatorRequest { stamp, txn, name }, decision).await
@@ -312,7 +321,7 @@ impl Postgres {
     async fn check_fence(&self, order: CoordinatorRequest) -> Result<Admission, Failure> {
         let CoordinatorRequest { stamp, txn, name } = order;
         if stamp.floor.coordinator != txn.coordinator {
-            return Err(Failure::Declined("the message contains the floor of another coordinator".into()));
+            return Err(Failure::invalid("the message contains the floor of another coordinator"));
         }
         let state = self.look_up(txn, name).await?;
         let fence = match state.fence {
@@ -384,9 +393,9 @@ fn no(txn: TxnId, why: Refusal) -> Message {
 }
 
 fn words(failure: Failure) -> String {
-    match failure.refusal() {
-        Refusal::Declined { why } | Refusal::Conflict { why } | Refusal::Unavailable { why } => why,
-        _ => "too many transactions are in progress at this database: try again".into(),
+    match failure {
+        Failure::Busy => "too many transactions are in progress at this database: try again".into(),
+        failure => failure.refusal().detail(),
     }
 }
 

@@ -1,11 +1,12 @@
 //! Connection pool for PostgreSQL, with timeouts and error classification.
 
-use super::Timing;
 use super::work::ANSWER_BYTES_MAX;
+use super::{BEGIN, Timing};
 use litemap::LiteMap;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use synod_protocols::commit::{Refusal, one_line};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
@@ -13,11 +14,11 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Config, Error, NoTls, Row, Socket, Statement};
+use tokio_postgres::{CancelToken, Client, Config, Error, NoTls, Row, Socket, Statement};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-/// Maximum number of sessions for work. Further requests wait up to the statement timeout, and are then
-/// refused as busy.
+/// Maximum number of sessions for work. Further requests wait until their deadline, and are then refused as
+/// busy.
 const WORKING_MAX: usize = 16;
 /// Maximum number of sessions for queries and decisions. They are separate, so that a decision that releases
 /// locks never waits for work that needs those locks.
@@ -25,9 +26,9 @@ const DECIDING_MAX: usize = 8;
 /// Maximum number of prepared statements per session. When it is reached, all are dropped.
 const STATEMENTS_MAX: usize = 64;
 
-/// Errors that a concurrent transaction causes.
-pub(super) const CONFLICTS: [SqlState; 3] =
-    [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::LOCK_NOT_AVAILABLE];
+/// Time by which a statement may run past the deadline of its transaction. It saves a round trip per
+/// statement.
+const DEADLINE_SLACK: Duration = Duration::from_millis(100);
 
 /// Undoes what a client's statements can do to a session. Prepared statements stay.
 const RESET: &str = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; SELECT pg_advisory_unlock_all()";
@@ -40,10 +41,8 @@ pub type LoadTls = fn() -> Result<rustls::ClientConfig, Box<dyn std::error::Erro
 pub(super) enum Failure {
     /// PostgreSQL has refused the operation.
     Refused { code: SqlState, why: String },
-    /// The work is invalid, or a condition was not met.
-    Declined(String),
-    /// The work has met a concurrent transaction. It may succeed later.
-    Conflict(String),
+    /// The client's work has failed, as opposed to one of the adapter's own statements.
+    Work(Refusal),
     /// All sessions are in use.
     Busy,
     /// The connection could not be opened.
@@ -63,6 +62,11 @@ impl Failure {
         if is_over { Failure::Lost(why) } else { Failure::Refused { code, why } }
     }
 
+    /// Creates the failure of work that is invalid, whatever the data.
+    pub(super) fn invalid(why: impl Into<String>) -> Failure {
+        Failure::Work(Refusal::Failed { why: why.into() })
+    }
+
     pub(super) fn is(&self, expected: &SqlState) -> bool {
         matches!(self, Failure::Refused { code, .. } if code == expected)
     }
@@ -71,13 +75,24 @@ impl Failure {
     pub(super) fn refusal(&self) -> Refusal {
         match self {
             Failure::Busy => Refusal::Busy,
-            Failure::Refused { code, why } if CONFLICTS.contains(code) => {
-                Refusal::Conflict { why: why.clone() }
-            }
-            Failure::Conflict(why) => Refusal::Conflict { why: why.clone() },
-            Failure::Refused { why, .. } | Failure::Declined(why) => Refusal::Declined { why: why.clone() },
+            Failure::Refused { code, why } => classify(code, why.clone()),
+            Failure::Work(refusal) => refusal.clone(),
             Failure::Unreachable(why) | Failure::Lost(why) => Refusal::Unavailable { why: why.clone() },
         }
+    }
+}
+
+/// Classifies an error by its code (appendix A of PostgreSQL's manual). An order stores `Declined` as its
+/// outcome, so only errors that are known to be about the data get it.
+fn classify(code: &SqlState, why: String) -> Refusal {
+    match (code.code().get(..2).unwrap_or_default(), code.code()) {
+        // A constraint, a view's check option, a number out of range, or `RAISE EXCEPTION`.
+        ("23" | "44", _) | (_, "22003" | "P0001") => Refusal::Declined { why },
+        // A serialization failure, a deadlock, or a lock that is not available.
+        ("40", _) | (_, "55P03" | "55006") => Refusal::Conflict { why },
+        // Connections, resources, cancellations and timeouts, I/O, or a standby that is read-only.
+        ("08" | "53" | "57" | "58", _) | (_, "25006") => Refusal::Unavailable { why },
+        _ => Refusal::Failed { why },
     }
 }
 
@@ -88,7 +103,7 @@ fn advice(code: &SqlState) -> &'static str {
     } else if *code == SqlState::T_R_SERIALIZATION_FAILURE || *code == SqlState::T_R_DEADLOCK_DETECTED {
         " (a concurrent transaction was faster: try again)"
     } else if *code == SqlState::QUERY_CANCELED {
-        " (the statement took too long)"
+        " (the statement took too long, or was cancelled)"
     } else if *code == SqlState::OUT_OF_MEMORY {
         " (if prepared transactions are the reason, raise max_prepared_transactions)"
     } else {
@@ -104,6 +119,10 @@ pub(super) struct Session {
     /// True if a client's statements have run since the last reset. They can change settings and take locks.
     pub(super) has_worked: bool,
     timing: Timing,
+    /// Deadline of the open transaction, if it has one.
+    deadline: Option<Instant>,
+    /// Time at which its statement timeout was set.
+    limited_at: Instant,
     driver: JoinHandle<()>,
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -129,14 +148,45 @@ impl Session {
         &self.client
     }
 
-    /// Waits for a response, with a timeout.
+    /// Begins a transaction whose statements may run until the deadline.
+    async fn begin(&mut self, deadline: Instant) -> Result<(), Failure> {
+        let limit = self.limit(deadline)?;
+        self.execute(&format!("{BEGIN}; {limit}")).await?;
+        self.deadline = Some(deadline);
+        Ok(())
+    }
+
+    /// Shortens the timeout of the next statement to the time that the earlier ones have left.
+    pub(super) async fn renew_limit(&mut self) -> Result<(), Failure> {
+        match self.deadline {
+            Some(deadline) if self.limited_at.elapsed() > DEADLINE_SLACK => {
+                let limit = self.limit(deadline)?;
+                self.execute(&limit).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the statement that sets the statement timeout.
+    fn limit(&mut self, deadline: Instant) -> Result<String, Failure> {
+        self.limited_at = Instant::now();
+        match deadline.saturating_duration_since(self.limited_at).as_millis() {
+            // To PostgreSQL, zero means no timeout.
+            0 => Err(Failure::Work(Refusal::Unavailable { why: "the work took too long".into() })),
+            left => Ok(format!("SET LOCAL statement_timeout = {left}")),
+        }
+    }
+
+    /// Waits for a response, with a timeout that begins at the transaction's deadline if there is one.
     pub(super) async fn within<T>(
         &self,
         answer: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Failure> {
-        match tokio::time::timeout(self.timing.answer, answer).await {
+        let left = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let timeout = left.unwrap_or_default() + self.timing.answer;
+        match tokio::time::timeout(timeout, answer).await {
             Ok(answer) => answer.map_err(|error| Failure::of(&error)),
-            Err(_) => Err(Failure::Lost(format!("no response within {:?}", self.timing.answer))),
+            Err(_) => Err(Failure::Lost(format!("no response within {timeout:?}"))),
         }
     }
 
@@ -175,7 +225,7 @@ impl Session {
             let mut names = BTreeSet::new();
             if let Some(column) = statement.columns().iter().find(|column| !names.insert(column.name())) {
                 let why = format!("two columns have the name {:?}: rename one with AS", column.name());
-                return Err(Failure::Declined(why));
+                return Err(Failure::invalid(why));
             }
             // A row that is too large is cut before it is sent, and then refused.
             let sql = sql.trim_end().trim_end_matches(';');
@@ -216,9 +266,15 @@ impl Sessions {
         }
     }
 
-    /// Returns a session in which a transaction can do its work. Leaves the queue when `give_up` completes.
-    pub(super) async fn to_work_unless(&self, give_up: impl Future<Output = ()>) -> Result<Session, Failure> {
-        self.take(self.permit(&self.working, give_up).await?).await
+    /// Returns a session with an open transaction for work. Leaves the queue when `give_up` completes.
+    pub(super) async fn to_work_unless(
+        &self,
+        deadline: Instant,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<Session, Failure> {
+        let mut session = self.take(permit(&self.working, deadline, give_up).await?).await?;
+        session.begin(deadline).await?;
+        Ok(session)
     }
 
     /// Returns a session for queries and decisions.
@@ -231,19 +287,8 @@ impl Sessions {
         &self,
         give_up: impl Future<Output = ()>,
     ) -> Result<Session, Failure> {
-        self.take(self.permit(&self.deciding, give_up).await?).await
-    }
-
-    async fn permit(
-        &self,
-        kind: &Arc<Semaphore>,
-        give_up: impl Future<Output = ()>,
-    ) -> Result<OwnedSemaphorePermit, Failure> {
-        tokio::select! {
-            biased;
-            _ = tokio::time::timeout(self.timing.statement, give_up) => Err(Failure::Busy),
-            permit = Arc::clone(kind).acquire_owned() => permit.map_err(|_| Failure::Busy),
-        }
+        let deadline = Instant::now() + self.timing.statement;
+        self.take(permit(&self.deciding, deadline, give_up).await?).await
     }
 
     async fn take(&self, permit: OwnedSemaphorePermit) -> Result<Session, Failure> {
@@ -272,7 +317,19 @@ impl Sessions {
     /// Returns a session to the pool. It must not have an open transaction.
     pub(super) fn give_back(&self, mut session: Session) {
         session._permit = None;
+        session.deadline = None;
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(session);
+    }
+
+    /// Asks PostgreSQL to cancel a session's statement. If that fails, the statement ends at its timeout.
+    pub(super) async fn cancel(&self, token: CancelToken) {
+        let cancelled = async {
+            match self.config.get_ssl_mode() {
+                SslMode::Require => token.cancel_query(MakeRustlsConnect::new((self.tls)().ok()?)).await.ok(),
+                _ => token.cancel_query(NoTls).await.ok(),
+            }
+        };
+        let _ = tokio::time::timeout(self.timing.answer, cancelled).await;
     }
 
     /// Returns the statements that configure a session.
@@ -306,6 +363,8 @@ impl Sessions {
             statements: LiteMap::new(),
             has_worked: false,
             timing,
+            deadline: None,
+            limited_at: Instant::now(),
             driver,
             _permit: None,
         };
@@ -338,6 +397,18 @@ impl Sessions {
     }
 }
 
+async fn permit(
+    kind: &Arc<Semaphore>,
+    deadline: Instant,
+    give_up: impl Future<Output = ()>,
+) -> Result<OwnedSemaphorePermit, Failure> {
+    tokio::select! {
+        biased;
+        _ = tokio::time::timeout_at(deadline.into(), give_up) => Err(Failure::Busy),
+        permit = Arc::clone(kind).acquire_owned() => permit.map_err(|_| Failure::Busy),
+    }
+}
+
 /// Returns the innermost cause of an error, which is the most specific.
 fn cause_of(error: &Error) -> String {
     let mut cause: &dyn std::error::Error = error;
@@ -345,4 +416,35 @@ fn cause_of(error: &Error) -> String {
         cause = below;
     }
     cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use synod_protocols::Describe;
+
+    #[test]
+    fn only_errors_about_the_data_decline_a_transaction() {
+        for (code, expected) in [
+            (SqlState::CHECK_VIOLATION, "declined"),
+            (SqlState::UNIQUE_VIOLATION, "declined"),
+            (SqlState::RAISE_EXCEPTION, "declined"),
+            (SqlState::T_R_SERIALIZATION_FAILURE, "conflict"),
+            (SqlState::T_R_DEADLOCK_DETECTED, "conflict"),
+            (SqlState::LOCK_NOT_AVAILABLE, "conflict"),
+            (SqlState::QUERY_CANCELED, "unavailable"),
+            (SqlState::CONNECTION_FAILURE, "unavailable"),
+            (SqlState::DISK_FULL, "unavailable"),
+            (SqlState::TOO_MANY_CONNECTIONS, "unavailable"),
+            (SqlState::OUT_OF_MEMORY, "unavailable"),
+            (SqlState::READ_ONLY_SQL_TRANSACTION, "unavailable"),
+            (SqlState::INSUFFICIENT_PRIVILEGE, "failed"),
+            (SqlState::UNDEFINED_TABLE, "failed"),
+            (SqlState::SYNTAX_ERROR, "failed"),
+            (SqlState::DATA_CORRUPTED, "failed"),
+            (SqlState::from_code("ZZ999"), "failed"),
+        ] {
+            assert_eq!(classify(&code, String::new()).name(), expected, "{code:?}");
+        }
+    }
 }

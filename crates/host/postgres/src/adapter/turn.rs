@@ -4,8 +4,8 @@
 //! therefore arrive faster than the database executes it. If it stayed in the queues for sessions and locks,
 //! all other work would time out, and nothing would commit.
 //!
-//! The work ends while it waits for a session, or before its next statement. A statement runs to its end, so
-//! that the connection stays usable.
+//! The work ends while it waits for a session, or before its next statement. A short statement runs to its
+//! end, so that the connection stays usable. A long one is cancelled.
 
 use super::{CoordinatorRequest, Postgres};
 use std::collections::hash_map::Entry;

@@ -1,11 +1,9 @@
 //! Phase 1: work, votes and one-phase commit.
 
 use super::marks::{self, Mark, Name};
-use super::session::{CONFLICTS, Failure, Session};
+use super::session::{Failure, Session};
 use super::work::{self, Sql};
-use super::{
-    Admission, Answer, BEGIN, CoordinatorRequest, OPEN_MAX, Open, Postgres, Promise, REMEMBERED_MAX, no,
-};
+use super::{Admission, Answer, CoordinatorRequest, OPEN_MAX, Open, Postgres, Promise, REMEMBERED_MAX, no};
 use bytes::Bytes;
 use std::time::Instant;
 use synod_protocols::commit::{Decision, Message, Outcome, Peer, Refusal, Stamp, TxnId, Vote};
@@ -14,7 +12,13 @@ use tokio_postgres::error::SqlState;
 /// Messages from the coordinator before its decision.
 impl Postgres {
     /// Executes a piece of work before phase 1, in a session that stays open.
-    pub(super) async fn on_work(&self, order: CoordinatorRequest, sequence: u64, work: &Bytes) -> Answer {
+    pub(super) async fn on_work(
+        &self,
+        order: CoordinatorRequest,
+        sequence: u64,
+        work: &Bytes,
+        deadline: Instant,
+    ) -> Answer {
         let CoordinatorRequest { txn, .. } = order;
         let state = match self.admit(order).await {
             Ok(Admission::Yes(state)) => state,
@@ -31,16 +35,14 @@ impl Postgres {
         }
         let mut open = match taken {
             Some(open) => open,
-            None => match self.open(txn, work).await {
+            None => match self.open(txn, work, deadline).await {
                 Ok(open) => open,
                 Err(failure) => return Ok(Some(no(txn, failure.refusal()))),
             },
         };
         if sequence == done {
             let answer = match work::parse(work) {
-                Ok(statements) => {
-                    work::run(&mut open.session, &statements, || self.is_interrupted(txn)).await
-                }
+                Ok(statements) => self.run(txn, &mut open.session, &statements).await,
                 Err(failure) => Err(failure),
             };
             match answer {
@@ -57,7 +59,7 @@ impl Postgres {
         Ok(Some(Message::Worked { txn, sequence, incarnation: self.incarnation, answer }))
     }
 
-    async fn open(&self, txn: TxnId, work: &Bytes) -> Result<Open, Failure> {
+    async fn open(&self, txn: TxnId, work: &Bytes, deadline: Instant) -> Result<Open, Failure> {
         work::parse(work)?;
         {
             let mut memory = self.memory();
@@ -67,8 +69,7 @@ impl Postgres {
                 return Err(Failure::Busy);
             }
         }
-        let session = self.sessions.to_work_unless(self.interruption(txn)).await?;
-        session.execute(BEGIN).await?;
+        let session = self.sessions.to_work_unless(deadline, self.interruption(txn)).await?;
         Ok(Open { session, answers: Vec::new(), since: Instant::now() })
     }
 
@@ -79,6 +80,7 @@ impl Postgres {
         peers: Vec<Peer>,
         incarnation: u64,
         work: Option<Bytes>,
+        deadline: Instant,
     ) -> Answer {
         let CoordinatorRequest { txn, name, .. } = order;
         let may_be_prepared = self.memory().promises.contains_key(&txn);
@@ -99,7 +101,7 @@ impl Postgres {
             return Ok(Some(no(txn, Refusal::Over)));
         }
         let done = match (work, open) {
-            (Some(work), _) => self.begin(txn, name, &work).await,
+            (Some(work), _) => self.begin(txn, name, &work, deadline).await,
             (None, Some(open)) if incarnation == self.incarnation => {
                 if self.is_read_only(&open.session).await {
                     return Ok(Some(self.vote_read_only(txn, open).await));
@@ -128,14 +130,37 @@ impl Postgres {
     }
 
     /// Starts a transaction, and writes the mark and executes the work in it.
-    async fn begin(&self, txn: TxnId, name: Name, work: &[u8]) -> Result<(Session, Bytes), Failure> {
+    async fn begin(
+        &self,
+        txn: TxnId,
+        name: Name,
+        work: &[u8],
+        deadline: Instant,
+    ) -> Result<(Session, Bytes), Failure> {
         let statements = work::parse(work)?;
-        let mut session = self.sessions.to_work_unless(self.interruption(txn)).await?;
-        session.execute(BEGIN).await?;
+        let mut session = self.sessions.to_work_unless(deadline, self.interruption(txn)).await?;
         marks::mark_commit(&mut session, name).await.map_err(of_the_mark)?;
-        let answer =
-            work::run(&mut session, &statements, || self.is_interrupted(txn)).await.map_err(of_the_work);
+        let answer = self.run(txn, &mut session, &statements).await;
         self.or_roll_back(session, answer).await
+    }
+
+    /// Executes a client's statements. One that outlasts an abort is cancelled, so that it releases its
+    /// locks.
+    async fn run(&self, txn: TxnId, session: &mut Session, statements: &[Sql]) -> Result<Bytes, Failure> {
+        let token = session.client().cancel_token();
+        let outlasts_abort = async {
+            self.interruption(txn).await;
+            tokio::time::sleep(self.timing.statement).await;
+        };
+        let work = work::run(session, statements, || self.is_interrupted(txn));
+        tokio::select! {
+            answer = work => answer.map_err(of_the_work),
+            () = outlasts_abort => {
+                self.sessions.cancel(token).await;
+                // The session is closed, because the cancellation could hit a later statement.
+                Err(Failure::Lost("the transaction was aborted".into()))
+            }
+        }
     }
 
     /// Writes the mark in a transaction whose work is already done.
@@ -195,7 +220,7 @@ impl Postgres {
             (true, _) => Ok(Some(self.yes(txn))),
             (false, Some(_)) => Ok(Some(no(txn, Refusal::Over))),
             // The mark could be written before the work was refused, so no earlier attempt exists.
-            (false, None) if matches!(failure, Failure::Declined(_) | Failure::Conflict(_)) => {
+            (false, None) if matches!(failure, Failure::Work(_)) => {
                 self.memory().promises.remove(&txn);
                 Ok(Some(no(txn, failure.refusal())))
             }
@@ -234,6 +259,7 @@ impl Postgres {
         order: CoordinatorRequest,
         incarnation: u64,
         work: Option<Bytes>,
+        deadline: Instant,
     ) -> Answer {
         let CoordinatorRequest { stamp, txn, name } = order;
         let state = match self.admit(order).await {
@@ -249,19 +275,17 @@ impl Postgres {
         }
         let open = self.memory().open.remove(&txn);
         let done = match (work, open) {
-            (Some(work), _) => self.commit_alone(stamp, txn, name, &work).await,
+            (Some(work), _) => self.commit_alone(stamp, txn, name, &work, deadline).await,
             (None, Some(open)) if incarnation == self.incarnation => match self.mark(name, open).await {
                 Ok((session, answer)) => self.commit_with(session, name, answer).await,
                 Err(failure) => Err(failure),
             },
-            (None, _) => {
-                Err(Failure::Declined("its work was lost in a crash, or did not arrive in time".into()))
-            }
+            (None, _) => Err(Failure::Work(Refusal::Over)),
         };
         match done {
             Ok(answer) => Ok(Some(finished(txn, Mark::Committed { answer }))),
             // This attempt was refused, but a concurrent session may have committed the transaction.
-            Err(failure @ (Failure::Refused { .. } | Failure::Declined(_) | Failure::Conflict(_))) => {
+            Err(failure @ (Failure::Refused { .. } | Failure::Work(_) | Failure::Busy)) => {
                 let mark = self.abort(txn, name, &failure.refusal()).await?;
                 Ok(mark.map(|mark| finished(txn, mark)))
             }
@@ -278,10 +302,10 @@ impl Postgres {
         txn: TxnId,
         name: Name,
         work: &[u8],
+        deadline: Instant,
     ) -> Result<Bytes, Failure> {
         let statements: Vec<Sql> = work::parse(work)?;
-        let mut session = self.sessions.to_work_unless(self.interruption(txn)).await?;
-        session.execute(BEGIN).await?;
+        let mut session = self.sessions.to_work_unless(deadline, self.interruption(txn)).await?;
         // PostgreSQL lets new shared locks pass a waiting update, so old marks would never be deleted.
         drop(self.forgetting.lock().await);
         // Lock the fence until the commit, see the module's documentation.
@@ -290,8 +314,7 @@ impl Postgres {
             return Err(Failure::Lost("a newer incarnation of the coordinator exists".into()));
         }
         marks::mark_commit(&mut session, name).await.map_err(of_the_mark)?;
-        let answer =
-            work::run(&mut session, &statements, || self.is_interrupted(txn)).await.map_err(of_the_work);
+        let answer = self.run(txn, &mut session, &statements).await;
         let (session, answer) = self.or_roll_back(session, answer).await?;
         self.commit_with(session, name, answer).await
     }
@@ -317,8 +340,7 @@ fn of_the_mark(failure: Failure) -> Failure {
 /// mark.
 fn of_the_work(failure: Failure) -> Failure {
     match failure {
-        Failure::Refused { code, why } if CONFLICTS.contains(&code) => Failure::Conflict(why),
-        Failure::Refused { why, .. } => Failure::Declined(why),
+        Failure::Refused { .. } => Failure::Work(failure.refusal()),
         failure => failure,
     }
 }

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::pin::pin;
-use synod_protocols::commit::one_line;
+use synod_protocols::commit::{Refusal, one_line};
 use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
 
 /// Maximum number of statements in a piece of work.
@@ -35,20 +35,20 @@ pub(super) struct Sql {
 pub(super) fn parse(work: &[u8]) -> Result<Vec<Sql>, Failure> {
     let form = r#"[{"sql":"update accounts set balance = balance - $1 where name = $2","parameters":["100","a"],"rows":1}]"#;
     let statements: Vec<Sql> = serde_json::from_slice(work).map_err(|error| {
-        Failure::Declined(format!("the work for a database is invalid ({error}): send {form}"))
+        Failure::invalid(format!("the work for a database is invalid ({error}): send {form}"))
     })?;
     if statements.is_empty() || statements.len() > STATEMENTS_MAX {
-        return Err(Failure::Declined(format!("wrong number of statements: use 1 to {STATEMENTS_MAX}")));
+        return Err(Failure::invalid(format!("wrong number of statements: use 1 to {STATEMENTS_MAX}")));
     }
     for statement in &statements {
         if statement.sql.contains('\0') {
-            return Err(Failure::Declined("a statement contains a zero byte: remove it".into()));
+            return Err(Failure::invalid("a statement contains a zero byte: remove it"));
         }
         let word: String =
             statement.sql.trim_start().chars().take_while(|letter| letter.is_ascii_alphabetic()).collect();
         if !ALLOWED.iter().any(|allowed| allowed.eq_ignore_ascii_case(&word)) {
             let why = format!("a statement cannot begin with {word:?}: use one of {}", ALLOWED.join(", "));
-            return Err(Failure::Declined(why));
+            return Err(Failure::invalid(why));
         }
     }
     Ok(statements)
@@ -66,8 +66,9 @@ pub(super) async fn run(
     session.has_worked = true;
     for (place, statement) in work.iter().enumerate() {
         if is_aborted() {
-            return Err(Failure::Declined("the transaction was aborted".into()));
+            return Err(Failure::Work(Refusal::Over));
         }
+        session.renew_limit().await?;
         let (rows, values) = run_one(session, statement, &mut bytes).await?;
         if statement.rows.is_some_and(|expected| expected != rows) {
             let expected = statement.rows.unwrap_or_default();
@@ -76,7 +77,7 @@ pub(super) async fn run(
                 place + 1,
                 statement.sql
             );
-            return Err(Failure::Declined(one_line(&why)));
+            return Err(Failure::Work(Refusal::Declined { why: one_line(&why) }));
         }
         answers.push(match values {
             Some(values) => json!({"rows": rows, "values": values}),
@@ -96,7 +97,7 @@ async fn run_one(
     let expected = prepared.statement.params().len();
     if expected != parameters.len() {
         let given = parameters.len();
-        return Err(Failure::Declined(format!(
+        return Err(Failure::invalid(format!(
             "the statement takes {expected} parameters, but {given} were given"
         )));
     }
@@ -113,7 +114,7 @@ async fn run_one(
         if values.len() >= ROWS_MAX || *bytes > ANSWER_BYTES_MAX {
             let why =
                 format!("the result has more than {ROWS_MAX} rows or {ANSWER_BYTES_MAX} bytes: select less");
-            return Err(Failure::Declined(why));
+            return Err(Failure::invalid(why));
         }
         values.push(serde_json::from_str(&quote_long_numbers(&text)).unwrap_or(Value::String(text)));
     }
@@ -176,12 +177,12 @@ impl Parameter {
                     && (!is_exact(&number.to_string())
                         || number.as_f64().is_some_and(|x| x.abs() >= 1e15)) =>
             {
-                Err(Failure::Declined(format!(
+                Err(Failure::invalid(format!(
                     "the parameter {value} may have been rounded: send it as a string"
                 )))
             }
             Value::Bool(_) | Value::Number(_) => Ok(Parameter(Some(value.to_string()))),
-            Value::Array(_) | Value::Object(_) => Err(Failure::Declined(format!(
+            Value::Array(_) | Value::Object(_) => Err(Failure::invalid(format!(
                 "the parameter {value} is invalid: use a string, a number, true, false or null"
             ))),
         }

@@ -320,8 +320,8 @@ options! {
             /// is a transaction, in which a conditional write counts twice.
             operations_max: usize = KeyspaceLimits::default().operations_max,
                 range(2, KeyspaceLimits::HIGHEST.operations_max);
-            // The minimum keeps a transaction's default timeout valid.
-            /// Maximum timeout of a transaction. Above the default, backups of groups wait longer too.
+            /// Maximum timeout of a transaction. A longer one is shortened. Above the default, backups of
+            /// groups wait longer too.
             timeout_max: Duration = KeyspaceLimits::default().timeout_max,
                 range(5 * SECOND, KeyspaceLimits::HIGHEST.timeout_max), see("how-to/groups.md#backups");
             /// Maximum number of requests in each of the leader's queues. They wait for locks, an earlier

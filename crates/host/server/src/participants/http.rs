@@ -9,15 +9,17 @@
 //! - *Action after its compensation*: refuse with 409.
 //!
 //! The service must store the key durably before it responds. It can forget sagas below the number in
-//! `Synod-Floor`. With `Synod-Refusal: open`, a refusal is not final and should not be remembered: the step
+//! `Synod-Floor`, if it recognises their late requests by that number or by `Synod-Began-Ms`.
+//! With `Synod-Refusal: open`, a refusal is not final and should not be remembered: the step
 //! may be repeated after someone has fixed the cause.
 //!
 //! | response | meaning |
 //! |---|---|
 //! | 202 | accepted: the service reports the result later, and is asked again after each timeout |
 //! | other 2xx | done; the body is the step's output |
-//! | 400, 409, 410, 413, 415, 422 and similar | refused: it has not acted, and will not |
-//! | 401, 403, 404, 405, 407, 408, 421, 425, 429, 3xx, 5xx | try again later, but not before `Retry-After` |
+//! | 400, 402, 409, 410, 412, 413, 415, 422 | refused: it has not acted, and will not |
+//! | other errors with `"in-doubt": true` | it does not know if it has acted, and needs an operator |
+//! | others | try again later, but not before `Retry-After` |
 //! | none | **a timeout is not a failure**: the outcome is unknown, and the request is repeated |
 //!
 //! A gateway in front of the service may respond with 401 or 404 even if the service has acted, and so may a
@@ -42,6 +44,11 @@ use synod_keyspaces::transactions::outputs::readable;
 use synod_protocols::commit::one_line;
 use synod_protocols::saga::{Failure, Given, Message};
 use synod_runtime::tls::Identity;
+
+/// Status codes with which a service refuses a request because of its data.
+const DECLINED: [u16; 4] = [402, 409, 410, 422];
+/// Status codes with which a service refuses a request that it does not understand.
+const INVALID: [u16; 4] = [400, 412, 413, 415];
 
 /// Length from which on a word in a participant's headers is removed from its error messages, in bytes.
 const SECRET_BYTES_MIN: usize = 7;
@@ -87,12 +94,14 @@ impl HttpService {
     }
 
     /// Sends an action or a compensation, and returns the answer. Returns `None` after the timeout.
-    /// `traceparent` may be empty. `origin` replaces this cluster in the key of a restored saga.
+    /// `traceparent` may be empty. `began_ms` is the start of the saga since 1970. `origin` replaces this
+    /// cluster in the key of a restored saga.
     pub async fn handle(
         &self,
         message: Message,
         timeout: Duration,
         traceparent: &str,
+        began_ms: u64,
         origin: Option<&str>,
     ) -> Option<Message> {
         let (floor, saga, step, work, given, is_final) = match message {
@@ -107,8 +116,10 @@ impl HttpService {
         let cluster = origin.map_or_else(|| self.cluster.clone(), escape);
         let key = format!("{cluster}/{saga}/{}/{kind}", escape(&step));
         let floor = floor.0.to_string();
+        let began_ms = began_ms.to_string();
         let headers = [
             ("idempotency-key", key.as_str()),
+            ("synod-began-ms", began_ms.as_str()),
             ("synod-floor", floor.as_str()),
             ("synod-refusal", if is_final == Some(true) { "final" } else { "open" }),
             ("traceparent", traceparent),
@@ -133,8 +144,6 @@ impl HttpService {
 
     /// Sends a request, without its empty headers. Returns the body of a success, unless it is too large.
     async fn send(&self, request: Request<'_>, bytes_max: usize) -> Result<Option<Bytes>, Failure> {
-        // Status codes that a proxy or gateway can return instead of the service.
-        const NOT_ITS_OWN: [u16; 9] = [401, 403, 404, 405, 407, 408, 421, 425, 429];
         let own = self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let headers: Vec<_> =
             request.headers.iter().copied().filter(|(_, value)| !value.is_empty()).chain(own).collect();
@@ -147,7 +156,8 @@ impl HttpService {
         match code {
             StatusCode::ACCEPTED => Err(Failure::Pending),
             _ if code.is_success() => Ok(is_whole.then_some(answer.body)),
-            _ if code.is_client_error() && !NOT_ITS_OWN.contains(&code.as_u16()) => {
+            _ if is_in_doubt(&answer.body) => Err(Failure::InDoubt { status, why: why() }),
+            _ if DECLINED.contains(&code.as_u16()) || INVALID.contains(&code.as_u16()) => {
                 Err(Failure::Refused { status, why: why() })
             }
             _ => Err(match retry_after_ms(&answer) {
@@ -186,6 +196,10 @@ fn retry_after_ms(answer: &Answer) -> Option<u64> {
         }
     };
     Some(seconds.saturating_mul(1_000))
+}
+
+fn is_in_doubt(body: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(body).is_ok_and(|body| body["in-doubt"] == true)
 }
 
 /// Extracts the reason for a refusal from the common error formats.

@@ -18,9 +18,13 @@ use super::{
     PeerError,
 };
 use bytes::Bytes;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use synod_http_client::http1::Answer;
 use synod_protocols::commit::{Message, one_line};
+
+/// Maximum factor by which the timeout grows while no endpoint answers in time.
+const SLOWDOWN_MAX: u32 = 8;
 
 /// HTTP client for messages to one participant or coordinator in another cluster.
 #[derive(Debug)]
@@ -30,6 +34,8 @@ pub struct ClusterPeer {
     latest: AtomicUsize,
     header: Envelope,
     timeout: Duration,
+    /// Current factor of the timeout.
+    slowdown: AtomicU32,
     client: Client,
 }
 
@@ -46,7 +52,7 @@ impl ClusterPeer {
         let endpoints = endpoints.iter().map(|url| Base::parse(url)).collect::<Result<_, _>>()?;
         let latest = AtomicUsize::new(0);
         let client = Client::default();
-        Ok(ClusterPeer { endpoints, latest, header, timeout, client })
+        Ok(ClusterPeer { endpoints, latest, header, timeout, slowdown: AtomicU32::new(1), client })
     }
 
     /// Sets the credentials for the other cluster.
@@ -102,9 +108,7 @@ impl ClusterPeer {
     }
 
     async fn post_to(&self, base: &Base, body: &Bytes) -> Result<Vec<Message>, PeerError> {
-        let bounds = (self.timeout, ENVELOPE_BYTES_MAX);
-        let answer = self.client.post(base, MESSAGES_PATH, &[], body, bounds).await;
-        let answer = answer.map_err(PeerError::NoAnswer)?;
+        let answer = self.exchange(base, body).await.map_err(PeerError::NoAnswer)?;
         let status = answer.status;
         if status.is_success() {
             return self.open(&answer.body);
@@ -114,6 +118,21 @@ impl ClusterPeer {
             400 | 401 | 403 | 404 | 409 | 413 => PeerError::Refused(why),
             _ => PeerError::NoAnswer(why),
         })
+    }
+
+    /// Sends one request. A short timeout finds a frozen member quickly, but would never let a slow cluster
+    /// answer, however long the client waits. So it doubles when it expires, until a request is fast again.
+    async fn exchange(&self, base: &Base, body: &Bytes) -> Result<Answer, String> {
+        let slowdown = self.slowdown.load(Ordering::Relaxed);
+        let timeout = self.timeout * slowdown;
+        let began = Instant::now();
+        let answer = self.client.post(base, MESSAGES_PATH, &[], body, (timeout, ENVELOPE_BYTES_MAX)).await;
+        if began.elapsed() >= timeout {
+            self.slowdown.store(SLOWDOWN_MAX.min(2 * slowdown), Ordering::Relaxed);
+        } else if answer.is_ok() && began.elapsed() < self.timeout {
+            self.slowdown.store(1, Ordering::Relaxed);
+        }
+        answer
     }
 
     /// Decodes a response, and checks that it belongs to this coordinator and participant.

@@ -39,13 +39,18 @@ fn a_full_cluster_refuses_new_data_from_another_cluster_and_accepts_its_deletion
     assert_eq!(alarm(&there, AlarmAction::Activate, 1, NO_SPACE), Ok(vec![1]));
 
     for participants in [&["far"][..], &["bank", "far"]] {
-        let run = |op: serde_json::Value| {
-            let branches: Vec<_> =
-                participants.iter().map(|name| json!({"participant": name, "work": [op]})).collect();
-            send(&here, "POST", "/v1/transactions", json!({"branches": branches}))
+        let branches = |op: serde_json::Value| {
+            Vec::from_iter(participants.iter().map(|name| json!({"participant": name, "work": [op]})))
         };
-        assert_eq!(run(json!({"put": {"key": "a", "value": "1"}}))["code"], "declined");
-        assert_eq!(run(json!({"delete": {"key": "a"}}))["decision"], "commit");
+        let put =
+            json!({"branches": branches(json!({"put": {"key": "a", "value": "1"}})), "timeout-ms": 500});
+        until("the put is refused for the time being", || {
+            let ended = crate::client::ask(&here, "POST", "/v1/transactions", &[], &put.to_string()).json();
+            assert_ne!(ended["decision"], "commit");
+            (ended["code"] == "unavailable").then_some(())
+        });
+        let delete = json!({"branches": branches(json!({"delete": {"key": "a"}}))});
+        assert_eq!(send(&here, "POST", "/v1/transactions", delete)["decision"], "commit");
     }
 }
 

@@ -166,7 +166,7 @@ impl Says {
 
 /// Sends a message and returns the answer, if there is one.
 async fn say(adapter: &Postgres, message: Message) -> Option<Message> {
-    let mut answers = adapter.handle(COORDINATOR, message).await;
+    let mut answers = adapter.handle(COORDINATOR, message, TIMEOUT).await;
     assert!(answers.len() <= 1, "more than one answer: {answers:?}");
     answers.pop()
 }
@@ -379,7 +379,6 @@ fn refused_work_is_rolled_back_with_a_reason() {
             (work(serde_json::json!([{"sql": "select $1::numeric", "parameters": [1e21]}])), "as a string"),
             (sql("select * from missing"), "does not exist"),
             (sql("select $1::text"), "takes 1 parameters, but 0 were given"),
-            (sql("select pg_sleep(3)"), "the statement took too long"),
             (work(serde_json::json!({"sql": "select 1"})), "is invalid"),
             (work(serde_json::json!([])), "use 1 to"),
             (
@@ -391,8 +390,10 @@ fn refused_work_is_rolled_back_with_a_reason() {
             let output = why(say(one, SAYS.prepare(number, work)).await);
             assert!(output.contains(reason), "{output}");
             assert!(!output.contains('\n'), "on one line: {output}");
-            let output = why(say(one, SAYS.one_phase(100 + number, work)).await);
-            assert!(output.contains(reason), "{output}");
+            let refusal = no(say(one, SAYS.one_phase(100 + number, work)).await);
+            assert!(refusal.detail().contains(reason), "{refusal:?}");
+            // Only the first three cases depend on the data.
+            assert_eq!(refusal.name(), if number <= 3 { "declined" } else { "failed" }, "{refusal:?}");
             // The refusal is final.
             assert_eq!(no(say(one, SAYS.prepare(number, &add("b", 1))).await), Refusal::Over);
             assert!(why(say(one, SAYS.one_phase(100 + number, &add("b", 1))).await).contains(reason));
@@ -408,6 +409,47 @@ fn refused_work_is_rolled_back_with_a_reason() {
 
         assert_eq!((banks.balance(ONE, "a").await, banks.balance(ONE, "b").await), (1_000, 0));
         assert_eq!(banks.in_doubt().await, 0);
+    });
+}
+
+fn sleep(seconds: &[f64]) -> Bytes {
+    let statement = |seconds| serde_json::json!({"sql": format!("select 1 from pg_sleep({seconds})")});
+    Bytes::from(serde_json::Value::from_iter(seconds.iter().map(statement)).to_string())
+}
+
+#[test]
+fn statements_run_until_the_deadline_of_their_transaction_and_a_timeout_does_not_decline_it() {
+    run(async {
+        let banks = Banks::start().await;
+        let second = Duration::from_secs(1);
+        let timing = Timing { statement: second, answer: 2 * second, ..Timing::default() };
+        let one = Postgres::new(&banks.server.url("bank1"), ONE, timing).expect("an address");
+        assert!(is_yes(&say(&one, SAYS.prepare(1, &sleep(&[2.5]))).await), "{:?}", one.trouble());
+
+        let work = sleep(&[0.4, 0.4, 0.4]);
+        for message in [SAYS.prepare(2, &work), SAYS.one_phase(3, &work)] {
+            let refusal = no(one.handle(COORDINATOR, message, second).await.pop());
+            assert_eq!(refusal.name(), "unavailable", "{refusal:?}");
+        }
+    });
+}
+
+#[test]
+fn an_abort_cancels_a_long_statement() {
+    run(async {
+        let banks = Banks::start().await;
+        let until_sleepers_are = async |count| {
+            let sleeping = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+            while banks.clients[&ONE].query(sleeping, &[]).await.expect("the sessions").len() != count {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let abort = async {
+            until_sleepers_are(1).await;
+            say(banks.one(), SAYS.decide(1, Decision::Abort)).await;
+            tokio::time::timeout(TIMEOUT / 2, until_sleepers_are(0)).await.expect("it is cancelled");
+        };
+        assert_eq!(tokio::join!(say(banks.one(), SAYS.prepare(1, &sleep(&[600.0]))), abort).0, None);
     });
 }
 
@@ -782,7 +824,7 @@ fn a_query_of_another_participant_aborts_an_unprepared_transaction() {
         assert!(is_yes(
             &say(one, Message::Prepare { stamp, txn, addresses, peers, incarnation, work }).await
         ));
-        one.handle(TWO, tell(3, Decision::Commit)).await;
+        one.handle(TWO, tell(3, Decision::Commit), TIMEOUT).await;
         assert_eq!((banks.in_doubt().await, banks.balance(ONE, "a").await), (0, 800));
     });
 }

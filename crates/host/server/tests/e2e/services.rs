@@ -66,7 +66,7 @@ fn transfer() -> Plan {
 }
 
 async fn handle(service: &HttpService, message: Message) -> Message {
-    service.handle(message, Duration::from_secs(30), "", None).await.expect("the service answers")
+    service.handle(message, Duration::from_secs(30), "", 1, None).await.expect("the service answers")
 }
 
 fn run(test: impl Future<Output = ()>) {
@@ -112,7 +112,7 @@ fn late_and_repeated_responses_are_harmless() {
         let banks = Banks::open();
         banks.one.will([Mishap::Late(3 * TIMEOUT), Mishap::Late(2 * TIMEOUT)]);
         // Temporary refusals of every kind, including those of a gateway and of a wrong address.
-        banks.two.will([503, 429, 401, 404].map(Mishap::Says));
+        banks.two.will([503, 429, 401, 404, 423, 499].map(Mishap::Says));
         let mut host = Host::start(Vec::new(), &banks.services);
         host.begin(transfer());
         assert_eq!(host.until_over().await, Outcome::Done);

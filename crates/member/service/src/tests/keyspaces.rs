@@ -128,8 +128,8 @@ fn invalid_transactions_are_refused_with_a_reason() {
     let get = json!([{"get": {"key": "a"}}]);
     let many: Vec<Value> = (0..10_001).map(|_| json!({"get": {"key": "a"}})).collect();
     let large = json!([{"put": {"key": "k", "value": "v".repeat(1600 << 10)}}]);
-    let mut slow = branch("bank1", get.clone());
-    slow["timeout-ms"] = 61_000.into();
+    let mut hasty = branch("bank1", get.clone());
+    hasty["timeout-ms"] = 0.into();
     for (body, status, code, why) in [
         (branch("nobody", get.clone()), 404, "participant-unknown", "`nobody` is neither a keyspace"),
         (branch("feed", get.clone()), 400, "not-on-the-log", "the keyspace `feed` is causal"),
@@ -140,7 +140,7 @@ fn invalid_transactions_are_refused_with_a_reason() {
         (branch("bank1", json!([{"get": {"key": "\u{0}x"}}])), 400, "key", "such keys are reserved"),
         (branch("bank1", json!(many)), 413, "too-large", "10001 operations"),
         (branch("bank1", large), 413, "too-large", "bytes"),
-        (slow, 400, "timeout", "use more than 0 and at most 60s"),
+        (hasty, 400, "timeout", "the timeout is zero"),
         (json!({"branch": []}), 400, "malformed", "unknown field `branch`"),
     ] {
         let refused = client.http(RUN, body);

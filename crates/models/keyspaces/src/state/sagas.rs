@@ -108,6 +108,14 @@ impl Keyspaces {
         Ok(history)
     }
 
+    /// Returns the time of a saga's first record, unless the saga is unknown or has expired.
+    pub(crate) fn saga_began(&self, saga: SagaId) -> Result<Option<WallTime>, ModelError> {
+        let prefix = saga_key(SAGAS, saga);
+        let Some((_, entry)) = self.first(&prefix, &prefix)? else { return Ok(None) };
+        let (time, _): (u64, Vec<SagaRecord>) = decode(entry)?;
+        Ok(Some(WallTime(time)))
+    }
+
     /// True if a saga without a history has had one. After a loss of the log's end, it may also have been
     /// lost.
     pub fn has_expired(&self, saga: SagaId) -> bool {

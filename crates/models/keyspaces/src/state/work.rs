@@ -320,7 +320,7 @@ impl Keyspaces {
             let mut changes = Changes::new();
             let values = match view {
                 _ if self.registry.keyspace_on_log(*space).is_none() => {
-                    Err(Refusal::Unknown { name: "the keyspace".into() })
+                    Err(Refusal::Failed { why: "the keyspace does not exist".into() })
                 }
                 View::At(at) if !self.has_version(at) => Err(Refusal::TooOld),
                 _ => self.load(view, *space, ops)?,

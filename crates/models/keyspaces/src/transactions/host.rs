@@ -212,6 +212,12 @@ impl TransactionHost {
         self.processes.coordinator_id()
     }
 
+    /// Returns the time until the deadline of a transaction. It is zero if no client waits for it any more.
+    pub fn time_left(&self, now: Time, txn: TxnId) -> Duration {
+        let job = self.processes.ticket_of(txn).and_then(|ticket| self.queue.running.get(&ticket));
+        job.map_or(Duration::ZERO, |job| job.deadline().since(now))
+    }
+
     fn on_role(&mut self, leads: bool, context: &mut Context<'_>) {
         self.inputs.push_back(processes::Input::Role { leads });
         self.run_processes(context);
@@ -598,7 +604,10 @@ impl TransactionHost {
                 self.continue_step(Box::new(KeyspaceStep::new(call, message, guard)), timeout / 2, context);
             }
         } else if matches!(external.map(ExternalKind::of), Some(ExternalKind::Http { .. })) {
-            let call = ServiceCall { call, message, timeout, traceparent, origin: saga.origin.clone() };
+            // The orchestrator repeats the request after its timeout.
+            let Ok(Some(began)) = context.state.saga_began(call.saga) else { return };
+            let call =
+                ServiceCall { call, message, timeout, traceparent, began, origin: saga.origin.clone() };
             // Only the service knows if an earlier attempt of a pivot has acted.
             match guard.is_empty() || is_pivot {
                 true => context.out.calls.push(call),

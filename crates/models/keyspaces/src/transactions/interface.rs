@@ -184,6 +184,8 @@ pub struct ServiceCall {
     pub timeout: Duration,
     /// Trace context of the saga's client, or empty.
     pub traceparent: String,
+    /// Start of the saga. It is the same in all of its requests.
+    pub began: synod_replica::WallTime,
     /// The cluster in the idempotency key, if the saga was restored. See [`saga::Saga::origin`].
     pub origin: Option<String>,
 }
@@ -349,11 +351,12 @@ pub struct Abort {
 impl Abort {
     /// All codes. Each has true if a new attempt can succeed although nobody corrects the request or the
     /// data.
-    pub const CODES: [(&str, bool); 16] = [
+    pub const CODES: [(&str, bool); 17] = [
         ("busy", true),
         ("changed", true),
         ("conflict", true),
         ("declined", false),
+        ("failed", false),
         ("locked", true),
         ("malformed", false),
         ("no-number", false),
@@ -444,9 +447,6 @@ pub enum HostError {
     /// The request is too large.
     #[error("{1}")]
     TooLarge(Limit, String),
-    /// The transaction's timeout exceeds [`Limit::Timeout`].
-    #[error("{0}")]
-    TimeoutTooLong(String),
     /// The log cannot grow.
     #[error("the disk is full, so nothing was done: free some space on it")]
     DiskFull,

@@ -20,7 +20,7 @@ pub struct Limits {
     pub key_bytes_max: usize,
     /// Maximum number of operations in a transaction, an action or a compensation.
     pub operations_max: usize,
-    /// Maximum timeout of a transaction.
+    /// Maximum timeout of a transaction. A longer one is shortened.
     pub timeout_max: Duration,
     /// Maximum number of requests in each of the leader's queues.
     pub waiting_max: usize,

@@ -26,7 +26,8 @@ pub struct Transaction {
     pub branches: Vec<Branch>,
     /// The requested way to run it.
     pub route: RouteChoice,
-    /// Time after which it is aborted, up to [`Limits::timeout_max`]. It includes the waits for locks.
+    /// Time after which it is aborted, including the waits for locks. It is shortened to
+    /// [`Limits::timeout_max`].
     pub timeout: Duration,
     /// Version to read, for a transaction that only reads keyspaces of this cluster. `None` for the current
     /// one.
@@ -160,7 +161,9 @@ pub(super) fn plan(
 ) -> Result<Planned, HostError> {
     let is_order = asked.is_order();
     let Transaction { branches, route: choice, timeout, at, guard, .. } = asked;
-    check_timeout(timeout, limits.timeout_max)?;
+    if timeout.is_zero() {
+        return Err(HostError::refused(Problem::Timeout, "the timeout is zero: use at least 1 ms"));
+    }
     let mut keys = LiteMap::<NodeId, Vec<KeyOp>>::new();
     let mut others = LiteMap::new();
     let mut external = None;
@@ -238,15 +241,6 @@ pub(super) fn cost_of(ops: &[KeyOp]) -> u64 {
         _ => LOAD_COST,
     };
     ops.iter().map(cost).sum()
-}
-
-fn check_timeout(timeout: Duration, max: Duration) -> Result<(), HostError> {
-    let why = || format!("the timeout {timeout:?} is out of range: use more than 0 and at most {max:?}");
-    match timeout {
-        Duration::ZERO => Err(HostError::refused(Problem::Timeout, why())),
-        _ if timeout > max => Err(HostError::TimeoutTooLong(why())),
-        _ => Ok(()),
-    }
 }
 
 /// Checks the limits and the keys, and returns the size that the work counts, in bytes.

@@ -30,7 +30,7 @@ pub struct SagaStatus {
     pub label: Label,
     /// `running`, `compensating`, `paused`, `done` or `compensated`.
     pub state: &'static str,
-    /// True if a step has passed its deadline, or was refused and cannot be given up, or if it is suspended.
+    /// True if a step cannot be given up and is overdue, in doubt or refused, or if the saga is suspended.
     pub is_stuck: bool,
     /// See [`Saga::is_suspended`].
     pub is_suspended: bool,
@@ -271,11 +271,12 @@ fn step_state(state: &StepState) -> &'static str {
 }
 
 fn explain_overdue((planned, progress): (&Step, &Progress)) -> String {
+    let name = &planned.name;
+    if let Some(Failure::InDoubt { why, .. }) = &progress.failure {
+        return format!("{name} is in doubt at its service: {why}");
+    }
     let last = progress.failure.as_ref().map_or("no response", Failure::why);
-    format!(
-        "{} has passed its deadline and cannot be given up ({last}): repair its service, or resolve the step",
-        planned.name
-    )
+    format!("{name} is overdue and cannot be given up ({last}): repair its service, or resolve the step")
 }
 
 fn explain_pause(why: &PauseReason) -> String {

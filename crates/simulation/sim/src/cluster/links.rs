@@ -133,7 +133,7 @@ impl Cluster<'_> {
                 self.each_workload(|workload, cluster| workload.on_service_call(cluster, from, &call))
             }
             ParticipantEffect::Sweep | ParticipantEffect::Disconnect => {}
-            ParticipantEffect::SendToDatabase(_) | ParticipantEffect::SendToService(_) => {
+            ParticipantEffect::SendToDatabase(..) | ParticipantEffect::SendToService(..) => {
                 unreachable!("no workload registers such a participant")
             }
         }

@@ -38,11 +38,12 @@ impl Databases {
         registry: &Registry,
         mailbox: &Mailbox,
         ProcessMessage { from, to, message }: ProcessMessage,
+        time_left: Duration,
     ) {
         let Some(adapter) = self.adapter(registry, to) else { return };
         let mailbox = mailbox.clone();
         spawn_local(async move {
-            for message in adapter.handle(from, message).await {
+            for message in adapter.handle(from, message, time_left).await {
                 mailbox.send(ParticipantEvent::Message(ProcessMessage { from: to, to: from, message }));
             }
             for Damage { txn, here, decided } in adapter.take_news() {

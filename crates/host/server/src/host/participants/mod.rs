@@ -12,7 +12,7 @@ use std::time::Duration;
 use synod_api::participants::{Registration, RemoteIds};
 use synod_keyspaces::processes::coordinator_of;
 use synod_protocols::NodeId;
-use synod_protocols::commit::{Decision, Message, Stamp, TxnId};
+use synod_protocols::commit::{Decision, TxnId};
 use synod_runtime::task::spawn_local;
 use synod_service::member::transactions::{
     ParticipantEffect, ParticipantEvent, ParticipantQuery, QueryResult, registration,
@@ -48,10 +48,12 @@ pub(super) fn start(member: &Rc<Runtime>, effect: ParticipantEffect) {
     let host = member.service();
     let adapters = &mut *host.adapters.borrow_mut();
     match effect {
-        ParticipantEffect::SendToDatabase(sent) => {
-            adapters.databases.send(member.state().registry(), mailbox, sent)
+        ParticipantEffect::SendToDatabase(sent, time_left) => {
+            adapters.databases.send(member.state().registry(), mailbox, sent, time_left)
         }
-        ParticipantEffect::SendToService(sent) => adapters.services.send(member, mailbox, sent),
+        ParticipantEffect::SendToService(sent, time_left) => {
+            adapters.services.send(member, mailbox, sent, time_left)
+        }
         ParticipantEffect::SendToCluster(remote, sent) => adapters.clusters.send(mailbox, remote, sent),
         ParticipantEffect::Call(call) => adapters.services.call(member, mailbox, call),
         ParticipantEffect::Sweep => {
@@ -141,8 +143,6 @@ async fn resolve(member: &Runtime, id: NodeId, txn: TxnId, decision: Decision) -
 
     let registered = registration::find(member.state().registry(), id).and_then(registration::of);
     let service = adapters::service(&registered.ok_or("the participant is no longer registered")?, "")?;
-    service
-        .take_part(id, Message::Decide { stamp: Stamp { epoch: txn.epoch, floor: txn }, txn, decision })
-        .await?;
+    service.decide(id, txn, decision).await?;
     Ok(QueryResult::Done)
 }

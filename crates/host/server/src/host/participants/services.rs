@@ -8,6 +8,7 @@ use litemap::LiteMap;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 use synod_api::participants::Registration;
 use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
 use synod_keyspaces::transactions::{self, ServiceCall, participant_name};
@@ -47,13 +48,13 @@ fn cluster_in_keys(member: &Runtime) -> String {
 impl Services {
     /// Sends the request of a saga, in a task of its own. The answer arrives at the mailbox.
     pub(super) fn call(&mut self, member: &Runtime, mailbox: &Mailbox, request: ServiceCall) {
-        let ServiceCall { call, message, timeout, traceparent, origin } = request;
+        let ServiceCall { call, message, timeout, traceparent, began, origin } = request;
         let service = self.service(member, call.service);
         let mailbox = mailbox.clone();
         spawn_local(async move {
             let answer = match service {
                 Some(service) => {
-                    service.adapter.handle(message, timeout, &traceparent, origin.as_deref()).await
+                    service.adapter.handle(message, timeout, &traceparent, began.0, origin.as_deref()).await
                 }
                 None => Some(call.unregistered()),
             };
@@ -64,7 +65,13 @@ impl Services {
     }
 
     /// Sends a message of two-phase commit.
-    pub(super) fn send(&mut self, member: &Runtime, mailbox: &Mailbox, sent: ProcessMessage) {
+    pub(super) fn send(
+        &mut self,
+        member: &Runtime,
+        mailbox: &Mailbox,
+        sent: ProcessMessage,
+        time_left: Duration,
+    ) {
         let Some(service) = self.service(member, sent.to) else { return };
         let ProcessMessage { from, to, message } = sent;
         let mailbox = mailbox.clone();
@@ -77,7 +84,7 @@ impl Services {
             }
         } else if service.in_flight.borrow_mut().insert(what) {
             spawn_local(async move {
-                match service.adapter.take_part(to, message).await {
+                match service.adapter.take_part(to, message, time_left).await {
                     Ok(Some(message)) => mailbox.send(ParticipantEvent::Message(ProcessMessage {
                         from: to,
                         to: from,

@@ -2,7 +2,7 @@
 //!
 //! | request | the service |
 //! |---|---|
-//! | `POST /prepare` with `transaction` and `work` | reserves all that the work needs, durably, or refuses with 4xx |
+//! | `POST /prepare` with `transaction`, `work` and `began-ms` | reserves all that the work needs, durably, or refuses with 409 |
 //! | `POST /commit` with `transaction` | makes the reservation final; it must not refuse |
 //! | `POST /abort` with `transaction` | releases a reservation, and refuses a later `prepare`; it never undoes a commit |
 //! | `GET /prepared` | lists the reservations as `{"prepared": ["…"]}` |
@@ -13,7 +13,7 @@
 //! The service needs no fence. A replaced coordinator sends only commits that are in the log. It sends aborts
 //! only for transactions that can no longer commit, or that the service has committed already.
 
-use super::{HttpService, OUTPUT_BYTES_MAX};
+use super::{DECLINED, HttpService, OUTPUT_BYTES_MAX};
 use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
@@ -24,8 +24,10 @@ use synod_protocols::saga::Failure;
 use synod_protocols::{NodeId, Wire};
 use tokio::time::timeout;
 
-/// Time after which a request has no answer, and may be repeated.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Time after which a commit or an abort has no answer, and may be repeated.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Status code of a prepare that has met a concurrent transaction.
+const LOCKED: u64 = 423;
 /// Timeout of the list of reservations.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of that list, in bytes.
@@ -38,7 +40,7 @@ pub struct ServiceError(String);
 
 impl HttpService {
     /// Passes a message of the coordinator to the service, which has the id `participant`. Returns the
-    /// answer, if the message has one.
+    /// answer, if the message has one. A prepare may take `time_left`.
     ///
     /// # Errors
     /// The reason why a request must be repeated.
@@ -46,35 +48,64 @@ impl HttpService {
         &self,
         participant: NodeId,
         message: Message,
+        time_left: Duration,
     ) -> Result<Option<Message>, ServiceError> {
         match message {
             Message::Prepare { txn, work: Some(work), .. } => {
-                let branch: Value = serde_json::from_slice(&work).unwrap_or_default();
-                let why = match self.post_phase("prepare", (txn, participant), &branch).await? {
-                    Ok(read) => {
-                        return Ok(Some(Message::Vote {
-                            txn,
-                            vote: Vote::Yes { answer: vec![read].to_bytes() },
-                        }));
-                    }
-                    Err(Failure::Refused { status: 423, why }) => Refusal::Conflict { why },
-                    Err(Failure::Refused { why, .. }) => Refusal::Declined { why },
-                    Err(failure) => {
-                        // It may have prepared, and the next attempt would meet that reservation. If this
-                        // abort fails too, the next list shows it.
-                        let _ = self.post_phase("abort", (txn, participant), &Value::Null).await;
-                        Refusal::Unavailable { why: described(&failure) }
-                    }
-                };
-                Ok(Some(Message::Vote { txn, vote: Vote::No { why } }))
+                let vote = self.prepare(participant, txn, &work, time_left).await?;
+                Ok(Some(Message::Vote { txn, vote }))
             }
             Message::Decide { txn, decision, .. } => {
-                let done = self.post_phase(&decision.to_string(), (txn, participant), &Value::Null).await?;
-                done.map_err(|failure| ServiceError(described(&failure)))?;
+                self.decide(participant, txn, decision).await?;
                 Ok((decision == Decision::Commit).then_some(Message::Ack { txn }))
             }
             _ => Ok(None),
         }
+    }
+
+    async fn prepare(
+        &self,
+        participant: NodeId,
+        txn: TxnId,
+        work: &[u8],
+        time_left: Duration,
+    ) -> Result<Vote, ServiceError> {
+        let branch: Value = serde_json::from_slice(work).unwrap_or_default();
+        let why = match self.post_phase("prepare", (txn, participant), &branch, time_left).await? {
+            Ok(read) => return Ok(Vote::Yes { answer: vec![read].to_bytes() }),
+            Err(Failure::Refused { status, why }) if DECLINED.iter().any(|it| u64::from(*it) == status) => {
+                Refusal::Declined { why }
+            }
+            // After a prepare in doubt, each retry under a new name could take effect too.
+            Err(failure @ (Failure::Refused { .. } | Failure::InDoubt { .. })) => {
+                Refusal::Failed { why: described(&failure) }
+            }
+            Err(failure) if failure.status() == LOCKED => Refusal::Conflict { why: failure.why().to_owned() },
+            Err(failure) => {
+                // It may have prepared, and the next attempt would meet that reservation. If this abort fails
+                // too, the next list shows it.
+                match self.post_phase("abort", (txn, participant), &Value::Null, DECISION_TIMEOUT).await {
+                    Ok(Err(doubt @ Failure::InDoubt { .. })) => Refusal::Failed { why: described(&doubt) },
+                    _ => Refusal::Unavailable { why: described(&failure) },
+                }
+            }
+        };
+        Ok(Vote::No { why })
+    }
+
+    /// Commits or aborts a transaction at the service.
+    ///
+    /// # Errors
+    /// The reason why the request must be repeated.
+    pub async fn decide(
+        &self,
+        participant: NodeId,
+        txn: TxnId,
+        decision: Decision,
+    ) -> Result<(), ServiceError> {
+        let phase = decision.to_string();
+        let done = self.post_phase(&phase, (txn, participant), &Value::Null, DECISION_TIMEOUT).await?;
+        done.map(drop).map_err(|failure| ServiceError(described(&failure)))
     }
 
     /// Returns the transactions that the service has prepared as this participant of this coordinator.
@@ -114,6 +145,7 @@ impl HttpService {
         phase: &str,
         (txn, participant): (TxnId, NodeId),
         branch: &Value,
+        time: Duration,
     ) -> Result<Result<Option<Bytes>, Failure>, ServiceError> {
         // One service may be registered under several names, and take part in a transaction with each.
         let name = format!("{txn}/{}", participant.0);
@@ -121,6 +153,7 @@ impl HttpService {
         let mut body = json!({"transaction": name});
         if let Some(work) = branch.get("work") {
             body["work"] = work.clone();
+            body["began-ms"] = branch["began-ms"].clone();
         }
         let headers =
             [("idempotency-key", &*key), ("traceparent", branch["traceparent"].as_str().unwrap_or_default())];
@@ -128,7 +161,7 @@ impl HttpService {
         let body = &Bytes::from(body.to_string());
         let sent =
             self.send(Request { method: &Method::POST, path, headers: &headers, body }, OUTPUT_BYTES_MAX);
-        timeout(TIMEOUT, sent).await.map_err(|_| ServiceError(format!("no response within {TIMEOUT:?}")))
+        timeout(time, sent).await.map_err(|_| ServiceError(format!("no response within {time:?}")))
     }
 }
 

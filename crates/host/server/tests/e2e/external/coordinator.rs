@@ -225,7 +225,7 @@ impl Host {
         let responses = self.responses.clone();
         let me = NodeId(u64::MAX);
         tokio::spawn(async move {
-            for answer in adapter.handle(me, message).await {
+            for answer in adapter.handle(me, message, std::time::Duration::from_secs(120)).await {
                 let _ = responses.send((to, answer));
             }
         });

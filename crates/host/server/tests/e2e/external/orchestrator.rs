@@ -117,7 +117,8 @@ impl Host {
             let service = Arc::clone(&self.services[&send.to]);
             let responses = self.responses.clone();
             tokio::spawn(async move {
-                if let Some(answer) = service.handle(send.message, Duration::from_secs(30), "", None).await {
+                if let Some(answer) = service.handle(send.message, Duration::from_secs(30), "", 1, None).await
+                {
                     let _ = responses.send((send.to, answer));
                 }
             });

@@ -279,7 +279,7 @@ fn a_truncated_scan_says_where_to_continue() {
 }
 
 #[test]
-fn a_keyspace_in_several_groups_declines_the_transaction_of_another_cluster() {
+fn a_keyspace_in_several_groups_refuses_the_transaction_of_another_cluster() {
     let (_groups, [first, _]) = divided();
     let (_cluster, [other]) = start();
     let far = json!({"kind": "cluster", "endpoints": [format!("http://{first}")], "keyspace": "bank"});
@@ -288,8 +288,8 @@ fn a_keyspace_in_several_groups_declines_the_transaction_of_another_cluster() {
     });
 
     let body = json!({"branches": [{"participant": "far", "work": transfer()}]}).to_string();
-    until("it is declined", || {
-        (ask(&other, "POST", "/v1/transactions", &[], &body).json()["code"] == "declined").then_some(())
+    until("it is refused", || {
+        (ask(&other, "POST", "/v1/transactions", &[], &body).json()["code"] == "failed").then_some(())
     });
     assert_eq!(balances(&first), [0, 0]);
 }

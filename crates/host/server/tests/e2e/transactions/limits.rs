@@ -94,7 +94,7 @@ fn sizes_of_requests_follow_their_options() {
     let member = Member::start(|config| {
         config.request_size_max = 20_000;
         config.txn_ops_max = 2;
-        (config.http_api.operations_max, config.http_api.timeout_max) = (8, Duration::from_secs(100));
+        config.http_api.operations_max = 8;
     });
     for model in ["linearizable", "sequential", "causal", "eventual"] {
         member.accepts(&format!("PUT /v1/keyspaces/{model}"), &json!({"model": model}));
@@ -119,10 +119,8 @@ fn sizes_of_requests_follow_their_options() {
         member.refuses(option, 413, BEGIN, &paused_saga("bank1", &work));
     }
     let mut slow = transaction(&vec![put("k", 1); 8]);
-    slow["timeout-ms"] = 100_000.into();
+    slow["timeout-ms"] = u64::MAX.into();
     assert_eq!(member.accepts(RUN, &slow)["decision"], "commit");
-    slow["timeout-ms"] = 100_001.into();
-    member.refuses("http-api.timeout-max", 400, RUN, &slow);
     // The connection may be closed before the whole body was sent.
     let before = refusals(&member.1, "request-size-max");
     exchange(&member.1, "POST", "/v1/sagas", &[], &text(1 << 20));

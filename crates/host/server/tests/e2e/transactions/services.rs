@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const TOKEN: &str = "Bearer open-sesame";
+const IN_DOUBT: &str = r#"{"error": "half done", "in-doubt": true}"#;
 
 /// A service that records its POST requests.
 struct Service {
@@ -138,6 +139,33 @@ fn a_service_commits_or_aborts_together_with_a_keyspace_and_a_database() {
     assert_eq!(run(&endpoint, &request).json()["decision"], "commit");
     assert_eq!(service.header("/commit", "authorization"), TOKEN);
     assert_ne!(value(&endpoint, "bank1", "x"), "100");
+}
+
+#[test]
+fn only_a_status_about_the_data_declines_a_transaction() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let request = json!({"branches": [{"participant": "shop", "work": [{}]}], "timeout-ms": 25_000});
+    for (status, body, code) in [(422, "{}", "declined"), (400, "{}", "failed"), (500, IN_DOUBT, "failed")] {
+        let service = Service::start(move |_| (status, body.into()));
+        service.register(&endpoint, TOKEN);
+        assert_eq!(run(&endpoint, &request).json()["code"], code, "{status}");
+    }
+}
+
+#[test]
+fn a_step_in_doubt_is_stuck_at_once_and_continues_when_its_service_knows_the_outcome() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let doubtful = Service::start(|_| (500, IN_DOUBT.into()));
+    doubtful.register(&endpoint, TOKEN);
+    let saga = order(&endpoint, &Value::Null);
+    let stuck =
+        until("it is stuck", || Some(saga_in(&endpoint, &saga, "running")).filter(|it| it["stuck"] == true));
+    assert_eq!(stuck["why"], "order is in doubt at its service: half done");
+    assert_eq!(doubtful.header("/order", "synod-began-ms"), stuck["began-ms"].to_string());
+
+    let repaired = Service::start(|_| (200, "{}".into()));
+    repaired.register(&endpoint, TOKEN);
+    assert_eq!(saga_in(&endpoint, &saga, "done")["stuck"], false);
 }
 
 #[test]

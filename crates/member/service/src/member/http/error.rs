@@ -234,7 +234,6 @@ impl From<HostError> for ApiError {
             HostError::TooLarge(limit, _) | HostError::Busy(limit) | HostError::Overloaded(limit, _) => {
                 Some(limit.name())
             }
-            HostError::TimeoutTooLong(_) => Some(Limit::Timeout.name()),
             HostError::DiskFull => Some(crate::member::Limit::DiskReserve.name()),
             _ => None,
         };
@@ -245,7 +244,6 @@ impl From<HostError> for ApiError {
             HostError::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NotStarted),
             HostError::TooLarge(..) => (StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::TooLarge),
             HostError::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::ParticipantUnknown),
-            HostError::TimeoutTooLong(_) => (StatusCode::BAD_REQUEST, ErrorCode::Timeout),
             HostError::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, ErrorCode::DiskFull),
             HostError::Busy(_) | HostError::Overloaded(..) => {
                 (StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy)

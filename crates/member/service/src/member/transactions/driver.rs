@@ -215,7 +215,10 @@ impl Driver {
         for proposal in out.proposals {
             self.proposals.insert(propose(cx, &proposal, has_had_turn), proposal.id);
         }
-        out.messages.into_iter().for_each(|message| route(cx, message));
+        for sent in out.messages {
+            let time_left = sent.message.txn().map(|txn| self.host(cx).time_left(cx.now, txn));
+            route(cx, sent, time_left.unwrap_or_default());
+        }
         out.envelopes.into_iter().for_each(|(group, envelope)| groups::send_envelope(cx, group, envelope));
         out.calls.into_iter().for_each(|call| emit(cx, ParticipantEffect::Call(call)));
         out.notices.into_iter().for_each(|notice| report(cx, notice));
@@ -290,14 +293,16 @@ fn on_event(cx: &mut Context<'_>, event: ParticipantEvent) {
 }
 
 /// Sends a message to a database, a service or another cluster.
-fn route(cx: &mut Context<'_>, sent: ProcessMessage) {
+fn route(cx: &mut Context<'_>, sent: ProcessMessage, time_left: Duration) {
     if let Some(call) = cx.services.transactions.exchanges.offer(&sent) {
         return cx.tasks.wake(call);
     }
     let remote = match registration::find(cx.state().registry(), sent.to).and_then(registration::of) {
-        Some(Registration::Postgres { .. }) => return emit(cx, ParticipantEffect::SendToDatabase(sent)),
+        Some(Registration::Postgres { .. }) => {
+            return emit(cx, ParticipantEffect::SendToDatabase(sent, time_left));
+        }
         Some(Registration::Http { two_phase: true, .. }) => {
-            return emit(cx, ParticipantEffect::SendToService(sent));
+            return emit(cx, ParticipantEffect::SendToService(sent, time_left));
         }
         // Only the coordinator talks to keyspaces in other clusters. It also gets the questions of local
         // participants, so these can be dropped.
@@ -358,7 +363,7 @@ fn respond(cx: &mut Context<'_>, sent: &ProcessMessage, response: Option<Message
 fn vote_no(message: &Message, why: String) -> Option<Message> {
     match message {
         Message::Prepare { txn, .. } | Message::Work { txn, .. } => {
-            Some(Message::Vote { txn: *txn, vote: Vote::No { why: Refusal::Declined { why } } })
+            Some(Message::Vote { txn: *txn, vote: Vote::No { why: Refusal::Failed { why } } })
         }
         _ => None,
     }
@@ -368,7 +373,7 @@ fn vote_no(message: &Message, why: String) -> Option<Message> {
 fn decline(message: &Message) -> Option<Message> {
     let why = "it takes part in sagas only, not in transactions".to_owned();
     let Message::OnePhase { txn, .. } = *message else { return vote_no(message, why) };
-    Some(Message::Finished { txn, outcome: commit::Outcome::Aborted { why: Refusal::Declined { why } } })
+    Some(Message::Finished { txn, outcome: commit::Outcome::Aborted { why: Refusal::Failed { why } } })
 }
 
 fn emit(cx: &mut Context<'_>, effect: ParticipantEffect) {
@@ -429,7 +434,7 @@ mod tests {
         let why = || "there is no such keyspace".to_owned();
         let prepare =
             Message::Prepare { stamp, txn, addresses: vec![], peers: vec![], incarnation: 0, work: None };
-        let no = Message::Vote { txn, vote: Vote::No { why: Refusal::Declined { why: why() } } };
+        let no = Message::Vote { txn, vote: Vote::No { why: Refusal::Failed { why: why() } } };
         assert_eq!(vote_no(&prepare, why()), Some(no));
         assert_eq!(vote_no(&Message::OnePhase { stamp, txn, incarnation: 0, work: None }, why()), None);
         assert_eq!(vote_no(&decide(1, Decision::Commit), why()), None);

@@ -2,6 +2,7 @@
 
 use super::Envelope;
 use std::fmt;
+use std::time::Duration;
 use synod_api::participants::Registration;
 use synod_keyspaces::processes::ProcessMessage;
 use synod_keyspaces::transactions::{DatabaseState, ServiceCall};
@@ -12,10 +13,10 @@ use synod_protocols::{NodeId, saga};
 /// retry.
 #[derive(Debug)]
 pub enum ParticipantEffect {
-    /// Sends a message of two-phase commit to a registered database.
-    SendToDatabase(ProcessMessage),
-    /// Sends a message of two-phase commit to a registered HTTP service.
-    SendToService(ProcessMessage),
+    /// Sends a message of two-phase commit to a registered database, with the time left for its work.
+    SendToDatabase(ProcessMessage, Duration),
+    /// Sends a message of two-phase commit to a registered HTTP service, with the time left for its work.
+    SendToService(ProcessMessage, Duration),
     /// Posts a message to another cluster. Yields [`ParticipantEvent::ClusterResponded`].
     SendToCluster(Remote, ProcessMessage),
     /// Sends the action or compensation of a saga. Yields [`ParticipantEvent::Served`].

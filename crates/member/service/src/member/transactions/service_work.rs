@@ -51,9 +51,10 @@ pub fn check_beside_transactions(work: &[u8]) -> Result<(), BadWork> {
     }
 }
 
-/// Encodes the work of a transaction for a service. `traceparent` may be empty.
-pub fn branch(work: &[Value], traceparent: &str) -> Bytes {
-    json!({"work": work, "traceparent": traceparent}).to_string().into()
+/// Encodes the work of a transaction for a service. `traceparent` may be empty. `began_ms` is the start of
+/// the transaction since 1970.
+pub fn branch(work: &[Value], traceparent: &str, began_ms: u64) -> Bytes {
+    json!({"work": work, "traceparent": traceparent, "began-ms": began_ms}).to_string().into()
 }
 
 /// Returns the answer for an action that is done. `output` is `None` if it is too large.

@@ -63,7 +63,7 @@ pub(super) fn stale() -> AbortReason {
 }
 
 fn refusal() -> Refusal {
-    Refusal::Declined { why: "the sequencer is stale".into() }
+    Refusal::Failed { why: "the sequencer is stale".into() }
 }
 
 impl Fencing {

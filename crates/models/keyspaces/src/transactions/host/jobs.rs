@@ -42,8 +42,8 @@ impl TransactionHost {
     ) -> Result<(), HostError> {
         let key = asked.key.clone();
         let at = asked.at;
-        let timeout = asked.timeout;
         let is_order = asked.is_order();
+        let timeout = asked.timeout.min(self.limits.timeout_max);
         let work = plan(context.state.registry(), asked, &self.limits, self.work_bytes_max)?;
         // A snapshot changes nothing, so it needs no receipt.
         let key = key.filter(|_| work.route != Route::Snapshot);

@@ -269,7 +269,7 @@ impl Ranges {
             None if asked.holder.is_some() => cluster.run.reach(FENCED_COMMIT),
             None if is_across => cluster.run.reach(COMMIT_ACROSS_GROUPS),
             Some("unexpected" | "overdraft") if is_across => cluster.run.reach(CONDITION_ACROSS_GROUPS),
-            None | Some("unexpected" | "overdraft" | "unknown") => {}
+            None | Some("unexpected" | "overdraft" | "unknown" | "failed") => {}
             Some("too-old") => return cluster.run.reach(TOO_OLD),
             Some(_) => return,
         }

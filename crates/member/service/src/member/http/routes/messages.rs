@@ -86,35 +86,38 @@ fn deliver_to_keyspace(
     let to = NodeId(space.0);
     store_contact(cx, space, envelope)?.then(move |cx, spread| {
         match (spread, cx.require_space(Growth::Data)) {
-            (Some(reason), _) => exchange_declining(cx, coordinator, to, messages, reason, |_| true),
+            (Some(why), _) => {
+                exchange_refusing(cx, coordinator, to, messages, Refusal::Failed { why }, |_| true)
+            }
             (None, Err(shortage)) => {
-                exchange_declining(cx, coordinator, to, messages, shortage.message, grows)
+                let reason = Refusal::Unavailable { why: shortage.message };
+                exchange_refusing(cx, coordinator, to, messages, reason, grows)
             }
             (None, Ok(())) => exchange(cx, coordinator, to, messages),
         }
     })
 }
 
-/// Exchanges messages with a keyspace, but omits the work of those that are declined. The keyspace then
+/// Exchanges messages with a keyspace, but omits the work of those that are refused. The keyspace then
 /// aborts the transaction, unless an earlier copy of the message has already done the work. An error would
 /// leave a one-phase transaction open for ever, because its coordinator cannot rule out such a copy.
-fn exchange_declining(
+fn exchange_refusing(
     cx: &mut Context<'_, '_>,
     from: NodeId,
     to: NodeId,
     mut messages: Vec<Message>,
-    reason: String,
-    is_declined: fn(&Message) -> bool,
+    reason: Refusal,
+    is_refused: fn(&Message) -> bool,
 ) -> Handled<Vec<Message>> {
     let refused: Vec<TxnId> =
-        messages.iter_mut().filter(|it| is_declined(it)).filter_map(remove_work).collect();
+        messages.iter_mut().filter(|it| is_refused(it)).filter_map(remove_work).collect();
     exchange(cx, from, to, messages)?.map(move |_, mut responses| {
         for response in &mut responses {
             if let Message::Vote { txn, vote: Vote::No { why } }
             | Message::Finished { txn, outcome: Outcome::Aborted { why } } = response
                 && refused.contains(txn)
             {
-                *why = Refusal::Declined { why: reason.clone() };
+                *why = reason.clone();
             }
         }
         Ok(responses)

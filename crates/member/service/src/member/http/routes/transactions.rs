@@ -235,7 +235,9 @@ fn parse_work(cx: &Context<'_, '_>, participant: &str, work: &[Value]) -> Result
         return Ok(Work::Keys(ops::read(work)?));
     }
     Ok(Work::Opaque(match registration::named(registry, participant).and_then(registration::of) {
-        Some(Registration::Http { .. }) => service_work::branch(work, cx.request.traceparent()),
+        Some(Registration::Http { .. }) => {
+            service_work::branch(work, cx.request.traceparent(), millis(cx.wall_time()))
+        }
         _ => Bytes::from(Value::from(work).to_string()),
     }))
 }

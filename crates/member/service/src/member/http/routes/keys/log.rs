@@ -204,7 +204,7 @@ fn read_ranges(
 }
 
 fn transaction(cx: &Context<'_, '_>, space: &Keyspace, ops: Vec<KeyOp>) -> Transaction {
-    let timeout = cx.config.request_timeout.min(cx.config.transactions.limits.timeout_max);
+    let timeout = cx.config.request_timeout;
     Transaction::new(vec![Branch { participant: space.name.clone(), work: Work::Keys(ops) }], timeout)
 }
 
