@@ -112,7 +112,9 @@ def main(port, path, *balances):
     server.lock = threading.Lock()
     server.db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
     server.db.executescript(SCHEMA)
-    synod.Barrier(server.db).create_table()
+    barrier = synod.Barrier(server.db)
+    barrier.create_table()
+    barrier.prune(older_than=30 * 86_400)
     server.db.executemany(
         "INSERT OR IGNORE INTO accounts VALUES (?, ?)", [pair.split("=") for pair in balances]
     )

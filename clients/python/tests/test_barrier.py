@@ -1,77 +1,197 @@
-"""The barrier on both databases, with a connection for each request."""
+"""The barrier on both databases and with every library, with a connection for each request."""
 
+import asyncio
 import contextlib
+import functools
 import glob
+import inspect
 import json
+import logging
 import os
 import shutil
 import sqlite3
 import subprocess
 import tempfile
+import time
 import unittest
 from pathlib import Path
 
+import sqlalchemy
 from cluster import serve
+from sqlalchemy import orm
+from sqlalchemy.ext import asyncio as aio
 
 import synod
 
 SAMPLES = Path(__file__).parents[3] / "examples/bank/participant.toml"
+DEBIT = "UPDATE account SET balance = balance - 1"
+DAY_MS = 86_400_000
+NOW_MS = int(time.time() * 1000)
+# Each kind of callback, with the one that must come before it.
+KINDS = {"action": None, "compensation": "action", "prepare": None, "commit": "prepare", "abort": "prepare"}
+
+logging.getLogger("synod").disabled = True
 
 
-def change(db, amount):
-    db.execute(f"UPDATE account SET balance = balance + {amount:d}")
+async def settled(result):
+    return await result if inspect.isawaitable(result) else result
 
 
-def balance(db):
-    return db.execute("SELECT balance FROM account").fetchone()[0]
+class Service:
+    """A connection of any library. A script lists SQL, "commit", "rollback", exceptions and functions."""
+
+    def __init__(self, db):
+        self.db = db
+        self.is_async = inspect.iscoroutinefunction(db.close)
+        self.barrier = (synod.AsyncBarrier if self.is_async else synod.Barrier)(db)
+
+    def do(self, step):
+        if isinstance(step, BaseException):
+            raise step
+        if callable(step):
+            return step()
+        if step in ("commit", "rollback") and hasattr(self.db, step):
+            return getattr(self.db, step)()
+        return self.db.execute(sqlalchemy.text(step) if "sqlalchemy" in type(self.db).__module__ else step)
+
+    def callback(self, script):
+        async def asynchronous(*_):
+            for step in script:
+                await settled(self.do(step))
+
+        def blocking(*_):
+            for step in script:
+                self.do(step)
+
+        return asynchronous if self.is_async else blocking
+
+
+def request(kind, number=1, age_ms=0, floor=1, refusal="final"):
+    """Returns the headers or the body that Synod sends."""
+    if kind == "prepare":
+        return {"transaction": f"t{number}", "work": [], "began-ms": NOW_MS - age_ms}
+    if kind in ("commit", "abort"):
+        return {"transaction": f"t{number}"}
+    return {
+        "Idempotency-Key": f"c/s{number}/a/" + ("act" if kind == "action" else "compensate"),
+        "Synod-Began-Ms": str(NOW_MS - age_ms),
+        "Synod-Floor": str(floor),
+        "Synod-Refusal": refusal,
+    }
+
+
+def with_every_library(test):
+    @functools.wraps(test)
+    def run(self):
+        for library in self.LIBRARIES:
+            self.library = library
+            with self.subTest(self.library):
+                self.setUp()
+                asyncio.run(test(self))
+
+    return run
+
+
+def with_every_callback(test):
+    @with_every_library
+    @functools.wraps(test)
+    async def run(self):
+        for kind, earlier in KINDS.items():
+            with self.subTest(kind):
+                self.setUp()
+                if earlier:
+                    await self.send(earlier, [])
+                await test(self, kind)
+
+    return run
 
 
 class Sqlite(unittest.TestCase):
+    LIBRARIES = ("driver", "async driver", "Connection", "Session", "AsyncConnection", "AsyncSession")
+
     @classmethod
     def setUpClass(cls):
         cls.directory = cls.enterClassContext(tempfile.TemporaryDirectory())
 
     def connect(self, autocommit=False):
-        return sqlite3.connect(
-            f"{self.directory}/db", timeout=120, isolation_level=None if autocommit else ""
-        )
+        db = sqlite3.connect(f"{self.directory}/db", timeout=120, isolation_level=None if autocommit else "")
+        db.execute("PRAGMA synchronous = OFF")
+        return db
+
+    async def connect_async(self):
+        import aiosqlite
+
+        return await aiosqlite.connect(f"{self.directory}/db")
+
+    def url(self, is_async):
+        return f"sqlite{'+aiosqlite' * is_async}:///{self.directory}/db"
+
+    async def open(self):
+        if self.library == "driver":
+            return self.connect()
+        if self.library == "async driver":
+            return await self.connect_async()
+        is_async = self.library.startswith("Async")
+        create = aio.create_async_engine if is_async else sqlalchemy.create_engine
+        engine = create(self.url(is_async), poolclass=sqlalchemy.NullPool)
+        if self.library.endswith("Connection"):
+            return await settled(engine.connect())
+        return (aio.AsyncSession if is_async else orm.Session)(engine)
+
+    @contextlib.asynccontextmanager
+    async def service(self):
+        service = Service(await self.open())
+        try:
+            yield service
+            await settled(service.do("commit"))
+        finally:
+            await settled(service.db.close())
+
+    async def send(self, kind, script, **details):
+        """Returns the status of a request, or "in doubt"."""
+        async with self.service() as service:
+            handle = getattr(service.barrier, kind)
+            body, status = await settled(handle(request(kind, **details), service.callback(script)))
+        return "in doubt" if status == 500 and body["in-doubt"] else status
+
+    async def call(self, method, *arguments, **options):
+        async with self.service() as service:
+            return await settled(getattr(service.barrier, method)(*arguments, **options))
 
     @contextlib.contextmanager
     def transaction(self):
         with contextlib.closing(self.connect()) as db, db:
             yield db
 
+    def debits(self):
+        with self.transaction() as db:
+            return -db.execute("SELECT balance FROM account").fetchone()[0]
+
     def setUp(self):
         with self.transaction() as db:
-            db.execute("DROP TABLE IF EXISTS account")
-            db.execute("DROP TABLE IF EXISTS synod_barrier")
-            db.execute("CREATE TABLE account AS SELECT 1000 AS balance")
+            for table in ("account", "synod_barrier", "synod_barrier_horizons"):
+                db.execute(f"DROP TABLE IF EXISTS {table}")
+            db.execute("CREATE TABLE account AS SELECT 0 AS balance")
             synod.Barrier(db).create_table()
 
     def respond(self, request):
         body = json.loads(request.body or "{}")
         with self.transaction() as db:
+
+            def change(amount, *_):
+                db.execute(f"UPDATE account SET balance = balance + {amount:d}")
+
             barrier = synod.Barrier(db)
             response = {
-                "/move": lambda: barrier.action(request.headers, lambda: change(db, -1)),
-                "/undo": lambda: barrier.compensation(request.headers, lambda _: change(db, 1)),
-                "/prepare": lambda: barrier.prepare(body, lambda _: change(db, -1)),
-                "/commit": lambda: barrier.commit(body, lambda _: change(db, 3)),
-                "/abort": lambda: barrier.abort(body, lambda _: change(db, 1)),
+                "/move": lambda: barrier.action(request.headers, functools.partial(change, -1)),
+                "/undo": lambda: barrier.compensation(request.headers, functools.partial(change, 1)),
+                "/prepare": lambda: barrier.prepare(body, functools.partial(change, -1)),
+                "/commit": lambda: barrier.commit(body, functools.partial(change, 3)),
+                "/abort": lambda: barrier.abort(body, functools.partial(change, 1)),
                 "/prepared": barrier.prepared,
-                "/accounts": lambda: synod.Response(balance(db), 200),
+                "/accounts": lambda: synod.Response(self.debits(), 200),
             }[request.path]()
         return response.status, json.dumps(response.body).encode()
-
-    def act(self, db, refusal="final", error=None):
-        def work():
-            change(db, -1)
-            if error:
-                raise error
-
-        return (
-            synod.Barrier(db).action({"idempotency-key": "c/s1/a/act", "synod-refusal": refusal}, work).status
-        )
 
     def test_it_passes_the_participant_test(self):
         with serve(self.respond) as address:
@@ -79,23 +199,130 @@ class Sqlite(unittest.TestCase):
                 ["synod", "participant", "test", SAMPLES, "--url", f"http://{address}"], check=True
             )
 
-    def test_a_final_refusal_is_rolled_back_and_remembered(self):
-        with self.transaction() as db:
-            self.assertEqual(
-                [self.act(db, error=synod.Decline()), self.act(db), balance(db)], [409, 409, 1000]
+    @with_every_callback
+    async def test_a_callback_runs_again_only_after_a_failure(self, kind):
+        with self.assertRaises(KeyError):
+            await self.send(kind, [DEBIT, KeyError()])
+        self.assertEqual([await self.send(kind, [DEBIT]) for _ in range(2)], [200, 200])
+        self.assertEqual(self.debits(), 1)
+
+    @with_every_library
+    async def test_a_refusal_is_rolled_back_and_only_a_final_one_is_remembered(self):
+        for number, refusal, status in [(1, "final", 409), (2, "open", 200)]:
+            refused = await self.send("action", [DEBIT, synod.Decline()], number=number, refusal=refusal)
+            self.assertEqual([refused, await self.send("action", [], number=number)], [409, status])
+        self.assertEqual(self.debits(), 0)
+
+    @with_every_library
+    async def test_a_rollback_of_the_service_takes_the_record_with_it(self):
+        async with self.service() as service:
+            await settled(service.barrier.action(request("action"), service.callback([DEBIT])))
+            await settled(service.do("rollback"))
+        self.assertEqual([self.debits(), await self.send("action", [DEBIT]), self.debits()], [0, 200, 1])
+
+    @with_every_callback
+    async def test_a_callback_that_commits_and_succeeds_runs_once(self, kind):
+        self.assertEqual([await self.send(kind, [DEBIT, "commit", DEBIT]) for _ in range(2)], [200, 200])
+        self.assertEqual(self.debits(), 2)
+
+    @with_every_callback
+    async def test_a_callback_that_commits_and_declines_stays_in_doubt(self, kind):
+        self.assertEqual(await self.send(kind, [DEBIT, "commit", synod.Decline()]), "in doubt")
+        related = ["action", "compensation"] if "action" in (kind, KINDS[kind]) else list(KINDS)[2:]
+        for other in related:
+            self.assertEqual(await self.send(other, [DEBIT]), "in doubt")
+        self.assertEqual(self.debits(), 1)
+
+    @with_every_library
+    async def test_an_operator_resolves_a_callback_in_doubt(self):
+        for number, done in [(1, True), (2, False)]:
+            self.assertEqual(await self.send("action", ["commit", KeyError()], number=number), "in doubt")
+            await self.call("resolve", f"c/s{number}/a", done=done)
+            self.assertEqual(await self.send("action", [DEBIT], number=number), 200)
+            self.assertEqual(self.debits(), 0 if done else 1)
+
+    @with_every_library
+    async def test_a_duplicate_does_not_run_while_a_callback_that_has_committed_continues(self):
+        statuses = []
+
+        def duplicate():
+            with self.transaction() as db:
+                statuses.append(synod.Barrier(db).action(request("action"), self.fail).status)
+
+        statuses.append(await self.send("action", [DEBIT, "commit", duplicate]))
+        self.assertEqual([*statuses, await self.send("action", [DEBIT]), self.debits()], [500, 200, 200, 1])
+
+    def test_a_callback_whose_process_dies_has_committed_at_most_once(self):
+        for library in self.LIBRARIES:
+            self.library = library
+            for script in ([DEBIT], [DEBIT, "commit"], ["rollback", DEBIT, "commit"]):
+                if self.library == "asyncpg" and "rollback" in script:
+                    continue  # It has no such method.
+                with self.subTest(self.library, script=script):
+                    self.setUp()
+                    if (child := os.fork()) == 0:
+                        try:
+                            asyncio.run(self.send("action", [*script, lambda: os._exit(0)]))
+                        finally:
+                            os._exit(0)
+                    os.waitpid(child, 0)
+                    expected = "in doubt" if self.debits() else 200
+                    self.assertEqual(
+                        [asyncio.run(self.send("action", [DEBIT])), self.debits()], [expected, 1]
+                    )
+
+    @with_every_library
+    async def test_a_callback_that_rolls_back_and_continues_commits_at_most_once(self):
+        statuses = set()
+        for _ in range(3):
+            with contextlib.suppress(RuntimeError, sqlite3.OperationalError):
+                statuses.add(await self.send("action", [DEBIT, "rollback", DEBIT, "commit", KeyError()]))
+        self.assertIn((statuses, self.debits()), [(set(), 0), ({"in doubt"}, 1)])
+
+    @with_every_library
+    async def test_a_callback_that_rolls_back_and_declines_is_refused(self):
+        if self.library != "asyncpg":
+            refused = await self.send("action", [DEBIT, "rollback", synod.Decline()])
+            self.assertEqual([refused, await self.send("action", [DEBIT]), self.debits()], [409, 409, 0])
+
+    @with_every_library
+    async def test_only_finished_work_is_pruned_and_never_runs_again(self):
+        old = {"age_ms": 2 * DAY_MS}
+        for number in (1, 2, 3):
+            await self.send(
+                "action", [DEBIT] if number != 2 else ["commit", KeyError()], number=number, **old
             )
+            await self.send("prepare", [], number=number, **old)
+        await self.send("commit", [])
+        self.assertEqual(await self.call("prune", 86_400), 1)
+        await self.send("action", [], number=4, floor=3)
+        self.assertEqual([await self.call("prune", 3 * 86_400), await self.call("prune", 86_400)], [0, 1])
 
-    def test_an_open_refusal_or_an_exception_leaves_the_step_to_a_retry(self):
-        with self.transaction() as db:
-            self.assertEqual(self.act(db, "open", synod.Decline()), 409)
-            self.assertRaises(KeyError, self.act, db, error=KeyError())
-            self.assertEqual([self.act(db), balance(db)], [200, 999])
+        for kind in ("action", "compensation", "prepare", "commit") * 2:
+            self.assertEqual(await self.send(kind, [DEBIT], **old), "in doubt")
+        self.assertEqual(self.debits(), 2)
+        for kind, number in [("compensation", 3), ("commit", 2), ("abort", 3)]:
+            self.assertEqual(await self.send(kind, [DEBIT], number=number, **old), 200)
+        self.assertEqual([await self.send("action", [DEBIT], number=5), self.debits()], [200, 6])
 
-    def test_a_rollback_of_the_service_takes_the_record_with_it(self):
-        with self.transaction() as db:
-            self.act(db)
-            db.rollback()
-            self.assertEqual([balance(db), self.act(db), balance(db)], [1000, 200, 999])
+    def test_a_refusal_discards_the_objects_of_a_session(self):
+        class Base(orm.DeclarativeBase):
+            pass
+
+        class Account(Base):
+            __tablename__ = "account"
+            balance = orm.mapped_column(sqlalchemy.Integer, primary_key=True)
+
+        def work():
+            session.add(Account(balance=7))
+            raise synod.Decline
+
+        session = orm.scoped_session(orm.sessionmaker(sqlalchemy.create_engine(self.url(False))))
+        self.addCleanup(session.bind.dispose)
+        with session(), session.begin():
+            self.assertEqual(synod.Barrier(session).action(request("action"), work).status, 409)
+        with session():
+            self.assertEqual(session.query(Account).count(), 1)
 
     def test_an_asynchronous_callback_does_not_count_as_done(self):
         async def reserve(work):
@@ -103,16 +330,20 @@ class Sqlite(unittest.TestCase):
 
         with self.transaction() as db:
             barrier = synod.Barrier(db)
-            self.assertRaises(TypeError, barrier.prepare, {"transaction": "t", "work": []}, reserve)
+            self.assertRaises(TypeError, barrier.prepare, request("prepare"), reserve)
             self.assertEqual(barrier.prepared().body, {"prepared": []})
 
     def test_no_work_runs_without_a_transaction(self):
-        with contextlib.closing(self.connect(autocommit=True)) as db:
-            self.assertRaisesRegex(Exception, "transaction", self.act, db)
-            self.assertEqual(balance(db), 1000)
+        engine = sqlalchemy.create_engine(self.url(False), isolation_level="AUTOCOMMIT")
+        self.addCleanup(engine.dispose)
+        for db in (self.connect(autocommit=True), engine.connect()):
+            with contextlib.closing(db), self.assertRaisesRegex(RuntimeError, "autocommit"):
+                synod.Barrier(db).action(request("action"), self.fail)
 
 
 class Postgres(Sqlite):
+    LIBRARIES = (*Sqlite.LIBRARIES, "asyncpg")
+
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
@@ -126,10 +357,39 @@ class Postgres(Sqlite):
             subprocess.run([binary, "-s", "-D", "data", *words], user=user, cwd=cls.directory, check=True)
 
         control("init", "-o", "--no-sync --auth=trust --username=test --encoding=UTF8 --no-locale")
-        control("start", "-l", "log", "-o", f"-h '' -k {cls.directory}")
+        control("start", "-l", "log", "-o", f"-F -h '' -k {cls.directory}")
         cls.addClassCleanup(control, "stop", "-m", "immediate")
 
     def connect(self, autocommit=False):
         import psycopg
 
         return psycopg.connect(host=self.directory, user="test", dbname="postgres", autocommit=autocommit)
+
+    async def connect_async(self):
+        import psycopg
+
+        return await psycopg.AsyncConnection.connect(host=self.directory, user="test", dbname="postgres")
+
+    def url(self, is_async):
+        return f"postgresql+{'asyncpg' if is_async else 'psycopg'}://test@/postgres?host={self.directory}"
+
+    async def open(self):
+        if self.library != "asyncpg":
+            return await super().open()
+        import asyncpg
+
+        db = await asyncpg.connect(host=self.directory, user="test", database="postgres")
+        await db.execute("BEGIN")
+        return db
+
+    def test_a_snapshot_from_before_a_row_was_pruned_runs_nothing(self):
+        import psycopg
+
+        self.library = "driver"
+        with contextlib.closing(self.connect()) as stale:
+            stale.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+            for kind in ("prepare", "commit"):
+                asyncio.run(self.send(kind, []))
+            self.assertEqual(asyncio.run(self.call("prune", 0)), 1)
+            with self.assertRaises(psycopg.errors.SerializationFailure):
+                synod.Barrier(stale).prepare(request("prepare"), self.fail)

@@ -1,18 +1,19 @@
 """Client for Synod's keyspaces, transactions, sagas and locks. Start with `Client` or `AsyncClient`."""
 
-from ._barrier import Barrier, Decline, Response
+from ._barrier import AsyncBarrier, Barrier, Decline, Response
 from ._blocking import Client, Keyspace, Lock, Transaction
 from ._client import AsyncClient
 from ._errors import Aborted, Error, LockLost, NotApplied, OrderReused, OutcomeUnknown, Refused, Unavailable
 from ._keyspace import AsyncKeyspace, Siblings
 from ._lock import AsyncLock, Holder
-from ._saga import Saga, add, delete, expect, post, put
+from ._saga import Reference, Saga, add, delete, expect, get, output, post, put
 from ._saga_status import SagaStatus
 from ._session import Consistency
 from ._transaction import AsyncTransaction
 
 __all__ = [
     "Aborted",
+    "AsyncBarrier",
     "AsyncClient",
     "AsyncKeyspace",
     "AsyncLock",
@@ -29,6 +30,7 @@ __all__ = [
     "NotApplied",
     "OrderReused",
     "OutcomeUnknown",
+    "Reference",
     "Refused",
     "Response",
     "Saga",
@@ -39,6 +41,8 @@ __all__ = [
     "add",
     "delete",
     "expect",
+    "get",
+    "output",
     "post",
     "put",
 ]

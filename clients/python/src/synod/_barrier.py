@@ -1,25 +1,45 @@
 """Protection of a service against duplicate, late and concurrent requests, after dtm's barrier.
 
 Each step of a saga and each transaction has one row. A request first locks that row, so the requests for it
-take turns. The row's state says if the work must run, and changes in the same database transaction as the
-work. A compensation or an abort that comes first leaves its state too, which refuses the late request.
+take turns. The row's state says if the callback must run, and changes in the same transaction as the
+callback's data. A compensation or an abort that comes first leaves its state too, which refuses the late
+request.
+
+The next state is written to the column `pending` before the callback runs, so a callback that commits also
+commits that. No callback runs for a row with a pending state. If the callback never finishes, the row stays
+*in doubt* until an operator resolves it.
+
+Pruning records the latest start time among the rows that it deletes, as the *horizon*. A request without a
+row runs only if it began after the horizon. Both times come from Synod, and every request for a row has the
+same one, so no clock can cause a second execution.
 """
 
+import inspect
 import json
-import sqlite3
+import logging
+import re
+import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Protocol
 
-from synod._callbacks import completed
+from ._blocking import blocking
+from ._callbacks import completed
+from ._database import ROLLED_BACK, database_of, settled
 
 # Length above which a key or the name of a transaction is refused. Synod's own are much shorter.
 NAME_LENGTH_MAX = 1024
 
+SCHEMA = [
+    """CREATE TABLE IF NOT EXISTS synod_barrier (
+        name TEXT PRIMARY KEY, state TEXT NOT NULL, pending TEXT, data TEXT NOT NULL,
+        kind TEXT NOT NULL, began_ms BIGINT, cluster TEXT, saga BIGINT, floor BIGINT)""",
+    """CREATE INDEX IF NOT EXISTS synod_unfinished ON synod_barrier (kind)
+        WHERE state = 'prepared' OR pending IS NOT NULL""",
+    "CREATE TABLE IF NOT EXISTS synod_barrier_horizons (kind TEXT PRIMARY KEY, began_ms BIGINT NOT NULL)",
+    "INSERT INTO synod_barrier_horizons VALUES ('saga', -1), ('transaction', -1) ON CONFLICT DO NOTHING",
+]
 
-class Connection(Protocol):
-    """A connection of `sqlite3` or `psycopg`."""
-
-    def cursor(self) -> Any: ...
+logger = logging.getLogger("synod")
 
 
 class Headers(Protocol):
@@ -36,152 +56,324 @@ class Response(NamedTuple):
 
 
 class Decline(Exception):
-    """Raised by a service's work to refuse a request. The barrier rolls the work back."""
+    """Raised by a callback to refuse a request. The barrier rolls the callback's changes back."""
 
 
-class Barrier:
-    """Runs the work of each request at most once, inside the caller's SQLite or PostgreSQL transaction.
+class Subject(NamedTuple):
+    """The step or transaction that a request is about."""
 
-    The work must use the same connection, and must not commit. Respond only after your commit. If anything
-    raises an exception, respond with 500, and Synod retries.
-    """
+    name: str
+    kind: str
+    began_ms: int | None
+    cluster: str | None = None
+    saga: int | None = None
+    floor: int | None = None
+    """Number below which all sagas of the cluster have ended."""
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
 
-    def create_table(self) -> None:
-        """Creates the table `synod_barrier`, unless it exists."""
-        self._sql("CREATE TABLE IF NOT EXISTS synod_barrier (name TEXT PRIMARY KEY, state TEXT, data TEXT)")
-        self._sql(
-            "CREATE INDEX IF NOT EXISTS synod_prepared ON synod_barrier (name) WHERE state = 'prepared'"
-        )
+class Row(NamedTuple):
+    state: str
+    pending: str | None
+    data: Any
 
-    def action(self, headers: Headers, work: Callable[[], object]) -> Response:
+
+class AsyncBarrier:
+    """A `Barrier` for a connection of aiosqlite, asyncpg, psycopg or SQLAlchemy, with async callbacks."""
+
+    def __init__(self, connection: object) -> None:
+        self._db = database_of(connection)
+
+    async def create_table(self) -> None:
+        """Creates the tables `synod_barrier` and `synod_barrier_horizons`, unless they exist."""
+        for statement in SCHEMA:
+            await self._db.execute(statement)
+
+    async def action(self, headers: Headers, work: Callable[[], object]) -> Response:
         """Handles the action of a saga's step. `work` returns the step's output, which must be JSON."""
-        step = step_name(headers, "/act")
-        state, data = self._lock(step)
-        if state == "acted":
-            return Response(data, 200)
-        if state == "declined":
-            return declined(data)
-        if state == "compensated":
+        step = step_of(headers, "/act")
+        row = await self._lock(step)
+        if unknown := await self._check_known(step, row):
+            return unknown
+        if row.state == "acted":
+            return Response(row.data, 200)
+        if row.state == "declined":
+            return declined(row.data)
+        if row.state == "compensated":
             return declined("the step was already compensated")
-        try:
-            return Response(self._advance(step, "acted", work), 200)
-        except Decline as why:
-            # Synod does not compensate a step after a final refusal, so a duplicate must not succeed.
-            if header(headers, "synod-refusal") != "open":
-                self._store(step, "declined", str(why))
-            return declined(str(why))
 
-    def compensation(self, headers: Headers, undo: Callable[[Any], object]) -> Response:
+        response = await self._advance(step, row, "acted", lambda _: work())
+        # Synod does not compensate a step after a final refusal, so a duplicate must not succeed.
+        if response.status == 409 and header(headers, "synod-refusal") != "open":
+            await self._store(step.name, Row("declined", None, response.body["error"]))
+        return response
+
+    async def compensation(self, headers: Headers, undo: Callable[[Any], object]) -> Response:
         """Handles a compensation. If the action has taken effect, `undo` gets its output."""
-        step = step_name(headers, "/compensate")
-        state, output = self._lock(step)
-        return self._finish(step, "compensated", undo if state == "acted" else None, output)
+        step = step_of(headers, "/compensate")
+        row = await self._lock(step)
+        if unknown := await self._check_known(step, row):
+            return unknown
+        if row.state == "acted":
+            return await self._advance(step, row, "compensated", undo)
 
-    def prepare(self, body: Mapping[str, Any], reserve: Callable[[list[Any]], object]) -> Response:
+        await self._store(step.name, row._replace(state="compensated"))
+        return Response({}, 200)
+
+    async def prepare(self, body: Mapping[str, Any], reserve: Callable[[list[Any]], object]) -> Response:
         """Handles `POST /prepare`. `reserve` gets the work, and makes sure that its commit cannot fail."""
-        state, _ = self._lock(body["transaction"])
-        if state == "aborted":
+        transaction = transaction_of(body)
+        row = await self._lock(transaction)
+        if unknown := await self._check_known(transaction, row):
+            return unknown
+        if row.state == "aborted":
             return declined("the transaction was already aborted")
-        if state != "new":
+        if row.state != "new":
             return Response({}, 200)
-        return self._finish(body["transaction"], "prepared", reserve, body["work"])
+        return await self._advance(transaction, row._replace(data=body["work"]), "prepared", reserve)
 
-    def commit(self, body: Mapping[str, Any], confirm: Callable[[list[Any]], object]) -> Response:
+    async def commit(self, body: Mapping[str, Any], confirm: Callable[[list[Any]], object]) -> Response:
         """Handles `POST /commit`. `confirm` gets the prepared work, and makes its reservation final."""
-        state, work = self._lock(body["transaction"])
-        if state not in ("prepared", "committed"):
-            return declined("the transaction is not prepared")
-        return self._finish(body["transaction"], "committed", confirm if state == "prepared" else None, work)
-
-    def abort(self, body: Mapping[str, Any], release: Callable[[list[Any]], object]) -> Response:
-        """Handles `POST /abort`. If the work is prepared, `release` gets it, and undoes its reservation."""
-        state, work = self._lock(body["transaction"])
-        if state == "committed":
+        transaction = transaction_of(body)
+        row = await self._lock(transaction)
+        if row.pending:
+            return half_done(transaction.name)
+        if row.state == "prepared":
+            return await self._advance(transaction, row, "committed", confirm)
+        if row.state == "committed":
             return Response({}, 200)
-        return self._finish(body["transaction"], "aborted", release if state == "prepared" else None, work)
+        return in_doubt(f"{transaction.name} is not prepared: it was aborted, or committed and pruned")
 
-    def prepared(self) -> Response:
-        """Handles `GET /prepared`."""
-        rows = self._sql("SELECT name FROM synod_barrier WHERE state = 'prepared'")
+    async def abort(self, body: Mapping[str, Any], release: Callable[[list[Any]], object]) -> Response:
+        """Handles `POST /abort`. If the work is prepared, `release` gets it, and undoes its reservation."""
+        transaction = transaction_of(body)
+        row = await self._lock(transaction)
+        if row.pending:
+            return half_done(transaction.name)
+        if row.state == "prepared":
+            return await self._advance(transaction, row, "aborted", release)
+        if row.state == "new":
+            # An abort has no start time. If this clock lets the row be pruned too early, a late prepare
+            # runs for the first time, and Synod aborts it again when it finds it in the list.
+            await self._db.execute(
+                "UPDATE synod_barrier SET state = 'aborted', began_ms = coalesce(began_ms, ?) WHERE name = ?",
+                now_ms(),
+                transaction.name,
+            )
+        return Response({}, 200)
+
+    async def prepared(self) -> Response:
+        """Handles `GET /prepared`. Transactions in doubt are listed too, so that Synod reports them."""
+        rows = await self._db.execute(
+            "SELECT name FROM synod_barrier "
+            "WHERE kind = 'transaction' AND (state = 'prepared' OR pending IS NOT NULL)"
+        )
         return Response({"prepared": [name for (name,) in rows]}, 200)
 
-    def _lock(self, name: str) -> tuple[str, Any]:
-        """Locks a row until the end of the transaction, and returns its state and its data."""
-        if not isinstance(name, str) or len(name) > NAME_LENGTH_MAX:
+    async def resolve(self, name: str, *, done: bool, output: object = None) -> None:
+        """Ends the doubt about a callback that has committed and then failed. Its error has the name.
+
+        Pass `done=True` after you have completed its changes, with the `output` of an action. Pass
+        `done=False` after you have reverted them, and the callback may run again.
+        """
+        row = await self._read(name)
+        if row is None or row.pending is None:
+            raise ValueError(f"{name!r} is not in doubt. Copy the name from the error of its step.")
+        data = output if row.pending == "acted" else row.data
+        await self._store(name, Row(row.pending, None, data) if done else row._replace(pending=None))
+
+    async def prune(self, older_than: float) -> int:
+        """Deletes the rows of finished sagas and transactions that began more than this many seconds ago.
+
+        Returns their number. From then on, the barrier refuses requests of that age that have no row.
+        """
+        if not older_than >= 0:
+            raise ValueError(f"The age {older_than} is invalid. Use a positive number of seconds.")
+        cutoff_ms = now_ms() - round(older_than * 1000)
+        count = await self._prune("transaction", cutoff_ms, "state <> 'prepared'")
+
+        floors = "SELECT cluster, max(floor) FROM synod_barrier WHERE floor IS NOT NULL GROUP BY cluster"
+        for cluster, floor in await self._db.execute(floors):
+            count += await self._prune("saga", cutoff_ms, "cluster = ? AND saga < ?", cluster, floor)
+        return count
+
+    async def _prune(self, kind: str, cutoff_ms: int, has_ended: str, *parameters: object) -> int:
+        rows = f"FROM synod_barrier WHERE kind = ? AND began_ms <= ? AND pending IS NULL AND {has_ended}"
+        query = f"SELECT count(*), max(began_ms) {rows}"
+        [(count, horizon)] = await self._db.execute(query, kind, cutoff_ms, *parameters)
+        if count:
+            # In this order, it is also safe in autocommit mode.
+            advance = "UPDATE synod_barrier_horizons SET began_ms = ? WHERE kind = ? AND began_ms < ?"
+            await self._db.execute(advance, horizon, kind, horizon)
+            await self._db.execute(f"DELETE {rows}", kind, horizon, *parameters)
+        return int(count)
+
+    async def _lock(self, subject: Subject) -> Row:
+        """Locks a row until the end of the transaction, and returns it."""
+        if not isinstance(subject.name, str) or len(subject.name) > NAME_LENGTH_MAX:
             raise ValueError("The name of the step or transaction is invalid. Only Synod may call this path.")
-        self._sql(
-            "INSERT INTO synod_barrier VALUES (?, 'new', 'null') "
-            "ON CONFLICT (name) DO UPDATE SET state = synod_barrier.state",
-            name,
+        await self._db.execute(
+            "INSERT INTO synod_barrier (name, kind, began_ms, cluster, saga, floor, state, data) "
+            "VALUES (?, ?, ?, ?, ?, ?, 'new', 'null') "
+            "ON CONFLICT (name) DO UPDATE SET began_ms = coalesce(excluded.began_ms, synod_barrier.began_ms)",
+            *subject,
         )
-        # PostgreSQL itself refuses a savepoint outside of a transaction.
-        if isinstance(self._connection, sqlite3.Connection) and not self._connection.in_transaction:
+        row = await self._read(subject.name)
+        if row is None or not await self._db.in_transaction():
             raise RuntimeError(
                 "The connection is in autocommit mode. Begin a transaction before the barrier."
             )
-        [(state, data)] = self._sql("SELECT state, data FROM synod_barrier WHERE name = ?", name)
-        return state, json.loads(data)
+        return row
 
-    def _finish(
-        self, name: str, state: str, callback: Callable[[Any], object] | None, data: object
-    ) -> Response:
-        """Passes a copy of the data to the callback, and stores the new state unless that declines."""
+    async def _check_known(self, subject: Subject, row: Row) -> Response | None:
+        """Returns an error unless the row tells what has happened so far."""
+        if row.pending:
+            return half_done(subject.name)
+        if row.state != "new":
+            return None
 
-        def work() -> object:
-            if callback:
-                completed(callback(json.loads(json.dumps(data))))
-            return data
-
-        try:
-            self._advance(name, state, work)
-        except Decline as why:
-            return declined(str(why))
-        return Response({}, 200)
-
-    def _advance(self, name: str, state: str, work: Callable[[], object]) -> object:
-        """Runs the work and stores its result with the new state, or does neither."""
-        self._sql("SAVEPOINT synod_barrier")
-        try:
-            result = completed(work())
-            self._store(name, state, result)
-        except BaseException:
-            self._sql("ROLLBACK TO SAVEPOINT synod_barrier")
-            raise
-        self._sql("RELEASE SAVEPOINT synod_barrier")
-        return result
-
-    def _store(self, name: str, state: str, data: object) -> None:
-        self._sql(
-            "UPDATE synod_barrier SET state = ?, data = ? WHERE name = ?", state, json.dumps(data), name
+        query = "SELECT began_ms FROM synod_barrier_horizons WHERE kind = ?"
+        if self._db.is_postgres:
+            # A transaction with one snapshot could see the horizon from before the row was pruned. This
+            # statement then fails.
+            has_snapshot = "current_setting('transaction_isolation') <> 'read committed'"
+            await self._db.execute(f"{query} AND {has_snapshot} FOR SHARE", subject.kind)
+        [(horizon,)] = await self._db.execute(query, subject.kind)
+        if (subject.began_ms or 0) > horizon:
+            return None
+        return in_doubt(
+            f"the barrier has pruned rows as old as {subject.name}, so it may have run before. "
+            "Check the service's data and the clocks, then use `synod saga resolve` for a step"
         )
 
-    def _sql(self, statement: str, *parameters: str) -> list[tuple[Any, ...]]:
-        if not isinstance(self._connection, sqlite3.Connection):
-            statement = statement.replace("?", "%s")
-        cursor = self._connection.cursor()
+    async def _advance(
+        self, subject: Subject, row: Row, state: str, callback: Callable[[Any], object]
+    ) -> Response:
+        """Passes a copy of the row's data to the callback, and stores the new state unless that fails."""
+        pending = row._replace(pending=state)
+        await self._store(subject.name, pending)
+        await self._db.savepoint()
         try:
-            cursor.execute(statement, parameters)
-            rows = cursor.fetchall() if cursor.description else []
-            return [tuple(row.values() if isinstance(row, Mapping) else row) for row in rows]
-        finally:
-            cursor.close()
+            async with self._db.guard():
+                result = await self._call(callback, json.loads(json.dumps(row.data)))
+            if self._db.ending == "rollback" or not await self._is_pending(subject.name):
+                raise RuntimeError(ROLLED_BACK)
+            await self._store(subject.name, Row(state, None, result if state == "acted" else row.data))
+            await self._db.keep()
+        except BaseException as error:
+            if await self._db.undo():
+                await self._store(subject.name, row)
+            elif (unknown := await self._recover(subject, pending)) and isinstance(error, Exception):
+                logger.error("The callback for %s has failed: %s", subject.name, unknown.body, exc_info=error)
+                return unknown
+            if isinstance(error, Decline):
+                return declined(str(error))
+            if self._db.ending == "rollback":
+                error.add_note(ROLLED_BACK)
+            raise
+        return Response(result if state == "acted" else {}, 200)
+
+    async def _call(self, callback: Callable[[Any], object], data: object) -> object:
+        return completed(await settled(callback(data)))
+
+    async def _recover(self, subject: Subject, pending: Row) -> Response | None:
+        """Locks the row again after a failed callback has ended the transaction.
+
+        Returns an error unless it is certain that nothing has happened since the first lock.
+        """
+        await self._db.restart()
+        row = await self._lock(subject)
+        if row.pending:
+            return half_done(subject.name)
+        if self._db.ending != "rollback":
+            # It has passed the guard, so it may have committed something without the pending state.
+            await self._store(subject.name, pending)
+            await self._db.commit()
+            return half_done(subject.name)
+        if row.state != pending.state:
+            return Response({"error": "a concurrent request was faster: send this one again"}, 503)
+        return None
+
+    async def _is_pending(self, name: str) -> bool:
+        row = await self._read(name)
+        return row is not None and row.pending is not None
+
+    async def _read(self, name: str) -> Row | None:
+        rows = await self._db.execute("SELECT state, pending, data FROM synod_barrier WHERE name = ?", name)
+        return next((Row(state, pending, json.loads(data)) for state, pending, data in rows), None)
+
+    async def _store(self, name: str, row: Row) -> None:
+        statement = "UPDATE synod_barrier SET state = ?, pending = ?, data = ? WHERE name = ?"
+        await self._db.execute(statement, row.state, row.pending, json.dumps(row.data), name)
+
+
+class BlockingBarrier(AsyncBarrier):
+    async def _call(self, callback: Callable[[Any], object], data: object) -> object:
+        return completed(callback(data))
+
+
+class Barrier:
+    """Runs the callback of each request at most once, in the caller's SQLite or PostgreSQL transaction.
+
+    The connection is one of sqlite3 or psycopg, or SQLAlchemy's `Connection` or `Session`. Callbacks must use
+    the same one. Respond only after your commit. If anything raises an exception, respond with 500, and Synod
+    retries. A callback that commits by itself and then fails needs an operator: see `resolve`.
+    """
+
+    def __init__(self, connection: object) -> None:
+        if inspect.iscoroutinefunction(getattr(connection, "close", None)):
+            raise TypeError("The connection is asynchronous. Use `AsyncBarrier`.")
+        self._inner = BlockingBarrier(connection)
+
+    create_table = blocking(AsyncBarrier.create_table)
+    action = blocking(AsyncBarrier.action)
+    compensation = blocking(AsyncBarrier.compensation)
+    prepare = blocking(AsyncBarrier.prepare)
+    commit = blocking(AsyncBarrier.commit)
+    abort = blocking(AsyncBarrier.abort)
+    prepared = blocking(AsyncBarrier.prepared)
+    resolve = blocking(AsyncBarrier.resolve)
+    prune = blocking(AsyncBarrier.prune)
 
 
 def header(headers: Headers, name: str) -> str:
     return next((str(value) for field, value in headers.items() if field.lower() == name), "")
 
 
-def step_name(headers: Headers, suffix: str) -> str:
+def step_of(headers: Headers, suffix: str) -> Subject:
     key = header(headers, "idempotency-key")
     if not key.endswith(suffix):
         raise ValueError(
             f"The Idempotency-Key does not end with {suffix}. Check the paths in the saga's plan."
         )
-    return key.removesuffix(suffix)
+    step = Subject(key.removesuffix(suffix), "saga", number(header(headers, "synod-began-ms")))
+    if parts := re.match(r"([^/]*)/s(\d+)/", key):
+        floor = number(header(headers, "synod-floor"))
+        return step._replace(cluster=parts[1], saga=int(parts[2]), floor=floor)
+    return step
+
+
+def transaction_of(body: Mapping[str, Any]) -> Subject:
+    return Subject(body["transaction"], "transaction", number(body.get("began-ms")))
+
+
+def number(field: str | int | None) -> int | None:
+    return int(field) if field else None
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
 
 
 def declined(why: str) -> Response:
     return Response({"error": why}, 409)
+
+
+def in_doubt(why: str) -> Response:
+    return Response({"error": why, "in-doubt": True}, 500)
+
+
+def half_done(name: str) -> Response:
+    return in_doubt(
+        "a callback has ended its database transaction by itself, and has failed or is still running. If it "
+        f"has failed, complete or revert its changes, then call Barrier.resolve({name!r}, done=True or False)"
+    )

@@ -3,9 +3,40 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Self
 
-from ._text import Value, encode
+from ._text import Value, encode, milliseconds
 
 Work = dict[str, Any]
+
+
+class Reference:
+    """A key, a value or an amount that depends on the output of an earlier step, from `output`.
+
+    Join it with text by `+`, as in `"ticket/" + output("pay/receipt")`. Subtract it with `-output("take/0")`.
+    """
+
+    def __init__(self, pieces: list[object], is_negated: bool = False) -> None:
+        self._pieces = pieces
+        self._is_negated = is_negated
+
+    def __add__(self, other: "str | bytes | Reference") -> "Reference":
+        return Reference(pieces_of(self) + pieces_of(other))
+
+    def __radd__(self, other: str | bytes) -> "Reference":
+        return Reference(pieces_of(other) + pieces_of(self))
+
+    def __neg__(self) -> "Reference":
+        return Reference(self._pieces, not self._is_negated)
+
+    def __str__(self) -> str:
+        raise TypeError('An output is not known until the saga runs. Join it with +: "text" + output(...).')
+
+
+def output(path: str) -> Reference:
+    """Refers to a step's output, or with a JSON Pointer to a part of it: "pay" or "pay/receipt".
+
+    Only operations on keyspaces can use it. A service receives all outputs in the field `given`.
+    """
+    return Reference([{"output": path}])
 
 
 def post(path: str, body: Mapping[str, object] | None = None) -> Work:
@@ -13,24 +44,30 @@ def post(path: str, body: Mapping[str, object] | None = None) -> Work:
     return {"post": {"path": path, "body": dict(body or {})}}
 
 
-def put(key: str, value: Value) -> Work:
-    """Returns an operation that sets a key of a keyspace."""
-    return {"put": {"key": key, "value": encode(value)}}
+def get(key: str | Reference) -> Work:
+    """Returns an operation that reads a key. The first value that a step reads is its output "STEP/0"."""
+    return {"get": {"key": operand(key)}}
 
 
-def delete(key: str) -> Work:
+def put(key: str | Reference, value: Value | Reference, *, ttl: float | None = None) -> Work:
+    """Returns an operation that sets a key of a keyspace, which expires after `ttl` seconds."""
+    expiry = {} if ttl is None else {"ttl-ms": milliseconds(ttl)}
+    return {"put": {"key": operand(key), "value": operand(value), **expiry}}
+
+
+def delete(key: str | Reference) -> Work:
     """Returns an operation that deletes a key."""
-    return {"delete": {"key": key}}
+    return {"delete": {"key": operand(key)}}
 
 
-def add(key: str, by: int, *, at_least: int | None = None) -> Work:
+def add(key: str | Reference, by: int | Reference, *, at_least: int | None = None) -> Work:
     """Returns an operation that adds to an existing number. It is refused if the sum is too low."""
-    return {"add": {"key": key, "by": by, "at-least": at_least}}
+    return {"add": {"key": operand(key), "by": amount(by), "at-least": at_least}}
 
 
-def expect(key: str, value: Value | None) -> Work:
+def expect(key: str | Reference, value: Value | Reference | None) -> Work:
     """Returns an operation that is refused unless the key has this value, or is absent for None."""
-    return {"expect": {"key": key, "value": None if value is None else encode(value)}}
+    return {"expect": {"key": operand(key), "value": None if value is None else operand(value)}}
 
 
 class Saga:
@@ -79,3 +116,28 @@ def wrap(work: Work | list[Work]) -> Work:
     if isinstance(work, list):
         return {"ops": work}
     return work if "post" in work else {"ops": [work]}
+
+
+def operand(value: Value | Reference) -> object:
+    """Encodes a key or a value. `encode` refuses a dict, so data cannot pose as a reference."""
+    if not isinstance(value, Reference):
+        return encode(value)
+    pieces = pieces_of(value)
+    return pieces[0] if len(pieces) == 1 else {"join": pieces}
+
+
+def pieces_of(value: str | bytes | Reference) -> list[object]:
+    if isinstance(value, str | bytes):
+        return [encode(value)]
+    if not isinstance(value, Reference) or value._is_negated:
+        raise TypeError("There is no arithmetic on outputs. Join them with text, or negate an amount.")
+    return value._pieces
+
+
+def amount(by: int | Reference) -> object:
+    match by:
+        case int():
+            return by
+        case Reference(_pieces=[dict(reference)]):
+            return {**reference, "negated": by._is_negated}
+    raise TypeError(f"Cannot add a {type(by).__name__}. Use an int, or a single output.")

@@ -35,14 +35,20 @@ fn the_job_queue_does_each_job_once_while_its_processes_and_members_are_killed()
 }
 
 #[test]
+fn only_an_output_becomes_a_reference_in_a_plan() {
+    unittest("test_plans");
+}
+
+#[test]
 fn the_barrier_works_on_sqlite() {
+    require_python_with(&["aiosqlite", "greenlet", "sqlalchemy"]);
     unittest("test_barrier.Sqlite");
 }
 
 #[test]
 fn the_barrier_works_on_postgres() {
     crate::database::binaries();
-    require_python_with(&["psycopg"]);
+    require_python_with(&["asyncpg", "greenlet", "psycopg", "sqlalchemy"]);
     unittest("test_barrier.Postgres");
 }
 
