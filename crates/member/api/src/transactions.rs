@@ -2,7 +2,6 @@
 
 use crate::Text;
 use crate::error::ErrorCode;
-use crate::orders::OrderRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -26,6 +25,24 @@ pub struct TransactionRequest {
     /// The order that this transaction executes. `branches` may then be empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub order: Option<OrderRequest>,
+}
+
+/// The order that a transaction or a saga executes. If it exists, the response is that of its first request.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct OrderRequest {
+    /// Id of the order, 1 to 255 bytes long. Each user has their own ids.
+    pub id: String,
+    /// The order's arguments or their digest, at most 255 bytes. An existing order must have the same ones.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub fingerprint: String,
+    /// Result to store if the transaction commits, at most 64 KiB. Not for sagas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<Value>,
+    /// Time for which the order is kept after its end. The default and the minimum is 30 days.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention_ms: Option<u64>,
 }
 
 /// The work of one participant.
