@@ -13,7 +13,7 @@ use synod_replica::model::{DataModel, SharedMap};
 const CLUSTER: ClusterId = ClusterId(COORDINATOR_MIN + 1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The keyspaces that the first two entries create.
-const SPACES: [KeyspaceId; 2] = [KeyspaceId(2), KeyspaceId(3)];
+const SPACES: [KeyspaceId; 2] = [KeyspaceId(101), KeyspaceId(102)];
 const BALANCE: u64 = 100;
 
 /// A log whose entries are applied at once, and the clock of its members.

@@ -27,8 +27,9 @@ pub const DEFAULT_NAME: &str = "default";
 pub struct KeyspaceId(pub u64);
 
 impl KeyspaceId {
-    /// Id of the keyspace [`DEFAULT_NAME`].
-    pub const DEFAULT: KeyspaceId = KeyspaceId(1);
+    /// Id of the keyspace [`DEFAULT_NAME`]. Lower ids are free for participants without a registration, such
+    /// as the banks of the simulator.
+    pub const DEFAULT: KeyspaceId = KeyspaceId(100);
 
     /// Returns the id of what a log entry creates.
     pub(crate) fn created_by(index: Index) -> KeyspaceId {

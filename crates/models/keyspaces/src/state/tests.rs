@@ -33,7 +33,7 @@ fn a_keyspace_is_named_by_its_entry_and_is_made_once() {
     let mut machine = empty();
     let made = apply(&mut machine, 7, &create("feed", Model::Causal));
     let space = Keyspace {
-        id: KeyspaceId(8),
+        id: KeyspaceId(107),
         name: "feed".into(),
         model: Model::Causal,
         founders: vec![NodeId(1), NodeId(2)],
@@ -62,8 +62,11 @@ fn names_are_checked_and_shared_by_keyspaces_and_external_participants() {
     assert_eq!(apply(&mut machine, 3, &register("bank", b"x")), Err(Refusal::Taken("bank".into())));
     apply(&mut machine, 4, &register("pg", b"one")).expect("made");
     let again = apply(&mut machine, 5, &register("pg", b"two"));
-    let moved =
-        ExternalParticipant { id: KeyspaceId(5), name: "pg".into(), description: Bytes::from_static(b"two") };
+    let moved = ExternalParticipant {
+        id: KeyspaceId(104),
+        name: "pg".into(),
+        description: Bytes::from_static(b"two"),
+    };
     assert_eq!(again, Ok(Done::ExternalParticipant(moved)));
     assert_eq!(apply(&mut machine, 6, &create("pg", Model::Causal)), Err(Refusal::Taken("pg".into())));
 }
@@ -175,8 +178,8 @@ fn only_records_of_the_current_incarnation_are_added_and_they_survive_a_restart(
 fn values_are_written_with_the_records_that_count_and_with_no_others() {
     let mut machine = empty();
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
-    let space = KeyspaceId(2);
-    let process = ProcessId::Keyspace(KeyspaceId(2));
+    let space = KeyspaceId(101);
+    let process = ProcessId::Keyspace(KeyspaceId(101));
     let put = |machine: &mut Keyspaces, index, incarnation, sequence, value: &'static str| {
         let writes = vec![("k".to_owned(), Some(Item::from(value)))];
         let entry = records(incarnation, sequence, false, &["r"]);
@@ -204,7 +207,7 @@ fn values_are_written_with_the_records_that_count_and_with_no_others() {
 fn processes_that_must_run_are_known_as_soon_as_the_log_says_so_and_after_a_restart() {
     let mut machine = empty();
     apply(&mut machine, 1, &create("bank", Model::Linearizable)).expect("made");
-    let bank = ProcessId::Keyspace(KeyspaceId(2));
+    let bank = ProcessId::Keyspace(KeyspaceId(101));
     begin(&mut machine, 2, bank);
     assert!(machine.must_run().is_empty(), "it has promised nothing");
     begin(&mut machine, 3, ProcessId::Coordinator);
@@ -244,8 +247,8 @@ fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
     assert_eq!(apply(&mut machine, 3, &keep(1, 100, &first)), Ok(Done::Contact));
     assert_eq!(apply(&mut machine, 4, &keep(1, 100, &moved)), Ok(Done::Contact), "the latest counts");
     for (space, contact, refusal) in [
-        (7, &first, Refusal::Unknown("keyspace 8".into())),
-        (2, &first, Refusal::Unknown("keyspace 3".into())),
+        (7, &first, Refusal::Unknown("keyspace 107".into())),
+        (2, &first, Refusal::Unknown("keyspace 102".into())),
         (1, &contact(&[]), Refusal::Endpoints),
         (1, &contact(&["http://a"; CONTACT_ENDPOINTS_MAX + 1]), Refusal::Endpoints),
         (1, &contact(&[&"x".repeat(CONTACT_ENDPOINT_BYTES_MAX + 1)]), Refusal::Endpoints),
@@ -259,11 +262,11 @@ fn contacts_of_a_keyspace_are_limited_and_deleted_with_it() {
     assert_eq!(apply(&mut machine, 101, &keep(1, 100, &first)), Ok(Done::Contact), "known ones may move");
     machine.commit().expect("committed");
     let mut machine = Keyspaces::open(machine.table.map().clone()).expect("the same");
-    assert_eq!(machine.contact(KeyspaceId(2), NodeId(100)).expect("read"), Some(first.clone()));
-    assert_eq!(machine.contact(KeyspaceId(3), NodeId(100)).expect("read"), None);
+    assert_eq!(machine.contact(KeyspaceId(101), NodeId(100)).expect("read"), Some(first.clone()));
+    assert_eq!(machine.contact(KeyspaceId(102), NodeId(100)).expect("read"), None);
     let drop = Command::Drop { name: "bank".into(), force: false };
     apply(&mut machine, 102, &drop).expect("dropped");
-    assert_eq!(machine.contact(KeyspaceId(2), NodeId(100)).expect("read"), None);
+    assert_eq!(machine.contact(KeyspaceId(101), NodeId(100)).expect("read"), None);
 }
 
 #[test]
@@ -300,8 +303,8 @@ fn a_large_keyspace_is_unreadable_at_once_and_removed_in_steps() {
     for (index, name) in [(4, "one"), (5, "three")] {
         apply(&mut machine, index, &Command::Drop { name: name.into(), force: true }).expect("dropped");
     }
-    assert_eq!(machine.value(KeyspaceId(2), b"999"), Ok(None));
-    assert_eq!(machine.values(KeyspaceId(2), b"", b"", 9), Ok(Vec::new()));
+    assert_eq!(machine.value(KeyspaceId(101), b"999"), Ok(None));
+    assert_eq!(machine.values(KeyspaceId(101), b"", b"", 9), Ok(Vec::new()));
     machine.commit().expect("committed");
 
     let mut before = 3 * KEYS;
@@ -323,7 +326,7 @@ fn a_large_keyspace_is_unreadable_at_once_and_removed_in_steps() {
         }
     }
     assert_eq!(before, KEYS);
-    assert_eq!(machine.values(KeyspaceId(3), b"", b"", usize::MAX).expect("read").len(), KEYS as usize);
+    assert_eq!(machine.values(KeyspaceId(102), b"", b"", usize::MAX).expect("read").len(), KEYS as usize);
 }
 
 /// Counts the values of all keyspaces in the map, including dropped ones.
@@ -343,8 +346,8 @@ fn a_list_reads_one_value_more_than_fits_into_its_page() {
     apply(&mut machine, 1, &create("one", Model::Linearizable)).expect("made");
     for (bytes, count) in [(1, 9), (LIST_BYTES_MAX / 4, 4), (LIST_BYTES_MAX, 2)] {
         let value = Bytes::from(vec![0; bytes]);
-        (1..10).for_each(|key| put_value(&mut machine, KeyspaceId(2), &[key], value.clone()));
-        assert_eq!(machine.values(KeyspaceId(2), b"", b"", 99).expect("read").len(), count);
+        (1..10).for_each(|key| put_value(&mut machine, KeyspaceId(101), &[key], value.clone()));
+        assert_eq!(machine.values(KeyspaceId(101), b"", b"", 99).expect("read").len(), count);
     }
 }
 

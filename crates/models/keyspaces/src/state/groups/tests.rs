@@ -10,7 +10,7 @@ use synod_protocols::log::Index;
 use synod_replica::map::{AnyMap, MemoryState, OrderedMap, WriteBatch};
 use synod_replica::model::{DataModel, SharedMap};
 
-const BANK: KeyspaceId = KeyspaceId(2);
+const BANK: KeyspaceId = KeyspaceId(101);
 
 /// Returns two groups. The first has the ranges before and after `m`.
 fn two_groups() -> [Keyspaces; 2] {

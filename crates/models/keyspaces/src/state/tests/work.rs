@@ -7,7 +7,7 @@ use std::time::Duration;
 use synod_protocols::Rng;
 use synod_protocols::commit::{self, AbortReason, KeyOp};
 
-const BANK: KeyspaceId = KeyspaceId(2);
+const BANK: KeyspaceId = KeyspaceId(101);
 
 fn bank() -> Keyspaces {
     let mut machine = empty();
@@ -232,8 +232,9 @@ fn work_aborts_if_its_receipt_would_be_too_large_to_move() {
     let mut branches = vec![(BANK, vec![put("a", Some("1"))])];
     for id in 2..6 {
         apply(&mut machine, id, &create(&format!("s{id}"), Model::Linearizable)).expect("made");
-        put_value(&mut machine, KeyspaceId(id), b"k", vec![b'v'; 1_000_000].into());
-        branches.push((KeyspaceId(id), vec![KeyOp::Get { key: "k".into() }]));
+        let space = KeyspaceId::created_by(Index(id));
+        put_value(&mut machine, space, b"k", vec![b'v'; 1_000_000].into());
+        branches.push((space, vec![KeyOp::Get { key: "k".into() }]));
     }
     let key = IdempotencyKey::new("id".into(), "request".into());
     for (once, commits) in [(Once::Key { key }, false), (Once::Untracked, true)] {

@@ -23,7 +23,7 @@ use synod_replica::map::AnyMap;
 use synod_replica::{ClusterId, LogProtocol, Reply, Request, StateMachine};
 use synod_service::{Machine, Response};
 
-/// Id of the coordinator in messages. It is above the ids of all keyspaces, which are log indexes.
+/// Id of the coordinator in messages. It is above the ids of all keyspaces, which follow from log indexes.
 const COORDINATOR: NodeId = NodeId(1_000_000);
 /// Time that a client waits for its transaction.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
