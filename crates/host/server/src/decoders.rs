@@ -15,7 +15,7 @@ use synod_etcd::proto::etcdserverpb::{RangeRequest, WatchRequest};
 use synod_etcd::{Command, Limits, validate, validate_range};
 use synod_keyspaces::session::Seal;
 use synod_keyspaces::transactions::ops;
-use synod_keyspaces::transactions::outputs::{Planned, check};
+use synod_keyspaces::transactions::outputs::{Planned, check, outline};
 use synod_protocols::catalogue::REPLICATED_LOGS;
 use synod_protocols::weak::{self, Secret};
 use synod_protocols::{NodeId, Wire};
@@ -172,7 +172,7 @@ fn participant(input: &[u8]) -> bool {
     }
     let _ = http::Request::parse("GET", &String::from_utf8_lossy(input), Default::default(), Bytes::new());
     let Ok(value) = serde_json::from_slice::<Value>(input) else { return false };
-    let ops = value["ops"].as_array().is_some_and(|ops| ops::read(ops).is_ok());
+    let ops = value["ops"].as_array().is_some_and(|ops| ops::read(ops).is_ok() | outline(ops).is_ok());
     let step = Planned { name: "a", after: Vec::new(), action: &value, compensation: Some(&value) };
     let _ = check(&[step]);
     described || ops || Envelope::decode(input).is_ok()

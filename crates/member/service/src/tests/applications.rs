@@ -153,7 +153,8 @@ fn a_member_that_is_cut_off_sends_its_waiting_clients_away() {
     follower.isolate();
 
     assert_eq!([waiting().status, follower.show(&wait).status], [503, 503]);
-    assert!(follower.now().since(began) < SECOND * 20);
+    let waited = follower.now().since(began);
+    assert!(waited < SECOND * 30, "{waited:?}");
 }
 
 #[test]

@@ -153,6 +153,7 @@ fn parameter(parameter: &Parameter) -> Value {
 /// Returns the schemas of all named types.
 fn definitions(mut generator: SchemaGenerator) -> Value {
     // No field has these types, because the form of work depends on its participant.
+    generator.subschema_for::<transactions::Operation>();
     generator.subschema_for::<transactions::Statement>();
     generator.subschema_for::<sagas::Work>();
     let mut all = generator.take_definitions(true);
