@@ -81,13 +81,9 @@ fn list(cluster: &Cluster) -> Done {
         print_json(&answer);
         return Ok(());
     }
-    let all = answer.keyspaces;
-    if all.is_empty() {
-        println!("There are no keyspaces. `synod keyspace create` creates one.");
-    }
     table::print(
         ["name", "consistency", "id"],
-        all.into_iter().map(|one| [one.name, one.model.to_string(), one.id.to_string()]),
+        answer.keyspaces.into_iter().map(|one| [one.name, one.model.to_string(), one.id.to_string()]),
     );
     Ok(())
 }

@@ -45,7 +45,7 @@ impl Drop for Service {
 fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
     let read = |path| std::fs::read_to_string(path).expect("a source file");
     let bank = read(example("bank.py")).replace("import synod", "import __main__ as synod");
-    let mut source = read(package("src/synod/_barrier.py")) + &bank;
+    let mut source = read(package("src/synod/_barrier.py")).replace("\nfrom ._", "\nfrom synod._") + &bank;
     for (old, new) in changes {
         assert!(source.contains(old), "{old}");
         source = source.replacen(old, new, 1);
@@ -77,21 +77,32 @@ fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
 fn participant_test_names_the_rule_that_a_service_breaks() {
     require_python_with(&["httpcore2"]);
     // The check for a duplicate and the effect are in two transactions.
-    let gap = "db = self._connection; db.commit(); SERVER.lock.release(); __import__('time').sleep(0.05); \
-        SERVER.lock.acquire(); db.execute('BEGIN'); return Response(self._advance";
-    let global = "global SERVER; SERVER = server; server.lock =";
-    let undo = "undo if state == \"acted\" else None, output";
+    let gap = "self._raw.commit(); SERVER.lock.release(); time.sleep(0.05); SERVER.lock.acquire(); \
+        self._raw.execute('BEGIN'); response = await self._advance";
+    let raw = ("self._db = database_of", "self._raw = connection; self._db = database_of");
+    let global = ("server.lock =", "global SERVER; SERVER = server; server.lock =");
+    let undo = "if row.state == \"acted\":\n            return await self._advance(step, row, \"comp";
+    let undo_twice = undo.replace("row.state == \"acted\"", "row.data");
+    let undo_nothing = undo
+        .replace("row.state == \"acted\"", "row.state != 'compensated'")
+        .replace("step, row,", "step, row._replace(data={'account': 'test', 'amount': -1}),");
+    let confirm =
+        "if row.state == \"prepared\":\n            return await self._advance(transaction, row, \"comm";
+    let confirm_twice = confirm.replace("row.state == \"prepared\"", "row.state != 'new'");
     let mistakes: [(&[(&str, &str)], &str); 7] = [
-        (&[("if state == \"acted\":", "if False:")], "a repeated action"),
-        (&[(undo, "undo if output else None, output")], "a repeated compensation"),
+        (&[("if row.state == \"acted\":", "if False:")], "a repeated action"),
+        (&[(undo, &undo_twice)], "a repeated compensation"),
+        (&[(undo, &undo_nothing)], "a compensation before"),
+        (&[("if row.state == \"compensated\":", "if False:")], "an action after"),
+        (&[("response = await self._advance", gap), raw, global], "concurrent retries"),
         (
-            &[(undo, "undo if state != 'compensated' else None, {'account': 'test', 'amount': -1}")],
-            "a compensation before",
+            &[
+                ("if row.state == \"aborted\":", "if False:"),
+                ("if row.state != \"new\":", "if row.state not in ('new', 'aborted'):"),
+            ],
+            "a prepare after",
         ),
-        (&[("if state == \"compensated\":", "if False:")], "an action after"),
-        (&[("return Response(self._advance", gap), ("server.lock =", global)], "concurrent retries"),
-        (&[("if state == \"aborted\":", "if False:")], "a prepare after"),
-        (&[("confirm if state == \"prepared\" else None", "confirm"), ("max(amount, 0)", "2")], "a commit"),
+        (&[(confirm, &confirm_twice), ("max(amount, 0)", "2")], "a commit"),
     ];
     assert_eq!(broken_rules(&[]), [""; 0]);
     for (changes, rule) in mistakes {

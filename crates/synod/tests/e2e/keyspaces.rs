@@ -51,7 +51,7 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
         assert_eq!((found, out.as_str()), (code, ""), "synod {arguments:?}: {err}");
         assert!(err.contains(why), "synod {arguments:?}: {err}");
     };
-    says(&["keyspace", "list"], "There are no keyspaces. `synod keyspace create` creates one.");
+    says(&["keyspace", "list"], "name     consistency   id\ndefault  linearizable  100");
     for (name, model) in
         [("names", "linearizable"), ("config", "sequential"), ("feed", "causal"), ("cache", "eventual")]
     {
@@ -65,7 +65,7 @@ fn keys_are_written_and_read_in_keyspaces_and_sessions() {
     }
     let (_, list, _) = all(&["keyspace", "list", "--json"]);
     let list: Value = serde_json::from_str(&list).expect("JSON");
-    assert_eq!(list["keyspaces"].as_array().map(Vec::len), Some(4));
+    assert_eq!(list["keyspaces"].as_array().map(Vec::len), Some(5));
 
     // Of two conditional writes, one succeeds.
     says(&["put", "ada", "one", "--keyspace", "names", "--if-absent"], "Wrote names/ada.");

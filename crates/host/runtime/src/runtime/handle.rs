@@ -238,7 +238,7 @@ impl<S: Service> Core<S> {
             let status = self.replica.status();
             let peers: Vec<NodeId> = self.links.keys().copied().collect();
             self.weak.is_alone = self.replica.process().members().len() == 1;
-            self.weak.reconcile(now, (generation, status.applied.0, registry), status.incarnation, &peers)?;
+            self.weak.reconcile(now, (generation, status.applied, registry), status.incarnation, &peers)?;
         }
         self.weak.maybe_follow(now, || Replica::applied_members(&self.replica));
         Ok(())

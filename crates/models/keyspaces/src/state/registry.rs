@@ -35,6 +35,11 @@ impl KeyspaceId {
     pub(crate) fn created_by(index: Index) -> KeyspaceId {
         KeyspaceId(KeyspaceId::DEFAULT.0 + index.0)
     }
+
+    /// Returns the index of the log entry that has created it. That is zero for [`KeyspaceId::DEFAULT`].
+    pub fn created_at(self) -> Index {
+        Index(self.0.saturating_sub(KeyspaceId::DEFAULT.0))
+    }
 }
 
 /// Consistency model of a keyspace. The strongest comes first.

@@ -41,7 +41,8 @@ fn acknowledged_writes_survive_under_viewstamped_replication() {
 
 #[test]
 fn a_lost_write_is_a_violation_and_the_data_is_kept() {
-    let nemesis = format!("while sleep 0.2; do {} delete --prefix w0/; done", env!("CARGO_BIN_EXE_synod"));
+    let nemesis =
+        format!("while sleep 0.2; do {} delete --etcd --prefix w0/; done", env!("CARGO_BIN_EXE_synod"));
     let ended = run_until(1, "synod --nodes 1 --faults none --nemesis", &[&nemesis], |ended| ended.code == 1);
     ended.expect(1, "acknowledged writes, such as w0/");
     assert!(ended.path("data/n1").exists());

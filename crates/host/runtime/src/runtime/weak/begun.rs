@@ -63,7 +63,7 @@ impl BegunKeyspaces {
 
     /// True if the member has written to this keyspace, or may have done so according to a lost list.
     pub(super) fn may_contain(&self, space: KeyspaceId) -> bool {
-        self.contains(space) || space.0 <= self.list.lost_at.0
+        self.contains(space) || space.created_at() <= self.list.lost_at
     }
 
     /// True if the member has written to this keyspace.

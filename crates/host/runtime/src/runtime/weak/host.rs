@@ -160,7 +160,7 @@ impl Weak {
     pub(crate) fn reconcile(
         &mut self,
         now: Time,
-        (generation, applied, registry): (u64, u64, &Registry),
+        (generation, applied, registry): (u64, Index, &Registry),
         incarnation: Incarnation,
         peers: &[NodeId],
     ) -> Result<(), Error> {
@@ -202,11 +202,10 @@ impl Weak {
         }
     }
 
-    /// Removes the data of dropped keyspaces. A keyspace's id is the index of the log entry that created it.
-    /// An unknown id above `applied` may therefore belong to a keyspace that this member has not learned of
-    /// yet.
-    fn sweep(&mut self, applied: u64, wanted: &LiteMap<KeyspaceId, &Keyspace>) -> io::Result<()> {
-        let is_gone = |id: KeyspaceId| id.0 <= applied && !wanted.contains_key(&id);
+    /// Removes the data of dropped keyspaces. An unknown one that was created after `applied` stays, because
+    /// this member may not have learned of it yet.
+    fn sweep(&mut self, applied: Index, wanted: &LiteMap<KeyspaceId, &Keyspace>) -> io::Result<()> {
+        let is_gone = |id: KeyspaceId| id.created_at() <= applied && !wanted.contains_key(&id);
         let mut gone: Vec<KeyspaceId> = self.hosted.keys().copied().filter(|id| is_gone(*id)).collect();
         match fs::read_dir(self.config.data_dir.join("keyspaces")) {
             Ok(entries) => {

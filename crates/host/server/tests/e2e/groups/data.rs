@@ -154,7 +154,8 @@ fn a_keyspace_is_dropped_in_all_groups() {
     move_range(&first, "", 2);
     assert_eq!(keys(&first).len(), 0);
     assert!([200, 404].contains(&send(&first, "DELETE", path, &Value::Null).status));
-    assert_eq!(layout(&first)["ranges"], json!([]));
+    let ranges = &layout(&first)["ranges"];
+    assert_eq!((&ranges[0]["keyspace"], &ranges[1]), (&json!("default"), &Value::Null));
 }
 
 #[test]

@@ -130,7 +130,7 @@ fn sizes_of_requests_follow_their_options() {
 #[test]
 fn numbers_of_keyspaces_participants_and_claims_follow_their_options() {
     let member = Member::start(|config| {
-        (config.http_api.keyspaces_max, config.http_api.participants_max, config.leases_max) = (3, 1, 1);
+        (config.http_api.keyspaces_max, config.http_api.participants_max, config.leases_max) = (4, 1, 1);
     });
     for (option, path, body) in [
         ("http-api.keyspaces-max", "keyspaces", json!({"model": "sequential"})),

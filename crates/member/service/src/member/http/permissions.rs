@@ -101,7 +101,9 @@ pub(super) fn denied(needed: &str) -> ApiError {
 /// Creates the error for a wrong login or a missing permission.
 pub(super) fn refused(error: &AuthError, needed: &str) -> ApiError {
     let why = match error {
-        AuthError::UserEmpty => "this request needs a login: set --user for `synod` or curl, or SYNOD_USER",
+        AuthError::UserEmpty => {
+            "this request needs a login: set --user or SYNOD_USER for `synod`, or --user for curl"
+        }
         AuthError::AuthFailed => "the user name or the password is wrong: correct it",
         AuthError::InvalidToken => "the token is invalid or has expired: log in again",
         _ => return denied(needed),

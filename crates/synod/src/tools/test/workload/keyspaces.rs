@@ -99,7 +99,7 @@ impl Driver for Keyspaces {
             let request = api::request(Method::GET, &format!("/v1/keyspaces/{}/keys", self.names[0]), &());
             let mut states = Vec::new();
             for endpoint in &self.route.endpoints {
-                let Ok(client) = client(&self.route, endpoint, self.route.timeout) else { return false };
+                let Ok(client) = client(&self.route, [endpoint], self.route.timeout) else { return false };
                 let Ok(answer) = client.call::<Value>(&request).await else { return false };
                 states.push(answer["keys"].clone());
             }
@@ -136,10 +136,13 @@ impl Keyspaces {
     }
 
     async fn send(&mut self, method: &Method, path: &str, body: Option<Value>) -> Result<Value, Error> {
-        let timeout = self.route.timeout * if self.repeats { REPEAT_TIMEOUTS } else { 1 };
+        let route = &self.route;
+        // A client that repeats its requests fails over, because the group of its node may be removed.
+        let (timeouts, nodes) = if self.repeats { (REPEAT_TIMEOUTS, route.endpoints.len()) } else { (1, 1) };
+        let nodes = route.endpoints.iter().cycle().skip(route.at).take(nodes);
         let client = match &mut self.client {
             Some(client) => client,
-            none => none.insert(client(&self.route, self.route.node(), timeout)?),
+            none => none.insert(client(route, nodes, route.timeout * timeouts)?),
         };
         let request =
             api::request(method.clone(), path, &body).header(header::SESSION, self.token.as_deref());
@@ -222,8 +225,13 @@ impl Keyspaces {
     }
 }
 
-fn client(route: &Route, node: &Endpoint, timeout: Duration) -> Result<Client, Error> {
-    api::client_at(std::slice::from_ref(&node.address), &route.login, timeout)
+fn client<'a>(
+    route: &Route,
+    nodes: impl IntoIterator<Item = &'a Endpoint>,
+    timeout: Duration,
+) -> Result<Client, Error> {
+    let addresses: Vec<_> = nodes.into_iter().map(|node| node.address.clone()).collect();
+    api::client_at(&addresses, &route.login, timeout)
 }
 
 fn put(key: &str, value: String) -> (&'static str, Value) {
