@@ -182,7 +182,8 @@ class Synod(Cluster):
 
     def add_group(self, other, clock_error_max='5ms'):
         options = [f'--secret-file={other.directory}/secret', f'--clock-error-max={clock_error_max}']
-        retry('the new group', lambda: self.synod('group', 'add', ','.join(other.endpoints), *options))
+        endpoints = ','.join(member.url('client') for member in other)
+        retry('the new group', lambda: self.synod('group', 'add', endpoints, *options))
 
     def add_user(self, name, password, *options):
         self.synod('user', 'create', name, *options, '--password-env=PASSWORD', PASSWORD=password)

@@ -298,6 +298,14 @@ class Orders(Case):
             self.assertRaises(synod.OutcomeUnknown, db.transact, increment, order_id="earlier")
             self.assertRaises(synod.OutcomeUnknown, db.start_saga, saga, order_id="earlier")
 
+    def test_a_refusal_does_not_deny_an_order_that_a_concurrent_call_has_committed(self):
+        def second(transaction):
+            self.other.transact(increment, order_id="twin")
+            transaction.keyspace("missing").get("k")
+
+        first = self.db.transact(second, order_id="twin")
+        self.assertEqual(first, self.db.transact(increment, order_id="twin"))
+
     def test_a_lost_commit_leaves_the_outcome_unknown_in_later_rounds(self):
         responses = [None, abort("timeout"), error(403, "permission-denied")]
         proxy = serve(

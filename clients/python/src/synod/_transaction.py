@@ -5,7 +5,6 @@ condition `unchanged` for every key and range that was read, so the transaction 
 One that only reads is serialized at its snapshot.
 """
 
-import contextlib
 import inspect
 import json
 import uuid
@@ -276,21 +275,18 @@ class Call(Generic[T]):
         try:
             return await self._retry_conflicts()
         except Exception as error:
-            if self._is_final(error):
+            if isinstance(error, Error) and not isinstance(error, NotApplied):
                 raise
-            # The function may have failed only because a concurrent call has executed the order.
-            with contextlib.suppress(OutcomeUnknown):
+            # The call may have failed only because a concurrent one has executed the order.
+            try:
                 if stored := await self.order.find(self.transport, "transaction", self.deadline):
                     return cast(T, committed(stored).get("result"))
-            if self.doubt:
+            except OutcomeUnknown as unknown:
+                if isinstance(error, NotApplied):
+                    raise unknown from error
+            if self.doubt and not (isinstance(error, Refused) and error._is_conclusive):
                 raise unknown_outcome(f"{self.doubt}; then: {error!r}") from error
             raise
-
-    def _is_final(self, error: Exception) -> bool:
-        """True if an error is the right answer, without another look at the order."""
-        if isinstance(error, NotApplied):
-            return self.doubt is None or (isinstance(error, Refused) and error._is_conclusive)
-        return isinstance(error, Error)
 
     async def _retry_conflicts(self) -> T:
         # A commit that is sent just before the deadline would have an unknown outcome.

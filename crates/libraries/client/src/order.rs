@@ -108,13 +108,12 @@ impl<'a> OrderCall<'a> {
         self.lost.is_some()
     }
 
-    /// Reads the order again after a failure, which its own commit may have caused. Returns `None` if the
-    /// failure stands.
+    /// Reads the order again after a failure, which a commit of this call or of another one may have caused.
+    /// Returns `None` if the failure stands.
     pub(crate) async fn find_after_failure(&self) -> Result<Option<TransactionOutcome>> {
         match (self.find_transaction().await, &self.lost) {
-            (found @ (Ok(Some(_)) | Err(Error::OrderReused(_))), _) => found,
-            (_, Some(why)) => Err(Error::OutcomeUnknown(why.clone())),
-            (_, None) => Ok(None),
+            (Ok(None), Some(why)) => Err(Error::OutcomeUnknown(why.clone())),
+            (found, _) => found,
         }
     }
 

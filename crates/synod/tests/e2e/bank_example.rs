@@ -45,7 +45,8 @@ impl Drop for Service {
 fn broken_rules(changes: &[(&str, &str)]) -> Vec<String> {
     let read = |path| std::fs::read_to_string(path).expect("a source file");
     let bank = read(example("bank.py")).replace("import synod", "import __main__ as synod");
-    let mut source = read(package("src/synod/_barrier.py")).replace("\nfrom ._", "\nfrom synod._") + &bank;
+    let barrier = read(package("src/synod/_barrier.py")).replace("SCHEMA", "OWN_SCHEMA");
+    let mut source = barrier.replace("\nfrom ._", "\nfrom synod._") + &bank;
     for (old, new) in changes {
         assert!(source.contains(old), "{old}");
         source = source.replacen(old, new, 1);

@@ -60,6 +60,7 @@ pub struct HttpService {
     client: Client,
     /// Headers of every request. They may contain secrets.
     headers: BTreeMap<String, String>,
+    unsettled: two_phase::Unsettled,
 }
 
 /// Without the headers.
@@ -77,7 +78,13 @@ impl HttpService {
     pub fn new(url: &str, cluster: &str) -> Result<HttpService, BadUrl> {
         let base = Base::parse(url)?;
         let cluster = escape(cluster);
-        Ok(HttpService { base, cluster, client: Client::default(), headers: BTreeMap::new() })
+        Ok(HttpService {
+            base,
+            cluster,
+            client: Client::default(),
+            headers: BTreeMap::new(),
+            unsettled: Default::default(),
+        })
     }
 
     /// Sets the credentials for the service: the member's, headers of every request, and a client

@@ -401,6 +401,7 @@ impl TransactionHost {
             (Request::Run(transaction), _) => self.begin_transaction(client, transaction, false, context)?,
             (Request::Page(transaction), _) => self.begin_transaction(client, transaction, true, context)?,
             (Request::Replay(outcome), _) => self.reply(client, outcome, Duration::ZERO, context),
+            (Request::Settle(_), _) => return Ok(Some(Response::Settled)),
             (Request::Reports, _) => return Ok(Some(Response::Reports(self.groups.reports(context.now)))),
             (Request::Resolve { txn, participant, decision }, _) => {
                 return self.resolve(client, txn, resolvable(registry, &participant)?, decision, registry);
@@ -435,7 +436,7 @@ impl TransactionHost {
         }));
     }
 
-    /// True if the answer would be incomplete, because a process that has run before is not ready yet.
+    /// True if the answer would be incomplete, because a process is not ready or a job has not ended.
     fn must_defer(&self, request: &Request, state: &Keyspaces) -> bool {
         let lacks = |saga| {
             state.must_run().contains_key(&ProcessId::Orchestrator) && !self.processes.has_loaded(saga)
@@ -444,6 +445,7 @@ impl TransactionHost {
             Request::ListTransactions | Request::Resolve { .. } | Request::Forget { .. } => {
                 !self.processes.is_complete(state.must_run())
             }
+            Request::Settle(order) => self.keys.contains(order),
             Request::Stats { must_be_complete } => *must_be_complete && lacks(SagaId(0)),
             Request::Saga(SagaRequest::Intervene { saga, .. }) => lacks(*saga),
             Request::Saga(SagaRequest::Report { message, .. }) => lacks(message.step().0),

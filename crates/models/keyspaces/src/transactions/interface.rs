@@ -4,6 +4,7 @@ use super::groups::{Envelope, LastReport, MoveWait, Trouble};
 use super::{PartialListing, Transaction};
 use crate::processes::{self, ProcessMessage};
 use crate::{Command, GroupId, Limit, Outcome, Route, Version};
+use bytes::Bytes;
 use std::time::Duration;
 use synod_protocols::commit::{AbortReason, Decision, Found, Refusal, TxnId};
 use synod_protocols::log::{Index, Ticket};
@@ -74,6 +75,8 @@ pub enum Request {
     Page(Transaction),
     /// Presents a stored outcome, once it may be revealed. Answered by [`Response::Ended`].
     Replay(Outcome),
+    /// Waits while a request with the id of this order is in progress. Answered by [`Response::Settled`].
+    Settle(Bytes),
     /// Lists the reports that the first group has. Answered by [`Response::Reports`].
     Reports,
     /// Stops waiting for an external participant's acknowledgement of a commit. Answered by
@@ -284,6 +287,8 @@ pub struct Reply {
 pub enum Response {
     /// The transaction is decided.
     Ended(Ended),
+    /// No request for the order is in progress, so the state has its outcome, if there is one.
+    Settled,
     /// The keyspace's heuristic decision is durable.
     Resolved,
     /// The resolution is allowed. The program must pass it to this external participant.

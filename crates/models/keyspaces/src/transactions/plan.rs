@@ -56,7 +56,7 @@ impl Transaction {
         self.key.as_ref().is_some_and(|key| key.order.is_some())
     }
 
-    /// True unless the transaction reads a snapshot, or its only writes are deletions of keys.
+    /// True unless the transaction reads a snapshot, or its only writes are deletions of keys. An order is data.
     pub fn adds_data(&self, registry: &Registry) -> bool {
         let mut deletes = false;
         for branch in &self.branches {
@@ -66,7 +66,7 @@ impl Transaction {
             }
             deletes |= ops.iter().any(KeyOp::writes);
         }
-        !deletes && !self.is_snapshot(registry)
+        self.is_order() || !deletes && !self.is_snapshot(registry)
     }
 
     /// True if the transaction only reads a snapshot of this cluster's keyspaces. It then stores nothing.

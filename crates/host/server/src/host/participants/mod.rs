@@ -75,7 +75,9 @@ pub(super) async fn query(member: Rc<Runtime>, query: ParticipantQuery) -> Compl
         ParticipantQuery::ListPrepared(id, registered) => list_prepared(&member, id, &registered).await,
         ParticipantQuery::InspectDatabases => {
             let all = member.service().adapters.borrow_mut().databases.all(member.state().registry());
-            Ok(QueryResult::Databases(databases::inspect(all).await))
+            let mut states = databases::inspect(all).await;
+            states.extend(member.service().adapters.borrow().services.inspect());
+            Ok(QueryResult::Databases(states))
         }
         ParticipantQuery::Resolve { participant, txn, decision } => {
             // In a task of its own, the resolution is completed and logged even if its client leaves.

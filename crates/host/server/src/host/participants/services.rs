@@ -6,12 +6,12 @@ use crate::participants::{HttpService, registration as adapters};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use synod_api::participants::Registration;
 use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
-use synod_keyspaces::transactions::{self, ServiceCall, participant_name};
+use synod_keyspaces::transactions::{self, DatabaseState, PreparedBranch, ServiceCall, participant_name};
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
 use synod_protocols::{Describe, NodeId};
 use synod_runtime::task::spawn_local;
@@ -36,6 +36,10 @@ struct Service {
     is_two_phase: bool,
     /// Messages of two-phase commit in progress. Repetitions of them are not sent.
     in_flight: RefCell<BTreeSet<(Option<TxnId>, &'static str)>>,
+    /// Transactions in the service's latest list, with the time at which a list first had them.
+    prepared: RefCell<BTreeMap<TxnId, Instant>>,
+    /// Those that the list before had too.
+    lasting: RefCell<Vec<TxnId>>,
     /// The latest error of two-phase commit that was logged.
     error: RefCell<String>,
 }
@@ -110,12 +114,13 @@ impl Services {
             };
             let mailbox = mailbox.clone();
             spawn_local(async move {
-                let prepared = service
-                    .adapter
-                    .prepared(coordinator, id)
-                    .await
-                    .map_err(|why| service.report(why.to_string()));
-                for txn in prepared.unwrap_or_default().into_iter().take(SWEPT_MAX) {
+                let mut prepared = match service.adapter.prepared(coordinator, id).await {
+                    Ok(prepared) => prepared,
+                    Err(why) => return service.report(why.to_string()),
+                };
+                prepared.truncate(SWEPT_MAX);
+                service.note_prepared(&prepared);
+                for txn in prepared {
                     let message = Message::Ask { txn, incarnation: 0 };
                     mailbox.send(ParticipantEvent::Message(ProcessMessage {
                         from: id,
@@ -125,6 +130,18 @@ impl Services {
                 }
             });
         }
+    }
+
+    /// Returns the transactions that have outlasted a sweep at each service.
+    pub(super) fn inspect(&self) -> Vec<(NodeId, Result<DatabaseState, String>)> {
+        let state_of = |service: &Service| {
+            let since = service.prepared.borrow();
+            let branch =
+                |txn: &TxnId| PreparedBranch { txn: *txn, age: since[txn].elapsed(), tables: Vec::new() };
+            let prepared = service.lasting.borrow().iter().map(branch).collect();
+            DatabaseState { prepared, heuristics: Vec::new(), lost: Vec::new() }
+        };
+        self.0.iter().map(|(id, service)| (*id, Ok(state_of(service)))).collect()
     }
 
     fn service(&mut self, member: &Runtime, id: NodeId) -> Option<Rc<Service>> {
@@ -138,6 +155,8 @@ impl Services {
                 name: participant_name(state.registry(), id),
                 is_two_phase: matches!(description, Registration::Http { two_phase: true, .. }),
                 in_flight: RefCell::default(),
+                prepared: RefCell::default(),
+                lasting: RefCell::default(),
                 error: RefCell::default(),
             };
             self.0.insert(id, Rc::new(service));
@@ -147,6 +166,13 @@ impl Services {
 }
 
 impl Service {
+    fn note_prepared(&self, listed: &[TxnId]) {
+        let before = self.prepared.take();
+        self.lasting.replace(listed.iter().copied().filter(|txn| before.contains_key(txn)).collect());
+        let since = |txn: &TxnId| (*txn, before.get(txn).copied().unwrap_or_else(Instant::now));
+        self.prepared.replace(listed.iter().map(since).collect());
+    }
+
     /// Logs the first of a series of equal errors.
     fn report(&self, why: String) {
         if self.error.replace(why.clone()) != why {

@@ -17,6 +17,9 @@ use super::{DECLINED, HttpService, OUTPUT_BYTES_MAX};
 use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use synod_http_client::http1::Request;
 use synod_protocols::commit::{Decision, Message, Refusal, TxnId, Vote};
@@ -32,6 +35,39 @@ const LOCKED: u64 = 423;
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of that list, in bytes.
 const LIST_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of failed prepares that are remembered.
+const UNSETTLED_MAX: usize = 1_024;
+
+/// Failed prepares that may have taken effect, and whose aborts the service has not acknowledged. A retry has
+/// a new name, so it is recognised by the hash of its work.
+#[derive(Default)]
+pub(super) struct Unsettled {
+    hasher: RandomState,
+    prepares: Mutex<VecDeque<(u64, TxnId)>>,
+}
+
+impl Unsettled {
+    fn find(&self, work: &Value) -> Option<TxnId> {
+        let hash = self.hasher.hash_one(work);
+        self.lock().iter().find(|(other, _)| *other == hash).map(|(_, txn)| *txn)
+    }
+
+    fn insert(&self, work: &Value, txn: TxnId) {
+        let mut prepares = self.lock();
+        if prepares.len() == UNSETTLED_MAX {
+            prepares.pop_front();
+        }
+        prepares.push_back((self.hasher.hash_one(work), txn));
+    }
+
+    fn remove(&self, txn: TxnId) {
+        self.lock().retain(|(_, other)| *other != txn);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(u64, TxnId)>> {
+        self.prepares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// A request to a service without a usable response, with the reason. It is safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,26 +107,45 @@ impl HttpService {
         time_left: Duration,
     ) -> Result<Vote, ServiceError> {
         let branch: Value = serde_json::from_slice(work).unwrap_or_default();
+        if let Err(why) = self.settle(participant, &branch["work"]).await {
+            return Ok(Vote::No { why });
+        }
+
         let why = match self.post_phase("prepare", (txn, participant), &branch, time_left).await? {
             Ok(read) => return Ok(Vote::Yes { answer: vec![read].to_bytes() }),
             Err(Failure::Refused { status, why }) if DECLINED.iter().any(|it| u64::from(*it) == status) => {
                 Refusal::Declined { why }
             }
-            // After a prepare in doubt, each retry under a new name could take effect too.
-            Err(failure @ (Failure::Refused { .. } | Failure::InDoubt { .. })) => {
+            Err(failure @ Failure::Refused { .. }) => Refusal::Failed { why: described(&failure) },
+            Err(failure @ Failure::InDoubt { .. }) => {
+                self.unsettled.insert(&branch["work"], txn);
                 Refusal::Failed { why: described(&failure) }
             }
             Err(failure) if failure.status() == LOCKED => Refusal::Conflict { why: failure.why().to_owned() },
             Err(failure) => {
-                // It may have prepared, and the next attempt would meet that reservation. If this abort fails
-                // too, the next list shows it.
-                match self.post_phase("abort", (txn, participant), &Value::Null, DECISION_TIMEOUT).await {
-                    Ok(Err(doubt @ Failure::InDoubt { .. })) => Refusal::Failed { why: described(&doubt) },
+                self.unsettled.insert(&branch["work"], txn);
+                match self.settle(participant, &branch["work"]).await {
+                    Err(in_doubt @ Refusal::Failed { .. }) => in_doubt,
                     _ => Refusal::Unavailable { why: described(&failure) },
                 }
             }
         };
         Ok(Vote::No { why })
+    }
+
+    /// Aborts the failed prepares of this work. Until that succeeds, another one could take effect beside them.
+    async fn settle(&self, participant: NodeId, work: &Value) -> Result<(), Refusal> {
+        while let Some(txn) = self.unsettled.find(work) {
+            match self.post_phase("abort", (txn, participant), &Value::Null, DECISION_TIMEOUT).await {
+                Ok(Ok(_)) => self.unsettled.remove(txn),
+                Ok(Err(doubt @ Failure::InDoubt { .. })) => {
+                    return Err(Refusal::Failed { why: described(&doubt) });
+                }
+                Ok(Err(failure)) => return Err(Refusal::Unavailable { why: described(&failure) }),
+                Err(ServiceError(why)) => return Err(Refusal::Unavailable { why }),
+            }
+        }
+        Ok(())
     }
 
     /// Commits or aborts a transaction at the service.

@@ -183,9 +183,15 @@ fn stored_data_follows_its_quotas() {
     let mut read = transaction(&[json!({"get": {"key": "k"}})]);
     read["timeout-ms"] = 60_000.into();
     member.refuses("fixed", 200, RUN, &read);
-    let member = member.restart(|config| config.quota_backend_bytes = 1);
+    let member = member.restart(|config| config.quota_backend_bytes = 200_000);
     until("an alarm", || (ask(&member.1, "POST", "/v1/sagas", &[], "").status == 507).then_some(()));
     member.refuses("quota-backend-bytes", 507, RUN, &transaction(&[put("k", 1)]));
+
+    let mut deletion = transaction(&[json!({"delete": {"key": "k"}})]);
+    member.accepts(RUN, &deletion);
+    deletion["order"] = json!({"id": "17"});
+    member.refuses("quota-backend-bytes", 507, RUN, &deletion);
+    member.accepts("PUT /v1/keyspaces/bank1/keys/alive", &json!({"value": "v", "ttl-ms": 5_000}));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::*;
 use crate::external::web::{Served, WebRequest};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const TOKEN: &str = "Bearer open-sesame";
@@ -181,6 +182,72 @@ fn a_prepare_with_an_unknown_outcome_is_aborted_before_the_next_attempt() {
     let requests = service.requests.lock().expect("no panic");
     let paths: Vec<_> = requests.iter().take(4).map(|request| &request.path).collect();
     assert_eq!(paths, ["/prepare", "/abort", "/prepare", "/commit"]);
+}
+
+#[test]
+fn a_failed_prepare_is_not_repeated_before_its_abort_is_acknowledged() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let count = AtomicU64::new(0);
+    let service = Service::start(move |_| match count.fetch_add(1, Ordering::Relaxed) {
+        0..5 => (502, "{}".into()),
+        _ => (500, IN_DOUBT.into()),
+    });
+    service.register(&endpoint, TOKEN);
+    let request = json!({"branches": [{"participant": "shop", "work": [{}]}], "timeout-ms": 25_000});
+    for _ in 0..2 {
+        assert_eq!(run(&endpoint, &request).json()["code"], "failed");
+    }
+    let requests = service.requests.lock().expect("no panic");
+    assert_eq!(requests.iter().filter(|request| request.path == "/prepare").count(), 1);
+}
+
+#[test]
+fn a_reservation_that_cannot_be_aborted_is_listed() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let prepared = Arc::new(Mutex::new(Vec::new()));
+    let served = Served::start(move |request| {
+        let mut prepared = prepared.lock().expect("no panic");
+        if request.path == "/prepare" {
+            let key = request.headers["idempotency-key"].to_str().expect("text");
+            prepared.push(key.trim_end_matches("/prepare").to_owned());
+        }
+        let answer = match &*request.path {
+            "/prepared" => (200, None, json!({"prepared": *prepared}).to_string()),
+            _ => (500, None, IN_DOUBT.into()),
+        };
+        async move { Some(answer) }
+    });
+    let service = Service { served, requests: Arc::default() };
+    service.register(&endpoint, TOKEN);
+    let request = json!({"branches": [{"participant": "shop", "work": [{}]}], "timeout-ms": 25_000});
+    assert_eq!(run(&endpoint, &request).json()["code"], "failed");
+    until("it is listed", || {
+        let listed = surely(&endpoint, "GET", "/v1/transactions", &Value::Null).json();
+        (listed["transactions"][0]["state"] == "prepared").then_some(())
+    });
+}
+
+#[test]
+fn the_read_of_an_order_waits_for_its_transaction() {
+    let (_cluster, endpoint) = two_banks(|_| {});
+    let (arrived, arrival) = std::sync::mpsc::channel();
+    let served = Served::start(move |request| {
+        let is_prepare = request.path == "/prepare" && arrived.send(()).is_ok();
+        async move {
+            tokio::time::sleep(Duration::from_millis(if is_prepare { 500 } else { 0 })).await;
+            Some((200, None, r#"{"prepared": []}"#.into()))
+        }
+    });
+    let service = Service { served, requests: Arc::default() };
+    service.register(&endpoint, TOKEN);
+    let branches = json!([{"participant": "shop", "work": [{}]}]);
+    let request = json!({"branches": branches, "order": {"id": "17"}, "timeout-ms": 25_000});
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(&endpoint, &request));
+        arrival.recv().expect("a prepare");
+        let order = surely(&endpoint, "GET", "/v1/orders/17", &Value::Null).json();
+        assert_eq!(order["transaction"]["decision"], "commit", "{order}");
+    });
 }
 
 /// Commits a transaction at a service that never acknowledges it.

@@ -215,8 +215,8 @@ impl Context<'_, '_> {
         &mut self,
         request: transactions::Request,
     ) -> Wait<Result<transactions::Response, HostError>> {
-        use transactions::Request::{ListTransactions, Page, Replay, Reports, Run, Stats};
-        let is_query = matches!(request, ListTransactions | Replay(_) | Reports | Stats { .. });
+        use transactions::Request::{ListTransactions, Page, Replay, Reports, Run, Settle, Stats};
+        let is_query = matches!(request, ListTransactions | Replay(_) | Reports | Settle(_) | Stats { .. });
         let deadline = (!matches!(request, Run(_) | Page(_))).then(|| self.now + COORDINATOR_TIMEOUT);
         member::transactions::submit(self.member, request);
 

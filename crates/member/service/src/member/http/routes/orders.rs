@@ -24,27 +24,34 @@ routes!(
     /// Show an order
     ///
     /// Finds only the orders of the same user. An order exists from its commit, from the refusal by a
-    /// participant, or from the start of its saga. Conflicts and timeouts leave none.
+    /// participant, or from the start of its saga. Conflicts and timeouts leave none. If a request for the
+    /// order is in progress, this one waits for its end.
     #[route("GET /v1/orders/{id}", Access::User, leader_only, linearizable, parameters(&[ID]), example_status(404))]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Order> {
-        let id = cx.segment(&ID).into_owned();
-        let Some(stored) = cx.state().keyspaces().stored_receipt(&stored_id(cx, &id))? else {
-            let why = "this user has no order with this id: it has not taken effect, or has expired";
-            return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::OrderUnknown, why).into());
-        };
-
-        let fingerprint = String::from_utf8_lossy(&stored.request).into_owned();
-        let order = api::Order { id, fingerprint, transaction: None, saga: None };
-        let result = result_of(&stored);
-        match stored.receipt {
-            Receipt::Transaction { outcome } => cx.coordinate(Request::Replay(outcome)).map(|_, response| {
-                Ok(api::Order { transaction: Some(describe_outcome(outcome_of(response?), result)), ..order })
-            }),
-            Receipt::Saga { saga } => done(api::Order { saga: Some(saga.to_string()), ..order }),
-            Receipt::OtherRequest => Err(unreadable("an order has no outcome").into()),
-        }
+        let settle = Request::Settle(stored_id(cx, &cx.segment(&ID)));
+        cx.coordinate(settle)
+            .then(|cx, settled| settled.map_or_else(|error| Err(error.into()), |_| describe(cx)))
     }
 );
+
+fn describe(cx: &mut Context<'_, '_>) -> Handled<api::Order> {
+    let id = cx.segment(&ID).into_owned();
+    let Some(stored) = cx.state().keyspaces().stored_receipt(&stored_id(cx, &id))? else {
+        let why = "this user has no order with this id: it has not taken effect, or has expired";
+        return Err(ApiError::new(StatusCode::NOT_FOUND, ErrorCode::OrderUnknown, why).into());
+    };
+
+    let fingerprint = String::from_utf8_lossy(&stored.request).into_owned();
+    let order = api::Order { id, fingerprint, transaction: None, saga: None };
+    let result = result_of(&stored);
+    match stored.receipt {
+        Receipt::Transaction { outcome } => cx.coordinate(Request::Replay(outcome)).map(|_, response| {
+            Ok(api::Order { transaction: Some(describe_outcome(outcome_of(response?), result)), ..order })
+        }),
+        Receipt::Saga { saga } => done(api::Order { saga: Some(saga.to_string()), ..order }),
+        Receipt::OtherRequest => Err(unreadable("an order has no outcome").into()),
+    }
+}
 
 /// Returns the key under which the outcome of a request is stored: its order, or else its Idempotency-Key.
 pub(super) fn key_of(

@@ -265,9 +265,7 @@ fn apply(cx: &mut Context<'_, '_>, target: Target, writes: Vec<KeyWrite>) -> Han
             if write.condition.is_some() { PermissionType::Readwrite } else { PermissionType::Write };
         cx.permit_keys(&target.space.name, Keys::One(&write.key), needed)?;
     }
-    if writes.iter().any(|write| write.change.stores()) {
-        cx.require_space(Growth::Data)?;
-    }
+    cx.require_space(writes.iter().map(KeyWrite::growth).sum())?;
 
     let is_on_log = target.space.model.is_on_log();
     if writes.iter().any(|write| write.ttl.is_some()) {

@@ -52,11 +52,22 @@ pub enum Change {
 
 impl Change {
     /// True unless the change only removes data.
-    pub(super) fn stores(&self) -> bool {
+    fn stores(&self) -> bool {
         match self {
             Change::Put(value) | Change::Siblings { value, .. } => value.is_some(),
             Change::Add(_) => true,
             Change::Set { insert, .. } => !insert.is_empty(),
+        }
+    }
+}
+
+impl KeyWrite {
+    /// Returns what it adds to the state. A key with a TTL must be renewable without space, like a lease.
+    pub(super) fn growth(&self) -> Growth {
+        match &self.change {
+            Change::Put(Some(value)) if self.ttl.is_some() => Growth::of_record(self.key.len() + value.len()),
+            change if change.stores() => Growth::Data,
+            _ => Growth::None,
         }
     }
 }
