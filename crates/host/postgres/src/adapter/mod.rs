@@ -15,8 +15,8 @@
 //! 3. *Fencing.* The coordinator's latest incarnation is stored in the database as a **fence**, with its
 //!    floor. Marks below the floor are deleted.
 //! 4. *Timeouts.* Work may run until its transaction's deadline. If another transaction holds a lock, the
-//! vote is no after a short wait, which resolves deadlocks between databases. The coordinator then tries
-//! again.
+//!    vote is no after a short wait, which resolves deadlocks between databases. The coordinator then tries
+//!    again.
 //!
 //! # Lost connections
 //!
