@@ -1,9 +1,9 @@
 //! A setting, and two clients that wait for its changes: one by its key, and one by its prefix.
 //!
 //! The administrator writes the next value only when both have seen the last one. So no later change can hide
-//! a missed one, which would leave a watcher waiting until the end of the run.
+//! a missed one, which would leave a watcher waiting until its read times out.
 
-use super::{Next, WATCH_ACROSS_GROUPS, WATCH_WOKEN, owner, read};
+use super::{MS, Next, WATCH_ACROSS_GROUPS, WATCH_WOKEN, owner, read};
 use crate::cluster::Cluster;
 use crate::workloads::Violation;
 use crate::workloads::http::{Answer, Request};
@@ -12,12 +12,16 @@ use synod_keyspaces::{DEFAULT_NAME, Version};
 
 const KEY: &str = "config/b";
 const WATCHED: [&str; 2] = [KEY, "config/"];
+/// Time without faults after which a watcher must have seen a value. Its read waits longer.
+const WAKE_MAX: u64 = 40_000 * MS;
 
 #[derive(Default)]
 pub(super) struct Configuration {
     /// The last value that was sent.
     value: u64,
     is_writing: bool,
+    /// Time of the last response to a write.
+    written_at: u64,
     watchers: [Watcher; 2],
 }
 
@@ -40,7 +44,8 @@ impl Configuration {
         Next::Send(Request::write(DEFAULT_NAME, vec![write]).with_key(Some(format!("config-{}", self.value))))
     }
 
-    pub(super) fn on_written(&mut self, answer: &Answer) -> Result<(), Violation> {
+    pub(super) fn on_written(&mut self, cluster: &Cluster<'_>, answer: &Answer) -> Result<(), Violation> {
+        self.written_at = cluster.run.now;
         match answer.code() {
             // The abort is stored under the idempotency key, so the next attempt needs another value.
             Some("locked") => self.value += 1,
@@ -73,6 +78,13 @@ impl Configuration {
             let group = member.map(|member| u64::from(cluster.node(member).group) + 1);
             let is_remote = group != Some(owner(cluster, KEY).0);
             cluster.run.reach(if is_remote { WATCH_ACROSS_GROUPS } else { WATCH_WOKEN });
+            let delay = cluster.run.now.saturating_sub(self.written_at.max(cluster.faults_end));
+            if delay > WAKE_MAX {
+                return Err((
+                    "a change wakes a waiting read",
+                    format!("{value} is seen after {} ms", delay / MS),
+                ));
+            }
         }
         if value < watcher.value && page.version >= watcher.version {
             return Err(("a later version has no older value", format!("{value} follows {}", watcher.value)));

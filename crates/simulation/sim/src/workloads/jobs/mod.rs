@@ -142,7 +142,7 @@ impl Jobs {
         let checked = match client {
             Client::Producer => self.queue.on_produced(cluster, answer),
             Client::Consumer(number) => self.queue.on_consumed(cluster, number, answer),
-            Client::Administrator => self.configuration.on_written(answer),
+            Client::Administrator => self.configuration.on_written(cluster, answer),
             Client::Watcher(number) => self.configuration.on_read(cluster, number, member, answer),
             Client::Holder(number) => self.heartbeats.on_answer(cluster, number, answer),
         };
