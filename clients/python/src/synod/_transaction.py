@@ -281,9 +281,9 @@ class Call(Generic[T]):
             try:
                 if stored := await self.order.find(self.transport, "transaction", self.deadline):
                     return cast(T, committed(stored).get("result"))
-            except OutcomeUnknown as unknown:
+            except OutcomeUnknown:
                 if isinstance(error, NotApplied):
-                    raise unknown from error
+                    raise unknown_outcome(f"{error}; then the order could not be read again") from error
             if self.doubt and not (isinstance(error, Refused) and error._is_conclusive):
                 raise unknown_outcome(f"{self.doubt}; then: {error!r}") from error
             raise
