@@ -16,16 +16,12 @@
 
 pub mod alarms;
 pub mod backup;
-mod etcd;
 mod machine;
 pub mod member;
 mod models;
 mod registration;
 #[cfg(test)]
 mod tests;
-mod zookeeper;
 
-pub use etcd::{etcd_reply, etcd_request};
 pub use machine::{ModelMachine, is_own};
 pub use models::{Answer, Machine, Models, Query, Response};
-pub use zookeeper::{zookeeper_reply, zookeeper_request};

@@ -19,7 +19,7 @@ use synod_runtime::tls::Stream;
 use synod_service::member::groups::{
     LinkCall, LinkRequest, LinkResponse, LinkRoute, Request, Response, base_timeout,
 };
-use synod_service::member::{self, Caller, Completion, Rejection};
+use synod_service::member::{self, Caller, Rejection};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -28,17 +28,13 @@ use tokio::time::timeout;
 const STRANGER_TIMEOUTS: u32 = 15;
 
 /// Executes the member's call to another member.
-pub(crate) async fn call(dialler: Rc<Dialler>, call: LinkCall) -> Completion {
+pub(crate) async fn call(dialler: Rc<Dialler>, call: LinkCall) -> Result<LinkResponse, String> {
     let LinkCall { endpoint, private, recipient, version, request, .. } = call;
     let mut message = vec![version];
     request.encode(&mut message);
     let route = Route { own: private.0, endpoint, pinned: recipient };
-    Completion::Link(match dialler.call(route, &message).await {
-        Ok(response) => {
-            LinkResponse::from_bytes(response).map_err(|why| format!("its response is invalid: {why}"))
-        }
-        Err(error) => Err(error.to_string()),
-    })
+    let response = dialler.call(route, &message).await.map_err(|error| error.to_string())?;
+    LinkResponse::from_bytes(response).map_err(|why| format!("its response is invalid: {why}"))
 }
 
 /// Opens a link on which this member forwards requests of the HTTP API.

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use synod_protocols::log::Ticket;
 use synod_runtime::task::spawn_local;
-use synod_service::member::{Completion, Input, Output, Response, TaskId};
+use synod_service::member::{EffectTicket, Input, Output, Response, TaskId};
 use tokio::sync::{Notify, watch};
 
 /// The effects that are neither complete nor abandoned.
@@ -52,25 +52,33 @@ impl Completer {
         Completer { ticket, sink: Sink { runner: Rc::clone(runner), call, wanted } }
     }
 
-    pub(crate) fn complete(self, completion: Completion) {
-        self.sink.runner.tell(Input::Completed(self.ticket, completion));
+    pub(crate) fn complete<T: Send + 'static>(self, ticket: EffectTicket<T>, result: T) {
+        self.sink.runner.tell(Input::Completed(ticket.complete(result)));
     }
 
     /// Executes the effect in a task, which is cancelled if the effect is abandoned.
-    pub(crate) fn spawn(self, work: impl Future<Output = Completion> + 'static) {
+    pub(crate) fn spawn<T: Send + 'static>(
+        self,
+        ticket: EffectTicket<T>,
+        work: impl Future<Output = T> + 'static,
+    ) {
         let sink = self.sink();
         spawn_local(async move {
             tokio::select! {
                 biased;
                 () = sink.abandoned() => {}
-                completion = work => self.complete(completion),
+                result = work => self.complete(ticket, result),
             }
         });
     }
 
     /// Executes the effect in a task that always runs to its end.
-    pub(crate) fn spawn_to_end(self, work: impl Future<Output = Completion> + 'static) {
-        spawn_local(async move { self.complete(work.await) });
+    pub(crate) fn spawn_to_end<T: Send + 'static>(
+        self,
+        ticket: EffectTicket<T>,
+        work: impl Future<Output = T> + 'static,
+    ) {
+        spawn_local(async move { self.complete(ticket, work.await) });
     }
 
     pub(crate) fn sink(&self) -> Sink {

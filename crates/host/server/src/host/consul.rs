@@ -9,7 +9,7 @@ use synod_consul::Limits;
 use synod_runtime::config::Settings;
 use synod_runtime::metrics::Metrics;
 use synod_runtime::runtime::Stop;
-use synod_service::member::{Completion, consul};
+use synod_service::member::consul;
 
 /// Fraction of the client connections that blocking queries leave to other requests.
 const RESERVED_FRACTION: usize = 10;
@@ -45,12 +45,12 @@ pub(super) fn settings(config: &Settings<Config>) -> consul::Config {
     }
 }
 
-pub(super) async fn probe(member: Rc<Runtime>, request: consul::ProbeRequest) -> Completion {
+pub(super) async fn probe(member: Rc<Runtime>, request: consul::ProbeRequest) -> consul::ProbeResult {
     let state = Rc::clone(&member.service().consul);
     let networks = member.config.check_networks();
     let prober =
         Prober { lookups: &state.lookups, networks: &networks, option: "--consul-check-networks", request };
-    Completion::Probed(prober.run().await)
+    prober.run().await
 }
 
 /// Adds the metrics of this API.

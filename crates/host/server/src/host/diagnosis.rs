@@ -6,16 +6,15 @@ use std::rc::Rc;
 use synod_api::activity::{Client, SlowRequest};
 use synod_api::diagnosis::{Finding, Severity};
 use synod_runtime::metrics::Histogram;
-use synod_service::member::Completion::Health;
-use synod_service::member::health::{Completion, Effect, HostFacts, Total};
+use synod_service::member::health::{Effect, HostFacts, Total};
 
 pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     let member = Rc::clone(member);
     match effect {
-        Effect::Inspect => done.complete(Health(Completion::Inspected(inspect(&member)))),
-        Effect::AskPeer(peer) => done.spawn(async move {
-            Health(Completion::Reported(reports::report(&member, peer, &PeerRequest::Health).await.ok()))
-        }),
+        Effect::Inspect(ticket) => done.complete(ticket, inspect(&member)),
+        Effect::AskPeer(peer, ticket) => {
+            done.spawn(ticket, async move { reports::report(&member, peer, &PeerRequest::Health).await.ok() })
+        }
     }
 }
 

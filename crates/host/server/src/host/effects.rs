@@ -10,13 +10,17 @@ pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
         Effect::Etcd(effect) => super::etcd::start(member, effect, done),
         Effect::Maintenance(effect) => super::maintenance::start(member, effect, done),
         Effect::Health(effect) => super::diagnosis::start(member, effect, done),
-        Effect::Link(call) => done.spawn(crate::groups::call(Rc::clone(&member.service().links), call)),
+        Effect::Link(call, ticket) => {
+            done.spawn(ticket, crate::groups::call(Rc::clone(&member.service().links), call))
+        }
         Effect::Http(call) => super::http::start(member, *call, done),
         Effect::Participant(effect) => super::participants::start(member, *effect),
-        Effect::QueryParticipant(query) => done.spawn(super::participants::query(Rc::clone(member), *query)),
-        Effect::Probe(request) => done.spawn(consul::probe(Rc::clone(member), request)),
+        Effect::QueryParticipant(query) => super::participants::query(member, *query, done),
+        Effect::Probe(request, ticket) => done.spawn(ticket, consul::probe(Rc::clone(member), request)),
         Effect::Leave => member.service().consul.stop.wait().stop_after_transfer(),
-        Effect::HashPassword(password) => done.spawn_to_end(passwords::hash(password)),
-        Effect::VerifyPassword { password, hash } => done.spawn_to_end(passwords::verify(password, hash)),
+        Effect::HashPassword(password, ticket) => done.spawn_to_end(ticket, passwords::hash(password)),
+        Effect::VerifyPassword { password, hash, ticket } => {
+            done.spawn_to_end(ticket, passwords::verify(password, hash))
+        }
     }
 }

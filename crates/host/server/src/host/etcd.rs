@@ -9,39 +9,32 @@ use synod_etcd::{Code, Refusal};
 use synod_keyspaces::weak::Loss;
 use synod_replica::Readiness;
 use synod_runtime::runtime::weak::{self, DataAtRisk};
-use synod_service::member::Completion;
 use synod_service::member::etcd::{Effect, MINOR_VERSION, Response, VERSION};
 
 pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     let member = Rc::clone(member);
     match effect {
-        Effect::Status(header) => {
-            done.complete(completion(Ok(Message::Status(Box::new(status(&member, header))).into())))
+        Effect::Status(header, ticket) => {
+            done.complete(ticket, Message::Status(Box::new(status(&member, header))).into())
         }
-        Effect::Defragment => done.spawn(async move {
+        Effect::Defragment(ticket) => done.spawn(ticket, async move {
+            let result = defragment::run(&member).await;
             // etcd sends no header.
-            completion(
-                defragment::run(&member).await.map(|()| Message::Defragment(Default::default()).into()),
-            )
+            result.map_or_else(Response::Refused, |()| Message::Defragment(Default::default()).into())
         }),
-        Effect::Snapshot { is_stale, without_groups } => {
+        Effect::Snapshot { is_stale, without_groups, ticket } => {
             let sink = done.sink();
-            done.spawn_to_end(async move {
-                completion(
-                    snapshot::send(&member, sink, is_stale, &without_groups).await.map(|()| Response::Ended),
-                )
+            done.spawn_to_end(ticket, async move {
+                let result = snapshot::send(&member, sink, is_stale, &without_groups).await;
+                result.map_or_else(Response::Refused, |()| Response::Ended)
             });
         }
-        Effect::FindKeepers(_) if member.weak().is_empty() => done.complete(Completion::Done),
-        Effect::FindKeepers(leaving) => done.spawn(async move {
+        Effect::FindKeepers(_, ticket) if member.weak().is_empty() => done.complete(ticket, None),
+        Effect::FindKeepers(leaving, ticket) => done.spawn(ticket, async move {
             let keepers = weak::keepers(&member, leaving).await;
-            Completion::Keepers(keepers.map_err(|why| refuse_removal(&member.name_of(leaving), why)))
+            Some(keepers.map_err(|why| refuse_removal(&member.name_of(leaving), why)))
         }),
     }
-}
-
-fn completion(result: Result<Response, Refusal>) -> Completion {
-    Completion::Response(result.unwrap_or_else(Response::Refused).into())
 }
 
 fn status(member: &Runtime, header: ResponseHeader) -> StatusResponse {

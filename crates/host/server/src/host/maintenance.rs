@@ -8,26 +8,21 @@ use synod_replica::disk_space::DiskSpace;
 use synod_runtime::Error;
 use synod_runtime::task::run_blocking;
 use synod_service::Machine;
-use synod_service::member::Completion::Maintenance;
-use synod_service::member::maintenance::{Completion, Effect, Measurement, StorageStatus};
+use synod_service::member::maintenance::{Effect, Measurement, StorageStatus};
 use synod_service::member::members::is_learner;
 use synod_storage::state::FlushSlot;
 
 pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     let member = Rc::clone(member);
     match effect {
-        Effect::MeasureDisk => {
-            done.spawn(async move { Maintenance(Completion::Measured(measure(&member).await)) })
-        }
-        Effect::PollStorage { flushes, is_short } => match poll_storage(&member, flushes, is_short) {
-            Ok(status) => done.complete(Maintenance(Completion::Storage(status))),
+        Effect::MeasureDisk(ticket) => done.spawn(ticket, async move { measure(&member).await }),
+        Effect::PollStorage { flushes, is_short, ticket } => match poll_storage(&member, flushes, is_short) {
+            Ok(status) => done.complete(ticket, status),
             Err(why) => member.fail(Error::Fatal(format!("the state cannot be stored: {why}"))),
         },
-        Effect::FindBackup => {
-            done.spawn(async move { Maintenance(Completion::Backup(backups::newest(&member).await)) })
-        }
-        Effect::SaveBackup { time } => {
-            done.spawn(async move { Maintenance(Completion::Backup(backups::add(&member, time).await)) })
+        Effect::FindBackup(ticket) => done.spawn(ticket, async move { backups::newest(&member).await }),
+        Effect::SaveBackup { time, ticket } => {
+            done.spawn(ticket, async move { backups::add(&member, time).await })
         }
     }
 }

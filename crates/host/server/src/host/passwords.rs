@@ -2,7 +2,6 @@
 
 use synod_auth::Password;
 use synod_runtime::task::run_blocking;
-use synod_service::member::Completion;
 
 /// Cost of a password's hash, as in etcd: about 50 ms of CPU time.
 const HASH_COST: u32 = 10;
@@ -10,15 +9,15 @@ const HASH_COST: u32 = 10;
 /// which users exist.
 const NOBODY: &str = "$2b$10$.....................................................";
 
-pub(super) async fn hash(Password(password): Password) -> Completion {
+pub(super) async fn hash(Password(password): Password) -> String {
     let hash = run_blocking(|| bcrypt::hash(password, HASH_COST)).await;
-    Completion::Hashed(hash.expect("the cost is valid, and the system has provided random numbers before"))
+    hash.expect("the cost is valid, and the system has provided random numbers before")
 }
 
-pub(super) async fn verify(Password(password): Password, hash: Option<String>) -> Completion {
+pub(super) async fn verify(Password(password): Password, hash: Option<String>) -> bool {
     // A hash that cannot be read has no password.
     let verify = move || {
         bcrypt::verify(password, hash.as_deref().unwrap_or(NOBODY)).unwrap_or(false) && hash.is_some()
     };
-    Completion::Verified(run_blocking(verify).await)
+    run_blocking(verify).await
 }

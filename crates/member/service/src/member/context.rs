@@ -2,22 +2,23 @@
 //!
 //! A method that returns [`Poll::Pending`] has arranged for the task to be polled again.
 
+use super::requests::{self, ToReplica};
 use super::sharing::{Account, CHECK_INTERVAL, Client, Proposal, Share, work_of_bytes};
 use super::tasks::{TaskState, Tasks, is_job};
 use super::{
-    AuditResult, Caller, Completion, Config, Effect, Environment, Message, Notice, Outbox, Output, Rejection,
-    Response, Room, Services, TaskId,
+    AuditResult, Caller, Config, Effect, EffectTicket, Environment, Message, Notice, Outbox, Output,
+    Rejection, Response, Room, Services, TaskId, Ticket,
 };
-use crate::{Machine, Query};
+use crate::Machine;
 use std::mem;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_auth::{Auth, AuthError, Login};
-use synod_protocols::log::{Epoch, Index, Role, Ticket};
+use synod_protocols::log::{Epoch, Index, Role};
 use synod_protocols::{NodeId, Time};
 use synod_replica::model::ModelError;
-use synod_replica::{ClientError, Outcome, Readiness, Replica, Reply, Request};
+use synod_replica::{ClientError, Readiness, Replica, Reply};
 
 /// Estimated work of the host for a report, such as the metrics.
 const REPORT_WORK: Duration = Duration::from_micros(500);
@@ -114,60 +115,54 @@ impl Context<'_> {
 
 /// Requests to the replica, and effects.
 impl Context<'_> {
-    /// Submits a request unless `pending` has its ticket, and waits for the outcome. That empties `pending`.
-    pub(super) fn request(
+    /// Submits a request unless `pending` has its ticket, and waits for the reply. That empties `pending`.
+    pub(super) fn request<T, R: Into<ToReplica<T>>>(
         &mut self,
-        pending: &mut Option<Ticket>,
-        request: impl FnOnce() -> Request<Query>,
-    ) -> Poll<Result<Outcome<Machine>, ClientError>> {
-        pending.get_or_insert_with(|| self.submit(request()));
-        self.outcome(pending)
-    }
-
-    /// Waits for the outcome of the request whose ticket is in `pending`, and then empties that.
-    pub(super) fn outcome(
-        &mut self,
-        pending: &mut Option<Ticket>,
-    ) -> Poll<Result<Outcome<Machine>, ClientError>> {
-        let outcome = ready!(self.reply(pending.expect("the request was submitted")));
+        pending: &mut Option<Ticket<T>>,
+        request: impl FnOnce() -> R,
+    ) -> Poll<Result<T, ClientError>> {
+        let ticket = *pending.get_or_insert_with(|| self.submit(request()));
+        let result = ready!(self.reply(ticket));
         *pending = None;
-        Poll::Ready(match outcome {
-            Outcome::Failed(error) => Err(error),
-            outcome => Ok(outcome),
-        })
+        Poll::Ready(result)
     }
 
     /// Waits until this member has applied all writes that were acknowledged before the first poll.
     pub(super) fn barrier(&mut self, pending: &mut Option<Ticket>) -> Poll<Result<(), ClientError>> {
-        self.request(pending, || Request::Read(Query::Reached)).map_ok(drop)
+        self.request(pending, requests::barrier)
     }
 
     /// Submits a request. Its reply wakes this task, which must take it or [forget](Context::forget) it.
     ///
     /// A client's command first waits for the window of proposals, where other kinds of requests overtake it.
     /// It fails with [`ClientError::Busy`] if that takes too long, and is dropped if the call ends.
-    pub(super) fn submit(&mut self, request: Request<Query>) -> Ticket {
-        self.submit_as(self.task.id, request, Duration::ZERO)
+    pub(super) fn submit<T>(&mut self, request: impl Into<ToReplica<T>>) -> Ticket<T> {
+        self.submit_as(self.task.id, request.into(), Duration::ZERO)
     }
 
     /// Same as [`Context::submit`], for a command whose execution takes this much additional work. `receiver`
     /// gets the reply, even if the command is dropped.
-    pub(super) fn submit_as(&mut self, receiver: TaskId, request: Request<Query>, work: Duration) -> Ticket {
-        if request.command().is_some() && !is_job(self.task.id) {
+    pub(super) fn submit_as<T>(
+        &mut self,
+        receiver: TaskId,
+        request: ToReplica<T>,
+        work: Duration,
+    ) -> Ticket<T> {
+        if request.request.command().is_some() && !is_job(self.task.id) {
             return self.submit_in_turn(receiver, request, work);
         }
-        let ticket = self.tasks.ticket(Some(receiver));
-        self.out.requests.push((ticket, request));
-        ticket
+        let id = self.tasks.ticket(Some(receiver));
+        self.out.requests.push((id, request.request));
+        Ticket { id, selector: request.selector }
     }
 
     /// Same as [`Context::submit_as`], but the command waits for the window even if this task is a job.
-    pub(super) fn submit_in_turn(
+    pub(super) fn submit_in_turn<T>(
         &mut self,
         receiver: TaskId,
-        request: Request<Query>,
+        ToReplica { request, selector }: ToReplica<T>,
         work: Duration,
-    ) -> Ticket {
+    ) -> Ticket<T> {
         let ticket = self.tasks.ticket(Some(receiver));
         let work = work + request.command().map_or(Duration::ZERO, Proposal::work_of);
         self.task.record.work += work;
@@ -175,7 +170,7 @@ impl Context<'_> {
         let proposal = Proposal { ticket, request: Some(request), work, submitted: self.now, expires };
         let admitted = self.tasks.window.offer(&self.task.account, self.task.id, proposal);
         self.out.requests.extend(admitted.and_then(|it| it.request).map(|request| (ticket, request)));
-        ticket
+        Ticket { id: ticket, selector }
     }
 
     /// Waits for a turn in the window of proposals, for a command that a job will submit in the same run.
@@ -191,20 +186,20 @@ impl Context<'_> {
             let turn = Proposal { ticket, request: None, work, submitted: self.now, expires };
             self.task.has_window_turn =
                 self.tasks.window.offer(&self.task.account, self.task.id, turn).is_some();
-            ticket
+            Ticket { id: ticket, selector: |_| Some(()) }
         });
         if mem::take(&mut self.task.has_window_turn) {
-            self.tasks.close_ticket(ticket);
+            self.tasks.close_ticket(ticket.id);
             return Poll::Ready(Ok(()));
         }
-        self.outcome(pending).map_ok(drop)
+        self.reply(ticket)
     }
 
     /// Waits for the reply with this ticket.
-    pub(super) fn reply(&mut self, ticket: Ticket) -> Poll<Outcome<Machine>> {
+    pub(super) fn reply<T>(&mut self, ticket: Ticket<T>) -> Poll<Result<T, ClientError>> {
         let replies = &mut self.task.replies;
-        let reply = replies.iter().position(|reply| reply.ticket == ticket).and_then(|at| replies.remove(at));
-        reply.map_or(Poll::Pending, |reply| Poll::Ready(reply.outcome))
+        let reply = replies.iter().position(|it| it.ticket == ticket.id).and_then(|at| replies.remove(at));
+        reply.map_or(Poll::Pending, |reply| Poll::Ready(ticket.result(reply.outcome)))
     }
 
     /// Takes the oldest reply, for a task with many requests.
@@ -212,36 +207,42 @@ impl Context<'_> {
         self.task.replies.pop_front()
     }
 
+    /// Discards the reply to a request.
+    pub(super) fn forget<T>(&mut self, ticket: Ticket<T>) {
+        self.tasks.close_ticket(ticket.id);
+        self.task.replies.retain(|reply| reply.ticket != ticket.id);
+    }
+
     /// Starts an effect unless `pending` has its ticket, and waits for the result. That empties `pending`.
-    pub(super) fn effect(
+    pub(super) fn effect<T: 'static>(
         &mut self,
-        pending: &mut Option<Ticket>,
-        effect: impl FnOnce() -> Effect,
-    ) -> Poll<Completion> {
-        let ticket = *pending.get_or_insert_with(|| self.start(effect()));
-        let completion = ready!(self.completion(ticket));
+        pending: &mut Option<EffectTicket<T>>,
+        effect: impl FnOnce(EffectTicket<T>) -> Effect,
+    ) -> Poll<T> {
+        let ticket = *pending.get_or_insert_with(|| self.start(effect));
+        let result = ready!(self.completion(ticket));
         *pending = None;
-        Poll::Ready(completion)
+        Poll::Ready(result)
     }
 
     /// Starts an effect. Its completion wakes this task, and the end of the task abandons it.
-    pub(super) fn start(&mut self, effect: Effect) -> Ticket {
+    pub(super) fn start<T>(&mut self, effect: impl FnOnce(EffectTicket<T>) -> Effect) -> EffectTicket<T> {
         if self.task.share == Share::Probe {
             self.charge(REPORT_WORK);
         }
-        let ticket = self.tasks.ticket(Some(self.task.id));
-        self.task.effects.insert(ticket, None);
-        self.out.effects.push((self.task.id, ticket, effect));
+        let ticket = EffectTicket::new(self.tasks.ticket(Some(self.task.id)));
+        self.task.effects.insert(ticket.id(), None);
+        self.out.effects.push((self.task.id, ticket.id(), effect(ticket)));
         ticket
     }
 
     /// Waits for the result of the effect with this ticket.
-    pub(super) fn completion(&mut self, ticket: Ticket) -> Poll<Completion> {
-        let Some(completion) = self.task.effects.get_mut(&ticket).and_then(Option::take) else {
+    pub(super) fn completion<T: 'static>(&mut self, ticket: EffectTicket<T>) -> Poll<T> {
+        let Some(completion) = self.task.effects.get_mut(&ticket.id()).and_then(Option::take) else {
             return Poll::Pending;
         };
-        self.task.effects.remove(&ticket);
-        Poll::Ready(completion)
+        self.task.effects.remove(&ticket.id());
+        Poll::Ready(completion.into_result())
     }
 
     /// Starts an effect whose result does not matter. It is never abandoned.
@@ -249,11 +250,10 @@ impl Context<'_> {
         self.out.effects.push((self.task.id, self.tasks.ticket(None), effect));
     }
 
-    /// Discards the reply to a request, or abandons an effect.
-    pub(super) fn forget(&mut self, ticket: Ticket) {
-        self.tasks.close_ticket(ticket);
-        self.task.replies.retain(|reply| reply.ticket != ticket);
-        self.out.abandoned.extend(self.task.effects.remove(&ticket).map(|_| ticket));
+    /// Abandons an effect.
+    pub(super) fn abandon<T>(&mut self, ticket: EffectTicket<T>) {
+        self.tasks.close_ticket(ticket.id());
+        self.out.abandoned.extend(self.task.effects.remove(&ticket.id()).map(|_| ticket.id()));
     }
 }
 

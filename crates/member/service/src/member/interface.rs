@@ -1,7 +1,8 @@
 //! The data that a member and its host exchange.
 
 use super::{
-    Policy, Rejection, consul, etcd, groups, health, http, maintenance, sharing, transactions, zookeeper,
+    Completion, EffectTicket, Policy, Rejection, consul, etcd, groups, health, http, maintenance, sharing,
+    transactions, zookeeper,
 };
 use crate::{Machine, Query};
 use bytes::Bytes;
@@ -129,7 +130,7 @@ pub enum Input {
     /// The replica answers one of [`Outbox::requests`].
     Reply(Reply<Machine>),
     /// The host has executed one of [`Outbox::effects`].
-    Completed(Ticket, Completion),
+    Completed(Completion),
     /// An external participant or another cluster has responded.
     Participant(Box<transactions::ParticipantEvent>),
     /// Fault injection: if true, this member sends no envelopes, and refuses all requests on links.
@@ -194,7 +195,8 @@ pub enum Output {
     End(Result<Response, Rejection>),
 }
 
-/// Work that needs the host's threads, files, sockets or counters.
+/// Work that needs the host's threads, files, sockets or counters. If it has a result, it carries the
+/// ticket with which the host [completes](EffectTicket::complete) it.
 #[derive(Debug)]
 pub enum Effect {
     /// Work for a gRPC call.
@@ -203,54 +205,29 @@ pub enum Effect {
     Maintenance(maintenance::Effect),
     /// Work for the diagnosis.
     Health(health::Effect),
-    /// Sends a request to a member of any group. Yields [`Completion::Link`].
-    Link(groups::LinkCall),
-    /// Work for a request to the HTTP API. Yields [`Completion::Http`], if it has a result.
+    /// Sends a request to a member of any group. An error is the reason for the log why the link has failed.
+    Link(groups::LinkCall, EffectTicket<Result<groups::LinkResponse, String>>),
+    /// Work for a request to the HTTP API.
     Http(Box<http::HostCall>),
     /// Work of a transaction or saga. Its results are [`Input::Participant`].
     Participant(Box<transactions::ParticipantEffect>),
-    /// An operator's request to an external participant. Yields [`Completion::Participant`].
+    /// An operator's request to an external participant.
     QueryParticipant(Box<transactions::ParticipantQuery>),
-    /// Runs a health check once. Yields [`Completion::Probed`].
-    Probe(consul::ProbeRequest),
+    /// Runs a health check once.
+    Probe(consul::ProbeRequest, EffectTicket<consul::ProbeResult>),
     /// Stops the member, after it has transferred any leadership.
     Leave,
-    /// Hashes a new password. Yields [`Completion::Hashed`], even if it is abandoned.
-    HashPassword(Password),
-    /// Compares a password with a hash. Yields [`Completion::Verified`], even if it is abandoned.
+    /// Hashes a new password. The host completes it even if it is abandoned.
+    HashPassword(Password, EffectTicket<String>),
+    /// Compares a password with a hash. The host completes it even if it is abandoned.
     VerifyPassword {
         /// The client's password.
         password: Password,
         /// The stored hash. Without one the comparison fails, but it must take as long.
         hash: Option<String>,
+        /// Yields true if the password is right.
+        ticket: EffectTicket<bool>,
     },
-}
-
-/// Result of an [`Effect`].
-#[derive(Debug)]
-pub enum Completion {
-    /// The other member's response, or the reason for the log why the link has failed.
-    Link(Result<groups::LinkResponse, String>),
-    /// The result of a health check.
-    Probed(consul::ProbeResult),
-    /// The effect has no result.
-    Done,
-    /// Result of background work.
-    Maintenance(maintenance::Completion),
-    /// Result of work for the diagnosis.
-    Health(health::Completion),
-    /// Result of [`etcd::Effect::FindKeepers`].
-    Keepers(Result<Vec<NodeId>, synod_etcd::Refusal>),
-    /// The response for the client of the call.
-    Response(Response),
-    /// The hash of a password.
-    Hashed(String),
-    /// The result of work for the HTTP API.
-    Http(http::HostResult),
-    /// The response of an external participant.
-    Participant(Box<transactions::QueryResult>),
-    /// True if the password is right.
-    Verified(bool),
 }
 
 /// The results of a run. The host executes each list in order, and empties it.
@@ -260,7 +237,7 @@ pub struct Outbox {
     pub notices: Vec<Notice>,
     /// Requests to the replica.
     pub requests: Vec<(Ticket, synod_replica::Request<Query>)>,
-    /// Work for the host, with the task that wants it.
+    /// Work for the host, with the task that wants it and the [id](EffectTicket::id) of its ticket.
     pub effects: Vec<(TaskId, Ticket, Effect)>,
     /// Effects whose task has ended. The host may cancel them, and must send nothing more to their clients.
     pub abandoned: Vec<Ticket>,

@@ -9,7 +9,7 @@
 use super::groups::{self, RefreshUsers};
 use super::sharing::{Account, Client, FairQueue, QUANTUM};
 use super::tasks::{Priority, Tasks};
-use super::{Completion, Context, Effect, Rejection, TaskId, session};
+use super::{Completion, Context, Effect, EffectTicket, Rejection, TaskId, Ticket, session};
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use synod_auth::{Issuer, KnownPasswords, Login, Password, Proof, Token, UsedToke
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::session::WAIT;
 use synod_protocols::Time;
-use synod_protocols::log::{Index, Ticket};
+use synod_protocols::log::{self, Index};
 use synod_replica::ClientError;
 
 /// Time after which cache misses are forgotten.
@@ -42,7 +42,7 @@ pub(super) struct Logins {
 
     hashes_max: usize,
     /// The host's work: comparisons, and hashes of new passwords.
-    hashing: BTreeMap<Ticket, Option<Comparison>>,
+    hashing: BTreeMap<log::Ticket, Option<Comparison>>,
     /// Tasks that may start a hash in their next poll.
     granted: BTreeSet<TaskId>,
     /// The tasks in `queue` that have not left.
@@ -62,9 +62,9 @@ impl Logins {
     }
 
     /// Caches a right password even if its client has given up, so that its retry needs no hash.
-    pub(super) fn on_completed(&mut self, ticket: Ticket, completion: &Completion, tasks: &mut Tasks) {
-        let Some(comparison) = self.hashing.remove(&ticket) else { return };
-        if let (Some(right), Completion::Verified(true)) = (comparison, completion) {
+    pub(super) fn on_completed(&mut self, completion: &Completion, tasks: &mut Tasks) {
+        let Some(comparison) = self.hashing.remove(&completion.id()) else { return };
+        if let (Some(right), Some(true)) = (comparison, completion.get()) {
             self.passwords.insert(&right.user, &right.password, &right.hash);
         }
         self.grant(tasks);
@@ -197,7 +197,7 @@ fn wait_for(cx: &Context<'_>, proof: &Proof) -> Option<Wait> {
 /// The comparison of one password with its user's current hash.
 #[derive(Default)]
 pub(super) struct PasswordCheck {
-    hashing: Hashing,
+    hashing: Hashing<bool>,
     /// The hash that the host compares the password with.
     hash: Option<String>,
     /// Result of the comparison with `hash`.
@@ -224,13 +224,17 @@ impl PasswordCheck {
                 );
             }
 
-            let verify = || Effect::VerifyPassword { password: password.clone(), hash: self.hash.clone() };
+            let verify = |ticket| Effect::VerifyPassword {
+                password: password.clone(),
+                hash: self.hash.clone(),
+                ticket,
+            };
             let progress = self.hashing.poll(cx, verify);
             if let Some((ticket, hash)) = self.hashing.pending.zip(self.hash.clone()) {
                 let comparison = Comparison { user: user.to_owned(), password: password.clone(), hash };
-                cx.services.logins.hashing.insert(ticket, Some(comparison));
+                cx.services.logins.hashing.insert(ticket.id(), Some(comparison));
             }
-            let is_right = matches!(ready!(progress)?, Completion::Verified(true));
+            let is_right = ready!(progress)?;
             self.result = Some(is_right && self.hash.is_some());
         }
     }
@@ -263,28 +267,28 @@ impl PasswordCheck {
     }
 }
 
-/// A password's way through the queue and the host.
+/// A password's way through the queue and the host, which yields a `T`.
 #[derive(Default)]
-pub(super) struct Hashing {
+pub(super) struct Hashing<T> {
     /// Time at which the task gives up its place in the queue.
     queued_until: Option<Time>,
-    pending: Option<Ticket>,
+    pending: Option<EffectTicket<T>>,
 }
 
-impl Hashing {
+impl<T: 'static> Hashing<T> {
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        effect: impl FnOnce() -> Effect,
-    ) -> Poll<Result<Completion, Rejection>> {
+        effect: impl FnOnce(EffectTicket<T>) -> Effect,
+    ) -> Poll<Result<T, Rejection>> {
         if self.pending.is_some() {
             return cx.effect(&mut self.pending, effect).map(Ok);
         }
 
         ready!(self.turn(cx))?;
-        let ticket = cx.start(effect());
+        let ticket = cx.start(effect);
         self.pending = Some(ticket);
-        cx.services.logins.hashing.insert(ticket, None);
+        cx.services.logins.hashing.insert(ticket.id(), None);
         cx.services.logins.queue.charge(&Account::of_stranger(&cx.task.caller), QUANTUM);
         self.leave_queue(cx);
         Poll::Pending

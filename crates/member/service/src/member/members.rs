@@ -1,13 +1,13 @@
 //! The members of this group.
 
 use super::tasks::Tasks;
-use super::{Config, Context, Job, Notice};
+use super::{Config, Context, Job, Notice, Ticket};
 use std::task::{Poll, ready};
 use synod_protocols::Time;
-use synod_protocols::log::{ChangeRefusal, Member, MemberPart, MembershipChange, Ticket};
+use synod_protocols::log::{ChangeRefusal, Member, MemberPart, MembershipChange};
 use synod_replica::address::MemberInfo;
 use synod_replica::identity::{Admission, MemberRecord};
-use synod_replica::{Change, ClientError, Outcome, Request};
+use synod_replica::{Change, ClientError, Request};
 
 /// Number of attempts per election timeout while another membership change is in progress. After a restore,
 /// all members publish their addresses at once.
@@ -56,9 +56,7 @@ impl Job for Publication {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             if let Some(ticket) = self.update {
-                if let Outcome::Changed { .. }
-                | Outcome::Failed(ClientError::Change(ChangeRefusal::InProgress)) =
-                    ready!(cx.reply(ticket))
+                if let Ok(()) | Err(ClientError::Change(ChangeRefusal::InProgress)) = ready!(cx.reply(ticket))
                 {
                     self.due = cx.now + cx.config.election_timeout / ATTEMPTS_PER_ELECTION;
                 }

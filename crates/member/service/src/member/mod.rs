@@ -24,22 +24,25 @@ mod logins;
 pub mod maintenance;
 pub mod members;
 mod policy;
+mod requests;
 pub mod session;
 pub mod sharing;
 mod tasks;
+mod tickets;
 pub mod transactions;
 pub mod upgrade;
 mod watches;
 pub mod zookeeper;
 
 pub use interface::{
-    Audit, AuditResult, Caller, Completion, Config, ConnectionId, Effect, Environment, Input, Message,
-    Notice, Outbox, Output, Request, Response, Room, TaskId,
+    Audit, AuditResult, Caller, Config, ConnectionId, Effect, Environment, Input, Message, Notice, Outbox,
+    Output, Request, Response, Room, TaskId,
 };
 pub use limit::Limit;
 pub use policy::{CatchUp, Check, Needs, Policy, Rejection, SpaceLimit};
 pub use sharing::Client;
 pub use synod_replica::disk_space::Growth;
+pub use tickets::{Completion, EffectTicket};
 
 use crate::Machine;
 use admission::{Admit, Guarded};
@@ -49,13 +52,13 @@ use sharing::{Account, Share};
 use std::mem;
 use std::task::Poll;
 use synod_auth::{Auth, AuthError};
-use synod_protocols::Time;
-use synod_protocols::log::Ticket;
+use synod_protocols::{Time, log};
 use synod_replica::Replica;
 use tasks::{Priority, Tasks, Work};
+use tickets::Ticket;
 
 /// Lowest ticket of a member's requests and effects. A host may use lower ones for its own requests.
-pub const FIRST_TICKET: Ticket = Ticket(1 << 62);
+pub const FIRST_TICKET: log::Ticket = log::Ticket(1 << 62);
 
 /// One incarnation of a member. A crash loses it.
 pub struct Member {
@@ -173,9 +176,9 @@ impl Member {
                 self.services.health.on_reply(&reply);
                 self.tasks.on_reply(reply);
             }
-            Input::Completed(ticket, completion) => {
-                self.services.logins.on_completed(ticket, &completion, &mut self.tasks);
-                self.tasks.on_completed(ticket, completion);
+            Input::Completed(completion) => {
+                self.services.logins.on_completed(&completion, &mut self.tasks);
+                self.tasks.on_completed(completion);
             }
             Input::CutGroups(is_cut) => self.services.groups.is_cut_off = is_cut,
             Input::Participant(event) => self.services.transactions.on_event(&mut self.tasks, *event),

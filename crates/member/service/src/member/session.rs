@@ -1,11 +1,11 @@
 //! The cluster's secret, which seals the tokens of sessions and users, and waits for a session's log index.
 
-use super::Context;
+use super::{Context, Ticket};
 use std::task::{Poll, ready};
 use synod_keyspaces::session::{Seal, SessionError};
 use synod_keyspaces::{Command, Secret};
 use synod_protocols::Time;
-use synod_protocols::log::{Index, Ticket};
+use synod_protocols::log::Index;
 use synod_protocols::weak::TokenError;
 use synod_replica::{ClientError, Request};
 

@@ -244,7 +244,8 @@ impl Tasks {
         self.deliver(id, priority, |task| task.replies.push_back(reply));
     }
 
-    pub(super) fn on_completed(&mut self, ticket: Ticket, completion: Completion) {
+    pub(super) fn on_completed(&mut self, completion: Completion) {
+        let ticket = completion.id();
         if let Some(id) = self.tickets.remove(&ticket) {
             self.deliver(id, Priority::Resumed, |task| _ = task.effects.insert(ticket, Some(completion)));
         }

@@ -7,10 +7,10 @@
 
 use super::groups::{LinkError, LinkRequest, LinkResponse, Rpc};
 use super::tasks::Tasks;
-use super::{Config, Context, Job, members};
+use super::{Config, Context, Job, Ticket, members};
 use std::task::{Poll, ready};
 use synod_keyspaces::Group;
-use synod_protocols::log::{ChangeRefusal, Ticket};
+use synod_protocols::log::ChangeRefusal;
 use synod_protocols::{NodeId, Time};
 use synod_replica::{Change, ClientError, Request};
 
@@ -202,7 +202,7 @@ impl Following {
 
 fn raise(cx: &mut Context<'_>, ticket: &mut Option<Ticket>, version: u8) -> Poll<Result<(), LinkError>> {
     Poll::Ready(match ready!(cx.request(ticket, || Request::Change(Change::RaiseVersion(version)))) {
-        Ok(_) => Ok(()),
+        Ok(()) => Ok(()),
         Err(ClientError::Change(ChangeRefusal::NotCaughtUp(id))) => {
             Err(LinkError::Outdated { member: name(cx, id), version })
         }

@@ -5,9 +5,9 @@
 
 use super::cluster::Cluster;
 use crate::Models;
-use crate::member::http::{Destination, ForwardError, Forwarded, HealthFacts, HostCall, HostResult};
+use crate::member::http::{Destination, ForwardError, Forwarded, HealthFacts, HostCall};
 use crate::member::maintenance::Measurement;
-use crate::member::transactions::{ParticipantQuery, QueryResult};
+use crate::member::transactions::{ParticipantQuery, QueryError};
 use crate::member::*;
 use ::http::StatusCode;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,13 +16,15 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 use synod_auth::Password;
 use synod_keyspaces::weak::WeakError;
-use synod_protocols::log::{Member as LogMember, Ticket};
+use synod_protocols::log::Member as LogMember;
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::ClusterId;
 use synod_replica::clock::{Clock, TOLERANCE};
 use synod_replica::disk_space::DiskSpace;
 use synod_replica::identity::{Admission, MemberRecord};
 use synod_replica::map::OrderedMap;
+
+type ForwardTicket = EffectTicket<Result<http::Response, ForwardError>>;
 
 /// Virtual time after which [`Host::wait_until`] fails.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -55,7 +57,7 @@ pub(super) struct Host {
 pub(super) struct Forward {
     from: usize,
     to: usize,
-    ticket: Ticket,
+    ticket: ForwardTicket,
     request: http::Request,
 }
 
@@ -165,17 +167,18 @@ impl Host {
         for (ticket, request) in take(&mut self.out.requests) {
             self.cluster.submit(at, ticket, request);
         }
-        for (_, ticket, effect) in take(&mut self.out.effects) {
+        for (_, _, effect) in take(&mut self.out.effects) {
             if let Effect::Http(call) = &effect
-                && let HostCall::Forward(Destination::Member(to), request) = &**call
+                && let HostCall::Forward(Destination::Member(to), request, ticket) = &**call
             {
-                self.forward(at, to.0 as usize - 1, ticket, request);
+                self.forward(at, to.0 as usize - 1, *ticket, request);
             } else if let Some(completion) = self.execute(at, effect) {
-                self.members[at].step(Input::Completed(ticket, completion));
+                self.members[at].step(Input::Completed(completion));
             }
         }
         for ticket in take(&mut self.out.abandoned) {
-            for (call, forward) in self.forwarded.extract_if(.., |_, it| (it.from, it.ticket) == (at, ticket))
+            for (call, forward) in
+                self.forwarded.extract_if(.., |_, it| (it.from, it.ticket.id()) == (at, ticket))
             {
                 self.members[forward.to].step(Input::Cancel(call));
             }
@@ -189,7 +192,7 @@ impl Host {
         }
     }
 
-    fn forward(&mut self, from: usize, to: usize, ticket: Ticket, request: &Forwarded) {
+    fn forward(&mut self, from: usize, to: usize, ticket: ForwardTicket, request: &Forwarded) {
         if !self.cluster.are_linked(from, to) {
             return self.complete(from, ticket, Err(ForwardError::NotExecuted));
         }
@@ -200,48 +203,55 @@ impl Host {
         self.forwarded.insert(call, Forward { from, to, ticket, request });
     }
 
-    fn complete(&mut self, at: usize, ticket: Ticket, result: Result<http::Response, ForwardError>) {
-        self.members[at].step(Input::Completed(ticket, Completion::Http(HostResult::Forwarded(result))));
+    fn complete(&mut self, at: usize, ticket: ForwardTicket, result: Result<http::Response, ForwardError>) {
+        self.members[at].step(Input::Completed(ticket.complete(result)));
     }
 
     /// Returns the result of an effect, if it gets one.
     fn execute(&self, at: usize, effect: Effect) -> Option<Completion> {
         let hash_of = |Password(text)| format!("hash of {text}");
         Some(match effect {
-            Effect::HashPassword(password) => Completion::Hashed(hash_of(password)),
-            Effect::VerifyPassword { password, hash } => {
-                Completion::Verified(hash == Some(hash_of(password)))
+            Effect::HashPassword(password, ticket) => ticket.complete(hash_of(password)),
+            Effect::VerifyPassword { password, hash, ticket } => {
+                ticket.complete(hash == Some(hash_of(password)))
             }
-            Effect::Etcd(etcd::Effect::FindKeepers(_)) => Completion::Done,
-            Effect::Etcd(_) => Completion::Response(etcd::Response::Ended.into()),
-            Effect::Http(call) => Completion::Http(self.execute_http(at, &call)?),
-            Effect::Maintenance(maintenance::Effect::MeasureDisk) => {
-                Completion::Maintenance(maintenance::Completion::Measured(Some(self.measure(at))))
+            Effect::Etcd(etcd::Effect::FindKeepers(_, ticket)) => ticket.complete(None),
+            Effect::Etcd(
+                etcd::Effect::Status(_, ticket)
+                | etcd::Effect::Defragment(ticket)
+                | etcd::Effect::Snapshot { ticket, .. },
+            ) => ticket.complete(etcd::Response::Ended),
+            Effect::Http(call) => self.execute_http(at, &call)?,
+            Effect::Maintenance(maintenance::Effect::MeasureDisk(ticket)) => {
+                ticket.complete(Some(self.measure(at)))
             }
-            Effect::QueryParticipant(query) => Completion::Participant(Box::new(match *query {
-                ParticipantQuery::Identify(registration) => QueryResult::Identified(registration),
-                ParticipantQuery::InspectDatabases => QueryResult::Databases(Vec::new()),
-                _ => QueryResult::Failed("it does not respond".to_owned()),
-            })),
-            Effect::Participant(_) | Effect::Probe(_) | Effect::Leave => return None,
+            Effect::QueryParticipant(query) => {
+                let silent = QueryError::Failed("it does not respond".to_owned());
+                match *query {
+                    ParticipantQuery::Identify(registration, ticket) => ticket.complete(Ok(registration)),
+                    ParticipantQuery::InspectDatabases(ticket) => ticket.complete(Vec::new()),
+                    ParticipantQuery::Install(.., ticket) => ticket.complete(Err(silent)),
+                    ParticipantQuery::ListPrepared(.., ticket) => ticket.complete(Err(silent)),
+                    ParticipantQuery::Resolve { ticket, .. } => ticket.complete(Some(Err(silent))),
+                }
+            }
+            Effect::Participant(_) | Effect::Probe(..) | Effect::Leave => return None,
             other => unreachable!("no test causes {other:?}"),
         })
     }
 
-    fn execute_http(&self, at: usize, call: &HostCall) -> Option<HostResult> {
+    fn execute_http(&self, at: usize, call: &HostCall) -> Option<Completion> {
         Some(match call {
-            HostCall::Health => HostResult::Health(HealthFacts {
+            HostCall::Health(ticket) => ticket.complete(HealthFacts {
                 readiness: self.cluster.replica(at).readiness(),
                 problem: None,
                 stall: None,
                 missing_data: None,
             }),
-            HostCall::Weak(..) => HostResult::Weak(Err(WeakError::NotHere)),
-            HostCall::Unsubscribe(_)
-            | HostCall::OperationBegins(..)
-            | HostCall::OperationEnds(..)
-            | HostCall::HistoryGap(_) => return None,
-            _ => HostResult::Response(http::Response::json(StatusCode::OK, ())),
+            HostCall::Weak(.., ticket) => ticket.complete(Err(WeakError::NotHere)),
+            HostCall::Respond(_, ticket) => ticket.complete(http::Response::json(StatusCode::OK, ())),
+            HostCall::Subscribe(_, ticket) => ticket.complete(Err(http::Response::json(StatusCode::OK, ()))),
+            _ => return None,
         })
     }
 

@@ -46,7 +46,7 @@ fn a_cancelled_login_counts_until_its_hash_is_done() {
 
     host.step(Input::Cancel(TaskId(1)));
     assert_eq!(host.out.effects.len(), 2);
-    host.step(Input::Completed(host.out.effects[0].1, Completion::Verified(false)));
+    host.end_comparison(0, false);
     assert_eq!(host.out.effects[2].0, TaskId(3));
 }
 
@@ -55,7 +55,7 @@ fn the_retry_of_an_abandoned_login_needs_no_hash() {
     let mut host = Host::with_users();
     host.call(1, Some("right"), Request::Admit(Policy::read(ROUTE)));
     host.step(Input::Cancel(TaskId(1)));
-    host.step(Input::Completed(host.out.effects[0].1, Completion::Verified(true)));
+    host.end_comparison(0, true);
     host.call(2, Some("right"), Request::Admit(Policy::read(ROUTE)));
     assert_eq!(host.results(), [(2, Ok(()))]);
 }
@@ -70,7 +70,7 @@ fn a_login_overtakes_the_guesses_of_another_connection() {
     host.call(99, Some("right"), Request::Admit(Policy::read(ROUTE)));
 
     for hash in 0..2 {
-        host.step(Input::Completed(host.out.effects[hash].1, Completion::Verified(false)));
+        host.end_comparison(hash, false);
     }
     assert!(host.out.effects.iter().any(|(task, ..)| *task == TaskId(99)));
 }
@@ -92,7 +92,7 @@ fn logins_that_would_be_late_are_refused_without_a_hash() {
     ));
 
     for hash in 0..2 {
-        host.step(Input::Completed(host.out.effects[hash].1, Completion::Verified(false)));
+        host.end_comparison(hash, false);
     }
     host.call(4, Some("right"), Request::Admit(Policy::read(ROUTE)));
     assert_eq!(host.out.effects[2].0, TaskId(4), "the queue is empty");
@@ -102,7 +102,7 @@ fn logins_that_would_be_late_are_refused_without_a_hash() {
 fn the_cache_of_passwords_does_not_confirm_a_guess_out_of_turn() {
     let mut host = Host::with_users();
     host.call(1, Some("right"), Request::Admit(Policy::read(ROUTE)));
-    host.step(Input::Completed(host.out.effects[0].1, Completion::Verified(true)));
+    host.end_comparison(0, true);
 
     host.caller.address = Some(([192, 0, 2, 1], 1).into());
     for (id, password) in [(2, "a"), (3, "b"), (4, "right")] {
@@ -112,7 +112,7 @@ fn the_cache_of_passwords_does_not_confirm_a_guess_out_of_turn() {
     host.call(5, Some("right"), Request::Admit(Policy::read(ROUTE)));
     assert_eq!(host.results(), [(1, Ok(())), (5, Ok(()))]);
 
-    host.step(Input::Completed(host.out.effects[1].1, Completion::Verified(false)));
+    host.end_comparison(1, false);
     assert!(host.results().contains(&(4, Ok(()))));
 }
 
@@ -216,8 +216,8 @@ fn a_password_that_is_replaced_during_its_verification_is_not_accepted() {
     };
     host.change_users(Change::UserChangePassword(new));
 
-    host.step(Input::Completed(host.out.effects[0].1, Completion::Verified(true)));
-    host.step(Input::Completed(host.out.effects[1].1, Completion::Verified(false)));
+    host.end_comparison(0, true);
+    host.end_comparison(1, false);
     assert_eq!(host.results(), [(1, Err(AuthError::AuthFailed.into()))]);
 }
 
@@ -290,6 +290,14 @@ fn a_client_with_all_blocking_queries_does_not_keep_another_from_blocking() {
 
 /// Consul's keys.
 impl Host {
+    /// Completes the comparison of a password that is at this position of the outbox.
+    fn end_comparison(&mut self, effect: usize, is_right: bool) {
+        let Effect::VerifyPassword { ticket, .. } = self.out.effects[effect].2 else {
+            panic!("another effect")
+        };
+        self.step(Input::Completed(ticket.complete(is_right)));
+    }
+
     fn set_consul_keys(&mut self, keys: std::ops::Range<u32>) {
         use synod_consul::{Command, Op, Proposal, Verb};
         let set = |key: u32| Op::Key {

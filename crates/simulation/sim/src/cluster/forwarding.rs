@@ -8,12 +8,14 @@ use super::settings::machine_at;
 use bytes::Bytes;
 use std::cell::Cell;
 use synod_protocols::log::Ticket;
-use synod_service::member::http::{self, Destination, ForwardError, Forwarded, HostResult};
-use synod_service::member::{Caller, Completion, Input};
+use synod_service::member::http::{self, Destination, ForwardError, Forwarded};
+use synod_service::member::{Caller, EffectTicket, Input};
+
+type Forwarding = Result<http::Response, ForwardError>;
 
 /// A forwarded request on its way, or in progress at its destination.
 pub(super) struct Forward {
-    pub(super) ticket: Ticket,
+    pub(super) ticket: EffectTicket<Forwarding>,
     pub(super) message: Bytes,
     pub(super) caller: Caller,
     pub(super) request: http::Request,
@@ -23,12 +25,18 @@ pub(super) struct Forward {
 }
 
 /// Returns the input that ends the forwarding with this ticket.
-pub(super) fn completed(ticket: Ticket, result: Result<http::Response, ForwardError>) -> Input {
-    Input::Completed(ticket, Completion::Http(HostResult::Forwarded(result)))
+pub(super) fn completed(ticket: EffectTicket<Forwarding>, result: Forwarding) -> Input {
+    Input::Completed(ticket.complete(result))
 }
 
 impl Cluster<'_> {
-    pub(super) fn forward(&mut self, from: u8, ticket: Ticket, to: &Destination, request: &Forwarded) {
+    pub(super) fn forward(
+        &mut self,
+        from: u8,
+        ticket: EffectTicket<Forwarding>,
+        to: &Destination,
+        request: &Forwarded,
+    ) {
         let (to, group, has_link) = match to {
             Destination::Member(id) => {
                 let to = self.logs[from].machine_of(*id);
@@ -53,25 +61,17 @@ impl Cluster<'_> {
             has_arrived: Cell::new(false),
         };
         self.send_request(from, to, RemoteRequest::Forward(Box::new(forward)));
-        self.schedule_ping(from, ticket);
+        self.schedule_ping(from, completed(ticket, Err(ForwardError::Lost)));
     }
 
-    /// Returns true if `input` is the timeout of a ping that has been answered, and schedules the next one.
-    pub(super) fn maybe_answer_ping(&mut self, machine: u8, input: &Input) -> bool {
-        let Input::Completed(ticket, Completion::Http(HostResult::Forwarded(Err(ForwardError::Lost)))) =
-            input
-        else {
-            return false;
-        };
+    /// True if `input` is the timeout of a ping that has been answered.
+    pub(super) fn is_answered_ping(&self, machine: u8, input: &Input) -> bool {
+        let Input::Completed(completion) = input else { return false };
+        let Some(Err(ForwardError::Lost)) = completion.get::<Forwarding>() else { return false };
         let network = &self.run.network;
-        let is_answered =
-            self.remote_call(|exchange| is_for(exchange, machine, *ticket)).is_some_and(|(_, at)| {
-                self.node(at).is_awake() && !network.is_cut(machine, at) && !network.is_cut(at, machine)
-            });
-        if is_answered {
-            self.schedule_ping(machine, *ticket);
-        }
-        is_answered
+        self.remote_call(|exchange| is_for(exchange, machine, completion.id())).is_some_and(|(_, at)| {
+            self.node(at).is_awake() && !network.is_cut(machine, at) && !network.is_cut(at, machine)
+        })
     }
 
     /// Cancels the call that an abandoned effect has begun at another member, if there is one.
@@ -81,13 +81,14 @@ impl Cluster<'_> {
         }
     }
 
-    fn schedule_ping(&mut self, machine: u8, ticket: Ticket) {
+    /// Sends a ping. The member gets the input `lost` unless it is answered.
+    pub(super) fn schedule_ping(&mut self, machine: u8, lost: Input) {
         let timeout = u64::from(REQUEST_ELECTIONS) * self.run.script.election.0;
-        self.tell_later(machine, timeout, completed(ticket, Err(ForwardError::Lost)));
+        self.tell_later(machine, timeout, lost);
     }
 }
 
 fn is_for(exchange: &Exchange, machine: u8, ticket: Ticket) -> bool {
     exchange.machine == machine
-        && matches!(&exchange.request, RemoteRequest::Forward(it) if it.ticket == ticket)
+        && matches!(&exchange.request, RemoteRequest::Forward(it) if it.ticket.id() == ticket)
 }

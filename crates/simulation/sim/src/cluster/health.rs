@@ -7,10 +7,9 @@ use super::node::REQUEST_ELECTIONS;
 use super::{Cluster, situations};
 use std::time::Duration;
 use synod_api::diagnosis::Finding;
-use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
-use synod_service::member::health::{Completion, Effect, HostFacts, Report, Timings, Total};
-use synod_service::member::{self, Input};
+use synod_service::member::Input;
+use synod_service::member::health::{Effect, HostFacts, Report, Timings, Total};
 
 /// Number of rounds in one write after which a member must not be ready. It may first wait for older work.
 const HUNG_ROUNDS: u32 = 2 * REQUEST_ELECTIONS + 2;
@@ -49,12 +48,12 @@ impl DiskMeter {
 }
 
 impl Cluster<'_> {
-    pub(super) fn execute_health(&mut self, machine: u8, ticket: Ticket, effect: Effect) {
+    pub(super) fn execute_health(&mut self, machine: u8, effect: Effect) {
         let completion = match effect {
-            Effect::Inspect => Completion::Inspected(self.inspect_disk(machine)),
-            Effect::AskPeer(peer) => Completion::Reported(self.report_of(machine, peer)),
+            Effect::Inspect(ticket) => ticket.complete(self.inspect_disk(machine)),
+            Effect::AskPeer(peer, ticket) => ticket.complete(self.report_of(machine, peer)),
         };
-        self.tell(machine, Input::Completed(ticket, member::Completion::Health(completion)));
+        self.tell(machine, Input::Completed(completion));
     }
 
     /// Counts the findings that a member raises or resolves about itself or about a group.

@@ -10,15 +10,16 @@ use std::rc::Rc;
 use synod_api::participants::{Registration, RemoteIds};
 use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
 use synod_protocols::commit::Message;
-use synod_protocols::log::Ticket;
 use synod_protocols::{Describe, Wire};
 use synod_replica::PeerMessage;
 use synod_service::member::groups::{self, LinkCall, LinkRequest, LinkResponse};
 use synod_service::member::http::ForwardError;
 use synod_service::member::transactions::{
-    Envelope, MESSAGES_PATH, ParticipantEffect, ParticipantEvent, ParticipantQuery, QueryResult, Remote,
+    Envelope, MESSAGES_PATH, ParticipantEffect, ParticipantEvent, ParticipantQuery, QueryError, Remote,
 };
-use synod_service::member::{Caller, Completion, Input, Request, Response, http};
+use synod_service::member::{Caller, Completion, EffectTicket, Input, Request, Response, http};
+
+type LinkTicket = EffectTicket<Result<LinkResponse, String>>;
 
 /// Time in which a machine refuses a connection to a process that is down.
 pub(super) const REFUSAL: Span = Span::millis(2);
@@ -40,7 +41,7 @@ pub(super) struct Exchange {
 
 pub(super) enum RemoteRequest {
     Forward(Box<Forward>),
-    Group(Ticket, Box<LinkCall>),
+    Group(LinkTicket, Box<LinkCall>),
     Cluster(Box<Remote>, ProcessMessage),
 }
 
@@ -95,14 +96,14 @@ impl Describe for Packet {
 }
 
 impl Cluster<'_> {
-    pub(super) fn call_group(&mut self, from: u8, ticket: Ticket, call: LinkCall) {
+    pub(super) fn call_group(&mut self, from: u8, ticket: LinkTicket, call: LinkCall) {
         if self.node(from).is_muted {
             return;
         }
         let to = machine_at(&call.endpoint);
         if !self.node(to).is_up() && !self.run.network.is_cut(from, to) {
-            let refused = Completion::Link(Err("connection refused".to_owned()));
-            return self.tell_later(from, REFUSAL.0, Input::Completed(ticket, refused));
+            let refused = ticket.complete(Err("connection refused".to_owned()));
+            return self.tell_later(from, REFUSAL.0, Input::Completed(refused));
         }
         if let LinkRequest::Deliver { envelopes, .. } = &call.request {
             self.envelopes += envelopes.len() as u64;
@@ -140,20 +141,22 @@ impl Cluster<'_> {
     }
 
     /// Answers what the server would ask a participant before it registers it.
-    pub(super) fn query_participant(&self, query: ParticipantQuery) -> QueryResult {
+    pub(super) fn query_participant(&self, query: ParticipantQuery) -> Completion {
         match query {
-            ParticipantQuery::Identify(mut registration) => {
+            ParticipantQuery::Identify(mut registration, ticket) => {
                 if let Registration::Cluster { endpoints, keyspace, found, .. } = &mut registration {
                     *found = self.identify(self.node(machine_at(&endpoints[0])).group, keyspace);
                     if found.is_none() {
-                        return QueryResult::Failed("the keyspace is unavailable".to_owned());
+                        let why = "the keyspace is unavailable".to_owned();
+                        return ticket.complete(Err(QueryError::Failed(why)));
                     }
                 }
-                QueryResult::Identified(registration)
+                ticket.complete(Ok(registration))
             }
-            ParticipantQuery::InspectDatabases => QueryResult::Databases(Vec::new()),
-            ParticipantQuery::ListPrepared(..) => QueryResult::Prepared(Vec::new()),
-            ParticipantQuery::Install(..) | ParticipantQuery::Resolve { .. } => QueryResult::Done,
+            ParticipantQuery::InspectDatabases(ticket) => ticket.complete(Vec::new()),
+            ParticipantQuery::ListPrepared(.., ticket) => ticket.complete(Ok(Vec::new())),
+            ParticipantQuery::Install(.., ticket) => ticket.complete(Ok(())),
+            ParticipantQuery::Resolve { ticket, .. } => ticket.complete(Some(Ok(()))),
         }
     }
 
@@ -232,7 +235,7 @@ impl Cluster<'_> {
                 completed(forward.ticket, result.clone())
             }
             (RemoteRequest::Group(ticket, _), Answer::Group(response)) => {
-                Input::Completed(*ticket, Completion::Link(Ok(response.clone())))
+                Input::Completed(ticket.complete(Ok(response.clone())))
             }
             (RemoteRequest::Cluster(_, sent), Answer::Cluster(messages)) => {
                 Input::Participant(Box::new(ParticipantEvent::ClusterResponded {

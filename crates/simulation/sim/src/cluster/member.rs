@@ -25,8 +25,8 @@ use synod_service::member::health::Timings;
 use synod_service::member::http::HostCall;
 use synod_service::member::sharing::Usage;
 use synod_service::member::{
-    self, Caller, Completion, Config, ConnectionId, Effect, Environment, Input, Member, Message, Notice,
-    Outbox, Rejection, Request, Response, Room, TaskId,
+    self, Caller, Config, ConnectionId, Effect, Environment, Input, Member, Message, Notice, Outbox,
+    Rejection, Request, Response, Room, TaskId,
 };
 use synod_service::{Machine, Query};
 
@@ -237,7 +237,9 @@ impl Cluster<'_> {
         let Delayed { machine, incarnation, input } =
             self.calls.delayed.remove(&number).expect("it is due once");
         if self.node(machine).state.incarnation == incarnation {
-            if !self.maybe_answer_ping(machine, &input) {
+            if self.is_answered_ping(machine, &input) {
+                self.schedule_ping(machine, input);
+            } else {
                 self.tell(machine, input);
             }
         } else if let Some((_, twin)) =
@@ -338,7 +340,7 @@ impl Cluster<'_> {
 
         out.notices.into_iter().for_each(|notice| self.on_notice(machine, notice));
         out.requests.into_iter().for_each(|(ticket, request)| self.on_request(machine, ticket, request));
-        out.effects.into_iter().for_each(|(_, ticket, effect)| self.execute(machine, ticket, effect));
+        out.effects.into_iter().for_each(|(_, _, effect)| self.execute(machine, effect));
         out.abandoned.into_iter().for_each(|ticket| self.abandon(machine, ticket));
         for (call, output) in out.outputs {
             match output {
@@ -389,33 +391,33 @@ impl Cluster<'_> {
         self.calls.woken.push_back(machine);
     }
 
-    fn execute(&mut self, machine: u8, ticket: Ticket, effect: Effect) {
+    fn execute(&mut self, machine: u8, effect: Effect) {
         let hash_of = |password: synod_auth::Password| format!("hash of {}", password.0);
         let completion = match effect {
-            Effect::HashPassword(password) => Completion::Hashed(hash_of(password)),
-            Effect::VerifyPassword { password, hash } => {
-                Completion::Verified(hash == Some(hash_of(password)))
+            Effect::HashPassword(password, ticket) => ticket.complete(hash_of(password)),
+            Effect::VerifyPassword { password, hash, ticket } => {
+                ticket.complete(hash == Some(hash_of(password)))
             }
-            Effect::Probe(request) if request.target == "hanging" => return,
-            Effect::Probe(request) => {
+            Effect::Probe(request, _) if request.target == "hanging" => return,
+            Effect::Probe(request, ticket) => {
                 let status = if request.target == "up" { Status::Passing } else { Status::Critical };
-                Completion::Probed(ProbeResult { status, output: request.target })
+                ticket.complete(ProbeResult { status, output: request.target })
             }
-            Effect::Maintenance(effect) => Completion::Maintenance(self.maintain(machine, &effect)),
-            Effect::Link(call) => return self.call_group(machine, ticket, call),
+            Effect::Maintenance(effect) => self.maintain(machine, &effect),
+            Effect::Link(call, ticket) => return self.call_group(machine, ticket, call),
             Effect::Http(call) => match *call {
-                HostCall::Forward(to, request) => return self.forward(machine, ticket, &to, &request),
+                HostCall::Forward(to, request, ticket) => {
+                    return self.forward(machine, ticket, &to, &request);
+                }
                 other => unreachable!("no simulated client causes {other:?}"),
             },
-            Effect::Health(effect) => return self.execute_health(machine, ticket, effect),
+            Effect::Health(effect) => return self.execute_health(machine, effect),
             Effect::Participant(effect) => return self.call_participant(machine, *effect),
-            Effect::QueryParticipant(query) => {
-                Completion::Participant(Box::new(self.query_participant(*query)))
-            }
+            Effect::QueryParticipant(query) => self.query_participant(*query),
             other => unreachable!("no simulated client or setting causes {other:?}"),
         };
         let delay = self.delay(machine);
-        self.tell_later(machine, delay, Input::Completed(ticket, completion));
+        self.tell_later(machine, delay, Input::Completed(completion));
     }
 
     /// Returns a generator for a random choice of a member's host.

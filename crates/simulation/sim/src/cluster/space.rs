@@ -7,7 +7,8 @@ use super::{Cluster, situations};
 use crate::script::{Action, DiskAction, OutageKind, Script};
 use std::time::Duration;
 use synod_replica::disk_space::{DiskSpace, Reserve};
-use synod_service::member::maintenance::{Completion, DiskLimits, Effect, Measurement, StorageStatus};
+use synod_service::member::Completion;
+use synod_service::member::maintenance::{DiskLimits, Effect, Measurement, StorageStatus};
 
 const DISK_BYTES: u64 = 1 << 40;
 const QUOTA_BYTES: u64 = 1 << 32;
@@ -37,9 +38,9 @@ impl Cluster<'_> {
     /// Executes an effect of a member's background work.
     pub(super) fn maintain(&mut self, machine: u8, effect: &Effect) -> Completion {
         match *effect {
-            Effect::MeasureDisk => Completion::Measured(Some(self.measure(machine))),
-            Effect::PollStorage { flushes, .. } => {
-                Completion::Storage(StorageStatus { has_flushed: flushes, ..StorageStatus::default() })
+            Effect::MeasureDisk(ticket) => ticket.complete(Some(self.measure(machine))),
+            Effect::PollStorage { flushes, ticket, .. } => {
+                ticket.complete(StorageStatus { has_flushed: flushes, ..StorageStatus::default() })
             }
             _ => unreachable!("no simulated setting causes {effect:?}"),
         }

@@ -16,9 +16,7 @@ use synod_protocols::weak::Kind;
 use synod_runtime::os::clock;
 use synod_service::member::Limit;
 use synod_service::member::TaskId;
-use synod_service::member::http::{
-    Change, HostResult, KeyOperation, KeyRequest, KeyWrite, Response, Success,
-};
+use synod_service::member::http::{Change, KeyOperation, KeyRequest, KeyWrite, Response, Success};
 use tokio::sync::{Mutex, mpsc};
 
 /// Maximum length of a key or value in an event, in bytes. Longer ones are shown as their beginning and a
@@ -43,7 +41,7 @@ struct ShownRequest {
     is_read: bool,
 }
 
-pub(super) fn subscribe(member: &Runtime, call: TaskId) -> HostResult {
+pub(super) fn subscribe(member: &Runtime, call: TaskId) -> Result<(), Response> {
     let clients = Arc::clone(&member.service().clients);
     let limits = (EVENT_STREAMS_MAX, EVENT_BACKLOG_MAX);
     let receiver = member.events().watch(clock::now(), member.protocol, limits, move || {
@@ -52,12 +50,12 @@ pub(super) fn subscribe(member: &Runtime, call: TaskId) -> HostResult {
     let Some(receiver) = receiver else {
         let why = "event-streams-max clients already watch the events: close one of them";
         member.service().clients.calls.limits.count(Limit::EventStreams.name(), why);
-        return HostResult::Response(Response::text(StatusCode::SERVICE_UNAVAILABLE, why));
+        return Err(Response::text(StatusCode::SERVICE_UNAVAILABLE, why));
     };
 
     member.service_mut().http.subscriptions.receivers.insert(call, Rc::new(Mutex::new(receiver)));
     member.wake();
-    HostResult::Events(Some(Bytes::new()))
+    Ok(())
 }
 
 /// Waits for events, and returns all that there are.

@@ -21,10 +21,10 @@ use synod_keyspaces::weak::WeakError;
 use synod_runtime::os::clock;
 use synod_runtime::runtime::weak;
 use synod_runtime::task::spawn_local;
-use synod_service::member::Completion;
+use synod_service::member::EffectTicket;
 use synod_service::member::etcd::{MINOR_VERSION, VERSION};
 use synod_service::member::http::{
-    Encoded, HealthFacts, HostCall, HostResult, Response, WeakRequest, WeakResponse,
+    Encoded, HealthFacts, HostCall, HostRoute, Response, WeakRequest, WeakResponse,
 };
 
 /// The OpenAPI document that `synod-codegen` has written, with the version of this release.
@@ -50,58 +50,51 @@ pub(super) fn spawn_tasks(member: &Rc<Runtime>) {
 /// Begins a call. Those that change subscriptions or emit events are executed at once, to keep their order.
 pub(super) fn start(member: &Rc<Runtime>, call: HostCall, done: Completer) {
     let member = Rc::clone(member);
-    let finished = |response| Completion::Http(HostResult::Response(response));
-    let response = match call {
-        HostCall::Version => Response::json(StatusCode::OK, versions()),
-        HostCall::Document => {
+    match call {
+        HostCall::Respond(route, ticket) => respond(member, route, ticket, done),
+        HostCall::Health(ticket) => done.complete(ticket, health_facts(&member)),
+        HostCall::Forward(to, request, ticket) => {
+            done.spawn(ticket, async move { forwarding::send(&member, to, &request).await })
+        }
+        HostCall::Weak(space, request, ticket) => {
+            done.spawn(ticket, async move { ask_weak(&member, &space, request).await })
+        }
+
+        HostCall::Subscribe(call, ticket) => done.complete(ticket, events::subscribe(&member, call)),
+        HostCall::NextEvents(call, ticket) => {
+            done.spawn(ticket, async move { events::next(&member, call).await })
+        }
+        HostCall::Unsubscribe(call) => events::unsubscribe(&member, call),
+        HostCall::OperationBegins(call, request) => events::begin(&member, call, &request),
+        HostCall::OperationEnds(call, response) => events::end(&member, call, response),
+        HostCall::HistoryGap(space) => member.events().hole(clock::now(), Some(space.0), "transactions"),
+    }
+}
+
+fn respond(member: Rc<Runtime>, route: HostRoute, ticket: EffectTicket<Response>, done: Completer) {
+    let response = match route {
+        HostRoute::Version => Response::json(StatusCode::OK, versions()),
+        HostRoute::Document => {
             Response::Encoded(Encoded::new(StatusCode::OK, "application/json", DOCUMENT.as_str()))
         }
-        HostCall::Status => Response::json(StatusCode::OK, status::status(&member)),
-        HostCall::History { since_ms } => Response::json(StatusCode::OK, history::since(&member, since_ms)),
-        HostCall::Verify => Response::json(StatusCode::ACCEPTED, status::verify(&member)),
-        HostCall::Metrics { work, reports } => {
+        HostRoute::Status => Response::json(StatusCode::OK, status::status(&member)),
+        HostRoute::History { since_ms } => Response::json(StatusCode::OK, history::since(&member, since_ms)),
+        HostRoute::Verify => Response::json(StatusCode::ACCEPTED, status::verify(&member)),
+        HostRoute::Metrics { work, reports } => {
             let text = metrics::text(&member, &work, &reports);
             Response::Encoded(Encoded::new(StatusCode::OK, "text/plain; version=0.0.4", text))
         }
-        HostCall::Health => {
-            return done.complete(Completion::Http(HostResult::Health(health_facts(&member))));
-        }
 
-        HostCall::Cluster { login, keyspaces } => {
-            return done.spawn(async move { finished(status::cluster(&member, login, keyspaces).await) });
+        HostRoute::Cluster { login, keyspaces } => {
+            return done.spawn(ticket, async move { status::cluster(&member, login, keyspaces).await });
         }
-        HostCall::Elections => return done.spawn(async move { finished(elections::list(&member).await) }),
-        HostCall::Top => return done.spawn(async move { finished(top::collect(&member).await) }),
-        HostCall::Inject(faults) => {
-            return done.spawn(async move { finished(fault::inject(&member, &faults).await) });
-        }
-        HostCall::Forward(to, request) => {
-            return done.spawn(async move {
-                Completion::Http(HostResult::Forwarded(forwarding::send(&member, to, &request).await))
-            });
-        }
-        HostCall::Weak(space, request) => {
-            return done.spawn(async move {
-                Completion::Http(HostResult::Weak(ask_weak(&member, &space, request).await))
-            });
-        }
-
-        HostCall::Subscribe(call) => {
-            return done.complete(Completion::Http(events::subscribe(&member, call)));
-        }
-        HostCall::NextEvents(call) => {
-            return done.spawn(async move {
-                Completion::Http(HostResult::Events(events::next(&member, call).await))
-            });
-        }
-        HostCall::Unsubscribe(call) => return events::unsubscribe(&member, call),
-        HostCall::OperationBegins(call, request) => return events::begin(&member, call, &request),
-        HostCall::OperationEnds(call, response) => return events::end(&member, call, response),
-        HostCall::HistoryGap(space) => {
-            return member.events().hole(clock::now(), Some(space.0), "transactions");
+        HostRoute::Elections => return done.spawn(ticket, async move { elections::list(&member).await }),
+        HostRoute::Top => return done.spawn(ticket, async move { top::collect(&member).await }),
+        HostRoute::Inject(faults) => {
+            return done.spawn(ticket, async move { fault::inject(&member, &faults).await });
         }
     };
-    done.complete(finished(response));
+    done.complete(ticket, response);
 }
 
 fn versions() -> Versions {

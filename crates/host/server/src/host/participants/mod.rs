@@ -5,6 +5,7 @@ mod clusters;
 mod databases;
 mod services;
 
+use super::Completer;
 use super::{Runtime, tell};
 use crate::participants::{database, find_keyspace, registration as adapters};
 use std::rc::Rc;
@@ -14,10 +15,10 @@ use synod_keyspaces::processes::coordinator_of;
 use synod_protocols::NodeId;
 use synod_protocols::commit::{Decision, TxnId};
 use synod_runtime::task::spawn_local;
+use synod_service::member::Input;
 use synod_service::member::transactions::{
-    ParticipantEffect, ParticipantEvent, ParticipantQuery, QueryResult, registration,
+    ParticipantEffect, ParticipantEvent, ParticipantQuery, QueryError, registration,
 };
-use synod_service::member::{Completion, Input};
 use tokio::time::timeout;
 
 /// Timeout of a request for another cluster's identity.
@@ -68,36 +69,34 @@ pub(super) fn start(member: &Rc<Runtime>, effect: ParticipantEffect) {
     }
 }
 
-pub(super) async fn query(member: Rc<Runtime>, query: ParticipantQuery) -> Completion {
-    let result = match query {
-        ParticipantQuery::Identify(requested) => identify(requested).await,
-        ParticipantQuery::Install(id, registered) => install(id, &registered).await,
-        ParticipantQuery::ListPrepared(id, registered) => list_prepared(&member, id, &registered).await,
-        ParticipantQuery::InspectDatabases => {
+pub(super) fn query(member: &Rc<Runtime>, query: ParticipantQuery, done: Completer) {
+    let member = Rc::clone(member);
+    match query {
+        ParticipantQuery::Identify(requested, ticket) => done.spawn(ticket, identify(requested)),
+        ParticipantQuery::Install(id, registered, ticket) => {
+            done.spawn(ticket, async move { install(id, &registered).await })
+        }
+        ParticipantQuery::ListPrepared(id, registered, ticket) => {
+            done.spawn(ticket, async move { list_prepared(&member, id, &registered).await })
+        }
+        ParticipantQuery::InspectDatabases(ticket) => done.spawn(ticket, async move {
             let all = member.service().adapters.borrow_mut().databases.all(member.state().registry());
             let mut states = databases::inspect(all).await;
             states.extend(member.service().adapters.borrow().services.inspect());
-            Ok(QueryResult::Databases(states))
-        }
-        ParticipantQuery::Resolve { participant, txn, decision } => {
+            states
+        }),
+        ParticipantQuery::Resolve { participant, txn, decision, ticket } => done.spawn(ticket, async move {
             // In a task of its own, the resolution is completed and logged even if its client leaves.
             let (sender, result) = tokio::sync::oneshot::channel();
             spawn_local(async move { _ = sender.send(resolve(&member, participant, txn, decision).await) });
-            match timeout(RESOLVE_TIMEOUT, result).await {
-                Ok(Ok(result)) => result,
-                _ => Ok(QueryResult::TimedOut),
-            }
-        }
-    };
-    Completion::Participant(Box::new(result.unwrap_or_else(|error| QueryResult::Failed(error.to_string()))))
+            timeout(RESOLVE_TIMEOUT, result).await.ok()?.ok()
+        }),
+    }
 }
 
-/// Result of a query, with the error of any adapter.
-type Queried = Result<QueryResult, Box<dyn std::error::Error>>;
-
-async fn identify(mut requested: Registration) -> Queried {
+async fn identify(mut requested: Registration) -> Result<Registration, QueryError> {
     if let Err(why) = adapters::check(&requested) {
-        return Ok(QueryResult::Invalid(why));
+        return Err(QueryError::Invalid(why));
     }
     let credentials = registration::credentials(&requested);
     match &mut requested {
@@ -110,18 +109,22 @@ async fn identify(mut requested: Registration) -> Queried {
         }
         Registration::Http { .. } => {}
     }
-    Ok(QueryResult::Identified(requested))
+    Ok(requested)
 }
 
-async fn install(id: NodeId, registered: &Registration) -> Queried {
+async fn install(id: NodeId, registered: &Registration) -> Result<(), QueryError> {
     if let Registration::Postgres { url, member_certificate, .. } = registered {
         database(url, id, *member_certificate)?.register().await?;
     }
-    Ok(QueryResult::Done)
+    Ok(())
 }
 
-async fn list_prepared(member: &Runtime, id: NodeId, registered: &Registration) -> Queried {
-    Ok(QueryResult::Prepared(match registered {
+async fn list_prepared(
+    member: &Runtime,
+    id: NodeId,
+    registered: &Registration,
+) -> Result<Vec<TxnId>, QueryError> {
+    Ok(match registered {
         Registration::Postgres { url, member_certificate, .. } => {
             database(url, id, *member_certificate)?.in_doubt().await?.into_iter().map(|it| it.txn).collect()
         }
@@ -130,21 +133,21 @@ async fn list_prepared(member: &Runtime, id: NodeId, registered: &Registration) 
                 .prepared(coordinator_of(member.config.cluster_id()), id)
                 .await?
         }
-    }))
+    })
 }
 
-async fn resolve(member: &Runtime, id: NodeId, txn: TxnId, decision: Decision) -> Queried {
+async fn resolve(member: &Runtime, id: NodeId, txn: TxnId, decision: Decision) -> Result<(), QueryError> {
     let database = member.service().adapters.borrow_mut().databases.adapter(member.state().registry(), id);
     if let Some(database) = database {
         if let Err(why) = database.resolve(txn, decision).await? {
-            return Ok(QueryResult::Invalid(format!("{txn}: {why}")));
+            return Err(QueryError::Invalid(format!("{txn}: {why}")));
         }
         tracing::info!("{txn} was resolved manually in {}: {decision}", database.url());
-        return Ok(QueryResult::Done);
+        return Ok(());
     }
 
     let registered = registration::find(member.state().registry(), id).and_then(registration::of);
     let service = adapters::service(&registered.ok_or("the participant is no longer registered")?, "")?;
     service.decide(id, txn, decision).await?;
-    Ok(QueryResult::Done)
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::heartbeat::Exchange;
 use super::{Config, Response, respond};
-use crate::member::{self, Call, Completion, Context, Effect, Job, Needs, Notice, Policy, Rejection};
+use crate::member::{self, Call, Context, Effect, EffectTicket, Job, Needs, Notice, Policy, Rejection};
 use std::collections::BTreeMap;
 use std::mem;
 use std::task::Poll;
@@ -10,13 +10,12 @@ use synod_auth::Route;
 use synod_consul::agent::{HeartbeatId, HeartbeatResult, ProbeResult, RunId, Runner, Timing, Work};
 use synod_consul::api::Cluster;
 use synod_consul::{Agent, Refusal, Status};
-use synod_protocols::log::Ticket;
 
 /// The job that keeps the member in the catalog, and runs the checks of its node.
 pub(super) struct OwnAgent {
     runner: Runner,
     heartbeat: Option<(HeartbeatId, Exchange)>,
-    probes: BTreeMap<RunId, Ticket>,
+    probes: BTreeMap<RunId, EffectTicket<ProbeResult>>,
 }
 
 impl Job for OwnAgent {
@@ -59,11 +58,11 @@ impl OwnAgent {
                 );
             }
             Work::Probe(run, request) => {
-                self.probes.insert(run, cx.start(Effect::Probe(request)));
+                self.probes.insert(run, cx.start(|ticket| Effect::Probe(request, ticket)));
             }
             Work::Cancel(run) => {
                 if let Some(ticket) = self.probes.remove(&run) {
-                    cx.forget(ticket);
+                    cx.abandon(ticket);
                 }
             }
         }
@@ -72,11 +71,10 @@ impl OwnAgent {
     fn poll_probes(&mut self, cx: &mut Context<'_>) {
         self.probes.retain(|run, ticket| match cx.completion(*ticket) {
             Poll::Pending => true,
-            Poll::Ready(Completion::Probed(result)) => {
+            Poll::Ready(result) => {
                 self.runner.on_probe(cx.now, *run, result);
                 false
             }
-            Poll::Ready(other) => unreachable!("the host completes a probe in kind: {other:?}"),
         });
     }
 

@@ -1,15 +1,13 @@
 //! Requests to the replica that outlast an election.
 
 use crate::member::sharing::work_of_keys;
-use crate::member::{Context, Rejection};
-use crate::{Machine, Query};
+use crate::member::{Context, Rejection, Ticket, requests};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_consul::{Author, Command, Consul, Proposal};
 use synod_protocols::Time;
-use synod_protocols::log::Ticket;
 use synod_replica::model::DataModel;
-use synod_replica::{ClientError, Outcome, Request};
+use synod_replica::{ClientError, LeaseTime};
 
 /// Pause before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -17,7 +15,14 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// One request at a time, retried while that is safe. It can be used again after each result.
 #[derive(Default)]
 pub(super) struct Retry {
-    ticket: Option<Ticket>,
+    barrier: Option<Ticket>,
+    renewal: Option<Ticket<Option<LeaseTime>>>,
+    proposal: Option<Ticket<synod_consul::Response>>,
+    attempts: Attempts,
+}
+
+#[derive(Default)]
+struct Attempts {
     deadline: Option<Time>,
     retries_at: Option<Time>,
 }
@@ -25,16 +30,16 @@ pub(super) struct Retry {
 impl Retry {
     /// Waits until this member has all writes that were acknowledged before the first poll.
     pub(super) fn barrier(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Rejection>> {
-        self.poll(cx, true, &|cx| cx.submit(Request::Read(Query::Reached)))
-            .map_ok(drop)
-            .map_err(Rejection::Behind)
+        let submit = |cx: &mut Context<'_>| cx.submit(requests::barrier());
+        self.attempts.poll(cx, &mut self.barrier, true, submit).map_err(Rejection::Behind)
     }
 
     /// Renews a lease. Returns false if it has ended.
     pub(super) fn renew(&mut self, cx: &mut Context<'_>, lease: i64) -> Poll<Result<bool, Rejection>> {
-        let outcome =
-            self.poll(cx, true, &|cx| cx.submit(Request::Lease { model: Consul::ID, lease, renews: true }));
-        outcome.map_ok(|outcome| matches!(outcome, Outcome::Lease(Some(_)))).map_err(Rejection::Behind)
+        let submit = |cx: &mut Context<'_>| cx.submit(requests::lease(Consul::ID, lease, true));
+        let time =
+            ready!(self.attempts.poll(cx, &mut self.renewal, true, submit)).map_err(Rejection::Behind)?;
+        Poll::Ready(Ok(time.is_some()))
     }
 
     /// Proposes a command. The log refuses it unless the users are still those that have permitted it.
@@ -50,27 +55,27 @@ impl Retry {
             let work = work_of_keys(cx.state().consul().cost(command, author));
             let proposal =
                 Proposal { command: command.clone(), users_revision, author: author.clone(), limits };
-            cx.submit_as(cx.id(), Request::Command(proposal.to_log()), work)
+            cx.submit_as(cx.id(), requests::consul(&proposal), work)
         };
-        match ready!(self.poll(cx, false, &submit))? {
-            Outcome::Applied { response: crate::Response::Consul(response), .. } => Poll::Ready(Ok(response)),
-            other => unreachable!("a command gets the response of its model: {other:?}"),
-        }
+        self.attempts.poll(cx, &mut self.proposal, false, submit).map_err(Rejection::Replica)
     }
 
     /// Discards the reply to the request in progress.
     pub(super) fn abandon(self, cx: &mut Context<'_>) {
-        if let Some(ticket) = self.ticket {
-            cx.forget(ticket);
-        }
+        self.barrier.into_iter().for_each(|ticket| cx.forget(ticket));
+        self.renewal.into_iter().for_each(|ticket| cx.forget(ticket));
+        self.proposal.into_iter().for_each(|ticket| cx.forget(ticket));
     }
+}
 
-    fn poll(
+impl Attempts {
+    fn poll<T>(
         &mut self,
         cx: &mut Context<'_>,
+        pending: &mut Option<Ticket<T>>,
         is_idempotent: bool,
-        submit: &dyn Fn(&mut Context<'_>) -> Ticket,
-    ) -> Poll<Result<Outcome<Machine>, ClientError>> {
+        submit: impl Fn(&mut Context<'_>) -> Ticket<T>,
+    ) -> Poll<Result<T, ClientError>> {
         let deadline = *self.deadline.get_or_insert(cx.now + cx.config.consul.election_wait);
         let result = loop {
             if let Some(time) = self.retries_at {
@@ -83,15 +88,17 @@ impl Retry {
                 ready!(cx.until(time));
                 self.retries_at = None;
             }
-            self.ticket.get_or_insert_with(|| submit(cx));
-            match ready!(cx.outcome(&mut self.ticket)) {
+            let ticket = *pending.get_or_insert_with(|| submit(cx));
+            let result = ready!(cx.reply(ticket));
+            *pending = None;
+            match result {
                 Err(ClientError::NoLeader) if cx.now < deadline => {}
                 Err(ClientError::Timeout) if cx.now < deadline && is_idempotent => {}
                 result => break result,
             }
             self.retries_at = Some(cx.now + PAUSE);
         };
-        *self = Retry::default();
+        *self = Attempts::default();
         Poll::Ready(result)
     }
 }

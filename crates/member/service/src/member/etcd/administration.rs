@@ -7,7 +7,7 @@
 use super::{Effect, Response, header, membership};
 use crate::alarms::Command;
 use crate::member::logins::{PasswordCheck, Refresh, issuer};
-use crate::member::{self, Completion, Context, session};
+use crate::member::{self, Context, EffectTicket, Ticket, session};
 use std::task::{Poll, ready};
 use synod_auth::{Password, Verified};
 use synod_etcd::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -18,7 +18,6 @@ use synod_etcd::service::{HostCall, Response as Message};
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::processes::coordinator_of;
 use synod_protocols::NodeId;
-use synod_protocols::log::Ticket;
 use synod_replica::Request;
 
 /// A permitted [`HostCall`] in progress.
@@ -29,7 +28,8 @@ pub(super) struct Administration {
     /// The [revision](synod_auth::Auth::checked) of the users that have permitted the call.
     users: Option<u64>,
     request: Option<Ticket>,
-    effect: Option<Ticket>,
+    effect: Option<EffectTicket<Response>>,
+    members: membership::Progress,
     password: PasswordCheck,
     verified: Option<Verified>,
 }
@@ -53,6 +53,7 @@ impl Administration {
             users,
             request: None,
             effect: None,
+            members: membership::Progress::default(),
             password: PasswordCheck::default(),
             verified: None,
         }
@@ -70,20 +71,22 @@ impl Administration {
         }
 
         let message = match &self.call {
-            HostCall::Members(call) => {
-                return membership::serve(cx, call, &mut self.effect, &mut self.request);
+            HostCall::Members(call) => return self.members.poll(cx, call),
+            HostCall::Status => {
+                let header = header(cx);
+                return self.delegate(cx, |ticket| Effect::Status(header, ticket));
             }
-            HostCall::Status => return self.delegate(Effect::Status(header(cx)), cx),
             &HostCall::Snapshot { is_stale, ref without_groups } => {
                 let is_complete = !is_stale && without_groups.is_empty();
                 let without_groups = without_groups.iter().copied().map(synod_keyspaces::GroupId).collect();
-                let response = ready!(self.delegate(Effect::Snapshot { is_stale, without_groups }, cx))?;
+                let effect = |ticket| Effect::Snapshot { is_stale, without_groups, ticket };
+                let response = ready!(self.delegate(cx, effect))?;
                 if matches!(response, Response::Ended) && is_complete {
                     cx.services.maintenance.backups.last_sent = Some(cx.wall_time());
                 }
                 return Poll::Ready(Ok(response));
             }
-            HostCall::Defragment => return self.delegate(Effect::Defragment, cx),
+            HostCall::Defragment => return self.delegate(cx, Effect::Defragment),
             HostCall::Alarm(request) => {
                 let alarms = ready!(serve_alarm(cx, request, &mut self.request))?;
                 Message::Alarm(AlarmResponse { header: Some(header(cx)), alarms })
@@ -106,16 +109,12 @@ impl Administration {
         Poll::Ready(Ok(message.into()))
     }
 
-    fn delegate(&mut self, effect: Effect, cx: &mut Context<'_>) -> Poll<Result<Response, Refusal>> {
-        cx.effect(&mut self.effect, || member::Effect::Etcd(effect)).map(|done| Ok(response_of(done)))
-    }
-}
-
-/// Returns the response with which the host has completed an [`Effect`].
-fn response_of(completion: Completion) -> Response {
-    match completion {
-        Completion::Response(member::Response::Etcd(response)) => response,
-        other => unreachable!("an effect is completed in kind: {other:?}"),
+    fn delegate(
+        &mut self,
+        cx: &mut Context<'_>,
+        effect: impl FnOnce(EffectTicket<Response>) -> Effect,
+    ) -> Poll<Result<Response, Refusal>> {
+        cx.effect(&mut self.effect, |ticket| member::Effect::Etcd(effect(ticket))).map(Ok)
     }
 }
 

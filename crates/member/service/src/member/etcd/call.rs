@@ -3,7 +3,7 @@
 use super::driver::{Driver, Progress};
 use super::streams::LeaderCheck;
 use super::{Request, Response, conclude, on_refused, policy_for_large, policy_of};
-use crate::member::{self, Call, CatchUp, Check, Context, Needs, Policy, Rejection, groups, session};
+use crate::member::{self, Call, CatchUp, Check, Context, Needs, Policy, Rejection, Ticket, groups, session};
 use bytes::Bytes;
 use std::mem;
 use std::task::{Poll, ready};
@@ -14,7 +14,7 @@ use synod_keyspaces::KeyspaceId;
 use synod_keyspaces::session::{Session, SessionError, WAIT};
 use synod_locks::Sequencer;
 use synod_protocols::Time;
-use synod_protocols::log::{Index, Ticket};
+use synod_protocols::log::Index;
 
 /// Keyspace id of the etcd store in the tokens of sessions. No other keyspace has it.
 pub const ETCD_STORE: KeyspaceId = KeyspaceId(0);

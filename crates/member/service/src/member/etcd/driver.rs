@@ -5,14 +5,13 @@ use super::watch::read_history;
 use super::{PART_BYTES, Response, close_stream, with_service};
 use crate::member::logins::Hashing;
 use crate::member::sharing::{work_of_bytes, work_of_keys};
-use crate::member::{Completion, Context, Effect, Room, SpaceLimit};
-use crate::{Query, etcd_reply, etcd_request};
+use crate::member::{Context, Effect, Room, SpaceLimit, Ticket, requests};
 use std::task::{Poll, ready};
 use synod_auth::Password;
 use synod_etcd::service::{self, Call, Freshness, Reply, Step};
 use synod_etcd::{Refusal, kv};
-use synod_protocols::log::Ticket;
-use synod_replica::{Outcome, StateMachine};
+use synod_replica::LeaseTime;
+use synod_replica::model::DataModel;
 
 /// Minimum size of a response that needs room, in bytes. The number of calls bounds smaller ones.
 const COUNTED_BYTES_MIN: usize = 256;
@@ -36,8 +35,10 @@ pub(super) enum Progress {
 /// The step in progress.
 enum Wait {
     Nothing,
-    Reply(Ticket),
-    Hash(Password, Hashing),
+    Proposal(Ticket<synod_etcd::Outcome>),
+    Lease(Ticket<Option<LeaseTime>>),
+    Barrier(Ticket),
+    Hash(Password, Hashing<String>),
     /// A query runs in the call's own turn, so that its client is charged. It may first need a barrier.
     Query(Option<Ticket>, Option<Box<kv::Query>>),
     ReadPart,
@@ -80,7 +81,7 @@ impl Driver {
         if must_leave && cx.is_trusted() && !cx.conditions.is_stopping {
             // Ignore the result: after a failure, the key ends with its lease.
             let _ = ready!(self.poll(cx));
-        } else if self.call.changes_users() && matches!(self.wait, Wait::Reply(_)) {
+        } else if self.call.changes_users() && matches!(self.wait, Wait::Proposal(_) | Wait::Barrier(_)) {
             // Only the reply releases the memory that the change has reserved.
             let _ = ready!(self.finish_step(cx));
         }
@@ -103,13 +104,20 @@ impl Driver {
     fn begin_step(&mut self, cx: &mut Context<'_>, step: Step) -> Poll<Result<Option<Progress>, Refusal>> {
         self.wait = match step {
             Step::Request(service::Request::Query(query, freshness)) => {
-                let barrier = etcd_request(service::Request::Barrier(freshness));
-                let ticket = (freshness == Freshness::Linearizable).then(|| cx.submit(barrier));
+                let ticket = (freshness == Freshness::Linearizable).then(|| cx.submit(requests::barrier()));
                 Wait::Query(ticket, Some(Box::new(query)))
             }
-            Step::Request(request) => {
-                let work = work_of_keys(self.call.cost());
-                Wait::Reply(cx.submit_as(cx.id(), etcd_request(request), work))
+            Step::Request(service::Request::Propose(entry)) => {
+                Wait::Proposal(cx.submit_as(cx.id(), requests::store(entry), work_of_keys(self.call.cost())))
+            }
+            Step::Request(service::Request::Barrier(Freshness::Linearizable)) => {
+                Wait::Barrier(cx.submit(requests::barrier()))
+            }
+            Step::Request(service::Request::Barrier(Freshness::Local)) => {
+                Wait::Barrier(cx.submit(synod_replica::Request::LocalRead(crate::Query::Reached)))
+            }
+            Step::Request(service::Request::Lease { id, renews }) => {
+                Wait::Lease(cx.submit(requests::lease(kv::MODEL, id, renews)))
             }
             Step::Hash(password) => Wait::Hash(Password(password), Hashing::default()),
             Step::Serve(call) => Wait::Administration(Box::new(Administration::new(cx, call))),
@@ -146,23 +154,30 @@ impl Driver {
     fn finish_step(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<service::Response, Refusal>>> {
         match &mut self.wait {
             Wait::Nothing | Wait::Administration(_) => {}
-            Wait::Reply(ticket) => {
-                let reply = etcd_reply(ready!(cx.reply(*ticket)));
+            Wait::Proposal(ticket) => {
+                let reply = ready!(cx.reply(*ticket)).map_or_else(failed, Reply::Applied);
+                return Poll::Ready(self.on_reply(cx, reply));
+            }
+            Wait::Lease(ticket) => {
+                let reply = ready!(cx.reply(*ticket)).map_or_else(failed, Reply::Lease);
+                return Poll::Ready(self.on_reply(cx, reply));
+            }
+            Wait::Barrier(ticket) => {
+                let reply = ready!(cx.reply(*ticket)).map_or_else(failed, |()| Reply::Reached);
                 return Poll::Ready(self.on_reply(cx, reply));
             }
             Wait::Query(barrier, query) => {
                 let reply = match barrier.map(|ticket| cx.reply(ticket)) {
                     Some(Poll::Pending) => return Poll::Pending,
-                    Some(Poll::Ready(failure @ Outcome::Failed(_))) => etcd_reply(failure),
+                    Some(Poll::Ready(Err(error))) => failed(error),
                     _ => answer(cx, *query.take().expect("a query runs once")),
                 };
                 return Poll::Ready(self.on_reply(cx, reply));
             }
             Wait::Hash(password, hashing) => {
-                match ready!(hashing.poll(cx, || Effect::HashPassword(password.clone())))? {
-                    Completion::Hashed(hash) => self.call.on_hashed(hash),
-                    other => unreachable!("an effect is completed in kind: {other:?}"),
-                }
+                self.call.on_hashed(ready!(
+                    hashing.poll(cx, |ticket| Effect::HashPassword(password.clone(), ticket))
+                )?);
             }
             Wait::ReadPart => {
                 if self.must_leave.is_none() && cx.task.held == 0 {
@@ -206,8 +221,12 @@ impl Driver {
 
 /// Runs a query on this member's state.
 fn answer(cx: &mut Context<'_>, query: kv::Query) -> Reply {
-    match cx.replica.machine_mut().query(Query::Store(query)) {
-        Ok(answer) => etcd_reply(Outcome::Answered { index: cx.replica.applied(), answer }),
+    match cx.state().store().query(query) {
+        Ok(answer) => Reply::Answered(answer),
         Err(error) => Reply::Failed(cx.on_state_error("the state machine cannot be read", error).into()),
     }
+}
+
+fn failed(error: synod_replica::ClientError) -> Reply {
+    Reply::Failed(error.into())
 }

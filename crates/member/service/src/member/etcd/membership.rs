@@ -1,9 +1,9 @@
 //! Membership changes of the etcd API: validation, conversion and errors.
 
-use super::{Response, header};
-use crate::Query;
+use super::{Keepers, Response, header};
 use crate::member::members::{self, is_learner};
-use crate::member::{Completion, Context, Effect};
+use crate::member::requests::{self, Membership};
+use crate::member::{Context, Effect, EffectTicket, Ticket};
 use std::task::{Poll, ready};
 use synod_etcd::proto::etcdserverpb::{
     Member as EtcdMember, MemberAddRequest, MemberAddResponse, MemberListResponse, MemberPromoteResponse,
@@ -13,50 +13,53 @@ use synod_etcd::proto::etcdserverpb::{
 use synod_etcd::service::{MembersCall, Response as Message};
 use synod_etcd::{Code, Refusal};
 use synod_protocols::NodeId;
-use synod_protocols::log::{ChangeRefusal, Member as LogMember, MemberPart, MembershipChange, Ticket};
+use synod_protocols::log::{ChangeRefusal, Member as LogMember, MemberPart, MembershipChange};
+use synod_replica::Change;
 use synod_replica::address::{MemberInfo, check_advertised};
 use synod_replica::identity::{Admission, Digits, MemberRecord, is_name, replace_command};
-use synod_replica::{Change, Outcome, Request};
 
-/// Executes a permitted call about the members. The tickets are those of its waits.
-pub(super) fn serve(
-    cx: &mut Context<'_>,
-    call: &MembersCall,
-    effect: &mut Option<Ticket>,
-    request: &mut Option<Ticket>,
-) -> Poll<Result<Response, Refusal>> {
-    let ticket = match *request {
-        Some(ticket) => ticket,
-        None => {
-            let change = ready!(request_for(cx, call, effect))?;
-            *request.insert(cx.submit(change))
-        }
-    };
-    Poll::Ready(match ready!(cx.reply(ticket)) {
-        Outcome::Changed { added, members } => Ok(message_for(cx, call, added, &members).into()),
-        Outcome::Failed(error) => Err(error.into()),
-        other => unreachable!("a request about the members is answered in kind: {other:?}"),
-    })
+/// The waits of a call about the members.
+#[derive(Default)]
+pub(super) struct Progress {
+    keepers: Option<EffectTicket<Keepers>>,
+    request: Option<Ticket<Membership>>,
 }
 
-fn request_for(
+impl Progress {
+    /// Executes a permitted call.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: &MembersCall,
+    ) -> Poll<Result<Response, Refusal>> {
+        let ticket = match self.request {
+            Some(ticket) => ticket,
+            None => {
+                let change = ready!(change_for(cx, call, &mut self.keepers))?;
+                *self.request.insert(cx.submit(requests::members(change)))
+            }
+        };
+        let Membership { added, members } = ready!(cx.reply(ticket))?;
+        Poll::Ready(Ok(message_for(cx, call, added, &members).into()))
+    }
+}
+
+fn change_for(
     cx: &mut Context<'_>,
     call: &MembersCall,
-    effect: &mut Option<Ticket>,
-) -> Poll<Result<Request<Query>, Refusal>> {
+    effect: &mut Option<EffectTicket<Keepers>>,
+) -> Poll<Result<Option<Change>, Refusal>> {
     // Without a leader the membership may be stale: this member may have been removed.
     if cx.conditions.leader.is_none() && *call != (MembersCall::List { linearizable: false }) {
         return Poll::Ready(Err(Refusal::NO_LEADER));
     }
     Poll::Ready(Ok(match call {
-        MembersCall::List { .. } => Request::Members,
+        MembersCall::List { .. } => None,
         MembersCall::MoveLeader(request) => transfer(cx, request)?,
-        MembersCall::Add(add) => Request::Change(addition(add, &members::list(cx), cx.config.learners_max)?),
-        MembersCall::Remove(remove) => Request::Change(ready!(removal(cx, remove, effect))?),
-        MembersCall::Promote(promote) => {
-            Request::Change(Change::Members(MembershipChange::Promote(NodeId(promote.id))))
-        }
-        MembersCall::Update(update) => Request::Change(relocation(cx, update)?),
+        MembersCall::Add(add) => Some(addition(add, &members::list(cx), cx.config.learners_max)?),
+        MembersCall::Remove(remove) => Some(ready!(removal(cx, remove, effect))?),
+        MembersCall::Promote(promote) => Some(Change::Members(MembershipChange::Promote(NodeId(promote.id)))),
+        MembersCall::Update(update) => Some(relocation(cx, update)?),
     }))
 }
 
@@ -82,25 +85,22 @@ fn message_for(cx: &Context<'_>, call: &MembersCall, added: NodeId, members: &[L
 fn removal(
     cx: &mut Context<'_>,
     request: &MemberRemoveRequest,
-    effect: &mut Option<Ticket>,
+    effect: &mut Option<EffectTicket<Keepers>>,
 ) -> Poll<Result<Change, Refusal>> {
     let member = NodeId(request.id);
     let present = members::list(cx);
     // The log refuses to remove the only member in any case.
     let may_have_data = present.len() > 1 && present.iter().any(|found| found.id == member && found.started);
     if may_have_data && !request.force {
-        match ready!(cx.effect(effect, || Effect::Etcd(super::Effect::FindKeepers(member)))) {
-            Completion::Keepers(keepers) => {
-                return Poll::Ready(Ok(Change::RemoveIfKept { member, keepers: keepers? }));
-            }
-            Completion::Done => {}
-            other => unreachable!("an effect is completed in kind: {other:?}"),
+        let find = |ticket| Effect::Etcd(super::Effect::FindKeepers(member, ticket));
+        if let Some(keepers) = ready!(cx.effect(effect, find)) {
+            return Poll::Ready(Ok(Change::RemoveIfKept { member, keepers: keepers? }));
         }
     }
     Poll::Ready(Ok(Change::Members(MembershipChange::Remove(member))))
 }
 
-fn transfer(cx: &Context<'_>, request: &MoveLeaderRequest) -> Result<Request<Query>, Refusal> {
+fn transfer(cx: &Context<'_>, request: &MoveLeaderRequest) -> Result<Option<Change>, Refusal> {
     let MoveLeaderRequest { target_id, pass_on } = *request;
     let leader = cx.conditions.leader;
     if !pass_on && leader != Some(cx.config.id) {
@@ -110,8 +110,7 @@ fn transfer(cx: &Context<'_>, request: &MoveLeaderRequest) -> Result<Request<Que
     if to.is_some_and(|to| !cx.replica.process().members().iter().any(|found| found.id == to)) {
         return Err(Refusal::new(Code::FailedPrecondition, "etcdserver: bad leader transferee"));
     }
-    // Any request gets the answer for a transfer. This one changes nothing.
-    Ok(if to == leader { Request::Members } else { Request::Change(Change::TransferLeadership(to)) })
+    Ok((to != leader).then_some(Change::TransferLeadership(to)))
 }
 
 /// Converts a member to the form of the member list.

@@ -10,7 +10,7 @@ mod watch;
 pub use call::ETCD_STORE;
 
 use super::tasks::Tasks;
-use super::{AuditResult, Call, CatchUp, Context, Needs, Policy, Rejection, TaskId};
+use super::{AuditResult, Call, CatchUp, Context, EffectTicket, Needs, Policy, Rejection, TaskId};
 use crate::Machine;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -66,24 +66,28 @@ pub enum Response {
     Changes(Vec<WatchResponse>),
 }
 
-/// Work of the host for a gRPC call. Unless noted, it yields the call's last [`Response`].
+/// Work of the host for a gRPC call. A [`Response`] that it yields is the call's last.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Reports the member's status, with this header.
-    Status(ResponseHeader),
+    Status(ResponseHeader, EffectTicket<Response>),
     /// Merges the files of the state.
-    Defragment,
+    Defragment(EffectTicket<Response>),
     /// Streams a backup to the client.
     Snapshot {
         /// True if the host must use the state as it is, because there is no quorum.
         is_stale: bool,
         /// The groups that a partial backup leaves out.
         without_groups: Vec<synod_keyspaces::GroupId>,
+        /// Yields the end of the stream.
+        ticket: EffectTicket<Response>,
     },
-    /// Finds the members that have this one's data of weak keyspaces. Yields
-    /// [`Keepers`](super::Completion::Keepers), or [`Done`](super::Completion::Done) without such keyspaces.
-    FindKeepers(NodeId),
+    /// Finds the members that have this one's data of weak keyspaces.
+    FindKeepers(NodeId, EffectTicket<Keepers>),
 }
+
+/// Result of [`Effect::FindKeepers`]. It is `None` without weak keyspaces.
+pub type Keepers = Option<Result<Vec<NodeId>, Refusal>>;
 
 /// State that all gRPC calls share.
 pub struct Etcd {

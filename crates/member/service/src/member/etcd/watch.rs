@@ -3,13 +3,12 @@
 use super::streams::Stream;
 use super::{PART_BYTES, Request, Response, close_stream, conclude, with_service};
 use crate::member::admission::audit_entry;
-use crate::member::{self, AuditResult, Call, Context, Message, Notice, Policy, Rejection, Room};
+use crate::member::{self, AuditResult, Call, Context, Message, Notice, Policy, Rejection, Room, Ticket};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
 use synod_etcd::service::{StreamId, WatchStep, WatchStream, decode};
 use synod_etcd::{Refusal, message_len};
-use synod_protocols::log::Ticket;
 
 /// Number of steps of a stream after which other tasks run.
 const STEPS_MAX: usize = 64;

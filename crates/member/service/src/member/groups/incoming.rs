@@ -1,11 +1,12 @@
 //! The accepting side of links. The sender's key takes the place of a login.
 
+use super::LayoutTicket;
 use super::export::{self, FetchPart};
 use super::joining::{self, Acceptance};
 use super::link::{LinkError, LinkRequest, LinkResponse, Request, Response, key_pair};
 use super::{GroupRejection, is_further, layout, own_key, read_clock, reads, recovery, suspension, users};
 use crate::member::watches::feed;
-use crate::member::{self, Call, CatchUp, Context, Needs, Policy, Rejection, session, upgrade};
+use crate::member::{self, Call, CatchUp, Context, Needs, Policy, Rejection, Ticket, session, upgrade};
 use bytes::Bytes;
 use std::task::{Poll, ready};
 use synod_auth::{Access, Route};
@@ -13,7 +14,6 @@ use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::transactions::Input;
 use synod_keyspaces::transactions::groups::Envelope;
 use synod_keyspaces::{Group, GroupId, GroupKey, GroupState};
-use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time, Wire};
 
 const ROUTE: Route = Route { name: "link between groups", access: Access::Open };
@@ -61,6 +61,7 @@ impl Call for HostCall {
 #[derive(Default)]
 struct Incoming {
     ticket: Option<Ticket>,
+    fence: Option<LayoutTicket>,
     acceptance: Option<Acceptance>,
     following: upgrade::Following,
     deadline: Option<Time>,
@@ -101,7 +102,7 @@ impl Incoming {
             _ => {}
         }
         if let LinkRequest::Announce { succession, endpoints } = request {
-            return recovery::on_announcement(cx, &mut self.ticket, sender, succession, endpoints);
+            return recovery::on_announcement(cx, &mut self.fence, sender, succession, endpoints);
         }
 
         let group = layout(cx).and_then(|it| it.group_with(sender)).cloned();

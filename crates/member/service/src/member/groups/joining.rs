@@ -9,9 +9,10 @@
 //! 3. Both sides prove that they know the [`GroupSecret`]. A proof covers both public keys, so it is useless
 //!    to a third cluster in between.
 
+use super::LayoutTicket;
 use super::link::{LinkError, LinkRequest, LinkResponse, Rpc};
 use super::{UsersCopy, endpoints, layout, own_key};
-use crate::member::{Context, session};
+use crate::member::{Context, Ticket, requests, session};
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -19,11 +20,10 @@ use std::fmt;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_keyspaces::processes::coordinator_of;
-use synod_keyspaces::{Change, Command, GroupCommand, GroupId, GroupKey, Layout, Secret};
+use synod_keyspaces::{Change, GroupCommand, GroupId, GroupKey, Layout, Secret};
 use synod_protocols::NodeId;
-use synod_protocols::log::Ticket;
+use synod_replica::ClientError;
 use synod_replica::clock::TOLERANCE;
-use synod_replica::{ClientError, Outcome, Request};
 
 /// Minimum length of a secret, in bytes. A shorter one is refused, because a proof allows offline guessing.
 const SECRET_BYTES_MIN: usize = 32;
@@ -109,6 +109,7 @@ pub(in crate::member) struct AddGroup {
     /// True if that member has accepted once, which has replaced its key.
     has_new_key: bool,
     ticket: Option<Ticket>,
+    change: Option<LayoutTicket>,
     stage: Stage,
 }
 
@@ -142,6 +143,7 @@ impl AddGroup {
             position: 0,
             has_new_key: false,
             ticket: None,
+            change: None,
             stage: Stage::Preparing,
         }
     }
@@ -186,7 +188,7 @@ impl AddGroup {
                     _ => return Poll::Ready(Err(LinkError::Unexpected)),
                 },
                 Stage::Adding(coordinator, change) => {
-                    ready!(apply(cx, &mut self.ticket, GroupCommand::Change { change: change.clone() }))?;
+                    ready!(apply(cx, &mut self.change, GroupCommand::Change { change: change.clone() }))?;
                     let group = layout(cx).and_then(|layout| layout.group_of(*coordinator));
                     return Poll::Ready(group.map(|group| group.id).ok_or(LinkError::Unexpected));
                 }
@@ -281,6 +283,7 @@ pub(super) struct Acceptance {
     proof: Bytes,
     has_caught_up: bool,
     ticket: Option<Ticket>,
+    change: Option<LayoutTicket>,
 }
 
 impl Acceptance {
@@ -307,7 +310,7 @@ impl Acceptance {
             secret: Secret([cx.env.random(), cx.env.random()]),
         };
         let proof = secret.map(|it| it.prove(Claim::Accepts(sender, own))).unwrap_or_default();
-        Ok(Acceptance { command, proof, has_caught_up: false, ticket: None })
+        Ok(Acceptance { command, proof, has_caught_up: false, ticket: None, change: None })
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<LinkResponse, LinkError>> {
@@ -321,7 +324,7 @@ impl Acceptance {
             }
         }
 
-        ready!(apply(cx, &mut self.ticket, self.command.clone()))?;
+        ready!(apply(cx, &mut self.change, self.command.clone()))?;
         let coordinator = coordinator_of(cx.config.cluster);
         Poll::Ready(Ok(LinkResponse::Joined {
             coordinator,
@@ -337,15 +340,10 @@ fn is_known(cx: &Context<'_>, key: GroupKey) -> bool {
 
 fn apply(
     cx: &mut Context<'_>,
-    ticket: &mut Option<Ticket>,
+    ticket: &mut Option<LayoutTicket>,
     command: GroupCommand,
 ) -> Poll<Result<(), LinkError>> {
-    use {crate::Response::Keyspaces, synod_keyspaces::Response::Groups};
-    let outcome = ready!(cx.request(ticket, || Request::Command(Command::Groups { command }.to_log())))?;
-    Poll::Ready(match outcome {
-        Outcome::Applied { response: Keyspaces(Groups(result)), .. } => result.map_err(LinkError::Layout),
-        _ => Err(LinkError::Unexpected),
-    })
+    Poll::Ready(ready!(cx.request(ticket, || requests::groups(command)))?.map_err(LinkError::Layout))
 }
 
 #[cfg(test)]

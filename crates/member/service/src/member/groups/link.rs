@@ -1,7 +1,7 @@
 //! The messages on links between groups. Repeating a request is always harmless.
 
 use super::{UsersCopy, own_key};
-use crate::member::{Completion, Context, Effect, logins};
+use crate::member::{Context, Effect, EffectTicket, logins};
 use bytes::Bytes;
 use std::fmt;
 use std::task::{Poll, ready};
@@ -11,7 +11,7 @@ use synod_keyspaces::{
     Slice, Succession, Version, Watched,
 };
 use synod_protocols::commit::one_line;
-use synod_protocols::log::{Index, Ticket};
+use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Time, wire_format};
 use synod_replica::ClientError;
 use synod_replica::clock::ClockReading;
@@ -358,7 +358,7 @@ impl From<ClientError> for LinkError {
 pub(in crate::member) struct Rpc {
     endpoint: String,
     /// `None` if this member has no key, so that nothing was sent.
-    ticket: Option<Ticket>,
+    ticket: Option<EffectTicket<Result<LinkResponse, String>>>,
     deadline: Time,
 }
 
@@ -372,14 +372,9 @@ impl Rpc {
     ) -> Rpc {
         let version = cx.replica.version();
         let ticket = key_pair(cx).map(|(sender, private)| {
-            cx.start(Effect::Link(LinkCall {
-                endpoint: endpoint.to_owned(),
-                sender,
-                private,
-                recipient,
-                version,
-                request,
-            }))
+            let call =
+                LinkCall { endpoint: endpoint.to_owned(), sender, private, recipient, version, request };
+            cx.start(|ticket| Effect::Link(call, ticket))
         });
         Rpc { endpoint: endpoint.to_owned(), ticket, deadline: cx.now + timeout }
     }
@@ -387,12 +382,11 @@ impl Rpc {
     pub(in crate::member) fn poll(&self, cx: &mut Context<'_>) -> Poll<Result<LinkResponse, LinkError>> {
         let ticket = self.ticket.ok_or(LinkError::NoKey)?;
         let why = match cx.completion(ticket) {
-            Poll::Ready(Completion::Link(Ok(LinkResponse::Refused { why }) | Err(why))) => one_line(&why),
-            Poll::Ready(Completion::Link(Ok(response))) => return Poll::Ready(Ok(response)),
-            Poll::Ready(other) => unreachable!("the host completes a link call in kind: {other:?}"),
+            Poll::Ready(Ok(LinkResponse::Refused { why }) | Err(why)) => one_line(&why),
+            Poll::Ready(Ok(response)) => return Poll::Ready(Ok(response)),
             Poll::Pending => {
                 ready!(cx.until(self.deadline));
-                cx.forget(ticket);
+                cx.abandon(ticket);
                 "it has not responded in time".to_owned()
             }
         };

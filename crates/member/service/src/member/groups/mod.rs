@@ -38,6 +38,9 @@ use synod_protocols::NodeId;
 use synod_protocols::log::Member as LogMember;
 use synod_replica::clock::Clock;
 
+/// A change of the layout on its way into the log.
+type LayoutTicket = super::Ticket<Result<(), synod_keyspaces::LayoutError>>;
+
 /// Number of rounds without a response from any of its members after which the first group is unreachable.
 const SILENT_ROUNDS_MAX: u32 = 3;
 

@@ -4,22 +4,21 @@
 //! that group's evidence. An announcement pins no key, because its recipient may have been recovered too. So
 //! its response counts only as far as signatures prove it. The evidence comes on an ordinary, pinned link.
 
+use super::LayoutTicket;
 use super::link::{LinkError, LinkRequest, LinkResponse, Rpc};
 use super::{GroupRejection, Groups, UsersCopy, endpoints, layout, read_clock};
 use crate::Machine;
-use crate::member::{Context, Job, Notice};
+use crate::member::{Context, Job, Notice, Ticket, requests};
 use std::collections::BTreeMap;
 use std::mem;
 use std::task::{Poll, ready};
 use synod_auth::Issuer;
 use synod_keyspaces::{
-    Command, Evidence, Fence, Group, GroupId, GroupKey, GroupState, RecoveryCommand, Succession, Version,
+    Evidence, Fence, Group, GroupId, GroupKey, GroupState, RecoveryCommand, Succession, Version,
 };
 use synod_protocols::Time;
 use synod_protocols::commit::Decision;
-use synod_protocols::log::Ticket;
 use synod_replica::clock::ClockStatus;
-use synod_replica::{Outcome, Request};
 
 impl Groups {
     /// Returns the reason why a recovery keeps this member from serving, if there is one.
@@ -48,7 +47,7 @@ pub(super) fn on_fenced(cx: &mut Context<'_>) {
 /// Fences the old members of the sender's group.
 pub(super) fn on_announcement(
     cx: &mut Context<'_>,
-    ticket: &mut Option<Ticket>,
+    ticket: &mut Option<LayoutTicket>,
     sender: GroupKey,
     succession: &Succession,
     endpoints: &[String],
@@ -90,7 +89,7 @@ pub(super) struct Reconciler {
     evidence: BTreeMap<GroupId, Evidence>,
     /// The latest possible time, from any checked clock.
     time: Option<Version>,
-    ticket: Option<Ticket>,
+    ticket: Option<LayoutTicket>,
     /// The reasons why this round cannot end the recovery.
     obstacles: Vec<String>,
     stage: Stage,
@@ -113,6 +112,7 @@ struct Visit {
     endpoint: String,
     failure: LinkError,
     step: Step,
+    copying: Option<Ticket>,
 }
 
 enum Step {
@@ -190,6 +190,7 @@ impl Reconciler {
                 endpoint: String::new(),
                 failure: LinkError::Refused("its addresses are unknown"),
                 step: Step::Connecting,
+                copying: None,
             })),
             None if witnesses.iter().all(|group| self.evidence.contains_key(&group.id)) => self.conclude(cx),
             None => self.pause(cx, None),
@@ -248,7 +249,7 @@ impl Visit {
         &mut self,
         cx: &mut Context<'_>,
         own: &Succession,
-        ticket: &mut Option<Ticket>,
+        ticket: &mut Option<LayoutTicket>,
         time: &mut Option<Version>,
     ) -> Poll<Result<Evidence, LinkError>> {
         loop {
@@ -283,8 +284,8 @@ impl Visit {
                     other => self.on_failed(other.err()),
                 },
                 Step::CopyingUsers(users, evidence) => {
-                    if ticket.is_some() || users.is_newer_than(cx.state().users()) {
-                        ready!(users.store(cx, ticket))?;
+                    if self.copying.is_some() || users.is_newer_than(cx.state().users()) {
+                        ready!(users.store(cx, &mut self.copying))?;
                     }
                     return Poll::Ready(Ok(evidence.clone()));
                 }
@@ -313,7 +314,7 @@ impl Visit {
 /// The job that writes the fence to the old members' own log, so that it outlasts restarts and partitions.
 #[derive(Default)]
 struct Retirement {
-    ticket: Option<Ticket>,
+    ticket: Option<LayoutTicket>,
     retry_at: Time,
 }
 
@@ -354,7 +355,7 @@ fn latest_time(cx: &mut Context<'_>) -> Version {
 
 fn store_fence(
     cx: &mut Context<'_>,
-    ticket: &mut Option<Ticket>,
+    ticket: &mut Option<LayoutTicket>,
     fence: Fence,
 ) -> Poll<Result<(), LinkError>> {
     if ticket.is_none() && cx.state().keyspaces().recovery().has_fence(&fence) {
@@ -365,15 +366,12 @@ fn store_fence(
 
 fn propose(
     cx: &mut Context<'_>,
-    ticket: &mut Option<Ticket>,
+    ticket: &mut Option<LayoutTicket>,
     command: &RecoveryCommand,
 ) -> Poll<Result<(), LinkError>> {
-    use {crate::Response::Keyspaces, synod_keyspaces::Response::Groups};
-    let request = || Request::Command(Command::Recovery { command: command.clone() }.to_log());
-    Poll::Ready(match ready!(cx.request(ticket, request))? {
-        Outcome::Applied { response: Keyspaces(Groups(result)), .. } => result.map_err(LinkError::Layout),
-        _ => Err(LinkError::Unexpected),
-    })
+    Poll::Ready(
+        ready!(cx.request(ticket, || requests::recovery(command.clone())))?.map_err(LinkError::Layout),
+    )
 }
 
 #[cfg(test)]

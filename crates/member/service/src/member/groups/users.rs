@@ -5,14 +5,13 @@
 
 use super::link::{LinkError, LinkRequest, LinkResponse, Rpc};
 use super::{first_group, is_further};
-use crate::member::{Context, Job, Notice, TaskId};
+use crate::member::{Context, Job, Notice, TaskId, Ticket};
 use bytes::Bytes;
 use std::task::{Poll, ready};
 use std::{fmt, mem};
 use synod_auth::Auth;
 use synod_etcd::copy_entry;
 use synod_keyspaces::Group;
-use synod_protocols::log::Ticket;
 use synod_protocols::{Time, wire_format};
 use synod_replica::Request;
 

@@ -24,7 +24,7 @@ pub use peers::Report;
 pub use trends::Total;
 
 use super::tasks::Tasks;
-use super::{Config, Context};
+use super::{Config, Context, EffectTicket};
 use crate::Machine;
 use bytes::Bytes;
 use diagnosis::GroupHealth;
@@ -37,19 +37,10 @@ use synod_replica::{ClientError, Outcome, Replica, Reply};
 /// Work of the host for the diagnosis.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
-    /// Yields [`Completion::Inspected`], without using the disk.
-    Inspect,
-    /// Fetches a peer's [`Health::report`]. Yields [`Completion::Reported`].
-    AskPeer(NodeId),
-}
-
-/// Result of an [`Effect`].
-#[derive(Clone, Debug)]
-pub enum Completion {
-    /// The host's measurements.
-    Inspected(HostFacts),
-    /// `None` if the peer has not responded.
-    Reported(Option<Report>),
+    /// Returns the host's measurements, without using the disk.
+    Inspect(EffectTicket<HostFacts>),
+    /// Fetches a peer's [`Health::report`]. Yields `None` if the peer has not responded.
+    AskPeer(NodeId, EffectTicket<Option<Report>>),
 }
 
 /// The host's work for the replica, as of now.

@@ -8,8 +8,8 @@ use super::other_groups::OtherGroups;
 use super::peers::{Contact, Peers};
 use super::progress::Stall;
 use super::trends::Streak;
-use super::{Completion, Effect, HostFacts, Report};
-use crate::member::{self, Context, Job, Notice, members, transactions};
+use super::{Effect, HostFacts, Report};
+use crate::member::{self, Context, EffectTicket, Job, Notice, Ticket, members, transactions};
 use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use synod_api::diagnosis::Diagnosis;
 use synod_keyspaces::GroupId;
 use synod_keyspaces::transactions::{Request, Response, Stats};
 use synod_protocols::Time;
-use synod_protocols::log::{Role, Ticket};
+use synod_protocols::log::Role;
 use synod_replica::address::MemberInfo;
 use synod_replica::{Change, Readiness};
 
@@ -30,7 +30,7 @@ const SLOW_SYNC_DIVISOR: u32 = 20;
 pub(super) struct Monitor {
     interval: Duration,
     due: Time,
-    inspection: Option<Ticket>,
+    inspection: Option<EffectTicket<HostFacts>>,
     probe: Option<Ticket>,
     collector: Collector,
     unfinished: Stats,
@@ -45,10 +45,9 @@ impl Job for Monitor {
         loop {
             self.collect_responses(cx);
             ready!(cx.until(self.due));
-            match ready!(cx.effect(&mut self.inspection, || member::Effect::Health(Effect::Inspect))) {
-                member::Completion::Health(Completion::Inspected(host)) => self.run_round(cx, host),
-                other => unreachable!("an effect is completed in kind: {other:?}"),
-            }
+            let inspect = |ticket| member::Effect::Health(Effect::Inspect(ticket));
+            let host = ready!(cx.effect(&mut self.inspection, inspect));
+            self.run_round(cx, host);
             self.due = cx.now + self.interval;
         }
     }

@@ -1,14 +1,13 @@
 //! The reports that the members of one group fetch from each other.
 
+use super::Effect;
 use super::trends::Latency;
-use super::{Completion, Effect};
-use crate::member::{self, Context};
+use crate::member::{self, Context, EffectTicket};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::task::Poll;
 use std::time::Duration;
 use synod_api::diagnosis::Finding;
-use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
 use synod_replica::address::MemberInfo;
 
@@ -59,7 +58,7 @@ pub(super) struct Peers(BTreeMap<NodeId, Peer>);
 #[derive(Default)]
 struct Peer {
     /// The request in progress, with its start.
-    request: Option<(Ticket, Time)>,
+    request: Option<(EffectTicket<Option<Report>>, Time)>,
     report: Option<Report>,
     heard_at: Time,
     silent_rounds: u32,
@@ -81,7 +80,8 @@ impl Peers {
             let peer = self.0.entry(id).or_insert_with(|| Peer { heard_at: cx.now, ..Peer::default() });
             peer.silent_rounds = peer.silent_rounds.saturating_add(1);
             if peer.request.is_none() {
-                peer.request = Some((cx.start(member::Effect::Health(Effect::AskPeer(id))), cx.now));
+                let ticket = cx.start(|ticket| member::Effect::Health(Effect::AskPeer(id, ticket)));
+                peer.request = Some((ticket, cx.now));
             }
         }
     }
@@ -90,9 +90,9 @@ impl Peers {
     pub(super) fn collect(&mut self, cx: &mut Context<'_>) {
         for peer in self.0.values_mut() {
             let Some((ticket, asked_at)) = peer.request else { continue };
-            let Poll::Ready(completion) = cx.completion(ticket) else { continue };
+            let Poll::Ready(report) = cx.completion(ticket) else { continue };
             peer.request = None;
-            if let member::Completion::Health(Completion::Reported(Some(report))) = completion {
+            if let Some(report) = report {
                 let lags = report
                     .lag
                     .saturating_add(cx.services.health.report.lag)

@@ -8,14 +8,13 @@ use super::route::SEQUENCER;
 use super::wait::{Halt, Handled, Wait, done};
 use super::{ApiError, Destination, ForwardError, HostCall, Request, Response};
 use crate::member::logins::Refresh;
-use crate::member::{self, AuditResult, Call, Check, Effect, Needs, Policy, Rejection, groups};
+use crate::member::{self, AuditResult, Call, Check, Effect, Needs, Policy, Rejection, Ticket, groups};
 use http::StatusCode;
 use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_api::error::ErrorCode;
 use synod_auth::{Access, Login, Scope};
-use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
 use synod_replica::ClientError;
 

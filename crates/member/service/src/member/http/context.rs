@@ -3,10 +3,11 @@
 use super::error::{bad_request, no_space};
 use super::route::{Format, IDEMPOTENCY_KEY, Parameter, SEQUENCER};
 use super::wait::{Halt, Handled, Wait};
-use super::{ApiError, HostCall, HostResult, Request, Response};
-use crate::member::transactions::{ParticipantQuery, QueryResult};
-use crate::member::{self, Completion, Effect};
-use crate::{Machine, Query};
+use super::{ApiError, HostCall, HostRoute, Request, Response};
+use crate::member::requests::{ToCoordinator, ToReplica};
+use crate::member::tickets::{Selector, select};
+use crate::member::transactions::ParticipantQuery;
+use crate::member::{self, Effect, EffectTicket};
 use bytes::Bytes;
 use http::StatusCode;
 use std::borrow::Cow;
@@ -18,7 +19,7 @@ use synod_keyspaces::IdempotencyKey;
 use synod_keyspaces::transactions::{self, HostError};
 use synod_locks::Sequencer;
 use synod_protocols::Time;
-use synod_replica::{ClientError, Outcome};
+use synod_replica::ClientError;
 
 /// Timeout of requests to the coordinator and the orchestrator, except for transactions, which have their
 /// own.
@@ -135,54 +136,38 @@ impl Context<'_, '_> {
 
 /// Work that begins at once, and has a result later.
 impl Context<'_, '_> {
-    pub(super) fn ask_replica(&mut self, request: synod_replica::Request<Query>) -> Wait<Outcome<Machine>> {
+    /// Waits for the replica's reply. That to a command comes when this member has applied it.
+    pub(super) fn ask_replica<T: 'static>(&mut self, request: ToReplica<T>) -> Wait<T> {
         let ticket = self.submit(request);
-        Wait::new(move |cx| {
-            cx.reply(ticket).map(|outcome| match outcome {
-                Outcome::Failed(error) => Err(error.into()),
-                outcome => Ok(outcome),
-            })
-        })
+        Wait::new(move |cx| cx.reply(ticket).map_err(Halt::from))
     }
 
-    /// Proposes a command, and waits until this member has applied it.
-    pub(super) fn propose(&mut self, command: Bytes) -> Handled<crate::Response> {
-        self.ask_replica(synod_replica::Request::Command(command)).map(|_, outcome| match outcome {
-            Outcome::Applied { response, .. } => Ok(response),
-            _ => unreachable!("a command is applied or fails"),
-        })
-    }
-
-    pub(super) fn ask_host(&mut self, call: HostCall) -> Wait<HostResult> {
-        let ticket = self.start(Effect::Http(Box::new(call)));
-        Wait::new(move |cx| match ready!(cx.completion(ticket)) {
-            Completion::Http(result) => Poll::Ready(Ok(result)),
-            other => unreachable!("a result has the kind of its effect: {other:?}"),
-        })
+    pub(super) fn ask_host<T: 'static>(&mut self, call: impl FnOnce(EffectTicket<T>) -> HostCall) -> Wait<T> {
+        let ticket = self.start(|ticket| Effect::Http(Box::new(call(ticket))));
+        Wait::new(move |cx| cx.completion(ticket).map(Ok))
     }
 
     /// Lets the host create the response.
-    pub(super) fn delegate<T: From<Response> + 'static>(&mut self, call: HostCall) -> Handled<T> {
-        self.ask_host(call).map(|_, result| match result {
-            HostResult::Response(response) => Ok(response.into()),
-            other => unreachable!("a result has the kind of its effect: {other:?}"),
-        })
+    pub(super) fn delegate<T: From<Response> + 'static>(&mut self, route: HostRoute) -> Handled<T> {
+        self.ask_host(|ticket| HostCall::Respond(route, ticket)).map(|_, response| Ok(response.into()))
     }
 
-    pub(super) fn ask_participant(&mut self, query: ParticipantQuery) -> Wait<QueryResult> {
-        let ticket = self.start(Effect::QueryParticipant(Box::new(query)));
-        Wait::new(move |cx| match ready!(cx.completion(ticket)) {
-            Completion::Participant(result) => Poll::Ready(Ok(*result)),
-            other => unreachable!("a result has the kind of its effect: {other:?}"),
-        })
+    pub(super) fn ask_participant<T: 'static>(
+        &mut self,
+        query: impl FnOnce(EffectTicket<T>) -> ParticipantQuery,
+    ) -> Wait<T> {
+        let ticket = self.start(|ticket| Effect::QueryParticipant(Box::new(query(ticket))));
+        Wait::new(move |cx| cx.completion(ticket).map(Ok))
     }
 
     /// Passes a request to the coordinator or the orchestrator, which run on the leader.
-    pub(super) fn coordinate(
+    pub(super) fn coordinate<T: 'static>(
         &mut self,
-        request: transactions::Request,
-    ) -> Wait<Result<transactions::Response, HostError>> {
-        let transactions::Request::Run(transaction) = request else { return self.hand_over(request) };
+        ToCoordinator { request, selector }: ToCoordinator<T>,
+    ) -> Wait<Result<T, HostError>> {
+        let transactions::Request::Run(transaction) = request else {
+            return self.hand_over(request, selector);
+        };
         let cost = transaction.cost();
         let work = member::sharing::work_of_keys(cost.max(1));
         let is_long_read = cost >= LONG_READ_COST_MIN && transaction.is_snapshot(self.state().registry());
@@ -205,16 +190,17 @@ impl Context<'_, '_> {
                 let mut transaction = transaction.take().expect("it begins once");
                 // The wait counts against the timeout, but a late poll must not make that invalid.
                 transaction.timeout -= cx.now.min(expires).since(began);
-                cx.hand_over(transactions::Request::Run(transaction))
+                cx.hand_over(transactions::Request::Run(transaction), selector)
             });
             response.poll(cx)
         })
     }
 
-    fn hand_over(
+    fn hand_over<T: 'static>(
         &mut self,
         request: transactions::Request,
-    ) -> Wait<Result<transactions::Response, HostError>> {
+        selector: Selector<transactions::Response, T>,
+    ) -> Wait<Result<T, HostError>> {
         use transactions::Request::{ListTransactions, Page, Replay, Reports, Run, Settle, Stats};
         let is_query = matches!(request, ListTransactions | Replay(_) | Reports | Settle(_) | Stats { .. });
         let deadline = (!matches!(request, Run(_) | Page(_))).then(|| self.now + COORDINATOR_TIMEOUT);
@@ -223,7 +209,7 @@ impl Context<'_, '_> {
         Wait::new(move |cx| {
             let result = match member::transactions::poll_response(cx.member) {
                 Poll::Ready(Err(HostError::UnknownOutcome)) if is_query => Err(HostError::NotLeader),
-                Poll::Ready(result) => result,
+                Poll::Ready(result) => result.map(|response| select(response, selector)),
                 Poll::Pending => {
                     ready!(deadline.map_or(Poll::Pending, |deadline| cx.until(deadline)));
                     Err(if is_query { HostError::Unavailable } else { HostError::UnknownOutcome })

@@ -11,9 +11,9 @@
 //! the effect is abandoned. Forwarding has no timeout, because the member that executes the request has one.
 
 use super::error::unavailable;
-use super::{ApiError, Headers, HostCall, HostResult, Request, Response};
+use super::{ApiError, Headers, HostCall, Request, Response};
 use crate::member::groups::LinkRoute;
-use crate::member::{self, Caller, Completion, Context, Effect, Rejection};
+use crate::member::{self, Caller, Context, Effect, EffectTicket, Rejection};
 use bytes::Bytes;
 use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,6 @@ use std::time::Duration;
 use synod_api::error::ErrorCode;
 use synod_auth::{Login, Proof, Verified};
 use synod_keyspaces::GroupKey;
-use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
 
 /// The member to which a request is forwarded.
@@ -186,7 +185,7 @@ impl Hop {
 /// A request that waits for the response of another member.
 pub(super) struct Forwarding {
     pub hop: Hop,
-    ticket: Ticket,
+    ticket: EffectTicket<Result<Response, ForwardError>>,
     /// The destination, if it was chosen because it leads.
     leader: Option<NodeId>,
     /// End of the wait, once that member no longer leads.
@@ -213,7 +212,8 @@ impl Forwarding {
             headers: Headers { member: None, ..request.headers.clone() },
             body: request.raw_body.clone(),
         };
-        let ticket = cx.start(Effect::Http(Box::new(HostCall::Forward(to, Box::new(forwarded)))));
+        let ticket =
+            cx.start(|ticket| Effect::Http(Box::new(HostCall::Forward(to, Box::new(forwarded), ticket))));
         Forwarding {
             hop,
             ticket,
@@ -230,8 +230,7 @@ impl Forwarding {
         request: &Request,
     ) -> Poll<Result<Response, ForwardError>> {
         match cx.completion(self.ticket) {
-            Poll::Ready(Completion::Http(HostResult::Forwarded(result))) => return Poll::Ready(result),
-            Poll::Ready(other) => unreachable!("a result has the kind of its effect: {other:?}"),
+            Poll::Ready(result) => return Poll::Ready(result),
             Poll::Pending if self.leader.is_none() => return Poll::Pending,
             Poll::Pending => cx.wake_on_leader_change(),
         }
@@ -243,7 +242,7 @@ impl Forwarding {
         let grace = if request.route.is_read() { Duration::ZERO } else { cx.config.election_timeout / 2 };
         let deadline = *self.deadline.get_or_insert(cx.now + grace);
         ready!(cx.until(deadline));
-        cx.forget(self.ticket);
+        cx.abandon(self.ticket);
         Poll::Ready(Err(ForwardError::Lost))
     }
 }

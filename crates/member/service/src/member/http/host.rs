@@ -1,7 +1,7 @@
 //! Work of admitted requests that needs the host's files, links or counters.
 
 use super::{Destination, ForwardError, Forwarded, KeyWrite, Response};
-use crate::member::TaskId;
+use crate::member::{EffectTicket, TaskId};
 use bytes::Bytes;
 use synod_api::monitoring::{self, Faults, KeyspaceName};
 use synod_keyspaces::transactions::Stats;
@@ -11,9 +11,34 @@ use synod_keyspaces::{Keyspace, KeyspaceId, Model};
 use synod_protocols::weak::{Content, Kind, Name, Write};
 use synod_replica::Readiness;
 
-/// A request to the host. It yields [`HostResult::Response`] unless its variant says otherwise.
+/// A request to the host.
 #[derive(Debug)]
 pub enum HostCall {
+    /// Creates the response for the client.
+    Respond(HostRoute, EffectTicket<Response>),
+    /// Collects the facts for health checks.
+    Health(EffectTicket<HealthFacts>),
+    /// Lets another member execute a request.
+    Forward(Destination, Box<Forwarded>, EffectTicket<Result<Response, ForwardError>>),
+    /// Uses the replica of a causal or eventual keyspace.
+    Weak(Keyspace, WeakRequest, EffectTicket<Result<WeakResponse, WeakError>>),
+    /// Subscribes a call to the member's events, or yields the response that refuses it.
+    Subscribe(TaskId, EffectTicket<Result<(), Response>>),
+    /// Waits for the next Server-Sent Events of a subscription. Yields `None` at its end.
+    NextEvents(TaskId, EffectTicket<Option<Bytes>>),
+    /// Ends a subscription.
+    Unsubscribe(TaskId),
+    /// Shows the start of a call to subscribers.
+    OperationBegins(TaskId, KeyRequest),
+    /// Shows its end. Without a response, its outcome stays unknown.
+    OperationEnds(TaskId, Option<Response>),
+    /// Tells subscribers that a transaction or saga changes a keyspace unobserved.
+    HistoryGap(KeyspaceId),
+}
+
+/// A route whose response the host creates.
+#[derive(Debug)]
+pub enum HostRoute {
     /// Shows the versions.
     Version,
     /// Shows the OpenAPI document.
@@ -43,43 +68,10 @@ pub enum HostCall {
         /// Last report of each group, with its age.
         reports: Vec<LastReport>,
     },
-    /// Yields [`HostResult::Health`].
-    Health,
     /// Begins to check all files, and to compare the members' states.
     Verify,
     /// Injects faults, if that is enabled.
     Inject(Faults),
-    /// Lets another member execute a request. Yields [`HostResult::Forwarded`].
-    Forward(Destination, Box<Forwarded>),
-    /// Uses the replica of a causal or eventual keyspace. Yields [`HostResult::Weak`].
-    Weak(Keyspace, WeakRequest),
-    /// Subscribes a call to the member's events. Yields empty [`HostResult::Events`], or a refusal.
-    Subscribe(TaskId),
-    /// Waits for the next [`HostResult::Events`] of a subscription.
-    NextEvents(TaskId),
-    /// Ends a subscription. Has no result.
-    Unsubscribe(TaskId),
-    /// Shows the start of a call to subscribers. Has no result.
-    OperationBegins(TaskId, KeyRequest),
-    /// Shows its end. Without a response, its outcome stays unknown. Has no result.
-    OperationEnds(TaskId, Option<Response>),
-    /// Tells subscribers that a transaction or saga changes a keyspace unobserved. Has no result.
-    HistoryGap(KeyspaceId),
-}
-
-/// Result of a [`HostCall`].
-#[derive(Debug)]
-pub enum HostResult {
-    /// The response for the client.
-    Response(Response),
-    /// The response of another member.
-    Forwarded(Result<Response, ForwardError>),
-    /// The facts for health checks.
-    Health(HealthFacts),
-    /// The response of a weak keyspace.
-    Weak(Result<WeakResponse, WeakError>),
-    /// Server-Sent Events, or `None` at the end of the subscription.
-    Events(Option<Bytes>),
 }
 
 /// The host's knowledge about a member's health.

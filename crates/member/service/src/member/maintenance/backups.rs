@@ -1,11 +1,10 @@
 //! The schedule of backups. A restart continues it.
 
-use super::{Completion, Effect, execute};
-use crate::member::{Context, Job};
+use super::{Effect, execute};
+use crate::member::{Context, EffectTicket, Job};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_protocols::Time;
-use synod_protocols::log::Ticket;
 use synod_replica::Readiness;
 
 /// Time after which a failed backup is retried, unless the interval is shorter.
@@ -30,7 +29,7 @@ pub(super) struct Schedule {
     interval: Duration,
     /// `None` until the newest backup is known.
     due: Option<Time>,
-    pending: Option<Ticket>,
+    pending: Option<EffectTicket<Option<Duration>>>,
 }
 
 impl Schedule {
@@ -38,10 +37,12 @@ impl Schedule {
         Schedule { interval, due: None, pending: None }
     }
 
-    fn execute(&mut self, cx: &mut Context<'_>, effect: Effect) -> Poll<Option<Duration>> {
-        let Completion::Backup(time) = ready!(execute(cx, &mut self.pending, effect)) else {
-            unreachable!("an effect is completed in kind")
-        };
+    fn execute(
+        &mut self,
+        cx: &mut Context<'_>,
+        effect: impl FnOnce(EffectTicket<Option<Duration>>) -> Effect,
+    ) -> Poll<Option<Duration>> {
+        let time = ready!(execute(cx, &mut self.pending, effect));
         let stats = &mut cx.services.maintenance.backups;
         stats.last_success = time.or(stats.last_success);
         Poll::Ready(time)
@@ -68,7 +69,7 @@ impl Job for Schedule {
             }
 
             let time = cx.wall_time();
-            if ready!(self.execute(cx, Effect::SaveBackup { time })).is_none() {
+            if ready!(self.execute(cx, |ticket| Effect::SaveBackup { time, ticket })).is_none() {
                 let stats = &mut cx.services.maintenance.backups;
                 stats.failures += 1;
                 stats.last_failure = Some(time);

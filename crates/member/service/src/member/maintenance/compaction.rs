@@ -1,11 +1,10 @@
 //! The job of the [automatic compaction](AutoCompaction).
 
-use crate::member::{Context, Job};
+use crate::member::{Context, Job, Ticket};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_etcd::service::AutoCompaction;
 use synod_protocols::Time;
-use synod_protocols::log::Ticket;
 use synod_replica::Request;
 
 /// Minimum time between two observations, however short the retention is.
@@ -41,7 +40,7 @@ impl Job for Compaction {
         loop {
             if let Some(ticket) = self.proposal {
                 // After an error, the next observation leads to the same compaction.
-                ready!(cx.reply(ticket));
+                let _ = ready!(cx.reply(ticket));
                 self.proposal = None;
             }
             ready!(cx.until(self.due));

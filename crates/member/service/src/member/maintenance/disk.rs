@@ -4,12 +4,11 @@
 //! the log when that begins and when it ends. `space.rs` decides what follows from the alarms.
 
 use super::space::{Disk, DiskLimits, Measurement};
-use super::{Completion, Effect, execute};
+use super::{Effect, execute};
 use crate::alarms::Command;
-use crate::member::{Context, Job, Notice, SpaceLimit};
+use crate::member::{Context, EffectTicket, Job, Notice, SpaceLimit};
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};
-use synod_protocols::log::Ticket;
 use synod_protocols::{NodeId, Time};
 use synod_replica::Request;
 
@@ -21,7 +20,7 @@ const DELETE: &str = "delete data. After deleting etcd's keys, run `synod space 
 pub(super) struct DiskMonitor {
     limits: DiskLimits,
     due: Time,
-    measurement: Option<Ticket>,
+    measurement: Option<EffectTicket<Option<Measurement>>>,
     /// Number of commands about alarms that are on their way into the log.
     proposals: usize,
 }
@@ -35,9 +34,7 @@ impl Job for DiskMonitor {
         loop {
             ready!(cx.until(self.due));
             // If the directory cannot be read, writing the log will report it.
-            if let Completion::Measured(Some(measured)) =
-                ready!(execute(cx, &mut self.measurement, Effect::MeasureDisk))
-            {
+            if let Some(measured) = ready!(execute(cx, &mut self.measurement, Effect::MeasureDisk)) {
                 self.on_measured(cx, measured);
             }
             let disk = &cx.services.maintenance.disk;

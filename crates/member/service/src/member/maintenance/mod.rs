@@ -12,12 +12,11 @@ pub use space::{Disk, DiskLimits, Measurement};
 pub use sweep::StorageStatus;
 
 use super::tasks::Tasks;
-use super::{Context, SpaceLimit};
+use super::{Context, EffectTicket, SpaceLimit};
 use crate::Machine;
 use std::task::Poll;
 use std::time::Duration;
 use synod_protocols::NodeId;
-use synod_protocols::log::Ticket;
 use synod_replica::Replica;
 use synod_replica::disk_space::Allowance;
 
@@ -39,33 +38,26 @@ pub struct Config {
 /// Work on the host's files.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Yields [`Completion::Measured`].
-    MeasureDisk,
-    /// Lets the storage engine work. Yields [`Completion::Storage`].
+    /// Yields `None` if the disk cannot be measured.
+    MeasureDisk(EffectTicket<Option<Measurement>>),
+    /// Lets the storage engine work.
     PollStorage {
         /// True if the changes in memory should be written now.
         flushes: bool,
         /// True if the engine should free all the space that it can.
         is_short: bool,
+        /// Yields the state of the engine.
+        ticket: EffectTicket<StorageStatus>,
     },
-    /// Looks for the newest backup. Yields [`Completion::Backup`].
-    FindBackup,
-    /// Saves and verifies a backup. Yields [`Completion::Backup`].
+    /// Yields the time since 1970 of the newest backup, if there is one.
+    FindBackup(EffectTicket<Option<Duration>>),
+    /// Saves and verifies a backup.
     SaveBackup {
         /// Time since 1970, for its name.
         time: Duration,
+        /// Yields the time of the backup, or `None` after a failure that the host has logged.
+        ticket: EffectTicket<Option<Duration>>,
     },
-}
-
-/// Result of an [`Effect`].
-#[derive(Clone, Debug)]
-pub enum Completion {
-    /// `None` if the disk cannot be measured.
-    Measured(Option<Measurement>),
-    /// State of the storage engine.
-    Storage(StorageStatus),
-    /// Time of the backup since 1970. `None` if there is none, and the host has then logged any failure.
-    Backup(Option<Duration>),
 }
 
 /// Results of the background work.
@@ -122,9 +114,10 @@ impl Maintenance {
 }
 
 /// Same as [`Context::effect`], for the effects of this module.
-fn execute(cx: &mut Context<'_>, pending: &mut Option<Ticket>, effect: Effect) -> Poll<Completion> {
-    cx.effect(pending, || super::Effect::Maintenance(effect)).map(|completion| match completion {
-        super::Completion::Maintenance(completion) => completion,
-        other => unreachable!("an effect is completed in kind: {other:?}"),
-    })
+fn execute<T: 'static>(
+    cx: &mut Context<'_>,
+    pending: &mut Option<EffectTicket<T>>,
+    effect: impl FnOnce(EffectTicket<T>) -> Effect,
+) -> Poll<T> {
+    cx.effect(pending, |ticket| super::Effect::Maintenance(effect(ticket)))
 }

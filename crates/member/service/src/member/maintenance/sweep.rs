@@ -3,14 +3,13 @@
 //! The member still serves clients during such a stall, because new changes are in its log and in memory.
 //! When there is no more room in memory, it waits, and finally stops with an error.
 
-use super::{Completion, Effect, execute};
-use crate::member::{Context, Job, Notice};
+use super::{Effect, execute};
+use crate::member::{Context, EffectTicket, Job, Notice};
 use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
 use synod_etcd::service::Sweeper;
 use synod_protocols::Time;
-use synod_protocols::log::Ticket;
 
 /// Time without progress after which a stall is reported.
 const STALL_MIN: Duration = Duration::from_secs(10);
@@ -34,7 +33,7 @@ pub(super) struct Sweep {
     due: Time,
     /// Time from the end of the last step to the next one.
     pause: Duration,
-    pending: Option<Ticket>,
+    pending: Option<EffectTicket<StorageStatus>>,
 }
 
 impl Job for Sweep {
@@ -46,11 +45,8 @@ impl Job for Sweep {
                 flushes = self.step(cx);
             }
             let is_short = cx.services.maintenance.disk.is_tight();
-            let Completion::Storage(status) =
-                ready!(execute(cx, &mut self.pending, Effect::PollStorage { flushes, is_short }))
-            else {
-                unreachable!("an effect is completed in kind")
-            };
+            let effect = |ticket| Effect::PollStorage { flushes, is_short, ticket };
+            let status = ready!(execute(cx, &mut self.pending, effect));
             if status.has_flushed {
                 self.sweeper.on_flushed();
             }

@@ -3,9 +3,9 @@
 use super::{
     Credentials, Envelope, ParticipantEffect, ParticipantEvent, PeerError, Remote, To, registration,
 };
+use crate::Machine;
 use crate::member::sharing::{self, work_of_keys};
-use crate::member::{self, Context, Effect, Job, groups};
-use crate::{Machine, Response};
+use crate::member::{self, Context, Effect, Job, Ticket, groups, requests};
 use std::collections::BTreeMap;
 use std::mem;
 use std::task::Poll;
@@ -17,11 +17,14 @@ use synod_keyspaces::transactions::{
     Input, Notice, Outbox, Proposal, ProposalId, TransactionConfig, TransactionHost, admitted,
     participant_name,
 };
-use synod_keyspaces::{Executed, GroupId, KeyspaceId, MustRun, Version};
+use synod_keyspaces::{GroupId, KeyspaceId, MustRun, Version};
 use synod_protocols::commit::{self, Decision, Message, Refusal, TxnId, Vote};
-use synod_protocols::log::{Epoch, Ticket};
+use synod_protocols::log::Epoch;
+use synod_protocols::log::{self, Index};
 use synod_protocols::{NodeId, Time, saga};
-use synod_replica::{Change, Outcome, Reply, Request};
+use synod_replica::{Change, Reply, Request};
+
+type EntryTicket = Ticket<(Index, synod_keyspaces::Response)>;
 
 /// Time that transactions get to end before a planned stop. Slower ones are repeated at the next leader.
 const GRACE: Duration = Duration::from_secs(1);
@@ -35,7 +38,7 @@ const QUEUED_COST_MIN: u64 = 500;
 pub(super) struct Driver {
     /// Created in the first poll, because it needs a random number.
     host: Option<TransactionHost>,
-    proposals: BTreeMap<Ticket, ProposalId>,
+    proposals: BTreeMap<log::Ticket, (EntryTicket, ProposalId)>,
     leadership: Option<Leadership>,
     /// Generation of the registry at the last poll.
     generation: u64,
@@ -146,16 +149,8 @@ impl Driver {
 
     fn on_reply(&mut self, cx: &mut Context<'_>, Reply { ticket, outcome }: Reply<Machine>) {
         // The result of a leadership transfer does not matter.
-        let Some(proposal) = self.proposals.remove(&ticket) else { return };
-        let outcome = match outcome {
-            Outcome::Applied { index, response: Response::Keyspaces(response) } => Ok((index, response)),
-            Outcome::Applied { index, response: Response::Locks(Err(_)) } => {
-                Ok((index, synod_keyspaces::Response::Executed(Executed::Fenced)))
-            }
-            Outcome::Failed(error) => Err(error),
-            _ => unreachable!("a response has the kind of its command"),
-        };
-        self.step(cx, Input::Proposed { proposal, outcome });
+        let Some((ticket, proposal)) = self.proposals.remove(&ticket) else { return };
+        self.step(cx, Input::Proposed { proposal, outcome: ticket.result(outcome) });
     }
 
     /// Does the leader's work after a batch of inputs.
@@ -213,7 +208,8 @@ impl Driver {
         host.step(cx.now, input, cx.replica.applied(), cx.state().keyspaces(), &mut out);
 
         for proposal in out.proposals {
-            self.proposals.insert(propose(cx, &proposal, has_had_turn), proposal.id);
+            let ticket = propose(cx, &proposal, has_had_turn);
+            self.proposals.insert(ticket.id, (ticket, proposal.id));
         }
         for sent in out.messages {
             let time_left = sent.message.txn().map(|txn| self.host(cx).time_left(cx.now, txn));
@@ -252,17 +248,17 @@ impl Leadership {
 
 /// Submits an entry. Steps of sagas, retries and forwarded work have no call here, so the costly ones among
 /// them share the window as one client.
-fn propose(cx: &mut Context<'_>, proposal: &Proposal, has_had_turn: bool) -> Ticket {
+fn propose(cx: &mut Context<'_>, proposal: &Proposal, has_had_turn: bool) -> EntryTicket {
     let command = proposal.to_log();
     let replication = sharing::Proposal::work_of(&command);
-    let request = Request::Command(command);
+    let request = requests::transaction_entry(command);
     let work = work_of_keys(proposal.cost);
     if !has_had_turn && proposal.cost >= QUEUED_COST_MIN {
         return cx.submit_in_turn(cx.id(), request, work);
     }
     let ticket = cx.submit(request);
     // The entries of two-phase commit count too, so that their backlog waits in the window and not in the log.
-    cx.tasks.window.occupy(ticket, work.max(replication));
+    cx.tasks.window.occupy(ticket.id, work.max(replication));
     ticket
 }
 

@@ -1,6 +1,7 @@
 //! The messages between a member and the adapters of external participants.
 
 use super::Envelope;
+use crate::member::EffectTicket;
 use std::fmt;
 use std::time::Duration;
 use synod_api::participants::Registration;
@@ -59,20 +60,18 @@ pub enum ParticipantEvent {
     },
 }
 
-/// An operator's request that needs an external participant. Any of them can yield [`QueryResult::Failed`].
+/// An operator's request that needs an external participant.
 #[derive(Debug)]
 pub enum ParticipantQuery {
-    /// Validates a registration, and adds the identity of its database or cluster. Yields
-    /// [`QueryResult::Identified`] or [`QueryResult::Invalid`].
-    Identify(Registration),
-    /// Tests a database, and creates Synod's tables in it. Yields [`QueryResult::Done`].
-    Install(NodeId, Registration),
-    /// Lists what a database or service has prepared. Yields [`QueryResult::Prepared`].
-    ListPrepared(NodeId, Registration),
-    /// Reads the transactions of all databases. Yields [`QueryResult::Databases`].
-    InspectDatabases,
-    /// Ends a branch in doubt, even if the client leaves. Yields [`QueryResult::Done`],
-    /// [`QueryResult::Invalid`] or [`QueryResult::TimedOut`].
+    /// Validates a registration, and adds the identity of its database or cluster.
+    Identify(Registration, EffectTicket<Result<Registration, QueryError>>),
+    /// Tests a database, and creates Synod's tables in it.
+    Install(NodeId, Registration, EffectTicket<Result<(), QueryError>>),
+    /// Lists what a database or service has prepared.
+    ListPrepared(NodeId, Registration, EffectTicket<Result<Vec<TxnId>, QueryError>>),
+    /// Yields the transactions of each database, or the reason why they are unknown.
+    InspectDatabases(EffectTicket<Vec<(NodeId, Result<DatabaseState, String>)>>),
+    /// Ends a branch in doubt, even if the client leaves.
     Resolve {
         /// A database, or a service with two-phase commit.
         participant: NodeId,
@@ -80,26 +79,24 @@ pub enum ParticipantQuery {
         txn: TxnId,
         /// The heuristic decision.
         decision: Decision,
+        /// Yields `None` if the outcome is unknown.
+        ticket: EffectTicket<Option<Result<(), QueryError>>>,
     },
 }
 
-/// Result of a [`ParticipantQuery`].
+/// Reason why a [`ParticipantQuery`] has failed.
 #[derive(Debug)]
-pub enum QueryResult {
-    /// The query has succeeded.
-    Done,
-    /// The registration with its identity.
-    Identified(Registration),
-    /// The prepared transactions.
-    Prepared(Vec<TxnId>),
-    /// The state of each database, or the reason why it is unknown.
-    Databases(Vec<(NodeId, Result<DatabaseState, String>)>),
+pub enum QueryError {
     /// The request is wrong, for this reason.
     Invalid(String),
     /// The participant cannot be used, for this reason.
     Failed(String),
-    /// The outcome is unknown.
-    TimedOut,
+}
+
+impl<E: fmt::Display> From<E> for QueryError {
+    fn from(error: E) -> QueryError {
+        QueryError::Failed(error.to_string())
+    }
 }
 
 /// A process in another cluster.

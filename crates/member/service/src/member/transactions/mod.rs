@@ -16,7 +16,7 @@ pub use envelope::{
     BadEnvelope, ENDPOINTS_MAX, ENVELOPE_BYTES_MAX, Envelope, MESSAGES_MAX, MESSAGES_PATH, RemoteKeyspace, To,
 };
 pub use interface::{
-    Credentials, ParticipantEffect, ParticipantEvent, ParticipantQuery, PeerError, QueryResult, Remote,
+    Credentials, ParticipantEffect, ParticipantEvent, ParticipantQuery, PeerError, QueryError, Remote,
 };
 pub use url::{BadUrl, Base};
 

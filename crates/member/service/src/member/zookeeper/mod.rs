@@ -11,14 +11,12 @@ pub use summary::Summary;
 
 use super::sharing::work_of_keys;
 use super::tasks::Tasks;
-use super::{Call, Context, Job, Notice, SpaceLimit, TaskId};
-use crate::{zookeeper_reply, zookeeper_request};
+use super::{Call, Context, Job, Notice, SpaceLimit, TaskId, Ticket, requests};
 use bytes::Bytes;
 use core::net::IpAddr;
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Poll;
-use synod_protocols::Time;
-use synod_protocols::log::Ticket;
+use synod_protocols::{Time, log};
 use synod_replica::ClientError;
 use synod_zookeeper::service::{
     Conditions, ConnectionId, Output, ReplicaRequest, Reply, Service, Token, is_ordinary,
@@ -81,7 +79,7 @@ pub struct ZooKeeper {
     job: TaskId,
     started: Option<Time>,
     /// Requests to the replica. The job gets all replies, because it must merge them with the events.
-    tokens: BTreeMap<Ticket, Token>,
+    tokens: BTreeMap<log::Ticket, (Ticket<Reply>, Token)>,
 }
 
 /// The outputs that a connection's call has not taken yet. The service limits their size.
@@ -134,8 +132,10 @@ pub(super) fn call_for(config: &super::Config, request: Request) -> Box<dyn Call
 impl Job for Turns {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while let Some(reply) = cx.next_reply() {
-            let token = cx.services.zookeeper.tokens.remove(&reply.ticket).expect("a request has one reply");
-            cx.services.zookeeper.service.on_reply(token, zookeeper_reply(reply.outcome));
+            let (ticket, token) =
+                cx.services.zookeeper.tokens.remove(&reply.ticket).expect("a request has one reply");
+            let reply = ticket.result(reply.outcome).unwrap_or_else(Reply::Failed);
+            cx.services.zookeeper.service.on_reply(token, reply);
         }
         // The first turn without connections stops the recording of changes.
         if cx.services.zookeeper.service.connections().len() > 0 {
@@ -178,9 +178,12 @@ fn execute(cx: &mut Context<'_>, output: Output) {
             };
             let cost =
                 if let ReplicaRequest::Propose(command) = &request { Command::cost(command) } else { 0 };
-            let ticket =
-                cx.submit_as(cx.services.zookeeper.job, zookeeper_request(request), work_of_keys(cost));
-            cx.services.zookeeper.tokens.insert(ticket, token);
+            let ticket = cx.submit_as(
+                cx.services.zookeeper.job,
+                requests::zookeeper_service(request),
+                work_of_keys(cost),
+            );
+            cx.services.zookeeper.tokens.insert(ticket.id, (ticket, token));
         }
         Output::Refused(limit) => {
             let cause = (limit == Limit::Disk).then(|| cx.space_limit()).flatten();

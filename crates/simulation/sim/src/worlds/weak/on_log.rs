@@ -175,7 +175,7 @@ impl Service for Keyspace {
         // The world carries a forwarded request and its response, so the call ends here.
         for (call, _, effect) in out.effects {
             if let Effect::Http(effect) = effect
-                && let HostCall::Forward(Destination::Member(leader), _) = *effect
+                && let HostCall::Forward(Destination::Member(leader), ..) = *effect
             {
                 let ticket = self.calls.remove(&call).flatten();
                 context.out.events.extend(ticket.map(|ticket| Output::Forward { ticket, leader }));

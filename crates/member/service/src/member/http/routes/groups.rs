@@ -9,10 +9,9 @@ use synod_api::groups::{
     self as api, AddGroup, ChangeRange, GroupAdded, GroupProblem, RangeAction, SetBalancer,
 };
 use synod_keyspaces::transactions::groups::{LastReport, Report, can_drain};
-use synod_keyspaces::transactions::{Request, Response, participant_name};
+use synod_keyspaces::transactions::participant_name;
 use synod_keyspaces::{
-    CLOCK_ERROR_MAX, Change, Command, Group, GroupCommand, GroupId, GroupState, Layout, Model, Range,
-    Registry, Span,
+    CLOCK_ERROR_MAX, Change, Group, GroupCommand, GroupId, GroupState, Layout, Model, Range, Registry, Span,
 };
 use synod_protocols::NodeId;
 
@@ -31,9 +30,9 @@ routes!(
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Layout> {
         // A removed group shows its last layout, so that its own clients learn of the removal.
         if groups::is_further(cx) {
-            return done(describe(cx, None));
+            return done(describe(cx, &[]));
         }
-        cx.coordinate(Request::Reports).map(|cx, reports| Ok(describe(cx, Some(reports?))))
+        cx.coordinate(requests::reports()).map(|cx, reports| Ok(describe(cx, &reports?)))
     }
 
     /// Add a waiting cluster as a group
@@ -142,25 +141,17 @@ fn group_in_path(cx: &Context<'_, '_>) -> Result<GroupId, ApiError> {
 }
 
 fn change(cx: &mut Context<'_, '_>, change: Change) -> Handled<api::Layout> {
-    cx.propose(Command::Groups { command: GroupCommand::Change { change } }.to_log())?.then(|cx, response| {
-        let crate::Response::Keyspaces(synod_keyspaces::Response::Groups(result)) = response else {
-            return Err(conflict(
-                ErrorCode::Layout,
-                "the log has refused the change: see `synod group list`",
-            )
-            .into());
-        };
+    cx.ask_replica(requests::groups(GroupCommand::Change { change })).then(|cx, result| {
         result.map_err(|why| conflict(ErrorCode::Layout, why.to_string()))?;
         // The change has succeeded, even if this member is no longer the leader.
-        cx.coordinate(Request::Reports).map(|cx, reports| Ok(describe(cx, reports.ok())))
+        cx.coordinate(requests::reports()).map(|cx, reports| Ok(describe(cx, &reports.unwrap_or_default())))
     })
 }
 
-fn describe(cx: &Context<'_, '_>, reports: Option<Response>) -> api::Layout {
+fn describe(cx: &Context<'_, '_>, reports: &[LastReport]) -> api::Layout {
     let registry = cx.state().registry();
     if let Some(membership) = cx.state().keyspaces().division() {
-        let reports = if let Some(Response::Reports(reports)) = reports { reports } else { Vec::new() };
-        return describe_divided(&membership.layout, registry, &reports);
+        return describe_divided(&membership.layout, registry, reports);
     }
 
     let id = GroupId::FIRST.0;

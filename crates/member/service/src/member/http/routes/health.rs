@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::member::http::response::Complete;
-use crate::member::http::{HealthFacts, HostCall, HostResult, Response};
+use crate::member::http::{HealthFacts, HostCall, Response};
 use crate::member::{Needs, members};
 use synod_api::monitoring::Health;
 use synod_replica::Readiness;
@@ -73,7 +73,7 @@ routes!(
         responds(503, "The member cannot serve clients. One line per check.")
     )]
     fn readyz(cx: &mut Context<'_, '_>) -> Handled<Complete<String>> {
-        facts(cx)?.map(|cx, facts| {
+        cx.ask_host(HostCall::Health).map(|cx, facts| {
             let found = cx.replica.readiness();
             let mut checks = Vec::from(
                 CHECKS.map(|(name, succeeds)| (name, (!succeeds(found)).then(|| found.to_string()))),
@@ -117,7 +117,7 @@ routes!(
         responds(503, "The member cannot serve clients. The reason is in the header `synod-reason`.")
     )]
     fn health(cx: &mut Context<'_, '_>) -> Handled<Complete<Health>> {
-        facts(cx)?.map(|cx, facts| {
+        cx.ask_host(HostCall::Health).map(|cx, facts| {
             let problem = problem(cx, facts);
             let status = if problem.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             let response = Response::json(status, Health { health: problem.is_none().to_string() });
@@ -125,13 +125,6 @@ routes!(
         })
     }
 );
-
-fn facts(cx: &mut Context<'_, '_>) -> Handled<HealthFacts> {
-    cx.ask_host(HostCall::Health).map(|_, result| match result {
-        HostResult::Health(facts) => Ok(facts),
-        other => unreachable!("a result has the kind of its effect: {other:?}"),
-    })
-}
 
 fn problem(cx: &Context<'_, '_>, facts: HealthFacts) -> Option<String> {
     let is_local = cx.query(&SERIALIZABLE) == Some("true");

@@ -3,7 +3,7 @@
 use super::prelude::*;
 use std::time::Duration;
 use synod_api::keyspaces::{self as api, CreateKeyspace, KeyspaceList};
-use synod_keyspaces::{Command, Done, Keyspace, Limit, Model, NAME_BYTES_MAX, Refusal, Secret};
+use synod_keyspaces::{Command, Keyspace, Limit, Model, NAME_BYTES_MAX, Refusal, Secret};
 use synod_protocols::{NodeId, Time};
 
 /// Time that a removal waits for transactions to end, and for all groups to close a keyspace or to send more
@@ -63,7 +63,7 @@ routes!(
 
         let secret = Secret([cx.env.random(), cx.env.random()]);
         let command = Command::Create { name, model, founders: initial_replicas(cx), secret };
-        change_registry(cx, &command)?.map(|_, result| Ok(describe_changed(result?)))
+        cx.ask_replica(requests::keyspace(&command)).map(|_, result| Ok(describe(&result?)))
     }
 
     /// Delete a keyspace
@@ -122,14 +122,6 @@ pub(super) fn parse_model(name: &str) -> Result<Model, ApiError> {
     name.parse::<Model>().map_err(|why| bad_request(ErrorCode::ConsistencyUnknown, why.to_string()))
 }
 
-/// Applies a change of the registry on all members.
-pub(super) fn change_registry(cx: &mut Context<'_, '_>, command: &Command) -> Handled<Result<Done, Refusal>> {
-    cx.propose(command.to_log())?.map(|_, response| match response {
-        crate::Response::Keyspaces(synod_keyspaces::Response::Registry(result)) => Ok(result),
-        _ => unreachable!("a response has the kind of its command"),
-    })
-}
-
 /// Drops a keyspace. With several groups, the first command only begins to close it.
 ///
 /// A client learns of a commit before the participants acknowledge it, so even a transaction that has
@@ -141,7 +133,7 @@ fn drop_keyspace(
     mut deadline: Time,
 ) -> Handled<api::Keyspace> {
     let command = Command::Drop { name: space.name, force };
-    let mut proposal = Some(change_registry(cx, &command)?);
+    let mut proposal = Some(cx.ask_replica(requests::keyspace(&command)));
     let mut collection = None;
     Ok(Wait::new(move |cx| {
         loop {
@@ -150,7 +142,7 @@ fn drop_keyspace(
                     Err(Refusal::Closing(..) | Refusal::InTransaction(_)) if cx.now < deadline => {
                         proposal = None;
                     }
-                    result => return Poll::Ready(Ok(describe_changed(result?))),
+                    result => return Poll::Ready(Ok(describe(&result?))),
                 }
             }
 
@@ -163,7 +155,7 @@ fn drop_keyspace(
             if must_wait && cx.now < deadline {
                 return cx.poll_again_after(REMOVAL_POLL);
             }
-            proposal = Some(change_registry(cx, &command)?);
+            proposal = Some(cx.ask_replica(requests::keyspace(&command)));
         }
     }))
 }
@@ -173,11 +165,6 @@ fn drop_keyspace(
 fn initial_replicas(cx: &Context<'_, '_>) -> Vec<NodeId> {
     let members = cx.replica.process().members().into_iter().map(|member| member.id);
     members.filter(|id| *id == cx.config.id || cx.env.is_connected(*id)).collect()
-}
-
-fn describe_changed(change: Done) -> api::Keyspace {
-    let Done::Keyspace(space) = change else { unreachable!("a response has the kind of its command") };
-    describe(&space)
 }
 
 fn describe(space: &Keyspace) -> api::Keyspace {

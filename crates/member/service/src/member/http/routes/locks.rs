@@ -22,7 +22,6 @@ use synod_locks::{
 };
 use synod_replica::expiry::DRIFT_PPM;
 use synod_replica::model::{DataModel, ModelError, locks};
-use synod_replica::{Outcome, Request};
 
 /// Default time to live of a claim.
 const TTL_MS: u64 = 10_000;
@@ -274,22 +273,15 @@ fn find_permitted(cx: &Context<'_, '_>) -> Result<Status, Halt> {
 }
 
 fn propose(cx: &mut Context<'_, '_>, command: &Command) -> Handled<Option<Status>> {
-    cx.propose(command.to_log())?.map(|_, response| match response {
-        crate::Response::Locks(response) => Ok(response?),
-        _ => unreachable!("a response has the kind of its command"),
-    })
+    cx.ask_replica(requests::locks(command)).map(|_, result| Ok(result?))
 }
 
 /// Returns the time for which a claim lasts, from the moment at which the client sent its request.
 fn lease_time(cx: &mut Context<'_, '_>, id: Owner, renews: bool) -> Handled<Duration> {
-    cx.ask_replica(Request::Lease { model: Locks::ID, lease: id.0, renews }).map(move |_, outcome| {
-        match outcome {
-            Outcome::Lease(Some(time)) if renews => Ok(time.left),
-            // The leader's count includes its allowance for drift.
-            Outcome::Lease(Some(time)) => Ok(time.left.saturating_sub(time.granted * DRIFT_PPM / 1_000_000)),
-            Outcome::Lease(None) => Err(Refusal::Unknown.into()),
-            _ => unreachable!("an outcome has the kind of its request"),
-        }
+    cx.ask_replica(requests::lease(Locks::ID, id.0, renews)).map(move |_, time| {
+        let time = time.ok_or(Refusal::Unknown)?;
+        // The leader's count includes its allowance for drift.
+        Ok(if renews { time.left } else { time.left.saturating_sub(time.granted * DRIFT_PPM / 1_000_000) })
     })
 }
 

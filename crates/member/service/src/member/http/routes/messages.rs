@@ -1,7 +1,7 @@
 //! Two-phase commit between clusters: messages from the coordinator of one to a keyspace of another, and
 //! back.
 
-use super::keyspaces::{change_registry, require_room, unknown};
+use super::keyspaces::{require_room, unknown};
 use super::prelude::*;
 use crate::member::groups;
 use crate::member::http::permissions::replying_participant;
@@ -197,7 +197,7 @@ fn store_contact(
         }
     }
     let command = Command::Contact { space, coordinator: envelope.coordinator, contact };
-    change_registry(cx, &command)?.map(|_, result| match result {
+    cx.ask_replica(requests::registry(&command)).map(|_, result| match result {
         Err(why @ synod_keyspaces::Refusal::Spread(_)) => Ok(Some(why.to_string())),
         result => Ok(result.map(|_| None)?),
     })

@@ -34,6 +34,7 @@ mod prelude {
     pub(super) use super::super::wait::{Halt, Handled, Wait, done};
     pub(super) use super::{in_api, millis};
     pub(super) use crate::member::Growth;
+    pub(super) use crate::member::requests;
     pub(super) use http::StatusCode;
     pub(super) use std::task::{Poll, ready};
     pub(super) use synod_api::error::ErrorCode;

@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::member::http::response::Complete;
-use crate::member::http::{Encoded, HostCall, HostResult, Response};
+use crate::member::http::{Encoded, HostCall, HostRoute, Response};
 use crate::member::{self, Needs};
 use bytes::Bytes;
 use serde_json::{Map, Value};
@@ -12,7 +12,6 @@ use synod_api::monitoring::{
     Checks, Cluster, ElectionList, Faults, FaultsInjected, History, KeyspaceName, Login, Permission, Status,
     Versions,
 };
-use synod_keyspaces::transactions::{self, Request};
 
 const SINCE: Parameter = Parameter::query("since", "Lists only samples with a later `time-ms`.")
     .format(Format::Integer)
@@ -22,25 +21,23 @@ routes!(
     /// Show the versions of the etcd API and of Synod
     #[route("GET /version", Access::Open, needs(Needs::Monitoring))]
     fn version(cx: &mut Context<'_, '_>) -> Handled<Complete<Versions>> {
-        cx.delegate(HostCall::Version)
+        cx.delegate(HostRoute::Version)
     }
 
     /// Show this document
     #[route("GET /openapi.json", Access::Open, needs(Needs::Monitoring))]
     fn document(cx: &mut Context<'_, '_>) -> Handled<Complete<Map<String, Value>>> {
-        cx.delegate(HostCall::Document)
+        cx.delegate(HostRoute::Document)
     }
 
     /// Show metrics in the Prometheus text format
     #[route("GET /metrics", Access::Open, needs(Needs::Monitoring), content_type("text/plain"))]
     fn metrics(cx: &mut Context<'_, '_>) -> Handled<Complete<String>> {
-        use transactions::Response::{Reports, Stats};
         // Only the leader has these, and it needs no quorum for them.
-        cx.coordinate(Request::Stats { must_be_complete: false }).then(|cx, stats| {
-            let work = if let Ok(Stats(work)) = stats { work } else { Default::default() };
-            cx.coordinate(Request::Reports).then(|cx, reports| {
-                let reports = if let Ok(Reports(reports)) = reports { reports } else { Vec::new() };
-                cx.delegate(HostCall::Metrics { work, reports })
+        cx.coordinate(requests::stats(false)).then(|cx, work| {
+            let work = work.unwrap_or_default();
+            cx.coordinate(requests::reports()).then(|cx, reports| {
+                cx.delegate(HostRoute::Metrics { work, reports: reports.unwrap_or_default() })
             })
         })
     }
@@ -48,7 +45,7 @@ routes!(
     /// Show the member's status
     #[route("GET /status", Access::User, needs(Needs::Monitoring))]
     fn status(cx: &mut Context<'_, '_>) -> Handled<Complete<Status>> {
-        cx.delegate(HostCall::Status)
+        cx.delegate(HostRoute::Status)
     }
 
     /// Show the status of all members, and the user's permissions
@@ -59,7 +56,7 @@ routes!(
         let keyspaces = cx.state().registry().keyspaces();
         let keyspaces =
             keyspaces.map(|it| KeyspaceName { name: it.name.clone(), model: in_api(it.model) }).collect();
-        cx.delegate(HostCall::Cluster { login: login(cx), keyspaces })
+        cx.delegate(HostRoute::Cluster { login: login(cx), keyspaces })
     }
 
     /// Show the problems of all groups, with evidence and remedies
@@ -75,13 +72,13 @@ routes!(
     /// This member asks the others of its group. It needs no quorum.
     #[route("GET /top", Access::Admin)]
     fn top(cx: &mut Context<'_, '_>) -> Handled<Complete<Top>> {
-        cx.delegate(HostCall::Top)
+        cx.delegate(HostRoute::Top)
     }
 
     /// List the recent elections, with their causes and messages
     #[route("GET /elections", Access::User)]
     fn elections(cx: &mut Context<'_, '_>) -> Handled<Complete<ElectionList>> {
-        cx.delegate(HostCall::Elections)
+        cx.delegate(HostRoute::Elections)
     }
 
     /// Show this member's requests, latency, syncs, CPU, memory and size for the last hour
@@ -89,7 +86,7 @@ routes!(
     fn history(cx: &mut Context<'_, '_>) -> Handled<Complete<History>> {
         let invalid = |_| ApiError::malformed("`since` is invalid: send the `time-ms` of a sample");
         let since_ms = cx.query(&SINCE).unwrap_or("0").parse().map_err(invalid)?;
-        cx.delegate(HostCall::History { since_ms })
+        cx.delegate(HostRoute::History { since_ms })
     }
 
     /// Watch events of this member
@@ -104,19 +101,10 @@ routes!(
     fn events(cx: &mut Context<'_, '_>) -> Handled<Complete<String>> {
         let id = cx.id();
         cx.services.http.observers.insert(id);
-        // Events pass through this call, so admission ends the stream before a revoked user gets another one.
-        let mut next = cx.ask_host(HostCall::Subscribe(id));
-        Ok(Wait::new(move |cx| {
-            loop {
-                ready!(cx.credit());
-                match ready!(next.poll(cx))? {
-                    HostResult::Events(Some(events)) => cx.send(member::Response::Http(event_stream(events))),
-                    HostResult::Response(refusal) => return Poll::Ready(Ok(refusal.into())),
-                    _ => return Poll::Ready(Ok(event_stream(Bytes::new()).into())),
-                }
-                next = cx.ask_host(HostCall::NextEvents(id));
-            }
-        }))
+        cx.ask_host(|ticket| HostCall::Subscribe(id, ticket)).then(|_, subscribed| match subscribed {
+            Ok(()) => stream_events(),
+            Err(refusal) => done(refusal.into()),
+        })
     }
 
     /// Check all files of this member, and compare the members' states
@@ -125,7 +113,7 @@ routes!(
     /// `integrity` in `/status` have reached the values of the response, and `agrees` is true.
     #[route("POST /verify", Access::Admin, status(StatusCode::ACCEPTED))]
     fn verify(cx: &mut Context<'_, '_>) -> Handled<Complete<Checks>> {
-        cx.delegate(HostCall::Verify)
+        cx.delegate(HostRoute::Verify)
     }
 
     /// Inject faults: cut or delay links, change the clock, or flip a bit
@@ -139,9 +127,26 @@ routes!(
         syntax(r#"{"block":["n2"],"block-in":[],"block-out":[],"unblock":["n3"],"delay":{"n2":"50ms"}}"#)
     )]
     fn fault(cx: &mut Context<'_, '_>, faults: &Faults) -> Handled<Complete<FaultsInjected>> {
-        cx.delegate(HostCall::Inject(faults.clone()))
+        cx.delegate(HostRoute::Inject(faults.clone()))
     }
 );
+
+/// Events pass through the call, so admission ends the stream before a revoked user gets another one.
+fn stream_events() -> Handled<Complete<String>> {
+    // The first part has no events, and only opens the stream.
+    let mut next = done(Some(Bytes::new()))?;
+    Ok(Wait::new(move |cx| {
+        loop {
+            ready!(cx.credit());
+            let Some(events) = ready!(next.poll(cx))? else {
+                return Poll::Ready(Ok(event_stream(Bytes::new()).into()));
+            };
+            cx.send(member::Response::Http(event_stream(events)));
+            let id = cx.id();
+            next = cx.ask_host(|ticket| HostCall::NextEvents(id, ticket));
+        }
+    }))
+}
 
 fn event_stream(events: Bytes) -> Response {
     let part = Encoded::new(StatusCode::OK, "text/event-stream", events);

@@ -1,14 +1,14 @@
 //! Orders: transactions and sagas that take effect at most once. The first group keeps them.
 
 use super::prelude::*;
-use super::transactions::{describe_outcome, outcome_of};
+use super::transactions::describe_outcome;
 use crate::member::http::request::digest;
 use bytes::Bytes;
 use serde_json::Value;
 use std::time::Duration;
 use synod_api::orders::{self as api, OrderRequest};
+use synod_keyspaces::transactions::HostError;
 use synod_keyspaces::transactions::ops::TTL_MAX;
-use synod_keyspaces::transactions::{HostError, Request};
 use synod_keyspaces::{IdempotencyKey, Limit, Order, Receipt, StoredReceipt};
 
 /// Default and minimum time for which an order is kept after its end.
@@ -28,9 +28,9 @@ routes!(
     /// order is in progress, this one waits for its end.
     #[route("GET /v1/orders/{id}", Access::User, leader_only, linearizable, parameters(&[ID]), example_status(404))]
     fn show(cx: &mut Context<'_, '_>) -> Handled<api::Order> {
-        let settle = Request::Settle(stored_id(cx, &cx.segment(&ID)));
+        let settle = requests::settle(stored_id(cx, &cx.segment(&ID)));
         cx.coordinate(settle)
-            .then(|cx, settled| settled.map_or_else(|error| Err(error.into()), |_| describe(cx)))
+            .then(|cx, settled| settled.map_or_else(|error| Err(error.into()), |()| describe(cx)))
     }
 );
 
@@ -45,8 +45,8 @@ fn describe(cx: &mut Context<'_, '_>) -> Handled<api::Order> {
     let order = api::Order { id, fingerprint, transaction: None, saga: None };
     let result = result_of(&stored);
     match stored.receipt {
-        Receipt::Transaction { outcome } => cx.coordinate(Request::Replay(outcome)).map(|_, response| {
-            Ok(api::Order { transaction: Some(describe_outcome(outcome_of(response?), result)), ..order })
+        Receipt::Transaction { outcome } => cx.coordinate(requests::replay(outcome)).map(|_, response| {
+            Ok(api::Order { transaction: Some(describe_outcome(response?, result)), ..order })
         }),
         Receipt::Saga { saga } => done(api::Order { saga: Some(saga.to_string()), ..order }),
         Receipt::OtherRequest => Err(unreadable("an order has no outcome").into()),

@@ -1,13 +1,12 @@
 //! Registration of external participants.
 
-use super::keyspaces::{self, REMOVAL_POLL, REMOVAL_WAIT, change_registry, is_forced, require_room};
+use super::keyspaces::{self, REMOVAL_POLL, REMOVAL_WAIT, is_forced, require_room};
 use super::prelude::*;
 use super::transactions::listing;
-use crate::member::transactions::{ParticipantQuery, QueryResult, REPLY_SCHEME, registration};
+use crate::member::transactions::{ParticipantQuery, QueryError, REPLY_SCHEME, registration};
 use synod_api::participants::{Participant, ParticipantKind, ParticipantList, Registration};
 use synod_keyspaces::processes::coordinator_of;
-use synod_keyspaces::transactions::{Request, Response};
-use synod_keyspaces::{Command, Done, ExternalParticipant, Limit, NAME_BYTES_MAX};
+use synod_keyspaces::{Command, ExternalParticipant, Limit, NAME_BYTES_MAX};
 use synod_protocols::NodeId;
 
 const SYNTAX: &str = concat!(
@@ -68,11 +67,13 @@ routes!(
         }
 
         let requested = body.clone();
-        cx.ask_participant(ParticipantQuery::Identify(body.clone())).then(move |cx, result| {
-            let QueryResult::Identified(identified) = result else { return Err(failure(result).into()) };
-            check_remote_keyspace(cx, &requested, &identified)?;
-            replace(cx, identified)
-        })
+        cx.ask_participant(|ticket| ParticipantQuery::Identify(body.clone(), ticket)).then(
+            move |cx, result| {
+                let identified = result.map_err(failure)?;
+                check_remote_keyspace(cx, &requested, &identified)?;
+                replace(cx, identified)
+            },
+        )
     }
 
     /// Remove a participant
@@ -88,7 +89,7 @@ routes!(
                 return Err(conflict(ErrorCode::ParticipantInTransaction, why).into());
             }
             let command = Command::Unregister { name: removed.name.clone() };
-            change_registry(cx, &command)?.map(|_, result| Ok(result.map(|_| removed)?))
+            cx.ask_replica(requests::participant(&command)).map(|_, result| Ok(result.map(|_| removed)?))
         })
     }
 );
@@ -148,15 +149,14 @@ fn install(cx: &mut Context<'_, '_>, id: NodeId, new: Registration) -> Handled<P
     let description = serde_json::to_vec(&new).expect("all keys are strings").into();
     let command = Command::Register { name: cx.segment(&NAME).into_owned(), description };
     let installation = match new {
-        Registration::Postgres { .. } => cx.ask_participant(ParticipantQuery::Install(id, new)),
-        _ => done(QueryResult::Done)?,
+        Registration::Postgres { .. } => {
+            cx.ask_participant(|ticket| ParticipantQuery::Install(id, new, ticket))
+        }
+        _ => done(Ok(()))?,
     };
     installation.then(move |cx, result| {
-        let QueryResult::Done = result else { return Err(failure(result).into()) };
-        change_registry(cx, &command)?.map(|cx, result| match result? {
-            Done::ExternalParticipant(external) => Ok(describe(cx, &external)),
-            _ => unreachable!("a response has the kind of its command"),
-        })
+        result.map_err(failure)?;
+        cx.ask_replica(requests::participant(&command)).map(|cx, result| Ok(describe(cx, &result?)))
     })
 }
 
@@ -181,11 +181,8 @@ fn unfinished_work(
             )));
         }
 
-        cx.coordinate(Request::Stats { must_be_complete: true }).then(move |cx, response| {
-            let Response::Stats(stats) = response? else {
-                unreachable!("a response has the kind of its request")
-            };
-            match stats
+        cx.coordinate(requests::stats(true)).then(move |cx, stats| {
+            match stats?
                 .services
                 .iter()
                 .find(|(service, _)| *service == name)
@@ -213,13 +210,14 @@ fn prepared_work(
         return done(None);
     };
     let ExternalParticipant { id, name, .. } = external;
-    cx.ask_participant(ParticipantQuery::ListPrepared(NodeId(id.0), registered)).map(move |_, result| {
+    let query = |ticket| ParticipantQuery::ListPrepared(NodeId(id.0), registered, ticket);
+    cx.ask_participant(query).map(move |_, result| {
         Ok(match result {
-            QueryResult::Prepared(all) => all
+            Ok(all) => all
                 .first()
                 .map(|txn| format!("{txn} is prepared at {name}: wait until its coordinator has ended it")),
-            _ if force => None,
-            failed => Some(format!(
+            Err(_) if force => None,
+            Err(failed) => Some(format!(
                 "it is unknown if {name} has prepared transactions: {}. If its address or its credentials \
                  have changed, register it again. If it is lost for good, remove it with force",
                 failure(failed)
@@ -240,11 +238,10 @@ fn unknown(name: &str) -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, ErrorCode::ParticipantUnknown, why)
 }
 
-fn failure(result: QueryResult) -> ApiError {
-    match result {
-        QueryResult::Invalid(why) => bad_request(ErrorCode::Address, why),
-        QueryResult::Failed(why) => conflict(ErrorCode::CannotTakePart, why),
-        other => unreachable!("a result has the kind of its query: {other:?}"),
+fn failure(error: QueryError) -> ApiError {
+    match error {
+        QueryError::Invalid(why) => bad_request(ErrorCode::Address, why),
+        QueryError::Failed(why) => conflict(ErrorCode::CannotTakePart, why),
     }
 }
 

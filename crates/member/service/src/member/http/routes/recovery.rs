@@ -8,7 +8,7 @@ use synod_api::recovery::{self as api, AffectedKey, AffectedTransaction, DecideT
 use synod_api::transactions::Decision;
 use synod_keyspaces::transactions::participant_name;
 use synod_keyspaces::{
-    Affected, Command, GroupId, Orphan, RecoveryCommand, RecoveryReport, Registry, Span, WrittenKey,
+    Affected, GroupId, Orphan, RecoveryCommand, RecoveryReport, Registry, Span, WrittenKey,
 };
 use synod_protocols::{NodeId, commit};
 
@@ -37,13 +37,7 @@ routes!(
             Decision::Commit => commit::Decision::Commit,
             Decision::Abort => commit::Decision::Abort,
         };
-        let command = Command::Recovery { command: RecoveryCommand::Decide { txn, decision } };
-        cx.propose(command.to_log())?.map(|cx, response| {
-            let crate::Response::Keyspaces(synod_keyspaces::Response::Groups(result)) = response else {
-                return Err(
-                    conflict(ErrorCode::NotInDoubt, "the log has refused the decision: try again").into()
-                );
-            };
+        cx.ask_replica(requests::recovery(RecoveryCommand::Decide { txn, decision })).map(|cx, result| {
             result.map_err(|why| conflict(ErrorCode::NotInDoubt, why.to_string()))?;
             Ok(describe(cx))
         })

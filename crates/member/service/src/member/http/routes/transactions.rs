@@ -2,7 +2,7 @@
 
 use super::orders;
 use super::prelude::*;
-use crate::member::transactions::{ParticipantQuery, QueryResult, registration, service_work};
+use crate::member::transactions::{ParticipantQuery, QueryError, registration, service_work};
 use crate::member::{self, Notice};
 use bytes::Bytes;
 use serde_json::Value;
@@ -13,8 +13,8 @@ use synod_api::transactions::{
     TransactionList, TransactionOutcome, TransactionRequest, UnreachableParticipant,
 };
 use synod_keyspaces::transactions::{
-    Abort, Branch, BranchState, BranchStatus, Ended, HeldLock, HostError, Listing, Request, Response,
-    RouteChoice, Transaction, TransactionStatus, UnreachableDatabase, Work, ops, takes_keys,
+    Abort, Branch, BranchState, BranchStatus, Ended, HeldLock, HostError, Listing, RouteChoice, Transaction,
+    TransactionStatus, UnreachableDatabase, Work, ops, takes_keys,
 };
 use synod_keyspaces::{Limit, Version};
 use synod_protocols::NodeId;
@@ -77,8 +77,8 @@ routes!(
 
         body.branches.iter().for_each(|branch| cx.note_history_gap(&branch.participant));
         let is_order = transaction.is_order();
-        cx.coordinate(Request::Run(transaction)).map(move |cx, response| {
-            let ended = outcome_of(response.map_err(|error| orders::failure(error, is_order))?);
+        cx.coordinate(requests::run(transaction)).map(move |cx, response| {
+            let ended = response.map_err(|error| orders::failure(error, is_order))?;
             if let Some(abort) = ended.abort.as_ref().filter(|it| it.refusal() == Some(&Refusal::TooMuch)) {
                 cx.notify(Notice::Limit { name: Limit::Fixed.name(), message: abort.why.clone() });
             }
@@ -175,12 +175,9 @@ routes!(
 
 /// Lists the transactions of the coordinator, the keyspaces and the databases. The state must be fresh.
 pub(super) fn listing(cx: &mut Context<'_, '_>) -> Handled<Listing> {
-    cx.coordinate(Request::ListTransactions).then(|cx, response| {
-        let Response::Transactions(mut listing) = response? else {
-            unreachable!("a response has the kind of its request")
-        };
-        cx.ask_participant(ParticipantQuery::InspectDatabases).map(|cx, result| {
-            let QueryResult::Databases(databases) = result else { return Err(HostError::Unavailable.into()) };
+    cx.coordinate(requests::list_transactions()).then(|cx, response| {
+        let mut listing = response?;
+        cx.ask_participant(ParticipantQuery::InspectDatabases).map(|cx, databases| {
             for (id, state) in databases {
                 match state {
                     Ok(state) => listing.add_database(cx.now, id, state),
@@ -190,12 +187,6 @@ pub(super) fn listing(cx: &mut Context<'_, '_>) -> Handled<Listing> {
             Ok(listing.finish())
         })
     })
-}
-
-/// Returns the outcome in the response to a transaction.
-pub(super) fn outcome_of(response: Response) -> Ended {
-    let Response::Ended(ended) = response else { unreachable!("a response has the kind of its request") };
-    ended
 }
 
 /// Parses a version.
@@ -243,11 +234,10 @@ fn parse_work(cx: &Context<'_, '_>, participant: &str, work: &[Value]) -> Result
 }
 
 fn decide(cx: &mut Context<'_, '_>, txn: TxnId, participant: &str, decision: Decision) -> Handled<()> {
-    let request = Request::Resolve { txn, participant: participant.to_owned(), decision };
+    let request = requests::resolve(txn, participant.to_owned(), decision);
     cx.coordinate(request).then(move |cx, response| match response? {
-        Response::Resolved => done(()),
-        Response::ResolveAtDatabase(id) => decide_externally(cx, txn, id, decision),
-        _ => unreachable!("a response has the kind of its request"),
+        None => done(()),
+        Some(external) => decide_externally(cx, txn, external, decision),
     })
 }
 
@@ -263,19 +253,18 @@ fn decide_externally(
         let why = "this participant is neither a database nor a service with two-phase commit";
         return Err(bad_request(ErrorCode::NotInDoubt, why).into());
     }
-    cx.ask_participant(ParticipantQuery::Resolve { participant, txn, decision }).map(|_, result| match result
-    {
-        QueryResult::Done => Ok(()),
-        QueryResult::Invalid(why) => Err(bad_request(ErrorCode::NotInDoubt, why).into()),
-        QueryResult::Failed(why) => Err(bad_request(ErrorCode::CannotTakePart, why).into()),
-        _ => Err(HostError::UnknownOutcome.into()),
+    let query = |ticket| ParticipantQuery::Resolve { participant, txn, decision, ticket };
+    cx.ask_participant(query).map(|_, result| match result.ok_or(HostError::UnknownOutcome)? {
+        Ok(()) => Ok(()),
+        Err(QueryError::Invalid(why)) => Err(bad_request(ErrorCode::NotInDoubt, why).into()),
+        Err(QueryError::Failed(why)) => Err(bad_request(ErrorCode::CannotTakePart, why).into()),
     })
 }
 
 fn forget(cx: &mut Context<'_, '_>, txn: TxnId, participant: &str) -> Handled<()> {
     let warning =
         format!("the commit of {txn} no longer waits for `{participant}`, on an operator's request");
-    cx.coordinate(Request::Forget { txn, participant: participant.to_owned() }).map(|cx, response| {
+    cx.coordinate(requests::forget(txn, participant.to_owned())).map(|cx, response| {
         response?;
         cx.notify(Notice::Warning(warning));
         Ok(())

@@ -2,7 +2,6 @@
 //! need the role `root`. The listings read this member's state, which may be stale.
 
 use super::prelude::*;
-use crate::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use synod_api::zookeeper::{
@@ -95,11 +94,13 @@ routes!(
             let why = "there is no such session: GET /v1/zookeeper/sessions lists them";
             ApiError::new(StatusCode::NOT_FOUND, ErrorCode::SessionUnknown, why)
         })?;
-        cx.propose(Command::Reject { attachment }.to_log())?.map(move |_, response| match response {
-            Response::ZooKeeper(Applied::Done) => Ok(SessionEnded { ended: attachment.session.to_string() }),
-            _ => {
-                let why = "the session has moved or ended meanwhile, so nothing was done: try again";
-                Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy, why).into())
+        cx.ask_replica(requests::zookeeper(&Command::Reject { attachment })).map(move |_, response| {
+            match response {
+                Applied::Done => Ok(SessionEnded { ended: attachment.session.to_string() }),
+                _ => {
+                    let why = "the session has moved or ended meanwhile, so nothing was done: try again";
+                    Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, ErrorCode::Busy, why).into())
+                }
             }
         })
     }
@@ -148,13 +149,9 @@ routes!(
         let mut cluster = ClusterState::default();
         cx.state().models().share(&mut cluster);
         let command = Command::Import { id: body.id, users_revision: cluster.users_revision, step };
-        cx.propose(command.to_log())?.map(|_, response| match response {
-            Response::ZooKeeper(Applied::Import(Ok(progress))) => {
-                Ok(Imported { more: progress == ImportProgress::More })
-            }
-            Response::ZooKeeper(Applied::Import(Err(why))) => {
-                Err(conflict(ErrorCode::ImportRefused, why.to_string()).into())
-            }
+        cx.ask_replica(requests::zookeeper(&command)).map(|_, response| match response {
+            Applied::Import(Ok(progress)) => Ok(Imported { more: progress == ImportProgress::More }),
+            Applied::Import(Err(why)) => Err(conflict(ErrorCode::ImportRefused, why.to_string()).into()),
             _ => Err(ClientError::Busy.into()),
         })
     }

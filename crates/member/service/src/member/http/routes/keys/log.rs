@@ -11,7 +11,7 @@ use synod_api::keyspaces::{Entry, KeyPage, KeyRead, Scalar, Written};
 use synod_keyspaces::processes::coordinator_of;
 use synod_keyspaces::reads::{Keys, Progress, Read, ReadError, ReadRequest};
 use synod_keyspaces::session::{Session, to_text};
-use synod_keyspaces::transactions::{Abort, Branch, HostError, Request, Transaction, Work};
+use synod_keyspaces::transactions::{Abort, Branch, HostError, Transaction, Work};
 use synod_keyspaces::writes::{Put, operations};
 use synod_keyspaces::{Keyspace, Limit, Model, Pager, Version};
 use synod_protocols::Wire;
@@ -99,10 +99,10 @@ fn run(
     session: Option<Session>,
     written: usize,
 ) -> Handled<Written> {
-    cx.coordinate(Request::Run(transaction)).map(move |cx, response| {
+    cx.coordinate(requests::run(transaction)).map(move |cx, response| {
         let ended = match response {
             Err(HostError::Unknown(name)) => return Err(keyspaces::unknown(&name).into()),
-            response => transactions::outcome_of(response?),
+            response => response?,
         };
         if let Some(abort) = &ended.abort {
             return Err(aborted(abort).into());
@@ -192,9 +192,9 @@ fn read_ranges(
 
     cx.require_leader()?;
     cx.require_fresh_state()?;
-    let request = Request::Page(Transaction { at, ..transaction(cx, &space, vec![op]) });
+    let request = requests::page(Transaction { at, ..transaction(cx, &space, vec![op]) });
     cx.coordinate(request).map(move |cx, response| {
-        let ended = transactions::outcome_of(response?);
+        let ended = response?;
         if let Some(abort) = &ended.abort {
             return Err(range_failure(abort, at).into());
         }

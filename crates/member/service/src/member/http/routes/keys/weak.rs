@@ -3,7 +3,7 @@
 use super::super::prelude::*;
 use super::{Change, KeyWrite, List, Target, continue_session, session_token};
 use crate::member::http::error::stopping;
-use crate::member::http::{HostCall, HostResult, WeakRequest, WeakResponse};
+use crate::member::http::{HostCall, WeakRequest, WeakResponse};
 use crate::member::session::seal_of_shown;
 use bytes::Bytes;
 use synod_api::Text;
@@ -127,10 +127,7 @@ fn ask(
     space: &Keyspace,
     request: WeakRequest,
 ) -> Handled<Result<WeakResponse, WeakError>> {
-    cx.ask_host(HostCall::Weak(space.clone(), request)).map(|_, result| match result {
-        HostResult::Weak(response) => Ok(response),
-        other => unreachable!("a result has the kind of its effect: {other:?}"),
-    })
+    Ok(cx.ask_host(|ticket| HostCall::Weak(space.clone(), request, ticket)))
 }
 
 fn page(list: &List, level: Model, mut objects: Vec<(Name, Content)>) -> KeyPage {

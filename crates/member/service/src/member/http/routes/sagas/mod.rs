@@ -15,8 +15,8 @@ use std::time::Duration;
 use synod_api::sagas::{self as api, ResolveStep, Saga, SagaAccepted, SagaPage, StepResult};
 use synod_auth::PermissionType;
 use synod_keyspaces::transactions::{
-    HostError, Request, Response, SAGA_FILTERS, SagaEvent, SagaFilter, SagaRequest, SagaStatus, StepStatus,
-    cluster_in_keys, outputs,
+    HostError, SAGA_FILTERS, SagaEvent, SagaFilter, SagaRequest, SagaStatus, StepStatus, cluster_in_keys,
+    outputs,
 };
 use synod_keyspaces::{Limit, Receipt};
 use synod_protocols::NodeId;
@@ -269,11 +269,9 @@ fn intervene(cx: &mut Context<'_, '_>, what: Intervention) -> Handled<SagaAccept
 
 fn change(cx: &mut Context<'_, '_>, request: SagaRequest) -> Handled<SagaAccepted> {
     let is_order = cx.request.body::<api::SagaRequest>().is_ok_and(|body| body.order.is_some());
-    cx.coordinate(Request::Saga(request)).map(move |_, response| {
-        match response.map_err(|error| orders::failure(error, is_order))? {
-            Response::Saga(result) => Ok(SagaAccepted { saga: result.map_err(failure)?.to_string() }),
-            _ => unreachable!("a response has the kind of its request"),
-        }
+    cx.coordinate(requests::saga(request)).map(move |_, response| {
+        let saga = response.map_err(|error| orders::failure(error, is_order))?.map_err(failure)?;
+        Ok(SagaAccepted { saga: saga.to_string() })
     })
 }
 
