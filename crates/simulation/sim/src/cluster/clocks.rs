@@ -50,6 +50,15 @@ impl Cluster<'_> {
         self.node(index).state.clock.at(self.run.now)
     }
 
+    /// Updates the lease time after an event, which may have changed a monotonic clock or a leader.
+    pub(super) fn follow_clocks(&mut self) {
+        let led_by = |index: u8| {
+            let node = &self.nodes[usize::from(index)];
+            node.leads().then_some(node.group)
+        };
+        self.run.lease_time.follow(self.run.now, self.nodes.iter().map(|node| node.state.clock), led_by);
+    }
+
     /// Lets each member compare its clock with those of the peers that it can reach, as the runtime does.
     pub(super) fn compare_clocks(&mut self) {
         self.run.queue.push(self.run.now + INTERVAL.0, Due::Clocks);

@@ -51,6 +51,12 @@ impl IndexMut<u8> for Logs {
     }
 }
 
+impl Node {
+    pub(super) fn leads(&self) -> bool {
+        self.replica().is_some_and(|replica| replica.log_status().role == Role::Leader)
+    }
+}
+
 impl Cluster<'_> {
     pub(crate) fn node(&self, index: u8) -> &Node {
         &self.nodes[usize::from(index)]
@@ -73,7 +79,7 @@ impl Cluster<'_> {
 
     /// True if a machine believes that it leads its group.
     pub(crate) fn leads(&self, index: u8) -> bool {
-        self.node(index).replica().is_some_and(|replica| replica.log_status().role == Role::Leader)
+        self.node(index).leads()
     }
 
     /// Returns the leader of a group in the highest epoch.

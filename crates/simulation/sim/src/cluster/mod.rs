@@ -124,6 +124,7 @@ impl<'a> Cluster<'a> {
 
     /// Processes all events up to a virtual time.
     pub(crate) fn advance(&mut self, until: u64) {
+        self.follow_clocks();
         self.flush_members();
         while !self.run.is_over()
             && let Some((at, due)) = self.run.queue.pop(until)
@@ -131,6 +132,7 @@ impl<'a> Cluster<'a> {
             self.run.now = at;
             self.run.counts.events += 1;
             self.on_due(due);
+            self.follow_clocks();
             self.flush_members();
             self.check_in_flight();
         }

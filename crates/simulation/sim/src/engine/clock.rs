@@ -4,7 +4,7 @@ use crate::script::units::{Factor, Span};
 use synod_protocols::Time;
 
 /// Converts between virtual time, which all machines share, and one machine's clock.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Clock {
     /// Virtual time of the last change of the rate or jump, in nanoseconds.
     since: u64,
@@ -16,6 +16,14 @@ pub(crate) struct Clock {
 impl Clock {
     pub(crate) fn new(origin: u64) -> Clock {
         Clock { since: 0, shown: origin, rate: Factor::ONE }
+    }
+
+    pub(crate) fn since(&self) -> u64 {
+        self.since
+    }
+
+    pub(crate) fn rate(&self) -> Factor {
+        self.rate
     }
 
     /// Returns the clock's reading at the virtual time `now`.

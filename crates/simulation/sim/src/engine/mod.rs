@@ -7,6 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod flight;
 pub(crate) mod host;
 pub(crate) mod hosts;
+pub(crate) mod lease_time;
 pub(crate) mod machine;
 pub(crate) mod machines;
 pub(crate) mod network;

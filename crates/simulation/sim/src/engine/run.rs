@@ -2,6 +2,7 @@
 //! output.
 
 use super::flight::Flight;
+use super::lease_time::LeaseTime;
 use super::network::{Arrival, Fate, Network, Sent};
 use super::queue::Queue;
 use crate::report::event::{Event, Mark, Sink};
@@ -22,6 +23,7 @@ pub(crate) struct Run<'a> {
     pub(crate) shows: bool,
     /// Virtual time, in nanoseconds.
     pub(crate) now: u64,
+    pub(crate) lease_time: LeaseTime,
     pub(crate) queue: Queue,
     pub(crate) network: Network,
     pub(crate) counts: Counts,
@@ -42,6 +44,7 @@ impl<'a> Run<'a> {
             sink,
             shows,
             now: 0,
+            lease_time: LeaseTime::new(size),
             queue: Queue::default(),
             network: Network::new(script, size),
             counts: Counts::default(),
@@ -58,6 +61,11 @@ impl<'a> Run<'a> {
         self.digest.word(self.now << 4 ^ what);
         self.digest.word(a);
         self.digest.word(b);
+    }
+
+    /// Returns the current [lease time](super::lease_time), in nanoseconds.
+    pub(crate) fn lease_now(&self) -> u64 {
+        self.lease_time.now(self.now)
     }
 
     /// Counts a situation.

@@ -2,13 +2,13 @@
 //!
 //! - Holders never conflict, and lose a lock only by a release or a failure.
 //! - Generations grow, also across a restore with a bump.
-//! - Nobody acquires a lock during a lock-delay, measured in virtual time.
+//! - Nobody acquires a lock during a lock-delay, measured in lease time.
 //! - In a calm cluster, every lock changes hands.
 
 use crate::engine::Run;
 use crate::report::situations::situations;
 use crate::script::units::{SECOND, Span};
-use crate::workloads::etcd::leases::{SETTLE_ELECTIONS, guaranteed};
+use crate::workloads::etcd::leases::SETTLE_ELECTIONS;
 use std::collections::BTreeMap;
 use synod_replica::leases::LeaseTerm;
 use synod_replica::model::Table;
@@ -55,7 +55,7 @@ pub(super) struct Holders {
 struct Observed {
     holders: Vec<Holder>,
     generation: Generation,
-    /// End of the lock-delays since the last acquisition.
+    /// End of the lock-delays since the last acquisition, in lease time.
     delayed_until: Option<u64>,
     acquired_at: u64,
 }
@@ -81,7 +81,7 @@ impl Holders {
         for left in before.iter().filter(|holder| !holders.contains(holder)) {
             let why = departure(left.owner).ok_or_else(|| format!("{name} was taken from {left:?}"))?;
             if matches!(why, Departure::Failed) && left.delay > 0 {
-                let until = run.now + guaranteed(run.script, left.delay);
+                let until = run.lease_now() + left.delay;
                 lock.delayed_until = lock.delayed_until.max(Some(until));
             }
         }
@@ -92,7 +92,7 @@ impl Holders {
                 return Err(format!("{name} had {:?} before {new:?}", lock.generation));
             }
             (lock.generation, lock.acquired_at) = (new.generation, run.now);
-            match lock.delayed_until.take().map(|until| until.saturating_sub(run.now)) {
+            match lock.delayed_until.take().map(|until| until.saturating_sub(run.lease_now())) {
                 Some(0) => run.reach(ACQUIRED_AFTER_DELAY),
                 Some(left) => return Err(format!("{name} was acquired {} too early", Span(left))),
                 None => {}
@@ -107,7 +107,7 @@ impl Holders {
             return;
         }
         for lock in self.locks.values() {
-            if lock.delayed_until > Some(run.now) {
+            if lock.delayed_until > Some(run.lease_now()) {
                 run.reach(DELAY_ACROSS_LEADERS);
             } else if !lock.holders.is_empty() {
                 run.reach(HELD_ACROSS_LEADERS);

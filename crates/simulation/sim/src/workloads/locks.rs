@@ -1,7 +1,7 @@
 //! Clients of `synod lock`. They claim, renew, write, release and pause, and write with old sequencers.
 //!
 //! A reference state applies the log without faults. [`Holders`] judges it, and every response of a member
-//! must equal its own. A client whose [`Estimate`] is safe must be a holder.
+//! must equal its own. A client whose [`Estimate`] is safe must be a holder. Its clock shows lease time.
 
 use super::MS;
 use super::holders::{Departure, Holder, Holders, check_fenced};
@@ -13,7 +13,6 @@ use crate::report::situations::situations;
 use crate::script::Api;
 use crate::script::Script;
 use crate::script::dice::pick;
-use crate::workloads::etcd::leases::guaranteed;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_api::lease::{Estimate, Standing};
@@ -144,7 +143,7 @@ impl LockWorkload {
             self.clients.iter().filter_map(|client| client.claim.as_ref())
         {
             if let Some(lost) = sequencer.as_ref().filter(|sequencer| !self.is_holder(sequencer))
-                && estimate.standing(Duration::from_nanos(cluster.run.now)) == Standing::Safe
+                && estimate.standing(Duration::from_nanos(cluster.run.lease_now())) == Standing::Safe
             {
                 cluster.require("jeopardy", Err(format!("a client still works with the lost lock {lost}")));
             }
@@ -171,7 +170,7 @@ impl Workload for LockWorkload {
         cluster.set_alarm(1 + pause_ms * MS, number);
         client.follow_standing(cluster);
         let Some(member) = cluster.any_member(0, &mut client.rng) else { return };
-        let now = Duration::from_nanos(cluster.run.now);
+        let now = Duration::from_nanos(cluster.run.lease_now());
         if let Some(sequencer) = client.sequencer.as_ref().filter(|_| client.rng.chance(1, 4)) {
             let mut put = etcd_command(&synod_etcd::Command::Put(PutRequest {
                 key: "fenced".into(),
@@ -262,7 +261,7 @@ impl Workload for LockWorkload {
 impl Client {
     fn follow_standing(&mut self, cluster: &mut Cluster<'_>) {
         let Some(Claimed { sequencer, estimate, .. }) = &self.claim else { return };
-        let standing = estimate.standing(Duration::from_nanos(cluster.run.now));
+        let standing = estimate.standing(Duration::from_nanos(cluster.run.lease_now()));
         if self.is_in_jeopardy && standing != Standing::Jeopardy {
             cluster.run.reach(if standing == Standing::Safe { RESUMED } else { LOST });
         }
@@ -295,9 +294,6 @@ impl Client {
     }
 
     fn on_answer(&mut self, cluster: &mut Cluster<'_>, sent: Duration, answer: &Answer) {
-        // Clocks that exceed the allowed drift shorten every lease.
-        let script = cluster.run.script;
-        let promised = |time: Duration| Duration::from_nanos(guaranteed(script, time.as_nanos() as u64));
         let Some(status) = answer.body::<ClaimStatus>() else {
             match (answer.code(), &mut self.claim) {
                 (Some("lock-held" | "claim-unknown"), None) => self.leave(),
@@ -316,14 +312,14 @@ impl Client {
             status.sequencer.as_ref().map(|text| Sequencer::try_from(text.as_bytes()).expect("it is valid"));
         let claim = self.claim.get_or_insert_with(|| {
             let (_, first) = self.claiming.take().expect("it has made the claim");
-            let estimate = Estimate::new(first, promised(Duration::from_millis(TTL_MS)), GRACE);
+            let estimate = Estimate::new(first, Duration::from_millis(TTL_MS), GRACE);
             Claimed { path: path.clone(), sequencer: sequencer.clone(), estimate }
         });
         // A retry makes a second claim if the first one has expired.
         if claim.path != path {
             return;
         }
-        claim.estimate.on_renewal(sent, Some(promised(Duration::from_millis(status.remaining_ms))));
+        claim.estimate.on_renewal(sent, Some(Duration::from_millis(status.remaining_ms)));
         if let Some(sequencer) = sequencer {
             if claim.sequencer.replace(sequencer.clone()).is_none() {
                 cluster.run.reach(HANDED_OVER);

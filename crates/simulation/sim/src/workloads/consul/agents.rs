@@ -70,7 +70,7 @@ impl Agents {
         proposal: &Proposal,
         response: &Response,
     ) -> Result<(), String> {
-        let is_lost = |it: &&Machine| cluster.run.now < it.healthy_until && !has_node(reference, it);
+        let is_lost = |it: &&Machine| cluster.run.lease_now() < it.healthy_until && !has_node(reference, it);
         if let Some(machine) = self.machines.iter().find(is_lost) {
             return Err(format!("the agent at {} has lost its node early", machine.agent.address));
         }

@@ -1,9 +1,8 @@
 //! Clients with sessions and locks, and random writes of keys and of the catalog.
 
 use super::MS;
-use crate::script::Script;
+use crate::engine::Run;
 use crate::script::dice::pick;
-use crate::workloads::etcd::leases::guaranteed;
 use synod_consul::api::{ENDPOINTS, Operation, Write};
 use synod_consul::{Behavior, CatalogVerb, Check, Command, Content, Item, MEMBER_CHECK};
 use synod_consul::{Node, Op, Polling, Probe, Service, Session, SessionId, Status, Verb};
@@ -22,8 +21,8 @@ pub(super) struct Client {
     session: Option<Session>,
     /// True once the session is known to have been created.
     is_created: bool,
-    /// Virtual time at which the last successful renewal was sent, and until which it lasts.
-    renewed: (u64, u64),
+    /// Virtual time at which the last successful renewal was sent.
+    renewed_at: u64,
 }
 
 impl Client {
@@ -31,9 +30,11 @@ impl Client {
         self.session.as_ref().map(|session| session.id)
     }
 
-    /// Returns the session, if it must last until after `now`. One with a check promises no time.
-    pub(super) fn relied_on(&self, now: u64) -> Option<SessionId> {
-        let is_promised = |session: &&Session| session.ttl_ms > 0 && now < self.renewed.1;
+    /// Returns the session, if it must last beyond now. One with a check promises no time.
+    pub(super) fn relied_on(&self, run: &Run<'_>) -> Option<SessionId> {
+        let promised = run.lease_time.at(self.renewed_at) + 2 * TTL_MS * MS;
+        let is_promised =
+            |session: &&Session| self.is_created && session.ttl_ms > 0 && run.lease_now() < promised;
         self.session.as_ref().filter(is_promised).map(|session| session.id)
     }
 
@@ -51,7 +52,7 @@ impl Client {
                 *own = random_session(member, rng);
                 return propose(Command::CreateSession { session: own.clone() });
             }
-            1..=15 if own.ttl_ms > 0 && now > self.renewed.0 + TTL_MS * MS => {
+            1..=15 if own.ttl_ms > 0 && now > self.renewed_at + TTL_MS * MS => {
                 return Operation::Renew(session);
             }
             1..=9 => vec![on_key(lock, Verb::Lock { content, session })],
@@ -64,14 +65,14 @@ impl Client {
         propose(Command::Txn { ops })
     }
 
-    pub(super) fn on_reply(&mut self, script: &Script, sent: u64, items: &[Item], is_renewal: bool) {
+    pub(super) fn on_reply(&mut self, sent: u64, items: &[Item], is_renewal: bool) {
         match items {
             [Item::Session(_)] => {}
             [] if is_renewal => return *self = Client::default(),
             _ => return,
         }
         self.is_created = true;
-        self.renewed = self.renewed.max((sent, sent + guaranteed(script, 2 * TTL_MS * MS)));
+        self.renewed_at = self.renewed_at.max(sent);
     }
 }
 

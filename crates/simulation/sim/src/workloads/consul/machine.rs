@@ -4,7 +4,6 @@ use super::{AGENT_MOVED, AGENT_REFUSED, Cluster, MS, QUERY_CUT_OFF, RELAY_RETRIE
 use crate::cluster::{Output, root};
 use crate::script::Script;
 use crate::script::dice::pick;
-use crate::workloads::etcd::leases::guaranteed;
 use std::time::Duration;
 use synod_consul::agent::{
     Failure, Heartbeat, HeartbeatId, HeartbeatResult, ProbeResult, Relay, RelayKind, Runner, Timing, Work,
@@ -26,7 +25,7 @@ pub(super) struct Machine {
     pub(super) agent: Agent,
     /// The application's response to a check. `None` while it hangs.
     pub(super) health: Option<Status>,
-    /// Virtual time until which the cluster has promised to keep the node healthy.
+    /// Lease time until which the cluster has promised to keep the node healthy.
     pub(super) healthy_until: u64,
     timing: Timing,
     members: usize,
@@ -173,7 +172,7 @@ impl Machine {
         let result = match output {
             Output::End(Ok(Response::Consul(consul::Response::Heartbeat(result)))) => match result {
                 Ok(acknowledgement) => {
-                    self.healthy_until = sent.at + guaranteed(cluster.run.script, self.agent.ttl_ms * MS);
+                    self.healthy_until = cluster.run.lease_time.at(sent.at) + self.agent.ttl_ms * MS;
                     HeartbeatResult::Acknowledged(acknowledgement.clone())
                 }
                 Err(Refusal::UsersChanged) => HeartbeatResult::Failed,

@@ -132,8 +132,7 @@ impl ConsulWorkload {
     }
 
     fn check_sessions(&self, cluster: &mut Cluster<'_>) {
-        let now = cluster.run.now;
-        let mut relied = self.clients.iter().filter_map(|client| client.relied_on(now));
+        let mut relied = self.clients.iter().filter_map(|client| client.relied_on(&cluster.run));
         if let Some(id) = relied.find(|id| !exists(&self.reference, *id)) {
             cluster.require("sessions", Err(format!("the session {id} has ended early")));
         }
@@ -211,7 +210,7 @@ impl Workload for ConsulWorkload {
             && let Some(client) =
                 self.clients.iter_mut().find(|client| client.session() == Some(sent.session))
         {
-            client.on_reply(cluster.run.script, sent.at, &items, sent.is_renewal);
+            client.on_reply(sent.at, &items, sent.is_renewal);
             self.check_sessions(cluster);
         }
     }

@@ -3,11 +3,14 @@
 
 use super::leases;
 use crate::cluster::clients::MEMBERS;
+use crate::engine::lease_time::LeaseTime;
 use crate::script::units::SECOND;
 use crate::script::{Action, Script};
 use serde_json::{Value, json};
 use synod_check::answer::Answer;
-use synod_check::history::{Call, Handle, Header, History, Nanos, Outcome as Answered, Recorder, Reply};
+use synod_check::history::{
+    Call, Handle, Header, History, Nanos, Operation, Outcome as Answered, Recorder, Reply,
+};
 use synod_check::judge::{Consistency, Object, judge};
 use synod_check::linearizable::Limits;
 use synod_etcd::Refusal;
@@ -15,17 +18,27 @@ use synod_etcd::proto::mvccpb::Event;
 use synod_etcd::proto::mvccpb::event::EventType;
 use synod_etcd::service::Response;
 
-/// Creates the recorder. The header tells the checker how wrong the clocks of this script may be.
+/// Time after which a lease must have ended if clocks may be slow, in seconds. No run lasts that long.
+const GRACE_UNLIMITED: u64 = 86_400;
+
+/// Creates the recorder. The header tells the checker how late a lease may end.
 pub(super) fn recorder(script: &Script) -> Recorder {
     let mut header = Header::new("watch");
-    let ttl = leases::TTL.unsigned_abs() * SECOND;
-    let drift = 1_000_000 - leases::lasts(script) / (ttl / 1_000_000);
-    // A lease may take any time to end if the leader's clock is too slow.
     let has_wrong_clocks = script.actions.iter().any(|timed| matches!(timed.action, Action::Clock(..)));
-    let grace = if has_wrong_clocks { script.until.0 } else { leases::SETTLE_ELECTIONS * script.election.0 };
-    header.more.insert("drift-ppm".into(), drift.into());
-    header.more.insert("grace".into(), (grace / SECOND + 1).into());
+    let grace = leases::SETTLE_ELECTIONS * script.election.0 / SECOND + 1;
+    header.more.insert("grace".into(), if has_wrong_clocks { GRACE_UNLIMITED } else { grace }.into());
     Recorder::new(header)
+}
+
+/// Returns the recorded history, with lease time instead of virtual time.
+pub(super) fn finish(recorder: Recorder, lease_time: &LeaseTime) -> History {
+    let mut history = recorder.finish();
+    for Operation { invoked, returned, .. } in &mut history.operations {
+        for moment in std::iter::once(invoked).chain(returned) {
+            moment.time = moment.time.map(|time| Nanos(lease_time.at(time.0)));
+        }
+    }
+    history
 }
 
 /// Returns the reason if the history violates a guarantee.

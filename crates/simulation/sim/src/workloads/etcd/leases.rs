@@ -6,9 +6,9 @@ use super::{Caller, Output, root};
 use super::{Etcd, coordination};
 use crate::cluster::Cluster;
 use crate::cluster::clients::MEMBERS;
+use crate::script::Script;
 use crate::script::dice::{Purpose, dice};
 use crate::script::units::{SECOND, Span};
-use crate::script::{Action, ClockFault, Script};
 use synod_check::history::{Call, Handle, Nanos};
 use synod_etcd::Command;
 use synod_etcd::proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
@@ -16,7 +16,8 @@ use synod_etcd::service::Response;
 use synod_replica::expiry::DRIFT_PPM;
 
 /// Time to live of every lease in seconds, the shortest possible.
-pub(super) const TTL: i64 = 1;
+const TTL: i64 = 1;
+const TTL_NANOS: u64 = TTL.unsigned_abs() * SECOND;
 /// Time between two requests of a client, in nanoseconds.
 const EVERY: u64 = SECOND / 4;
 /// Maximum number of renewals before a client abandons its lease.
@@ -28,9 +29,6 @@ pub(crate) const SETTLE_ELECTIONS: u64 = 25;
 #[derive(Debug)]
 pub(super) struct Leases {
     clients: Vec<Client>,
-    /// Time for which a lease must last at least, in nanoseconds.
-    lasts: u64,
-
     requests: u64,
 }
 
@@ -41,7 +39,7 @@ struct Client {
     lease: i64,
     /// A log index at or after its grant. `None` until the client knows that it has the lease.
     granted: Option<u64>,
-    /// Virtual time up to which the client relies on the lease.
+    /// Lease time up to which the client relies on the lease.
     relies_until: u64,
     /// Number and virtual time of the last request.
     asked: (u64, u64),
@@ -58,36 +56,8 @@ impl Leases {
     }
 
     pub(super) fn new(script: &Script) -> Leases {
-        Leases {
-            clients: (0..script.leases).map(|_| Client::default()).collect(),
-            lasts: lasts(script),
-
-            requests: 0,
-        }
+        Leases { clients: (0..script.leases).map(|_| Client::default()).collect(), requests: 0 }
     }
-}
-
-/// Returns the time for which a lease must last in this script. Members whose clocks run faster than allowed
-/// end it earlier, and so do clocks that jump ahead.
-pub(super) fn lasts(script: &Script) -> u64 {
-    guaranteed(script, TTL.unsigned_abs() * SECOND)
-}
-
-/// Returns the same for any time to live, in nanoseconds.
-pub(crate) fn guaranteed(script: &Script, ttl: u64) -> u64 {
-    let allowed = 1_000_000 + u64::from(DRIFT_PPM);
-    let mut fastest = allowed;
-    let mut left = ttl;
-    for timed in &script.actions {
-        match timed.action {
-            Action::Clock(_, ClockFault::Rate(rate)) => fastest = fastest.max(rate.0),
-            Action::Clock(_, ClockFault::Jump(span)) => left = left.saturating_sub(span.0),
-            // The clock jumps to the member's next deadline. A leader has one within an election timeout.
-            Action::Timeout(_) => left = left.saturating_sub(script.election.0),
-            _ => {}
-        }
-    }
-    left / 1000 * allowed / fastest * 1000
 }
 
 impl Etcd {
@@ -146,7 +116,7 @@ impl Etcd {
     /// True if a client may rely on this lease now.
     pub(super) fn relies_on(&self, cluster: &Cluster<'_>, client: u16, lease: i64) -> bool {
         self.lease_of(client) == Some(lease)
-            && cluster.run.now < self.leases.clients[usize::from(client)].relies_until
+            && cluster.run.lease_now() < self.leases.clients[usize::from(client)].relies_until
     }
 
     /// Handles a result. Those of earlier requests are ignored.
@@ -158,7 +128,6 @@ impl Etcd {
         output: Output,
     ) {
         let Output::Done(result) = output else { return };
-        let lasts = self.leases.lasts;
         let of = &mut self.leases.clients[usize::from(client)];
         let (last, sent) = of.asked;
         if number != last {
@@ -167,15 +136,17 @@ impl Etcd {
         if let Some(open) = of.open.take() {
             self.coordination.complete(Nanos(cluster.run.now), open, coordination::answered(&result));
         }
+        let promised = cluster.run.lease_time.at(sent) + TTL_NANOS;
         match result {
             Ok(Response::Command(_)) => {
                 let replica = cluster.nodes[usize::from(index)].replica().expect("it has responded");
-                (of.granted, of.relies_until) = (Some(replica.applied().0), sent + lasts);
+                of.granted = Some(replica.applied().0);
+                of.relies_until = promised;
                 let seed = cluster.run.script.seed;
                 of.renewals = dice(seed, Purpose::Client, client.into(), 3, number).below(RENEWALS_MAX);
             }
-            Ok(Response::KeepAlive(renewed)) if renewed.ttl > 0 => of.relies_until = sent + lasts,
-            Ok(_) if cluster.run.now < of.relies_until => {
+            Ok(Response::KeepAlive(renewed)) if renewed.ttl > 0 => of.relies_until = promised,
+            Ok(_) if cluster.run.lease_now() < of.relies_until => {
                 let why = format!("lease {} was reported as expired before its time", of.lease);
                 cluster.violation("leases", why);
             }
@@ -193,7 +164,7 @@ impl Etcd {
         let Some(node) = cluster.nodes[usize::from(index)].trusted() else { return };
         let applied = node.applied().0;
         let known: Vec<i64> = node.machine().store().leases().iter().map(|(id, _)| id).collect();
-        let now = cluster.run.now;
+        let now = cluster.run.lease_now();
         for of in &mut self.leases.clients {
             if of.granted.is_none_or(|granted| applied < granted) || known.contains(&of.lease) {
                 continue;
@@ -210,7 +181,7 @@ impl Etcd {
     /// Looks for leases that should have ended, at the end of a run with progress.
     pub(super) fn judge_leases(&mut self, cluster: &mut Cluster<'_>, calm_since: u64) {
         let settle = SETTLE_ELECTIONS * cluster.run.script.election.0;
-        let counted = TTL.unsigned_abs() * SECOND / 1_000_000 * (1_000_000 + u64::from(DRIFT_PPM));
+        let counted = TTL_NANOS / 1_000_000 * (1_000_000 + u64::from(DRIFT_PPM));
         for of in self.leases.clients.iter().filter(|of| of.granted.is_some()) {
             // A new leader, and the end of all faults, may begin the time anew.
             let since = of.asked.1.max(calm_since);

@@ -198,8 +198,8 @@ impl Workload for Etcd {
 
     fn finish(&mut self, cluster: &mut Cluster<'_>, _: bool) {
         self.check_mvcc(cluster);
-        let history =
-            std::mem::replace(&mut self.coordination, coordination::recorder(cluster.run.script)).finish();
+        let recorder = std::mem::replace(&mut self.coordination, coordination::recorder(cluster.run.script));
+        let history = coordination::finish(recorder, &cluster.run.lease_time);
         if let Some(why) = coordination::violation(&history) {
             cluster.violation("coordination", why);
         }

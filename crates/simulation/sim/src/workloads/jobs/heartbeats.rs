@@ -3,7 +3,6 @@
 use super::{KEY_EXPIRED, KEY_EXPIRED_AFTER_MOVE, KEY_RENEWED, Next, owner, read};
 use crate::cluster::Cluster;
 use crate::workloads::clocks::are_misleading;
-use crate::workloads::etcd::leases::guaranteed;
 use crate::workloads::http::{Answer, Request};
 use crate::workloads::{MS, Violation};
 use synod_api::keyspaces::{Condition, Write, Written};
@@ -101,10 +100,11 @@ impl Heartbeats {
 
         let has_moved = owner(cluster, &holder.key) != holder.first_owner;
         cluster.run.reach(if has_moved { KEY_EXPIRED_AFTER_MOVE } else { KEY_EXPIRED });
-        let lasted = cluster.run.now - holder.written.expect("only a written key is read or renewed");
+        let written = holder.written.expect("only a written key is read or renewed");
+        let lasted = cluster.run.lease_time.passed_in_any_group(written, cluster.run.now);
         // With misleading clocks, a read across groups may precede the write.
         let may_be_stale = holder.pending.is_none() && are_misleading(cluster.run.script);
-        if lasted < guaranteed(cluster.run.script, holder.ttl) && !may_be_stale {
+        if lasted < holder.ttl && !may_be_stale {
             let why = format!("{} is gone after {} of {} ms", holder.key, lasted / MS, holder.ttl / MS);
             return Err(("a key does not expire early", why));
         }

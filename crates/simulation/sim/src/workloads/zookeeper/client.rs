@@ -8,8 +8,7 @@ use super::{
     READ_STALE, READ_SYNCED, SESSION_ELECTIONS, SESSION_MOVED, SESSION_REFUSED, ensure, requests,
 };
 use crate::engine::Run;
-use crate::script::{Action, ClockFault, Script};
-use crate::workloads::etcd::leases::guaranteed;
+use crate::script::Script;
 use std::collections::VecDeque;
 use synod_protocols::Rng;
 use synod_zookeeper::Written;
@@ -28,8 +27,6 @@ pub(super) struct Client {
     is_observer: bool,
     /// The session, and the zxid of the last reply.
     handshake: ConnectRequest,
-    /// Time for which the session must last after a request that is answered.
-    trust: i64,
     watches: Watches,
     connection: Option<Connection>,
     /// Member of the last successful handshake.
@@ -78,12 +75,10 @@ impl Client {
         };
         let timeout_ms = elections * script.election.0 / MILLISECOND;
         let handshake = ConnectRequest { timeout_ms: timeout_ms as i32, ..ConnectRequest::default() };
-        let trust = trust(script, timeout_ms * MILLISECOND);
         Client {
             rng,
             is_observer,
             handshake,
-            trust,
             watches: Watches::default(),
             connection: None,
             member: 0,
@@ -233,7 +228,7 @@ impl Client {
         response: ConnectResponse,
     ) -> Checked {
         let old = self.handshake.session;
-        let until = connection.opened_at.saturating_add_signed(self.trust);
+        let until = self.trusted_until(run, connection.member, connection.opened_at);
         if response.timeout_ms == 0 {
             run.reach(SESSION_REFUSED);
             self.forget_session();
@@ -297,7 +292,16 @@ impl Client {
             return Ok(());
         }
         (connection.answered, self.served_at) = (Some(request), run.now);
-        ledger.trust(self.handshake.session, sent_at.saturating_add_signed(self.trust))
+        ledger.trust(self.handshake.session, self.trusted_until(run, connection.member, sent_at))
+    }
+
+    /// Returns the lease time up to which the session must last, after a member has answered a request.
+    ///
+    /// That is two thirds of the timeout, as ZooKeeper's clients assume, because the member's last renewal may
+    /// be a third old. The member measures that age on its own clock.
+    fn trusted_until(&self, run: &Run<'_>, member: u8, sent_at: u64) -> u64 {
+        let timeout = self.handshake.timeout_ms as u64 * MILLISECOND;
+        run.lease_time.at(run.lease_time.earlier_on(member, sent_at, timeout / 3)) + timeout
     }
 }
 
@@ -340,19 +344,6 @@ fn has_changed(written: &Written) -> bool {
         Ok(Response::Multi(results)) => results.iter().all(Result::is_ok),
         result => result.is_ok(),
     }
-}
-
-/// Returns two thirds of a timeout, as ZooKeeper's clients assume. Fast clocks shorten the whole, and slow
-/// ones lengthen the third that is the members' margin. If that leaves less than nothing, a member may
-/// respond although the session has just expired.
-fn trust(script: &Script, timeout: u64) -> i64 {
-    const NORMAL: u64 = 1_000_000;
-    let rates = script.actions.iter().filter_map(|timed| match timed.action {
-        Action::Clock(_, ClockFault::Rate(rate)) => Some(rate.0),
-        _ => None,
-    });
-    let margin = timeout / 3 / rates.fold(NORMAL, u64::min) * NORMAL;
-    guaranteed(script, timeout) as i64 - margin as i64
 }
 
 fn malformed(why: Malformed) -> (&'static str, String) {

@@ -29,16 +29,16 @@ struct Sent {
     written: Option<Written>,
 }
 
-/// Times are virtual.
 #[derive(Default)]
 struct Session {
     /// Number of its latest connection.
     attachment: u64,
-    /// Time at which its client has last sent something.
+    /// Virtual time at which its client has last sent something.
     used_at: u64,
-    /// Time up to which its client relies on it.
+    /// Lease time up to which its client relies on it.
     trusted_until: u64,
     has_ended: bool,
+    /// Lease time of its expiry.
     expired_at: Option<u64>,
 }
 
@@ -79,7 +79,7 @@ impl Ledger {
         self.sessions.get(&session).is_some_and(|session| session.has_ended)
     }
 
-    /// Notes that a client relies on its session up to a time, and checks that it has not expired before.
+    /// Notes that a client relies on its session up to a lease time, and checks that it has not expired before.
     pub(super) fn trust(&mut self, id: SessionId, until: u64) -> Checked {
         let session =
             self.sessions.get_mut(&id).ok_or(("sessions", "a session is not in the log".to_owned()))?;
@@ -206,7 +206,7 @@ impl Ledger {
         else {
             return Ok(());
         };
-        (session.has_ended, session.expired_at) = (true, is_expiry.then_some(run.now));
+        (session.has_ended, session.expired_at) = (true, is_expiry.then_some(run.lease_now()));
         for (path, node) in self.state(last) {
             let is_owned = node.stat.ephemeral_owner == id;
             let is_left = self.state(self.zxid()).contains_key(path);
