@@ -26,7 +26,7 @@ ci:
 
 # Ten thousand simulated runs under faults.
 campaign seeds="10000":
-    cargo run --release -- sim --protocol raft --nodes 5 --seeds {{seeds}}
+    CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS=true cargo run --release -- sim --protocol raft --nodes 5 --seeds {{seeds}}
 
 # Format and lint.
 tidy:

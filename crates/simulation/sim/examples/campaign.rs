@@ -18,7 +18,6 @@
 //! `crates/simulation/mutants/examples/service_bugs.rs`. It reads the first line of a failure:
 //! `seed N: REASON`.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use synod_sim::script::{Action, Outage};
 use synod_sim::{
@@ -36,16 +35,8 @@ fn main() -> Result<ExitCode, Error> {
     let (name, faults) = name.split_once(':').unwrap_or((name, "all"));
     let mut situations = Situations::default();
     for seed in (first.parse::<u64>()?..).take(count.parse()?) {
-        let failure = catch_unwind(AssertUnwindSafe(|| run(name, faults, seed, &mut situations)))
-            .unwrap_or_else(|panic| {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                Ok(Some(format!(
-                    "panic: {}",
-                    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default()
-                )))
-            })?;
-        if let Some(why) = failure {
-            println!("seed {seed}: {why}");
+        if let Some(why) = run(name, faults, seed, &mut situations)? {
+            println!("seed {seed}: {why}\nto replay: campaign {} {seed} 1", arguments[0]);
             return Ok(ExitCode::FAILURE);
         }
     }

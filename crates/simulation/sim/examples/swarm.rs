@@ -23,10 +23,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     println!("{}", serde_json::to_string_pretty(&report.counts)?);
     println!(
-        "{} runs, {} failures, {} histories undecided; {:.2} s: {:.1} seeds/s, {:.0} steps/s, {:.0} times real time",
+        "{} runs, {} failures; {:.2} s: {:.1} seeds/s, {:.0} steps/s, {:.0} times real time",
         report.runs,
         report.failures.len(),
-        report.unknown,
         took,
         report.runs as f64 / took,
         report.counts.steps as f64 / took,

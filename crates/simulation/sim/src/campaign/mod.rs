@@ -9,7 +9,7 @@ pub(crate) mod pairs;
 
 use crate::Invalid;
 use crate::report::event::NoTrace;
-use crate::report::outcome::{Counts, Linearizable, Outcome, Violation};
+use crate::report::outcome::{Counts, Outcome, Violation};
 use crate::report::situations::{Situation, Situations};
 use crate::script::Api;
 use crate::script::dice::{Purpose, dice, pick};
@@ -245,9 +245,7 @@ pub struct CampaignReport {
     /// Workloads and faults that have met.
     #[serde(skip)]
     pub pairs: Pairs,
-    /// Number of histories whose linearizability check exceeded its limits.
-    pub unknown: u64,
-    /// Number of runs that violated a safety property.
+    /// Number of runs that violated a safety property, or whose history is undecided.
     pub unsafe_runs: u64,
     /// Number of safe runs without the required progress.
     pub stalled_runs: u64,
@@ -261,9 +259,9 @@ impl CampaignReport {
         self.virtual_nanos += u128::from(outcome.script.until.0);
         self.counts.add(&outcome.counts);
         self.situations.add(&outcome.situations);
-        self.unknown += u64::from(outcome.verdict.linearizable == Linearizable::Unknown);
-        self.unsafe_runs += u64::from(!outcome.verdict.safe);
-        self.stalled_runs += u64::from(outcome.verdict.safe && !outcome.passed());
+        let is_stalled = outcome.verdict.safe && outcome.verdict.live == Some(false);
+        self.stalled_runs += u64::from(is_stalled);
+        self.unsafe_runs += u64::from(!is_stalled && !outcome.passed());
         if self.failures.len() < FAILURES_MAX
             && let Some(mut failure) = Failure::of(&campaign.swarm, outcome)
         {

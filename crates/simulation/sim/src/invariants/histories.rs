@@ -3,7 +3,7 @@
 use crate::engine::Run;
 use crate::report::outcome::{Linearizable, Outcome, Verdict, Violation};
 use std::hash::Hasher;
-use synod_check::history::{History, Operation, Outcome as Answered};
+use synod_check::history::{Header, History, Operation, Outcome as Answered, Recorder};
 use synod_check::linearizable::{self, Limits};
 use synod_check::model::KeyValue;
 use synod_etcd::proto::mvccpb::Event;
@@ -103,10 +103,17 @@ pub(crate) fn outcome(
     }
 }
 
+/// Returns the outcome of a run that could not be finished, and whose histories are lost.
+pub(crate) fn aborted(run: Run<'_>, promise: &'static str, detail: String) -> Outcome {
+    let violation = Violation { t: run.script.until.0, promise, detail };
+    let empty = |object| Recorder::new(Header::new(object)).finish();
+    outcome(run, Vec::new(), (empty("kv"), empty("watch")), vec![violation], None)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use synod_check::history::{Call, Header, Nanos, Recorder, Reply};
+    use synod_check::history::{Call, Nanos, Reply};
     use synod_etcd::proto::mvccpb;
 
     #[test]

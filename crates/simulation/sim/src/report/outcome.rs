@@ -26,7 +26,7 @@ pub enum Linearizable {
     Yes,
     /// The history is not linearizable.
     No,
-    /// The check exceeded its limits.
+    /// The check exceeded its limits, so the run does not pass.
     Unknown,
 }
 
@@ -152,9 +152,12 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// True if no safety property was violated and the run made the required progress.
+    /// True if no safety property was violated, the history was proved linearizable, and the run made the
+    /// required progress.
     pub fn passed(&self) -> bool {
-        self.verdict.safe && self.verdict.live != Some(false)
+        self.verdict.safe
+            && self.verdict.linearizable == Linearizable::Yes
+            && self.verdict.live != Some(false)
     }
 
     /// Returns the hash as 16 hexadecimal digits.

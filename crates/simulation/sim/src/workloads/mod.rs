@@ -23,12 +23,15 @@ mod upgrades;
 mod zookeeper;
 
 use crate::cluster::{Cluster, Workload, situations};
+use crate::engine::Run;
+use crate::invariants::histories;
 use crate::report::event::Sink;
 use crate::report::outcome::Outcome;
 use crate::report::situations::Situation;
 use crate::script::dice::{Purpose, dice};
 use crate::script::swarm::Fault;
 use crate::script::{Api, Script};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use synod_protocols::Rng;
 use synod_replica::LogProtocol;
 
@@ -38,8 +41,17 @@ const MS: u64 = 1_000_000;
 /// The name of an invariant, and the details of its violation.
 type Violation = (&'static str, String);
 
-/// Runs a script with `protocol`.
+/// Runs a script with `protocol`. A panic is a violation, so that its seed is reported and can be shrunk.
 pub(crate) fn run_script(protocol: LogProtocol, script: &Script, sink: &mut dyn Sink) -> Outcome {
+    let run = || Cluster::new(protocol, script, workloads(script), sink).finish();
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+        histories::aborted(Run::new(script, script.size(), sink), "absence of panics", text.to_owned())
+    })
+}
+
+fn workloads(script: &Script) -> Vec<Box<dyn Workload>> {
     let mut workloads: Vec<Box<dyn Workload>> = Vec::new();
     if !script.apis.contains(&Api::Recovery) {
         workloads.push(Box::new(etcd::Etcd::new(script)));
@@ -54,7 +66,7 @@ pub(crate) fn run_script(protocol: LogProtocol, script: &Script, sink: &mut dyn 
     if script.checks_wall_clocks() {
         workloads.push(Box::new(clocks::Clocks::new(script)));
     }
-    Cluster::new(protocol, script, workloads, sink).finish()
+    workloads
 }
 
 /// Returns the situations that a long campaign must reach, if all of its runs have these APIs.

@@ -2,7 +2,7 @@
 //! each kind. `SYNOD_THOROUGH=1`, as in the nightly part `workers:0`, selects all seeds and protocols.
 
 use std::ops::Range;
-use synod_sim::{Linearizable, NoTrace, PROTOCOLS, Script, Situation, Situations};
+use synod_sim::{NoTrace, PROTOCOLS, Script, Situation, Situations};
 
 /// Maximum number of additional seeds in the search for a situation. The test fails after that.
 const EXTRA_SEEDS_MAX: u64 = 100;
@@ -43,8 +43,7 @@ pub(crate) fn reach(seeds: Range<u64>, required: &[&'static str], script_of: imp
         let script = script_of(seed);
         assert_eq!(script.to_string().parse().as_ref(), Ok(&script));
         let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
-        let has_passed = outcome.passed() && outcome.verdict.linearizable != Linearizable::Unknown;
-        assert!(has_passed, "{outcome}\nTo replay it, save this for `synod sim --script`:\n{script}");
+        assert!(outcome.passed(), "{outcome}\nTo replay it, save this for `synod sim --script`:\n{script}");
 
         reached.add(&outcome.situations);
         let missing = reached.missing(&required);

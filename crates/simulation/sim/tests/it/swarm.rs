@@ -32,7 +32,6 @@ fn run(campaign: &Campaign) -> CampaignReport {
     let report = campaign.run(&|_| true).expect("the protocol is known");
     let failures: Vec<String> = report.failures.iter().map(|failure| failure.to_string()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert_eq!(report.unknown, 0, "the histories are short enough to be judged");
     report
 }
 

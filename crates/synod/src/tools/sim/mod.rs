@@ -365,7 +365,6 @@ fn print_campaign(report: &CampaignReport, missing: &[Situation], unmet: &[Unmet
     print!("{}", report.situations);
     missing.iter().for_each(|situation| println!("  never      {situation}"));
     unmet.iter().for_each(|pairs| println!("  never met  {pairs}"));
-    println!("  undecided  {} histories, whose check exceeded its limits", report.unknown);
     match report.failures.as_slice() {
         [] => println!("  verdict    all guarantees held"),
         failures => failures.iter().for_each(|failure| println!("  {failure}")),

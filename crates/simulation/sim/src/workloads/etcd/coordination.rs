@@ -41,15 +41,18 @@ pub(super) fn finish(recorder: Recorder, lease_time: &LeaseTime) -> History {
     history
 }
 
-/// Returns the reason if the history violates a guarantee.
+/// Returns the reason if the history violates a guarantee, or is undecided.
 pub(super) fn violation(history: &History) -> Option<String> {
+    // The checker calls a history undecided if it shows no watch, but a script need not have watchers.
+    let has_watches = history.operations.iter().any(|operation| &*operation.call.op == "watch");
     let object = Some(Object::Watch);
     let model = Some(Consistency::Coordination);
     let judgement = judge(history, object, model, &Limits::default(), &mut || false);
     let judgement = judgement.expect("the simulator's clients only use what the checker knows");
     judgement.findings.into_iter().find_map(|finding| match finding.answer {
         Answer::No(_) => Some(finding.explanation),
-        Answer::Yes(_) | Answer::Unknown(_) => None,
+        Answer::Unknown(why) => has_watches.then(|| format!("the history is undecided: {why}")),
+        Answer::Yes(_) => None,
     })
 }
 
