@@ -54,7 +54,7 @@ impl Cluster<'_> {
             old.fate = Fate::Replaced;
             old.membership = Membership::Removed;
         }
-        self.logs[survivor].has_forked = true;
+        self.logs.fork(self.protocol, survivor);
         self.run.mark("fault", || format!("group {} is recovered from n{}", group + 1, survivor + 1));
         Ok(())
     }

@@ -13,8 +13,11 @@ use synod_service::Machine;
 
 /// The checks of all logs. The index of any machine selects those of its group.
 pub(crate) struct Logs {
+    /// The checks of each group, followed by those of the members that recoveries have replaced.
     checkers: Vec<Checkers>,
-    groups: Vec<usize>,
+    /// Position of each machine's checks.
+    positions: Vec<usize>,
+    groups: usize,
 }
 
 impl Logs {
@@ -23,7 +26,8 @@ impl Logs {
             |group| Checkers::new(protocol, script.founders(group), script.size(), script.limits.alpha);
         Logs {
             checkers: (0..script.logs()).map(checkers).collect(),
-            groups: (0..script.size()).map(|index| script.group_of(index).into()).collect(),
+            groups: script.logs().into(),
+            positions: (0..script.size()).map(|index| script.group_of(index).into()).collect(),
         }
     }
 
@@ -33,7 +37,19 @@ impl Logs {
 
     /// Returns the number of committed entries in each group.
     pub(super) fn committed(&self) -> Vec<u64> {
-        self.checkers.iter().map(Checkers::committed).collect()
+        self.checkers[..self.groups].iter().map(Checkers::committed).collect()
+    }
+
+    /// Gives a recovered group a new history. Its old members continue the old one.
+    pub(super) fn fork(&mut self, protocol: LogProtocol, survivor: u8) {
+        let group = self.positions[usize::from(survivor)];
+        let new = self.checkers[group].fork(protocol, survivor);
+        let old = std::mem::replace(&mut self.checkers[group], new);
+        for position in self.positions.iter_mut().filter(|position| **position == group) {
+            *position = self.checkers.len();
+        }
+        self.positions[usize::from(survivor)] = group;
+        self.checkers.push(old);
     }
 }
 
@@ -41,13 +57,13 @@ impl Index<u8> for Logs {
     type Output = Checkers;
 
     fn index(&self, machine: u8) -> &Checkers {
-        &self.checkers[self.groups[usize::from(machine)]]
+        &self.checkers[self.positions[usize::from(machine)]]
     }
 }
 
 impl IndexMut<u8> for Logs {
     fn index_mut(&mut self, machine: u8) -> &mut Checkers {
-        &mut self.checkers[self.groups[usize::from(machine)]]
+        &mut self.checkers[self.positions[usize::from(machine)]]
     }
 }
 
@@ -64,7 +80,7 @@ impl Cluster<'_> {
 
     /// Returns the number of committed entries in the first group.
     pub(crate) fn committed(&self) -> u64 {
-        self.logs[0].committed()
+        self.logs.checkers[0].committed()
     }
 
     /// Returns all machines of a group, including those that are removed or not added yet.

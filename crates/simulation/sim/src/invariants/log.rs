@@ -44,6 +44,9 @@ pub(crate) struct Checkers {
     by_position: bool,
     /// Number of positions after which a membership change takes effect, if `by_position`.
     alpha: u64,
+    /// The index after which this history begins: 0, or after a recovery that of the survivor's state, once it
+    /// has started. A recovery skips billions of indexes, so all others here count from this one.
+    origin: Option<u64>,
     leaders: LiteMap<u64, u8>,
     /// Committed entries, from index 1.
     chosen: Vec<Chosen>,
@@ -55,8 +58,6 @@ pub(crate) struct Checkers {
     /// Digest of the state after each index, or 0 if no member was seen there.
     states: Vec<u64>,
     pub(crate) violations: Vec<Violation>,
-    /// True after the recovery of the group, which begins a second history. The checks end there.
-    pub(crate) has_forked: bool,
     /// Number of elected leaders.
     pub(crate) elections: u64,
     /// Reused buffer for new log entries: index, epoch and digest.
@@ -129,16 +130,31 @@ impl Checkers {
             founders,
             by_position: !protocol.has_log_matching(),
             alpha: alpha.into(),
+            origin: Some(0),
             leaders: LiteMap::new(),
             chosen: Vec::new(),
             known: Vec::new(),
             members: vec![Shadow::default(); size.into()],
             states: Vec::new(),
             violations: Vec::new(),
-            has_forked: false,
             elections: 0,
             fresh: Vec::new(),
         }
+    }
+
+    /// Creates the checkers for the second history that the recovery of this group begins. It has the survivor
+    /// as its only member.
+    pub(crate) fn fork(&self, protocol: LogProtocol, survivor: u8) -> Checkers {
+        Checkers {
+            bootstrap: vec![(survivor, MemberPart::Voter)],
+            origin: None,
+            ..Checkers::new(protocol, self.founders.clone(), self.members.len() as u8, self.alpha as u32)
+        }
+    }
+
+    /// Converts an index of the log to one of this history.
+    fn since_origin(&self, index: u64) -> u64 {
+        index.saturating_sub(self.origin.unwrap_or_default())
     }
 
     /// Returns the index of a member's machine. Each group numbers its initial members from 1, and later ones
@@ -148,13 +164,13 @@ impl Checkers {
         self.founders.clone().nth(index.into()).unwrap_or(index)
     }
 
-    /// Returns the number of committed entries.
+    /// Returns the log index of the last committed entry.
     pub(crate) fn committed(&self) -> u64 {
-        self.chosen.len() as u64
+        self.origin.unwrap_or_default() + self.chosen.len() as u64
     }
 
     pub(crate) fn violation(&mut self, t: u64, promise: &'static str, detail: String) {
-        if self.violations.len() < VIOLATIONS_MAX && !self.has_forked {
+        if self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(Violation { t, promise, detail });
         }
     }
@@ -168,6 +184,9 @@ impl Checkers {
         status: &LogStatus,
         applied: Index,
     ) {
+        self.origin.get_or_insert(applied.0);
+        let applied = self.since_origin(applied.0);
+        let last = self.since_origin(status.last.0);
         let shadow = &mut self.members[usize::from(member)];
         let promised = shadow.writing.map_or(shadow.promised, |last| last.min(shadow.promised));
         // Zab truncates in memory first, and a compaction can make that durable. The member had already given
@@ -175,16 +194,15 @@ impl Checkers {
         let promised = if shadow.has_truncated { promised.min(shadow.last) } else { promised };
         *shadow = Shadow {
             before: shadow.before.take(),
-            delivered: applied.0,
-            durable: status.last.0,
-            promised: status.last.0,
+            delivered: applied,
+            durable: last,
+            promised: last,
             ..Shadow::default()
         };
-        if status.last.0 < promised {
+        if last < promised {
             let n = member + 1;
             let detail = format!(
-                "n{n}'s disk had reported entries up to {promised} as synced, but n{n} restarted with {}",
-                status.last
+                "n{n}'s disk had reported entries up to {promised} as synced, but n{n} restarted with {last}"
             );
             self.violation(t, "durability", detail);
         }
@@ -193,9 +211,6 @@ impl Checkers {
 
     /// Handles a change of the membership in a member's log.
     pub(crate) fn on_members(&mut self, member: u8, members: &[Member]) {
-        if self.has_forked {
-            return;
-        }
         let settled = self.settled(member);
         let parts = members.iter().map(|member| (self.machine_of(member.id), member.part)).collect();
         let shadow = &mut self.members[usize::from(member)];
@@ -211,7 +226,8 @@ impl Checkers {
             let epoch = log[*index as usize - 1];
             is_quorum(self.voting(member), |member| self.holds(member, *index, epoch))
         };
-        (self.committed() + 1..=log.len() as u64).take_while(is_held).last().unwrap_or(self.committed())
+        let committed = self.chosen.len() as u64;
+        (committed + 1..=log.len() as u64).take_while(is_held).last().unwrap_or(committed)
     }
 
     /// Returns the membership that a member knows.
@@ -239,6 +255,7 @@ impl Checkers {
     /// The member promises these entries only with its next sync, which records the snapshot in the log. If
     /// it loses its state before that, it starts with its earlier log.
     pub(crate) fn on_installed(&mut self, member: u8, index: u64) {
+        let index = self.since_origin(index);
         let shadow = &mut self.members[usize::from(member)];
         // Later entries in its log may be gone, because they may belong to another history.
         (shadow.delivered, shadow.promised, shadow.writing) = (index, shadow.promised.min(index), None);
@@ -248,6 +265,7 @@ impl Checkers {
     /// Forgets a member's entries up to `index`, which a snapshot has replaced. Call it before
     /// [`Checkers::observe`] sees that step.
     pub(crate) fn on_log_replaced(&mut self, member: u8, index: u64) {
+        let index = self.since_origin(index);
         self.members[usize::from(member)]
             .log
             .iter_mut()
@@ -266,11 +284,12 @@ impl Checkers {
 
     /// Handles the start of a write whose records end at index `last`.
     pub(crate) fn on_writing(&mut self, member: u8, last: u64) {
-        self.members[usize::from(member)].writing = Some(last);
+        self.members[usize::from(member)].writing = Some(self.since_origin(last));
     }
 
     /// Handles a sync of records that end at index `last`. `truly` is false if the disk kept nothing.
     pub(crate) fn on_synced(&mut self, member: u8, last: u64, truly: bool) {
+        let last = self.since_origin(last);
         let shadow = &mut self.members[usize::from(member)];
         shadow.promised = last;
         shadow.writing = None;
@@ -282,16 +301,13 @@ impl Checkers {
     /// Checks a member's state after a step.
     #[inline]
     pub(crate) fn observe(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
-        if self.has_forked {
-            return;
-        }
         let shadow = &self.members[usize::from(member)];
-        let last = status.last.0;
+        let last = self.since_origin(status.last.0);
         let last_epoch = status.last_epoch.0;
         let moved = (last, last_epoch) != (shadow.last, shadow.last_epoch);
         let elected = status.role == Role::Leader
             && (shadow.role != Some(Role::Leader) || shadow.epoch != status.epoch.0);
-        let committed = status.committed.0;
+        let committed = self.since_origin(status.committed.0);
         if committed < shadow.committed {
             let detail = format!(
                 "n{} decreased its commit index from {} to {committed}",
@@ -314,7 +330,7 @@ impl Checkers {
     #[inline(never)]
     fn observe_log(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
         let n = member + 1;
-        let last = status.last.0;
+        let last = self.since_origin(status.last.0);
         let at = usize::from(member);
         let shadow = &self.members[at];
         let before = shadow.log.len() as u64;
@@ -342,10 +358,11 @@ impl Checkers {
         // not known to be committed may have changed.
         let settled = if self.by_position { self.members[at].committed } else { last };
         let mut fresh = std::mem::take(&mut self.fresh);
+        let origin = self.origin.unwrap_or_default();
         let mut index = last;
         while index > 0 {
             let old = self.members[at].log.get(index as usize - 1).copied();
-            match process.entry(Index(index)) {
+            match process.entry(Index(origin + index)) {
                 Some((epoch, _)) if old == Some(epoch.0) && index <= settled => break,
                 Some((epoch, _)) if old == Some(epoch.0) => {}
                 Some((epoch, payload)) => {
@@ -435,12 +452,9 @@ impl Checkers {
 
     /// Checks the entries that a member's state machine received.
     pub(crate) fn on_committed(&mut self, t: u64, member: u8, committed: &Committed, status: &LogStatus) {
-        if self.has_forked {
-            return;
-        }
         let n = member + 1;
         let before = self.chosen.len();
-        for (index, entry) in (committed.first.0..).zip(committed.entries.iter()) {
+        for (index, entry) in (self.since_origin(committed.first.0)..).zip(committed.entries.iter()) {
             let shadow = &mut self.members[usize::from(member)];
             let expected = shadow.delivered + 1;
             shadow.delivered = index;
@@ -522,9 +536,7 @@ impl Checkers {
 
     /// Compares a member's state after the entry `applied` with that of other members.
     pub(crate) fn on_state(&mut self, t: u64, member: u8, applied: u64, digest: u64) {
-        if self.has_forked {
-            return;
-        }
+        let applied = self.since_origin(applied);
         if applied == 0 {
             return;
         }

@@ -67,6 +67,20 @@ fn a_leader_without_a_committed_entry_is_found_but_an_old_one_may_lack_it() {
 }
 
 #[test]
+fn a_recovered_group_has_another_history_whose_commits_need_the_disk_of_the_survivor() {
+    let mut old = checkers();
+    old.on_committed(1, 0, &committed(&["a", "lost"]), &status(Role::Leader, 1));
+    for (is_synced, expected) in [(true, &[][..]), (false, &["durability"])] {
+        let mut new = old.fork(LogProtocol::of::<Raft>(), 2);
+        new.origin = Some(1);
+        new.members[2] = Shadow { log: vec![1], ..Shadow::default() };
+        new.on_synced(2, 2, is_synced);
+        new.on_committed(2, 2, &Committed { first: Index(2), ..committed(&["b"]) }, &status(Role::Leader, 2));
+        assert_eq!(promises(&new), expected);
+    }
+}
+
+#[test]
 fn a_commit_without_a_majority_of_disks_is_found() {
     let mut checkers = Checkers::new(LogProtocol::of::<Raft>(), 0..3, 3, 16);
     for member in 0..3 {
