@@ -131,7 +131,7 @@ trait Job {
 impl Member {
     /// Creates a member that has just started.
     pub fn new(config: Config) -> Member {
-        let mut tasks = Tasks::new(config.sharing);
+        let mut tasks = Tasks::new(config.sharing, config.request_timeout);
         let services = Services {
             logins: Logins::new(config.sharing.hashes_max),
             watches: watches::Watches::default(),

@@ -176,7 +176,7 @@ impl Tasks {
 
 /// The interface for the member.
 impl Tasks {
-    pub(super) fn new(config: sharing::Config) -> Tasks {
+    pub(super) fn new(config: sharing::Config, request_timeout: Duration) -> Tasks {
         Tasks {
             entries: BTreeMap::new(),
             jobs_spawned: 0,
@@ -186,7 +186,7 @@ impl Tasks {
             turns: FairQueue::default(),
             long_steps: FairQueue::default(),
             deferred: Vec::new(),
-            window: Window::new(config.window_work),
+            window: Window::new(config.window_work, request_timeout),
             room_waiters: RoomWaiters::default(),
             overdrawn: None,
             run: Run::default(),
@@ -202,7 +202,7 @@ impl Tasks {
 
     pub(super) fn begin_run(&mut self, now: Time) {
         self.run = Run { now, ..Run::default() };
-        self.window.begin_run();
+        self.window.begin_run(now);
     }
 
     pub(super) fn insert_call(
@@ -233,7 +233,9 @@ impl Tasks {
     }
 
     pub(super) fn on_reply(&mut self, reply: Reply<Machine>) {
-        self.window.on_reply(reply.ticket);
+        let was_in_log =
+            matches!(reply.outcome, Outcome::Applied { .. } | Outcome::Failed(ClientError::Timeout));
+        self.window.on_reply(reply.ticket, was_in_log);
         let Some(id) = self.tickets.remove(&reply.ticket) else { return };
         let priority = match &reply.outcome {
             Outcome::Applied { response, .. } if Machine::response_bytes(response) >= LARGE_RESULT_BYTES => {
@@ -537,7 +539,7 @@ impl Tasks {
 
 impl Default for Tasks {
     fn default() -> Tasks {
-        Tasks::new(sharing::Config::default())
+        Tasks::new(sharing::Config::default(), Duration::from_secs(5))
     }
 }
 
@@ -568,7 +570,7 @@ mod tests {
     #[test]
     fn long_steps_pause_after_one_has_kept_a_job_busy() {
         let work = Duration::from_millis(100);
-        let mut tasks = Tasks::new(sharing::Config::default());
+        let mut tasks = Tasks::new(sharing::Config::default(), Duration::from_secs(5));
         let mut call = TaskState::default();
         let mut job = TaskState { id: TaskId(FIRST_JOB), ..TaskState::default() };
         tasks.charge(&mut call, Turn::Long(Account::default()), Duration::ZERO);

@@ -2,7 +2,7 @@
 
 use super::node::REQUEST_ELECTIONS;
 use crate::script::dice::{Purpose, dice, pick};
-use crate::script::{Api, Delay, Script, WallClocks};
+use crate::script::{Api, Script, WallClocks};
 use std::time::Duration;
 use synod_consul::{Agent, Role};
 use synod_keyspaces::Retention;
@@ -50,9 +50,6 @@ pub(super) fn member_config(script: &Script, index: u8, cluster: ClusterId, id: 
     config.groups = groups_config(script, group);
     config.maintenance.disk = super::space::limits(script);
     config.maintenance.sweeps = config.maintenance.disk.is_some();
-    if script.protocol == "multi-paxos" {
-        config.sharing.window_work = config.sharing.window_work.min(multi_paxos_window(script));
-    }
     if group > 0 {
         return config;
     }
@@ -73,17 +70,6 @@ pub(super) fn member_config(script: &Script, index: u8, cluster: ClusterId, id: 
         config.consul.part_records = config.etcd.part_entries as u64 / 2;
     }
     config
-}
-
-/// Returns a window of proposals that Multi-Paxos can commit within an election timeout.
-///
-/// It commits at most α entries per sync, and a script's α is far smaller than the server's. On a slow disk,
-/// the server's window would therefore let a backlog of many seconds into the log.
-fn multi_paxos_window(script: &Script) -> Duration {
-    let (Delay::Fixed(sync) | Delay::Uniform(_, sync) | Delay::LogNormal { median: sync, .. }) = script.disk;
-    let syncs = script.election.0.div_ceil(sync.0.max(1));
-    let commands = syncs.saturating_mul(script.limits.alpha.into());
-    COMMAND_WORK * u32::try_from(commands).unwrap_or(u32::MAX)
 }
 
 fn groups_config(script: &Script, group: u8) -> groups::Config {

@@ -3,6 +3,10 @@
 //! The log is first come, first served, and a proposal cannot be taken back. So a backlog waits here instead,
 //! where a modest client can overtake it, and where a command is dropped if its client has given up.
 //!
+//! The window shrinks when the log is slow, so that a command takes only a part of the request timeout. With a
+//! fixed size, a slow log would be full of commands whose clients have given up, and all later ones would time
+//! out behind them.
+//!
 //! The transactions of keyspaces are proposed by a job, which does not know their clients. So their calls wait
 //! here for a *turn* before they hand them over, and the job then counts its command without waiting.
 
@@ -20,17 +24,36 @@ use synod_replica::Request;
 pub const COMMAND_WORK: Duration = Duration::from_micros(5);
 /// Number of times that a member sends or writes the bytes of a command.
 const COPIES: u32 = 4;
+/// Size below which the window does not shrink, so that a slow log still syncs several commands at once.
+const SIZE_MIN: Duration = COMMAND_WORK.saturating_mul(16);
+/// Part of the request timeout that a command should take in the log: a quarter.
+const LATENCY_DIVISOR: u32 = 4;
 
 pub(in crate::member) struct Window {
     size: Duration,
+    size_max: Duration,
+    latency_max: Duration,
+    /// Time of the current run.
+    now: Time,
+    /// The last command that has left the log since the last run. It shows the speed of the log.
+    sample: Option<Proposed>,
     used: Duration,
     /// Work of the turns that the last run has granted. Their commands are not counted yet.
     granted: Duration,
-    proposed: BTreeMap<Ticket, Duration>,
+    proposed: BTreeMap<Ticket, Proposed>,
     /// The commands of a call keep their order, even if its account changes.
     waiting: BTreeMap<TaskId, VecDeque<Proposal>>,
     /// One turn for each waiting command, and for some that were dropped.
     turns: FairQueue,
+}
+
+/// A command on its way through the log.
+#[derive(Clone, Copy)]
+struct Proposed {
+    work: Duration,
+    at: Time,
+    /// Work in the window at that time, including its own.
+    backlog: Duration,
 }
 
 /// A client's command.
@@ -52,9 +75,13 @@ impl Proposal {
 }
 
 impl Window {
-    pub(in crate::member) fn new(size: Duration) -> Window {
+    pub(in crate::member) fn new(size_max: Duration, request_timeout: Duration) -> Window {
         Window {
-            size,
+            size: size_max,
+            size_max,
+            latency_max: request_timeout / LATENCY_DIVISOR,
+            now: Time::ZERO,
+            sample: None,
             used: Duration::ZERO,
             granted: Duration::ZERO,
             proposed: BTreeMap::new(),
@@ -98,12 +125,16 @@ impl Window {
     /// Counts a command that was proposed, until its reply.
     pub(in crate::member) fn occupy(&mut self, ticket: Ticket, work: Duration) {
         self.used += work;
-        self.proposed.insert(ticket, work);
+        self.proposed.insert(ticket, Proposed { work, at: self.now, backlog: self.used });
     }
 
     /// Forgets the turns of the last run. Their calls use them first in this one.
-    pub(in crate::member) fn begin_run(&mut self) {
+    pub(in crate::member) fn begin_run(&mut self, now: Time) {
+        self.now = now;
         self.granted = Duration::ZERO;
+        if let Some(sample) = self.sample.take() {
+            self.resize(sample.backlog, now.since(sample.at));
+        }
     }
 
     /// Returns the time at which a call's oldest waiting command expires.
@@ -125,8 +156,22 @@ impl Window {
         self.proposed.is_empty()
     }
 
-    pub(in crate::member) fn on_reply(&mut self, ticket: Ticket) {
-        self.used -= self.proposed.remove(&ticket).unwrap_or_default();
+    /// Frees the room of a command. `was_in_log` is false if the replica has refused it.
+    pub(in crate::member) fn on_reply(&mut self, ticket: Ticket, was_in_log: bool) {
+        let Some(proposed) = self.proposed.remove(&ticket) else { return };
+        self.used -= proposed.work;
+        if was_in_log {
+            self.sample = Some(proposed);
+        }
+    }
+
+    /// Sets the size to the work that the log completes in `latency_max`, if it took `latency` for `backlog`.
+    fn resize(&mut self, backlog: Duration, latency: Duration) {
+        let nanos = backlog.as_nanos() * self.latency_max.as_nanos() / latency.as_nanos().max(1);
+        let estimate = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        // A log that was in time may have had capacity left, so it never shrinks the window.
+        let floor = if latency <= self.latency_max { self.size } else { SIZE_MIN };
+        self.size = estimate.max(floor).min(self.size_max);
     }
 
     fn admit(&mut self, proposal: Proposal) -> Proposal {
@@ -144,7 +189,7 @@ mod tests {
     #[test]
     fn a_run_grants_only_the_turns_that_fit_and_unused_ones_leave_nothing() {
         let work = Duration::from_millis(1);
-        let mut window = Window::new(work * 2);
+        let mut window = Window::new(work * 2, Duration::from_secs(4));
         window.occupy(Ticket(0), work * 2);
         for id in 1..=5 {
             let turn =
@@ -152,11 +197,27 @@ mod tests {
             assert!(window.offer(&Account::default(), TaskId(id), turn).is_none());
         }
 
-        window.on_reply(Ticket(0));
+        window.on_reply(Ticket(0), true);
         for granted in [2, 2, 1] {
-            window.begin_run();
+            window.begin_run(Time::ZERO);
             assert_eq!(std::iter::from_fn(|| window.pop(Time::ZERO)).count(), granted);
         }
         assert!(window.is_idle());
+    }
+
+    #[test]
+    fn the_window_follows_the_speed_of_the_log() {
+        let mut window = Window::new(COMMAND_WORK * 1_000, Duration::from_secs(4));
+        let mut size_after = |commands: u32, millis| {
+            window.occupy(Ticket(0), COMMAND_WORK * commands);
+            window.on_reply(Ticket(0), true);
+            window.begin_run(window.now + Duration::from_millis(millis));
+            window.size.as_nanos() / COMMAND_WORK.as_nanos()
+        };
+        assert_eq!(size_after(1, 900), 1_000);
+        assert_eq!(size_after(600, 3_000), 200);
+        assert_eq!(size_after(1, 4_000), 16);
+        assert_eq!(size_after(16, 100), 160);
+        assert_eq!(size_after(16, 1), 1_000);
     }
 }
