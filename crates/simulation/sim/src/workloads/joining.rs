@@ -4,6 +4,7 @@
 //! - It serves nobody before the first group has added it, and never writes etcd's keys.
 //! - If authentication was enabled before it was invited, it never serves a client without a login.
 //! - After the faults, all groups have joined, and have the first group's users.
+//! - A group learns that it was added, even if it was removed in the meantime.
 
 use super::http::{Answer, Request};
 use super::{MS, ranges, rng_of, setup};
@@ -16,6 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_api::groups::AddGroup;
 use synod_etcd::proto::etcdserverpb::{HashKvRequest, PutRequest};
+use synod_keyspaces::{GroupId, GroupState};
 use synod_protocols::Rng;
 use synod_service::member::groups::GroupRejection;
 use synod_service::member::{self, Caller, Rejection, TaskId};
@@ -28,12 +30,15 @@ situations! {
         WAITING = "group refused a client before it had joined",
         SERVED = "group served a client after it had joined",
         STRANGER_REFUSED = "additional group refused a client without a login",
+        REMOVED_UNAWARE = "group removed before it learned that it was added",
     }
 }
 
 /// Interval between two requests, and the longer one once all groups have joined.
 const INTERVAL: u64 = 10 * MS;
 const LATER_INTERVAL: u64 = 40 * MS;
+/// Downtime of a group that the operator removes at once.
+const DOWNTIME: u64 = 1_500 * MS;
 
 pub(crate) struct Joining {
     rng: Rng,
@@ -51,6 +56,7 @@ pub(crate) struct Joining {
 enum Purpose {
     Add,
     AddWithWrongSecret,
+    Remove,
     Read,
     AnonymousRead,
     Write,
@@ -96,6 +102,22 @@ impl Joining {
         if cluster.state_of(group).is_some_and(|state| state.keyspaces().membership().is_some()) {
             cluster.run.reach(JOIN_RESUMED);
         }
+    }
+
+    /// Crashes the third group at the moment at which it is added, and removes it. Random faults rarely keep
+    /// the layout from a group for that long.
+    fn maybe_remove_at_once(&mut self, cluster: &mut Cluster<'_>) {
+        let script = cluster.run.script;
+        let may_remove = self.joined == 3 && script.apis.contains(&Api::Ranges);
+        if !may_remove || !script.has_crashes() || !cluster.has_faults() || !self.rng.chance(1, 4) {
+            return;
+        }
+
+        for member in cluster.known_members(2) {
+            cluster.crash_later(member, 0, DOWNTIME);
+        }
+        let call = Request::new("DELETE", "/v1/groups/3").send_to_leader(cluster, 0);
+        self.calls.extend(call.map(|call| (call, Purpose::Remove)));
     }
 
     fn probe(&mut self, cluster: &mut Cluster<'_>, member: u8, purpose: Purpose) {
@@ -152,7 +174,7 @@ impl Workload for Joining {
             return;
         }
         match (self.calls.remove(&call).expect("a call ends once"), output) {
-            (purpose @ (Purpose::Add | Purpose::AddWithWrongSecret), output) => {
+            (purpose @ (Purpose::Add | Purpose::AddWithWrongSecret | Purpose::Remove), output) => {
                 let answer = Answer::receive(cluster, call, output);
                 if purpose == Purpose::AddWithWrongSecret
                     && matches!(answer, Answer::Refused(error) if error.message.contains("secret"))
@@ -180,12 +202,18 @@ impl Workload for Joining {
             return;
         };
         if node.group == 0 {
-            self.joined = self.joined.max(membership.layout.groups.len() as u8);
+            let groups = membership.layout.groups.len() as u8;
+            if groups > self.joined {
+                self.joined = groups;
+                self.maybe_remove_at_once(cluster);
+            }
         } else if !self.invited.contains_key(&node.group) {
             cluster.violation(
                 "joining",
                 format!("n{} has accepted an invitation with a wrong secret", member + 1),
             );
+        } else if membership.own == GroupId(0) && is_removed(cluster, node.group) {
+            cluster.run.reach(REMOVED_UNAWARE);
         }
     }
 
@@ -193,9 +221,18 @@ impl Workload for Joining {
         if self.joined < cluster.run.script.groups {
             return Some(format!("group {} has not joined", self.joined + 1));
         }
+        let own_id = |group| Some(cluster.state_of(group)?.keyspaces().membership()?.own);
+        if let Some(group) = (1..self.joined).find(|group| own_id(*group) == Some(GroupId(0))) {
+            return Some(format!("group {} does not know that it was added", group + 1));
+        }
         let users = |group| cluster.state_of(group).map(|state| state.users().version());
         let stale =
             setup::layout(cluster)?.live_groups().find(|group| users(group.id.0 as u8 - 1) != users(0))?;
         Some(format!("{} lacks the first group's users", stale.id))
     }
+}
+
+fn is_removed(cluster: &Cluster<'_>, group: u8) -> bool {
+    let entry = setup::layout(cluster).and_then(|layout| layout.group(GroupId(u64::from(group) + 1)));
+    entry.is_some_and(|it| it.state == GroupState::Removed)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use synod_api::keyspaces::{Condition, CreateKeyspace, Write};
 use synod_api::transactions::TransactionList;
-use synod_keyspaces::{GroupId, GroupState, Keyspaces, Layout, Model};
+use synod_keyspaces::{GroupState, Keyspaces, Layout, Model};
 use synod_protocols::saga::{Saga, SagaId};
 use synod_service::Machine;
 use synod_service::member::TaskId;
@@ -109,11 +109,8 @@ impl OpenWork {
     }
 }
 
-/// True if a group was removed, and refuses all clients. One that was removed before it received a layout
-/// that contains it gets none afterwards, and has never had a transaction.
+/// True if a group knows that it was removed. It then refers all clients to the first group.
 fn was_removed(cluster: &Cluster<'_>, group: u8) -> bool {
-    let entry = layout(cluster).and_then(|layout| layout.group(GroupId(u64::from(group) + 1)));
     let membership = cluster.state_of(group).and_then(|state| state.keyspaces().membership());
-    entry.is_some_and(|it| it.state == GroupState::Removed)
-        && membership.is_some_and(|it| it.own == GroupId(0) || !it.is_live())
+    membership.and_then(|it| it.layout.group(it.own)).is_some_and(|own| own.state == GroupState::Removed)
 }

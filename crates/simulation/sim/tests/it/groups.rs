@@ -1,6 +1,6 @@
 //! A simulated cluster of several groups.
 
-use crate::effort::{either, seeds};
+use crate::effort::{either, reach, seeds};
 use crate::swarm::with_api;
 use synod_sim::group_costs::{Cost, contention, cost};
 use synod_sim::script::{Outage, OutageKind};
@@ -77,8 +77,10 @@ fn a_group_that_is_removed_while_its_clocks_are_disputed_keeps_its_leader() {
 }
 
 #[test]
-fn a_group_may_be_removed_before_it_learns_that_it_was_added() {
-    passes(&include_str!("removed_while_waiting.synod").parse().expect("a script"));
+fn a_group_that_is_removed_before_it_knows_that_it_was_added_learns_both() {
+    let script: Script = include_str!("removed_while_waiting.synod").parse().expect("a script");
+    let required = ["group removed before it learned that it was added"];
+    reach(seeds(1, 8), &required, |seed| Script { seed, ..script.clone() });
 }
 
 #[test]

@@ -14,6 +14,10 @@ use synod_protocols::Time;
 /// Interval of reports, and of the balancer.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Time for which a new group waits for its first layout before it reports. The first group refuses reports
+/// until it has added the group, and each refusal is a warning.
+const LAYOUT_WAIT: Duration = Duration::from_secs(5);
+
 /// Age of its last report from which on the balancer leaves a group alone.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(2);
 
@@ -35,6 +39,8 @@ pub(super) struct Mover {
     pub(super) survey: Survey,
     reported: ReportedState,
     reports_at: Time,
+    /// In a new group: the end of [`LAYOUT_WAIT`].
+    layout_due: Option<Time>,
     /// In the first group: the progress that the target has reported.
     progress: MoveProgress,
     progressed_at: Time,
@@ -84,6 +90,9 @@ impl TransactionHost {
         }
         self.maybe_collect(context);
         self.end_abandoned(membership, context);
+        if membership.own == GroupId(0) {
+            return self.await_layout(membership, context);
+        }
         if state.division().is_none() || !membership.is_live() {
             return;
         }
@@ -98,6 +107,17 @@ impl TransactionHost {
             {
                 self.groups.propose(Proposer::Layout, GroupCommand::Change { change }, context);
             }
+        }
+    }
+
+    /// Reports to the first group if no layout has followed its invitation. That group sends none to a group
+    /// that it has removed in the meantime, except in response to a report.
+    fn await_layout(&mut self, membership: &Membership, context: &mut Context<'_>) {
+        let due = *self.groups.leading.mover.layout_due.get_or_insert(context.now + LAYOUT_WAIT);
+        if context.now < due {
+            self.groups.wake_at(due);
+        } else {
+            self.maybe_report(membership, context);
         }
     }
 
