@@ -17,6 +17,10 @@ use synod_replica::model::SharedMap;
 
 /// Duration of the probe of a log that settles, in election timeouts.
 const PROBE_ELECTIONS: u64 = 20;
+/// Election timeouts that members get to catch up, after the time in which a write must succeed.
+const CATCH_UP_ELECTIONS: u64 = 5;
+/// Election timeouts after the load within which a group that is beyond repair must have raised its alarms.
+const ALARM_ELECTIONS: u64 = 100;
 /// Election timeouts within which a healthy group answers a command without a timeout. A member waits for up
 /// to 16 of them before it sends a lost command again.
 const UNTIMED_ELECTIONS: u64 = 30;
@@ -25,6 +29,7 @@ impl Cluster<'_> {
     /// Runs the rest of the script, lets the cluster settle, and returns the outcome.
     pub(crate) fn finish(mut self) -> Outcome {
         self.advance(self.run.script.until.0);
+        self.await_recovery();
         let live = self.judge_progress();
         if live == Some(true) {
             let calm_since = self.elected_at.max(self.progress.from);
@@ -66,6 +71,27 @@ impl Cluster<'_> {
         outcome(self.run, names, (history, watched), self.violations, settled.or(live))
     }
 
+    /// Continues the load until the cluster has recovered, if the script allows time for that beyond its end.
+    fn await_recovery(&mut self) {
+        if self.progress.due <= self.run.now {
+            return;
+        }
+        let election = self.run.script.election.0;
+        let end = self.progress.due + CATCH_UP_ELECTIONS * election;
+        while self.run.now < end && !self.run.is_over() && !self.has_recovered() {
+            self.advance(self.run.now + election);
+        }
+    }
+
+    fn has_recovered(&mut self) -> bool {
+        let since = self.progress.from;
+        let mut are_served = true;
+        self.each_workload(|workload, _| are_served &= workload.is_served(since));
+        let mut committed = vec![0; self.run.script.logs().into()];
+        committed[0] = self.progress.shown.unwrap_or_default();
+        are_served && self.unfinished(&committed).is_none()
+    }
+
     /// Continues without faults and load until all work has finished. Returns false if `span` is not enough,
     /// and `None` if the run has failed before, or if its faults have left no source for a repair.
     fn settle(&mut self, span: Span) -> Option<bool> {
@@ -74,6 +100,7 @@ impl Cluster<'_> {
         }
         let script = self.run.script;
         let end = self.run.now + span.0;
+        let alarms_due = end.min(self.run.now + ALARM_ELECTIONS * script.election.0);
         self.is_settling = true;
         if script.actions.last().is_some_and(|last| last.action != Action::Recover) {
             self.as_machines().recover();
@@ -94,10 +121,12 @@ impl Cluster<'_> {
                 unfinished = unfinished.take().or(own);
             });
             let Some(why) = unfinished else { return Some(true) };
+            if self.run.now >= alarms_due
+                && let Some(group) = (0..script.logs()).find(|group| self.is_beyond_repair(*group))
+            {
+                return self.require_alarms(group);
+            }
             if self.run.now >= end {
-                if let Some(group) = (0..script.logs()).find(|group| self.is_beyond_repair(*group)) {
-                    return self.require_alarms(group);
-                }
                 self.violation("progress", format!("{span} after the end of the load, {why}"));
                 return Some(false);
             }

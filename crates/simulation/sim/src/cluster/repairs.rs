@@ -1,6 +1,6 @@
 //! Faults of stored states, and the checks of their repair.
 
-use super::node::Node;
+use super::node::{Membership, Node};
 use super::{Cluster, situations};
 use crate::host::map::SimMap;
 use crate::report::event::Event;
@@ -84,17 +84,19 @@ impl Cluster<'_> {
                 copies.entry(member.damaged_at).or_default().push(&member.map);
             }
         }
-        copies.values().all(|copies| copies.len() == 1 || SimMap::have_common_damage(copies))
+        self.current_members(group).next().is_some()
+            && copies.values().all(|copies| copies.len() == 1 || SimMap::have_common_damage(copies))
     }
 
-    /// Returns the members with their indexes, except those that lag too far to catch up from any log.
+    /// Returns the running members with their indexes, except those that lag too far to catch up from any log.
     fn current_members(&self, group: u8) -> impl Iterator<Item = (usize, &Node)> {
         let log_of = |member: &Node| member.replica().map(|replica| replica.log_status());
-        let logs = self.nodes.iter().filter(|node| node.group == group).filter_map(log_of);
+        let is_current = move |node: &Node| node.group == group && node.membership != Membership::Removed;
+        let members = self.nodes.iter().enumerate().filter(move |(_, node)| is_current(node) && node.is_up());
+        let logs = members.clone().filter_map(|(_, member)| log_of(member));
         let base_max = logs.clone().map(|log| log.base).max().unwrap_or_default();
         let base_min =
             logs.filter(|log| log.committed >= base_max).map(|log| log.base).min().unwrap_or_default();
-        let members = self.nodes.iter().enumerate().filter(move |(_, node)| node.group == group);
         members.filter(move |(_, member)| log_of(member).is_none_or(|log| log.committed >= base_min))
     }
 
@@ -115,8 +117,10 @@ impl Cluster<'_> {
         for group in &lost {
             self.require_alarms(*group);
         }
-        let is_overdue = |node: &Node| node.is_up() && node.map.needs_repair() && !lost.contains(&node.group);
-        let damaged = self.nodes.iter().position(is_overdue);
+        // A removed member has no peers that could repair it.
+        let repairable = (0..self.run.script.logs()).filter(|group| !lost.contains(group));
+        let mut members = repairable.flat_map(|group| self.known_members(group));
+        let damaged = members.find(|index| self.node(*index).is_up() && self.node(*index).map.needs_repair());
         if let Some(index) = damaged.filter(|_| self.run.script.verify.is_some()) {
             self.violation("repair", format!("n{} has not repaired its state", index + 1));
         }

@@ -52,6 +52,11 @@ pub(crate) trait Workload {
     /// Checks the state of a cluster that a drill has restored or recovered with a bump.
     fn on_bumped(&mut self, _cluster: &mut Cluster<'_>, _successor: &Machine) {}
 
+    /// False if its clients have had no success since a virtual time. The load may then continue for longer.
+    fn is_served(&self, _since: u64) -> bool {
+        true
+    }
+
     /// Checks progress under load, if the log has made the required progress. `calm_since` is the virtual
     /// time of the last fault or election.
     fn check_progress(&mut self, _cluster: &mut Cluster<'_>, _calm_since: u64) {}

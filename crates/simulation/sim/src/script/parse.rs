@@ -153,14 +153,6 @@ fn check(script: &Script) -> Parsed<()> {
             late.at, late.action, script.until
         ));
     }
-    if let Some((from, due)) = script.progress_window().filter(|(_, due)| *due > script.until) {
-        return Err(format!(
-            "progress is expected from {from}, the time of the last fault or repair, until {due}, but the \
-             run ends at {}; for example: `for {}`",
-            script.until,
-            Span(due.0.div_ceil(1_000_000_000) * 1_000_000_000)
-        ));
-    }
     let datagrams = |timed: &&Timed| {
         matches!(
             timed.action,
@@ -338,7 +330,6 @@ at 7s recover
             ("clients 0 every 1s keys 1", "from 1 to 1000"),
             ("clients 1 every 1s keys 1 mix put:0", "at least one operation"),
             ("latency 5ms..1ms", "a range of delays"),
-            ("expect progress within 51 elections", "but the run ends at 10s"),
             ("seed 1\nseed 2", "is set twice"),
             ("synod-script 1", "is set twice"),
         ] {

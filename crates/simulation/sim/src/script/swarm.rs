@@ -29,7 +29,7 @@ pub struct Swarm {
     pub protocol: String,
     /// Number of initial members, from 1 to [`crate::script::NODES_MAX`].
     pub nodes: u8,
-    /// Length of each run. Runs shorter than two seconds leave no time for useful faults.
+    /// Length of each run, which ends earlier if the cluster has recovered from its faults. Runs shorter than two seconds leave no time for useful faults.
     pub until: Span,
     /// The only kind of fault, for all scripts. If `None`, each script draws its own kinds, and a quarter of
     /// the scripts repeat one scenario.
@@ -44,8 +44,10 @@ impl Default for Swarm {
 
 /// Election timeouts within which a write must succeed after all faults have ended.
 const PROGRESS_ELECTIONS: u32 = 20;
-/// Election timeouts between the end of the faults and the end of the run.
+/// Election timeouts that are reserved for the recovery, between the end of the faults and [`Swarm::until`].
 const SETTLE_ELECTIONS: u64 = 25;
+/// Election timeouts for which the load continues after the faults, even if the cluster recovers sooner.
+const CALM_ELECTIONS: u64 = 4;
 /// Election timeouts for which the future hub is isolated before a constrained partition, so that its log
 /// falls behind.
 const BEHIND_ELECTIONS: u64 = 4;
@@ -64,7 +66,7 @@ pub fn swarm(seed: u64, swarm: &Swarm) -> Script {
 
 fn protocol_swarm(seed: u64, swarm: &Swarm) -> Drawn {
     let (script, rng, only) = settings(seed, swarm);
-    let mut faults = Draft::new(rng, &script, faults_end(&script), only);
+    let mut faults = Draft::new(rng, &script, faults_end(&script), only.as_slice());
     faults.draw_only(only);
     faults.complete(script, only)
 }
@@ -128,7 +130,7 @@ fn faults_end(script: &Script) -> u64 {
 /// must end them.
 /// Only the disk of `victim` loses synced data.
 pub(crate) fn faults(script: &Script, kinds: &[Fault], victim: Member, end: Span) -> Vec<Timed> {
-    let mut faults = Draft::new(dice(script.seed, Purpose::Swarm, 1, 0, 0), script, end.0, None);
+    let mut faults = Draft::new(dice(script.seed, Purpose::Swarm, 1, 0, 0), script, end.0, &[]);
     (faults.kinds, faults.victims) = (kinds.to_vec(), vec![victim]);
     if !kinds.is_empty() {
         faults.draw();
@@ -242,7 +244,8 @@ struct Draft {
 }
 
 impl Draft {
-    fn new(mut rng: Rng, script: &Script, end: u64, only: Option<Fault>) -> Draft {
+    /// `planned` are the kinds of faults that the caller has chosen, if any.
+    fn new(mut rng: Rng, script: &Script, end: u64, planned: &[Fault]) -> Draft {
         let mut any = || Fault::DRAWN[rng.below(Fault::DRAWN.len() as u64) as usize];
         // A third of the seeds use only one or two kinds of faults.
         let mut kinds = vec![any(), any()];
@@ -255,12 +258,7 @@ impl Draft {
         let group_size = roster.len() as u8;
         let mut victims = roster.clone();
         let count = rng.below(u64::from(group_size.div_ceil(2))) as usize;
-        // These faults need a victim. There is one if the cluster has more than two members.
-        let needs_victim = matches!(
-            only,
-            Some(Fault::Replaced | Fault::OldCopy | Fault::CutLog | Fault::Twin | Fault::DivergedState)
-        );
-        let least = usize::from(needs_victim && script.nodes > 2);
+        let least = usize::from(planned.iter().any(|kind| kind.needs_victim()) && script.nodes > 2);
         while victims.len() > count.max(least) {
             let at = rng.below(victims.len() as u64) as usize;
             victims.remove(at);
@@ -304,6 +302,7 @@ impl Draft {
         let lasting = only.filter(|_| script.logs() == 1).map_or(Vec::new(), |fault| self.lasting(fault));
         script.actions = self.actions;
         script.actions.push(Timed { at: Span(self.end), action: Action::Recover });
+        let heals = lasting.is_empty();
         // Faults that last to the end begin after recovery, when the cluster works again.
         script.actions.extend(lasting);
         Timed::sort(&mut script.actions);
@@ -315,6 +314,9 @@ impl Draft {
         script.settle = only.is_none_or(|fault| fault.expected() == Expected::Kept).then_some(settle);
         if is_slow || script.progress_window().is_some_and(|(_, due)| due > script.until) {
             script.progress = None;
+        }
+        if heals && script.settle.is_some() {
+            script.until = script.until.min(Span(self.end + CALM_ELECTIONS * self.election));
         }
 
         let faults = Fault::ALL.into_iter().filter(|fault| self.used.contains(fault));

@@ -1,7 +1,8 @@
 //! Random faults from seeds. Safety must always hold, and progress must return when the faults end.
 
 use crate::effort::{either, protocol_of, reach};
-use synod_sim::{Api, Campaign, CampaignReport, Fault, NoTrace, Span, Swarm};
+use synod_sim::script::{Action, Member, Target, Timed};
+use synod_sim::{Api, Campaign, CampaignReport, Failure, Fault, Linearizable, NoTrace, Script, Span, Swarm};
 
 fn campaign(nodes: u8, seeds: std::ops::Range<u64>) -> CampaignReport {
     run(&settings(nodes, None, seeds))
@@ -86,4 +87,34 @@ fn a_run_fails_if_its_work_does_not_finish_after_the_faults() {
     };
     assert_eq!(run("crash n1"), Some(true));
     assert_eq!(run("disk n1 wipe"), Some(false));
+}
+
+#[test]
+fn a_panic_is_a_failure_with_the_command_that_replays_its_seed() {
+    let crash_of_nobody = Timed { at: Span::millis(1), action: Action::Crash(Target::Node(Member(9))) };
+    let script = Script { nodes: 3, seed: 7, actions: vec![crash_of_nobody], ..Script::default() };
+    let outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    let failure = Failure::of(&Swarm::default(), &outcome).expect("it has panicked");
+    assert_eq!(failure.violation.promise, "absence of panics");
+    assert!(failure.replay.contains("--seed 7"), "{failure}");
+}
+
+#[test]
+fn an_undecided_history_is_a_failure() {
+    let script = Script { until: Span::millis(1), ..Script::default() };
+    let mut outcome = synod_sim::run(&script, &mut NoTrace).expect("the protocol is known");
+    assert!(outcome.passed());
+    outcome.verdict.linearizable = Linearizable::Unknown;
+    assert!(Failure::of(&Swarm::default(), &outcome).is_some());
+}
+
+#[test]
+fn the_load_outlasts_its_script_until_the_cluster_has_recovered() {
+    let live = |fault| {
+        let script =
+            format!("synod-script 1\nnodes 3\nfor 1s\nexpect progress within 20 elections\nat 990ms {fault}");
+        synod_sim::run(&script.parse().expect("it parses"), &mut NoTrace).expect("it is known").verdict.live
+    };
+    assert_eq!(live("crash leader"), Some(true));
+    assert_eq!(live("crash all"), Some(false));
 }

@@ -193,6 +193,19 @@ impl Fault {
         drawn
     };
 
+    /// Faults that a service swarm often draws first, because they exclude many others or are excluded by
+    /// them. They would be rare otherwise.
+    pub(super) const FAVOURED: [Fault; 11] = {
+        use Fault::*;
+        [Rot, Rot, Wipe, Churn, Replaced, LeaseDrift, OldCopy, CutLog, Twin, DamagedState, DivergedState]
+    };
+
+    /// True if the fault does nothing unless a minority of the members may lose data.
+    pub(super) fn needs_victim(self) -> bool {
+        use Fault::*;
+        matches!(self, Rot | Wipe | Replaced | OldCopy | CutLog | Twin | DivergedState)
+    }
+
     pub(super) fn is_story(self) -> bool {
         Fault::STORIES.contains(&self) || self == Fault::LeaseBroken
     }
@@ -238,9 +251,8 @@ impl Fault {
             // These move a clock by more than any lease allows.
             LeaseDrift => other.is_story() || matches!(other, ClockJump | Timeout | Storm),
             // Each of these may take a whole minority, or change which members are one.
-            Churn | Replaced | DamagedState | DivergedState => {
-                matches!(other, Churn | Replaced | DamagedState | DivergedState | Rot | Wipe)
-            }
+            Churn | Replaced => matches!(other, Churn | Replaced | Rot | Wipe),
+            DamagedState | DivergedState => matches!(other, DamagedState | DivergedState | Rot | Wipe),
             _ => false,
         }
     }

@@ -5,9 +5,7 @@ use super::{Draft, Expected, Fault, Swarm, faults_end, protocol_swarm, set_lease
 use crate::script::dice::{Purpose, dice, pick};
 use crate::script::parse::SEGMENT_BYTES_MIN;
 use crate::script::units::Span;
-use crate::script::{
-    Action, Api, Delay, DiskAction, Limits, NODES_MAX, Script, Target, Timed, Transport, WallClocks,
-};
+use crate::script::{Action, Api, DiskAction, NODES_MAX, Script, Target, Timed, Transport, WallClocks};
 use synod_protocols::Rng;
 
 /// Minimum size of the entries in a message, in bytes. The clients of other APIs write much. With smaller
@@ -47,7 +45,7 @@ pub fn service_swarm(seed: u64, swarm: &Swarm, required: &[Api]) -> Drawn {
     fit_to_load(&mut script);
 
     let kinds = swarm.only.map_or_else(|| draw_faults(&mut script, rng), |fault| vec![fault]);
-    let mut faults = Draft::new(fault_rng, &script, faults_end(&script), Some(kinds[0]));
+    let mut faults = Draft::new(fault_rng, &script, faults_end(&script), &kinds);
     // Faults during the setup test joining, but leave little time for the clients.
     if script.has_keyspaces() && rng.chance(2, 3) {
         faults.begin = script.setup_end().0;
@@ -113,9 +111,10 @@ fn recovery_swarm(script: Script, fault_rng: Rng, rng: &mut Rng, only: Option<Fa
     if script.transport == Transport::Datagrams {
         kinds.push(pick(rng, &[Duplicate, Reorder, Late]));
     }
-    let mut faults = Draft::new(fault_rng, &script, faults_end(&script), only.or(Some(kinds[0])));
+    let kinds = only.map_or(kinds, |fault| vec![fault]);
+    let mut faults = Draft::new(fault_rng, &script, faults_end(&script), &kinds);
     faults.begin = faults_end(&script) * 2 / 5;
-    faults.kinds = only.map_or(kinds, |fault| vec![fault]);
+    faults.kinds = kinds;
     faults.draw_only(only);
     let drawn = faults.complete(script, only);
     Drawn { script: drawn.script.for_recovery(), ..drawn }
@@ -174,17 +173,8 @@ fn draw_wall_clocks(script: &mut Script, rng: &mut Rng) {
 
 /// Gives the cluster the capacity that its clients need.
 fn fit_to_load(script: &mut Script) {
-    if !script.apis.is_empty() {
+    if !script.apis.is_empty() || script.has_keyspaces() {
         script.limits.message_bytes = script.limits.message_bytes.max(MESSAGE_BYTES_MIN);
-    }
-    // The timeouts of transactions do not depend on the election timeout. On slow machines all would abort.
-    if script.has_keyspaces() {
-        script.election = script.election.min(Span::millis(120));
-        script.heartbeat = Span(script.election.0 / 3);
-        script.latency = Delay::Uniform(Span::millis(1), Span::millis(6));
-        script.disk = Delay::Uniform(Span::millis(1), Span::millis(3));
-        script.limits = Limits { tail_bytes: script.limits.tail_bytes, ..Limits::default() };
-        script.segment = script.segment.min(16 << 10);
     }
 }
 
@@ -192,10 +182,7 @@ fn fit_to_load(script: &mut Script) {
 /// is the most frequent one, and decides which others are possible.
 fn draw_faults(script: &mut Script, rng: &mut Rng) -> Vec<Fault> {
     let all: Vec<Fault> = Fault::tolerated().collect();
-    // Faults that exclude many others would be rare if they were not often drawn first.
-    let exclusive: Vec<Fault> = Fault::tolerated().filter(|fault| fault.company() != [*fault]).collect();
-    let candidates = if rng.chance(1, 3) { &exclusive } else { &all };
-    let first = pick(rng, candidates);
+    let first = if rng.chance(1, 2) { pick(rng, &Fault::FAVOURED) } else { pick(rng, &all) };
     let mut kinds = vec![first];
     for _ in 0..pick(rng, &[1, 2, 4, 12, 40]) {
         let other = pick(rng, &all);
@@ -272,6 +259,19 @@ mod tests {
             let script = service_swarm(seed, &swarm, &[]).script;
             assert_eq!(script.to_string().parse().as_ref(), Ok(&script), "{script}");
             assert!(script.settle.is_some(), "{script}");
+        }
+    }
+
+    #[test]
+    fn rare_faults_and_their_combinations_are_drawn() {
+        use Fault::*;
+        let swarm = Swarm { nodes: 3, ..Swarm::default() };
+        let drawn: Vec<Vec<Fault>> = (0..1000).map(|seed| service_swarm(seed, &swarm, &[]).faults).collect();
+        let count =
+            |kinds: &[Fault]| drawn.iter().filter(|it| kinds.iter().all(|kind| it.contains(kind))).count();
+        assert!(count(&[Rot]) > 100, "{}", count(&[Rot]));
+        for pair in [[Churn, DamagedState], [Churn, DivergedState], [Replaced, DamagedState]] {
+            assert!(count(&pair) > 5, "{pair:?}: {}", count(&pair));
         }
     }
 }

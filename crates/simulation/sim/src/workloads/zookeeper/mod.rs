@@ -179,14 +179,20 @@ impl Workload for ZooKeeper {
         self.ledger.check_ended(cluster.run.now).err().map(|(_, why)| why)
     }
 
+    fn is_served(&self, since: u64) -> bool {
+        self.clients[..CLIENTS as usize].iter().any(|client| client.served_at > since)
+    }
+
     fn check_progress(&mut self, cluster: &mut Cluster<'_>, since: u64) {
         let now = cluster.run.now;
         let settle = SETTLE_ELECTIONS * cluster.run.script.election.0;
         if now < since + settle {
             return;
         }
-        let is_served = self.clients[..CLIENTS as usize].iter().any(|client| client.served_at > since);
-        report(cluster, ensure(is_served, "progress", || "no client of ZooKeeper is served".into()));
+        report(
+            cluster,
+            ensure(self.is_served(since), "progress", || "no client of ZooKeeper is served".into()),
+        );
         report(cluster, self.ledger.check_ended(now - settle));
     }
 }
