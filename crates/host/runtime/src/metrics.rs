@@ -1,7 +1,7 @@
 //! Prometheus' text format (version 0.0.4).
 
 use std::fmt::{Display, Write};
-pub use synod_storage::Histogram;
+pub use synod_replica::Histogram;
 
 /// Type of a metric.
 #[derive(Clone, Copy, Debug)]

@@ -19,8 +19,8 @@ pub use url::Url;
 pub use value::Arity;
 
 use std::sync::LazyLock;
+use synod_engine::StateOptions;
 use synod_runtime::config::{Config as RuntimeConfig, MemberAddress, check_listen, is_wildcard, units};
-use synod_storage::state::StateOptions;
 
 /// Maximum size of a gRPC call's headers. A call with more is refused.
 pub(crate) const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -157,6 +157,7 @@ impl Config {
             buffer_bytes: self.state_buffer_bytes(),
             scrub_bytes_per_second: self.scrub_bytes_per_second,
             scrub_interval: self.scrub_interval,
+            ..StateOptions::default()
         }
     }
 

@@ -1,14 +1,8 @@
 //! Access to the storage engine below a member's state.
 
 use std::cell::{Ref, RefMut};
+use synod_engine::FileMap;
 use synod_service::Machine;
-use synod_storage::state::{FileMap, KeyPrefixes};
-
-/// The tables that the engine stores in a special way.
-pub(crate) const PREFIXES: KeyPrefixes = KeyPrefixes {
-    cached: &[synod_etcd::CURRENT, synod_zookeeper::PREFIX, synod_consul::PREFIX],
-    large: synod_etcd::LARGE_VALUES,
-};
 
 /// Access to the [`FileMap`] below a member's state. Drop a mutable guard before the state is read.
 pub(crate) trait InFiles {

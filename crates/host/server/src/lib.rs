@@ -30,6 +30,7 @@ pub use config::{
 pub use groups::bootstrap::{SecretFileError, read_group_secret};
 pub use server::{PreparedDirectory, Server, prepare_directory};
 pub use synod_auth::basic_authorization;
+pub use synod_engine::Verified;
 pub use synod_etcd::service::{Access, PERMISSIONS};
 pub use synod_protocols::NodeId;
 pub use synod_protocols::log::{Epoch, Index, MemberPart, Role};
@@ -46,5 +47,4 @@ pub use synod_runtime::tls;
 pub use synod_service::backup::{InvalidBump, Omitted, RevisionBump};
 pub use synod_service::member::etcd::VERSION as ETCD_VERSION;
 pub use synod_service::member::groups::GroupSecret;
-pub use synod_storage::state::Verified;
 pub use verify::verify_directory;

@@ -1,8 +1,9 @@
 //! Verification of a stopped member's data directory.
 
 use std::path::Path;
+use synod_engine::Verified;
 use synod_runtime::{Error, verify_logs};
-use synod_storage::state::{self, Verified};
+use synod_storage::state;
 
 /// Reads all files of a data directory, and compares them with their checksums. Changes nothing. Calls
 /// `progress` with the bytes of the state that are done, and their total.

@@ -1,4 +1,4 @@
-//! Files of a member: data directory, log and state engine.
+//! Files of a member: data directory, log and state.
 //!
 //! The replica decides what is written and when. This crate executes its commands on real files, so that a
 //! crash at any time leaves a directory that the replica can recover. `docs/internals/formats.md` describes
@@ -8,12 +8,11 @@
 //! |---|---|
 //! | [`Directory`], [`key`] | lock, identity and key pair of a data directory |
 //! | [`FileDisk`], [`DiskThread`] | segments of a log |
-//! | `state` (a feature) | the state engine, an ordered map |
+//! | `state` (a feature) | files and threads of the state engine |
 
 mod directory;
 mod error;
 pub mod files;
-mod histogram;
 pub mod key;
 mod log;
 mod space;
@@ -25,9 +24,8 @@ pub use directory::{
     lock, replacement, sync_directory, sync_parents, write_identity,
 };
 pub use error::DirectoryError;
-pub use histogram::Histogram;
 pub use log::{DiskThread, FileDisk, TimedReply, fault};
-pub use space::{free_and_total, measure};
+pub use space::{allocated, free_and_total, measure};
 
 /// Name of the thread that writes the log.
 pub const LOG_THREAD: &str = "synod-log";

@@ -40,7 +40,7 @@ pub fn free_and_total(directory: &Path) -> io::Result<(u64, u64)> {
 
 /// Returns the disk space allocated to the files below `path`, in bytes. Ignores files that disappear
 /// meanwhile.
-pub(crate) fn allocated(path: &Path) -> u64 {
+pub fn allocated(path: &Path) -> u64 {
     const BLOCK_BYTES: u64 = 512;
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
     entries

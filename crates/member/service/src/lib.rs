@@ -24,4 +24,4 @@ mod registration;
 mod tests;
 
 pub use machine::{ModelMachine, is_own};
-pub use models::{Answer, Machine, Models, Query, Response};
+pub use models::{Answer, KEY_PREFIXES, Machine, Models, Query, Response};

@@ -6,6 +6,7 @@ use crate::registration::data_models;
 use std::collections::BTreeSet;
 use synod_auth::Auth;
 use synod_consul::Consul;
+use synod_engine::KeyPrefixes;
 use synod_etcd::Store;
 use synod_keyspaces::processes::{self, OfflineError, Unfinished};
 use synod_keyspaces::{Keyspaces, Registry};
@@ -34,6 +35,12 @@ data_models! {
         alarms: Alarms(Alarms),
     }
 }
+
+/// The tables that the storage engine treats in a special way.
+pub const KEY_PREFIXES: KeyPrefixes = KeyPrefixes {
+    cached: &[synod_etcd::CURRENT, synod_zookeeper::PREFIX, synod_consul::PREFIX],
+    large: synod_etcd::LARGE_VALUES,
+};
 
 /// State machine of a server.
 pub type Machine = ModelMachine<Models>;

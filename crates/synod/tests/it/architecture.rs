@@ -31,7 +31,7 @@ const FRONT_ENDS: [&str; 5] = ["api/", "groups/", "handle.rs", "listener/", "net
 
 /// Packages that a program with one of Synod's libraries does not need.
 const NOT_IN_LIBRARIES: [&str; 7] =
-    ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "lsm-tree"];
+    ["synod-etcd", "synod-server", "prost", "bcrypt", "h2", "axum", "synod-engine"];
 
 /// Names that pure crates must not use outside their tests: clocks, sockets, files, threads, the environment,
 /// loggers, unordered collections and entropy.
@@ -236,7 +236,7 @@ fn top_level_modules_of_a_crate_do_not_import_each_other_in_a_cycle() {
             let source = shipped(source).map(|(_, line)| line).collect::<Vec<_>>().join("\n");
             match path.as_str() {
                 "lib.rs" | "main.rs" => root += &source,
-                _ if path.starts_with("bin/") || path.ends_with("tests.rs") => {}
+                _ if path.starts_with("bin/") || path.ends_with("tests.rs") || path.contains("/tests/") => {}
                 _ => files.push((path, source)),
             }
         });
@@ -252,7 +252,7 @@ fn top_level_modules_of_a_crate_do_not_import_each_other_in_a_cycle() {
 fn pure_crates_see_no_clock_socket_file_thread_or_unordered_map() {
     for folder in pure_crates() {
         sources(&root().join("crates").join(folder).join("src"), &mut |path, source| {
-            if path.file_name().is_some_and(|f| f == "tests.rs") {
+            if path.ends_with("tests.rs") || path.parent().is_some_and(|folder| folder.ends_with("tests")) {
                 return;
             }
             // The snapshots of a program's state machine pass through these traits, which open nothing.
@@ -296,7 +296,7 @@ fn front_ends_reach_the_member_only_through_its_handle() {
                 || path.starts_with("listener/") && ["api", "groups"].contains(&module);
             assert!(is_allowed, "{path} uses `{module}`: send the member a request instead");
         }
-        for name in ["synod_runtime::runtime", "synod_storage::state", "Machine"] {
+        for name in ["synod_runtime::runtime", "synod_engine", "Machine"] {
             assert!(!source.contains(name), "{path} uses `{name}`: send the member a request instead");
         }
     });

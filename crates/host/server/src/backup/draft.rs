@@ -5,13 +5,13 @@ use std::io;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, SystemTime};
+use synod_engine::{FileMap, StateOptions};
 use synod_protocols::log::Ticket;
 use synod_replica::map::AnyMap;
 use synod_replica::{Salvaged, StateMachine};
 use synod_runtime::Error;
 use synod_service::Machine;
 use synod_service::backup::{RevisionBump, Skip};
-use synod_storage::state::{FileMap, StateOptions};
 
 /// Interval at which a state that is being stored is asked to continue.
 const POLL: Duration = Duration::from_millis(20);
@@ -41,7 +41,8 @@ pub(super) fn open_map(path: &Path) -> Result<(AnyMap, Persisted), String> {
         // Ignore send errors: the draft was given up.
         let _ = tell.send(ticket);
     };
-    let map = FileMap::open(path, crate::engine::PREFIXES, StateOptions::default(), persisted);
+    let map =
+        synod_storage::state::open(path, synod_service::KEY_PREFIXES, StateOptions::default(), persisted);
     let map = map.map_err(|error| error.to_string())?;
     check_intact(&map)?;
     Ok((AnyMap::new(map), told))

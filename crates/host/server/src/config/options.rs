@@ -6,13 +6,13 @@ use super::value::{parse_protocol, split_members};
 use super::{CompactionMode, LogFormat, Url};
 use std::path::PathBuf;
 use std::time::Duration;
+use synod_engine::StateOptions;
 use synod_keyspaces::{EXTERNAL_PARTICIPANTS_MAX, KEYSPACES_MAX, Limits as KeyspaceLimits, Retention};
 use synod_replica::disk_space::Reserve;
 use synod_runtime::config::{
     Config as RuntimeConfig, MEMBERS_MAX, MemberAddress, REQUEST_BYTES_MAX_MAX, Start,
 };
 use synod_runtime::tls::Security;
-use synod_storage::state::StateOptions;
 use synod_zookeeper::protocol::FRAME_BYTES_MAX;
 use synod_zookeeper::service::Config as ZooKeeperService;
 use tracing::Level;

@@ -10,15 +10,21 @@ use std::time::Duration;
 use synod_etcd::{Code, Refusal};
 use tokio::time::sleep;
 
-/// Interval at which a waiting call checks the progress of the sweep.
+/// Interval at which a waiting call checks the progress.
 const POLL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(member: &Runtime) -> Result<(), Refusal> {
     while !flush_removals(member)? {
         sleep(POLL).await;
     }
-    let merged = member.state().files().defragment();
-    merged.await.map_err(|_| failed("the member stops, and its log has the cause"))?.map_err(failed)
+    let defragmentation = member.state().files().defragment();
+    loop {
+        if let Some(result) = defragmentation.result() {
+            return result.map_err(failed);
+        }
+        member.state().files().check().map_err(failed)?;
+        sleep(POLL).await;
+    }
 }
 
 /// Returns true once the compacted history is removed, and the removals are on their way to the disk.

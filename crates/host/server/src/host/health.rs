@@ -35,7 +35,8 @@ pub(crate) fn problem(member: &Runtime) -> Option<String> {
 
 /// Returns the size of the state on disk in bytes, and how many of them hold data.
 pub(crate) fn disk_bytes(member: &Runtime) -> (u64, u64) {
-    let (size, in_use) = member.state().files().disk_bytes();
+    let size = synod_storage::allocated(&member.config.data_dir.join("state"));
+    let in_use = member.state().files().stored_bytes();
     // Until the first table is stored, all data are in the journal.
     (size, if in_use == 0 { size } else { in_use.min(size) })
 }

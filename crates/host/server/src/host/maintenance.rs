@@ -4,13 +4,13 @@ use super::{Completer, Runtime, backups};
 use crate::engine::InFiles;
 use std::path::Path;
 use std::rc::Rc;
+use synod_engine::{FlushSlot, StateError};
 use synod_replica::disk_space::DiskSpace;
 use synod_runtime::Error;
 use synod_runtime::task::run_blocking;
 use synod_service::Machine;
 use synod_service::member::maintenance::{Effect, Measurement, StorageStatus};
 use synod_service::member::members::is_learner;
-use synod_storage::state::FlushSlot;
 
 pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
     let member = Rc::clone(member);
@@ -45,40 +45,15 @@ async fn measure(member: &Runtime) -> Option<Measurement> {
     let unstored = 2 * (memory_bytes + member.config.segment_size);
     let directory = member.config.data_dir.clone();
     let space = run_blocking(move || synod_storage::measure(&directory, unstored)).await.ok()?;
-
-    let state = member.state();
-    let files = state.files();
-    Some(Measurement {
-        space,
-        state_bytes: files.used_bytes(),
-        index_bytes: files.index_bytes(),
-        memory_bytes,
-        dead_bytes: files.dead_bytes(),
-    })
+    Some(Measurement::new(space, &member.state().files()))
 }
 
 fn memory_bytes(state: &Machine) -> u64 {
     state.files().memory_bytes().0 as u64
 }
 
-fn poll_storage(
-    member: &Runtime,
-    flushes: bool,
-    is_short: bool,
-) -> Result<StorageStatus, Box<dyn std::error::Error>> {
+fn poll_storage(member: &Runtime, flushes: bool, is_short: bool) -> Result<StorageStatus, StateError> {
     let mut state = member.state_mut();
     let is_sweeping = state.is_sweeping();
-    let mut files = state.files_mut();
-    files.poll(is_short)?;
-
-    let has_flushed = if flushes { files.flush() } else { Ok(false) };
-    let is_behind = if is_sweeping { files.is_behind() } else { Ok(false) };
-    // The next turn begins a repair.
-    let unless_damaged = |error| if files.is_damaged() { Ok(false) } else { Err(error) };
-    Ok(StorageStatus {
-        has_flushed: has_flushed.or_else(unless_damaged)?,
-        is_behind: is_behind.or_else(unless_damaged)?,
-        stalled: files.stalled(),
-        healed_roots: files.healed_roots(),
-    })
+    StorageStatus::poll(&mut state.files_mut(), is_sweeping, flushes, is_short)
 }

@@ -19,7 +19,6 @@ use synod_runtime::config::Settings;
 use synod_runtime::runtime::{Persisted, Service};
 use synod_service::member::{self, Input};
 use synod_storage::Directory;
-use synod_storage::state::FileMap;
 use tokio::sync::mpsc::UnboundedSender;
 
 const PERMIT: &str = "Let the member's user read and write all files of this directory, make sure that its \
@@ -83,11 +82,16 @@ impl Service for Host {
             // Ignore send errors: the member has stopped.
             let _ = persisted.send((ticket, Ok(())));
         };
-        let map = FileMap::open(&directory.state(), crate::engine::PREFIXES, config.state_options(), tell)
-            .map_err(|error| match error.is_denial() {
-                true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
-                false => refused(error.to_string()),
-            })?;
+        let map = synod_storage::state::open(
+            &directory.state(),
+            synod_service::KEY_PREFIXES,
+            config.state_options(),
+            tell,
+        )
+        .map_err(|error| match error.is_denial() {
+            true => Error::State { path: directory.state(), why: error.to_string(), remedy: PERMIT },
+            false => refused(error.to_string()),
+        })?;
         Machine::open(AnyMap::new(map)).map_err(|error| refused(error.to_string()))
     }
 

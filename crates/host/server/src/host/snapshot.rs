@@ -217,7 +217,7 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
         keyspaces,
         export: RefCell::default(),
     };
-    let (_, estimate) = state.files().disk_bytes();
+    let estimate = state.files().stored_bytes();
     Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
 }
 

@@ -8,7 +8,6 @@ use synod_keyspaces::Secret;
 use synod_protocols::Rng;
 use synod_replica::Versions;
 use synod_replica::identity::Digits;
-use synod_replica::map::AnyMap;
 use synod_replica::{Salvaged, StateMachine};
 use synod_service::Machine;
 use synod_service::backup::{BootstrapError, Omitted, RevisionBump, Skip, recover};
@@ -32,7 +31,7 @@ impl Cluster<'_> {
         assert!(!node.is_up() && node.fate == Fate::Survivor, "the survivor is stranded and stopped");
         let old = node.identity.as_ref().expect("it has run");
         let map = node.map.copy();
-        let machine = Machine::open(AnyMap::new(map.clone()))?;
+        let machine = Machine::open(map.open().expect("the copy has space"))?;
         let keys = (Digits([0xfe; 32]), Secret([rng.next(), rng.next()]));
         let skip = Skip { clock: true_time(self.run.now), bump: Some(RevisionBump::Clock) };
         let (identity, mut salvaged) = recover(

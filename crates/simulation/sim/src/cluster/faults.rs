@@ -138,7 +138,11 @@ impl<'a> Machines<'a> for Cluster<'a> {
                 self.nodes[usize::from(index)].host.inject(fault, &mut rng);
             }
             DiskAction::State(fault) => return self.inject_state_fault(index, fault),
-            flag => return at.host.inject(flag, &mut rng),
+            flag => {
+                let is_set = at.host.inject(flag, &mut rng);
+                at.share_disk_faults();
+                return is_set;
+            }
         }
         true
     }

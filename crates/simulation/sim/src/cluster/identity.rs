@@ -189,6 +189,8 @@ impl Cluster<'_> {
         // Its timer event was ignored while the other process was connected.
         self.nodes[at].state.timer_at = NEVER;
         self.nodes[at].services.iter_mut().for_each(|services| services.runs_at = NEVER);
+        self.nodes[at].processor.due_at = NEVER;
+        self.set_work_timer(index);
         self.nodes[at].resumed_at = self.run.now;
         let found = &self.nodes[at];
         let incarnation = found.state.incarnation;

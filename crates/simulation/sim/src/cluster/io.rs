@@ -7,7 +7,6 @@ use crate::engine::queue::Due;
 use crate::report::event::Event;
 use crate::script::dice::{Purpose, dice, draw};
 use synod_protocols::Describe;
-use synod_protocols::log::Ticket;
 use synod_replica::{DiskCommand, DiskReply, Input, PeerSend};
 
 /// Duration of a write without a sync, in nanoseconds.
@@ -15,7 +14,9 @@ const WRITE_NANOS: u64 = 50_000;
 
 impl Cluster<'_> {
     pub(super) fn send(&mut self, from: u8, PeerSend { to, message, early }: PeerSend) {
+        let before = self.run.counts.bytes;
         self.run.send(&mut self.flight, from, self.logs[from].machine_of(to), Packet::Peer(message), early);
+        self.nodes[usize::from(from)].processor.encode(self.run.now, self.run.counts.bytes - before);
     }
 
     pub(super) fn on_arrival(&mut self, slot: u32) {
@@ -48,6 +49,7 @@ impl Cluster<'_> {
         let shows = self.run.shows;
         let at = &mut self.nodes[usize::from(index)];
         at.io_count += 1;
+        at.processor.encode(self.run.now, bytes.map_or(0, |(bytes, _)| bytes));
         if let (Some(services), Some(_)) = (&mut at.services, bytes) {
             services.disk.begin_write(at.state.clock.at(self.run.now), self.run.now);
         }
@@ -78,18 +80,6 @@ impl Cluster<'_> {
             };
             self.run.show(&Event::Disk { n, op, bytes });
         }
-    }
-
-    /// Persists the state machine of a member. This takes ten times as long as a sync.
-    pub(super) fn persist(&mut self, index: u8, ticket: Ticket) {
-        let at = &mut self.nodes[usize::from(index)];
-        at.persist_count += 1;
-        let mut rng = dice(self.run.script.seed, Purpose::Sync, index.into(), 1, at.persist_count);
-        let done = self.run.now.max(at.state.stalled_until) + 10 * draw(self.run.script.disk, &mut rng);
-        self.run.queue.push(
-            done,
-            Due::Persisted { member: index, incarnation: at.state.incarnation, ticket: ticket.0 },
-        );
     }
 
     pub(super) fn on_disk(&mut self, index: u8, incarnation: u32, slot: u32) {

@@ -39,7 +39,6 @@ impl Cluster<'_> {
         let settled = self.run.script.settle.and_then(|span| self.settle(span));
         self.each_workload(|workload, cluster| workload.finish(cluster, settled == Some(true)));
 
-        self.hide_damage(true);
         for member in &self.nodes {
             let status = member.replica().map(|node| node.status());
             self.run.counts.steps += member.steps_before + status.map_or(0, |status| status.steps);

@@ -6,9 +6,10 @@
 use super::clocks::WallClock;
 use super::health::DiskMeter;
 use super::links::Exchange;
-use super::{Cluster, settings};
+use super::{Cluster, settings, work};
 use crate::engine::NEVER;
 use crate::engine::queue::Due;
+use crate::host::map::SimMap;
 use crate::invariants::log::Checkers;
 use crate::script::Api;
 use std::collections::{BTreeMap, VecDeque};
@@ -188,7 +189,8 @@ impl Cluster<'_> {
     /// Returns the machine of a call if that waits only for new changes.
     pub(crate) fn idle_at(&self, call: TaskId) -> Option<u8> {
         let machine = self.calls.open.get(&call)?.machine;
-        let member = self.member(machine).filter(|_| self.node(machine).trusted().is_some())?;
+        let node = self.node(machine);
+        let member = self.member(machine).filter(|_| node.trusted().is_some() && !node.is_busy())?;
         let now = self.local_time(machine);
         let has_work = member.deadline().is_some_and(|deadline| deadline <= now);
         (!has_work && member.sleeps_until(call)? > now + IDLE).then_some(machine)
@@ -302,15 +304,16 @@ impl Cluster<'_> {
         self.run.halted = true;
     }
 
-    /// Runs a member unless it is down or paused, and executes its outbox.
+    /// Runs a member unless it is down, paused or busy, and executes its outbox.
     pub(super) fn run_member(&mut self, machine: u8) {
-        let now = self.run.now;
-        let node = &mut self.nodes[usize::from(machine)];
-        let (Some(services), Some(replica), false) =
-            (&mut node.services, &mut node.host.replica, node.state.paused)
-        else {
+        if !self.node(machine).is_awake() || self.node(machine).is_busy() {
             return;
-        };
+        }
+        let now = self.run.now;
+        let work = self.begin_work(machine);
+        let node = &mut self.nodes[usize::from(machine)];
+        let services = node.services.as_mut().expect("it runs");
+        let replica = node.host.replica.as_mut().expect("it runs");
         let local = node.state.clock.at(now);
         let mut facts = Facts {
             now,
@@ -321,10 +324,13 @@ impl Cluster<'_> {
             log: &self.logs[machine],
             calls: &self.calls,
             held: &mut services.held,
+            map: &node.map,
+            response_bytes: 0,
         };
         let mut out = Outbox::default();
         services.has_inputs = false;
         services.member.run(local, replica, &mut facts, &mut out);
+        node.processor.encode(now, facts.response_bytes);
 
         if let Some(deadline) = services.member.deadline() {
             let at = if deadline <= local {
@@ -338,6 +344,15 @@ impl Cluster<'_> {
             }
         }
 
+        self.end_work(machine, work);
+        match &mut self.nodes[usize::from(machine)].processor.held {
+            Some(held) => held.outbox = Some(out),
+            None => self.execute_outbox(machine, out),
+        }
+    }
+
+    pub(super) fn execute_outbox(&mut self, machine: u8, out: Outbox) {
+        let now = self.run.now;
         out.notices.into_iter().for_each(|notice| self.on_notice(machine, notice));
         out.requests.into_iter().for_each(|(ticket, request)| self.on_request(machine, ticket, request));
         out.effects.into_iter().for_each(|(_, _, effect)| self.execute(machine, effect));
@@ -386,7 +401,7 @@ impl Cluster<'_> {
         self.enqueue(machine, synod_replica::Input::Client { ticket, request });
     }
 
-    fn enqueue(&mut self, machine: u8, input: synod_replica::Input<Machine>) {
+    pub(super) fn enqueue(&mut self, machine: u8, input: synod_replica::Input<Machine>) {
         self.nodes[usize::from(machine)].inbox.push_back(input);
         self.calls.woken.push_back(machine);
     }
@@ -458,6 +473,8 @@ struct Facts<'a> {
     log: &'a Checkers,
     calls: &'a Calls,
     held: &'a mut BTreeMap<TaskId, usize>,
+    map: &'a SimMap,
+    response_bytes: u64,
 }
 
 impl Environment for Facts<'_> {
@@ -507,5 +524,11 @@ impl Environment for Facts<'_> {
         self.held.retain(|_, bytes| *bytes > 0);
     }
 
-    fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}
+    fn reserve(&mut self, _: ConnectionId, _: TaskId, bytes: usize) {
+        self.response_bytes += bytes as u64;
+    }
+
+    fn stopwatch(&self) -> Time {
+        Time(work::nanos(self.map.work_done()))
+    }
 }

@@ -27,6 +27,7 @@ pub(crate) mod situations;
 mod space;
 #[cfg(test)]
 mod tests;
+mod work;
 mod workload;
 
 use crate::engine::queue::Due;
@@ -46,7 +47,7 @@ use requests::Progress;
 pub(crate) use requests::{etcd_call, etcd_command, etcd_result};
 use synod_check::history::History;
 use synod_protocols::LinkSession;
-use synod_protocols::log::{LogStatus, Role, Ticket};
+use synod_protocols::log::{LogStatus, Role};
 use synod_replica::{DataLoss, Input, LogProtocol, Notice, Outbox, StartError};
 use synod_service::Machine;
 use synod_service::member::TaskId;
@@ -66,8 +67,6 @@ pub(crate) struct Cluster<'a> {
     distrusted: Vec<(u8, DataLoss)>,
     /// True after a fault has made a state diverge.
     has_divergence: bool,
-    /// True after any fault of a stored state.
-    has_state_faults: bool,
     pub(crate) clients: Clients,
     calls: Calls,
     workloads: Workloads,
@@ -104,7 +103,6 @@ impl<'a> Cluster<'a> {
             twin: None,
             distrusted: Vec::new(),
             has_divergence: false,
-            has_state_faults: false,
             clients: Clients::new(script),
             calls: Calls::default(),
             workloads: Workloads::new(script, workloads),
@@ -168,13 +166,7 @@ impl<'a> Cluster<'a> {
             Due::Arrival { slot } => self.on_arrival(slot),
             Due::Timer { member } => self.on_timer(member),
             Due::Disk { member, incarnation, slot } => self.on_disk(member, incarnation, slot),
-            Due::Persisted { member, incarnation, ticket } => {
-                let at = &self.nodes[usize::from(member)];
-                if at.state.incarnation == incarnation && at.is_up() {
-                    self.run.note_digest(13, member.into(), ticket);
-                    self.feed(member, Input::Persisted { ticket: Ticket(ticket), result: Ok(()) });
-                }
-            }
+            Due::Work { member } => self.on_work_timer(member),
             Due::LinkUp { from, to, generation } => {
                 if let Some(session) = self.run.network.on_link_up(from, to, generation)
                     && self.are_peers(from, to)
@@ -237,14 +229,13 @@ impl<'a> Cluster<'a> {
             return self.seek(index);
         }
         let mut outbox = std::mem::take(&mut self.outbox);
-        // The start may apply and commit further entries.
-        let digest = self.nodes[at].map.digest();
         let started = self.nodes[at].start(self.run.script, index, self.run.now, &mut outbox);
         self.outbox = outbox;
         self.run.note_digest(4, index.into(), started.is_ok().into());
         self.check_damage(index, &started);
         match started {
-            Ok(()) => {
+            Ok(digest) => {
+                self.set_engine_speed(index);
                 let member = &mut self.nodes[at];
                 let node = member.host.replica.as_mut().expect("it was started");
                 let status = node.status();
@@ -255,6 +246,7 @@ impl<'a> Cluster<'a> {
                 });
                 let applied = delivered.unwrap_or(status.applied);
                 node.flush(member.state.clock.at(self.run.now), &mut self.outbox);
+                self.end_work(index, 0);
                 let node = self.nodes[at].replica().expect("it was started");
                 if status.damaged {
                     // The member knows that it has lost records. It must not act as if they had never
@@ -273,14 +265,14 @@ impl<'a> Cluster<'a> {
     }
 
     /// Checks that a start finds damage only after a fault that explains it. A crash alone never does.
-    fn check_damage(&mut self, index: u8, started: &Result<(), StartError>) {
+    fn check_damage(&mut self, index: u8, started: &Result<u64, StartError>) {
         let member = &self.nodes[usize::from(index)];
         let damage = match started {
-            Ok(()) if member.replica().is_some_and(|replica| replica.log_scrub().is_repairing) => {
+            Ok(_) if member.replica().is_some_and(|replica| replica.log_scrub().is_repairing) => {
                 self.run.reach(situations::DAMAGED_LOG_OPENED);
                 "its log is damaged".to_owned()
             }
-            Ok(()) | Err(StartError::Disk(_) | StartError::Refused) => return,
+            Ok(_) | Err(StartError::Disk(_) | StartError::Refused) => return,
             Err(StartError::Damaged { what }) => {
                 self.run.reach(situations::LOST_END_DETECTED);
                 what.clone()
@@ -295,7 +287,10 @@ impl<'a> Cluster<'a> {
 
     fn crash_member(&mut self, index: u8) {
         self.run.counts.crashes += 1;
-        let report = self.nodes[usize::from(index)].crash(self.run.script, index);
+        let (report, state) = self.nodes[usize::from(index)].crash(self.run.script, index);
+        if state.has_lost_unsynced {
+            self.run.reach(situations::STATE_WRITE_LOST);
+        }
         self.run.note_digest(5, u64::from(report.kept) << 32 | u64::from(report.lost), report.torn.into());
         self.disconnect(index);
         let sector = crate::host::disk::SECTOR_BYTES as u64;
@@ -324,18 +319,21 @@ impl<'a> Cluster<'a> {
         self.lose_calls(index);
     }
 
-    /// Passes an input to a member, or queues it while the member is paused.
+    /// Passes an input to a member, or queues it while the member is paused or busy.
     #[inline]
     fn feed(&mut self, index: u8, input: Input<Machine>) {
         let member = &mut self.nodes[usize::from(index)];
-        if member.state.paused {
+        if member.state.paused || member.is_busy() {
             member.inbox.push_back(input);
             return;
         }
         if !member.is_up() {
             return;
         }
+        let work = self.begin_work(index);
+        let member = &mut self.nodes[usize::from(index)];
         member.host.turn(member.state.clock.at(self.run.now), [input], &mut self.outbox);
+        self.end_work(index, work);
         self.after(index);
     }
 
@@ -348,14 +346,17 @@ impl<'a> Cluster<'a> {
         self.run_member(index);
         self.nodes[usize::from(index)].inbox.append(&mut queued);
         self.feed_inbox(index);
+        self.set_work_timer(index);
     }
 
     fn feed_inbox(&mut self, index: u8) {
-        let member = &mut self.nodes[usize::from(index)];
-        if !member.is_up() {
+        if !self.node(index).is_up() || self.node(index).is_busy() {
             return;
         }
+        let work = self.begin_work(index);
+        let member = &mut self.nodes[usize::from(index)];
         member.host.turn(member.state.clock.at(self.run.now), member.inbox.drain(..), &mut self.outbox);
+        self.end_work(index, work);
         self.after(index);
     }
 
@@ -368,10 +369,10 @@ impl<'a> Cluster<'a> {
             disk.drain(..).for_each(|command| self.issue(index, command));
             self.outbox.disk = disk;
         }
-        if !self.outbox.persists.is_empty() {
-            let mut persists = std::mem::take(&mut self.outbox.persists);
-            persists.drain(..).for_each(|ticket| self.persist(index, ticket));
-            self.outbox.persists = persists;
+        // The engine reports their completion.
+        self.outbox.persists.clear();
+        if let Some(held) = &mut self.nodes[at].processor.held {
+            held.sends.append(&mut self.outbox.sends);
         }
         if !self.outbox.sends.is_empty() {
             let mut sends = std::mem::take(&mut self.outbox.sends);

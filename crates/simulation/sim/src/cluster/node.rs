@@ -3,9 +3,10 @@
 use super::clocks::{WallClock, years_off};
 use super::member::Services;
 use super::releases::Release;
+use super::work::{self, Processor};
 use crate::engine::{MachineState, NEVER};
 use crate::host::disk::{CrashReport, SimDisk};
-use crate::host::map::SimMap;
+use crate::host::map::{SimMap, StateCrash};
 use crate::host::{ReplicaHost, wall_clock};
 use crate::report::event::NodeState;
 use crate::script::Script;
@@ -17,8 +18,9 @@ use synod_protocols::Time;
 use synod_protocols::log::{Lease, LogLimits, Timing};
 use synod_replica::bootstrap::Applicant;
 use synod_replica::identity::{Admission, Digits, Identity, MemberRecord};
-use synod_replica::map::AnyMap;
-use synod_replica::{Input, LogProtocol, Outbox, Replica, ReplicaConfig, ReplicaLimits, StartError};
+use synod_replica::{
+    DiskFault, Input, LogProtocol, Outbox, Replica, ReplicaConfig, ReplicaLimits, StartError,
+};
 use synod_service::Machine;
 
 /// Maximum time that a client's request waits inside a member, in election timeouts.
@@ -69,6 +71,7 @@ pub(crate) struct Node {
     pub(crate) is_muted: bool,
     /// Storage of the state machine.
     pub(crate) map: SimMap,
+    pub(super) processor: Processor,
 
     pub(crate) state: MachineState,
     /// Inputs for the replica's next turn.
@@ -78,8 +81,6 @@ pub(crate) struct Node {
     pub(crate) sync_delay: u64,
     /// Number of disk commands so far.
     pub(crate) io_count: u64,
-    /// Number of persist requests of the state machine so far.
-    pub(crate) persist_count: u64,
     /// Identity in the data directory; `None` while the directory is blank.
     pub(crate) identity: Option<Identity>,
     /// Represents the key pair in the data directory. Each blank disk gets a new one.
@@ -140,14 +141,14 @@ impl Node {
             release: Release::newest(script),
             is_unplugged: false,
             is_muted: false,
-            map: SimMap::new(),
+            map: work::new_map(script, index),
+            processor: Processor::new(script),
 
             state: MachineState::new(origin),
             inbox: VecDeque::new(),
 
             sync_delay: 0,
             io_count: 0,
-            persist_count: 0,
             identity: None,
             key: Digits([index; 32]),
             copy: None,
@@ -246,14 +247,15 @@ impl Node {
         twin
     }
 
-    /// Starts the node with the data on its disk.
+    /// Starts the node with the data on its disk. Returns the digest of the stored state, which the start may
+    /// change.
     pub(crate) fn start(
         &mut self,
         script: &Script,
         index: u8,
         now: u64,
         out: &mut Outbox<Machine>,
-    ) -> Result<(), StartError> {
+    ) -> Result<u64, StartError> {
         self.state.incarnation += 1;
         (self.seek_at, self.started_at, self.takes_part) = (NEVER, now, false);
         let identity = self.identity.as_ref().expect("a machine starts when it knows whose its files are");
@@ -291,8 +293,14 @@ impl Node {
                 .next(),
             salt: self.state.incarnation.into(),
         };
-        let mut machine = Machine::open(AnyMap::new(self.map.clone()))
-            .map_err(|error| StartError::Machine(error.to_string()))?;
+        self.share_disk_faults();
+        let map =
+            self.map.open_scheduled(work::engine_time(now)).map_err(|error| match error.is_denial() {
+                true => StartError::Disk(DiskFault::Full),
+                false => StartError::Machine(error.to_string()),
+            })?;
+        let digest = self.map.digest();
+        let mut machine = Machine::open(map).map_err(|error| StartError::Machine(error.to_string()))?;
         self.release.emulate(&mut machine);
         machine.store_mut().record_events(self.group == 0 && script.needs_all_changes());
         let local = self.state.clock.at(now);
@@ -312,37 +320,33 @@ impl Node {
         let settings = super::settings::member_config(script, index, cluster, self.id);
         let rng = dice(script.seed, Purpose::Service, index.into(), 0, incarnation);
         self.services = Some(Box::new(Services::new(settings, rng)));
-        Ok(())
+        Ok(digest)
     }
 
     /// Simulates a power loss. Only what the disk kept remains.
-    pub(crate) fn crash(&mut self, script: &Script, index: u8) -> CrashReport {
+    pub(crate) fn crash(&mut self, script: &Script, index: u8) -> (CrashReport, StateCrash) {
         let mut rng = dice(script.seed, Purpose::Crash, index.into(), 0, self.state.incarnation.into());
-        let lied = self.host.disk.has_lied();
         if let Some(node) = self.host.replica.take() {
             let status = node.status();
             self.steps_before += status.steps;
             self.leased_before += status.leased_reads;
             self.bytes_before += status.bytes_written;
-            self.map.crash(&mut rng);
         }
-        if lied {
-            // If the log's disk lied about syncs, then the state that was not explicitly persisted is lost,
-            // too.
-            self.map.lose();
-        }
+        let state = self.map.crash(&mut rng, self.host.disk.faults_mut().kept_percent());
+        self.has_state_fault |= state.has_lied;
         (self.state.paused, self.takes_part) = (false, false);
         self.inbox.clear();
         self.services = None;
         self.state.timer_at = NEVER;
-        self.host.crash(&mut rng)
+        self.processor = Processor::new(script);
+        (self.host.crash(&mut rng), state)
     }
 
     /// Deletes the data directory, including log and state.
     pub(crate) fn wipe(&mut self) {
         assert!(self.host.replica.is_none(), "a disk is lost while its member runs");
         self.host.disk.wipe();
-        (self.map, self.identity) = (SimMap::new(), None);
+        (self.map, self.identity) = (self.map.blank(), None);
         // The number of the incarnation makes the new key unique.
         self.key.0[..4].copy_from_slice(&(self.state.incarnation + 1).to_le_bytes());
     }

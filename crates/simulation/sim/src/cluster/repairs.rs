@@ -7,18 +7,16 @@ use crate::report::event::Event;
 use crate::script::StateFault;
 use crate::script::dice::{Purpose, dice};
 use std::collections::BTreeMap;
+use synod_replica::map::StateMap;
 use synod_replica::{IntegrityEvent, RepairSource};
 
 impl Cluster<'_> {
     pub(super) fn inject_state_fault(&mut self, index: u8, fault: StateFault) -> bool {
         let mut rng = dice(self.run.script.seed, Purpose::Rot, index.into(), 2, self.run.now);
-        let peers: Vec<u8> = self.machines_of(self.node(index).group).collect();
-        let position = peers.partition_point(|peer| *peer < index);
-        self.has_state_faults = true;
         let member = &mut self.nodes[usize::from(index)];
         member.has_state_fault = true;
         self.has_divergence |= matches!(fault, StateFault::Divergence | StateFault::Miswrite);
-        member.map.inject(fault, position as u8, peers.len() as u8, &mut rng)
+        member.map.inject(fault, index, &mut rng)
     }
 
     pub(super) fn on_integrity(&mut self, index: u8, event: &IntegrityEvent) {
@@ -74,13 +72,14 @@ impl Cluster<'_> {
         let mut copies: BTreeMap<u64, Vec<&SimMap>> = BTreeMap::new();
         for (_, member) in self.current_members(group) {
             let Some(replica) = &member.host.replica else { return false };
-            if !member.map.is_damaged()
+            if member.map.damage().is_none()
                 || !replica.repair_status().is_running
                 || replica.log_status().base.0 == 0
             {
                 return false;
             }
-            if !member.map.is_lost() {
+            // A member that has lost its state, or the index of it, contributes nothing.
+            if member.damaged_at > 0 {
                 copies.entry(member.damaged_at).or_default().push(&member.map);
             }
         }

@@ -49,7 +49,7 @@ pub(super) fn member_config(script: &Script, index: u8, cluster: ClusterId, id: 
     config.transactions.retention = RETENTION;
     config.groups = groups_config(script, group);
     config.maintenance.disk = super::space::limits(script);
-    config.maintenance.sweeps = config.maintenance.disk.is_some();
+    config.maintenance.sweeps = true;
     if group > 0 {
         return config;
     }

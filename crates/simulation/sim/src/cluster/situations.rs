@@ -16,6 +16,12 @@ situations! {
         DAMAGED_LOG_OPENED = "member started with a damaged log",
         START_REFUSED = "start refused",
     }
+    /// Situations of the state engine, and of the time that work takes.
+    ENGINE {
+        TABLES_MERGED = "tables merged",
+        STATE_WRITE_LOST = "crash lost an unsynced change of the state's files",
+        MEMBER_BUSY = "work delayed a member",
+    }
     /// Situations of a cluster that is short of space.
     SHORTAGE {
         REFUSED_FOR_SPACE = "alarm refused a write",
@@ -76,6 +82,7 @@ situations! {
     /// Situations under the fault `damaged-state`.
     DAMAGE {
         DAMAGE_FOUND = "member found damage in its state",
+        DAMAGE_FOUND_BY_JOB = "background job found damage",
         REPAIRED_FROM_PEER = "state repaired with a snapshot",
         REPAIRED_FROM_RANGES = "state repaired from damaged copies",
     }

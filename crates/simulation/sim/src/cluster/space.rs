@@ -1,14 +1,15 @@
 //! Shortages of space: the measurements that members get, and the checks of what they refuse.
 //!
-//! The simulated state has no files, so its size is that of its pairs. The action `disk … low` takes a member
-//! to one of its limits, which the seed chooses.
+//! The action `disk … low` takes a member to one of its limits, which the seed chooses.
 
 use super::{Cluster, situations};
 use crate::script::{Action, DiskAction, OutageKind, Script};
 use std::time::Duration;
+use synod_engine::FlushSlot;
 use synod_replica::disk_space::{DiskSpace, Reserve};
 use synod_service::member::Completion;
 use synod_service::member::maintenance::{DiskLimits, Effect, Measurement, StorageStatus};
+use synod_service::member::members::is_learner;
 
 const DISK_BYTES: u64 = 1 << 40;
 const QUOTA_BYTES: u64 = 1 << 32;
@@ -39,8 +40,8 @@ impl Cluster<'_> {
     pub(super) fn maintain(&mut self, machine: u8, effect: &Effect) -> Completion {
         match *effect {
             Effect::MeasureDisk(ticket) => ticket.complete(Some(self.measure(machine))),
-            Effect::PollStorage { flushes, ticket, .. } => {
-                ticket.complete(StorageStatus { has_flushed: flushes, ..StorageStatus::default() })
+            Effect::PollStorage { flushes, is_short, ticket } => {
+                ticket.complete(self.poll_storage(machine, flushes, is_short))
             }
             _ => unreachable!("no simulated setting causes {effect:?}"),
         }
@@ -58,6 +59,21 @@ impl Cluster<'_> {
         }
     }
 
+    fn poll_storage(&mut self, machine: u8, flushes: bool, is_short: bool) -> StorageStatus {
+        let node = self.node(machine);
+        let replica = node.replica().expect("it has just run");
+        let members = replica.process().members();
+        let voters = members.iter().filter(|member| !is_learner(member.part));
+        let is_sweeping = replica.machine().is_sweeping();
+        let mut engine = node.map.engine();
+        engine.set_flush_slot(FlushSlot::of(node.id, voters.map(|member| member.id).collect()));
+        // After an error, the replica's next commit stops the member.
+        let status = StorageStatus::poll(&mut engine, is_sweeping, flushes, is_short).unwrap_or_default();
+        drop(engine);
+        self.set_work_timer(machine);
+        status
+    }
+
     fn measure(&mut self, machine: u8) -> Measurement {
         if self.member(machine).is_some_and(|member| member.services().maintenance.is_reserve_spent()) {
             self.run.reach(situations::RESERVE_SPENT);
@@ -67,7 +83,7 @@ impl Cluster<'_> {
         let node = &mut self.nodes[usize::from(machine)];
         let faults = *node.host.disk.faults_mut();
         let space = DiskSpace { free: DISK_BYTES, total: DISK_BYTES, needed: 0 };
-        let mut measured = Measurement { space, state_bytes: node.map.bytes(), ..Measurement::default() };
+        let mut measured = Measurement::new(space, &node.map.engine());
         match script.seed % 3 {
             _ if faults.full => measured.space.free = 0,
             _ if !faults.low => {}

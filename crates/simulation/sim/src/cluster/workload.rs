@@ -168,17 +168,9 @@ impl Cluster<'_> {
     pub(crate) fn with_workload(&mut self, slot: u8, call: impl FnOnce(&mut dyn Workload, &mut Cluster<'_>)) {
         let Some(mut workload) = self.workloads.all[usize::from(slot)].take() else { return };
         let outer = self.workloads.running.replace(slot);
-        self.hide_damage(true);
         call(workload.as_mut(), self);
-        self.hide_damage(outer.is_some());
         self.workloads.running = outer;
         self.workloads.all[usize::from(slot)] = Some(workload);
-    }
-
-    pub(super) fn hide_damage(&self, is_hidden: bool) {
-        if self.has_state_faults {
-            self.nodes.iter().for_each(|node| node.map.hide_damage(is_hidden));
-        }
     }
 
     /// Passes the first group's new commands to the workloads.

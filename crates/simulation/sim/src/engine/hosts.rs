@@ -219,7 +219,7 @@ pub(crate) trait World<'a>: Sized {
                 self.on_alarm(alarm);
             }
             // Used only by the cluster world.
-            Due::Persisted { .. }
+            Due::Work { .. }
             | Due::Client { .. }
             | Due::ClientTimeout { .. }
             | Due::Operator { .. }

@@ -14,8 +14,8 @@ pub(crate) enum Due {
     Timer { member: u8 },
     /// A disk command of this incarnation is complete.
     Disk { member: u8, incarnation: u32, slot: u32 },
-    /// Data of a member's state machine is durable, in this incarnation.
-    Persisted { member: u8, incarnation: u32, ticket: u64 },
+    /// A member's work ends, or a job of its state engine makes a step.
+    Work { member: u8 },
     /// A connection opens, unless the link has changed since.
     LinkUp { from: u8, to: u8, generation: u32 },
     /// The sender notices that its connection is lost, unless the link has changed since.

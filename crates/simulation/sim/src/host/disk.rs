@@ -73,6 +73,15 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
+    /// Returns the probability with which an unsynced write survives the next crash.
+    pub(crate) fn kept_percent(&self) -> u64 {
+        match (self.keep_unsynced, self.lose_unsynced) {
+            (true, _) => 100,
+            (false, true) => 0,
+            (false, false) => 50,
+        }
+    }
+
     /// Sets or clears the faults that an action describes. Returns false if the action changes the files
     /// instead.
     pub(crate) fn set(&mut self, action: DiskAction) -> bool {
@@ -147,11 +156,6 @@ impl SimDisk {
     /// True if syncs currently keep nothing.
     pub(crate) fn lies(&self) -> bool {
         self.faults.lie
-    }
-
-    /// True if a crash now would lose data that a sync reported as durable.
-    pub(crate) fn has_lied(&self) -> bool {
-        self.segments.values().any(|segment| segment.lied)
     }
 
     /// Simulates a power loss: a random part of the unsynced data survives.

@@ -1,271 +1,288 @@
-//! Storage of a simulated state machine: an ordered map in memory. A crash may revert it to an earlier
-//! commit.
+//! The state of a simulated machine: the server's storage engine on simulated files.
 //!
-//! The storage maintains a digest of its contents. The checkers compare replicas after every commit without
-//! reading all pairs.
+//! A [model](model::Model) receives the same commits, and is compared with the result of every read. Checkers
+//! read only the model, so they neither meet damage nor change the engine's caches.
 
-mod damage;
+mod faults;
+mod model;
+#[cfg(test)]
+mod tests;
 
-use crate::script::StateFault;
+pub(crate) use faults::StateCrash;
+
 use bytes::Bytes;
-use damage::{BadPairs, Detector, Unreadable};
-use std::cell::RefCell;
-use std::collections::{BTreeSet, VecDeque};
-use std::hash::Hasher;
+use model::{Model, Pairs};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::ops::ControlFlow;
 use std::rc::Rc;
-use synod_etcd::StoredChange;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_engine::simulated::{SimFiles, SimScheduler};
+use synod_engine::{FileMap, FileView, Scheduler, StateError, StateOptions, WorkDone};
+use synod_protocols::Rng;
 use synod_protocols::log::Ticket;
-use synod_protocols::{Fingerprint, Rng};
 use synod_replica::StagingStep;
-use synod_replica::map::{MemoryMap, OrderedMap, StateMap, VisitWrite, WriteBatch};
-use synod_service::is_own;
+use synod_replica::map::{AnyMap, OrderedMap, StateMap, VisitWrite, WriteBatch, skip_removed};
+use synod_service::KEY_PREFIXES;
 
-/// Maximum number of commits of the current incarnation that a crash reverts, unless it reverts everything
-/// that is not durable.
-const UNDO_MAX: u64 = 8;
-
-/// Key of the pair that makes a state diverge. It belongs to the etcd store, which never reads it.
-const STRAY_KEY: &[u8] = b"b";
-/// Key of such a pair beside the metadata, which comparisons cover and the running checksum does not.
-const MISWRITTEN_KEY: &[u8] = b"#r?";
-
-/// Shared handle to a machine's storage. The storage outlives the state machine that uses it.
-#[derive(Clone, Debug, Default)]
+/// Shared handle to a machine's state. The files outlive the state machine that uses them.
+#[derive(Clone)]
 pub(crate) struct SimMap(Rc<RefCell<Storage>>);
 
-/// An ordered map in memory whose last commits a crash may revert.
-#[derive(Debug, Default)]
 struct Storage {
-    map: MemoryMap,
-    digest: u64,
-    /// Number of commits.
-    commits: u64,
-    /// Number of durable commits.
-    durable: u64,
-    /// Number of commits before this incarnation.
-    before: u64,
-    /// Last commits: the digest before each, and the number of pairs that it replaced. These are all commits
-    /// that are not durable, unless there is a `durable_state`.
-    undo: VecDeque<(u64, u32)>,
-    /// Previous values of the replaced pairs, in the same order.
-    replaced: VecDeque<(Bytes, Option<Bytes>)>,
-    /// Pairs and digest as of the last durable commit, once more pairs than these were replaced since then.
-    durable_state: Option<(MemoryMap, u64)>,
-    /// Ticket of the current persist request, and the number of commits that it covers.
+    files: Arc<SimFiles>,
+    options: StateOptions,
+    rng: Rng,
+    /// `None` while the machine is down.
+    engine: Option<Engine>,
+    model: Model,
+    /// True while only checkers read the map.
+    is_observed: bool,
+    /// True if the host runs the engine's jobs. Otherwise each call does its work at once.
+    is_scheduled: bool,
+    /// True if a fault has deleted files, or a disk has lied, so that the engine may open empty.
+    may_be_empty: bool,
+    /// The first difference between the engine and the model.
+    mismatch: Cell<Option<String>>,
+}
+
+/// The part of a state that a crash ends.
+struct Engine {
+    map: FileMap,
+    scheduler: Arc<SimScheduler>,
+    /// The running request to persist, and the sequence number that it covers.
     persisting: Option<(Ticket, u64)>,
     /// Pairs received so far of another member's snapshot.
-    staged: WriteBatch,
-    staging_polls: u64,
-    bad: BadPairs,
-    quarantined_keys: BTreeSet<Bytes>,
-    detector: Detector,
+    staged: Pairs,
+    /// The state at the start of the running repair.
+    quarantined: Option<SimView>,
+}
+
+/// A view of the model, and of the engine unless a checker has opened it.
+pub(crate) struct SimView {
+    pairs: Pairs,
+    files: Option<FileView>,
 }
 
 impl SimMap {
+    /// Creates an empty state with the sizes of a server.
     pub(crate) fn new() -> SimMap {
-        SimMap::default()
+        SimMap::with_options(StateOptions { cache_bytes: 64 << 10, ..StateOptions::default() }, Rng::new(0))
     }
 
-    /// Returns a digest of all pairs. It does not depend on the order of writes.
-    pub(crate) fn digest(&self) -> u64 {
-        self.0.borrow().digest
+    pub(crate) fn with_options(options: StateOptions, rng: Rng) -> SimMap {
+        SimMap(Rc::new(RefCell::new(Storage {
+            files: Arc::default(),
+            options,
+            rng,
+            engine: None,
+            model: Model::default(),
+            is_observed: false,
+            is_scheduled: false,
+            may_be_empty: false,
+            mismatch: Cell::new(None),
+        })))
     }
 
-    /// Returns the size of all pairs.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.0.borrow().map.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
-    }
-
-    /// Simulates a crash: reverts a random number of commits that are not durable.
-    pub(crate) fn crash(&self, rng: &mut Rng) {
-        if rng.chance(1, 8) {
-            return self.lose();
-        }
-        let mut storage = self.0.borrow_mut();
-        let undoable = (storage.commits - storage.durable.max(storage.before)).min(UNDO_MAX);
-        let undone = rng.below(undoable + 1);
-        storage.undo(undone);
-        storage.begin_incarnation();
-    }
-
-    /// Copies the current contents.
-    pub(crate) fn copy(&self) -> SimMap {
-        let Storage { map, digest, commits, .. } = &*self.0.borrow();
-        let map = map.clone();
-        let digest = *digest;
-        let commits = *commits;
-        let copy = Storage { map, digest, commits, durable: commits, before: commits, ..Storage::default() };
-        SimMap(Rc::new(RefCell::new(copy)))
-    }
-
-    /// Injects a fault at one of `size` members. Returns false if there is nothing to damage.
-    pub(crate) fn inject(&self, fault: StateFault, member: u8, size: u8, rng: &mut Rng) -> bool {
-        let storage = &mut *self.0.borrow_mut();
-        match fault {
-            StateFault::Damage => storage.bad.add(&storage.map, member, size, rng),
-            StateFault::Loss => storage.bad = BadPairs::All,
-            StateFault::Divergence | StateFault::Miswrite => {
-                let key = if fault == StateFault::Miswrite { MISWRITTEN_KEY } else { STRAY_KEY };
-                let durable = storage.durable_state.as_mut().map(|(map, _)| map);
-                for map in durable.into_iter().chain([&mut storage.map]) {
-                    map.replace(Bytes::from_static(key), Some(vec![member].into()));
-                }
-            }
-        }
-        // Stands for the scrubber. Otherwise a request, a snapshot or a comparison finds the damage.
-        if !storage.bad.is_empty() && rng.chance(1, 3) {
-            storage.detector.detect();
-        }
-        fault != StateFault::Damage || !storage.bad.is_empty()
-    }
-
-    /// True if the state has diverged, or has damage that every comparison finds.
-    pub(crate) fn needs_repair(&self) -> bool {
+    /// Returns an empty state with the same options.
+    pub(crate) fn blank(&self) -> SimMap {
         let storage = self.0.borrow();
-        storage.bad.has_needed_pair(&storage.map)
-            || [STRAY_KEY, MISWRITTEN_KEY].iter().any(|key| matches!(storage.map.get(key), Ok(Some(_))))
+        SimMap::with_options(storage.options, storage.rng.clone())
     }
 
-    /// Returns the first key with this prefix, without meeting or revealing damage.
-    pub(crate) fn first_key(&self, prefix: &[u8]) -> Option<Bytes> {
-        let mut first = None;
-        let Ok(()) = self.0.borrow().map.scan(prefix, None, &mut |key, _| {
-            first = key.starts_with(prefix).then(|| key.clone());
-            ControlFlow::Break(())
-        });
-        first
+    /// Copies the files, which lack the commits that are only in memory.
+    pub(crate) fn copy(&self) -> SimMap {
+        let copy = self.blank();
+        let Storage { files, model, may_be_empty, .. } = &*self.0.borrow();
+        let mut storage = copy.0.borrow_mut();
+        storage.files = Arc::new(files.copy());
+        storage.model = model.clone();
+        storage.may_be_empty = *may_be_empty;
+        drop(storage);
+        copy
     }
 
-    /// True if a pair is unreadable.
-    pub(crate) fn is_damaged(&self) -> bool {
-        !self.0.borrow().bad.is_empty()
+    /// Starts the engine unless it runs, and returns the map for a state machine.
+    pub(crate) fn open(&self) -> Result<AnyMap, StateError> {
+        self.0.borrow_mut().open(Duration::ZERO)?;
+        Ok(AnyMap::new(self.clone()))
     }
 
-    /// True if all pairs are unreadable.
-    pub(crate) fn is_lost(&self) -> bool {
-        matches!(self.0.borrow().bad, BadPairs::All)
-    }
-
-    /// True if a range of keys is unreadable in all of these copies. A bad pair hides everything since the
-    /// pair before it. So different pairs can hide the same range, if only some copies have swept one of them.
-    pub(crate) fn have_common_damage(copies: &[&SimMap]) -> bool {
-        let copies = Vec::from_iter(copies.iter().map(|copy| copy.0.borrow()));
-        let hides = |copy: &Storage, key: &Bytes| {
-            copy.quarantined_keys.range(key.clone()..).next().is_some_and(|next| copy.bad.contains(next))
-        };
-        let mut keys = copies.iter().flat_map(|copy| &copy.quarantined_keys);
-        keys.any(|key| copies.iter().all(|copy| hides(copy, key)))
-    }
-
-    /// Records the keys at the start of a repair, which may then revert and reapply commits.
-    pub(crate) fn on_quarantined(&self) {
-        let storage = &mut *self.0.borrow_mut();
-        storage.quarantined_keys = storage.map.iter().map(|(key, _)| key.clone()).collect();
-    }
-
-    /// Lets all reads succeed while `is_hidden`, so that checkers neither meet damage nor reveal it.
-    pub(crate) fn hide_damage(&self, is_hidden: bool) {
-        self.0.borrow_mut().detector.is_off = is_hidden;
-    }
-
-    /// Reverts all commits that are not durable.
-    pub(crate) fn lose(&self) {
+    /// Same as [`SimMap::open`], for a host that runs the jobs. Their clock then shows `now`.
+    pub(crate) fn open_scheduled(&self, now: Duration) -> Result<AnyMap, StateError> {
         let mut storage = self.0.borrow_mut();
-        storage.lose();
-        storage.begin_incarnation();
+        storage.engine = None;
+        storage.open(now)?;
+        storage.is_scheduled = true;
+        Ok(AnyMap::new(self.clone()))
+    }
+
+    /// Returns the engine, which must run.
+    pub(crate) fn engine(&self) -> RefMut<'_, FileMap> {
+        RefMut::map(self.0.borrow_mut(), |storage| &mut storage.engine_mut().map)
+    }
+
+    /// Returns the scheduler of the engine, if that runs.
+    pub(crate) fn scheduler(&self) -> Option<Ref<'_, SimScheduler>> {
+        Ref::filter_map(self.0.borrow(), |storage| storage.engine.as_ref().map(|it| &*it.scheduler)).ok()
+    }
+
+    pub(crate) fn files(&self) -> Ref<'_, SimFiles> {
+        Ref::map(self.0.borrow(), |storage| &*storage.files)
+    }
+
+    pub(crate) fn work_done(&self) -> WorkDone {
+        self.0.borrow().engine.as_ref().map(|engine| engine.map.work_done()).unwrap_or_default()
+    }
+
+    /// Directs all reads to the model while `is_observed`.
+    pub(crate) fn set_observed(&self, is_observed: bool) {
+        self.0.borrow_mut().is_observed = is_observed;
+    }
+
+    /// Returns a digest of the replicated pairs. It does not depend on the order of writes.
+    pub(crate) fn digest(&self) -> u64 {
+        self.0.borrow().model.digest
+    }
+
+    /// Returns the first key with this prefix.
+    pub(crate) fn first_key(&self, prefix: &[u8]) -> Option<Bytes> {
+        let storage = self.0.borrow();
+        model::range(&storage.model.pairs, prefix, None)
+            .next()
+            .map(|(key, _)| key.clone())
+            .filter(|key| key.starts_with(prefix))
+    }
+
+    /// Returns the completed requests to persist.
+    pub(crate) fn take_persisted(&self) -> Vec<Ticket> {
+        self.scheduler().map(|scheduler| scheduler.take_persisted()).unwrap_or_default()
+    }
+
+    /// Describes a wrong result of the engine since the last call.
+    pub(crate) fn take_mismatch(&self) -> Option<String> {
+        self.0.borrow().mismatch.take()
     }
 }
 
 impl Storage {
-    fn undo(&mut self, commits: u64) {
-        for _ in 0..commits {
-            let (digest, count) = self.undo.pop_back().expect("a crash reverts only the last commits");
-            for (key, old) in self.replaced.drain(self.replaced.len() - count as usize..) {
-                self.map.replace(key, old);
-            }
-            self.digest = digest;
-            self.commits -= 1;
+    fn open(&mut self, now: Duration) -> Result<(), StateError> {
+        if self.engine.is_some() {
+            return Ok(());
+        }
+        let scheduler = Arc::new(SimScheduler::new(Rng::new(self.rng.next()), now));
+        let map = FileMap::open(
+            self.files.clone(),
+            scheduler.clone(),
+            KEY_PREFIXES,
+            self.options,
+            self.rng.next(),
+        )?;
+        match map.stored_sequence() {
+            None => self.model = Model::default(),
+            Some(0) if self.may_be_empty => self.model = Model::default(),
+            Some(sequence) => self.revert_model(sequence),
+        }
+        self.engine =
+            Some(Engine { map, scheduler, persisting: None, staged: Pairs::new(), quarantined: None });
+        Ok(())
+    }
+
+    fn engine(&self) -> &Engine {
+        self.engine.as_ref().expect("only a running machine uses its state")
+    }
+
+    fn engine_mut(&mut self) -> &mut Engine {
+        self.engine.as_mut().expect("only a running machine uses its state")
+    }
+
+    fn revert_model(&mut self, sequence: u64) {
+        if let Err(why) = self.model.revert_to(sequence) {
+            self.report(why);
         }
     }
 
-    fn lose(&mut self) {
-        match self.durable_state.take() {
-            None => self.undo(self.commits - self.durable),
-            Some((map, digest)) => {
-                (self.map, self.digest, self.commits) = (map, digest, self.durable);
-                self.undo.clear();
-                self.replaced.clear();
-            }
-        }
-    }
-
-    /// Discards the state that only a running member has.
-    fn begin_incarnation(&mut self) {
-        self.before = self.commits;
-        self.detector = Detector::default();
-        self.persisting = None;
-        self.staged = WriteBatch::default();
-    }
-
-    fn commit(&mut self, writes: WriteBatch) {
-        let before = self.digest;
-        let count = writes.len() as u32;
-        for (key, value) in writes.into_writes() {
-            if let Some(value) = &value {
-                self.digest = self.digest.wrapping_add(pair_digest(&key, value));
-            }
-            self.bad.overwrite(&key);
-            let (key, old) = self.map.replace(key, value);
-            if let Some(old) = &old {
-                self.digest = self.digest.wrapping_sub(pair_digest(&key, old));
-            }
-            self.replaced.push_back((key, old));
-        }
-        self.commits += 1;
-        self.undo.push_back((before, count));
-        self.shorten_undo();
-    }
-
-    /// Copies the durable state as soon as that is cheaper than to keep all pairs replaced since then. A
-    /// member may persist rarely, and the replaced pairs would fill more memory than its state.
-    fn shorten_undo(&mut self) {
-        if self.durable_state.is_none() {
-            let is_short = self.undo.len() as u64 <= UNDO_MAX || self.replaced.len() <= self.map.len();
-            let Some((digest, _)) = self.undo.front().filter(|_| !is_short) else { return };
-            let mut map = self.map.clone();
-            for (key, old) in self.replaced.iter().rev() {
-                map.replace(key.clone(), old.clone());
-            }
-            self.durable_state = Some((map, *digest));
-        }
-        // The commits after those that are being persisted will be all that are not durable.
-        let after = self.persisting.map_or(0, |(_, commits)| self.commits - commits);
-        self.forget_all_but(after.max(UNDO_MAX));
-    }
-
-    /// Removes the oldest commits from the undo list, until at most `commits` are left.
-    fn forget_all_but(&mut self, commits: u64) {
-        while self.undo.len() as u64 > commits
-            && let Some((_, count)) = self.undo.pop_front()
+    /// Holds the engine to its word: what it calls stored must survive every crash.
+    fn note_stored(&mut self) {
+        let map = &self.engine().map;
+        if !self.files.has_lied()
+            && !map.is_damaged()
+            && let Some(sequence) = map.stored_sequence()
         {
-            self.replaced.drain(..count as usize);
+            self.model.make_durable(sequence);
         }
     }
 
-    /// Marks the first `commits` commits as durable.
-    fn keep(&mut self, commits: u64) {
-        self.forget_all_but(self.commits - commits);
-        (self.durable, self.durable_state) = (commits, None);
+    fn report(&self, why: String) {
+        self.mismatch.set(self.mismatch.take().or(Some(why)));
+    }
+
+    /// Compares the result of a read with the model.
+    fn checked_get(
+        &self,
+        pairs: &Pairs,
+        key: &[u8],
+        found: Result<Option<Bytes>, StateError>,
+    ) -> Result<Option<Bytes>, StateError> {
+        let expected = pairs.get(key);
+        if let Ok(found) = &found
+            && found.as_ref() != expected
+        {
+            self.report(format!("the key `{}` has {found:?} instead of {expected:?}", key.escape_ascii()));
+        }
+        found
+    }
+
+    /// Runs a scan, and compares its pairs with those of the model.
+    fn checked_scan<'a>(
+        &self,
+        mut expected: impl Iterator<Item = (&'a Bytes, &'a Bytes)>,
+        scan: impl FnOnce(VisitWrite<'_>) -> Result<(), StateError>,
+        visit: VisitWrite<'_>,
+    ) -> Result<(), StateError> {
+        let mut flow = ControlFlow::Continue(());
+        scan(&mut |key, value| {
+            if let Some(value) = value {
+                let next = expected.next();
+                if next != Some((key, value)) {
+                    self.report(format!("a scan has found {:?} instead of {next:?}", (key, value)));
+                }
+            }
+            flow = visit(key, value);
+            flow
+        })?;
+        if let Some(missed) = expected.next().filter(|_| flow.is_continue()) {
+            self.report(format!("a scan has missed {missed:?}"));
+        }
+        Ok(())
+    }
+
+    fn view(&mut self) -> Result<SimView, StateError> {
+        Ok(SimView { pairs: self.model.pairs.clone(), files: Some(self.engine_mut().map.view()?) })
+    }
+
+    fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
+        let map = &mut self.engine_mut().map;
+        let before = map.sequence();
+        let result = map.commit(writes.clone());
+        let sequence = map.sequence();
+        if sequence > before {
+            self.model.commit(sequence, writes.into_writes());
+        }
+        self.note_stored();
+        result
     }
 }
 
 impl OrderedMap for SimMap {
-    type Error = Unreadable;
+    type Error = StateError;
 
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         let storage = self.0.borrow();
-        storage.detector.get(&storage.map, &storage.bad, key)
+        if storage.is_observed {
+            return Ok(storage.model.pairs.get(key).cloned());
+        }
+        storage.checked_get(&storage.model.pairs, key, storage.engine().map.get(key))
     }
 
     fn scan(
@@ -273,240 +290,127 @@ impl OrderedMap for SimMap {
         from: &[u8],
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), Unreadable> {
-        let storage = self.0.borrow();
-        storage.detector.scan(&storage.map, &storage.bad, from, to, visit)
+    ) -> Result<(), StateError> {
+        self.scan_with_removed(from, to, &mut skip_removed(visit))
     }
 
-    fn commit(&mut self, writes: WriteBatch) -> Result<(), Unreadable> {
-        self.0.borrow_mut().commit(writes);
-        Ok(())
+    fn scan_with_removed(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Result<(), StateError> {
+        let storage = self.0.borrow();
+        let mut expected = model::range(&storage.model.pairs, from, to);
+        if storage.is_observed {
+            let _ = expected.try_for_each(|(key, value)| visit(key, Some(value)));
+            return Ok(());
+        }
+        storage.checked_scan(expected, |visit| storage.engine().map.scan_with_removed(from, to, visit), visit)
+    }
+
+    fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
+        self.0.borrow_mut().commit(writes)
     }
 }
 
 impl StateMap for SimMap {
-    type View = (MemoryMap, BadPairs);
+    type View = SimView;
 
-    fn view(&mut self) -> Result<Self::View, Unreadable> {
+    fn view(&mut self) -> Result<SimView, StateError> {
+        let mut storage = self.0.borrow_mut();
+        if storage.is_observed {
+            Ok(SimView { pairs: storage.model.pairs.clone(), files: None })
+        } else {
+            storage.view()
+        }
+    }
+
+    fn scan_view(&self, view: &SimView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), StateError> {
         let storage = self.0.borrow();
-        Ok((storage.map.clone(), storage.bad.clone()))
+        let mut expected = model::range(&view.pairs, from, None);
+        let Some(files) = &view.files else {
+            let _ = expected.try_for_each(|(key, value)| visit(key, Some(value)));
+            return Ok(());
+        };
+        storage.checked_scan(expected, |visit| storage.engine().map.scan_view(files, from, visit), visit)
     }
 
-    fn scan_view(
-        &self,
-        (map, bad): &Self::View,
-        from: &[u8],
-        visit: VisitWrite<'_>,
-    ) -> Result<(), Unreadable> {
-        self.0.borrow().detector.scan(map, bad, from, None, &mut |key, value| visit(key, Some(value)))
-    }
-
-    fn get_in_view(&self, (map, bad): &Self::View, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
-        self.0.borrow().detector.get(map, bad, key)
+    fn get_in_view(&self, view: &SimView, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        let storage = self.0.borrow();
+        let Some(files) = &view.files else { return Ok(view.pairs.get(key).cloned()) };
+        storage.checked_get(&view.pairs, key, storage.engine().map.get_in_view(files, key))
     }
 
     fn damage(&self) -> Option<String> {
-        self.0.borrow().detector.has_detected().then(|| Unreadable.to_string())
+        self.0.borrow().engine.as_ref()?.map.damage()
     }
 
-    fn revert(&mut self) -> Result<(), Unreadable> {
-        let mut storage = self.0.borrow_mut();
-        if let Some((_, commits)) = storage.persisting.take() {
-            storage.keep(commits);
-        }
-        storage.lose();
-        storage.before = storage.commits;
+    fn revert(&mut self) -> Result<(), StateError> {
+        let storage = &mut *self.0.borrow_mut();
+        storage.engine_mut().map.revert()?;
+        storage.revert_model(storage.engine().map.sequence());
         Ok(())
     }
 
-    fn persist(&mut self, ticket: Ticket) -> Result<(), Unreadable> {
+    fn room_bytes(&self) -> usize {
+        self.0.borrow().engine().map.room_bytes()
+    }
+
+    fn persist(&mut self, ticket: Ticket) -> Result<(), StateError> {
         let mut storage = self.0.borrow_mut();
-        storage.persisting = Some((ticket, storage.commits));
+        let engine = storage.engine_mut();
+        engine.persisting = Some((ticket, engine.map.sequence()));
+        engine.map.persist(ticket)?;
+        if !storage.is_scheduled {
+            storage.engine_mut().map.store_all()?;
+        }
         Ok(())
     }
 
     fn persisted(&mut self, ticket: Ticket) {
-        let mut storage = self.0.borrow_mut();
-        if let Some((_, commits)) = storage.persisting.take_if(|(asked, _)| *asked == ticket) {
-            storage.keep(commits);
+        let storage = &mut *self.0.borrow_mut();
+        let Engine { map, persisting, .. } = storage.engine_mut();
+        let Some((_, sequence)) = persisting.take_if(|(asked, _)| *asked == ticket) else { return };
+        if map.stored_sequence() < Some(sequence) {
+            storage.report(format!("commit {sequence} is acknowledged as durable, but is not stored"));
         }
     }
 
-    fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Unreadable> {
+    fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), StateError> {
+        let mut storage = self.0.borrow_mut();
+        let engine = storage.engine_mut();
         if first {
-            self.unstage();
+            engine.staged.clear();
         }
-        let mut storage = self.0.borrow_mut();
-        pairs.into_iter().for_each(|(key, value)| storage.staged.put(key, value));
-        Ok(())
+        engine.staged.extend(pairs.iter().cloned());
+        engine.map.stage(first, pairs)
     }
 
-    /// Reports a busy disk in every fifth call, so that faults also occur while the node postpones a step.
-    fn poll_staging(&mut self, _next: StagingStep) -> Result<bool, Unreadable> {
+    fn poll_staging(&mut self, next: StagingStep) -> Result<bool, StateError> {
         let mut storage = self.0.borrow_mut();
-        storage.staging_polls += 1;
-        Ok(!storage.staging_polls.is_multiple_of(5))
+        if !storage.is_scheduled {
+            storage.engine().scheduler.wait();
+        }
+        storage.engine_mut().map.poll_staging(next)
     }
 
     fn unstage(&mut self) {
-        self.0.borrow_mut().staged = WriteBatch::default();
+        self.engine().unstage();
     }
 
-    fn install(&mut self, writes: WriteBatch) -> Result<(), Unreadable> {
-        let mut storage = self.0.borrow_mut();
-        // The old state cannot come back, so nothing about it is kept.
-        let commits = storage.commits;
-        storage.keep(commits);
-        (storage.map, storage.digest) = (MemoryMap::new(), 0);
-        (storage.bad, storage.detector) = Default::default();
-        let staged = std::mem::take(&mut storage.staged);
-        storage.commit(staged);
-        storage.commit(writes);
-        storage.persisting = None;
-        let commits = storage.commits;
-        storage.keep(commits);
+    fn install(&mut self, writes: WriteBatch) -> Result<(), StateError> {
+        let storage = &mut *self.0.borrow_mut();
+        let engine = storage.engine_mut();
+        engine.map.install(writes.clone())?;
+        engine.persisting = None;
+        engine.quarantined = None;
+
+        let sequence = engine.map.sequence();
+        let staged = std::mem::take(&mut engine.staged).into_iter().map(|(key, value)| (key, Some(value)));
+        let removed = Vec::from_iter(storage.model.pairs.keys().map(|key| (key.clone(), None)));
+        storage.model.commit(sequence, removed.into_iter().chain(staged).chain(writes.into_writes()));
+        storage.note_stored();
         Ok(())
-    }
-}
-
-/// Returns the digest of a pair. Digests are added, so that their order does not matter. Keys that are
-/// private to a member count as 0. So do old versions, which each member removes at its own speed after a
-/// compaction, and an injected divergence.
-fn pair_digest(key: &[u8], value: &[u8]) -> u64 {
-    if is_own(key) || key == STRAY_KEY || key == MISWRITTEN_KEY || StoredChange::is_swept(key) {
-        return 0;
-    }
-    let mut digest = Fingerprint::new();
-    digest.write(key);
-    digest.write(value);
-    digest.finish()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn put(map: &mut SimMap, key: &'static str, value: &'static str) {
-        let mut batch = WriteBatch::default();
-        batch.put(Bytes::from(key), Bytes::from(value));
-        map.commit(batch).expect("nothing is damaged");
-    }
-
-    #[test]
-    fn the_digest_depends_on_what_is_there_alone() {
-        let mut a = SimMap::new();
-        let mut b = SimMap::new();
-        put(&mut a, "x", "1");
-        put(&mut a, "y", "2");
-        put(&mut b, "y", "3");
-        put(&mut b, "y", "2");
-        assert_ne!(a.digest(), b.digest());
-        put(&mut b, "x", "1");
-        assert_eq!(a.digest(), b.digest());
-    }
-
-    #[test]
-    fn damage_to_different_pairs_overlaps_only_if_a_copy_lacks_the_earlier_one() {
-        let copy = |keys: &[&'static str], bad: &'static str| {
-            let mut map = SimMap::new();
-            keys.iter().for_each(|key| put(&mut map, key, ""));
-            map.0.borrow_mut().bad = BadPairs::Keys([Bytes::from(bad)].into());
-            map.on_quarantined();
-            map
-        };
-        let unswept = copy(&["a", "b"], "a");
-        assert!(!SimMap::have_common_damage(&[&unswept, &copy(&["a", "b"], "b")]));
-        assert!(SimMap::have_common_damage(&[&unswept, &copy(&["b"], "b")]));
-    }
-
-    #[test]
-    fn durable_commits_survive_every_crash() {
-        for seed in 0..100 {
-            let mut map = SimMap::new();
-            put(&mut map, "a", "1");
-            map.persist(Ticket(1)).expect("nothing is damaged");
-            put(&mut map, "b", "2");
-            map.persisted(Ticket(1));
-            map.crash(&mut Rng::new(seed));
-            assert_eq!(map.get(b"a"), Ok(Some(Bytes::from("1"))), "seed {seed}");
-        }
-    }
-
-    /// Replaces a pair, adds one, and removes an earlier one.
-    fn commit(map: &mut SimMap, number: u32) {
-        let mut batch = WriteBatch::default();
-        batch.put(Bytes::from_static(b"last"), Bytes::from(number.to_string()));
-        batch.put(Bytes::from(format!("key {number}")), Bytes::new());
-        batch.remove(Bytes::from(format!("key {}", number / 2)));
-        map.commit(batch).expect("nothing is damaged");
-    }
-
-    #[test]
-    fn a_loss_leaves_the_durable_commits_however_many_followed() {
-        for (durable, meanwhile, later) in [(0, 0, 300), (9, 0, 3), (100, 50, 300), (300, 9, 1)] {
-            let mut map = SimMap::new();
-            (0..durable).for_each(|number| commit(&mut map, number));
-            let expected = map.copy();
-            map.persist(Ticket(1)).expect("nothing is damaged");
-            (0..meanwhile).for_each(|number| commit(&mut map, durable + number));
-            map.persisted(Ticket(1));
-            (0..later).for_each(|number| commit(&mut map, durable + meanwhile + number));
-            map.lose();
-            assert_eq!(map.digest(), expected.digest(), "{durable} {meanwhile} {later}");
-            assert_eq!(map.0.borrow().map, expected.0.borrow().map);
-        }
-    }
-
-    #[test]
-    fn crashes_after_many_commits_revert_only_the_last_ones_or_all() {
-        for seed in 0..100 {
-            let mut map = SimMap::new();
-            let mut rng = Rng::new(seed);
-            let mut digests = vec![map.digest()];
-            for commits in [200, 5, 20] {
-                let before = digests.len();
-                for _ in 0..commits {
-                    commit(&mut map, digests.len() as u32);
-                    digests.push(map.digest());
-                }
-                map.crash(&mut rng);
-                let left = digests.iter().position(|digest| *digest == map.digest()).expect("a prefix") + 1;
-                let is_recent = left >= before && left + UNDO_MAX as usize >= digests.len();
-                assert!(left == 1 || is_recent, "seed {seed}: {left} of {}", digests.len());
-                digests.truncate(left);
-            }
-        }
-    }
-
-    #[test]
-    fn an_installed_state_replaces_the_old_one_and_survives_a_crash() {
-        for seed in 0..20 {
-            let mut map = SimMap::new();
-            put(&mut map, "a", "1");
-            map.stage(true, vec![(Bytes::from("b"), Bytes::from("2"))]).expect("nothing is damaged");
-            map.install(WriteBatch::default()).expect("nothing is damaged");
-            map.crash(&mut Rng::new(seed));
-            assert_eq!((map.get(b"a"), map.get(b"b")), (Ok(None), Ok(Some(Bytes::from("2")))));
-            let mut same = SimMap::new();
-            put(&mut same, "b", "2");
-            assert_eq!(map.digest(), same.digest());
-        }
-    }
-
-    #[test]
-    fn a_crash_leaves_a_prefix_of_the_commits() {
-        let mut lengths = std::collections::BTreeSet::new();
-        for seed in 0..300 {
-            let mut map = SimMap::new();
-            let mut digests = vec![map.digest()];
-            for (key, value) in [("a", "1"), ("bb", "2"), ("a", "3"), ("c", "4")] {
-                put(&mut map, key, value);
-                digests.push(map.digest());
-            }
-            map.crash(&mut Rng::new(seed));
-            let kept = digests.iter().position(|digest| *digest == map.digest()).expect("a prefix");
-            lengths.insert(kept);
-        }
-        assert_eq!(lengths.into_iter().collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
     }
 }

@@ -1,4 +1,4 @@
-//! The simulated host of a replica, with its [`disk`] and the [`map`] for its state.
+//! The simulated host of a replica, with its [`disk`] and the [`map`] that holds its state.
 //!
 //! The replica's own code handles frames, group commit, recovery, forwarding and snapshots. Every simulated
 //! replica runs here, whatever its state machine is. The caller decides when a disk command completes.

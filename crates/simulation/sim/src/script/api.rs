@@ -24,6 +24,8 @@ pub enum Api {
     Upgrades,
     /// An application with orders, limited scans, waiting reads and keys that expire, while its ranges move.
     Jobs,
+    /// One costly transaction over deleted keys, beside another client.
+    DeletedKeys,
 }
 
 impl Api {
@@ -43,6 +45,7 @@ impl Api {
             Api::Greedy => "greedy",
             Api::Recovery => "recovery",
             Api::Upgrades => "upgrades",
+            Api::DeletedKeys => "deleted-keys",
         }
     }
 }
@@ -51,7 +54,7 @@ impl std::str::FromStr for Api {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Api, Invalid> {
-        let all = || Api::ALL.iter().copied().chain([Api::Recovery, Api::Upgrades]);
+        let all = || Api::ALL.iter().copied().chain([Api::Recovery, Api::Upgrades, Api::DeletedKeys]);
         all().find(|api| api.name() == text).ok_or_else(|| {
             let names: Vec<_> = all().map(Api::name).collect();
             Invalid(format!("there is no API `{text}`; use one of {}", names.join(", ")))

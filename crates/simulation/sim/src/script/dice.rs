@@ -29,6 +29,7 @@ pub(crate) enum Purpose {
     Task,
     Api,
     Service,
+    Engine,
 }
 
 /// Creates the generator for the `count`-th use for a purpose. `a` and `b` are members or clients.

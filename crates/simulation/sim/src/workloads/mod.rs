@@ -6,6 +6,7 @@
 pub(crate) mod bank_service;
 mod clocks;
 mod consul;
+mod deleted_keys;
 mod etcd;
 mod greedy;
 mod holders;
@@ -79,6 +80,7 @@ pub(crate) fn situations(apis: &[Api], only: Option<Fault>) -> Vec<Situation> {
         Api::Keyspaces => [keyspaces::ALL, clocks::ALL].concat(),
         Api::Jobs => jobs::ALL.to_vec(),
         Api::Greedy => greedy::ALL.to_vec(),
+        Api::DeletedKeys => Vec::new(),
         Api::Upgrades => upgrades::ALL.to_vec(),
         Api::Ranges => [ranges::ALL, joining::ALL, situations::IN_GROUPS].concat(),
     };
@@ -86,6 +88,7 @@ pub(crate) fn situations(apis: &[Api], only: Option<Fault>) -> Vec<Situation> {
         (Some(fault), _) => situations::of_fault(fault),
         (None, []) => [
             situations::REPLICATION,
+            situations::ENGINE,
             situations::MVCC,
             situations::DRILLS,
             situations::AILING_DISKS,
@@ -107,6 +110,7 @@ fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
         Api::Greedy => Box::new(greedy::Greedy::new(script)),
         Api::Ranges => Box::new(ranges::Ranges::new(script)),
         Api::Recovery => Box::new(recovery::Recoveries::new(script)),
+        Api::DeletedKeys => Box::new(deleted_keys::DeletedKeys::new()),
         Api::Upgrades => Box::new(upgrades::Upgrades::new(script)),
     }
 }

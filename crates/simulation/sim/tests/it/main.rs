@@ -22,5 +22,6 @@ mod topologies;
 mod upgrades;
 mod watches;
 mod weak;
+mod work;
 mod world;
 mod zookeeper;

@@ -77,8 +77,13 @@ fn a_wrong_write_is_outvoted_after_a_power_loss() {
 
 #[test]
 fn members_that_have_all_lost_their_states_raise_the_alarm() {
+    // Without the crash, they might still have all pairs in their caches.
+    let lines = "verify 200ms
+        at 1500ms crash all
+        at 1500ms disk all lose-state
+        at 1500ms restart all";
     for protocol in protocols("zab") {
-        assert_eq!(run(protocol, 1, "verify 200ms\nat 1500ms disk all lose-state").verdict.live, None);
+        assert_eq!(run(protocol, 1, lines).verdict.live, None);
     }
 }
 
@@ -93,9 +98,10 @@ fn members_that_are_all_damaged_repair_each_other_or_raise_the_alarm() {
 fn damaged_members_take_turns_to_lead_and_raise_the_alarm_if_no_log_reaches_the_intact_one() {
     let lines = "verify 200ms
         at 300ms crash n3
+        at 1300ms crash all
         at 1300ms disk n1 lose-state
         at 1300ms disk n2 lose-state
-        at 1500ms restart n3";
+        at 1500ms restart all";
     for protocol in protocols("viewstamped") {
         let outcome = run(protocol, 1, lines);
         assert_eq!(outcome.verdict.live, None, "{protocol}");

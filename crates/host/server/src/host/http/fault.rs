@@ -86,9 +86,9 @@ async fn flip_bit(member: &Rc<Runtime>) -> io::Result<(String, u64)> {
 /// Returns the state's files. A young state is only in memory, and is stored first.
 async fn stored_files(member: &Runtime) -> io::Result<Vec<PathBuf>> {
     while member.is_state_trusted() {
-        let paths = member.state().files().paths();
-        if !paths.is_empty() {
-            return Ok(paths);
+        let names = member.state().files().names();
+        if !names.is_empty() {
+            return Ok(names.iter().map(|name| member.config.data_dir.join("state").join(name)).collect());
         }
         member.state_mut().files_mut().flush().map_err(io::Error::other)?;
         sleep(FLUSH_POLL).await;

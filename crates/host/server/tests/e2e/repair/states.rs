@@ -3,9 +3,8 @@
 use super::*;
 use crate::common::streams::Watch;
 use std::ops::ControlFlow;
-use synod_etcd::{CURRENT, LARGE_VALUES};
+use synod_engine::{FileMap, StateOptions};
 use synod_replica::map::{AnyMap, OrderedMap, WriteBatch};
-use synod_storage::state::{FileMap, KeyPrefixes, StateOptions};
 
 /// Size of segments with which no member needs a snapshot. A copy would not count in a comparison.
 const UNCOMPACTED: u64 = 1 << 20;
@@ -33,9 +32,13 @@ fn filled(protocol: &str, segment_size: u64) -> (Cluster, Session) {
 
 /// Changes a value of a stopped member, with valid checksums in its files.
 fn alter(data_dir: &Path, byte: u8) -> FileMap {
-    let prefixes = KeyPrefixes { cached: &[CURRENT], large: LARGE_VALUES };
-    let mut map =
-        FileMap::open(&data_dir.join("state"), prefixes, StateOptions::default(), |_| {}).expect("opens");
+    let mut map = synod_storage::state::open(
+        &data_dir.join("state"),
+        synod_service::KEY_PREFIXES,
+        StateOptions::default(),
+        |_| {},
+    )
+    .expect("opens");
     let mut writes = WriteBatch::default();
     map.scan(&[], None, &mut |key, stored| {
         if let Some(at) = stored.windows(20).position(|bytes| bytes == value(1).as_bytes()) {

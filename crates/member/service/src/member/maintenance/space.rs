@@ -9,6 +9,7 @@ use crate::Machine;
 use crate::member::members::is_learner;
 use crate::member::{Context, SpaceLimit};
 use std::time::Duration;
+use synod_engine::FileMap;
 use synod_protocols::NodeId;
 use synod_replica::Replica;
 use synod_replica::disk_space::{DiskSpace, Growth, Reserve, must_refuse_writes};
@@ -82,6 +83,19 @@ impl Context<'_> {
     pub(in crate::member) fn check_space(&self, growth: Growth) -> Result<(), SpaceLimit> {
         let limit = if growth == Growth::None { None } else { self.space_limit() };
         limit.filter(|_| !self.services.maintenance.allowance.admit(growth)).map_or(Ok(()), Err)
+    }
+}
+
+impl Measurement {
+    /// Adds the sizes of a state to the space of its disk.
+    pub fn new(space: DiskSpace, files: &FileMap) -> Measurement {
+        Measurement {
+            space,
+            state_bytes: files.used_bytes(),
+            index_bytes: files.index_bytes(),
+            memory_bytes: files.memory_bytes().0 as u64,
+            dead_bytes: files.dead_bytes(),
+        }
     }
 }
 

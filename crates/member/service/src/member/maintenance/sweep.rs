@@ -8,6 +8,7 @@ use crate::member::{Context, EffectTicket, Job, Notice};
 use std::mem;
 use std::task::{Poll, ready};
 use std::time::Duration;
+use synod_engine::{FileMap, StateError};
 use synod_etcd::service::Sweeper;
 use synod_protocols::Time;
 
@@ -25,6 +26,31 @@ pub struct StorageStatus {
     pub stalled: Duration,
     /// Number of times that the engine has repaired a copy of its root.
     pub healed_roots: u64,
+}
+
+impl StorageStatus {
+    /// Executes an [`Effect::PollStorage`]. `is_sweeping` is the state machine's.
+    ///
+    /// # Errors
+    /// The state cannot be stored, so the member must stop.
+    pub fn poll(
+        files: &mut FileMap,
+        is_sweeping: bool,
+        flushes: bool,
+        is_short: bool,
+    ) -> Result<StorageStatus, StateError> {
+        files.poll(is_short)?;
+        let has_flushed = if flushes { files.flush() } else { Ok(false) };
+        let is_behind = if is_sweeping { files.is_behind() } else { Ok(false) };
+        // The next turn begins a repair.
+        let unless_damaged = |error| if files.is_damaged() { Ok(false) } else { Err(error) };
+        Ok(StorageStatus {
+            has_flushed: has_flushed.or_else(unless_damaged)?,
+            is_behind: is_behind.or_else(unless_damaged)?,
+            stalled: files.stalled(),
+            healed_roots: files.healed_roots(),
+        })
+    }
 }
 
 #[derive(Default)]

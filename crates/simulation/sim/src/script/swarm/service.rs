@@ -128,7 +128,7 @@ fn draw_workloads(script: &mut Script, rng: &mut Rng) {
             Api::Locks | Api::Consul | Api::ZooKeeper => 3,
             Api::Keyspaces => 5,
             Api::Ranges => 7,
-            Api::Greedy | Api::Jobs | Api::Recovery | Api::Upgrades => continue,
+            Api::Greedy | Api::Jobs | Api::Recovery | Api::Upgrades | Api::DeletedKeys => continue,
         };
         script.apis.extend(rng.chance(1, rarity * one_in).then_some(api));
     }

@@ -38,7 +38,7 @@ use synod_protocols::{NodeId, Rng, Wire};
 use synod_replica::Reply;
 use synod_replica::comparison::DIGEST_ALTERED;
 use synod_replica::identity::{Admission, Digits, Identity};
-use synod_replica::map::{AnyMap, StateMap};
+use synod_replica::map::StateMap;
 use synod_replica::{ClusterId, Outcome, Request, StateMachine};
 use synod_service::Machine;
 use synod_service::Query;
@@ -126,7 +126,7 @@ impl Etcd {
 
     fn restore_backup(&mut self, cluster: &mut Cluster<'_>, skip: Skip, rng: &mut Rng) -> Result<(), Broken> {
         let Some(backup) = &self.drills.backup else { return Ok(()) };
-        let map = SimMap::new();
+        let map = cluster.node(0).map.blank();
         let mut machine = backup.import(&map)?;
         let member = record(NodeId(1), Admission::Key(SPARE_KEY));
         let new =
@@ -156,7 +156,7 @@ impl Etcd {
         let stored = status.map_or(0, |status| status.log.committed.min(status.log.durable).0);
         let map = member.map.copy();
         let mut log = member.host.disk.copy();
-        let machine = Machine::open(AnyMap::new(map.clone()))?;
+        let machine = Machine::open(map.open()?)?;
         let revision = machine.store().revision().0;
         let secret = Secret([rng.next(), rng.next()]);
         let (identity, salvaged) = match decisions::recover(
@@ -264,7 +264,7 @@ impl Ids {
 }
 
 fn is_altered(map: &SimMap) -> Result<bool, Broken> {
-    let mut task = Machine::open(AnyMap::new(map.clone()))?.digest()?.expect("data models have a digest");
+    let mut task = Machine::open(map.open()?)?.digest()?.expect("data models have a digest");
     loop {
         if let Some(digest) = task()? {
             return Ok(digest == DIGEST_ALTERED);

@@ -19,7 +19,6 @@ use synod_protocols::commit::{self, ByParticipant, Decision, KeyOp, ParticipantE
 use synod_protocols::log::{Ticket, Timing};
 use synod_protocols::saga::{self, SagaId};
 use synod_protocols::{NodeId, Rng, Time, Wire};
-use synod_replica::map::AnyMap;
 use synod_replica::{ClusterId, LogProtocol, Reply, Request, StateMachine};
 use synod_service::{Machine, Response};
 
@@ -99,11 +98,11 @@ impl Service for Processes {
     type Event = Told;
 
     fn start(&mut self) -> Result<Machine, <Machine as StateMachine>::Error> {
-        Machine::open(AnyMap::new(self.map.clone()))
+        Machine::open(self.map.open().expect("its disk has no faults"))
     }
 
     fn crash(&mut self, rng: &mut Rng) {
-        self.map.crash(rng);
+        self.map.crash(rng, 50);
         (self.host, self.is_preparing) = (ProcessHost::new(self.config.clone()), false);
         self.proposals.clear();
     }

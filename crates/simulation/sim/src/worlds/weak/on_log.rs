@@ -19,7 +19,6 @@ use synod_protocols::weak::{Content, Event, Request, Write};
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::clock::Clock;
 use synod_replica::identity::MemberRecord;
-use synod_replica::map::AnyMap;
 use synod_replica::{ClusterId, LogProtocol, Replica};
 use synod_replica::{Reply, StateMachine};
 use synod_service::Machine;
@@ -113,11 +112,11 @@ impl Service for Keyspace {
     type Event = Output;
 
     fn start(&mut self) -> Result<Machine, <Machine as StateMachine>::Error> {
-        Machine::open(AnyMap::new(self.map.clone()))
+        Machine::open(self.map.open().expect("its disk has no faults"))
     }
 
     fn crash(&mut self, rng: &mut Rng) {
-        self.map.crash(rng);
+        self.map.crash(rng, 50);
         self.member = member::Member::new(self.config.clone());
         self.tickets.clear();
         self.calls.clear();

@@ -209,7 +209,7 @@ fn write_state(member: &Runtime, disk_bytes: u64, out: &mut Metrics) {
         "1 while this member removes compacted history, or the values of deleted keyspaces.",
         store.is_sweeping(),
     );
-    let synod_storage::state::MergeStats { is_running, completed, time } = state.files().merges();
+    let synod_engine::MergeStats { is_running, completed, time } = state.files().merges();
     let running = u64::from(is_running);
     out.gauge("synod_state_merges_running", "Merges of the state's tables that are running.", running);
     out.counter("synod_state_merges_total", "Merges of the state's tables since the start.", completed);

@@ -9,7 +9,7 @@ use synod_etcd::proto::mvccpb::KeyValue;
 use synod_etcd::{Revision, Store, StoredChange};
 use synod_replica::StateMachine;
 use synod_replica::identity::Charter;
-use synod_replica::map::{AnyMap, OrderedMap, WriteBatch};
+use synod_replica::map::{OrderedMap, WriteBatch};
 use synod_replica::metadata::Metadata;
 use synod_service::Machine;
 use synod_service::backup::{Changes, ExportError, LargeValues, OtherPairs};
@@ -76,7 +76,7 @@ impl Backup {
 
     /// Fills an empty map with the backup, and opens it.
     pub(super) fn import(&self, map: &SimMap) -> Result<Machine, Broken> {
-        let mut store = Store::open(AnyMap::new(map.clone()))?;
+        let mut store = Store::open(map.open()?)?;
         for StoredChange { revision, sub, pair, is_deletion, .. } in &self.changes {
             match is_deletion {
                 true => store.import_deletion(*revision, *sub, &pair.key)?,

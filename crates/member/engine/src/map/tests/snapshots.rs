@@ -1,0 +1,292 @@
+//! Views, and received states.
+
+use super::*;
+use crate::map::snapshot::{STAGE_BYTES, VIEW_COPY_BYTES_MAX};
+use synod_replica::StagingStep;
+
+fn batch(from: u32, to: u32, value: &str) -> WriteBatch {
+    let mut batch = WriteBatch::default();
+    (from..to).for_each(|i| batch.put(format!("k{i:05}").into(), value.to_owned().into()));
+    batch
+}
+
+fn pairs(map: &FileMap, view: Option<&FileView>) -> Vec<(Bytes, Bytes)> {
+    let mut pairs = Vec::new();
+    let mut visit = |key: &Bytes, value: &Bytes| {
+        pairs.push((key.clone(), value.clone()));
+        ControlFlow::Continue(())
+    };
+    match view {
+        Some(view) => {
+            map.scan_view(view, b"", &mut synod_replica::map::skip_removed(&mut visit)).expect("scans")
+        }
+        None => map.scan(b"a", None, &mut visit).expect("scans"),
+    }
+    pairs
+}
+
+fn wait_until_ready(map: &mut FileMap, next: StagingStep) {
+    until(map, "it is ready", |map| map.poll_staging(next).expect("stores"));
+}
+
+#[test]
+fn staging_takes_two_runs_without_waiting_for_the_disk() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.stage(true, Vec::new()).expect("stages");
+    let theirs = ["k1", "k2"].map(|key| (Bytes::from(key), Bytes::from(vec![b'.'; STAGE_BYTES as usize])));
+    for pair in &theirs {
+        assert!(map.poll_staging(StagingStep::Stage).expect("polls"));
+        map.stage(false, vec![pair.clone()]).expect("stages");
+    }
+    for next in [StagingStep::Stage, StagingStep::Unstage, StagingStep::Install] {
+        assert!(!map.poll_staging(next).expect("polls"), "{next:?}");
+    }
+    wait_until_ready(&mut map, StagingStep::Install);
+    assert_eq!(files(&directory, ".table").len(), 2, "both are stored before the installation");
+    map.install(WriteBatch::default()).expect("installs");
+    assert!(pairs(&map, None) == theirs);
+}
+
+#[test]
+fn an_installation_is_postponed_while_a_memtable_of_the_old_state_is_stored() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+    wait_until_ready(&mut map, StagingStep::Install);
+    map.commit(batch(0, 10, "mine")).expect("commits");
+    map.seal(None);
+    assert!(!map.poll_staging(StagingStep::Install).expect("polls"));
+    wait_until_ready(&mut map, StagingStep::Install);
+    map.install(WriteBatch::default()).expect("installs");
+    assert_eq!(pairs(&map, None), [("k".into(), "theirs".into())]);
+}
+
+#[test]
+fn polling_begins_a_request_to_persist_that_has_waited_for_a_flush() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.commit(batch(0, 1, "first")).expect("commits");
+    map.seal(None);
+    map.commit(batch(1, 2, "second")).expect("commits");
+    map.persist(Ticket(1)).expect("it waits");
+    until(&mut map, "both are stored", |map| map.poll(false).is_ok() && stored_pairs(map) == 2);
+}
+
+#[test]
+fn optional_writes_wait_only_for_a_complete_snapshot() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+    for next in [StagingStep::Stage, StagingStep::Install, StagingStep::Unstage] {
+        wait_until_ready(&mut map, next);
+        assert_eq!(map.is_behind().expect("stores"), next == StagingStep::Install, "{next:?}");
+    }
+}
+
+#[test]
+fn a_snapshot_passes_many_removed_keys_in_several_parts() {
+    use synod_replica::map::{read_pairs, read_part};
+
+    let directories = [(); 2].map(|()| Dir::default());
+    let mut map = open(&directories[0]);
+    map.commit(batch(0, 25_001, "value")).expect("commits");
+    let mut removal = WriteBatch::default();
+    (0..25_000).for_each(|i| removal.remove(format!("k{i:05}").into()));
+    map.commit(removal).expect("commits");
+    let mut source = map;
+    let mut target = open(&directories[1]);
+    let view = source.view().expect("a view");
+    let mut next = Some(Bytes::new());
+    let mut parts = 0;
+    while let Some(from) = next {
+        let part = read_part(&source, &view, &from, 1 << 20, |_| false).expect("reads");
+        target.stage(parts == 0, read_pairs(part.bytes, None).expect("valid")).expect("stages");
+        (next, parts) = (part.next, parts + 1);
+    }
+    assert_eq!(parts, 3);
+    target.install(Default::default()).expect("installs");
+    let value = |key: &[u8]| target.get(key).expect("reads");
+    assert_eq!([value(b"k24999"), value(b"k25000")], [None, Some("value".into())]);
+}
+
+#[test]
+fn a_view_is_unchanged_by_later_writes() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.commit(batch(0, 300, "old")).expect("commits");
+    map.store_all().expect("stores");
+    map.commit(batch(100, 200, "sealed")).expect("commits");
+    map.seal(None);
+    let mut removal = batch(150, 400, "memtable");
+    removal.remove("k00000".into());
+    map.commit(removal).expect("commits");
+    let expected = pairs(&map, None);
+    let view = map.view().expect("a view");
+    map.commit(batch(0, 500, "new")).expect("commits");
+    map.store_all().expect("stores");
+    merge_all(&map);
+    assert_eq!(pairs(&map, Some(&view)), expected);
+    assert_ne!(pairs(&map, None), expected);
+}
+
+#[test]
+fn a_view_causes_no_flush_and_a_revert_goes_back_behind_it() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.commit(batch(0, 1, &"v".repeat(VIEW_COPY_BYTES_MAX as usize))).expect("commits");
+    let view = map.view().expect("a view");
+    assert_eq!((map.frozen.len(), map.sealed.len()), (1, 0));
+    map.revert().expect("reverts");
+    assert_eq!((pairs(&map, None).len(), pairs(&map, Some(&view)).len()), (0, 1));
+}
+
+#[test]
+fn a_revert_keeps_the_commits_before_a_waiting_request_to_persist() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    for number in 0..2 {
+        map.commit(batch(number, number + 1, "kept")).expect("commits");
+        map.persist(Ticket(number.into())).expect("begins");
+    }
+    let expected = pairs(&map, None);
+    let mut writes = batch(0, 3, "discarded");
+    writes.put("cached".into(), "discarded".into());
+    map.commit(writes).expect("commits");
+    map.revert().expect("reverts");
+    assert_eq!(map.get(b"cached").expect("reads"), None);
+    drop(map);
+    assert_eq!(pairs(&open(&directory), None), expected);
+}
+
+#[test]
+fn room_for_changes_is_limited_only_while_a_memtable_is_being_stored() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.commit(batch(0, 10, "stored")).expect("commits");
+    assert_eq!(map.room_bytes(), usize::MAX);
+    map.seal(None);
+    assert_eq!(map.room_bytes(), map.memtable_bytes_max());
+    map.memtable.write(&mut borrowed(&batch(0, 10, "new")));
+    assert_eq!(map.room_bytes(), map.memtable_bytes_max() - map.memtable.bytes());
+    map.settle(true).expect("stores");
+    assert_eq!(map.room_bytes(), usize::MAX);
+}
+
+#[test]
+fn cached_records_of_the_old_state_are_not_read_after_an_installation() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    let mut writes = WriteBatch::default();
+    writes.put("changed".into(), "mine".into());
+    writes.put("cleared".into(), "mine".into());
+    map.commit(writes).expect("commits");
+    map.stage(true, vec![("changed".into(), "theirs".into())]).expect("stages");
+    map.install(WriteBatch::default()).expect("installs");
+    assert_eq!(map.get(b"changed").expect("reads"), Some("theirs".into()));
+    assert_eq!(map.get(b"cleared").expect("reads"), None);
+}
+
+#[test]
+fn an_installed_state_replaces_the_old_one_and_survives_reopening() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.commit(batch(0, 100, "mine")).expect("commits");
+    map.store_all().expect("stores");
+    map.commit(batch(100, 200, "mine too")).expect("commits");
+    let theirs: Vec<_> =
+        (50..20_000).map(|i| (Bytes::from(format!("k{i:05}")), Bytes::from(vec![b'.'; 1000]))).collect();
+    for (i, part) in theirs.chunks(500).enumerate() {
+        map.stage(i == 0, part.to_vec()).expect("stages");
+        wait_until_ready(&mut map, StagingStep::Stage);
+    }
+    assert_eq!(pairs(&map, None).len(), 200, "it goes on serving");
+    map.install(batch(60, 61, "ours")).expect("installs");
+    let mut expected = theirs;
+    expected[10].1 = "ours".into();
+    assert_eq!(pairs(&map, None), expected);
+    map.commit(batch(0, 1, "later")).expect("commits");
+    drop(map);
+    let map = open(&directory);
+    assert_eq!(pairs(&map, None).len(), expected.len() + 1);
+    assert_eq!(files(&directory, ".table").len(), map.tree().current().tables().count());
+}
+
+#[test]
+fn a_restart_before_the_installation_leaves_the_old_state() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.commit(batch(0, 100, "mine")).expect("commits");
+    map.store_all().expect("stores");
+    map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+    wait_until_ready(&mut map, StagingStep::Install);
+    drop(map);
+    let mut map = open(&directory);
+    assert_eq!((pairs(&map, None).len(), files(&directory, ".table").len()), (100, 1));
+    // It can be staged again.
+    map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+    map.install(WriteBatch::default()).expect("installs");
+    assert_eq!(pairs(&map, None), [("k".into(), "theirs".into())]);
+}
+
+#[test]
+fn an_installed_state_survives_after_an_abandoned_one_and_a_restart() {
+    let directory = Dir::default();
+    let theirs = || vec![(Bytes::from("k"), Bytes::from("theirs"))];
+    let mut map = open(&directory);
+    for _ in 0..3 {
+        map.stage(true, theirs()).expect("stages");
+        map.unstage();
+        drop(map);
+        map = open(&directory);
+        map.stage(true, theirs()).expect("stages");
+        map.install(WriteBatch::default()).expect("installs");
+        drop(map);
+        map = open(&directory);
+        assert_eq!(pairs(&map, None), theirs());
+    }
+}
+
+#[test]
+fn staging_again_discards_earlier_parts() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    map.stage(true, vec![("a".into(), "1".into())]).expect("stages");
+    map.stage(true, vec![("b".into(), "2".into())]).expect("stages");
+    map.install(WriteBatch::default()).expect("installs");
+    assert_eq!(pairs(&map, None), [("b".into(), "2".into())]);
+}
+
+#[test]
+fn persisted_values_are_in_the_tree() {
+    let directory = Dir::default();
+    let (mut map, scheduler) = open_with(&directory, StateOptions::default());
+    let wait_for = |map: &mut FileMap, ticket| {
+        until(map, "it is persisted", |map| {
+            map.settle(false).is_ok() && scheduler.take_persisted() == [Ticket(ticket)]
+        });
+    };
+    map.persist(Ticket(1)).expect("there is nothing to store");
+    wait_for(&mut map, 1);
+    map.commit(batch(0, 10, "sealed")).expect("commits");
+    map.seal(None);
+    map.commit(batch(10, 20, "memtable")).expect("commits");
+    map.persist(Ticket(2)).expect("begins");
+    wait_for(&mut map, 2);
+    assert_eq!(stored_pairs(&map), 20);
+}
+
+#[test]
+fn a_view_is_read_ahead_only_by_its_lead() {
+    let options = StateOptions { cache_bytes: 0, scale: Scale { halvings: 10 }, ..StateOptions::default() };
+    let (mut map, scheduler) = open_with(&Dir::default(), options);
+    map.commit(batch(0, 3000, &"v".repeat(100))).expect("commits");
+    map.store_all().expect("stores");
+    scheduler.run_until(Duration::from_secs(1));
+
+    let before = map.work_done().read_bytes;
+    let _view = map.view().expect("a view");
+    scheduler.run_until(Duration::from_secs(2));
+    let read = map.work_done().read_bytes - before;
+    assert!((60_000..150_000).contains(&read), "{read} of 330 kB, with a lead of 64 KiB");
+}

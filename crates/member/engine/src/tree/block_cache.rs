@@ -1,0 +1,80 @@
+//! Recently used blocks, with the CLOCK policy. A block that was read only once is evicted first, so a long
+//! scan does not displace the indexes and filters.
+
+use super::block::Block;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Memory for managing one block, in bytes.
+const OVERHEAD_BYTES: u64 = 128;
+
+/// The number of a block's file, and its offset there.
+type Address = (u64, u64);
+
+pub(crate) struct BlockCache {
+    blocks: BTreeMap<Address, Cached>,
+    /// The addresses of all blocks, in the order in which they are considered for eviction.
+    clock: VecDeque<Address>,
+    bytes: u64,
+    bytes_max: u64,
+}
+
+struct Cached {
+    block: Block,
+    /// True if it was read since it was last considered.
+    is_used: bool,
+}
+
+impl BlockCache {
+    pub(crate) fn new(bytes_max: u64) -> BlockCache {
+        BlockCache { blocks: BTreeMap::new(), clock: VecDeque::new(), bytes: 0, bytes_max }
+    }
+
+    pub(crate) fn get(&mut self, address: Address) -> Option<Block> {
+        let cached = self.blocks.get_mut(&address)?;
+        cached.is_used = true;
+        Some(cached.block.clone())
+    }
+
+    /// Adds a block, unless it would displace half of the cache.
+    pub(crate) fn insert(&mut self, address: Address, block: &Block) {
+        if weight(block) > self.bytes_max / 2 || self.blocks.contains_key(&address) {
+            return;
+        }
+        self.bytes += weight(block);
+        while self.bytes > self.bytes_max {
+            self.consider_oldest();
+        }
+        self.blocks.insert(address, Cached { block: block.clone(), is_used: false });
+        self.clock.push_back(address);
+    }
+
+    fn consider_oldest(&mut self) {
+        let address = self.clock.pop_front().expect("the cache is full");
+        let cached = self.blocks.get_mut(&address).expect("each address has its block");
+        if std::mem::take(&mut cached.is_used) {
+            self.clock.push_back(address);
+        } else {
+            self.bytes -= weight(&cached.block);
+            self.blocks.remove(&address);
+        }
+    }
+}
+
+fn weight(block: &Block) -> u64 {
+    block.len() as u64 + OVERHEAD_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_does_not_displace_a_block_that_is_in_use() {
+        let block = Block::from_verified(vec![0; 1000].into());
+        let mut cache = BlockCache::new(10 * weight(&block));
+        for offset in 0..100 {
+            cache.insert((1, offset), &block);
+            assert!(cache.get((1, 0)).is_some() && cache.blocks.len() <= 10);
+        }
+    }
+}
