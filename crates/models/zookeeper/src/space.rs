@@ -6,16 +6,15 @@
 use crate::Command;
 use crate::protocol::{Create, CreateForm, Request};
 use bytes::Bytes;
-use synod_replica::disk_space::{Allowance, Growth};
+use synod_replica::disk_space::Growth;
 
-/// Shortens an encoded command to the requests before the first one that `allowance` refuses. Returns `None`
+/// Shortens an encoded command to the requests before the first one that `has_space` refuses. Returns `None`
 /// if none is left. Sessions are always admitted, because a client needs one to delete nodes.
-pub fn admit(command: Bytes, allowance: &Allowance) -> Option<Bytes> {
+pub fn admit(command: Bytes, has_space: impl Fn(Growth) -> bool) -> Option<Bytes> {
     let Some(Ok(mut decoded)) = Command::from_log(&command) else { return Some(command) };
     let Command::Write { frames, .. } = &mut decoded else { return Some(command) };
-    let is_refused = |frame: &Bytes| {
-        Request::decode(frame.clone()).is_ok_and(|(_, request)| !allowance.admit(growth(&request)))
-    };
+    let is_refused =
+        |frame: &Bytes| Request::decode(frame.clone()).is_ok_and(|(_, request)| !has_space(growth(&request)));
     match frames.iter().position(is_refused) {
         None => Some(command),
         Some(0) => None,

@@ -4,6 +4,9 @@
 //!
 //! A state in quarantine may be empty or old, and would then permit everything. So the member serves only
 //! requests that do not use the state, and only while it still has the users from before the damage.
+//!
+//! Some permissions are known only while a call runs, such as those of each operation of a lock. The call
+//! checks them itself, but leaves a denial to [`Context::confirm_denial`], as admission does.
 
 use super::activity::Trace;
 use super::logins::{Identification, Refresh};
@@ -32,8 +35,6 @@ pub(super) struct Guarded {
 struct Admission {
     policy: Policy,
     stage: Stage,
-    /// True once a denial has made the member look for newer users.
-    has_retried: bool,
     /// True once [`CatchUp::Always`] has begun its barrier.
     has_caught_up: bool,
 }
@@ -43,6 +44,16 @@ enum Stage {
     CatchingUp(Refresh),
     /// Has the [revision](synod_auth::Auth::checked) of the users that have permitted the call.
     Admitted(Option<u64>),
+}
+
+/// A call's search for newer users, who may have the permission that it lacks.
+#[derive(Default)]
+pub(super) enum Denial {
+    #[default]
+    Unconfirmed,
+    CatchingUp(Box<Refresh>),
+    /// Has the [revision](synod_auth::Auth::checked) of the users that the member had after it caught up.
+    Confirmed(Option<u64>),
 }
 
 /// The call for [`Request::Admit`](super::Request::Admit).
@@ -56,6 +67,23 @@ impl Call for Admit {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Rejection>> {
         cx.charge(DECODING_WORK);
         Poll::Ready(Ok(Response::Admitted(cx.login().clone())))
+    }
+}
+
+impl Context<'_> {
+    /// Returns `Ready` if a denial is final. Otherwise another member may have granted the permission
+    /// meanwhile, so this one catches up. The call is then admitted again, and must repeat its check.
+    pub(super) fn confirm_denial(&mut self, catch_up: CatchUp) -> Poll<()> {
+        if matches!(self.task.denial, Denial::Confirmed(users) if users == self.state().users().checked()) {
+            return Poll::Ready(());
+        }
+        let refresh = match catch_up {
+            CatchUp::Never => return Poll::Ready(()),
+            CatchUp::BeforeDenial => Refresh::required(),
+            CatchUp::TryBeforeDenial | CatchUp::Always => Refresh::best_effort(self),
+        };
+        self.task.denial = Denial::CatchingUp(Box::new(refresh));
+        self.readmit()
     }
 }
 
@@ -76,6 +104,7 @@ impl Guarded {
         if !self.has_ended {
             let result = if cx.task.is_cancelled { None } else { Some(ready!(self.respond(cx))) };
             self.has_ended = true;
+            cx.task.denial = Denial::Unconfirmed;
             if let Some(Err(rejection)) = &result {
                 self.call.on_rejected(cx, rejection);
             }
@@ -85,6 +114,9 @@ impl Guarded {
             }
             cx.out.outputs.extend(result.map(|result| (cx.task.id, Output::End(result))));
         }
+
+        // A call may need permissions to clean up. If the member cannot catch up, the last known ones decide.
+        let _ = ready!(catch_up_for_denial(cx));
         self.call.close(cx)
     }
 
@@ -98,6 +130,10 @@ impl Guarded {
         if self.admission.is_none() && is_too_late(cx) {
             return Poll::Ready(Err(ClientError::Busy.into()));
         }
+        if let (Some(admission), Denial::CatchingUp(_)) = (&self.admission, &cx.task.denial) {
+            check_member(cx, &admission.policy)?;
+            ready!(catch_up_for_denial(cx)).map_err(Rejection::Behind)?;
+        }
         if mem::take(&mut cx.task.needs_admission) {
             self.admission = None;
         }
@@ -105,7 +141,6 @@ impl Guarded {
         let admission = self.admission.get_or_insert_with(|| Admission {
             policy: self.call.policy(cx),
             stage: Stage::Identifying(Identification::default()),
-            has_retried: false,
             has_caught_up: false,
         });
         ready!(admission.poll(cx, &*self.call))?;
@@ -118,9 +153,7 @@ impl Admission {
         if matches!(self.stage, Stage::Admitted(_)) && self.policy.check == Check::Once {
             return Poll::Ready(check_quarantine(cx, &self.policy).map_err(|_| Rejection::Interrupted));
         }
-        check_quarantine(cx, &self.policy)?;
-        check_started(cx, &self.policy)?;
-        groups::admit(cx, &self.policy)?;
+        check_member(cx, &self.policy)?;
 
         loop {
             self.stage = match &mut self.stage {
@@ -131,12 +164,9 @@ impl Admission {
                 Stage::Admitted(_)
                     if self.policy.check == Check::PerMessage && cx.login().name().is_some() =>
                 {
-                    self.decide(cx, call)?
+                    ready!(self.decide(cx, call))?
                 }
-                Stage::Admitted(_) => {
-                    self.has_retried = false;
-                    Stage::Identifying(Identification::default())
-                }
+                Stage::Admitted(_) => Stage::Identifying(Identification::default()),
                 Stage::CatchingUp(refresh) => {
                     ready!(refresh.poll(cx)).map_err(Rejection::Behind)?;
                     Stage::Identifying(Identification::default())
@@ -146,14 +176,14 @@ impl Admission {
                     if self.policy.route.access != Access::Open {
                         ready!(identify(cx, identification))?;
                     }
-                    self.decide(cx, call)?
+                    ready!(self.decide(cx, call))?
                 }
             };
         }
     }
 
     /// Checks the permissions and the space for an identified client.
-    fn decide(&mut self, cx: &Context<'_>, call: &dyn Call) -> Result<Stage, Rejection> {
+    fn decide(&mut self, cx: &mut Context<'_>, call: &dyn Call) -> Poll<Result<Stage, Rejection>> {
         let Policy { route, check, catch_up, growth, .. } = self.policy;
         let permitted = match check {
             Check::PerMessage => Ok(()),
@@ -163,23 +193,16 @@ impl Admission {
             }),
         };
 
-        // Another member may have granted or revoked the permission meanwhile.
-        let is_denied = permitted.as_ref().is_err_and(|error| error.is_denial());
-        if is_denied && catch_up != CatchUp::Never && !mem::replace(&mut self.has_retried, true) {
-            let is_required = catch_up == CatchUp::BeforeDenial;
-            return Ok(Stage::CatchingUp(if is_required {
-                Refresh::required()
-            } else {
-                Refresh::best_effort(cx)
-            }));
+        if permitted.as_ref().is_err_and(|error| error.is_denial()) {
+            ready!(cx.confirm_denial(catch_up));
         }
         permitted?;
         if catch_up == CatchUp::Always && !mem::replace(&mut self.has_caught_up, true) {
-            return Ok(Stage::CatchingUp(Refresh::within_group()));
+            return Poll::Ready(Ok(Stage::CatchingUp(Refresh::within_group())));
         }
 
         cx.check_space(growth).map_err(Rejection::NoSpace)?;
-        Ok(Stage::Admitted(cx.state().users().checked()))
+        Poll::Ready(Ok(Stage::Admitted(cx.state().users().checked())))
     }
 }
 
@@ -187,6 +210,27 @@ impl Admission {
 fn is_too_late(cx: &Context<'_>) -> bool {
     let waited = cx.now.since(cx.task.record.arrived);
     cx.caller().deadline.is_some_and(|deadline| deadline.since(cx.now) < waited / 3)
+}
+
+/// Waits for the end of the catch-up that [`Context::confirm_denial`] has begun, if there is one.
+fn catch_up_for_denial(cx: &mut Context<'_>) -> Poll<Result<(), ClientError>> {
+    let mut denial = mem::take(&mut cx.task.denial);
+    let progress = match &mut denial {
+        Denial::CatchingUp(refresh) => refresh.poll(cx),
+        _ => Poll::Ready(Ok(())),
+    };
+    cx.task.denial = match (denial, &progress) {
+        (Denial::CatchingUp(_), Poll::Ready(_)) => Denial::Confirmed(cx.state().users().checked()),
+        (denial, _) => denial,
+    };
+    progress
+}
+
+/// Checks that this member can serve a request, whoever has sent it.
+fn check_member(cx: &mut Context<'_>, policy: &Policy) -> Result<(), Rejection> {
+    check_quarantine(cx, policy)?;
+    check_started(cx, policy)?;
+    groups::admit(cx, policy)
 }
 
 fn check_quarantine(cx: &Context<'_>, policy: &Policy) -> Result<(), Rejection> {

@@ -329,7 +329,8 @@ impl Context<'_> {
         if users.is_enabled() { permission(users, self.login().user(users)?) } else { Ok(()) }
     }
 
-    /// Passes admission again before the next poll, with a new policy. The call must have changed nothing.
+    /// Passes admission again before the next poll, with a new policy. The call must have no change in
+    /// progress, because a rejection may say that nothing was done.
     pub(super) fn readmit<T>(&mut self) -> Poll<T> {
         self.task.needs_admission = true;
         self.tasks.wake(self.task.id);

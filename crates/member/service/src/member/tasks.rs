@@ -4,7 +4,7 @@
 //! has done enough work, and at most one long step ends it. The host serves the replica between two runs, so
 //! replication never waits for a backlog of requests.
 
-use super::admission::Guarded;
+use super::admission::{Denial, Guarded};
 use super::sharing::{self, Account, FairQueue, Place, Record, RoomWaiters, Share, Window};
 use super::{AuditResult, Caller, Completion, Environment, FIRST_TICKET, Job, Message, Outbox, TaskId};
 use crate::Machine;
@@ -129,6 +129,7 @@ pub(super) struct TaskState {
     pub held: usize,
     pub has_window_turn: bool,
     pub needs_admission: bool,
+    pub denial: Denial,
     pub audit: Option<AuditResult>,
     /// True if another call audits and counts the request, because it is forwarded or sent again.
     pub is_reported_elsewhere: bool,

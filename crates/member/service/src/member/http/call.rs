@@ -7,8 +7,9 @@ use super::permissions::replying_participant;
 use super::route::SEQUENCER;
 use super::wait::{Halt, Handled, Wait, done};
 use super::{ApiError, Destination, ForwardError, HostCall, Request, Response};
-use crate::member::logins::Refresh;
-use crate::member::{self, AuditResult, Call, Check, Effect, Needs, Policy, Rejection, Ticket, groups};
+use crate::member::{
+    self, AuditResult, Call, CatchUp, Check, Effect, Needs, Policy, Rejection, Ticket, groups,
+};
 use http::StatusCode;
 use std::mem;
 use std::task::{Poll, ready};
@@ -31,7 +32,6 @@ pub(in crate::member) struct HttpCall {
     attempt: Attempt,
     /// True if the header `Synod-Member` has turned out to name this member.
     is_addressee: bool,
-    has_refreshed_users: bool,
     election_deadline: Option<Time>,
     /// True if the request was here before another member led. A stopping member still forwards it.
     is_handed_over: bool,
@@ -42,7 +42,6 @@ pub(in crate::member) struct HttpCall {
 enum Stage {
     New,
     CatchingUp(Option<Ticket>),
-    RefreshingUsers(Refresh),
     AwaitingLeader {
         retry_at: Time,
     },
@@ -91,8 +90,9 @@ impl Call for HttpCall {
             self.stage = match halt {
                 Halt::Stale => Stage::CatchingUp(None),
                 Halt::NotLeader => Stage::SeekingLeader,
-                Halt::Denied(_) if !self.has_refreshed_users => {
-                    Stage::RefreshingUsers(Refresh::best_effort(cx))
+                Halt::Denied(_) if cx.confirm_denial(CatchUp::TryBeforeDenial).is_pending() => {
+                    self.stage = Stage::New;
+                    return Poll::Pending;
                 }
                 Halt::Failed(error) if error.code == ErrorCode::NoLeader && self.may_await_leader(cx) => {
                     Stage::AwaitingLeader { retry_at: cx.now + ELECTION_POLL }
@@ -138,7 +138,6 @@ impl HttpCall {
             stage: Stage::New,
             attempt: Attempt::default(),
             is_addressee: false,
-            has_refreshed_users: false,
             election_deadline: None,
             is_handed_over: false,
             failures: 0,
@@ -198,10 +197,13 @@ impl HttpCall {
                 let hop = forwarding.hop;
                 member.services.http.forwarded_changes.remove(&member.task.id);
                 match result {
-                    Ok(response) if self.has_ignored_login(member, &response) => {
-                        self.stage = Stage::RefreshingUsers(Refresh::best_effort(member));
+                    Ok(response)
+                        if has_ignored_login(member, &response)
+                            && member.confirm_denial(CatchUp::TryBeforeDenial).is_pending() =>
+                    {
+                        self.stage = Stage::New;
                         member.task.is_reported_elsewhere = false;
-                        return self.advance(member);
+                        return Poll::Pending;
                     }
                     Ok(response) => {
                         if let Response::Encoded(encoded) = &response {
@@ -215,10 +217,6 @@ impl HttpCall {
             Stage::CatchingUp(ticket) => {
                 ready!(member.barrier(ticket)).map_err(behind)?;
                 self.attempt.is_fresh = true;
-            }
-            Stage::RefreshingUsers(refresh) => {
-                ready!(refresh.poll(member)).map_err(behind)?;
-                self.has_refreshed_users = true;
             }
             Stage::AwaitingLeader { retry_at } => {
                 ready!(member.until(*retry_at));
@@ -272,14 +270,6 @@ impl HttpCall {
         }
         cx.task.is_reported_elsewhere = true;
         Ok(Stage::Forwarding(Forwarding::start(cx, &self.request, hop, to)))
-    }
-
-    /// True if another member wants a login that this one has ignored, because it has not learned yet that
-    /// authentication is enabled.
-    fn has_ignored_login(&self, cx: &member::Context<'_>, response: &Response) -> bool {
-        response.status() == Some(StatusCode::UNAUTHORIZED)
-            && matches!(cx.login(), Login::Password(None) | Login::Token(None))
-            && !self.has_refreshed_users
     }
 
     fn on_forward_error(&mut self, cx: &mut member::Context<'_>, hop: Hop, error: ForwardError) -> Halt {
@@ -342,6 +332,13 @@ fn run(cx: &mut Context<'_, '_>) -> Handled<Response> {
     }
     body.as_ref().map_err(ApiError::clone)?;
     (route.handler)(cx)
+}
+
+/// True if another member wants a login that this one has ignored, because it has not learned yet that
+/// authentication is enabled.
+fn has_ignored_login(cx: &member::Context<'_>, response: &Response) -> bool {
+    response.status() == Some(StatusCode::UNAUTHORIZED)
+        && matches!(cx.login(), Login::Password(None) | Login::Token(None))
 }
 
 /// Returns the member that the header `Synod-Member` names.

@@ -205,7 +205,7 @@ fn execute(cx: &mut Context<'_>, output: Output) {
 fn within_space(cx: &Context<'_>, request: ReplicaRequest) -> Option<ReplicaRequest> {
     match request {
         ReplicaRequest::Propose(command) if cx.space_limit().is_some() => {
-            synod_zookeeper::space::admit(command, &cx.services.maintenance.allowance)
+            synod_zookeeper::space::admit(command, |growth| cx.check_space(growth).is_ok())
                 .map(ReplicaRequest::Propose)
         }
         request => Some(request),
