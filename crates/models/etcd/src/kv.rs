@@ -32,8 +32,6 @@ pub enum Query {
     Txn(TxnRequest, CommandLimits),
     /// Ids of all leases.
     Leases,
-    /// Keys of a lease.
-    LeaseKeys(i64),
 }
 
 /// Answers to [`Query`]. Headers contain only the revision; the server fills in the rest.
@@ -45,15 +43,16 @@ pub enum Answer {
     Txn(TxnResponse),
     /// Answer to [`Query::Leases`].
     Leases(LeaseLeasesResponse),
-    /// Answer to [`Query::LeaseKeys`], in order.
-    LeaseKeys(Vec<Bytes>),
 }
 
 /// Id of the store in requests about leases.
 pub const MODEL: ModelId = <Store<SharedMap> as DataModel>::ID;
 
 /// Turns a refusal by the store into a response. All other errors are failures of the state.
-fn settle<T>(result: Result<T, Error<MapError>>) -> Result<Result<T, Refusal>, ModelError> {
+///
+/// # Errors
+/// The state cannot be read.
+pub fn settle<T>(result: Result<T, Error<MapError>>) -> Result<Result<T, Refusal>, ModelError> {
     match result {
         Ok(value) => Ok(Ok(value)),
         Err(Error::Refused(refusal)) => Ok(Err(refusal)),
@@ -65,6 +64,19 @@ fn settle<T>(result: Result<T, Error<MapError>>) -> Result<Result<T, Refusal>, M
 /// Converts the result of a call that refuses nothing.
 fn unrefused<T>(result: Result<T, Error<MapError>>) -> Result<T, ModelError> {
     Ok(settle(result)?.expect("only commands and queries are refused"))
+}
+
+impl Store<SharedMap> {
+    pub(crate) fn run_query(&self, query: &Query) -> Result<Answer, Error<MapError>> {
+        match query {
+            Query::Range(range) => self.range(range).map(Answer::Range),
+            Query::Txn(txn, limits) => self.read_txn(txn, *limits).map(Answer::Txn),
+            Query::Leases => {
+                let leases = self.leases.iter().map(|(id, _)| LeaseStatus { id }).collect();
+                Ok(Answer::Leases(LeaseLeasesResponse { header: header(self.meta.revision), leases }))
+            }
+        }
+    }
 }
 
 impl DataModel for Store<SharedMap> {
@@ -92,15 +104,7 @@ impl DataModel for Store<SharedMap> {
     }
 
     fn query(&self, query: Query) -> Result<Self::Answer, ModelError> {
-        settle(match query {
-            Query::Range(range) => self.range(&range).map(Answer::Range),
-            Query::Txn(txn, limits) => self.read_txn(&txn, limits).map(Answer::Txn),
-            Query::Leases => {
-                let leases = self.leases.iter().map(|(id, _)| LeaseStatus { id }).collect();
-                Ok(Answer::Leases(LeaseLeasesResponse { header: header(self.meta.revision), leases }))
-            }
-            Query::LeaseKeys(lease) => self.lease_keys(lease).map(Answer::LeaseKeys),
-        })
+        settle(self.run_query(&query))
     }
 
     fn commit(&mut self) -> Result<(), ModelError> {
@@ -149,7 +153,6 @@ impl DataModel for Store<SharedMap> {
             Ok(Answer::Range(response)) => message_len(response),
             Ok(Answer::Txn(response)) => message_len(response),
             Ok(Answer::Leases(response)) => message_len(response),
-            Ok(Answer::LeaseKeys(keys)) => keys.iter().map(Bytes::len).sum(),
             Err(_) => 0,
         }
     }

@@ -264,7 +264,7 @@ impl Member {
 
     fn call_for(&mut self, request: Request) -> Box<dyn Call> {
         match request {
-            Request::Etcd(request) => self.services.etcd.call_for(request),
+            Request::Etcd(request) => self.services.etcd.call_for(&self.config.etcd, request),
             Request::ZooKeeper(request) => zookeeper::call_for(&self.config, request),
             Request::Http(request) => Box::new(http::HttpCall::new(request)),
             Request::Link(request) => groups::call_for(request),

@@ -6,7 +6,7 @@ use synod_replica::ClientError;
 use synod_replica::map::MapError;
 
 /// Error of a member's store.
-pub(super) type StoreError = crate::Error<MapError>;
+pub type StoreError = crate::Error<MapError>;
 
 impl Refusal {
     /// The member stops. The request may take effect. Clients retry with another member.

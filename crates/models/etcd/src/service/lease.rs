@@ -1,10 +1,10 @@
 //! The Lease service: ids and times to live of new leases, and the responses about their time.
 
-use super::{Context, Response};
+use super::{Context, Login, Response, StoreError};
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
 };
-use crate::{Command, LEASE_TTL_MAX, Limit, Refusal};
+use crate::{Command, LEASE_TTL_MAX, Limit, Refusal, validate};
 use bytes::Bytes;
 use std::time::Duration;
 use synod_replica::LeaseTime;
@@ -12,24 +12,44 @@ use synod_replica::LeaseTime;
 /// Minimum time to live of a lease in seconds, whatever the election timeout.
 const TTL_MIN: i64 = 2;
 
-/// Converts a request for a lease to a command. Chooses an id if the request has none.
-pub(super) fn grant(
-    cx: &mut Context<'_>,
-    LeaseGrantRequest { mut id, ttl }: LeaseGrantRequest,
-) -> Result<Command, Refusal> {
-    let config = &cx.state.config;
-    if ttl > LEASE_TTL_MAX {
-        return Err(Refusal::LEASE_TTL_TOO_LARGE);
+impl Context<'_> {
+    /// Converts a request for a lease to a command. Chooses an id if the request has none.
+    ///
+    /// # Errors
+    /// The request is invalid, or there are too many leases.
+    pub fn grant(
+        &mut self,
+        LeaseGrantRequest { mut id, ttl }: LeaseGrantRequest,
+    ) -> Result<Command, Refusal> {
+        let config = &self.state.config;
+        if ttl > LEASE_TTL_MAX {
+            return Err(Refusal::LEASE_TTL_TOO_LARGE);
+        }
+        let leases_max = config.leases_max;
+        if self.store.leases().len() >= leases_max {
+            let text =
+                format!("the cluster has reached leases-max ({leases_max}): revoke leases, or raise it");
+            return Err(Refusal::exhausted(Limit::Leases, text));
+        }
+        while id == 0 {
+            id = ((self.random)() >> 1).cast_signed();
+        }
+        let command = Command::LeaseGrant(LeaseGrantRequest { id, ttl: ttl.max(config.ttl_min) });
+        validate(&command, &config.limits)?;
+        Ok(command)
     }
-    let leases_max = config.leases_max;
-    if cx.store.leases().len() >= leases_max {
-        let text = format!("the cluster has reached leases-max ({leases_max}): revoke leases, or raise it");
-        return Err(Refusal::exhausted(Limit::Leases, text));
+
+    /// Returns the keys of a lease. As in etcd, only they need more than a login, and not its time.
+    ///
+    /// # Errors
+    /// The user may not read one of them, or the state cannot be read.
+    pub fn lease_keys(&self, id: i64, login: &Login) -> Result<Vec<Bytes>, StoreError> {
+        let auth = self.store.auth();
+        let keys = self.store.lease_keys(id)?;
+        let user = login.user(auth).map_err(Refusal::from)?;
+        keys.iter().try_for_each(|key| auth.check_read(user, key, &[])).map_err(Refusal::from)?;
+        Ok(keys)
     }
-    while id == 0 {
-        id = ((cx.random)() >> 1).cast_signed();
-    }
-    Ok(Command::LeaseGrant(LeaseGrantRequest { id, ttl: ttl.max(config.ttl_min) }))
 }
 
 /// Returns the minimum time to live of a lease in seconds. A shorter one could end during an election. The
@@ -40,21 +60,23 @@ pub fn ttl_min(election_timeout: Duration) -> i64 {
     (millis.saturating_add(999) / 1_000).clamp(TTL_MIN, LEASE_TTL_MAX)
 }
 
-/// Responds to a renewal. The time to live is 0 if there is no such lease.
-pub(super) fn renewed(header: ResponseHeader, id: i64, time: Option<LeaseTime>) -> Response {
-    let ttl = time.map_or(0, |time| seconds(time.granted));
-    Response::KeepAlive(LeaseKeepAliveResponse { header: Some(header), id, ttl })
-}
+impl Response {
+    /// Responds to a renewal. The time to live is 0 if there is no such lease.
+    pub fn renewed(header: ResponseHeader, id: i64, time: Option<LeaseTime>) -> Response {
+        let ttl = time.map_or(0, |time| seconds(time.granted));
+        Response::KeepAlive(LeaseKeepAliveResponse { header: Some(header), id, ttl })
+    }
 
-/// Responds with the time that a lease has left. It is -1 if there is no such lease.
-pub(super) fn time_to_live(
-    header: ResponseHeader,
-    id: i64,
-    time: Option<LeaseTime>,
-    keys: Vec<Bytes>,
-) -> Response {
-    let (ttl, granted_ttl) = time.map_or((-1, 0), |time| (seconds(time.left), seconds(time.granted)));
-    Response::TimeToLive(LeaseTimeToLiveResponse { header: Some(header), id, ttl, granted_ttl, keys })
+    /// Responds with the time that a lease has left. It is -1 if there is no such lease.
+    pub fn time_to_live(
+        header: ResponseHeader,
+        id: i64,
+        time: Option<LeaseTime>,
+        keys: Vec<Bytes>,
+    ) -> Response {
+        let (ttl, granted_ttl) = time.map_or((-1, 0), |time| (seconds(time.left), seconds(time.granted)));
+        Response::TimeToLive(LeaseTimeToLiveResponse { header: Some(header), id, ttl, granted_ttl, keys })
+    }
 }
 
 fn seconds(time: Duration) -> i64 {

@@ -15,8 +15,9 @@ use crate::{HashReader, RangeProgress, RangeReader, Refusal, Revision, message_l
 const SHORT_ENTRIES: usize = 100;
 
 /// A read that may visit many keys.
-#[derive(Debug)]
-pub(super) enum LongRead {
+#[derive(Clone, Debug)]
+pub enum LongRead {
+    /// A range with an end.
     Range(RangeRequest, Framing),
     /// Hash of the store at a revision; 0 for the current one.
     Hash(Revision),
@@ -24,7 +25,7 @@ pub(super) enum LongRead {
 
 /// Form in which the parts of a range are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Framing {
+pub enum Framing {
     /// As pieces of one message, for Range.
     OneMessage,
     /// Each as a message, for RangeStream.
@@ -33,10 +34,10 @@ pub(super) enum Framing {
 
 /// Progress of a long read.
 #[derive(Default)]
-pub(super) struct Reading {
+pub struct Reading {
     reader: Option<Box<Reader>>,
     /// True once a part of the response was returned.
-    pub(super) has_responded: bool,
+    pub has_responded: bool,
 }
 
 #[expect(clippy::large_enum_variant, reason = "a member has few long reads, and most are ranges")]
@@ -46,10 +47,11 @@ enum Reader {
 }
 
 /// A part of a response, and true if it is the last one.
-pub(super) type Part = (Response, bool);
+type Part = (Response, bool);
 
 impl LongRead {
-    pub(super) fn freshness(&self) -> Freshness {
+    /// Returns the consistency of the read.
+    pub fn freshness(&self) -> Freshness {
         match self {
             LongRead::Range(range, _) if !range.serializable => Freshness::Linearizable,
             LongRead::Range(..) | LongRead::Hash(_) => Freshness::Local,
@@ -57,7 +59,7 @@ impl LongRead {
     }
 
     /// True if the read may keep much more than one part in memory, in order to sort it.
-    pub(super) fn sorts_much(&self) -> bool {
+    pub fn sorts_much(&self) -> bool {
         let LongRead::Range(range, _) = self else { return false };
         let is_short = (1..=SHORT_ENTRIES as i64).contains(&range.limit);
         sort_of(range).is_some_and(|(target, _)| !is_short || target == SortTarget::Value)
@@ -65,18 +67,20 @@ impl LongRead {
 
     /// Returns the response to a range that has few entries. Keeps nothing of a longer one, which may have to
     /// wait for other reads.
-    pub(super) fn read_if_short(&self, cx: &mut Context<'_>) -> Result<Option<Part>, StoreError> {
+    ///
+    /// # Errors
+    /// The store refuses the read, or cannot be read.
+    pub fn read_if_short(&self, cx: &mut Context<'_>) -> Result<Option<Response>, StoreError> {
         let LongRead::Range(..) = self else { return Ok(None) };
         let part = self.read(cx, &mut Reading::default(), SHORT_ENTRIES.min(cx.state.config.part_entries))?;
-        Ok(part.filter(|(_, is_last)| *is_last))
+        Ok(part.and_then(|(response, is_last)| is_last.then_some(response)))
     }
 
-    /// Makes the next step. Returns a part of the response if one is ready.
-    pub(super) fn read_part(
-        &self,
-        cx: &mut Context<'_>,
-        reading: &mut Reading,
-    ) -> Result<Option<Part>, StoreError> {
+    /// Makes the next step. Returns a part of the response if one is ready, and true for the last.
+    ///
+    /// # Errors
+    /// The store refuses the read, or cannot be read.
+    pub fn read_part(&self, cx: &mut Context<'_>, reading: &mut Reading) -> Result<Option<Part>, StoreError> {
         self.read(cx, reading, cx.state.config.part_entries)
     }
 
@@ -151,10 +155,4 @@ fn first_piece(cx: &Context<'_>, reader: &RangeReader, part: RangeResponse) -> R
 
 fn with_complete_header(cx: &Context<'_>, response: RangeResponse) -> RangeResponse {
     RangeResponse { header: response.header.map(|header| cx.header_at(header.revision)), ..response }
-}
-
-impl std::fmt::Debug for Reading {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Reading").finish_non_exhaustive()
-    }
 }

@@ -1,11 +1,9 @@
-//! The etcd v3 service without I/O: every decision between a client's request and the replica.
+//! The rules of etcd's v3 API, without I/O: decoding, permissions, log entries and responses.
 //!
-//! Its host is the member of `synod_service`, in the server and in the simulator. That owns one
-//! [`ServiceState`], and drives two kinds of state machines:
-//!
-//! - A [`Call`] has one request. [`Call::new`] decodes and classifies it. [`Call::step`] authorises and
-//!   executes it, and returns the next [`Step`] for the host.
-//! - A [`WatchStream`] has any number of watchers. [`WatchStream::step`] returns the next [`WatchStep`].
+//! The member of `synod_service` owns one [`ServiceState`], and does all the waiting. It
+//! [decodes](Rpc::decode) a request to a [`Body`], [authorises](Body::authorize) that, and executes it with
+//! the methods of [`Context`]. A lock or an election is a sequence of such operations, which a [`Candidate`]
+//! or an [`Observer`] creates. A [`WatchStream`] has any number of watchers.
 //!
 //! After each batch of applied commands, the host calls [`ServiceState::on_applied`], and wakes the streams
 //! that [`ServiceState::next_woken`] returns. Sockets, password hashes, timeouts of clients and back-pressure
@@ -27,13 +25,11 @@
 //! a lagging member sends no change that follows a revocation.
 
 mod audit;
-mod call;
 mod errors;
+mod execution;
 mod lease;
-
 mod long_read;
 mod maintenance;
-mod operation;
 mod permissions;
 mod recipes;
 mod request;
@@ -44,28 +40,29 @@ mod users;
 mod watch_sets;
 mod watch_stream;
 
-pub use call::{Call, Step};
+pub use errors::StoreError;
+pub use execution::Reservation;
 pub use lease::ttl_min;
+pub use long_read::{Framing, LongRead, Reading};
 pub use maintenance::{AutoCompaction, SweepStep, Sweeper};
 pub use permissions::{PERMISSIONS, find_route};
-pub use request::{HostCall, MembersCall};
+pub use recipes::{Candidate, Changes, Observer, Place};
+pub use request::{Body, Conversion, Decoded, HostCall, MembersCall, UsersQuery};
 pub use response::Response;
 pub use rpc::{Rpc, RpcKind, decode};
 pub use synod_auth::{Access, Login, Route, Verified};
+pub use users::Password;
 pub use watch_sets::StreamId;
 pub use watch_stream::{WatchStep, WatchStream};
 
 use crate::auth::AuthLimits;
-use crate::kv::{Answer, Query};
 use crate::proto::etcdserverpb::ResponseHeader;
-use crate::{CommandLimits, Limits, Outcome, Refusal, Revision, Store};
-use bytes::Bytes;
+use crate::{CommandLimits, Limits, Revision, Store};
 use std::time::Duration;
 use synod_protocols::log::Epoch;
 use synod_protocols::{NodeId, Time};
-use synod_replica::disk_space::Allowance;
+use synod_replica::ClusterId;
 use synod_replica::model::SharedMap;
-use synod_replica::{ClusterId, LeaseTime};
 use watch_sets::WatchSets;
 
 /// Default of [`ServiceConfig::part_entries`].
@@ -130,7 +127,7 @@ pub struct ServiceState {
     watches: WatchSets,
 }
 
-/// A member, as a call or a stream sees it during one step.
+/// A member, as a call or a stream sees it during one poll.
 pub struct Context<'a> {
     /// The member's service.
     pub state: &'a mut ServiceState,
@@ -140,30 +137,8 @@ pub struct Context<'a> {
     pub now: Time,
     /// Current epoch of the log, for the headers of responses.
     pub epoch: Epoch,
-    /// Name of the limit that refuses commands that need disk space. Matters only if [`Call::may_write`].
-    pub space_limit: Option<&'static str>,
-    /// The space that leases and their keys may use in spite of that limit.
-    pub allowance: &'a Allowance,
     /// Source of the ids of leases, which clients must not be able to predict.
     pub random: &'a mut dyn FnMut() -> u64,
-}
-
-/// A request of the service to its replica.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Request {
-    /// Proposes a log entry. Answered by [`Reply::Applied`].
-    Propose(Bytes),
-    /// Reads the store. Answered by [`Reply::Answered`].
-    Query(Query, Freshness),
-    /// Waits like a read, but reads nothing. Answered by [`Reply::Reached`].
-    Barrier(Freshness),
-    /// Returns the time of a lease. Answered by [`Reply::Lease`].
-    Lease {
-        /// Id of the lease.
-        id: i64,
-        /// True to renew the lease.
-        renews: bool,
-    },
 }
 
 /// Consistency of a read.
@@ -173,21 +148,6 @@ pub enum Freshness {
     Linearizable,
     /// The read sees this member's state, which may be stale. etcd calls it serializable.
     Local,
-}
-
-/// Reply of the replica to a [`Request`].
-#[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
-    /// Outcome of a proposed entry.
-    Applied(Outcome),
-    /// Answer to a query.
-    Answered(Result<Answer, Refusal>),
-    /// The barrier was passed.
-    Reached,
-    /// Time of a lease, or `None` if there is no such lease.
-    Lease(Option<LeaseTime>),
-    /// The request failed. After [`Refusal::TIMEOUT`] and [`Refusal::STOPPED`], it may still take effect.
-    Failed(Refusal),
 }
 
 impl ServiceState {
@@ -206,7 +166,7 @@ impl ServiceState {
 
 impl Context<'_> {
     /// Returns the header of a response at the current revision.
-    fn header(&self) -> ResponseHeader {
+    pub fn header(&self) -> ResponseHeader {
         self.header_at(self.store.revision().0)
     }
 

@@ -5,10 +5,12 @@
 //! release wakes only one of them. The key disappears with its lease.
 //!
 //! The revision at which a key was created is a fencing token: later holders have higher ones.
+//!
+//! This module creates the operations and interprets their results. The member executes them in order.
 
-use super::request::{Body, Decoded};
+use super::request::{Body, Conversion, Decoded};
 use super::watch_sets::Polled;
-use super::{Context, Freshness, Login, Response, ServiceState, Step, StreamId};
+use super::{Context, Freshness, Response, StreamId};
 use crate::auth::Auth;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -33,149 +35,14 @@ use synod_auth::AuthError;
 /// Time to live in seconds of a lease that a request did not name, as in etcd.
 const TTL: i64 = 60;
 
-/// A call that consists of operations of its user.
-#[derive(Debug)]
-pub(super) enum Recipe {
-    Candidate(Candidate),
-    Observer(Observer),
-    Unlock,
-    Proclaim,
-    Resign,
-    Leader,
-}
-
-/// The next action of a recipe.
-pub(super) enum Next {
-    /// Execute an operation, and pass its result to the next step.
-    Execute(Body),
-    Step(Step),
-}
-
-pub(super) fn lock(LockRequest { name, lease }: LockRequest) -> Decoded {
-    call(None, Recipe::Candidate(Candidate::new(name, lease, None)))
-}
-
-pub(super) fn campaign(CampaignRequest { name, lease, value }: CampaignRequest) -> Decoded {
-    call(None, Recipe::Candidate(Candidate::new(name, lease, Some(value))))
-}
-
-pub(super) fn unlock(UnlockRequest { key }: UnlockRequest) -> Decoded {
-    let delete = Command::DeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() });
-    call(Some(Body::Command(delete)), Recipe::Unlock)
-}
-
-/// Changes the value of the elected candidate.
-pub(super) fn proclaim(ProclaimRequest { leader, value }: ProclaimRequest) -> Result<Decoded, Refusal> {
-    let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
-    let put =
-        PutRequest { key: key.clone(), value, lease, ignore_lease: lease == 0, ..PutRequest::default() };
-    Ok(call(Some(txn(if_created_at(key, rev, Request::RequestPut(put)))), Recipe::Proclaim))
-}
-
-pub(super) fn resign(ResignRequest { leader }: ResignRequest) -> Result<Decoded, Refusal> {
-    let LeaderKey { key, rev, .. } = leader.ok_or_else(no_leader_key)?;
-    Ok(call(Some(txn(delete_created_at(key, rev))), Recipe::Resign))
-}
-
-/// Returns the elected candidate.
-pub(super) fn leader(LeaderRequest { name }: &LeaderRequest) -> Decoded {
-    call(Some(Body::range(first_of(&prefix_of(name)))), Recipe::Leader)
-}
-
-/// Follows the leader of an election.
-pub(super) fn observe(LeaderRequest { name }: &LeaderRequest) -> Decoded {
-    call(None, Recipe::Observer(Observer { prefix: prefix_of(name), ..Observer::default() }))
-}
-
-fn call(body: Option<Body>, recipe: Recipe) -> Decoded {
-    Decoded { body, recipe: Some(Box::new(recipe)) }
-}
-
-impl Recipe {
-    /// Opens the stream for the recipe's watchers, if it needs one.
-    pub(super) fn open(&mut self, state: &mut ServiceState) {
-        if let Recipe::Candidate(Candidate { stream, .. }) | Recipe::Observer(Observer { stream, .. }) = self
-        {
-            *stream = state.watches.open();
-        }
-    }
-
-    pub(super) fn stream(&self) -> Option<StreamId> {
-        match self {
-            Recipe::Candidate(Candidate { stream, .. }) | Recipe::Observer(Observer { stream, .. }) => {
-                Some(*stream)
-            }
-            _ => None,
-        }
-    }
-
-    /// Checks the permissions of a recipe that waits for changes. Its operations check their own.
-    pub(super) fn recheck(&self, auth: &Auth, login: &Login) -> Result<(), AuthError> {
-        let may_read = |prefix: &[u8]| auth.check_read(login.user(auth)?, prefix, &end_of(prefix));
-        match self {
-            _ if !auth.is_enabled() => Ok(()),
-            Recipe::Candidate(candidate) if candidate.stage == Stage::Watching && !candidate.has_ended => {
-                may_read(&prefix_of(&candidate.name))?;
-                auth.check_write(login.user(auth)?, &candidate.key(), &[])
-            }
-            Recipe::Observer(observer) if observer.is_watching || !observer.ready.is_empty() => {
-                may_read(&observer.prefix)
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Continues the recipe. `result` is that of its last operation, if that has just ended.
-    pub(super) fn step(&mut self, cx: &mut Context<'_>, result: Option<Result<Response, Refusal>>) -> Next {
-        let next = match self {
-            Recipe::Candidate(candidate) => candidate.step(cx, result),
-            Recipe::Observer(observer) => observer.step(cx, result),
-            single => {
-                let result = result.expect("the recipe has one operation");
-                result.and_then(|response| single.respond(response)).map(done)
-            }
-        };
-        next.unwrap_or_else(|refusal| Next::Step(Step::Done(Err(refusal))))
-    }
-
-    /// See [`Call::end`](super::Call::end).
-    pub(super) fn end(&mut self) -> bool {
-        let Recipe::Candidate(candidate) = self else { return false };
-        candidate.has_ended = true;
-        candidate.owns_key || candidate.stage == Stage::Entering
-    }
-
-    /// Converts the response to the only operation of a recipe.
-    fn respond(&self, response: Response) -> Result<Response, Refusal> {
-        Ok(match (self, response) {
-            (Recipe::Unlock, Response::Command(Applied::DeleteRange(deleted))) => {
-                Response::Unlock(UnlockResponse { header: deleted.header })
-            }
-            (Recipe::Proclaim, Response::Command(Applied::Txn(put))) => match put.succeeded {
-                true => Response::Proclaim(ProclaimResponse { header: put.header }),
-                false => return Err(Refusal::new(Code::Unknown, "election: not leader")),
-            },
-            (Recipe::Resign, Response::Command(Applied::Txn(deleted))) => {
-                Response::Resign(ResignResponse { header: deleted.header })
-            }
-            (Recipe::Leader, Response::Range(found)) => match found.kvs.into_iter().next() {
-                None => return Err(Refusal::new(Code::Unknown, "election: no leader")),
-                kv => Response::Leader(LeaderResponse { header: found.header, kv }),
-            },
-            (_, other) => unreachable!("an operation is answered in kind: {other:?}"),
-        })
-    }
-}
-
 /// A candidate for a lock or a leadership.
 #[derive(Debug, Default)]
-pub(super) struct Candidate {
+pub struct Candidate {
     name: Bytes,
     /// Value of a candidate in an election. `None` for a lock.
     value: Option<Bytes>,
-    lease: i64,
-    stream: StreamId,
-    stage: Stage,
+    /// Its lease, or 0 until it has one.
+    pub lease: i64,
     /// Revision at which the key was created: the candidate's place in the queue.
     created: i64,
     /// Revision at which this call has written the key. A repeated call takes it over with a write.
@@ -183,180 +50,25 @@ pub(super) struct Candidate {
     /// True if the key is deleted when the call ends, so that the next candidate is not held up. False after
     /// a success, and while an earlier call with the same lease may have got the lock with this key.
     owns_key: bool,
-    /// True if the client no longer waits.
-    has_ended: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
-    /// No operation is in progress.
-    #[default]
-    Idle,
-    Granting,
-    /// Creates the key, or finds it if the lease has one. An existing key gets the new value, and keeps its
-    /// place. This continues if the client leaves: only its result tells which key to delete.
-    Entering,
-    /// Reads the key and the one before it.
-    Reading,
-    /// Writes the key, because another call with this lease has written it and may delete it when it ends.
-    TakingOver,
-    /// Waits for the deletion of either key.
-    Watching,
-    /// Deletes the key. After an error, it is deleted with its lease.
-    Leaving,
-}
-
-impl Candidate {
-    fn new(name: Bytes, lease: i64, value: Option<Bytes>) -> Candidate {
-        Candidate { name, value, lease, ..Candidate::default() }
-    }
-
-    fn step(
-        &mut self,
-        cx: &mut Context<'_>,
-        result: Option<Result<Response, Refusal>>,
-    ) -> Result<Next, Refusal> {
-        let stage = mem::take(&mut self.stage);
-        if let Some(Ok(Response::Command(Applied::Txn(txn)))) = &result {
-            self.on_written(stage, txn);
-        }
-        if self.has_ended {
-            return self.leave(cx);
-        }
-        match (stage, result.transpose()?) {
-            (Stage::Idle, None) if self.lease == 0 => {
-                Ok(self.execute(Stage::Granting, Body::Grant(LeaseGrantRequest { id: 0, ttl: TTL })))
-            }
-            (Stage::Idle, None) => Ok(self.enter()),
-            (Stage::Granting, Some(Response::Command(Applied::LeaseGrant(granted)))) => {
-                self.lease = granted.id;
-                Ok(self.enter())
-            }
-            (Stage::TakingOver, Some(Response::Command(Applied::Txn(taken)))) if taken.succeeded => {
-                Ok(self.succeed(cx, self.written))
-            }
-            (Stage::Entering | Stage::TakingOver, Some(_)) => Ok(self.read()),
-            (Stage::Reading, Some(Response::ReadTxn(found))) => self.on_read(cx, found),
-            (Stage::Watching, None) => self.wait(cx),
-            (stage, other) => unreachable!("an operation is answered in kind: {other:?} in {stage:?}"),
-        }
-    }
-
-    fn execute(&mut self, stage: Stage, body: Body) -> Next {
-        self.stage = stage;
-        Next::Execute(body)
-    }
-
-    fn key(&self) -> Bytes {
-        [&self.name[..], b"/", hex(self.lease).as_bytes()].concat().into()
-    }
-
-    fn enter(&mut self) -> Next {
-        let key = self.key();
-        let value = self.value.clone().unwrap_or_default();
-        let lease = self.lease;
-        let put = Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() });
-        let failure = vec![op(Request::RequestRange(only(key.clone()))), op(put.clone())];
-        self.execute(Stage::Entering, txn(TxnRequest { failure, ..if_created_at(key, 0, put) }))
-    }
-
-    fn on_written(&mut self, stage: Stage, txn: &TxnResponse) {
-        let revision = txn.header.unwrap_or_default().revision;
-        if stage == Stage::Entering {
-            let existing = first_key(txn, 0);
-            self.created = existing.map_or(revision, |kv| kv.create_revision);
-            (self.written, self.owns_key) = (revision, existing.is_none());
-        } else if stage == Stage::TakingOver && txn.succeeded {
-            // The other call may have got the lock with this key.
-            (self.written, self.owns_key) = (revision, false);
-        }
-    }
-
-    fn read(&mut self) -> Next {
-        let newest = newest_of(&prefix_of(&self.name));
-        let before = RangeRequest { max_create_revision: self.created - 1, ..newest };
-        let success = [before, only(self.key())].map(|range| op(Request::RequestRange(range))).into();
-        let both = TxnRequest { success, ..TxnRequest::default() };
-        self.execute(Stage::Reading, Body::ReadTxn(both, Freshness::Linearizable))
-    }
-
-    /// Succeeds if no older key with the prefix exists. Otherwise watches the key before the own one.
-    fn on_read(&mut self, cx: &mut Context<'_>, found: TxnResponse) -> Result<Next, Refusal> {
-        let read_at = found.header.unwrap_or_default().revision;
-        let own = first_key(&found, 1).filter(|own| own.create_revision == self.created);
-        let own = own.ok_or(Refusal::SESSION_EXPIRED)?;
-        let Some(before) = first_key(&found, 0) else {
-            if own.mod_revision == self.written {
-                return Ok(self.succeed(cx, read_at));
-            }
-            let key = own.key.clone();
-            let value = own.value.clone();
-            let put = Request::RequestPut(PutRequest { key, value, lease: own.lease, ..Default::default() });
-            return Ok(self.execute(Stage::TakingOver, txn(if_created_at(self.key(), self.created, put))));
-        };
-        self.owns_key = true;
-        let added = (0..).zip([&before.key, &own.key]).try_for_each(|(id, key)| {
-            let request = watch(key.clone(), Bytes::new(), read_at + 1);
-            cx.state.watches.watchers.add(self.stream.watcher(id), &request, cx.store)
-        });
-        // If history was compacted, the keys are read again at once.
-        if added.is_ok() { self.wait(cx) } else { Ok(self.read_again(cx)) }
-    }
-
-    fn wait(&mut self, cx: &mut Context<'_>) -> Result<Next, Refusal> {
-        let is_put = |event: &Event| event.r#type() == EventType::Put;
-        loop {
-            match changes(cx, self.stream)? {
-                Changes::Events(events) if events.iter().all(is_put) => {}
-                Changes::Events(_) | Changes::Compacted => return Ok(self.read_again(cx)),
-                Changes::Later(step) => {
-                    self.stage = Stage::Watching;
-                    return Ok(Next::Step(step));
-                }
-            }
-        }
-    }
-
-    fn read_again(&mut self, cx: &mut Context<'_>) -> Next {
-        cx.state.watches.clear(self.stream);
-        self.read()
-    }
-
-    /// Ends the wait. The key remains.
-    fn succeed(&mut self, cx: &Context<'_>, revision: i64) -> Next {
-        self.owns_key = false;
-        let header = Some(cx.header_at(revision));
-        let key = self.key();
-        done(match self.value {
-            None => Response::Lock(LockResponse { header, key }),
-            Some(_) => {
-                let leader = LeaderKey { name: self.name.clone(), key, rev: self.created, lease: self.lease };
-                Response::Campaign(CampaignResponse { header, leader: Some(leader) })
-            }
-        })
-    }
-
-    /// Deletes the key, unless another call with the same lease has written it since.
-    fn leave(&mut self, cx: &mut Context<'_>) -> Result<Next, Refusal> {
-        cx.state.watches.clear(self.stream);
-        if !mem::take(&mut self.owns_key) {
-            return Err(Refusal::CANCELLED);
-        }
-        let mut delete = delete_created_at(self.key(), self.created);
-        delete.compare.push(Compare {
-            target: CompareTarget::Mod.into(),
-            target_union: Some(TargetUnion::ModRevision(self.written)),
-            ..delete.compare[0].clone()
-        });
-        Ok(self.execute(Stage::Leaving, txn(delete)))
-    }
+/// The place of a [`Candidate`] in its queue.
+pub enum Place {
+    /// It is the first, and has this response.
+    First(Response),
+    /// It is the first, but another call with its lease has written the key, and may delete it when it ends.
+    /// This transaction takes the key over.
+    Shared(Body),
+    /// Its watchers wait for the deletion of its own key, or of the one before it.
+    Behind,
+    /// The history was compacted before the watchers could begin, so the keys must be read again.
+    Unknown,
 }
 
 /// Follows the leader of an election.
 #[derive(Debug, Default)]
-pub(super) struct Observer {
+pub struct Observer {
     prefix: Bytes,
-    stream: StreamId,
     /// True while it watches the leader's key or, without a leader, the keys of all candidates.
     is_watching: bool,
     has_leader: bool,
@@ -366,61 +78,244 @@ pub(super) struct Observer {
     ready: VecDeque<LeaderResponse>,
 }
 
-impl Observer {
-    fn step(
+/// Result of a look at the watchers of a [`Candidate`] or an [`Observer`].
+pub enum Changes {
+    /// The next changes of one watcher.
+    Events(Vec<Event>),
+    /// A watcher needs history that was compacted.
+    Compacted,
+    /// The changes are in the history, see [`ServiceState::read_history`](super::ServiceState::read_history).
+    InHistory,
+    /// The look has taken long, and must be repeated.
+    Unfinished,
+    /// There are none until the stream is woken.
+    None,
+}
+
+pub(super) fn unlock(UnlockRequest { key }: UnlockRequest) -> Decoded {
+    let delete = Command::DeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() });
+    converted(Body::Command(delete), |response| {
+        let Response::Command(Applied::DeleteRange(deleted)) = response else { return None };
+        Some(Ok(Response::Unlock(UnlockResponse { header: deleted.header })))
+    })
+}
+
+/// Changes the value of the elected candidate.
+pub(super) fn proclaim(ProclaimRequest { leader, value }: ProclaimRequest) -> Result<Decoded, Refusal> {
+    let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
+    let put =
+        PutRequest { key: key.clone(), value, lease, ignore_lease: lease == 0, ..PutRequest::default() };
+    Ok(converted(txn(if_created_at(key, rev, Request::RequestPut(put))), |response| {
+        let put = response.into_txn()?;
+        Some(match put.succeeded {
+            true => Ok(Response::Proclaim(ProclaimResponse { header: put.header })),
+            false => Err(Refusal::new(Code::Unknown, "election: not leader")),
+        })
+    }))
+}
+
+pub(super) fn resign(ResignRequest { leader }: ResignRequest) -> Result<Decoded, Refusal> {
+    let LeaderKey { key, rev, .. } = leader.ok_or_else(no_leader_key)?;
+    Ok(converted(txn(delete_created_at(key, rev)), |response| {
+        Some(Ok(Response::Resign(ResignResponse { header: response.into_txn()?.header })))
+    }))
+}
+
+/// Returns the elected candidate.
+pub(super) fn leader(LeaderRequest { name }: &LeaderRequest) -> Decoded {
+    converted(Body::range(first_of(&prefix_of(name))), |response| {
+        let found = response.into_range()?;
+        Some(match found.kvs.into_iter().next() {
+            None => Err(Refusal::new(Code::Unknown, "election: no leader")),
+            kv => Ok(Response::Leader(LeaderResponse { header: found.header, kv })),
+        })
+    })
+}
+
+impl From<LockRequest> for Candidate {
+    fn from(LockRequest { name, lease }: LockRequest) -> Candidate {
+        Candidate { name, lease, ..Candidate::default() }
+    }
+}
+
+impl From<CampaignRequest> for Candidate {
+    fn from(CampaignRequest { name, lease, value }: CampaignRequest) -> Candidate {
+        Candidate { name, lease, value: Some(value), ..Candidate::default() }
+    }
+}
+
+impl Candidate {
+    /// Returns the grant of a lease, for a candidate whose request names none.
+    pub fn grant() -> Body {
+        Body::Grant(LeaseGrantRequest { id: 0, ttl: TTL })
+    }
+
+    /// Returns the transaction that creates the key, or finds it if the lease has one. An existing key gets
+    /// the new value, and keeps its place.
+    pub fn enter(&self) -> Body {
+        let key = self.key();
+        let value = self.value.clone().unwrap_or_default();
+        let lease = self.lease;
+        let put = Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() });
+        let failure = vec![op(Request::RequestRange(only(key.clone()))), op(put.clone())];
+        txn(TxnRequest { failure, ..if_created_at(key, 0, put) })
+    }
+
+    /// Takes the result of [`Candidate::enter`].
+    pub fn on_entered(&mut self, txn: &TxnResponse) {
+        let existing = first_key(txn, 0);
+        self.written = txn.header.unwrap_or_default().revision;
+        self.created = existing.map_or(self.written, |kv| kv.create_revision);
+        self.owns_key = existing.is_none();
+    }
+
+    /// Ends the watchers of `stream`, and returns the transaction that reads the key and the one before it.
+    pub fn read(&self, cx: &mut Context<'_>, stream: StreamId) -> Body {
+        cx.state.watches.clear(stream);
+        let newest = newest_of(&prefix_of(&self.name));
+        let before = RangeRequest { max_create_revision: self.created - 1, ..newest };
+        let success = [before, only(self.key())].map(|range| op(Request::RequestRange(range))).into();
+        Body::ReadTxn(TxnRequest { success, ..TxnRequest::default() }, Freshness::Linearizable)
+    }
+
+    /// Takes the result of [`Candidate::read`]. If an older key exists, adds the watchers to `stream`.
+    ///
+    /// # Errors
+    /// The candidate's key was deleted.
+    pub fn on_read(
         &mut self,
         cx: &mut Context<'_>,
-        result: Option<Result<Response, Refusal>>,
-    ) -> Result<Next, Refusal> {
-        match result {
-            Some(Ok(Response::Range(found))) => self.on_read(cx, found),
-            Some(Ok(other)) => unreachable!("a range is answered in kind: {other:?}"),
-            Some(Err(refusal)) if self.at != 0 && refusal == Refusal::COMPACTED => self.at = 0,
-            Some(Err(refusal)) => return Err(refusal),
-            None => {}
-        }
-        loop {
-            if let Some(response) = self.ready.pop_front() {
-                return Ok(Next::Step(Step::Send(Response::Leader(response))));
+        stream: StreamId,
+        found: &TxnResponse,
+    ) -> Result<Place, Refusal> {
+        let read_at = found.header.unwrap_or_default().revision;
+        let own = first_key(found, 1).filter(|own| own.create_revision == self.created);
+        let own = own.ok_or(Refusal::SESSION_EXPIRED)?;
+        let Some(before) = first_key(found, 0) else {
+            if own.mod_revision == self.written {
+                return Ok(Place::First(self.succeed(cx, read_at)));
             }
-            if !self.is_watching {
-                cx.state.watches.clear(self.stream);
-                let first = RangeRequest { revision: self.at, ..first_of(&self.prefix) };
-                return Ok(Next::Execute(Body::range(first)));
-            }
-            match changes(cx, self.stream)? {
-                Changes::Events(events) => self.on_events(cx, events),
-                Changes::Compacted => self.is_watching = false,
-                Changes::Later(step) => return Ok(Next::Step(step)),
+            let key = own.key.clone();
+            let value = own.value.clone();
+            let put = Request::RequestPut(PutRequest { key, value, lease: own.lease, ..Default::default() });
+            return Ok(Place::Shared(txn(if_created_at(self.key(), self.created, put))));
+        };
+        self.owns_key = true;
+        let added = (0..).zip([&before.key, &own.key]).try_for_each(|(id, key)| {
+            let request = watch(key.clone(), Bytes::new(), read_at + 1);
+            cx.state.watches.watchers.add(stream.watcher(id), &request, cx.store)
+        });
+        Ok(if added.is_ok() { Place::Behind } else { Place::Unknown })
+    }
+
+    /// Takes the result of [`Place::Shared`]. Returns the response, unless the key was deleted meanwhile.
+    pub fn on_taken_over(&mut self, cx: &Context<'_>, txn: &TxnResponse) -> Option<Response> {
+        txn.succeeded.then(|| self.succeed(cx, txn.header.unwrap_or_default().revision))
+    }
+
+    /// Checks the permissions of a candidate that waits. Its operations check their own.
+    ///
+    /// # Errors
+    /// The user may no longer read the queue or write the key.
+    pub fn permit_wait(&self, auth: &Auth, user: Option<&str>) -> Result<(), AuthError> {
+        let prefix = prefix_of(&self.name);
+        auth.check_read(user, &prefix, &end_of(&prefix))?;
+        auth.check_write(user, &self.key(), &[])
+    }
+
+    /// True if the candidate must delete its key when it gives up.
+    pub fn owns_key(&self) -> bool {
+        self.owns_key
+    }
+
+    /// Returns the transaction that deletes the key, unless another call with the same lease has written it
+    /// since.
+    pub fn leave(&self) -> Body {
+        let mut delete = delete_created_at(self.key(), self.created);
+        delete.compare.push(Compare {
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(self.written)),
+            ..delete.compare[0].clone()
+        });
+        txn(delete)
+    }
+
+    fn key(&self) -> Bytes {
+        [&self.name[..], b"/", hex(self.lease).as_bytes()].concat().into()
+    }
+
+    /// Ends the wait. The key remains.
+    fn succeed(&mut self, cx: &Context<'_>, revision: i64) -> Response {
+        self.owns_key = false;
+        let header = Some(cx.header_at(revision));
+        let key = self.key();
+        match self.value {
+            None => Response::Lock(LockResponse { header, key }),
+            Some(_) => {
+                let leader = LeaderKey { name: self.name.clone(), key, rev: self.created, lease: self.lease };
+                Response::Campaign(CampaignResponse { header, leader: Some(leader) })
             }
         }
     }
+}
 
-    /// Takes the leader, and begins to watch.
-    fn on_read(&mut self, cx: &mut Context<'_>, found: RangeResponse) {
+impl From<LeaderRequest> for Observer {
+    fn from(LeaderRequest { name }: LeaderRequest) -> Observer {
+        Observer { prefix: prefix_of(&name), ..Observer::default() }
+    }
+}
+
+impl Observer {
+    /// Ends the watcher of `stream`, and returns the range that reads the leader.
+    pub fn read(&self, cx: &mut Context<'_>, stream: StreamId) -> Body {
+        cx.state.watches.clear(stream);
+        Body::range(RangeRequest { revision: self.at, ..first_of(&self.prefix) })
+    }
+
+    /// Takes the result of [`Observer::read`], and adds a watcher to `stream`. If the history was compacted
+    /// in the meantime, the current leader is read next.
+    ///
+    /// # Errors
+    /// The read has failed for another reason.
+    pub fn on_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        stream: StreamId,
+        result: Result<RangeResponse, Refusal>,
+    ) -> Result<(), Refusal> {
+        let at = mem::take(&mut self.at);
+        let found = match result {
+            Err(refusal) if at != 0 && refusal == Refusal::COMPACTED => return Ok(()),
+            result => result?,
+        };
         let mut header = found.header.unwrap_or_default();
-        if self.at != 0 {
-            header.revision = mem::take(&mut self.at);
+        if at != 0 {
+            header.revision = at;
         }
+
         let leader = found.kvs.into_iter().next();
         let watched = match &leader {
             Some(kv) => watch(kv.key.clone(), Bytes::new(), header.revision + 1),
             None => watch(self.prefix.clone(), end_of(&self.prefix), header.revision + 1),
         };
-        // If the history was compacted in the meantime, the current leader is read.
-        if cx.state.watches.watchers.add(self.stream.watcher(0), &watched, cx.store).is_ok() {
-            (self.is_watching, self.has_leader) = (true, leader.is_some());
+        if cx.state.watches.watchers.add(stream.watcher(0), &watched, cx.store).is_ok() {
+            self.is_watching = true;
+            self.has_leader = leader.is_some();
             self.ready.extend(leader.map(|kv| LeaderResponse { header: Some(header), kv: Some(kv) }));
         }
+        Ok(())
     }
 
-    fn on_events(&mut self, cx: &Context<'_>, events: Vec<Event>) {
-        for event in events {
+    /// Takes the changes of its watcher, or `None` if they were compacted.
+    pub fn on_events(&mut self, cx: &Context<'_>, events: Option<Vec<Event>>) {
+        self.is_watching = events.is_some();
+        for event in events.into_iter().flatten() {
             let is_put = event.r#type() == EventType::Put;
             let Some(kv) = event.kv else { continue };
             if is_put != self.has_leader {
                 // The leader's key was deleted, or there is a candidate now.
-                (self.is_watching, self.at) = (false, kv.mod_revision);
+                self.is_watching = false;
+                self.at = kv.mod_revision;
                 return;
             }
             if is_put {
@@ -429,30 +324,47 @@ impl Observer {
             }
         }
     }
-}
 
-/// Result of a look at the watchers of a recipe.
-enum Changes {
-    Events(Vec<Event>),
-    Compacted,
-    /// There are none before this step.
-    Later(Step),
-}
+    /// Takes the next response for the client.
+    pub fn next_response(&mut self) -> Option<Response> {
+        self.ready.pop_front().map(Response::Leader)
+    }
 
-fn changes(cx: &mut Context<'_>, stream: StreamId) -> Result<Changes, Refusal> {
-    Ok(match cx.state.watches.poll(stream, cx.store, true)? {
-        Polled::Watcher(_, Watched::Events { events, .. }) => Changes::Events(events),
-        Polled::Watcher(_, Watched::Compacted { .. }) => Changes::Compacted,
-        Polled::History => Changes::Later(Step::ReadHistory),
-        Polled::Synced => Changes::Later(Step::Wait),
-        Polled::Watcher(_, Watched::Nothing) | Polled::Unfinished | Polled::NoRoom => {
-            Changes::Later(Step::Yield)
+    /// False if the leader must be read again.
+    pub fn is_watching(&self) -> bool {
+        self.is_watching
+    }
+
+    /// Checks the permission for the changes that it waits for or has not sent. A read checks its own.
+    ///
+    /// # Errors
+    /// The user may no longer read the candidates.
+    pub fn permit_wait(&self, auth: &Auth, user: Option<&str>) -> Result<(), AuthError> {
+        if !self.is_watching && self.ready.is_empty() {
+            return Ok(());
         }
-    })
+        auth.check_read(user, &self.prefix, &end_of(&self.prefix))
+    }
 }
 
-fn done(response: Response) -> Next {
-    Next::Step(Step::Done(Ok(response)))
+impl Context<'_> {
+    /// Takes the next changes for the watchers of a [`Candidate`] or an [`Observer`].
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn changes(&mut self, stream: StreamId) -> Result<Changes, Refusal> {
+        Ok(match self.state.watches.poll(stream, self.store, true)? {
+            Polled::Watcher(_, Watched::Events { events, .. }) => Changes::Events(events),
+            Polled::Watcher(_, Watched::Compacted { .. }) => Changes::Compacted,
+            Polled::History => Changes::InHistory,
+            Polled::Synced => Changes::None,
+            Polled::Watcher(_, Watched::Nothing) | Polled::Unfinished | Polled::NoRoom => Changes::Unfinished,
+        })
+    }
+}
+
+fn converted(body: Body, conversion: Conversion) -> Decoded {
+    Decoded { body, conversion: Some(conversion) }
 }
 
 fn txn(txn: TxnRequest) -> Body {

@@ -2,8 +2,7 @@
 
 use super::errors::unreadable;
 use super::long_read::{Framing, LongRead};
-use super::recipes::Recipe;
-use super::{Access, Freshness, Login};
+use super::{Access, Freshness, Login, Response, audit};
 use crate::auth::{Auth, check_command, check_txn};
 use crate::kv::Query;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -60,48 +59,64 @@ pub enum MembersCall {
     MoveLeader(MoveLeaderRequest),
 }
 
-/// The first operation of a call, and the recipe that continues it.
-pub(super) struct Decoded {
-    pub(super) body: Option<Body>,
-    pub(super) recipe: Option<Box<Recipe>>,
+/// A request that is one operation.
+pub struct Decoded {
+    /// The operation.
+    pub body: Body,
+    /// Present if the operation is not the client's own, but is made for a lock or an election.
+    pub conversion: Option<Conversion>,
 }
+
+/// Converts the response to an operation for the client. Returns `None` for that of another operation.
+pub type Conversion = fn(Response) -> Option<Result<Response, Refusal>>;
 
 /// Content of one operation.
 #[derive(Debug)]
-pub(super) enum Body {
+pub enum Body {
     /// A command for the log.
     Command(Command),
     /// A grant, whose id and time to live may still have to be chosen.
     Grant(LeaseGrantRequest),
-    /// A read that the replica executes at once.
+    /// A read that is executed at once.
     Query(Query, Freshness),
     /// A transaction without writes.
     ReadTxn(TxnRequest, Freshness),
+    /// A read in parts.
     LongRead(LongRead),
+    /// The renewal of the lease with this id.
     Renew(i64),
+    /// A read of a lease's time.
     TimeToLive(LeaseTimeToLiveRequest),
+    /// A read of users and roles.
     Users(UsersQuery),
+    /// A change of users and roles.
     ChangeUsers(Box<Change>),
+    /// A call that is not about the store.
     Host(Box<HostCall>),
     /// A request that is refused, after the permission of its method was checked.
     Malformed(Refusal),
-    /// A command that was proposed and is never repeated. Its memory was released.
-    Proposed,
+    /// A request that is not decoded yet, or a proposed command whose memory was released.
+    Absent,
 }
 
 /// A read of users and roles.
-#[derive(Debug)]
-pub(super) enum UsersQuery {
+#[derive(Clone, Debug)]
+pub enum UsersQuery {
+    /// Tells if authentication is enabled.
     Status,
+    /// Lists the users.
     Users,
+    /// Lists the roles.
     Roles,
+    /// Shows a user.
     User(AuthUserGetRequest),
+    /// Shows a role.
     Role(AuthRoleGetRequest),
 }
 
 impl From<Body> for Decoded {
     fn from(body: Body) -> Decoded {
-        Decoded { body: Some(body), recipe: None }
+        Decoded { body, conversion: None }
     }
 }
 
@@ -138,28 +153,54 @@ impl Body {
     }
 
     /// True if this member responds from its own state, without a quorum.
-    pub(super) fn is_local_read(&self) -> bool {
+    pub fn is_local_read(&self) -> bool {
         match self {
             Body::Query(_, freshness) | Body::ReadTxn(_, freshness) => *freshness == Freshness::Local,
             Body::LongRead(LongRead::Range(range, _)) => range.serializable,
-            Body::Host(call) => {
-                matches!(
-                    **call,
-                    HostCall::Status | HostCall::Members(MembersCall::List { linearizable: false })
-                ) || self.lists_alarms()
-            }
+            _ => self.is_monitoring(),
+        }
+    }
+
+    /// True if the operation changes no data, so that it can be refused at any time.
+    pub fn is_read(&self) -> bool {
+        match self {
+            Body::Host(call) => matches!(**call, HostCall::Snapshot { .. }) || self.is_monitoring(),
+            Body::Query(..)
+            | Body::ReadTxn(..)
+            | Body::LongRead(_)
+            | Body::Users(_)
+            | Body::Renew(_)
+            | Body::TimeToLive(_) => true,
             _ => false,
         }
     }
 
-    pub(super) fn lists_alarms(&self) -> bool {
+    /// True if it reports about the member or the cluster. Only such calls are served during a repair.
+    pub fn is_monitoring(&self) -> bool {
+        let Body::Host(call) = self else { return false };
+        matches!(**call, HostCall::Status | HostCall::Members(MembersCall::List { linearizable: false }))
+            || self.lists_alarms()
+    }
+
+    /// True if it needs the role `root`, and belongs in the audit log. `access` is that of its method.
+    pub fn is_administrative(&self, access: Access) -> bool {
+        let changes_alarm = matches!(self, Body::Host(_)) && !self.lists_alarms();
+        access == Access::Admin || access == Access::AdminOrOwn && changes_alarm
+    }
+
+    /// Describes its subject for the audit log, without secrets. Empty for operations on keys.
+    pub fn audit_target(&self) -> String {
+        audit::target(self)
+    }
+
+    fn lists_alarms(&self) -> bool {
         let Body::Host(call) = self else { return false };
         matches!(&**call, HostCall::Alarm(alarm) if alarm.action == AlarmAction::Get as i32)
     }
 
     /// True if permissions are checked again after this member has caught up: by the log, or before the
     /// response to a read. Otherwise the member catches up first.
-    pub(super) fn is_checked_later(&self) -> bool {
+    pub fn is_checked_later(&self) -> bool {
         match self {
             // The log accepts a compaction without a user, because members compact by themselves.
             Body::Command(Command::Compact(_)) => false,
@@ -176,7 +217,10 @@ impl Body {
     }
 
     /// Checks that the request is valid, and that its user may make it according to this member's state.
-    pub(super) fn authorize(
+    ///
+    /// # Errors
+    /// The refusal for the client.
+    pub fn authorize(
         &self,
         access: Access,
         login: &Login,

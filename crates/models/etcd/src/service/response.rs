@@ -90,4 +90,26 @@ impl Response {
     pub fn is_change(&self) -> bool {
         matches!(self, Response::Command(_))
     }
+
+    /// Returns the response to a range that was sent in one piece.
+    pub fn into_range(self) -> Option<RangeResponse> {
+        if let Response::Range(range) = self { Some(range) } else { None }
+    }
+
+    /// Returns the response to a transaction, with or without writes.
+    pub fn into_txn(self) -> Option<TxnResponse> {
+        match self {
+            Response::Command(crate::Response::Txn(txn)) | Response::ReadTxn(txn) => Some(txn),
+            _ => None,
+        }
+    }
+
+    /// Returns the id of a granted lease.
+    pub fn into_lease(self) -> Option<i64> {
+        if let Response::Command(crate::Response::LeaseGrant(granted)) = self {
+            Some(granted.id)
+        } else {
+            None
+        }
+    }
 }

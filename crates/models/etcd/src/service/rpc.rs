@@ -32,13 +32,13 @@ pub struct Rpc {
 /// Pattern of messages of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RpcKind {
-    /// One [`Call`](super::Call) that ends within the request timeout, or a long read. Only a long read may
+    /// One call that ends within the request timeout, or a long read. Only a long read may
     /// have several responses.
     Unary,
-    /// One [`Call`](super::Call) with several requests to the replica. It may wait for any time, and may have
+    /// One call with several requests to the replica. It may wait for any time, and may have
     /// several responses.
     Waiting,
-    /// One [`Call`](super::Call) for each message. The responses have the order of the requests.
+    /// One call for each message. The responses have the order of the requests.
     Pipelined,
     /// A [`WatchStream`](super::WatchStream).
     Watch,
@@ -61,10 +61,10 @@ impl Rpc {
             let (kind, decoder) = match service {
                 "etcdserverpb.KV" => (RpcKind::Unary, key_value(method)?),
                 "etcdserverpb.Lease" => lease(method)?,
-                "etcdserverpb.Watch" => (RpcKind::Watch, not_a_call as Decoder),
+                "etcdserverpb.Watch" => (RpcKind::Watch, not_an_operation as Decoder),
                 "etcdserverpb.Cluster" | "etcdserverpb.Maintenance" => (RpcKind::Unary, cluster(method)?),
                 "grpc.health.v1.Health" => {
-                    (RpcKind::Health { follows: method == "Watch" }, not_a_call as Decoder)
+                    (RpcKind::Health { follows: method == "Watch" }, not_an_operation as Decoder)
                 }
                 "etcdserverpb.Auth" => (RpcKind::Unary, users(method)?),
                 "v3lockpb.Lock" | "v3electionpb.Election" => (RpcKind::Waiting, recipe(method)?),
@@ -78,8 +78,15 @@ impl Rpc {
         })
     }
 
-    /// Decodes and classifies a request, unless that would need too much memory.
-    pub(super) fn decode(self, message: Bytes, config: &ServiceConfig) -> Result<Decoded, Refusal> {
+    /// Decodes and classifies a request. A malformed one is refused only after its login was checked.
+    pub fn decode(self, message: Bytes, config: &ServiceConfig) -> Decoded {
+        let decoded = self.try_decode(message, config).unwrap_or_else(|why| Body::Malformed(why).into());
+        // A decoded transaction is much larger than its message, and a call may wait.
+        Decoded { body: decoded.body.without_invalid_txn(&config.limits), ..decoded }
+    }
+
+    /// Refuses a message that would need too much memory.
+    fn try_decode(self, message: Bytes, config: &ServiceConfig) -> Result<Decoded, Refusal> {
         if message.len() > SMALL_MESSAGE_BYTES_MAX && self.route.name == "/etcdserverpb.KV/Txn" {
             txn_size::check(&message, &config.limits, config.command_limits.txn_cost_max)?;
         }
@@ -170,13 +177,11 @@ fn users(method: &str) -> Option<Decoder> {
 
 fn recipe(method: &str) -> Option<Decoder> {
     Some(match method {
-        "Lock" => |message| Ok(recipes::lock(decode(message)?)),
+        "Lock" | "Campaign" | "Observe" => not_an_operation,
         "Unlock" => |message| Ok(recipes::unlock(decode(message)?)),
-        "Campaign" => |message| Ok(recipes::campaign(decode(message)?)),
         "Proclaim" => |message| recipes::proclaim(decode(message)?),
         "Resign" => |message| recipes::resign(decode(message)?),
         "Leader" => |message| Ok(recipes::leader(&decode(message)?)),
-        "Observe" => |message| Ok(recipes::observe(&decode(message)?)),
         _ => return None,
     })
 }
@@ -201,8 +206,8 @@ fn change(change: Change) -> Result<Decoded, Refusal> {
     Ok(Body::ChangeUsers(Box::new(change)).into())
 }
 
-fn not_a_call(_: Bytes) -> Result<Decoded, Refusal> {
-    Err(Refusal::new(Code::Internal, "watches and health checks have no `Call`"))
+fn not_an_operation(_: Bytes) -> Result<Decoded, Refusal> {
+    Err(Refusal::new(Code::Internal, "this method is not a single operation"))
 }
 
 #[cfg(test)]

@@ -113,6 +113,11 @@ impl ServiceState {
         self.watches.sets.get(&stream).is_some_and(|set| !matches!(set.history, History::Idle))
     }
 
+    /// Opens a stream for the watchers of a lock or an election.
+    pub fn open(&mut self) -> StreamId {
+        self.watches.open()
+    }
+
     /// Removes a stream with all of its watchers.
     pub fn close(&mut self, stream: StreamId) {
         self.watches.clear(stream);

@@ -1,13 +1,14 @@
-//! etcd's v3 API. [`synod_etcd::service`] has its semantics, and these tasks execute its steps.
+//! etcd's v3 API. [`synod_etcd::service`] has its semantics, and these calls execute them.
 
 mod administration;
-mod call;
-mod driver;
 mod membership;
+mod metadata;
+mod operation;
+mod recipes;
 mod streams;
 mod watch;
 
-pub use call::ETCD_STORE;
+pub use metadata::ETCD_STORE;
 
 use super::tasks::Tasks;
 use super::{AuditResult, Call, CatchUp, Context, EffectTicket, Needs, Policy, Rejection, TaskId};
@@ -17,7 +18,9 @@ use std::collections::BTreeMap;
 use std::task::Poll;
 use synod_auth::{Access, Login, Route};
 use synod_etcd::proto::etcdserverpb::{ResponseHeader, WatchResponse};
-use synod_etcd::service::{self, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceState, StreamId};
+use synod_etcd::service::{
+    self, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, ServiceState, StreamId,
+};
 use synod_etcd::{Code, Refusal, Watchers};
 use synod_protocols::NodeId;
 use synod_replica::ClientError;
@@ -146,12 +149,18 @@ impl Etcd {
         }
     }
 
-    pub(super) fn call_for(&mut self, mut request: Request) -> Box<dyn Call> {
+    pub(super) fn call_for(&mut self, config: &ServiceConfig, mut request: Request) -> Box<dyn Call> {
         match (request.rpc.kind, request.message.take()) {
             (RpcKind::Watch, _) => Box::new(watch::Watch::new(&request)),
             (_, None) => Box::new(streams::Stream::new(&request)),
             (RpcKind::Health { .. }, Some(message)) => Box::new(streams::Health::new(&request, message)),
-            (_, Some(message)) => Box::new(call::EtcdCall::new(&mut self.state, request, message)),
+            (_, Some(message)) => match request.rpc.route.name {
+                recipes::LOCK | recipes::CAMPAIGN => {
+                    Box::new(recipes::Candidacy::new(request, message, self.state.open()))
+                }
+                recipes::OBSERVE => Box::new(recipes::Observation::new(request, message, self.state.open())),
+                _ => Box::new(operation::Operation::new(config, request, message)),
+            },
         }
     }
 
@@ -247,15 +256,13 @@ fn on_refused(cx: &mut Context<'_>, refusal: &Refusal) {
     });
 }
 
-/// Lends the member to a state machine of etcd's service.
+/// Lends the member to etcd's service.
 fn with_service<T>(cx: &mut Context<'_>, step: impl FnOnce(&mut service::Context<'_>) -> T) -> T {
     step(&mut service::Context {
         state: &mut cx.services.etcd.state,
         store: cx.replica.machine_mut().store_mut(),
         now: cx.now,
         epoch: cx.conditions.epoch,
-        space_limit: None,
-        allowance: &cx.services.maintenance.allowance,
         random: &mut || cx.env.random(),
     })
 }

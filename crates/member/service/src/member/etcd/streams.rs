@@ -29,7 +29,9 @@ pub(super) struct Stream {
 
 /// Ends a call that needs a leader: at once if there is none at its start, and otherwise after a while.
 /// A stalled member counts as having none, because its watchers would silently miss all changes.
+#[derive(Default)]
 pub(super) enum LeaderCheck {
+    #[default]
     Unneeded,
     Led,
     FailsAt(Time),

@@ -67,7 +67,7 @@ pub struct Maintenance {
     pub disk: Disk,
     /// Results of the scheduled backups.
     pub backups: BackupStats,
-    pub(super) allowance: Allowance,
+    allowance: Allowance,
     storage: StorageStatus,
     space_limit: Option<SpaceLimit>,
 }

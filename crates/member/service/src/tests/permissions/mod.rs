@@ -1,5 +1,6 @@
 //! Users and permissions in all APIs.
 
+mod candidates;
 mod consul;
 mod etcd;
 mod keyspaces;

@@ -1,0 +1,472 @@
+//! One operation of etcd's API, such as a put or a range, from its decoding to its response.
+//!
+//! Admission has checked the permission of the method. The operation checks those of its keys, and the space
+//! for its command, because a lock consists of several operations. [`synod_etcd::service`] explains why stale
+//! users permit nothing.
+
+use super::administration::Administration;
+use super::metadata::Metadata;
+use super::{PART_BYTES, Request, Response, conclude, on_refused, policy_for_large, policy_of, with_service};
+use crate::Query;
+use crate::member::logins::Hashing;
+use crate::member::sharing::{work_of_bytes, work_of_keys};
+use crate::member::tickets::select;
+use crate::member::{
+    self, Call, CatchUp, Check, Context, Effect, Needs, Policy, Rejection, Room, Ticket, groups, requests,
+};
+use bytes::Bytes;
+use std::mem;
+use std::task::{Poll, ready};
+use synod_auth::{Access, Login, Password};
+use synod_etcd::proto::etcdserverpb::auth_change::Change;
+use synod_etcd::proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
+use synod_etcd::service::{
+    self, Body, Conversion, Decoded, Freshness, HostCall, LongRead, Reading, Reservation,
+    Response as Message, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, StoreError, UsersQuery,
+};
+use synod_etcd::{Code, Command, Refusal, kv};
+use synod_replica::LeaseTime;
+
+const TXN: &str = "/etcdserverpb.KV/Txn";
+/// Size above which decoding a transaction may take milliseconds, in bytes.
+const LONG_TXN_BYTES: usize = 64 << 10;
+/// Minimum size of a response that needs room, in bytes. The number of calls bounds smaller ones.
+const COUNTED_BYTES_MIN: usize = 256;
+
+pub(super) struct Operation {
+    rpc: Rpc,
+    metadata: Metadata,
+    body: Body,
+    conversion: Option<Conversion>,
+    /// True if it is made for a lock or an election, and is not the client's own.
+    is_nested: bool,
+    /// The condition of a sequencer, which precedes the command in its entry.
+    guard: Option<Bytes>,
+    /// The [revision](synod_auth::Auth::checked) of the users that have permitted it.
+    users: Option<u64>,
+    stage: Stage,
+}
+
+/// The stages in the order of execution. After its authorization, an operation takes one of the branches.
+enum Stage {
+    Decoding(Bytes),
+    JoiningSession,
+    Authorizing {
+        has_caught_up: bool,
+    },
+    /// Waits for the newest users, if nothing else would check the permissions again.
+    CatchingUp(Option<Ticket>),
+
+    // A write.
+    Hashing(Box<Change>, Password, Hashing<String>),
+    Proposing(Ticket<synod_etcd::Outcome>, Option<Reservation>),
+
+    // A read. It runs in the call's own turn after any barrier, so that its client is charged.
+    Querying(Option<Ticket>, kv::Query),
+    LookingUp(Ticket, UsersQuery),
+    ReadingIfShort(Ticket, LongRead),
+    ReadingParts(LongRead, Reading),
+    /// A result of this size had no room. It was dropped, and is read again.
+    AwaitingRoom(usize),
+
+    // A lease. As in etcd, the revision in the header of a renewal is older than any later end of the lease.
+    Renewing(Ticket<Option<LeaseTime>>, i64, ResponseHeader),
+    Timing(Ticket<Option<LeaseTime>>, LeaseTimeToLiveRequest),
+    ListingKeys(Ticket, i64, LeaseTime),
+
+    Administering(Box<Administration>),
+}
+
+const BEGINNING: Stage = Stage::Authorizing { has_caught_up: false };
+
+impl Call for Operation {
+    fn policy(&self, cx: &Context<'_>) -> Policy {
+        let mut policy = policy_of(self.rpc.route);
+        if self.rpc.route.access == Access::Open && groups::lacks_users(cx) {
+            // Stale users could accept an old password, and all groups accept the first group's tokens.
+            policy.needs = Needs::FirstGroup;
+        }
+        let body = &self.body;
+        Policy {
+            needs: if body.is_monitoring() { policy.needs.min(Needs::Process) } else { policy.needs },
+            check: if body.is_read() { Check::Continuously } else { Check::Once },
+            catch_up: self.catch_up(),
+            is_audited: body.is_administrative(self.rpc.route.access),
+            target: body.audit_target(),
+            ..policy
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
+        let progress = self.respond(cx);
+        conclude(cx, progress)
+    }
+
+    fn on_rejected(&mut self, cx: &mut Context<'_>, rejection: &Rejection) {
+        on_refused(cx, &rejection.clone().into());
+    }
+
+    fn close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // Only the reply releases the memory that a change of the users has reserved.
+        if matches!(self.stage, Stage::Proposing(_, Some(_))) {
+            let _ = ready!(self.advance(cx));
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Operation {
+    pub(super) fn new(config: &ServiceConfig, request: Request, message: Bytes) -> Operation {
+        let rpc = request.rpc;
+        let mut operation =
+            Operation { metadata: Metadata::new(request), ..Operation::nested(rpc, Body::Absent) };
+        // The policy depends on the content. But a stranger's message must not cost much memory while it
+        // waits for admission, and a decoded transaction is much larger than its message.
+        operation.stage = match message.len() <= SMALL_MESSAGE_BYTES_MAX && rpc.route.name != TXN {
+            true => operation.decode(config, message),
+            false => Stage::Decoding(message),
+        };
+        operation
+    }
+
+    /// Creates an operation that a lock or an election makes for its client.
+    pub(super) fn nested(rpc: Rpc, body: Body) -> Operation {
+        Operation {
+            rpc,
+            metadata: Metadata::default(),
+            body,
+            conversion: None,
+            is_nested: true,
+            guard: None,
+            users: None,
+            stage: BEGINNING,
+        }
+    }
+
+    /// Continues the operation, and returns its last response.
+    pub(super) fn run(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Refusal>> {
+        loop {
+            self.stage = match ready!(self.advance(cx)) {
+                Err(refusal) if refusal == Refusal::AUTH_CHANGED && self.restarts() => BEGINNING,
+                Ok(Response::Message(message, _)) if !self.reserve_room(cx, &message) => {
+                    Stage::AwaitingRoom(message.message_len())
+                }
+                result => return Poll::Ready(result),
+            };
+        }
+    }
+
+    /// True while it waits for the outcome of a command.
+    pub(super) fn is_proposed(&self) -> bool {
+        matches!(self.stage, Stage::Proposing(..))
+    }
+
+    fn respond(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Refusal>> {
+        self.metadata.leader.check(cx)?;
+        let message = match (ready!(self.run(cx))?, self.conversion) {
+            (Response::Message(message, _), Some(conversion)) => select(message, conversion)?,
+            (Response::Message(message, _), None) => message,
+            (end_of_stream, _) => return Poll::Ready(Ok(end_of_stream)),
+        };
+        let stats = &mut cx.services.etcd.stats;
+        let count = if message.is_change() { &mut stats.commands } else { &mut stats.reads };
+        *count += u64::from(self.is_unary_use_of_store());
+        Poll::Ready(Ok(self.metadata.response(cx, message)))
+    }
+
+    fn advance(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, Refusal>> {
+        let message = loop {
+            self.stage = match &mut self.stage {
+                Stage::Decoding(message) => {
+                    policy_for_large(self.rpc.route)?;
+                    if self.rpc.route.name == TXN && message.len() > LONG_TXN_BYTES {
+                        ready!(cx.long_step());
+                    }
+                    let message = mem::take(message);
+                    self.stage = self.decode(&cx.config.etcd, message);
+                    if self.body.is_administrative(self.rpc.route.access) {
+                        return cx.readmit();
+                    }
+                    continue;
+                }
+                Stage::JoiningSession => {
+                    let is_command = matches!(self.body, Body::Command(_) | Body::Malformed(_));
+                    self.guard = self.metadata.guard(is_command && !self.is_nested)?;
+                    ready!(self.metadata.join_session(cx, self.body.is_local_read()))?;
+                    BEGINNING
+                }
+                &mut Stage::Authorizing { has_caught_up } => {
+                    let permitted = self.authorize(cx);
+                    if !has_caught_up && permitted.as_ref().is_err_and(Refusal::is_denial) {
+                        ready!(cx.confirm_denial(self.catch_up()));
+                    }
+                    permitted?;
+                    match has_caught_up || self.body.is_checked_later() {
+                        true => self.begin(cx)?,
+                        false => Stage::CatchingUp(None),
+                    }
+                }
+                Stage::CatchingUp(barrier) => {
+                    if let Err(error) = ready!(cx.barrier(barrier)) {
+                        self.on_behind(error.into())?;
+                    }
+                    Stage::Authorizing { has_caught_up: true }
+                }
+
+                Stage::Hashing(change, password, hashing) => {
+                    let hash =
+                        ready!(hashing.poll(cx, |ticket| Effect::HashPassword(password.clone(), ticket)))?;
+                    propose_users(cx, change, hash, self.users)?
+                }
+                Stage::Proposing(ticket, reservation) => {
+                    let outcome = ready!(cx.reply(*ticket));
+                    if let Some(reservation) = reservation.take() {
+                        cx.services.etcd.state.release(reservation);
+                    }
+                    let outcome = outcome?;
+                    if outcome.as_ref().err() == Some(&Refusal::USER_EMPTY) && *cx.login() != Login::Anonymous
+                    {
+                        // The client has named a user, but this member may not have known that it needs one.
+                        recheck(cx, self.users)?;
+                    }
+                    let response = outcome?;
+                    break with_service(cx, |service| service.applied(response));
+                }
+
+                Stage::Querying(barrier, query) => {
+                    if let Some(ticket) = *barrier {
+                        ready!(cx.reply(ticket))?;
+                    }
+                    recheck(cx, self.users)?;
+                    break read_store(cx, |service| service.query(query))?;
+                }
+                Stage::LookingUp(barrier, query) => {
+                    ready!(cx.reply(*barrier))?;
+                    recheck(cx, self.users)?;
+                    break with_service(cx, |service| service.look_up(query))?;
+                }
+                Stage::ReadingIfShort(barrier, read) => {
+                    ready!(cx.reply(*barrier))?;
+                    if let Some(message) = read_store(cx, |service| read.read_if_short(service))? {
+                        recheck(cx, self.users)?;
+                        break message;
+                    }
+                    Stage::ReadingParts(read.clone(), Reading::default())
+                }
+                // The client has a part of the response, so the read cannot begin again.
+                Stage::ReadingParts(_, Reading { has_responded: true, .. })
+                    if recheck(cx, self.users).is_err() =>
+                {
+                    self.authorize(cx)?;
+                    continue;
+                }
+                Stage::ReadingParts(read, reading) => {
+                    let (message, is_last) = ready!(read_part(cx, read, reading))?;
+                    recheck(cx, self.users)?;
+                    if is_last {
+                        break message;
+                    }
+                    cx.charge(work_of_bytes(message.message_len()));
+                    cx.send(self.metadata.response(cx, message).into());
+                    return Poll::Pending;
+                }
+                Stage::AwaitingRoom(bytes) => {
+                    ready!(cx.hold(PART_BYTES.max(*bytes)));
+                    BEGINNING
+                }
+
+                Stage::Renewing(ticket, id, header) => {
+                    break Message::renewed(*header, *id, ready!(cx.reply(*ticket))?);
+                }
+                Stage::Timing(ticket, request) => match ready!(cx.reply(*ticket))? {
+                    Some(time) if request.keys => {
+                        Stage::ListingKeys(cx.submit(requests::barrier()), request.id, time)
+                    }
+                    time => break Message::time_to_live(super::header(cx), request.id, time, Vec::new()),
+                },
+                Stage::ListingKeys(barrier, id, time) => {
+                    ready!(cx.reply(*barrier))?;
+                    let login = cx.login().clone();
+                    let keys = read_store(cx, |service| service.lease_keys(*id, &login))?;
+                    break Message::time_to_live(super::header(cx), *id, Some(*time), keys);
+                }
+
+                Stage::Administering(administration) => return administration.poll(cx),
+            };
+        };
+        Poll::Ready(Ok(message.into()))
+    }
+
+    fn decode(&mut self, config: &ServiceConfig, message: Bytes) -> Stage {
+        let Decoded { body, conversion } = self.rpc.decode(message, config);
+        self.body = body;
+        self.conversion = conversion;
+        self.is_nested = conversion.is_some();
+        Stage::JoiningSession
+    }
+
+    /// Checks the operation with this member's users, and remembers their revision.
+    fn authorize(&mut self, cx: &Context<'_>) -> Result<(), Refusal> {
+        self.body.authorize(self.rpc.route.access, cx.login(), cx.state().store(), &cx.config.etcd.limits)?;
+        self.users = cx.state().users().checked();
+        Ok(())
+    }
+
+    /// Handles the failure to catch up. Returns the refusal, unless the operation can do without.
+    fn on_behind(&mut self, refusal: Refusal) -> Result<(), Refusal> {
+        let Body::Host(call) = &mut self.body else { return Err(refusal) };
+        match &mut **call {
+            // The last survivor must hand over its data. As for a serializable read, its own users decide.
+            HostCall::Snapshot { is_stale, without_groups }
+                if without_groups.is_empty() && [Refusal::NO_LEADER, Refusal::TIMEOUT].contains(&refusal) =>
+            {
+                *is_stale = true;
+                Ok(())
+            }
+            // Nothing was proposed, but clients take a timeout for an unknown outcome.
+            HostCall::Members(_) if refusal == Refusal::TIMEOUT => Err(Refusal::new(
+                Code::Unavailable,
+                "this member is behind, so nothing was changed: use another member",
+            )),
+            _ => Err(refusal),
+        }
+    }
+
+    /// Begins the operation, which is valid and permitted now.
+    fn begin(&mut self, cx: &mut Context<'_>) -> Result<Stage, Refusal> {
+        Ok(match &self.body {
+            Body::Command(command) => {
+                let stage = self.propose(cx, command)?;
+                if !self.restarts() {
+                    // The command shares the memory of a whole network buffer.
+                    self.body = Body::Absent;
+                }
+                stage
+            }
+            Body::Grant(request) => {
+                let command = with_service(cx, |service| service.grant(*request))?;
+                self.propose(cx, &command)?
+            }
+            Body::ChangeUsers(change) => match service::Password::of(change)? {
+                service::Password::Hashed(hash) => propose_users(cx, change, hash, self.users)?,
+                service::Password::Plain(text) => {
+                    Stage::Hashing(change.clone(), Password(text), Hashing::default())
+                }
+            },
+
+            Body::Query(query, freshness) => begin_query(cx, query.clone(), *freshness),
+            Body::ReadTxn(txn, freshness) => {
+                // A candidate reads its whole queue, whatever its length.
+                if !self.is_nested {
+                    with_service(cx, |service| service.txn_cost(txn))?;
+                }
+                begin_query(cx, kv::Query::Txn(txn.clone(), cx.config.etcd.command_limits), *freshness)
+            }
+            Body::Users(query) => Stage::LookingUp(cx.submit(requests::barrier()), query.clone()),
+            Body::LongRead(read) => {
+                let barrier = match read.freshness() {
+                    Freshness::Linearizable => cx.submit(requests::barrier()),
+                    Freshness::Local => cx.submit(synod_replica::Request::LocalRead(Query::Reached)),
+                };
+                Stage::ReadingIfShort(barrier, read.clone())
+            }
+
+            Body::Renew(id) => {
+                Stage::Renewing(cx.submit(requests::lease(kv::MODEL, *id, true)), *id, super::header(cx))
+            }
+            Body::TimeToLive(request) => {
+                Stage::Timing(cx.submit(requests::lease(kv::MODEL, request.id, false)), *request)
+            }
+            Body::Host(call) => Stage::Administering(Box::new(Administration::new(cx, (**call).clone()))),
+            Body::Malformed(_) | Body::Absent => unreachable!("it is never permitted"),
+        })
+    }
+
+    fn propose(&self, cx: &mut Context<'_>, command: &Command) -> Result<Stage, Refusal> {
+        cx.check_space(command.growth()).map_err(Rejection::NoSpace)?;
+        let cost = with_service(cx, |service| service.cost(command))?;
+        let mut entry = command.entry(cx.state().users(), cx.login(), cx.config.etcd.command_limits)?;
+        if let Some(guard) = &self.guard {
+            entry = [&guard[..], &entry].concat().into();
+        }
+        Ok(Stage::Proposing(cx.submit_as(cx.id(), requests::store(entry), work_of_keys(cost)), None))
+    }
+
+    /// Returns false for the result of a read if the client has too many unread responses.
+    fn reserve_room(&self, cx: &mut Context<'_>, message: &Message) -> bool {
+        if !self.is_unary_use_of_store() || message.is_change() {
+            return true;
+        }
+        let bytes = message.message_len();
+        if bytes >= COUNTED_BYTES_MIN {
+            if cx.task.held == 0 && !cx.has_room(Room::Response(bytes)) {
+                return false;
+            }
+            cx.reserve(bytes);
+        }
+        true
+    }
+
+    fn catch_up(&self) -> CatchUp {
+        if self.body.is_local_read() { CatchUp::Never } else { CatchUp::BeforeDenial }
+    }
+
+    /// True if it begins again after [`Refusal::AUTH_CHANGED`]. A client whose request arrived before
+    /// authentication was enabled gets that refusal, and logs in.
+    fn restarts(&self) -> bool {
+        self.is_nested || self.users.is_some()
+    }
+
+    fn is_unary_use_of_store(&self) -> bool {
+        self.rpc.kind == RpcKind::Unary && !matches!(self.body, Body::Host(_))
+    }
+}
+
+/// Proposes a change of users or roles. The log refuses it if they have changed since it was permitted.
+fn propose_users(
+    cx: &mut Context<'_>,
+    change: &Change,
+    hash: String,
+    users: Option<u64>,
+) -> Result<Stage, Refusal> {
+    let (entry, reservation) = with_service(cx, |service| service.users_entry(change, hash, users))?;
+    Ok(Stage::Proposing(cx.submit(requests::store(entry)), Some(reservation)))
+}
+
+fn begin_query(cx: &mut Context<'_>, query: kv::Query, freshness: Freshness) -> Stage {
+    Stage::Querying((freshness == Freshness::Linearizable).then(|| cx.submit(requests::barrier())), query)
+}
+
+/// Reads up to the next part of the response, when the client has taken the last one.
+fn read_part(
+    cx: &mut Context<'_>,
+    read: &LongRead,
+    reading: &mut Reading,
+) -> Poll<Result<(Message, bool), Refusal>> {
+    ready!(cx.credit());
+    if cx.task.held == 0 {
+        let sorted_bytes = cx.config.etcd.command_limits.result_bytes_max as usize;
+        ready!(cx.hold(if read.sorts_much() { sorted_bytes } else { PART_BYTES }));
+    }
+    loop {
+        ready!(cx.long_step());
+        if let Some(part) = read_store(cx, |service| read.read_part(service, reading))? {
+            return Poll::Ready(Ok(part));
+        }
+    }
+}
+
+/// Refuses a read if users or roles have changed since it was permitted: this member may have lagged behind
+/// then. The log does the same for commands.
+fn recheck(cx: &Context<'_>, users: Option<u64>) -> Result<(), Refusal> {
+    if cx.state().users().still_permits(users) { Ok(()) } else { Err(Refusal::AUTH_CHANGED) }
+}
+
+/// Runs a read. If the state cannot be read, that begins a quarantine.
+fn read_store<T>(
+    cx: &mut Context<'_>,
+    read: impl FnOnce(&mut service::Context<'_>) -> Result<T, StoreError>,
+) -> Result<T, Refusal> {
+    kv::settle(with_service(cx, read))
+        .map_err(|error| cx.on_state_error("the state machine cannot be read", error))?
+}
