@@ -55,10 +55,10 @@ async fn exchange(
         let call = handle.open(caller.with(proof.clone()), member::Request::Http(Box::new(request.clone())));
         match call.next().await {
             Output::Part(first) => {
-                return Ok(http1::response(Response::of(first).encode()).map(|_| rest(call)));
+                return Ok(http1::response(first.into_http().encode()).map(|_| rest(call)));
             }
             Output::End(Err(rejection)) => return Err(ApiError::rejected(rejection, &request)),
-            Output::End(Ok(response)) => match Response::of(response) {
+            Output::End(Ok(response)) => match response.into_http() {
                 Response::BodyNeeded => {
                     if request.route.access != Access::Open {
                         caller.connection.memory.trust();
@@ -77,7 +77,7 @@ async fn exchange(
 fn rest(call: Call) -> Content {
     let parts = stream::unfold(call, |call| async {
         let Output::Part(part) = call.next().await else { return None };
-        Some((Ok::<_, Infallible>(Response::of(part).encode().body), call))
+        Some((Ok::<_, Infallible>(part.into_http().encode().body), call))
     });
     // The body never leaves this thread, but `axum` requires `Send`.
     Content::Stream(Body::from_stream(SendWrapper::new(parts)))

@@ -19,7 +19,8 @@ use synod_runtime::tls::Stream;
 use synod_service::member::groups::{
     LinkCall, LinkRequest, LinkResponse, LinkRoute, Request, Response, base_timeout,
 };
-use synod_service::member::{self, Caller, Rejection};
+use synod_service::member::{self, Caller, Rejection, Selector, select};
+use synod_service::selector;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -50,11 +51,12 @@ pub(crate) async fn serve(
     connection: &Arc<ClientConnection>,
     serve_forwarded: impl AsyncFnOnce(Stream, GroupKey),
 ) -> Option<()> {
-    let (recipient, private) = match request(handle, Request::Keys).await {
-        Ok(Response::Keys(Some((public, private)))) => (Some(public), private.0),
-        // The first contact with a new group pins no key.
-        _ => (None, synod_runtime::keys::random().ok()?),
-    };
+    let (recipient, private) =
+        match request(handle, Request::Keys, selector!(Response::Keys(keys) => keys)).await {
+            Ok(Some((public, private))) => (Some(public), private.0),
+            // The first contact with a new group pins no key.
+            _ => (None, synod_runtime::keys::random().ok()?),
+        };
     let base = base_timeout(handle.config().election_timeout);
     let mut link = Incoming::accept(socket, &private, base).await.ok()?;
 
@@ -98,27 +100,28 @@ async fn respond(
     let sender = link.sender;
     let version = *message.first()?;
     let received = LinkRequest::from_bytes(message.slice(1..)).ok()?;
-    let response =
-        match request(handle, Request::Message { sender, recipient, version, request: received }).await {
-            Ok(Response::Message(response)) => response,
-            Ok(other) => unreachable!("a message gets a message in response: {other:?}"),
-            Err(why) => LinkResponse::Refused { why: why.to_string() },
-        };
+    let message = Request::Message { sender, recipient, version, request: received };
+    let response = request(handle, message, selector!(Response::Message(response) => response)).await;
+    let response = response.unwrap_or_else(|why| LinkResponse::Refused { why: why.to_string() });
     link.respond(&response.to_bytes()).await.ok()
 }
 
 /// Makes a request to this member's service for groups.
-pub(crate) async fn request(handle: &Handle, request: Request) -> Result<Response, Rejection> {
-    match handle.call(Caller::default(), member::Request::Link(request)).await? {
-        member::Response::Link(response) => Ok(response),
-        other => unreachable!("a service responds in kind: {other:?}"),
-    }
+pub(crate) async fn request<T>(
+    handle: &Handle,
+    request: Request,
+    selector: Selector<Response, T>,
+) -> Result<T, Rejection> {
+    let response = handle.call(Caller::default(), member::Request::Link(request)).await?;
+    Ok(select(response.into_link(), selector))
 }
 
 /// Returns the maximum size of a group's request in bytes, or `None` for a stranger. It has room for a batch,
 /// for two values of any member, and for a page or the most that a transaction reads. Encoded small pairs are
 /// up to twice as large.
 async fn request_bytes_max(handle: &Handle, sender: GroupKey) -> Option<usize> {
-    let Ok(Response::Sender(keyspaces)) = request(handle, Request::Sender(sender)).await else { return None };
-    Some(RESPONSE_BYTES_MAX + 2 * LIST_BYTES_MAX.max(keyspaces?.min(PARTICIPANTS_MAX) * READ_BYTES_MAX))
+    let keyspaces = request(handle, Request::Sender(sender), selector!(Response::Sender(count) => count))
+        .await
+        .ok()??;
+    Some(RESPONSE_BYTES_MAX + 2 * LIST_BYTES_MAX.max(keyspaces.min(PARTICIPANTS_MAX) * READ_BYTES_MAX))
 }

@@ -12,8 +12,8 @@ use synod_keyspaces::{
 use synod_protocols::wire::put_bytes;
 use synod_replica::{Outcome, Request};
 use synod_runtime::runtime::RequestError;
-use synod_service::Query;
-use synod_service::member::groups;
+use synod_service::member::{Selector, groups, select};
+use synod_service::{Query, selector};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -152,9 +152,9 @@ impl<'a> Exporter<'a> {
         request: ExportRequest,
     ) -> Result<Result<ExportPart, ExportError>, String> {
         let request = groups::Request::Export { group, failures, request };
-        match crate::groups::request(&super::handle(self.member), request).await {
-            Ok(groups::Response::Export(result)) => result.map_err(|why| why.to_string()),
-            Ok(other) => unreachable!("an export gets a part in response: {other:?}"),
+        let selector: Selector<_, _> = selector!(groups::Response::Export(result) => result);
+        match crate::groups::request(&super::handle(self.member), request, selector).await {
+            Ok(result) => result.map_err(|why| why.to_string()),
             Err(why) => Err(why.to_string()),
         }
     }
@@ -185,15 +185,15 @@ impl<'a> Exporter<'a> {
     }
 
     async fn apply(&self, change: Change) -> Result<(), String> {
-        use synod_keyspaces::Response::Groups;
+        use {synod_keyspaces::Response::Groups, synod_service::Response::Keyspaces};
         let command = Command::Groups { command: GroupCommand::Change { change } };
-        match self.member.request(Request::Command(command.to_log())).await {
-            Ok(Outcome::Applied { response: synod_service::Response::Keyspaces(Groups(result)), .. }) => {
-                result.map_err(|why| why.to_string())
-            }
-            Ok(_) => unreachable!("a change of the layout is answered in kind"),
-            Err(error) => Err(refusal_of(error).message.to_string()),
-        }
+        let outcome = self.member.request(Request::Command(command.to_log())).await;
+        let outcome = outcome.map_err(|error| refusal_of(error).message.to_string())?;
+        let result = select(
+            outcome,
+            selector!(Outcome::Applied { response: Keyspaces(Groups(result)), .. } => result),
+        );
+        result.map_err(|why| why.to_string())
     }
 }
 

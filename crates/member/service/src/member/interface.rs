@@ -1,10 +1,10 @@
 //! The data that a member and its host exchange.
 
 use super::{
-    Completion, EffectTicket, Policy, Rejection, consul, etcd, groups, health, http, maintenance, sharing,
-    transactions, zookeeper,
+    Completion, EffectTicket, Policy, Rejection, consul, etcd, groups, health, http, maintenance, select,
+    sharing, transactions, zookeeper,
 };
-use crate::{Machine, Query};
+use crate::{Machine, Query, selector};
 use bytes::Bytes;
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -184,6 +184,29 @@ pub enum Response {
     Consul(consul::Response),
     /// The client's verified identity.
     Admitted(Login),
+}
+
+/// A front end takes the response of its own API. These functions panic for that of another one.
+impl Response {
+    /// Returns the response to a [`Request::Etcd`].
+    pub fn into_etcd(self) -> etcd::Response {
+        select(self, selector!(Response::Etcd(response) => response))
+    }
+
+    /// Returns the response to a [`Request::Link`].
+    pub fn into_link(self) -> groups::Response {
+        select(self, selector!(Response::Link(response) => response))
+    }
+
+    /// Returns the response to a [`Request::Http`].
+    pub fn into_http(self) -> http::Response {
+        select(self, selector!(Response::Http(response) => response))
+    }
+
+    /// Returns the response to a [`Request::Consul`].
+    pub fn into_consul(self) -> consul::Response {
+        select(self, selector!(Response::Consul(response) => response))
+    }
 }
 
 /// An output of a call.

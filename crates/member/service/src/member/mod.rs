@@ -42,7 +42,7 @@ pub use limit::Limit;
 pub use policy::{CatchUp, Check, Needs, Policy, Rejection, SpaceLimit};
 pub use sharing::Client;
 pub use synod_replica::disk_space::Growth;
-pub use tickets::{Completion, EffectTicket};
+pub use tickets::{Completion, EffectTicket, Selector, select};
 
 use crate::Machine;
 use admission::{Admit, Guarded};

@@ -1,7 +1,7 @@
 //! All requests to the replica and to the coordinator, each with the type of its reply.
 
 use super::tickets::Selector;
-use crate::{Machine, Query, Response};
+use crate::{Machine, Query, Response, selector};
 use bytes::Bytes;
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::transactions::groups::LastReport;
@@ -15,16 +15,6 @@ use synod_replica::Outcome::{self, Applied};
 use synod_replica::model::{DataModel, ModelId};
 use synod_replica::{Change, LeaseTime, Request};
 use synod_zookeeper::service::{ReplicaRequest, Reply};
-
-/// Creates a [`Selector`] from the arms of a `match`.
-macro_rules! selector {
-    ($($reply:pat => $content:expr),+ $(,)?) => {
-        |reply| match reply {
-            $($reply => Some($content),)+
-            _ => None,
-        }
-    };
-}
 
 /// A request to the replica that yields a `T`, unless it fails.
 pub(super) struct ToReplica<T> {

@@ -31,13 +31,24 @@ pub struct Completion {
 }
 
 /// A function that returns the content of a reply `R`, if that is of the kind that its request has.
-pub(super) type Selector<R, T> = fn(R) -> Option<T>;
+pub type Selector<R, T> = fn(R) -> Option<T>;
+
+/// Creates a [`Selector`](crate::member::Selector) from the arms of a `match`.
+#[macro_export]
+macro_rules! selector {
+    ($($reply:pat => $content:expr),+ $(,)?) => {
+        |reply| match reply {
+            $($reply => Some($content),)+
+            _ => None,
+        }
+    };
+}
 
 /// Returns the content of a reply.
 ///
 /// # Panics
 /// If the reply belongs to another kind of request.
-pub(super) fn select<R, T>(reply: R, selector: Selector<R, T>) -> T {
+pub fn select<R, T>(reply: R, selector: Selector<R, T>) -> T {
     selector(reply).unwrap_or_else(|| unreachable!("the reply to this request is a {}", type_name::<T>()))
 }
 

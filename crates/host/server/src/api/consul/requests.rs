@@ -127,12 +127,10 @@ impl Submitted {
     /// Keeps the call open until its result is encoded, because the member counts its memory until then.
     async fn finish(self, caller: &Caller) -> http::Response<Content> {
         let result = match self.call.next().await {
-            Output::Part(member::Response::Consul(result))
-            | Output::End(Ok(member::Response::Consul(result))) => result,
+            Output::Part(result) | Output::End(Ok(result)) => result.into_consul(),
             Output::End(Err(rejection)) => {
                 return response(rejections::translate_for(&self.site, rejection, self.is_write));
             }
-            other => unreachable!("Consul's service responds in kind: {other:?}"),
         };
         response(match (result, self.rendering) {
             (Response::Read(result, freshness), Rendering::View(view)) => {

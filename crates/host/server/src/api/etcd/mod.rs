@@ -68,10 +68,8 @@ impl From<Output> for Received {
     fn from(output: Output) -> Received {
         let is_last = matches!(output, Output::End(_));
         let response = match output {
-            Output::Part(member::Response::Etcd(response))
-            | Output::End(Ok(member::Response::Etcd(response))) => response,
+            Output::Part(response) | Output::End(Ok(response)) => response.into_etcd(),
             Output::End(Err(rejection)) => Response::Refused(rejection.into()),
-            other => unreachable!("a call is answered in kind: {other:?}"),
         };
         Received { response, is_last }
     }

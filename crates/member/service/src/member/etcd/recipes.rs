@@ -9,6 +9,7 @@ use super::watch::read_history;
 use super::{Request, Response, close_stream, conclude, on_refused, policy_of, with_service};
 use crate::member::tickets::{Selector, select};
 use crate::member::{self, Call, Check, Context, Policy, Rejection};
+use crate::selector;
 use bytes::Bytes;
 use std::mem;
 use std::task::{Poll, ready};
@@ -277,10 +278,8 @@ impl<T> Nested<T> {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<T, Refusal>> {
-        let message = select(ready!(self.operation.run(cx))?, |response| match response {
-            Response::Message(message, _) => Some(message),
-            _ => None,
-        });
+        let response = ready!(self.operation.run(cx))?;
+        let message = select(response, selector!(Response::Message(message, _) => message));
         Poll::Ready(Ok(select(message, self.selector)))
     }
 }

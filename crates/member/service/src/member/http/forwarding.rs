@@ -144,7 +144,9 @@ impl Request {
     /// # Errors
     /// This member declines the request.
     pub fn conclude(&self, end: Result<member::Response, Rejection>) -> Result<Response, ForwardError> {
-        match end.map_or_else(|why| Response::Failure(ApiError::rejected(why, self)), Response::of) {
+        match end
+            .map_or_else(|why| Response::Failure(ApiError::rejected(why, self)), member::Response::into_http)
+        {
             Response::Failure(error) if self.is_declined(&error) => Err(ForwardError::NotExecuted),
             response => Ok(response),
         }

@@ -58,15 +58,6 @@ impl Response {
         Response::Encoded(Encoded::new(status, "text/plain; charset=utf-8", format!("{text}\n")))
     }
 
-    /// Returns the response in an output of a call that began with a [`Request`](super::Request).
-    ///
-    /// # Panics
-    /// If it belongs to another API.
-    pub fn of(output: crate::member::Response) -> Response {
-        let crate::member::Response::Http(response) = output else { unreachable!("not HTTP: {output:?}") };
-        response
-    }
-
     pub(super) fn status(&self) -> Option<StatusCode> {
         match self {
             Response::Success(success) => Some(success.status),

@@ -2,7 +2,7 @@
 
 use super::Client;
 use crate::member;
-use crate::member::http::{ApiError, Encoded, Headers, Request, Response};
+use crate::member::http::{ApiError, Encoded, Headers, Request};
 use serde_json::{Value, json};
 use std::fmt::Display;
 
@@ -33,7 +33,7 @@ impl Client {
         };
         let call = self.open(member::Request::Http(Box::new(request.clone())));
         Box::new(move || match call.response() {
-            Ok(response) => Response::of(response).encode().into(),
+            Ok(response) => response.into_http().encode().into(),
             Err(rejection) => ApiError::rejected(rejection, &request).encode().into(),
         })
     }

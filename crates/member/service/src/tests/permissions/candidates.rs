@@ -81,9 +81,5 @@ fn a_revoked_candidate_deletes_nothing_and_its_call_ends() {
     assert_eq!(candidate.message::<()>(), Err(Refusal::PERMISSION_DENIED));
     assert_eq!(queue_length(&root), 2);
     root.pass(Duration::ZERO);
-    assert_ne!(
-        root.host().members[0].deadline(),
-        Some(Time::ZERO),
-        "the call is still polled"
-    );
+    assert_ne!(root.host().members[0].deadline(), Some(Time::ZERO), "the call is still polled");
 }
