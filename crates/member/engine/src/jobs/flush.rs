@@ -27,7 +27,7 @@ use synod_protocols::log::Ticket;
 
 /// Interval at which a waiting flush checks the number of unmerged runs.
 const RUNS_POLL: Duration = Duration::from_millis(20);
-/// Pause before a flush tries again on a full disk.
+/// Interval at which a flush checks if a full disk has space again.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before a garbage collection that no flush requires.
 const COLLECTION_PAUSE: Duration = Duration::from_millis(100);
@@ -62,6 +62,12 @@ pub(crate) struct Flush {
     pub(crate) done: mpsc::Sender<Stored>,
 }
 
+impl Flush {
+    fn bytes(&self) -> u64 {
+        self.memtables.iter().map(|memtable| memtable.bytes() as u64).sum()
+    }
+}
+
 pub(super) struct Flusher {
     shared: Arc<Shared>,
     incoming: mpsc::Receiver<Work>,
@@ -82,6 +88,8 @@ pub(super) struct Flusher {
 enum Stage {
     /// It waits for its slot, which begins at this time.
     Slot(Flush, Duration),
+    /// After it has found the disk full, it waits for space. Further attempts would take that from the log.
+    Space(Flush),
     /// It writes its files, once the tree has room for another run.
     Write(Flush),
     Publish(Flush, Prepared),
@@ -167,7 +175,12 @@ impl Flusher {
                 let pause = begin.saturating_sub(tree.now());
                 self.continue_after(pause, Stage::Slot(flush, begin))
             }
-            Stage::Slot(flush, _) | Stage::Write(flush) => match self.prepare(&flush) {
+            Stage::Space(flush)
+                if tree.room_bytes() < flush.bytes() && !self.shared.is_awaited.load(Relaxed) =>
+            {
+                self.continue_after(FULL_PAUSE, Stage::Space(flush))
+            }
+            Stage::Slot(flush, _) | Stage::Space(flush) | Stage::Write(flush) => match self.prepare(&flush) {
                 Ok(Some(prepared)) => self.continue_after(Duration::ZERO, Stage::Publish(flush, prepared)),
                 Ok(None) => self.continue_after(RUNS_POLL, Stage::Write(flush)),
                 Err(error) => self.end_flush(flush, Err(error)),
@@ -207,7 +220,7 @@ impl Flusher {
         let can_retry = tree.check().is_ok() && !self.shared.is_awaited.load(Relaxed);
         match &result {
             Err(error) if error.is_full() && can_retry => {
-                return self.continue_after(FULL_PAUSE, Stage::Write(flush));
+                return self.continue_after(FULL_PAUSE, Stage::Space(flush));
             }
             Err(error) => tree.report(&tree.current(), error),
             Ok(()) => {}
@@ -221,8 +234,7 @@ impl Flusher {
         }
         self.last_flush = tree.now();
         self.shared.wake(Job::Merge);
-        let bytes = flush.memtables.iter().map(|memtable| memtable.bytes() as u64).sum();
-        self.continue_after(Duration::ZERO, Stage::Collect(bytes))
+        self.continue_after(Duration::ZERO, Stage::Collect(flush.bytes()))
     }
 
     /// Collects some garbage. Returns the pause before the next attempt.

@@ -141,11 +141,10 @@ impl Jobs {
     pub(crate) fn stop(&self) {
         let tree = &self.shared.tree;
         tree.close();
-        if !tree.progress.is_stuck() {
-            tree.progress.begin();
-        }
-        tree.dir.scheduler.stop(&|| tree.progress.is_stuck());
-        while !tree.progress.is_stuck() && tree.dir.remove_obsolete() {}
+        let deadline = tree.now() + STALL_MAX;
+        let is_stuck = || tree.progress.is_stuck() || tree.now() > deadline;
+        tree.dir.scheduler.stop(&is_stuck);
+        while !is_stuck() && tree.dir.remove_obsolete() {}
     }
 }
 

@@ -381,6 +381,7 @@ fn a_flush_waits_for_space_unless_the_member_is_blocked() {
     map.persist(Ticket(1)).expect("begins");
     scheduler.run_until(Duration::from_secs(100));
     map.check().expect("the member continues");
+    assert!(map.stalled() > Duration::from_secs(90), "it reports the wait");
     set_full(false);
     scheduler.run_until(Duration::from_secs(102));
     assert_eq!(scheduler.take_persisted(), [Ticket(1)]);
