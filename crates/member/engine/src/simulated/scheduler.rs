@@ -10,7 +10,7 @@ use synod_protocols::log::Ticket;
 /// Time that passes in a [`Scheduler::wait`] without a step.
 const WAIT: Duration = Duration::from_millis(100);
 /// One in this many steps takes this many times as long, so that other jobs overtake it.
-const SLOW_STEPS: u64 = 16;
+const SLOW_STEPS: u64 = 8;
 
 /// A [`Scheduler`] whose steps take a random time, and take effect at its end.
 ///

@@ -16,7 +16,9 @@ impl Cluster<'_> {
         let member = &mut self.nodes[usize::from(index)];
         member.has_state_fault = true;
         self.has_divergence |= matches!(fault, StateFault::Divergence | StateFault::Miswrite);
-        member.map.inject(fault, index, &mut rng)
+        let is_injected = member.map.inject(fault, index, &mut rng);
+        self.set_engine_speed(index);
+        is_injected
     }
 
     pub(super) fn on_integrity(&mut self, index: u8, event: &IntegrityEvent) {

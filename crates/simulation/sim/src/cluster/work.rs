@@ -165,7 +165,7 @@ impl Cluster<'_> {
             draw(self.run.script.disk, &mut dice(self.run.script.seed, Purpose::Engine, index.into(), 2, 0));
         if let Some(scheduler) = node.map.scheduler() {
             scheduler
-                .set_speed(engine_time(4 * (sync + node.sync_delay)), engine_time(node.state.stalled_until));
+                .set_speed(engine_time(2 * (sync + node.sync_delay)), engine_time(node.state.stalled_until));
         }
     }
 

@@ -144,6 +144,8 @@ impl Storage {
         if self.open(Duration::ZERO).is_err() {
             return false;
         }
+        // The fault takes no time, even on a slow disk. The host then sets the speed again.
+        self.engine().scheduler.set_speed(Duration::ZERO, Duration::ZERO);
         let mut writes = WriteBatch::default();
         writes.put(Bytes::from_static(key), vec![member].into());
         let is_stored = !self.engine().map.is_damaged()
