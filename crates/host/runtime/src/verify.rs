@@ -1,12 +1,12 @@
 //! Verification of a stopped member's files, except the state.
 
 use crate::Error;
-use crate::runtime::weak::BegunKeyspaces;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use synod_keyspaces::KeyspaceId;
+use synod_keyspaces::weak::host::BegunKeyspaces;
 use synod_keyspaces::weak::verify_log;
 use synod_replica::frame::LogIdentity;
 use synod_replica::identity::{Admission, Identity, IdentityError, LogState};
@@ -71,10 +71,12 @@ impl VerifiedLogs {
     }
 
     fn check_keyspaces(&mut self, data_dir: &Path, identity: &Identity) {
-        let begun = BegunKeyspaces::read(data_dir).unwrap_or_else(|error| {
-            self.report("KEYSPACES", error);
-            BegunKeyspaces::empty(data_dir)
-        });
+        let begun = match fs::read(data_dir.join("KEYSPACES")) {
+            Ok(bytes) => BegunKeyspaces::parse(&bytes).ok_or_else(|| "the file is damaged".to_owned()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(BegunKeyspaces::default()),
+            Err(error) => Err(error.to_string()),
+        };
+        let begun = begun.inspect_err(|why| self.report("KEYSPACES", why)).unwrap_or_default();
         let mut spaces: BTreeSet<KeyspaceId> = begun.ids().collect();
         // Ignore errors: the listed keyspaces then report them.
         for entry in fs::read_dir(data_dir.join("keyspaces")).into_iter().flatten().flatten() {

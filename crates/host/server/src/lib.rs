@@ -17,6 +17,7 @@ pub mod participants;
 mod probes;
 mod server;
 mod verify;
+mod weak_files;
 
 pub use audit::AUDIT_TARGET;
 pub use backup::{

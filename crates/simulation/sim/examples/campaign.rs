@@ -8,7 +8,6 @@
 //! | `joining` | several groups, with users and without other APIs |
 //! | `cluster`, `leases` | one group with etcd's clients; the same with more leases |
 //! | `outages` | one of several groups fails as a whole |
-//! | `weak` | a causal and an eventual keyspace |
 //! | a file that ends with `.synod` | that script |
 //!
 //! A name may end with a colon and the only kind of fault, or with `:none` for an API without faults and
@@ -21,8 +20,7 @@
 use std::process::ExitCode;
 use synod_sim::script::{Action, Outage};
 use synod_sim::{
-    Api, Failure, Faults, Lines, NoTrace, PROTOCOLS, Script, Sink, Situations, Span, Swarm, service_swarm,
-    swarm, weak,
+    Api, Failure, Lines, NoTrace, PROTOCOLS, Script, Sink, Situations, Span, Swarm, service_swarm, swarm,
 };
 
 type Error = Box<dyn std::error::Error>;
@@ -46,14 +44,14 @@ fn main() -> Result<ExitCode, Error> {
 
 /// Runs one seed. Returns the violation, with a summary in its first line.
 fn run(name: &str, faults: &str, seed: u64, situations: &mut Situations) -> Result<Option<String>, Error> {
-    if name == "weak" {
-        return Ok(weak_keyspace(seed, Faults::parse(faults, &weak::FAULTS)?));
-    }
     let common = Swarm {
         protocol: PROTOCOLS[seed as usize % PROTOCOLS.len()].to_owned(),
         nodes: 3,
         until: Span::secs(
-            if matches!(name, "service" | "keyspaces" | "ranges" | "recovery" | "joining" | "upgrades") {
+            if matches!(
+                name,
+                "service" | "keyspaces" | "ranges" | "recovery" | "joining" | "upgrades" | "weak"
+            ) {
                 10
             } else {
                 4
@@ -93,13 +91,5 @@ fn script(name: &str, seed: u64, common: &Swarm) -> Result<Script, Error> {
         "joining" => Script { users: 1, apis: [].into(), ..with(&[Api::Ranges]) },
         file if file.ends_with(".synod") => Script { seed, ..std::fs::read_to_string(file)?.parse()? },
         api => with(&[api.parse()?]),
-    })
-}
-
-/// Runs a causal and an eventual keyspace.
-fn weak_keyspace(seed: u64, faults: Faults) -> Option<String> {
-    [weak::Level::Causal, weak::Level::Eventual].into_iter().find_map(|level| {
-        let outcome = weak::run(&weak::Matrix::scenario(level, faults, seed), &mut NoTrace);
-        Some(format!("{}\n{}", outcome.violations.first()?, outcome.scenario.command()))
     })
 }

@@ -94,7 +94,6 @@ const SPECIAL: &[(&str, How)] = &[
     // With so few runs, a fault that exceeds the protocol's tolerance may do no harm, which is an error.
     ("synod sim matrix", With("--seeds 1 --for 1s --faults crash-leader", &[0, 1])),
     ("synod sim bank --matrix", With("--seeds 1", &[0, 1])),
-    ("synod sim weak --matrix", With("--seeds 1", &[0, 1])),
     ("synod sim bank --figures", Not("takes half a minute; crates/simulation/sim tests the figures")),
     ("synod sim bank --protocol none", With("", &[1])),
     ("synod sim bank --protocol 3pc", With("", &[0, 1])),

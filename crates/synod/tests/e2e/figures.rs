@@ -49,29 +49,6 @@ fn failovers_are_told_as_a_distribution_with_the_slowest_run() {
 }
 
 #[test]
-fn the_matrix_of_levels_and_faults_has_a_cell_for_each() {
-    // Ignore the exit status: with one seed, a disk that drops synced writes may not cause a violation.
-    let found = synod(&["weak", "--matrix", "--seeds", "1", "--json"]);
-    let found: Value = serde_json::from_slice(&found.stdout).expect("it is JSON");
-    let cells = found.as_array().expect("cells");
-    let named = |name: &str| cells.iter().filter(|cell| cell["fault"] == name).count();
-    for name in ["none", "pause", "torn-write", "disk-full", "failed-sync", "rot", "clocks-apart", "all"] {
-        assert_eq!(named(name), 4, "{name}");
-    }
-    for cell in cells {
-        let is_borne = cell["fault"] != "majority-lies";
-        assert!(!is_borne || (cell["broken"] == 0 && cell["as_expected"] == true), "{cell}");
-        let asked: u64 =
-            ["answered", "refused", "unanswered"].iter().filter_map(|key| cell[key].as_u64()).sum();
-        assert!(cell["runs"] == 0 || asked > 0, "{cell}");
-    }
-    let output = synod(&["weak", "--faults", "gremlins"]);
-    let printed = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(printed.contains("no fault `gremlins`") && printed.contains("clocks-apart"), "{printed}");
-}
-
-#[test]
 fn invalid_measurements_are_refused() {
     for arguments in [
         ["costs", "--protocol", "gossip"],

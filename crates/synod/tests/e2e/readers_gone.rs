@@ -24,8 +24,7 @@ fn a_closed_output_does_not_stop_a_command() {
         "sim bank --seeds 2",
         "sim costs --protocol raft --nodes 3 --commands 20",
         "sim failover --protocol raft --nodes 3 --seeds 2",
-        "sim weak --seed 7 --story",
-        "sim weak --consistency eventual --seeds 2",
+        "sim weak",
         "sim cap --calm 2s --partition 1s",
         "bench --help",
     ] {

@@ -1,12 +1,13 @@
 //! The event loop. Each turn handles everything that has happened since the last one.
 
-use super::{Core, Event, Persisted, Runtime, Service, add, raise, weak};
+use super::{Core, Event, Persisted, Runtime, Service, add, raise};
 use crate::Error;
 use crate::os::clock;
 use crate::task::run_others;
 use crate::transport::{FrameError, Kind, Link};
 use std::rc::Rc;
 use std::time::Duration;
+use synod_keyspaces::weak::host::WeakInput;
 use synod_protocols::log::Role;
 use synod_protocols::{LinkSession, NodeId, Time};
 use synod_replica::identity::replace_command;
@@ -33,7 +34,6 @@ impl<S: Service> Runtime<S> {
         self: &Rc<Self>,
         mut disk: mpsc::UnboundedReceiver<TimedReply>,
         mut persisted: mpsc::UnboundedReceiver<Persisted>,
-        mut weak_disk: mpsc::UnboundedReceiver<weak::Replied>,
         stop: &Notify,
     ) -> Result<(), Error> {
         let sleep = tokio::time::sleep(Duration::ZERO);
@@ -65,8 +65,6 @@ impl<S: Service> Runtime<S> {
                     }
                 },
                 () = self.wake.notified() => {}
-                // Never closes: the sender belongs to the member.
-                Some(reply) = weak_disk.recv() => self.core.borrow_mut().weak.on_disk(clock::now(), reply),
                 done = persisted.recv() => match done {
                     Some((ticket, result)) => self.tell(Event::Persisted { ticket, result }),
                     None => {
@@ -87,9 +85,6 @@ impl<S: Service> Runtime<S> {
             while let Ok((reply, took)) = disk.try_recv() {
                 self.disk_took(took);
                 replies.push(reply);
-            }
-            while let Ok(reply) = weak_disk.try_recv() {
-                self.core.borrow_mut().weak.on_disk(clock::now(), reply);
             }
             let sends = self.turn(&mut replies, is_due)?;
             S::after_turn(self);
@@ -165,7 +160,6 @@ impl<S: Service> Runtime<S> {
             self.calls.borrow().deadline(),
             core.events.deadline(),
             core.members.deadline(),
-            core.weak.deadline(),
         ];
         own.into_iter().flatten().chain(links).fold(now + self.watchdog.interval, Time::min)
     }
@@ -189,7 +183,6 @@ impl<S: Service> Runtime<S> {
         }
         let wall_clock = self.wall_clock();
         core.step(now, Input::WallClock(wall_clock.log_time(now)));
-        core.weak.set_clock(now, wall_clock.time(Time::ZERO));
         for reply in disk.drain(..) {
             if let DiskReply::Appended { .. } = reply {
                 self.counters.writing_since.set(None);
@@ -214,8 +207,7 @@ impl<S: Service> Runtime<S> {
         }
         self.calls.borrow_mut().expire(now);
         S::turned(self, core, now)?;
-        core.weak.flush(now, &mut core.events)?;
-        self.continue_scrub(core);
+        self.maybe_scrub_small_files(core);
         let sends = self.carry_out(core, now)?;
         // Only after the notices: the committed entry may differ from the one that changed the membership.
         core.members.settle(core.replica.log_status().committed);
@@ -257,10 +249,9 @@ impl<S: Service> Runtime<S> {
             }
             Event::WeakPeer { peer, connection, shown, bytes, space, message } => {
                 if arrives(core, now, (peer, connection), shown, bytes) {
-                    core.weak.message(now, peer, space, message);
+                    self.calls.borrow_mut().on_weak(WeakInput::Message(peer, space, message));
                 }
             }
-            Event::Weak { space, request } => core.weak.request(now, space, request),
             Event::LinkUp { peer, mut connection } => {
                 self.disconnect(core, now, peer, None);
                 let Some(link) = core.links.get_mut(&peer) else { return };
@@ -273,7 +264,7 @@ impl<S: Service> Runtime<S> {
                 let session = LinkSession(core.sessions);
                 core.step(now, Input::Introduced { peer, introduction });
                 core.step(now, Input::LinkUp { peer, session });
-                core.weak.link_up(now, peer, session);
+                self.calls.borrow_mut().on_weak(WeakInput::LinkUp(peer, session));
                 core.events.note(now, &format!("connected to {}", core.members.name(peer)));
                 for peer in self.peers(core) {
                     self.keep_link(core, peer);
@@ -328,7 +319,7 @@ impl<S: Service> Runtime<S> {
         link.connect(None);
         core.elections.on_disconnect(now, peer);
         core.step(now, Input::LinkDown { peer });
-        core.weak.link_down(now, peer);
+        self.calls.borrow_mut().on_weak(WeakInput::LinkDown(peer));
         core.events.note(now, &format!("lost the connection to {}", core.members.name(peer)));
     }
 
@@ -367,28 +358,23 @@ impl<S: Service> Runtime<S> {
         for notice in notices {
             self.notice(core, now, notice)?;
         }
-        for line in core.weak.take_lines() {
-            self.log_once(self.id, line);
-        }
         core.events.state::<S>(now, &core.replica);
         Ok(sends)
     }
 
     /// Writes the queued messages to the sockets.
     fn flush_links(self: &Rc<Self>, core: &mut Core<S>, now: Time) {
-        for (peer, link) in &mut core.links {
-            core.weak.fill(now, link, &mut core.events);
-            if let Err(error) =
-                link.flush(now, |peer, connection| Rc::clone(self).wake_when_writable(peer, connection))
-            {
-                // Send an event, so that the replica handles it in the next turn, in order.
-                if let Some(connection) = link.connection.as_ref().map(|connection| connection.number) {
-                    self.tell(Event::LinkDown { peer: *peer, connection, why: Some(error.to_string()) });
-                }
-            } else if core.weak.waits_for(*peer) && link.held_bytes() == 0 {
-                // The kernel has accepted everything, so there is room for more.
-                self.wake();
-            }
+        core.links.iter_mut().for_each(|(_, link)| self.flush_link(link, now));
+    }
+
+    pub(super) fn flush_link(self: &Rc<Self>, link: &mut Link, now: Time) {
+        let flushed =
+            link.flush(now, |peer, connection| Rc::clone(self).wake_when_writable(peer, connection));
+        // Send an event, so that the replica handles it in the next turn, in order.
+        if let Err(error) = flushed
+            && let Some(connection) = link.connection.as_ref().map(|connection| connection.number)
+        {
+            self.tell(Event::LinkDown { peer: link.peer, connection, why: Some(error.to_string()) });
         }
     }
 

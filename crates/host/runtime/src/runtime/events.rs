@@ -13,6 +13,7 @@ use litemap::LiteMap;
 use operations::Operations;
 use serde_json::{Value, json};
 use std::time::Duration;
+use synod_keyspaces::weak::host::{WeakHost, WeakPacket};
 use synod_protocols::log::{Committed, LogStatus, Payload, Role};
 use synod_protocols::{Describe, NodeId, Time, weak};
 use synod_replica::comparison::ComparisonEntry;
@@ -48,9 +49,9 @@ struct Watcher {
     on_overflow: Box<dyn Fn()>,
 }
 
-/// Name and details of a weak keyspace's message, for its `send` event.
+/// Name and details of a message, for its `send` event.
 #[derive(Debug)]
-pub(crate) struct MessageSummary {
+struct MessageSummary {
     name: &'static str,
     detail: String,
 }
@@ -178,33 +179,29 @@ impl Events {
         true
     }
 
-    /// Decides if a weak keyspace's message is shown. If so, returns the content of its `send` event, which
-    /// is emitted later by [`Events::weak_sent`].
+    /// Same as [`Events::shows`], for the message of a weak keyspace.
     pub(crate) fn shows_weak(
         &mut self,
         now: Time,
-        to: NodeId,
-        space: &str,
-        message: &weak::Message,
-    ) -> Option<MessageSummary> {
+        link: &mut Link,
+        weak: &WeakHost,
+        packet: &WeakPacket,
+    ) -> bool {
+        if !self.watched() {
+            return false;
+        }
+        let Ok((space, message)) = packet.decode() else { return false };
         let every = match message {
             weak::Message::Digest { .. } => DIGEST_SHOWN_EVERY,
             _ => SHOWN_EVERY,
         };
         let name = message.name();
-        let is_shown = self.watched() && self.is_due(now, to, name, every);
-        is_shown.then(|| MessageSummary { name, detail: format!("{space}: {}", message.detail()) })
-    }
-
-    /// Emits the `send` event of a weak keyspace's message.
-    pub(crate) fn weak_sent(&mut self, now: Time, link: &mut Link, shown: MessageSummary) {
-        self.sent(now, link, shown, false);
-    }
-
-    /// Emits the `send` event of a weak keyspace's message that was lost, because there is no connection to
-    /// its receiver.
-    pub(crate) fn weak_unsent(&mut self, now: Time, to: NodeId, shown: MessageSummary) {
-        self.send(now, (to, None), shown, Some("no connection"), false);
+        let Some(hosted) = weak.replica(space).filter(|_| self.is_due(now, link.peer, name, every)) else {
+            return false;
+        };
+        let detail = format!("{}: {}", hosted.space.name, message.detail());
+        self.sent(now, link, MessageSummary { name, detail }, false);
+        true
     }
 
     /// True if no message with this name was shown for the interval `every`. If so, marks it as shown now.

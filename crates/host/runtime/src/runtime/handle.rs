@@ -4,17 +4,14 @@
 //! event loop. Guards, such as that of [`Runtime::state`], must be dropped before the next `await`.
 
 use super::applied::NotReached;
-use super::weak::Weak;
 use super::{Core, Election, Event, Events, MemberInfo, Peers, QueryOf, Runtime, Service};
-use crate::Error;
 use crate::transport::{FaultChange, Link};
 use litemap::LiteMap;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::collections::HashMap;
 use std::time::Duration;
-use synod_keyspaces::Registry;
+use synod_protocols::NodeId;
 use synod_protocols::log::{Index, LogStatus, Member, Ticket};
-use synod_protocols::{NodeId, Time};
 use synod_replica::metadata::Metadata;
 use synod_replica::{ClientError, Outcome, Readiness, Replica, ReplicaStatus, Reply, Request, StateMachine};
 use tokio::sync::oneshot;
@@ -62,8 +59,8 @@ impl<S: Service> Runtime<S> {
 
     /// Lends the replica to a pure service, which must not step it.
     pub fn with_replica<T>(&self, work: impl FnOnce(&mut Replica<S::Machine>, Peers<'_>) -> T) -> T {
-        let Core { replica, members, links, weak, .. } = &mut *self.core.borrow_mut();
-        work(replica, Peers { members, links, weak })
+        let Core { replica, members, links, .. } = &mut *self.core.borrow_mut();
+        work(replica, Peers { members, links })
     }
 
     /// Returns the number of tasks that wait in [`Runtime::request`].
@@ -175,19 +172,9 @@ impl<S: Service> Runtime<S> {
         Ref::map(self.core.borrow(), |core| &core.links)
     }
 
-    /// Returns this member's replicas of weak keyspaces, for their state and their counters.
-    pub fn weak(&self) -> Ref<'_, Weak> {
-        Ref::map(self.core.borrow(), |core| &core.weak)
-    }
-
     /// Fault injection: changes the faults of the link to a peer.
     pub fn inject_fault(&self, peer: NodeId, change: FaultChange) {
         self.tell(Event::Fault { peer, change });
-    }
-
-    /// Fault injection: while true, weak keyspaces send only digests, so no other member gets their data.
-    pub fn withhold_weak_data(&self, withholds: bool) {
-        self.core.borrow_mut().weak.withholds_data = withholds;
     }
 
     /// Returns the recent elections that this member has seen, oldest first.
@@ -221,27 +208,6 @@ impl<S: Service> Core<S> {
     /// True while the replicated log has damaged segments. Their removal waits for the state to persist.
     pub fn is_repairing_log(&self) -> bool {
         self.replica.log_scrub().is_repairing
-    }
-
-    /// Starts and stops replicas of weak keyspaces, so that they match the registry and the membership.
-    /// `registry` returns the registry of a state, with a number that changes whenever the registry does.
-    ///
-    /// # Errors
-    /// The failure of a replica's files.
-    pub fn follow_registry(
-        &mut self,
-        now: Time,
-        registry: fn(&S::Machine) -> (u64, &Registry),
-    ) -> Result<(), Error> {
-        let (generation, registry) = registry(self.replica.machine());
-        if self.weak.is_behind(now, generation) {
-            let status = self.replica.status();
-            let peers: Vec<NodeId> = self.links.keys().copied().collect();
-            self.weak.is_alone = self.replica.process().members().len() == 1;
-            self.weak.reconcile(now, (generation, status.applied, registry), status.incarnation, &peers)?;
-        }
-        self.weak.maybe_follow(now, || Replica::applied_members(&self.replica));
-        Ok(())
     }
 }
 

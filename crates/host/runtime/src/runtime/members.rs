@@ -1,6 +1,5 @@
 //! Membership: the current members, their records, and the links to keep.
 
-use super::weak::Weak;
 use super::{Core, Runtime, Service};
 use crate::config::{Config, Settings};
 use crate::task::spawn_local;
@@ -23,8 +22,6 @@ pub struct Peers<'a> {
     pub(super) members: &'a Members,
     /// Same as [`Runtime::links`].
     pub links: &'a LiteMap<NodeId, Link>,
-    /// Same as [`Runtime::weak`].
-    pub weak: &'a Weak,
 }
 
 impl Peers<'_> {
@@ -169,11 +166,6 @@ impl Members {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let gone_at = self.gone_at.filter(|_| self.uncommitted.is_none());
         self.leaving.values().copied().chain(gone_at).min()
-    }
-
-    /// True if this member has left the membership, and stops soon.
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.gone_at.is_some()
     }
 
     /// True if this member was removed, and [`FAREWELL`] has passed.

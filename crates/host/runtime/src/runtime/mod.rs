@@ -16,7 +16,7 @@
 //! | `event_loop.rs`, `watchdog.rs` | the event loop; the thread that announces its long steps |
 //! | `peers.rs`, `introduction.rs` | connections to other members, and their handshake |
 //! | `members.rs` | membership, as the log has it |
-//! | `weak/` | causal and eventual keyspaces |
+//! | `weak.rs` | the messages of causal and eventual keyspaces |
 //! | `integrity.rs`, `scrub.rs` | repairs and comparisons of the state; scrubbing of all other files |
 //! | `events.rs` | event stream for watchers |
 //! | `elections.rs`, `request_times.rs` | record of the recent elections; durations of requests |
@@ -43,7 +43,7 @@ mod service;
 mod tunnels;
 mod wall_clock;
 mod watchdog;
-pub mod weak;
+mod weak;
 
 pub use admission::Waits;
 pub use applied::NotReached;
@@ -76,7 +76,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use synod_keyspaces::KeyspaceId;
 use synod_protocols::log::{MembershipChange, Ticket};
-use synod_protocols::weak::{Message as WeakMessage, Request as WeakRequest};
+use synod_protocols::weak::Message as WeakMessage;
 use synod_protocols::{NodeId, Time};
 use synod_replica::bootstrap::{self, AdmissionDecision, Answer, Applicant};
 use synod_replica::{Change, Input, Outbox, PersistError, Replica, Request, StateMachine};
@@ -86,7 +86,6 @@ use tokio::sync::{Notify, watch};
 use tunnels::Tunnels;
 use wall_clock::WallClock;
 use watchdog::Watchdog;
-use weak::Weak;
 
 /// A read-only request of a service's clients.
 type QueryOf<S> = <<S as Service>::Machine as StateMachine>::Query;
@@ -128,8 +127,6 @@ pub(crate) enum Event<S: Service> {
         space: KeyspaceId,
         message: WeakMessage,
     },
-    /// A request to a weak keyspace.
-    Weak { space: KeyspaceId, request: WeakRequest },
 }
 
 impl<S: Service> Event<S> {
@@ -239,7 +236,6 @@ pub struct Core<S: Service> {
     events: Events,
     elections: Elections,
     request_times: RequestTimes,
-    weak: Weak,
     disk: DiskThread,
     sessions: u64,
     scrubbing: Scrubbing,
@@ -257,7 +253,6 @@ impl<S: Service> Runtime<S> {
         (config, calls): (Settings<S::Config>, S),
         (replica, outbox): (Replica<S::Machine>, Outbox<S::Machine>),
         (disk, watchdog): (DiskThread, Watchdog),
-        weak: Weak,
     ) -> Rc<Self> {
         let id = config.id();
         let protocol = replica.protocol().name();
@@ -271,7 +266,6 @@ impl<S: Service> Runtime<S> {
             events,
             elections: Elections::new(id, protocol, settings.election_timeout),
             request_times: RequestTimes::new(),
-            weak,
             disk,
             sessions: 0,
             scrubbing: Scrubbing::default(),
@@ -449,7 +443,6 @@ impl<S: Service> Runtime<S> {
         self.stopping.set(true);
         self.requests.stop();
         self.calls.borrow_mut().stop();
-        self.core.borrow_mut().weak.stop();
     }
 }
 

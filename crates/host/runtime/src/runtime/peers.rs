@@ -20,8 +20,8 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
-use synod_keyspaces::KeyspaceId;
-use synod_protocols::{NodeId, Reader, Wire, weak};
+use synod_keyspaces::weak::host::WeakPacket;
+use synod_protocols::{NodeId, Wire};
 use synod_replica::clock::ClockReading;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -86,10 +86,7 @@ impl<S: Service> Runtime<S> {
                     Kind::Weak | Kind::WeakShown => {
                         let shown = kind == Kind::WeakShown;
                         let bytes = body.len();
-                        let mut rest = Reader::new(body);
-                        let decoded = KeyspaceId::decode(&mut rest)
-                            .and_then(|space| Ok((space, weak::Message::from_bytes(rest.into_rest())?)));
-                        match decoded {
+                        match WeakPacket(body).decode() {
                             Ok((space, message)) => {
                                 self.tell(Event::WeakPeer { peer, connection, shown, bytes, space, message });
                             }

@@ -2,7 +2,6 @@
 
 use super::admission::{self, Waits};
 use super::watchdog::Watchdog;
-use super::weak::Weak;
 use super::{Listener, Runtime, Service};
 use crate::Error;
 use crate::config::{Config, REQUEST_BYTES_MAX_MAX, Settings};
@@ -236,11 +235,9 @@ fn run<S: Service, D: Listener<S>>(
             let watchdog =
                 Watchdog::start(settings.election_timeout, replica.applying()).map_err(system("a thread"))?;
 
-            let (weak, weak_replies) = Weak::open(&settings, replica.log_status().last)?;
             let directory = Rc::new(RefCell::new(directory));
             let holds = (settings, Rc::clone(&directory));
-            let member =
-                Runtime::new(holds, (service_config, service), (replica, outbox), (disk, watchdog), weak);
+            let member = Runtime::new(holds, (service_config, service), (replica, outbox), (disk, watchdog));
             supervise(Rc::clone(&member));
             let begun = Rc::clone(&member);
             spawn_local(async move {
@@ -258,13 +255,12 @@ fn run<S: Service, D: Listener<S>>(
             spawn_local(stop_as_planned(Rc::clone(&member), Arc::clone(stop)));
             D::serve(&member, listener);
             let _ = ready.send(addresses);
-            let result =
-                member.run(replies, done, weak_replies, &stop.at_once).await.map_err(|error| match error {
-                    Error::Fatal(why) if member.state().damage().is_some() => {
-                        Error::of_state(&directory.borrow(), why)
-                    }
-                    other => other,
-                });
+            let result = member.run(replies, done, &stop.at_once).await.map_err(|error| match error {
+                Error::Fatal(why) if member.state().damage().is_some() => {
+                    Error::of_state(&directory.borrow(), why)
+                }
+                other => other,
+            });
             member.wind_up();
             S::after_turn(&member);
             sleep(FAREWELL).await;

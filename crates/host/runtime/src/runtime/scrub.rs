@@ -1,7 +1,6 @@
-//! Scrubbing of all files except the state.
+//! Scrubbing of the log and the small files.
 //!
-//! The replica's schedule begins a pass. After its log follow the small files, and then the logs of the weak
-//! keyspaces one by one. So all of them together keep the configured rate.
+//! The replica's schedule begins a pass over its log, and the small files follow.
 
 use super::{Core, Runtime, Service};
 use synod_replica::LogScrub;
@@ -9,8 +8,7 @@ use synod_replica::LogScrub;
 /// Progress beyond the replica's own log.
 #[derive(Debug, Default)]
 pub(super) struct Scrubbing {
-    /// Last pass of the replica that is being continued, or was completed.
-    begun: u64,
+    /// Last pass of the replica after which the small files were checked.
     passes: u64,
     /// Number of small files that were written again.
     repairs: u64,
@@ -26,48 +24,30 @@ impl<S: Service> Runtime<S> {
         self.core.borrow_mut().replica.scrub_now()
     }
 
-    /// Returns the progress of scrubbing and repair, for all files except the state.
+    /// Returns the progress of scrubbing and repair, for the log and the small files.
     pub fn log_scrub(&self) -> LogScrub {
         let core = self.core.borrow();
         let log = core.replica.log_scrub();
-        let weak = core.weak.log_scrub();
         let own = &core.scrubbing;
         LogScrub {
             passes: own.passes,
-            bytes_total: log.bytes_total + weak.bytes_total,
-            pass_bytes_done: log.pass_bytes_done + weak.pass_bytes_done,
-            pass_bytes: log.pass_bytes + weak.pass_bytes,
-            repairs: log.repairs + weak.repairs + own.repairs,
-            is_repairing: log.is_repairing || weak.is_repairing || own.has_failed,
+            repairs: log.repairs + own.repairs,
+            is_repairing: log.is_repairing || own.has_failed,
+            ..log
         }
     }
 
     /// Continues a pass that the replica has completed for its log.
-    pub(super) fn continue_scrub(&self, core: &mut Core<S>) {
+    pub(super) fn maybe_scrub_small_files(&self, core: &mut Core<S>) {
         let log_passes = core.replica.log_scrub().passes;
-        while core.scrubbing.passes < log_passes {
-            if core.scrubbing.begun == core.scrubbing.passes {
-                core.scrubbing.begun = log_passes;
-                self.scrub_small_files(core);
-                core.weak.begin_scrub();
-            }
-            if !core.weak.continue_scrub() {
-                return;
-            }
-            core.scrubbing.passes = core.scrubbing.begun;
+        if std::mem::replace(&mut core.scrubbing.passes, log_passes) == log_passes {
+            return;
         }
-    }
-
-    fn scrub_small_files(&self, core: &mut Core<S>) {
         let directory = self.directory.borrow();
         if directory.was_emptied() {
             return;
         }
-        let results = [
-            ("IDENTITY", directory.heal_identity()),
-            ("KEY", directory.heal_key()),
-            ("KEYSPACES", core.weak.heal_list()),
-        ];
+        let results = [("IDENTITY", directory.heal_identity()), ("KEY", directory.heal_key())];
         core.scrubbing.has_failed = results.iter().any(|(_, result)| result.is_err());
         for (name, result) in results {
             match result {

@@ -9,6 +9,7 @@ use crate::config::Settings;
 use bytes::Bytes;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use synod_keyspaces::weak::host::WeakInput;
 use synod_protocols::log::{Epoch, Role};
 use synod_protocols::{NodeId, Time};
 use synod_replica::{Reply, StateMachine};
@@ -82,6 +83,9 @@ pub trait Service: Sized + 'static {
 
     /// Handles a change of this member's role or of the known leader.
     fn on_role(&mut self, _role: Role, _epoch: Epoch, _leader: Option<NodeId>) {}
+
+    /// Takes a message or a change of a connection for causal and eventual keyspaces, during a turn.
+    fn on_weak(&mut self, _input: WeakInput) {}
 
     /// Begins no further work that a stop would interrupt, because this member is about to stop.
     fn begin_to_drain(&mut self) {}

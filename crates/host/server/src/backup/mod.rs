@@ -24,6 +24,7 @@ mod restore;
 mod scratch;
 mod series;
 mod sorter;
+mod weak_logs;
 mod write;
 
 pub(crate) use bolt_writer::first_bytes;

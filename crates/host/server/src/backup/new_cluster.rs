@@ -1,6 +1,7 @@
 //! Data directories of a new cluster's initial members, with the state from a backup.
 
 use super::draft::{Persisted, close_state};
+use super::weak_logs::create_log;
 use crate::config::Config;
 use std::path::{Path, PathBuf};
 use synod_keyspaces::Keyspace;
@@ -9,7 +10,6 @@ use synod_replica::identity::{Admission, Charter, Identity, MemberRecord, Origin
 use synod_replica::{ClusterId, LogProtocol};
 use synod_runtime::config::MemberAddress;
 use synod_runtime::draft::{Draft, UNFINISHED, copy};
-use synod_runtime::runtime::weak;
 use synod_runtime::{Error, keys};
 use synod_service::Machine;
 use synod_service::backup::NewCluster;
@@ -134,7 +134,7 @@ impl NewDirectory {
         let members = first.charter.founders();
         for (draft, &member) in self.drafts.into_iter().zip(&members[self.position..]) {
             for (space, contents) in keyspaces {
-                weak::create_log(draft.path(), (self.cluster.id, member), &members, space, contents.clone())?;
+                create_log(draft.path(), (self.cluster.id, member), &members, space, contents.clone())?;
             }
             let charter = Charter { origin: self.origin, ..first.charter.clone() };
             draft.finish(&Identity { member, charter, ..first.clone() })?;

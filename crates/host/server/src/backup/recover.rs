@@ -2,6 +2,7 @@
 //! majority.
 
 use super::draft::{close_state, open_state, skip};
+use super::weak_logs::recover_logs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use synod_keyspaces::Secret;
@@ -12,7 +13,6 @@ use synod_replica::{LogProtocol, Salvaged};
 use synod_runtime::Error;
 use synod_runtime::draft::Draft;
 use synod_runtime::keys::random_number;
-use synod_runtime::runtime::weak::recover_logs;
 use synod_runtime::task::describe_panic;
 use synod_service::backup::{self, Omitted, RevisionBump};
 use synod_storage::{FileDisk, hold, is_embedded};

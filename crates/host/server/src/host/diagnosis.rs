@@ -49,8 +49,7 @@ fn inspect(member: &Runtime) -> HostFacts {
         lags: total(&member.counters.lags),
         leaders: member.counters.leader_changes.get(),
         repairs: state_repairs + log_repairs,
-        is_repairing: member.log_scrub().is_repairing,
-        missing_data: member.weak().missing_data(),
+        is_repairing: integrity::log_scrub(member).is_repairing,
         certificates: member.service().http.history.certificates.clone(),
     }
 }

@@ -3,8 +3,10 @@
 use super::Runtime;
 use super::runner::Runner;
 use crate::net::Clients;
+use crate::weak_files::Files;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_keyspaces::weak::host::WeakFiles;
 use synod_protocols::log::Member as LogMember;
 use synod_protocols::{NodeId, Time};
 use synod_replica::clock::Clock;
@@ -25,6 +27,7 @@ pub(super) struct HostEnvironment<'a> {
     pub peers: Peers<'a>,
     pub clients: &'a Clients,
     pub runner: &'a Runner,
+    pub weak_files: &'a mut Files,
 }
 
 impl Environment for HostEnvironment<'_> {
@@ -101,6 +104,10 @@ impl Environment for HostEnvironment<'_> {
 
     fn stopwatch(&self) -> Time {
         clock::now()
+    }
+
+    fn weak_files(&mut self) -> Option<&mut dyn WeakFiles> {
+        Some(self.weak_files)
     }
 
     fn disk_space(&self, state: &Machine, measured: &Measurement) -> DiskSpace {

@@ -5,10 +5,7 @@ use super::{Completer, Runtime, defragment, integrity, snapshot};
 use std::rc::Rc;
 use synod_etcd::proto::etcdserverpb::{DowngradeInfo, ResponseHeader, StatusResponse};
 use synod_etcd::service::Response as Message;
-use synod_etcd::{Code, Refusal};
-use synod_keyspaces::weak::Loss;
 use synod_replica::Readiness;
-use synod_runtime::runtime::weak::{self, DataAtRisk};
 use synod_service::member::etcd::{Effect, MINOR_VERSION, Response, VERSION};
 
 pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
@@ -29,11 +26,6 @@ pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
                 result.map_or_else(Response::Refused, |()| Response::Ended)
             });
         }
-        Effect::FindKeepers(_, ticket) if member.weak().is_empty() => done.complete(ticket, None),
-        Effect::FindKeepers(leaving, ticket) => done.spawn(ticket, async move {
-            let keepers = weak::keepers(&member, leaving).await;
-            Some(keepers.map_err(|why| refuse_removal(&member.name_of(leaving), why)))
-        }),
     }
 }
 
@@ -64,23 +56,4 @@ fn status(member: &Runtime, header: ResponseHeader) -> StatusResponse {
         repairs: state_repairs + log_repairs,
         repair_cause: member.repair_status().cause.unwrap_or_default(),
     }
-}
-
-fn refuse_removal(name: &str, why: DataAtRisk) -> Refusal {
-    let text = match why {
-        DataAtRisk::NotStarted { keyspace } => {
-            let text = format!("the keyspace `{keyspace}` does not run on this member: use another member");
-            return Refusal::new(Code::Unavailable, text);
-        }
-        DataAtRisk::Loss { keyspace, loss: Loss::LastReplica } => format!(
-            "{name} may have the last complete replica of the keyspace `{keyspace}`: no other member reports \
-             one. Keep the data of {name}, and try again when `synod status` shows another member as ready"
-        ),
-        DataAtRisk::Loss { keyspace, loss: Loss::Updates(count) } => format!(
-            "{name} has {count} updates of the keyspace `{keyspace}` that no other reachable member has. Let \
-             it run until it has sent them, and try again"
-        ),
-    };
-    let force = "To lose these data, add --force to `synod member remove` or `synod member replace`";
-    Refusal::new(Code::FailedPrecondition, format!("{text}. {force}"))
 }

@@ -23,7 +23,7 @@ pub(crate) fn problem(member: &Runtime) -> Option<String> {
     }
     let has_lasting_alarm = !member.state().lasting_alarms().is_empty();
     match health(member) {
-        Readiness::Ready => stall(member).or_else(|| member.weak().missing_data()),
+        Readiness::Ready => stall(member).or_else(|| super::weak(member).missing_data()),
         Readiness::DiskFull if has_lasting_alarm => {
             let text = "the alarm NOSPACE is raised: delete keys, and run `synod space compact` and \
                         `synod space disarm`";

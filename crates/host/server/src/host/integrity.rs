@@ -3,7 +3,7 @@
 use super::Runtime;
 use crate::engine::InFiles;
 use synod_etcd::Refusal;
-use synod_replica::{ClientError, Readiness};
+use synod_replica::{ClientError, LogScrub, Readiness};
 
 /// Returns the refusal of a call while the state is not trusted.
 pub(super) fn refusal(member: &Runtime) -> Refusal {
@@ -17,5 +17,10 @@ pub(crate) fn has_alarm(member: &Runtime) -> bool {
 
 /// Returns the number of repairs since the start: of the state, and of all other files.
 pub(crate) fn repairs(member: &Runtime) -> (u64, u64) {
-    (member.repair_status().completed + member.state().files().healed_roots(), member.log_scrub().repairs)
+    (member.repair_status().completed + member.state().files().healed_roots(), log_scrub(member).repairs)
+}
+
+/// Returns the progress of scrubbing and repair, for all files except the state.
+pub(crate) fn log_scrub(member: &Runtime) -> LogScrub {
+    super::weak(member).log_scrub(member.log_scrub())
 }

@@ -16,8 +16,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use synod_keyspaces::weak::host::{WeakHost, WeakInput};
 use synod_protocols::{NodeId, Time};
+use synod_runtime::Error;
 use synod_runtime::os::clock;
+use synod_runtime::runtime::Service;
 use synod_runtime::task::spawn_local;
 use synod_service::member::{self, Input, Notice, Outbox, Output, Rejection, Services, TaskId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -35,6 +38,9 @@ pub(super) struct Runner {
     batches: UnboundedSender<Batch>,
     /// Taken by the task.
     receiver: Cell<Option<UnboundedReceiver<Batch>>>,
+    /// Replies of the weak keyspaces' disk.
+    pub(super) weak_replies: UnboundedSender<WeakInput>,
+    weak_receiver: Cell<Option<UnboundedReceiver<WeakInput>>>,
     /// Empty between runs. It is kept for its memory.
     outbox: Cell<Outbox>,
     /// By the numbers of their handles.
@@ -60,7 +66,8 @@ pub(crate) fn start(member: &Rc<Runtime>) {
     let runner = Runner::of(member);
     spawn_local(audit::renew_budget());
     let batches = runner.receiver.take().expect("a member starts once");
-    spawn_local(runner.serve(Rc::clone(member), batches));
+    let weak_replies = runner.weak_receiver.take().expect("a member starts once");
+    spawn_local(runner.serve(Rc::clone(member), batches, weak_replies));
     super::http::spawn_tasks(member);
 }
 
@@ -95,13 +102,21 @@ pub(crate) fn services(member: &Runtime) -> Ref<'_, Services> {
     Ref::map(member.service(), |host| host.member().services())
 }
 
+/// Returns the member's causal and eventual keyspaces.
+pub(crate) fn weak(member: &Runtime) -> Ref<'_, WeakHost> {
+    Ref::map(services(member), |services| services.weak.host())
+}
+
 impl Runner {
     pub(super) fn new() -> Rc<Runner> {
         let (batches, receiver) = unbounded_channel();
+        let (weak_replies, weak_receiver) = unbounded_channel();
         Rc::new(Runner {
             inputs: RefCell::default(),
             batches,
             receiver: Cell::new(Some(receiver)),
+            weak_replies,
+            weak_receiver: Cell::new(Some(weak_receiver)),
             outbox: Cell::default(),
             front_ends: RefCell::default(),
             own_handle: OnceCell::new(),
@@ -159,13 +174,21 @@ impl Runner {
         reserved.clear();
     }
 
-    async fn serve(self: Rc<Self>, member: Rc<Runtime>, mut batches: UnboundedReceiver<Batch>) {
+    async fn serve(
+        self: Rc<Self>,
+        member: Rc<Runtime>,
+        mut batches: UnboundedReceiver<Batch>,
+        mut weak_replies: UnboundedReceiver<WeakInput>,
+    ) {
         let mut timer = pin!(sleep(Duration::ZERO));
         loop {
             for _ in 0..batches.len() {
                 if let Ok(batch) = batches.try_recv() {
                     self.step(member.service_mut().member_mut(), batch.inputs);
                 }
+            }
+            while let Ok(reply) = weak_replies.try_recv() {
+                member.service_mut().on_weak(reply);
             }
             let deadline = self.run(&member);
 
@@ -183,6 +206,7 @@ impl Runner {
             tokio::select! {
                 biased;
                 Some(batch) = batches.recv() => self.step(member.service_mut().member_mut(), batch.inputs),
+                Some(reply) = weak_replies.recv() => member.service_mut().on_weak(reply),
                 () = self.wake.notified() => {}
                 () = &mut timer => {}
             }
@@ -208,13 +232,15 @@ impl Runner {
         let deadline = member.with_replica(|replica, peers| {
             let host = &mut *member.service_mut();
             let pure = host.member.as_mut().expect("the member has started");
-            let mut env = HostEnvironment { member, peers, clients: &host.clients, runner: self };
+            let weak_files = host.weak_files.as_mut().expect("the member has started");
+            let mut env = HostEnvironment { member, peers, clients: &host.clients, runner: self, weak_files };
             self.step(pure, self.inputs.take());
             host.clients.memory.require_logins(replica.machine().users().is_enabled());
             pure.run(clock::now(), replica, &mut env, &mut out);
             pure.deadline()
         });
 
+        member.send_weak(member.service_mut().member_mut().weak_mut());
         out.notices.drain(..).for_each(|notice| report(member, notice));
         for (ticket, request) in out.requests.drain(..) {
             member.submit_as(ticket, request);
@@ -238,6 +264,7 @@ fn report(member: &Runtime, notice: Notice) {
         Notice::Audit(entry) => audit::report(entry),
         Notice::Finding { finding, is_raised } => super::diagnosis::log_finding(&finding, is_raised),
         Notice::SlowRequest { request, omitted } => super::diagnosis::log_slow_request(&request, omitted),
+        Notice::Fatal(why) => member.fail(Error::Fatal(why)),
         Notice::StateError(what, error) => member.on_state_error(what, &error),
     }
 }

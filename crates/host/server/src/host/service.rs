@@ -7,15 +7,17 @@ use super::{ConsulState, Core, Machine, Runtime, label};
 use crate::config::Config;
 use crate::groups::Dialler;
 use crate::net::Clients;
+use crate::weak_files::Files;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
-use synod_protocols::Time;
+use synod_keyspaces::weak::host::WeakInput;
 use synod_replica::Reply;
 use synod_replica::map::AnyMap;
 use synod_runtime::Error;
 use synod_runtime::config::Settings;
+use synod_runtime::keys::random_number;
 use synod_runtime::runtime::{Persisted, Service};
 use synod_service::member::{self, Input};
 use synod_storage::Directory;
@@ -28,6 +30,7 @@ const PERMIT: &str = "Let the member's user read and write all files of this dir
 pub(crate) struct Host {
     /// `None` until the data directory has an identity.
     pub(super) member: Option<member::Member>,
+    pub(super) weak_files: Option<Files>,
     pub(super) runner: Rc<Runner>,
     /// Client connections, and the limits on them.
     pub(crate) clients: Arc<Clients>,
@@ -42,6 +45,7 @@ impl Host {
     pub(crate) fn new(config: &Config) -> Host {
         Host {
             member: None,
+            weak_files: None,
             runner: Runner::new(),
             clients: Clients::new(config),
             consul: Rc::default(),
@@ -75,8 +79,11 @@ impl Service for Host {
         directory: &Directory,
         persisted: UnboundedSender<Persisted>,
     ) -> Result<Machine, Error> {
-        self.member =
-            Some(member::Member::new(super::settings::of_member(config, self.group_settings.clone())));
+        let settings = super::settings::of_member(config, self.group_settings.clone(), random_number()?);
+        self.member = Some(member::Member::new(settings));
+        let replies = self.runner.weak_replies.clone();
+        self.weak_files = Some(Files::new(config.data_dir.clone(), directory.log(), replies));
+
         let refused = |why: String| Error::of_state(directory, why);
         let tell = move |ticket| {
             // Ignore send errors: the member has stopped.
@@ -104,16 +111,12 @@ impl Service for Host {
         replies.into_iter().for_each(|reply| host.member_mut().step(Input::Reply(reply)));
     }
 
-    fn turned(_: &Rc<Runtime>, core: &mut Core, now: Time) -> Result<(), Error> {
-        // An empty or old registry would delete weak keyspaces.
-        if core.is_state_trusted() {
-            core.follow_registry(now, |machine| (machine.keyspaces().generation(), machine.registry()))?;
-        }
-        Ok(())
-    }
-
     fn after_turn(member: &Rc<Runtime>) {
         Runner::of(member).after_turn(member);
+    }
+
+    fn on_weak(&mut self, input: WeakInput) {
+        self.member_mut().step(Input::Weak(Box::new(input)));
     }
 
     fn begin_to_drain(&mut self) {

@@ -6,15 +6,21 @@ use synod_auth::AuthLimits;
 use synod_etcd::service::{self, ServiceConfig};
 use synod_etcd::{CommandLimits, Limits, MESSAGE_BYTES_MAX};
 use synod_keyspaces::Retention;
-use synod_runtime::config::Settings;
+use synod_keyspaces::weak::host::WeakConfig;
+use synod_runtime::config::{REQUEST_BYTES_MAX_MAX, Settings};
 use synod_service::member;
 use synod_service::member::maintenance::{self, DiskLimits};
 use synod_service::member::upgrade::AutoFinalize;
 
-pub(super) fn of_member(config: &Settings<Config>, groups: member::groups::Config) -> member::Config {
+pub(super) fn of_member(
+    config: &Settings<Config>,
+    groups: member::groups::Config,
+    salt: u64,
+) -> member::Config {
     let encrypts_peers = config.peer_transport_security.cert_file.is_some()
         || config.peer_secret_file.is_some()
         || config.peer_auto_tls;
+    let runtime = config.to_runtime();
     member::Config {
         cluster: config.cluster_id(),
         id: config.id(),
@@ -51,6 +57,15 @@ pub(super) fn of_member(config: &Settings<Config>, groups: member::groups::Confi
             limits: config.http_api.limits(),
             retention: Retention { versions: config.version_retention, outcomes: config.outcome_retention },
             ..Default::default()
+        },
+        weak: WeakConfig {
+            requests_max: runtime.requests_max,
+            // A client's request is checked on arrival, and peers may have a higher limit.
+            write_bytes_max: REQUEST_BYTES_MAX_MAX,
+            quota_bytes: usize::try_from(config.weak_keyspace_quota).unwrap_or(usize::MAX),
+            segment_bytes: runtime.segment_size,
+            scrub_bytes_per_second: runtime.scrub_bytes_per_second,
+            salt,
         },
     }
 }

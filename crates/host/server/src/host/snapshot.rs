@@ -16,20 +16,22 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 use std::sync::mpsc as replies;
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_etcd::proto::etcdserverpb::SnapshotResponse;
 use synod_etcd::service::Response as Message;
 use synod_etcd::{Code, Refusal};
 use synod_keyspaces::GroupId;
+use synod_keyspaces::weak::host::{Incomplete, Survey};
 use synod_replica::disk_space::Reserve;
 use synod_replica::{Part, StateMachine};
-use synod_runtime::runtime::weak;
+use synod_runtime::os::clock;
 use synod_service::Machine;
 use synod_service::member::Limit;
 use synod_service::member::etcd::{MINOR_VERSION, Response};
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
-use tokio::time::{Instant, interval_at, timeout};
+use tokio::time::{Instant, interval_at, sleep, timeout};
 
 /// Size of the parts that are read from the state, and of those that are sent, in bytes.
 const PART_BYTES: usize = 256 << 10;
@@ -178,7 +180,7 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
     let place = Place::take(places).ok_or_else(busy)?;
     if !is_stale {
         exporter.catch_up().await?;
-        weak::catch_up(member).await.map_err(incomplete)?;
+        catch_up_weak(member).await.map_err(incomplete)?;
         exporter.await_fenced().await?;
     } else if member.state().keyspaces().division().is_some() {
         let text = "a backup of several groups needs a quorum: see `synod recover --help`";
@@ -194,7 +196,7 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
                     that are down, and try again";
         return Err(Refusal::new(Code::Unavailable, text));
     }
-    let keyspaces = member.weak().contents().map_err(incomplete)?;
+    let keyspaces = super::weak(member).contents().map_err(incomplete)?;
     let (metadata, view) = member.view().map_err(|error| unreadable(&error))?;
     let state = member.state();
     exporter.cut(state.keyspaces())?;
@@ -221,8 +223,18 @@ async fn open(member: &Runtime, exporter: &Exporter<'_>, is_stale: bool) -> Resu
     Ok(Snapshot { view, context, files, estimate: estimate.max(1), _place: place })
 }
 
+async fn catch_up_weak(member: &Runtime) -> Result<(), Incomplete> {
+    let mut survey = Survey::new(clock::now());
+    loop {
+        if let Poll::Ready(result) = super::weak(member).poll_catch_up(clock::now(), &mut survey) {
+            return result;
+        }
+        sleep(Survey::PAUSE).await;
+    }
+}
+
 /// The client of `synod` tries another member then.
-fn incomplete(why: weak::Incomplete) -> Refusal {
+fn incomplete(why: Incomplete) -> Refusal {
     let text = format!("a snapshot of this member would be incomplete, so use another member: {why}");
     Refusal::new(Code::Unavailable, text)
 }

@@ -230,9 +230,15 @@ impl Context<'_> {
         if self.task.share == Share::Probe {
             self.charge(REPORT_WORK);
         }
+        let ticket = self.expect_completion();
+        self.out.effects.push((self.task.id, ticket.id(), effect(ticket)));
+        ticket
+    }
+
+    /// Creates the ticket for work whose completion wakes this task.
+    pub(super) fn expect_completion<T>(&mut self) -> EffectTicket<T> {
         let ticket = EffectTicket::new(self.tasks.ticket(Some(self.task.id)));
         self.task.effects.insert(ticket.id(), None);
-        self.out.effects.push((self.task.id, ticket.id(), effect(ticket)));
         ticket
     }
 

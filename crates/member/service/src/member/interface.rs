@@ -12,6 +12,7 @@ use std::time::Duration;
 use synod_api::activity::SlowRequest;
 use synod_api::diagnosis::Finding;
 use synod_auth::{Login, Password, Proof};
+use synod_keyspaces::weak::host::{WeakConfig, WeakFiles, WeakInput};
 use synod_protocols::log::{Member as LogMember, Ticket};
 use synod_protocols::{NodeId, Time};
 use synod_replica::clock::Clock;
@@ -57,6 +58,8 @@ pub struct Config {
     pub http: http::Config,
     /// Settings of transactions and sagas.
     pub transactions: transactions::Config,
+    /// Settings of causal and eventual keyspaces.
+    pub weak: WeakConfig,
 }
 
 impl Config {
@@ -80,6 +83,7 @@ impl Config {
             groups: Default::default(),
             http: Default::default(),
             transactions: Default::default(),
+            weak: Default::default(),
         }
     }
 }
@@ -133,6 +137,8 @@ pub enum Input {
     Completed(Completion),
     /// An external participant or another cluster has responded.
     Participant(Box<transactions::ParticipantEvent>),
+    /// An event for the causal and eventual keyspaces.
+    Weak(Box<WeakInput>),
     /// Fault injection: if true, this member sends no envelopes, and refuses all requests on links.
     CutGroups(bool),
     /// This member is about to stop, so it should begin no work whose outcome would then be unknown.
@@ -302,6 +308,8 @@ pub enum Notice {
     },
     /// The state cannot be read. The host calls [`synod_replica::Replica::on_state_error`].
     StateError(&'static str, ModelError),
+    /// A file has failed, for this reason. The host must stop the member.
+    Fatal(String),
 }
 
 /// A request that was administrative, or that lacked a permission.
@@ -389,6 +397,11 @@ pub trait Environment {
     /// Reads a clock that advances during a run, to measure work. Without one, only estimates are charged.
     fn stopwatch(&self) -> Time {
         Time::ZERO
+    }
+
+    /// Returns the files of causal and eventual keyspaces. Without them, no such keyspace starts.
+    fn weak_files(&mut self) -> Option<&mut dyn WeakFiles> {
+        None
     }
 
     /// Returns the disk space now, given the last measurement. The member asks before each write while the

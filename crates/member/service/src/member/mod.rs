@@ -32,6 +32,7 @@ mod tickets;
 pub mod transactions;
 pub mod upgrade;
 mod watches;
+pub mod weak;
 pub mod zookeeper;
 
 pub use interface::{
@@ -52,6 +53,7 @@ use sharing::{Account, Share};
 use std::mem;
 use std::task::Poll;
 use synod_auth::{Auth, AuthError};
+use synod_keyspaces::weak::host::WeakHost;
 use synod_protocols::{Time, log};
 use synod_replica::Replica;
 use tasks::{Priority, Tasks, Work};
@@ -88,6 +90,8 @@ pub struct Services {
     pub http: http::Http,
     /// Transactions and sagas in progress.
     pub transactions: transactions::Transactions,
+    /// Causal and eventual keyspaces.
+    pub weak: weak::Weak,
     /// Progress of this member, and the diagnosis of the cluster.
     pub health: health::Health,
     /// Statistics about the requests of all APIs.
@@ -143,6 +147,7 @@ impl Member {
             groups: groups::Groups::start(&mut tasks),
             http: http::Http::default(),
             transactions: transactions::Transactions::start(&mut tasks),
+            weak: weak::Weak::new(&config),
             health: health::Health::start(&config, &mut tasks),
             activity: activity::Activity::default(),
         };
@@ -156,7 +161,7 @@ impl Member {
         self.inputs.push(input);
     }
 
-    fn on_input(&mut self, input: Input, users: &Auth) {
+    fn on_input(&mut self, now: Time, input: Input, users: &Auth) {
         match input {
             Input::Call { id, caller, request } => {
                 let share = Share::of(&request);
@@ -180,6 +185,7 @@ impl Member {
                 self.services.logins.on_completed(&completion, &mut self.tasks);
                 self.tasks.on_completed(completion);
             }
+            Input::Weak(input) => self.services.weak.host.step(now, *input),
             Input::CutGroups(is_cut) => self.services.groups.is_cut_off = is_cut,
             Input::Participant(event) => self.services.transactions.on_event(&mut self.tasks, *event),
             Input::Drain => {
@@ -188,6 +194,7 @@ impl Member {
             }
             Input::Stop => {
                 self.conditions.is_stopping = true;
+                self.services.weak.stop();
                 self.tasks.wake_all();
             }
         }
@@ -203,7 +210,7 @@ impl Member {
     ) {
         self.tasks.begin_run(now);
         let mut inputs = mem::take(&mut self.inputs);
-        inputs.drain(..).for_each(|input| self.on_input(input, replica.machine().users()));
+        inputs.drain(..).for_each(|input| self.on_input(now, input, replica.machine().users()));
         self.inputs = inputs;
 
         let Member { config, services, tasks, conditions, .. } = self;
@@ -214,6 +221,7 @@ impl Member {
         services.watches.follow(replica, tasks);
         services.http.lock_waiters.wake(replica.machine_mut().models_mut().locks.take_changes(), tasks);
         services.maintenance.follow(config.id, replica);
+        services.weak.run(now, replica, env, tasks, out);
         tasks.wake_due(replica.applied(), env);
 
         let mut stopwatch = env.stopwatch();
@@ -237,13 +245,15 @@ impl Member {
                 Poll::Pending => tasks.put_back(polled),
             }
         }
+        services.weak.run(now, replica, env, tasks, out);
         tasks.propose(out);
     }
 
     /// Returns the time of the next run. It is in the past if tasks have yielded, and the host should then
     /// serve its other work first.
     pub fn deadline(&self) -> Option<Time> {
-        if self.inputs.is_empty() { self.tasks.deadline() } else { Some(Time::ZERO) }
+        let for_inputs = (!self.inputs.is_empty()).then_some(Time::ZERO);
+        [for_inputs, self.tasks.deadline(), self.services.weak.deadline()].into_iter().flatten().min()
     }
 
     /// Returns the time until which only a change of the state or another task can wake a call, or `None` if
@@ -255,6 +265,11 @@ impl Member {
     /// Returns the state of the services.
     pub fn services(&self) -> &Services {
         &self.services
+    }
+
+    /// Returns the weak keyspaces. After each run, the host takes the packets for which its links have room.
+    pub fn weak_mut(&mut self) -> &mut WeakHost {
+        &mut self.services.weak.host
     }
 
     /// Returns the number of requests that wait for the replica or for an effect.

@@ -15,7 +15,6 @@ use std::mem::take;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use synod_auth::Password;
-use synod_keyspaces::weak::WeakError;
 use synod_protocols::log::Member as LogMember;
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::ClusterId;
@@ -215,7 +214,6 @@ impl Host {
             Effect::VerifyPassword { password, hash, ticket } => {
                 ticket.complete(hash == Some(hash_of(password)))
             }
-            Effect::Etcd(etcd::Effect::FindKeepers(_, ticket)) => ticket.complete(None),
             Effect::Etcd(
                 etcd::Effect::Status(_, ticket)
                 | etcd::Effect::Defragment(ticket)
@@ -246,9 +244,7 @@ impl Host {
                 readiness: self.cluster.replica(at).readiness(),
                 problem: None,
                 stall: None,
-                missing_data: None,
             }),
-            HostCall::Weak(.., ticket) => ticket.complete(Err(WeakError::NotHere)),
             HostCall::Respond(_, ticket) => ticket.complete(http::Response::json(StatusCode::OK, ())),
             HostCall::Subscribe(_, ticket) => ticket.complete(Err(http::Response::json(StatusCode::OK, ()))),
             _ => return None,

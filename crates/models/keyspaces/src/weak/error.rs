@@ -7,11 +7,8 @@ use synod_protocols::weak::Refusal;
 pub enum WeakError {
     /// The request was refused and had no effect.
     Refused(Refusal),
-    /// The member is stopping, and did not execute the request.
-    Stopped,
     /// The keyspace has not started on this member yet, or was dropped.
     NotHere,
-    /// There was no response in time, or the member has stopped. The request may or may not have been
-    /// executed.
+    /// There was no response in time. The request may or may not have been executed.
     TimedOut,
 }

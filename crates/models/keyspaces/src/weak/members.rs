@@ -13,45 +13,39 @@
 //! the leaving member is known to have ([`keepers`]).
 
 use litemap::LiteMap;
-use std::time::Duration;
 use synod_protocols::log::{MemberIds, Ticket};
 use synod_protocols::weak::{CausalContext, Message, Replica, ReplicaStatus, Request, Roster};
 use synod_protocols::{NodeId, Time};
 
-/// Maximum time to wait for the digests of connected members. A damaged replica sends none.
-pub const DIGESTS_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Maximum time to wait for missing updates. The request is then refused.
-pub const UPDATES_WAIT_MAX: Duration = Duration::from_secs(2);
-
 /// The last digest of each peer, with the time of its arrival. Replicas send one in every round of gossip.
 #[derive(Debug, Default)]
-pub struct Digests(LiteMap<NodeId, (Time, Report)>);
+pub(super) struct Digests(LiteMap<NodeId, (Time, Report)>);
 
 impl Digests {
     /// Keeps a peer's message if it is a digest.
-    pub fn on_message(&mut self, now: Time, from: NodeId, message: &Message) {
+    pub(super) fn on_message(&mut self, now: Time, from: NodeId, message: &Message) {
         if let Message::Digest { seen, is_complete, .. } = message {
             self.0.insert(from, (now, Report { is_complete: *is_complete, seen: seen.clone() }));
         }
     }
 
     /// Forgets the members that have left.
-    pub fn retain(&mut self, committed: &MemberIds) {
+    pub(super) fn retain(&mut self, committed: &MemberIds) {
         self.0.retain(|id, _| *id > committed.highest || committed.present.contains(id));
     }
 
     /// Returns the last report of each peer, of any age.
-    pub fn latest(&self) -> impl Iterator<Item = &Report> {
+    pub(super) fn latest(&self) -> impl Iterator<Item = &Report> {
         self.0.values().map(|(_, report)| report)
     }
 
     /// True if a digest of each of these peers has arrived since `since`.
-    pub fn has_all(&self, mut peers: impl Iterator<Item = NodeId>, since: Time) -> bool {
+    pub(super) fn has_all(&self, mut peers: impl Iterator<Item = NodeId>, since: Time) -> bool {
         peers.all(|peer| self.0.get(&peer).is_some_and(|(at, _)| *at >= since))
     }
 
     /// Returns the updates that `member` is known to have. `replica` is that of this member, `own`.
-    pub fn known(&self, own: NodeId, replica: &Replica, member: NodeId) -> CausalContext {
+    pub(super) fn known(&self, own: NodeId, replica: &Replica, member: NodeId) -> CausalContext {
         match member == own {
             true => replica.seen().clone(),
             false => self.0.get(&member).map(|(_, report)| report.seen.clone()).unwrap_or_default(),
@@ -59,7 +53,7 @@ impl Digests {
     }
 
     /// Returns the reports that have arrived since `since`, and that of this member's own replica.
-    pub fn reports(&self, own: NodeId, replica: &Replica, since: Time) -> Vec<(NodeId, Report)> {
+    pub(super) fn reports(&self, own: NodeId, replica: &Replica, since: Time) -> Vec<(NodeId, Report)> {
         let current = self.0.iter().filter(|(_, (at, _))| *at >= since);
         let mut reports: Vec<_> = current.map(|(id, (_, report))| (*id, report.clone())).collect();
         // A damaged replica does not report to others either. `synod recover` can still use a part of its
@@ -73,11 +67,11 @@ impl Digests {
 
 /// State of a replica, as it has reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub(super) struct Report {
     /// True if the replica is [complete](synod_protocols::weak::Replica::is_complete).
-    pub is_complete: bool,
+    pub(super) is_complete: bool,
     /// Updates that the replica has.
-    pub seen: CausalContext,
+    pub(super) seen: CausalContext,
 }
 
 /// Data that a removal would lose.
@@ -93,7 +87,7 @@ pub enum Loss {
 ///
 /// A removed member stays in the roster while `is_connected` returns true. Until then, the others still
 /// accept the last updates that it has acknowledged.
-pub fn roster_changes(
+pub(super) fn roster_changes(
     roster: &Roster,
     committed: &MemberIds,
     is_connected: impl Fn(NodeId) -> bool,
@@ -117,7 +111,7 @@ pub fn roster_changes(
 ///
 /// # Errors
 /// The data that the removal would lose.
-pub fn keepers(
+pub(super) fn keepers(
     leaving: NodeId,
     known: &CausalContext,
     reports: &[(NodeId, Report)],

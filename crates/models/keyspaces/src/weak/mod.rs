@@ -4,7 +4,7 @@
 //! [`WeakNode`] runs a causal or eventual process, as [`Replica`](synod_replica::Replica) runs a replicated
 //! log. It is simpler: the process itself holds the objects, so there is no state machine. Only scrubbing
 //! reads the log while it runs, and no requests are forwarded. Its log has the same frames, and the same
-//! scan recovers it.
+//! scan recovers it. The [`host`] runs one for each keyspace.
 //!
 //! # The log
 //!
@@ -25,11 +25,13 @@
 //! let it [join again](WeakNode::rejoin) with a new log.
 
 mod error;
+pub mod host;
 mod members;
 mod salvage;
 
 pub use error::WeakError;
-pub use members::{DIGESTS_WAIT_MAX, Digests, Loss, Report, UPDATES_WAIT_MAX, keepers, roster_changes};
+pub use members::Loss;
+use members::{Digests, keepers, roster_changes};
 pub use salvage::{WeakLog, verify_log};
 
 use std::time::Duration;
@@ -179,7 +181,7 @@ impl<P: WeakReplica> WeakNode<P> {
     /// Damage is not an error: the process abstains, and [`WeakNode::damage`] describes the damage.
     pub fn start(
         config: WeakNodeConfig,
-        disk: &mut impl Disk,
+        disk: &mut dyn Disk,
         now: Time,
         out: &mut WeakOutbox,
     ) -> Result<Self, StartError> {
@@ -199,8 +201,8 @@ impl<P: WeakReplica> WeakNode<P> {
     /// As [`WeakNode::start`]. A foreign log on `damaged` counts as empty.
     pub fn rejoin(
         config: WeakNodeConfig,
-        damaged: &mut impl Disk,
-        disk: &mut impl Disk,
+        damaged: &mut dyn Disk,
+        disk: &mut dyn Disk,
         now: Time,
         out: &mut WeakOutbox,
     ) -> Result<Self, StartError> {
@@ -310,7 +312,7 @@ struct Found {
 impl Found {
     /// Reads a log. With a salt for a new log, also prepares an intact log for new frames.
     fn read(
-        disk: &mut impl Disk,
+        disk: &mut dyn Disk,
         identity: LogIdentity,
         blank: Blank,
         new_salt: Option<u64>,

@@ -109,6 +109,7 @@ impl<'a> Machines<'a> for Cluster<'a> {
         );
         match fault {
             DiskAction::Rot => {
+                at.weak.inject(fault, &mut rng.clone());
                 if !at.host.inject(fault, &mut rng) {
                     return false;
                 }
@@ -129,13 +130,13 @@ impl<'a> Machines<'a> for Cluster<'a> {
             DiskAction::Cut => {
                 self.as_machines().crash_if_up(index);
                 self.run.network.lose_all_from(index);
-                self.nodes[usize::from(index)].host.inject(fault, &mut rng);
+                self.nodes[usize::from(index)].shorten_logs(fault, &mut rng);
                 self.logs[index].on_wipe(index);
             }
             // The member must detect this itself, so the checkers excuse no lost record.
             DiskAction::Truncate => {
                 self.as_machines().crash_if_up(index);
-                self.nodes[usize::from(index)].host.inject(fault, &mut rng);
+                self.nodes[usize::from(index)].shorten_logs(fault, &mut rng);
             }
             DiskAction::State(fault) => return self.inject_state_fault(index, fault),
             flag => {

@@ -9,6 +9,7 @@ use crate::engine::queue::Due;
 use crate::engine::{Machines, NEVER, member};
 use crate::report::event::Event;
 use crate::script::dice::{Purpose, dice};
+use synod_keyspaces::weak::host::WeakInput;
 use synod_protocols::Incarnation;
 use synod_protocols::log::{MembershipChange, Ticket};
 use synod_replica::bootstrap::{AdmissionDecision, Answer, Decision, answer_blank, decide, decide_admission};
@@ -167,6 +168,7 @@ impl Cluster<'_> {
         if self.twin.is_some() || !self.nodes[at].is_up() {
             return false;
         }
+        self.nodes[at].has_lost_directory = true;
         let twin = self.nodes[at].twin(self.run.script, index);
         self.disconnect(index);
         self.run.network.lose_all_from(index);
@@ -194,6 +196,7 @@ impl Cluster<'_> {
         self.nodes[at].resumed_at = self.run.now;
         let found = &self.nodes[at];
         let incarnation = found.state.incarnation;
+        self.run.queue.push(self.run.now, Due::WeakDisk { member: index, incarnation });
         for slot in found.host.commands() {
             self.run.queue.push(self.run.now, Due::Disk { member: index, incarnation, slot });
         }
@@ -202,6 +205,7 @@ impl Cluster<'_> {
             self.logs[index].on_start(self.run.now, index, node.process(), &status.log, status.applied);
             for peer in self.all().filter(|peer| *peer != index) {
                 if self.are_peers(index, peer) {
+                    self.tell_weak(index, WeakInput::LinkDown(self.node(peer).id));
                     self.feed(index, Input::LinkDown { peer: self.node(peer).id });
                 }
             }

@@ -23,8 +23,9 @@ impl Cluster<'_> {
         let members = &self.nodes;
         if let Some((from, to)) = self.run.arrive(slot, &|to| members[usize::from(to)].is_up()) {
             match self.flight.take(slot) {
-                Packet::Peer(_) if !self.are_peers(from, to) => {}
+                Packet::Peer(_) | Packet::Weak(_) if !self.are_peers(from, to) => {}
                 Packet::Peer(message) => self.feed(to, Input::Peer { from: self.node(from).id, message }),
+                Packet::Weak(packet) => self.on_weak_packet(from, to, &packet),
                 Packet::Request(exchange) => self.on_remote_request(to, exchange),
                 Packet::Response(exchange, answer) => self.on_remote_response(&exchange, &answer),
             }

@@ -9,6 +9,7 @@ use crate::script::units::Span;
 use std::rc::Rc;
 use synod_api::participants::{Registration, RemoteIds};
 use synod_keyspaces::processes::{ProcessMessage, coordinator_of};
+use synod_keyspaces::weak::host::WeakPacket;
 use synod_protocols::commit::Message;
 use synod_protocols::{Describe, Wire};
 use synod_replica::PeerMessage;
@@ -28,6 +29,7 @@ pub(super) const REFUSAL: Span = Span::millis(2);
 #[derive(Clone)]
 pub(super) enum Packet {
     Peer(PeerMessage),
+    Weak(WeakPacket),
     Request(Rc<Exchange>),
     Response(Rc<Exchange>, Rc<Answer>),
 }
@@ -55,6 +57,7 @@ impl Packet {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Packet::Peer(message) => message.encode(out),
+            Packet::Weak(packet) => out.extend_from_slice(&packet.0),
             Packet::Request(exchange) => match &exchange.request {
                 RemoteRequest::Forward(forward) => out.extend_from_slice(&forward.message),
                 RemoteRequest::Group(_, call) => call.request.encode(out),
@@ -73,6 +76,7 @@ impl Describe for Packet {
     fn name(&self) -> &'static str {
         match self {
             Packet::Peer(message) => message.name(),
+            Packet::Weak(packet) => packet.decode().map_or("", |(_, message)| message.name()),
             Packet::Request(_) => "RemoteRequest",
             Packet::Response(..) => "RemoteResponse",
         }
@@ -81,6 +85,9 @@ impl Describe for Packet {
     fn detail(&self) -> String {
         match self {
             Packet::Peer(message) => message.detail(),
+            Packet::Weak(packet) => {
+                packet.decode().map(|(space, it)| format!("{}: {}", space.0, it.detail())).unwrap_or_default()
+            }
             Packet::Request(exchange) => match &exchange.request {
                 RemoteRequest::Forward(forward) => format!("{:?}", forward.request),
                 RemoteRequest::Group(_, call) => format!("{:?}", call.request),

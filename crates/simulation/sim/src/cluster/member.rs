@@ -10,6 +10,7 @@ use super::{Cluster, settings, work};
 use crate::engine::NEVER;
 use crate::engine::queue::Due;
 use crate::host::map::SimMap;
+use crate::host::weak::SimWeakFiles;
 use crate::invariants::log::Checkers;
 use crate::script::Api;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,6 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use synod_consul::Status;
 use synod_consul::agent::ProbeResult;
+use synod_keyspaces::weak::host::WeakFiles;
 use synod_protocols::log::{Member as LogMember, Ticket};
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::clock::Clock;
@@ -42,8 +44,8 @@ pub(super) const SUBMITTED_FROM: u64 = 1 << 40;
 
 /// The services of a running machine.
 pub(super) struct Services {
-    member: Member,
-    rng: Rng,
+    pub(super) member: Member,
+    pub(super) rng: Rng,
     /// Working memory of the calls, in bytes.
     held: BTreeMap<TaskId, usize>,
     /// True if the member has inputs that no run has seen.
@@ -53,6 +55,8 @@ pub(super) struct Services {
     /// Requests that the replica has not answered.
     pub(super) tickets: BTreeMap<Ticket, Unanswered>,
     pub(super) disk: DiskMeter,
+    /// True while the disk executes a command of a weak keyspace.
+    pub(super) is_weak_disk_busy: bool,
 }
 
 pub(super) struct Unanswered {
@@ -77,6 +81,8 @@ pub(super) enum Owner {
     /// An operation of the plain clients, by its number.
     Operation(u32),
     Workload(u8),
+    /// A request of the operator, by its number.
+    Operator(u32),
     /// Another member, of any group or cluster.
     Remote(Rc<Exchange>),
 }
@@ -115,6 +121,7 @@ impl Services {
             runs_at: NEVER,
             tickets: BTreeMap::new(),
             disk: DiskMeter::default(),
+            is_weak_disk_busy: false,
         }
     }
 
@@ -315,7 +322,9 @@ impl Cluster<'_> {
         let services = node.services.as_mut().expect("it runs");
         let replica = node.host.replica.as_mut().expect("it runs");
         let local = node.state.clock.at(now);
+        node.weak.faults = *node.host.disk.faults_mut();
         let mut facts = Facts {
+            weak_files: Some(&mut node.weak).filter(|_| self.run.script.apis.contains(&Api::Weak)),
             now,
             local,
             wall: &node.wall,
@@ -353,6 +362,7 @@ impl Cluster<'_> {
 
     pub(super) fn execute_outbox(&mut self, machine: u8, out: Outbox) {
         let now = self.run.now;
+        self.execute_weak(machine);
         out.notices.into_iter().for_each(|notice| self.on_notice(machine, notice));
         out.requests.into_iter().for_each(|(ticket, request)| self.on_request(machine, ticket, request));
         out.effects.into_iter().for_each(|(_, _, effect)| self.execute(machine, effect));
@@ -380,6 +390,7 @@ impl Cluster<'_> {
                     self.violation("members keep running", format!("n{}: {what}: {error}", machine + 1));
                 }
             }
+            Notice::Fatal(why) => self.on_weak_failure(machine, &why),
             Notice::Finding { finding, is_raised } => self.on_finding(machine, &finding, is_raised),
             Notice::Warning(text) | Notice::RepeatedWarning(text) => {
                 self.note(|| format!("n{}: {text}", machine + 1))
@@ -457,6 +468,7 @@ impl Cluster<'_> {
             Some(Owner::Operation(number)) => self.on_operation_output(number, output),
             Some(Owner::Workload(slot)) => self
                 .with_workload(slot, |workload, cluster| workload.on_output(cluster, machine, call, output)),
+            Some(Owner::Operator(attempt)) => self.on_operator_output(attempt, output),
             Some(Owner::Remote(exchange)) => self.respond(machine, exchange, output),
             None => {}
         }
@@ -472,6 +484,7 @@ struct Facts<'a> {
     rng: &'a mut Rng,
     log: &'a Checkers,
     calls: &'a Calls,
+    weak_files: Option<&'a mut SimWeakFiles>,
     held: &'a mut BTreeMap<TaskId, usize>,
     map: &'a SimMap,
     response_bytes: u64,
@@ -522,6 +535,10 @@ impl Environment for Facts<'_> {
     fn hold(&mut self, _: ConnectionId, call: TaskId, bytes: usize) {
         self.held.insert(call, bytes);
         self.held.retain(|_, bytes| *bytes > 0);
+    }
+
+    fn weak_files(&mut self) -> Option<&mut dyn WeakFiles> {
+        Some(self.weak_files.as_deref_mut()?)
     }
 
     fn reserve(&mut self, _: ConnectionId, _: TaskId, bytes: usize) {

@@ -27,6 +27,7 @@ pub(crate) mod situations;
 mod space;
 #[cfg(test)]
 mod tests;
+mod weak;
 mod work;
 mod workload;
 
@@ -46,6 +47,7 @@ use operator::Operator;
 use requests::Progress;
 pub(crate) use requests::{etcd_call, etcd_command, etcd_result};
 use synod_check::history::History;
+use synod_keyspaces::weak::host::WeakInput;
 use synod_protocols::LinkSession;
 use synod_protocols::log::{LogStatus, Role};
 use synod_replica::{DataLoss, Input, LogProtocol, Notice, Outbox, StartError};
@@ -166,6 +168,7 @@ impl<'a> Cluster<'a> {
             Due::Arrival { slot } => self.on_arrival(slot),
             Due::Timer { member } => self.on_timer(member),
             Due::Disk { member, incarnation, slot } => self.on_disk(member, incarnation, slot),
+            Due::WeakDisk { member, incarnation } => self.on_weak_disk(member, incarnation),
             Due::Work { member } => self.on_work_timer(member),
             Due::LinkUp { from, to, generation } => {
                 if let Some(session) = self.run.network.on_link_up(from, to, generation)
@@ -178,6 +181,7 @@ impl<'a> Cluster<'a> {
                     if let Some(introduction) = self.introduction(from) {
                         self.feed(to, Input::Introduced { peer: sender, introduction });
                     }
+                    self.tell_weak(from, WeakInput::LinkUp(peer, LinkSession(session)));
                     self.feed(from, Input::LinkUp { peer, session: LinkSession(session) });
                 }
             }
@@ -186,6 +190,7 @@ impl<'a> Cluster<'a> {
                     self.run.note_digest(2, from.into(), to.into());
                     self.run.show(&Event::Link { n: member(from), to: member(to), up: false });
                     if self.are_peers(from, to) {
+                        self.tell_weak(from, WeakInput::LinkDown(self.node(to).id));
                         self.feed(from, Input::LinkDown { peer: self.node(to).id });
                     }
                     self.connect(from, to);
@@ -287,6 +292,7 @@ impl<'a> Cluster<'a> {
 
     fn crash_member(&mut self, index: u8) {
         self.run.counts.crashes += 1;
+        self.crash_weak_files(index);
         let (report, state) = self.nodes[usize::from(index)].crash(self.run.script, index);
         if state.has_lost_unsynced {
             self.run.reach(situations::STATE_WRITE_LOST);

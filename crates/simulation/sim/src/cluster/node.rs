@@ -7,15 +7,16 @@ use super::work::{self, Processor};
 use crate::engine::{MachineState, NEVER};
 use crate::host::disk::{CrashReport, SimDisk};
 use crate::host::map::{SimMap, StateCrash};
+use crate::host::weak::SimWeakFiles;
 use crate::host::{ReplicaHost, wall_clock};
 use crate::report::event::NodeState;
-use crate::script::Script;
 use crate::script::dice::{Purpose, dice};
+use crate::script::{DiskAction, Script};
 use std::collections::VecDeque;
 use std::time::Duration;
 use synod_protocols::NodeId;
-use synod_protocols::Time;
 use synod_protocols::log::{Lease, LogLimits, Timing};
+use synod_protocols::{Rng, Time};
 use synod_replica::bootstrap::Applicant;
 use synod_replica::identity::{Admission, Digits, Identity, MemberRecord};
 use synod_replica::{
@@ -71,6 +72,8 @@ pub(crate) struct Node {
     pub(crate) is_muted: bool,
     /// Storage of the state machine.
     pub(crate) map: SimMap,
+    /// Files of the causal and eventual keyspaces.
+    pub(crate) weak: SimWeakFiles,
     pub(super) processor: Processor,
 
     pub(crate) state: MachineState,
@@ -97,6 +100,8 @@ pub(crate) struct Node {
     pub(crate) takes_part: bool,
     /// True if a fault may have destroyed synced data. Otherwise the member must find no damage.
     pub(crate) has_lost_data: bool,
+    /// True after its data directory was deleted, or copied for a second process, of which only one can remain.
+    pub(crate) has_lost_directory: bool,
     /// True after a fault of the stored state.
     pub(crate) has_state_fault: bool,
     /// Last applied entry when the latest repair began.
@@ -117,6 +122,7 @@ pub(crate) struct Node {
 struct Files {
     disk: SimDisk,
     map: SimMap,
+    weak: SimWeakFiles,
     identity: Option<Identity>,
     key: Digits,
 }
@@ -141,6 +147,7 @@ impl Node {
             release: Release::newest(script),
             is_unplugged: false,
             is_muted: false,
+            weak: SimWeakFiles::default(),
             map: work::new_map(script, index),
             processor: Processor::new(script),
 
@@ -157,6 +164,7 @@ impl Node {
             resumed_at: 0,
             takes_part: false,
             has_lost_data: false,
+            has_lost_directory: false,
             has_state_fault: false,
             damaged_at: 0,
             steps_before: 0,
@@ -216,28 +224,31 @@ impl Node {
     fn files(&self) -> Files {
         let disk = self.host.disk.copy();
         let map = self.map.copy();
-        Files { disk, map, identity: self.identity.clone(), key: self.key }
+        Files { disk, map, weak: self.weak.copy(), identity: self.identity.clone(), key: self.key }
     }
 
     /// Replaces the files by the copy. Returns false if there is no copy.
     pub(crate) fn restore_files(&mut self) -> bool {
         let Some(copy) = &self.copy else { return false };
         self.host.disk.restore(&copy.disk);
+        self.weak = copy.weak.copy();
         (self.map, self.identity, self.key) = (copy.map.copy(), copy.identity.clone(), copy.key);
         true
     }
 
     /// Creates a second machine with a copy of the files. It is not started.
     pub(crate) fn twin(&self, script: &Script, index: u8) -> Node {
-        let Files { disk, map, identity, key } = self.files();
+        let Files { disk, map, weak, identity, key } = self.files();
         let mut twin = Node {
             host: ReplicaHost::new(self.host.protocol, disk),
             wall: self.wall,
             map,
+            weak,
             identity,
             key,
             membership: self.membership,
             has_lost_data: self.has_lost_data,
+            has_lost_directory: true,
             ..Node::new(self.host.protocol, script, index)
         };
         twin.state.clock = self.state.clock;
@@ -317,7 +328,8 @@ impl Node {
         }
         self.host.start(config, machine, local, wall, out)?;
 
-        let settings = super::settings::member_config(script, index, cluster, self.id);
+        let mut settings = super::settings::member_config(script, index, cluster, self.id);
+        settings.weak = super::weak::config(script, rng);
         let rng = dice(script.seed, Purpose::Service, index.into(), 0, incarnation);
         self.services = Some(Box::new(Services::new(settings, rng)));
         Ok(digest)
@@ -342,10 +354,18 @@ impl Node {
         (self.host.crash(&mut rng), state)
     }
 
+    /// Cuts off the end of the log, and that of a weak keyspace's log.
+    pub(crate) fn shorten_logs(&mut self, fault: DiskAction, rng: &mut Rng) {
+        self.host.inject(fault, rng);
+        self.weak.inject(fault, rng);
+    }
+
     /// Deletes the data directory, including log and state.
     pub(crate) fn wipe(&mut self) {
         assert!(self.host.replica.is_none(), "a disk is lost while its member runs");
         self.host.disk.wipe();
+        self.weak = SimWeakFiles::default();
+        self.has_lost_directory = true;
         (self.map, self.identity) = (self.map.blank(), None);
         // The number of the incarnation makes the new key unique.
         self.key.0[..4].copy_from_slice(&(self.state.incarnation + 1).to_le_bytes());

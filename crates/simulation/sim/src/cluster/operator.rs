@@ -3,21 +3,26 @@
 //! It performs one change at a time. It repeats a request that was lost, timed out or temporarily refused,
 //! and sends it to the current leader.
 
+use super::member::Owner;
 use super::node::{Membership, record};
-use super::{Cluster, situations};
+use super::{Cluster, Output, etcd_call, etcd_result, root, situations};
 use crate::engine::Machines;
 use crate::engine::queue::Due;
 use crate::report::event::Event;
-use crate::script::{Member, OperatorChange};
+use crate::script::{Api, Member, OperatorChange};
 use std::collections::VecDeque;
+use synod_etcd::Refusal;
+use synod_etcd::proto::etcdserverpb::MemberRemoveRequest;
 use synod_protocols::log::{ChangeRefusal, MembershipChange, Role, Ticket};
 use synod_replica::identity::Admission;
 use synod_replica::{Change, ClientError, Input, Outcome, Request};
-use synod_service::Machine;
+use synod_service::{Machine, member};
 
 /// Time that the operator waits for an answer, in election timeouts. It is slightly longer than a member
 /// keeps a request.
 const ANSWER_ELECTIONS: u64 = 12;
+/// Additional time for a removal that first compares the replicas of weak keyspaces, in nanoseconds.
+const SURVEY_NANOS: u64 = 3_000_000_000;
 /// First ticket of the operator, above those of the clients.
 const TICKETS_FROM: u64 = 1 << 32;
 
@@ -77,7 +82,9 @@ impl Cluster<'_> {
         self.operator.tries += 1;
         let attempt = self.operator.attempts;
         let election = self.run.script.election.0;
-        self.run.queue.push(self.run.now + ANSWER_ELECTIONS * election, Due::Operator { attempt });
+        let surveyed = self.surveyed_by(change);
+        let timeout = ANSWER_ELECTIONS * election + surveyed.map_or(0, |_| SURVEY_NANOS);
+        self.run.queue.push(self.run.now + timeout, Due::Operator { attempt });
         let group = match change {
             OperatorChange::Add { member, .. }
             | OperatorChange::Promote(member)
@@ -97,6 +104,12 @@ impl Cluster<'_> {
         let asked = self.leader_of(group).into_iter().chain(others).find(awake);
         let Some(index) = asked else { return };
         self.run.note_digest(14, index.into(), attempt.into());
+        if let Some(leaving) = surveyed {
+            let request = MemberRemoveRequest { id: self.node(leaving).id.0, force: false };
+            let request = member::Request::Etcd(etcd_call("/etcdserverpb.Cluster/MemberRemove", &request));
+            self.open_call(index, Owner::Operator(attempt), root(), request);
+            return;
+        }
         let id = |member: Member| self.node(member.0 - 1).id;
         let change = match change {
             OperatorChange::Add { member, learner, .. } => {
@@ -111,13 +124,43 @@ impl Cluster<'_> {
         self.feed(index, Input::Client { ticket, request: Request::Change(change) });
     }
 
-    /// Handles a member's answer.
+    /// Returns the machine that a change removes, if others must first have its data of weak keyspaces. The
+    /// operator forces the removal of one that is gone for good.
+    fn surveyed_by(&self, change: OperatorChange) -> Option<u8> {
+        let OperatorChange::Remove(Member(number)) = change else { return None };
+        let node = self.node(number - 1);
+        let is_gone = node.has_lost_directory || node.has_lost_data || !node.is_up() && !self.has_faults();
+        (self.run.script.apis.contains(&Api::Weak) && node.group == 0 && !is_gone).then_some(number - 1)
+    }
+
+    /// Handles the end of a call that removes a member.
+    pub(super) fn on_operator_output(&mut self, attempt: u32, output: Output) {
+        let Some(&OperatorChange::Remove(leaving)) = self.operator.changes.front() else { return };
+        let unknown = ClientError::Change(ChangeRefusal::Unknown(self.node(leaving.0 - 1).id));
+        let lasting = [unknown, ClientError::Change(ChangeRefusal::Size), ClientError::Unsupported];
+        let error = match output {
+            Output::End(result) => etcd_result(result).err().map(|refusal| {
+                lasting.into_iter().find(|it| Refusal::from(*it) == refusal).unwrap_or(ClientError::Busy)
+            }),
+            Output::Part(_) | Output::Lost => Some(ClientError::Timeout),
+        };
+        self.on_operator_answer(attempt, error);
+    }
+
+    /// Handles a replica's answer.
     pub(super) fn on_operator_reply(&mut self, attempt: u32, outcome: Outcome<Machine>) {
+        self.on_operator_answer(
+            attempt,
+            if let Outcome::Failed(error) = outcome { Some(error) } else { None },
+        );
+    }
+
+    fn on_operator_answer(&mut self, attempt: u32, error: Option<ClientError>) {
         if attempt != self.operator.attempts {
             return;
         }
         let Some(change) = self.operator.changes.front().copied() else { return };
-        let text = match meaning(change, self.operator.tries, &outcome) {
+        let text = match meaning(change, self.operator.tries, error) {
             // Its promotion would come later, if at all, so retries would block all other changes.
             Meaning::Again if self.is_settling && self.is_transfer_to_learner(change) => {
                 format!("`{change}` is refused: it is a learner")
@@ -190,11 +233,8 @@ impl Cluster<'_> {
 
 /// Interprets the answer to the `tries`-th request for a change. From the second request on, an earlier one
 /// may have succeeded although its answer was lost.
-fn meaning(change: OperatorChange, tries: u32, outcome: &Outcome<Machine>) -> Meaning {
-    let error = match outcome {
-        Outcome::Failed(error) => error,
-        _ => return Meaning::Done,
-    };
+fn meaning(change: OperatorChange, tries: u32, error: Option<ClientError>) -> Meaning {
+    let Some(error) = error else { return Meaning::Done };
     match (change, error) {
         (_, ClientError::Unsupported) => Meaning::Unserved,
         (

@@ -27,6 +27,10 @@ situations! {
         REFUSED_FOR_SPACE = "alarm refused a write",
         RESERVE_SPENT = "small writes used up their allowance",
     }
+    /// Situations of the logs of causal and eventual keyspaces.
+    WEAK_LOGS {
+        WEAK_WRITE_LOST = "crash lost an unsynced write of a weak keyspace",
+    }
     /// Situations of the multi-version store.
     MVCC {
         RANGE_LIMITED = "range was cut at its limit",

@@ -50,15 +50,10 @@ impl<'a, M: Machine + ?Sized, A> Hosts<'a, M, A> {
         Hosts { run, flight, nodes: Vec::new(), capacity, alarms: Vec::new() }
     }
 
-    /// True if another machine can be added.
-    pub(crate) fn has_capacity(&self) -> bool {
-        self.nodes.len() < usize::from(self.capacity)
-    }
-
     /// Adds a machine without starting it.
     /// Panics if there is no capacity for another.
     pub(crate) fn add(&mut self, machine: Box<M>) {
-        assert!(self.has_capacity(), "the network is full");
+        assert!(self.nodes.len() < usize::from(self.capacity), "the network is full");
         self.nodes.push(Node {
             machine,
             state: MachineState::new(0),
@@ -74,10 +69,6 @@ impl<'a, M: Machine + ?Sized, A> Hosts<'a, M, A> {
 
     pub(crate) fn machine(&self, id: NodeId) -> &M {
         &self.nodes[usize::from(index(id))].machine
-    }
-
-    pub(crate) fn machine_mut(&mut self, id: NodeId) -> &mut M {
-        &mut self.nodes[usize::from(index(id))].machine
     }
 
     pub(crate) fn machines(&self) -> impl Iterator<Item = (NodeId, &M)> {
@@ -148,11 +139,6 @@ pub(crate) trait World<'a>: Sized {
         let text = format!("`{operation:?}` is not supported by this simulation");
         self.hosts_mut().run.show(&Event::Note { text });
     }
-    /// Runs a membership change from the script.
-    fn on_change(&mut self, change: OperatorChange) {
-        let text = format!("`{change}` is not supported by this simulation");
-        self.hosts_mut().run.show(&Event::Note { text });
-    }
 
     /// Schedules the actions of the script and starts all machines.
     fn begin(&mut self) {
@@ -220,6 +206,7 @@ pub(crate) trait World<'a>: Sized {
             }
             // Used only by the cluster world.
             Due::Work { .. }
+            | Due::WeakDisk { .. }
             | Due::Client { .. }
             | Due::ClientTimeout { .. }
             | Due::Operator { .. }
@@ -453,6 +440,7 @@ impl<'a, W: World<'a>> Machines<'a> for W {
     }
 
     fn begin_change(&mut self, change: OperatorChange) {
-        self.on_change(change);
+        let text = format!("`{change}` is not supported by this simulation");
+        self.hosts_mut().run.show(&Event::Note { text });
     }
 }

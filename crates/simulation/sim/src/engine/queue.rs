@@ -14,6 +14,8 @@ pub(crate) enum Due {
     Timer { member: u8 },
     /// A disk command of this incarnation is complete.
     Disk { member: u8, incarnation: u32, slot: u32 },
+    /// A disk command of this incarnation's weak keyspaces is complete.
+    WeakDisk { member: u8, incarnation: u32 },
     /// A member's work ends, or a job of its state engine makes a step.
     Work { member: u8 },
     /// A connection opens, unless the link has changed since.

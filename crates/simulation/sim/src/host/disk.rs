@@ -11,12 +11,13 @@ use crate::script::DiskAction;
 use bytes::Bytes;
 use litemap::LiteMap;
 use synod_protocols::Rng;
-use synod_protocols::log::Ticket;
-use synod_replica::{Closing, Disk, DiskFault, SegmentId, sync_append};
+use synod_replica::{Disk, DiskFault, SegmentId};
 
 /// Size of a sector in bytes. A disk writes a sector completely or not at all, unless a script injects a torn
 /// write.
 pub const SECTOR_BYTES: usize = 512;
+/// The error of a sync that a script lets fail.
+pub(crate) const SYNC_ERROR: &str = "an error of the device during a sync";
 
 /// Zeros for reads beyond the written part of a segment, which avoids copying. Most of a segment is
 /// preallocated and empty, and a starting member reads all of it.
@@ -36,23 +37,6 @@ pub struct SimDisk {
     /// Boxes for reuse when the next sectors are saved.
     #[expect(clippy::vec_box, reason = "whole boxes move between here and the segments")]
     spare: Vec<Box<[u8; SECTOR_BYTES]>>,
-}
-
-/// An append that waits for its sync.
-#[derive(Debug)]
-pub(crate) struct UnsyncedAppend {
-    pub(crate) ticket: Ticket,
-    pub(crate) segment: SegmentId,
-    pub(crate) closing: Option<Box<Closing>>,
-    /// Result of the write.
-    pub(crate) written: Result<(), DiskFault>,
-}
-
-impl UnsyncedAppend {
-    /// Completes the append. Returns its ticket and its result.
-    pub(crate) fn sync(self, disk: &mut SimDisk) -> (Ticket, Result<(), DiskFault>) {
-        (self.ticket, self.written.and_then(|()| sync_append(disk, self.segment, self.closing.as_deref())))
-    }
 }
 
 /// Active faults of a disk.
@@ -350,7 +334,7 @@ impl Disk for SimDisk {
         if fail {
             self.faults.fail = false;
             self.segment(segment)?.unsynced.iter_mut().for_each(|saved| saved.is_dirty = false);
-            return Err(DiskFault::Failed("an error of the device during a sync".into()));
+            return Err(DiskFault::Failed(SYNC_ERROR.into()));
         }
         let mut spare = std::mem::take(&mut self.spare);
         let found = self.segment(segment)?;

@@ -5,6 +5,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod map;
+pub(crate) mod weak;
 
 use crate::script::DiskAction;
 use bytes::Bytes;
@@ -174,7 +175,7 @@ pub(crate) fn wall_clock(now: Time, member: u64) -> WallTime {
 }
 
 /// Returns the complete frames in appended bytes. `header` is true if the bytes begin with a segment header.
-pub(crate) fn frames_in(bytes: &Bytes, header: bool) -> impl Iterator<Item = (FrameKind, Bytes)> {
+fn frames_in(bytes: &Bytes, header: bool) -> impl Iterator<Item = (FrameKind, Bytes)> {
     let mut at = if header { SEGMENT_HEADER_BYTES } else { 0 };
     std::iter::from_fn(move || {
         let header = peek_frame_header(bytes.get(at..)?).ok()?;
@@ -191,7 +192,7 @@ fn records_in(protocol: LogProtocol, bytes: &Bytes, header: bool) -> impl Iterat
 }
 
 /// Decodes the records in the body of a frame.
-pub(crate) fn decoded<Record>(
+fn decoded<Record>(
     body: Bytes,
     decode: impl Fn(&mut Reader) -> Result<Record, DecodeError>,
 ) -> impl Iterator<Item = Record> {

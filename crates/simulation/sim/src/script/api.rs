@@ -26,12 +26,22 @@ pub enum Api {
     Jobs,
     /// One costly transaction over deleted keys, beside another client.
     DeletedKeys,
+    /// Causal and eventual keyspaces, with backups and the checks before removals.
+    Weak,
 }
 
 impl Api {
     /// The APIs that a random script may draw.
-    pub const ALL: &[Api] =
-        &[Api::Locks, Api::Consul, Api::ZooKeeper, Api::Keyspaces, Api::Ranges, Api::Greedy, Api::Jobs];
+    pub const ALL: &[Api] = &[
+        Api::Locks,
+        Api::Consul,
+        Api::ZooKeeper,
+        Api::Keyspaces,
+        Api::Ranges,
+        Api::Greedy,
+        Api::Jobs,
+        Api::Weak,
+    ];
 
     /// Name in scripts and on the command line.
     pub fn name(self) -> &'static str {
@@ -42,6 +52,7 @@ impl Api {
             Api::Keyspaces => "keyspaces",
             Api::Ranges => "ranges",
             Api::Jobs => "jobs",
+            Api::Weak => "weak",
             Api::Greedy => "greedy",
             Api::Recovery => "recovery",
             Api::Upgrades => "upgrades",

@@ -390,8 +390,8 @@ impl Draft {
             Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Late | Fault::Latency => {
                 self.weather(at, kind);
             }
-            // Only the bank and weak-consistency worlds know the targets of these faults.
-            Fault::CrashCoordinator | Fault::CrashBank | Fault::WallClock | Fault::ClocksApart => {}
+            // Only the bank world knows the targets of these crashes, and wall clocks have a setting.
+            Fault::CrashCoordinator | Fault::CrashBank | Fault::WallClock => {}
             Fault::ClockRate => {
                 let (slowest, fastest) =
                     self.drift.map_or((300_000, 3_000_000), |drift| (1_000_000, 1_000_000 + drift));

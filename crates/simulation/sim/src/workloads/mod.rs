@@ -21,6 +21,7 @@ mod ranges;
 mod recovery;
 pub(crate) mod setup;
 mod upgrades;
+mod weak;
 mod zookeeper;
 
 use crate::cluster::{Cluster, Workload, situations};
@@ -79,6 +80,7 @@ pub(crate) fn situations(apis: &[Api], only: Option<Fault>) -> Vec<Situation> {
         Api::ZooKeeper => zookeeper::ALL.to_vec(),
         Api::Keyspaces => [keyspaces::ALL, clocks::ALL].concat(),
         Api::Jobs => jobs::ALL.to_vec(),
+        Api::Weak => [weak::ALL, situations::WEAK_LOGS].concat(),
         Api::Greedy => greedy::ALL.to_vec(),
         Api::DeletedKeys => Vec::new(),
         Api::Upgrades => upgrades::ALL.to_vec(),
@@ -107,6 +109,7 @@ fn workload(api: Api, script: &Script) -> Box<dyn Workload> {
         Api::ZooKeeper => Box::new(zookeeper::ZooKeeper::new(script)),
         Api::Keyspaces => Box::new(keyspaces::Transactions::new(script)),
         Api::Jobs => Box::new(jobs::Jobs::new(script)),
+        Api::Weak => Box::new(weak::WeakKeyspaces::new(script)),
         Api::Greedy => Box::new(greedy::Greedy::new(script)),
         Api::Ranges => Box::new(ranges::Ranges::new(script)),
         Api::Recovery => Box::new(recovery::Recoveries::new(script)),

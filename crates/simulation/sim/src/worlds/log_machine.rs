@@ -101,8 +101,6 @@ pub(crate) struct LogMachine<S: Service> {
     service: S,
     /// True after the first sync. An empty disk then means lost data.
     has_synced: bool,
-    has_lost_data: bool,
-    failure: Option<String>,
     steps: u64,
     running: Option<Running<S::State>>,
 }
@@ -129,8 +127,6 @@ impl<S: Service> LogMachine<S> {
             settings,
             service,
             has_synced: false,
-            has_lost_data: false,
-            failure: None,
             steps: 0,
             running: None,
         }
@@ -143,16 +139,6 @@ impl<S: Service> LogMachine<S> {
     /// Returns the replica, unless the machine is down.
     pub(crate) fn replica(&self) -> Option<&Replica<S::State>> {
         self.host.replica.as_ref()
-    }
-
-    /// True if a fault has destroyed synced data. The member may then abstain or refuse to start for good.
-    pub(crate) fn has_lost_data(&self) -> bool {
-        self.has_lost_data
-    }
-
-    /// Returns the reason why the last incarnation has not started, or has stopped by itself.
-    pub(crate) fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
     }
 
     fn config(&self, incarnation: u32) -> ReplicaConfig {
@@ -243,13 +229,8 @@ impl<S: Service> LogMachine<S> {
             }
         }
         for notice in effects.notices {
-            match notice {
-                Notice::Role { role, .. } => {
-                    self.pass(now, ServiceInput::Role { leads: role == Role::Leader }, out);
-                }
-
-                Notice::Fatal(why) => self.failure = Some(why.to_string()),
-                _ => {}
+            if let Notice::Role { role, .. } = notice {
+                self.pass(now, ServiceInput::Role { leads: role == Role::Leader }, out);
             }
         }
         for reply in effects.replies {
@@ -271,8 +252,7 @@ impl<S: Service> Machine for LogMachine<S> {
         let started = self.service.start().map_err(|error| error.to_string()).and_then(|state| {
             self.host.start(config, state, now, wall, &mut effects).map_err(|error| error.to_string())
         });
-        self.failure = started.err();
-        if self.failure.is_some() {
+        if started.is_err() {
             return;
         }
         let inputs = Vec::new();
@@ -362,7 +342,7 @@ impl<S: Service> Machine for LogMachine<S> {
         rng: &mut Rng,
         _: &mut OutboxOf<Self>,
     ) -> bool {
-        let has_lost_data = match fault {
+        match fault {
             DiskAction::Rot => self.host.inject(fault, rng),
             DiskAction::Wipe => {
                 self.service.wipe();
@@ -370,10 +350,8 @@ impl<S: Service> Machine for LogMachine<S> {
             }
             // Only the cluster has the checks of identity that these need.
             DiskAction::Cut | DiskAction::Truncate => false,
-            flag => return self.host.inject(flag, rng),
-        };
-        self.has_lost_data |= has_lost_data;
-        has_lost_data
+            flag => self.host.inject(flag, rng),
+        }
     }
 
     fn steps(&self) -> u64 {

@@ -1,113 +1,28 @@
-//! The four consistency levels in the simulator: campaigns under every fault, judged by the checker, and the
-//! differences between the levels.
+//! The differences between the four consistency levels, and the weak keyspaces in the service.
 
+use crate::effort::{either, reach, seeds};
+use crate::swarm::{situations_of, with_api};
 use std::path::Path;
 use std::time::Duration;
 use synod_check::history::History;
 use synod_check::judge::{Object, judge};
 use synod_check::linearizable::Limits;
-use synod_sim::weak::{
-    CapScenario, Cell, FAULTS, Level, Matrix, SITUATIONS, Scenario, cap, judged, run, separate,
-};
-use synod_sim::{Fault, Faults, Lines, NoTrace, Situations, Trace};
-
-/// Runs the matrix of these levels and all faults. `SYNOD_SEEDS=200 cargo test --workspace --test it weak`
-/// runs more seeds. Every promise must be kept, every fault must occur, and each run must answer a minimum
-/// number of requests.
-fn all_kept(levels: &[Level], seeds: u64, answered_min: u64) {
-    let seeds = std::env::var("SYNOD_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(seeds);
-    let mut borne = Faults::rows(&FAULTS);
-    borne.retain(|fault| *fault != Faults::Only(Fault::MajorityLies));
-    let matrix = Matrix { levels: levels.to_vec(), faults: borne.clone(), seeds, threads: 1 };
-    let pairs = borne.into_iter().flat_map(|fault| levels.iter().map(move |level| (*level, fault)));
-    for (cell, (own, under)) in matrix.run(&|_, _| {}).iter().zip(pairs) {
-        let Cell { level, fault, runs, faults, answered, broken, example, .. } = cell;
-        let seed = example.as_ref().map_or(0, |(seed, _)| *seed);
-        let again = format!("replay: {}", Matrix::scenario(own, under, seed).command());
-        assert_eq!(*broken, 0, "{level} under {fault}: {example:?}\n{again}");
-        let is_served = !matches!(fault.as_str(), "members-change" | "log-cut") || !own.is_on_log();
-        assert_eq!(*runs, if is_served { seeds } else { 0 }, "{level} under {fault}");
-        assert_eq!(
-            *faults > 0,
-            is_served && fault != "none",
-            "{level} under {fault}: {faults} faults\n{again}"
-        );
-        // A member with a damaged disk is replaced: one member is removed, and another one is added.
-        let is_replaced = !own.is_on_log() && matches!(fault.as_str(), "rot" | "lost-disk");
-        assert!(!is_replaced || *faults > 2 * runs, "{level} under {fault}: nobody was replaced");
-        assert!(*answered >= runs * answered_min, "{level} under {fault}: {answered} answered\n{again}");
-    }
-}
+use synod_sim::weak::{CapScenario, Level, cap, judged, separate};
+use synod_sim::{Api, Script, Span};
 
 #[test]
-fn a_scenario_is_a_pure_function_of_its_seed() {
-    for level in Level::ALL {
-        let scenario = Scenario::new(level, 3, 7, Faults::All);
-        let one = run(&scenario, &mut NoTrace);
-        let other = run(&scenario, &mut NoTrace);
-        assert_eq!((one.history, one.messages), (other.history, other.messages));
-    }
+fn random_faults_violate_no_guarantee_of_weak_keyspaces() {
+    let common = vec!["weak keyspace dropped", "backup of weak keyspaces restored"];
+    with_api(Api::Weak, Span::secs(10), seeds(2, 60), &either(common, situations_of(Api::Weak)));
 }
 
-/// Runs registers, siblings, counters and sets, with two seeds each.
+/// Dropping a keyspace rewrites the file KEYSPACES. The long segments of the log still have room for that entry.
 #[test]
-fn causal_members_keep_every_promise_under_every_fault() {
-    all_kept(&[Level::Causal], 8, 25);
-}
-
-#[test]
-fn eventual_members_keep_every_promise_under_every_fault() {
-    all_kept(&[Level::Eventual], 8, 25);
-}
-
-#[test]
-fn changes_of_members_reach_every_situation() {
-    let faults = vec![Faults::Only(Fault::Churn), Faults::Only(Fault::Wipe)];
-    let matrix = Matrix { levels: vec![Level::Eventual], faults, seeds: 60, threads: 1 };
-    let mut situations = Situations::default();
-    for cell in matrix.run(&|_, _| {}) {
-        assert!(cell.as_expected, "{cell:?}");
-        situations.add(&cell.situations);
-    }
-    assert_eq!(situations.missing(SITUATIONS), [], "\n{situations}");
-}
-
-/// A simulator that detects no violation would pass the other tests, so this one expects violations.
-#[test]
-fn disks_that_lose_synced_data_cause_violations() {
-    let faults = vec![Faults::Only(Fault::MajorityLies)];
-    let matrix = Matrix { levels: vec![Level::Eventual], faults, seeds: 24, threads: 1 };
-    let cells = matrix.run(&|_, _| {});
-    assert!(cells[0].broken > 0 && cells[0].as_expected, "{}", matrix.markdown(&cells));
-}
-
-#[test]
-fn the_strong_levels_keep_every_promise_under_every_fault() {
-    all_kept(&[Level::Linearizable, Level::Sequential], 4, 10);
-}
-
-/// A run with a trace is the same as one without, and the trace contains all operations.
-#[test]
-fn a_trace_does_not_change_the_run_and_has_all_operations() {
-    let scenario = Scenario::new(Level::Causal, 3, 7, Faults::All);
-    let mut trace = Trace::new();
-    let mut text = Lines::default();
-    let blind = run(&scenario, &mut NoTrace);
-    let seen = run(&scenario, &mut trace);
-    assert_eq!(blind.history, seen.history);
-    let header = seen.header(&trace);
-    assert_eq!((&header["synod-trace"], &header["events"]), (&1.into(), &trace.len().into()));
-    let lines: Vec<serde_json::Value> =
-        trace.lines().lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-    let count = |key: &str, value: &str| lines.iter().filter(|line| line[key] == value).count() as u64;
-    let copies = lines.iter().filter(|line| line.get("copy_of").is_some()).count() as u64;
-    assert_eq!(count("k", "send") - copies, seen.messages);
-    assert_eq!(count("phase", "ok"), seen.answered);
-    assert_eq!(count("phase", "invoke"), seen.answered + seen.refused + seen.unanswered);
-    assert!(count("what", "crash") > 0 && count("what", "cut") > 0 && count("k", "record") > 0);
-    assert!(lines.windows(2).all(|pair| pair[0]["t"].as_u64() <= pair[1]["t"].as_u64()));
-    run(&scenario, &mut text);
-    assert_eq!(text.0.lines().count(), lines.len());
+fn members_keep_running_if_a_weak_keyspace_is_dropped_on_a_full_disk() {
+    let text = "synod-script 1\nnodes 3\nfor 6s\napi weak\nsettle 20s\nat 2s disk all full\nat 5s recover";
+    let script: Script = text.parse().expect("it parses");
+    let expected = ["weak keyspace dropped", "weak write refused on a full disk"];
+    reach(0..2, &expected, |seed| Script { seed, ..script.clone() });
 }
 
 /// The found histories are stored as examples. `SYNOD_BLESS=1` writes the missing ones.

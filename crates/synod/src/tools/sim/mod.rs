@@ -111,7 +111,7 @@ pub enum SimCommand {
     /// Measure the time that each protocol needs to replace its leader
     #[command(after_help = failover::EXAMPLE)]
     Failover(failover::Failover),
-    /// Run four consistency levels under faults, and check each against its model
+    /// Find a small history for each consistency level that violates the next stronger one
     #[command(after_help = weak::EXAMPLE)]
     Weak(weak::Weak),
     /// Measure what each consistency level costs in one partition (CAP)
@@ -138,8 +138,8 @@ pub struct Run {
     /// Inject random faults of all kinds, or of one kind only, as in --swarm=crash-leader
     #[arg(long, value_name = "FAULT", num_args = 0..=1, require_equals = true)]
     pub swarm: Option<Option<Fault>>,
-    /// APIs that every run uses, separated by commas: zookeeper, consul, locks, keyspaces, ranges, greedy or
-    /// upgrades
+    /// APIs that every run uses, separated by commas: zookeeper, consul, locks, keyspaces, weak, ranges, greedy
+    /// or upgrades
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub api: Vec<Api>,
     /// Script to run instead of the options above: see docs/reference/scripts.md

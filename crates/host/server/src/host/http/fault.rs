@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 use synod_api::monitoring::{Faults, FaultsInjected};
+use synod_keyspaces::weak::host::WeakInput;
 use synod_protocols::NodeId;
 use synod_runtime::keys;
 use synod_runtime::os::clock;
@@ -41,7 +42,9 @@ pub(super) async fn inject(member: &Rc<Runtime>, request: &Faults) -> Response {
                 member.inject_fault(peer, change);
             }
             request.clock_ahead_ms.into_iter().for_each(|millis| member.set_clock_ahead(millis));
-            request.withhold_weak_data.into_iter().for_each(|is_on| member.withhold_weak_data(is_on));
+            if let Some(is_on) = request.withhold_weak_data {
+                tell(member, Input::Weak(Box::new(WeakInput::WithholdData(is_on))));
+            }
             request.cut_groups.into_iter().for_each(|is_cut| tell(member, Input::CutGroups(is_cut)));
         }
         Err(why) => return Response::text(StatusCode::BAD_REQUEST, &why),

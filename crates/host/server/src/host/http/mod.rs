@@ -16,16 +16,11 @@ use serde_json::Value;
 use std::rc::Rc;
 use std::sync::LazyLock;
 use synod_api::monitoring::Versions;
-use synod_keyspaces::Keyspace;
-use synod_keyspaces::weak::WeakError;
 use synod_runtime::os::clock;
-use synod_runtime::runtime::weak;
 use synod_runtime::task::spawn_local;
 use synod_service::member::EffectTicket;
 use synod_service::member::etcd::{MINOR_VERSION, VERSION};
-use synod_service::member::http::{
-    Encoded, HealthFacts, HostCall, HostRoute, Response, WeakRequest, WeakResponse,
-};
+use synod_service::member::http::{Encoded, HealthFacts, HostCall, HostRoute, Response};
 
 /// The OpenAPI document that `synod-codegen` has written, with the version of this release.
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
@@ -55,9 +50,6 @@ pub(super) fn start(member: &Rc<Runtime>, call: HostCall, done: Completer) {
         HostCall::Health(ticket) => done.complete(ticket, health_facts(&member)),
         HostCall::Forward(to, request, ticket) => {
             done.spawn(ticket, async move { forwarding::send(&member, to, &request).await })
-        }
-        HostCall::Weak(space, request, ticket) => {
-            done.spawn(ticket, async move { ask_weak(&member, &space, request).await })
         }
 
         HostCall::Subscribe(call, ticket) => done.complete(ticket, events::subscribe(&member, call)),
@@ -111,25 +103,5 @@ fn health_facts(member: &Runtime) -> HealthFacts {
         readiness: health::health(member),
         problem: health::problem(member),
         stall: health::stall(member),
-        missing_data: member.weak().missing_data(),
     }
-}
-
-async fn ask_weak(
-    member: &Rc<Runtime>,
-    space: &Keyspace,
-    request: WeakRequest,
-) -> Result<WeakResponse, WeakError> {
-    Ok(match request {
-        WeakRequest::Read { token, name } => {
-            let (contents, token) = weak::read(member, space, token, vec![name.clone()]).await?;
-            WeakResponse { objects: [name].into_iter().zip(contents).collect(), token }
-        }
-        WeakRequest::Write { token, writes } => {
-            WeakResponse { objects: Vec::new(), token: weak::write(member, space, token, writes).await? }
-        }
-        WeakRequest::List { prefix, after, max } => {
-            WeakResponse { objects: weak::list(member, space, &prefix, after.as_ref(), max)?, token: None }
-        }
-    })
 }

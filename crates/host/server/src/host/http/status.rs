@@ -75,7 +75,7 @@ pub(super) fn status(member: &Runtime) -> Status {
         fault_injection: member.config.fault_injection,
         integrity: integrity(member),
         peers,
-        keyspaces: serde_json::from_value(member.weak().status()).expect("the runtime has the API's fields"),
+        keyspaces: super::metrics::weak::status(member),
     }
 }
 
@@ -155,7 +155,7 @@ fn endpoints(member: &Runtime) -> Vec<String> {
 
 fn integrity(member: &Runtime) -> Integrity {
     let state = member.state().files().scrub_status();
-    let log = member.log_scrub();
+    let log = crate::host::integrity::log_scrub(member);
     let repair = member.repair_status();
     let comparison = member.comparison();
     let (state_repairs, log_repairs) = integrity::repairs(member);

@@ -1,9 +1,10 @@
 //! Membership changes of the etcd API: validation, conversion and errors.
 
-use super::{Keepers, Response, header};
+use super::{Response, header};
 use crate::member::members::{self, is_learner};
 use crate::member::requests::{self, Membership};
-use crate::member::{Context, Effect, EffectTicket, Ticket};
+use crate::member::weak::member_ids;
+use crate::member::{Context, Ticket};
 use std::task::{Poll, ready};
 use synod_etcd::proto::etcdserverpb::{
     Member as EtcdMember, MemberAddRequest, MemberAddResponse, MemberListResponse, MemberPromoteResponse,
@@ -12,6 +13,8 @@ use synod_etcd::proto::etcdserverpb::{
 };
 use synod_etcd::service::{MembersCall, Response as Message};
 use synod_etcd::{Code, Refusal};
+use synod_keyspaces::weak::Loss;
+use synod_keyspaces::weak::host::{DataAtRisk, Survey};
 use synod_protocols::NodeId;
 use synod_protocols::log::{ChangeRefusal, Member as LogMember, MemberPart, MembershipChange};
 use synod_replica::Change;
@@ -21,7 +24,7 @@ use synod_replica::identity::{Admission, Digits, MemberRecord, is_name, replace_
 /// The waits of a call about the members.
 #[derive(Default)]
 pub(super) struct Progress {
-    keepers: Option<EffectTicket<Keepers>>,
+    survey: Option<Survey>,
     request: Option<Ticket<Membership>>,
 }
 
@@ -35,7 +38,7 @@ impl Progress {
         let ticket = match self.request {
             Some(ticket) => ticket,
             None => {
-                let change = ready!(change_for(cx, call, &mut self.keepers))?;
+                let change = ready!(change_for(cx, call, &mut self.survey))?;
                 *self.request.insert(cx.submit(requests::members(change)))
             }
         };
@@ -47,7 +50,7 @@ impl Progress {
 fn change_for(
     cx: &mut Context<'_>,
     call: &MembersCall,
-    effect: &mut Option<EffectTicket<Keepers>>,
+    survey: &mut Option<Survey>,
 ) -> Poll<Result<Option<Change>, Refusal>> {
     // Without a leader the membership may be stale: this member may have been removed.
     if cx.conditions.leader.is_none() && *call != (MembersCall::List { linearizable: false }) {
@@ -57,7 +60,7 @@ fn change_for(
         MembersCall::List { .. } => None,
         MembersCall::MoveLeader(request) => transfer(cx, request)?,
         MembersCall::Add(add) => Some(addition(add, &members::list(cx), cx.config.learners_max)?),
-        MembersCall::Remove(remove) => Some(ready!(removal(cx, remove, effect))?),
+        MembersCall::Remove(remove) => Some(ready!(removal(cx, remove, survey))?),
         MembersCall::Promote(promote) => Some(Change::Members(MembershipChange::Promote(NodeId(promote.id)))),
         MembersCall::Update(update) => Some(relocation(cx, update)?),
     }))
@@ -85,19 +88,43 @@ fn message_for(cx: &Context<'_>, call: &MembersCall, added: NodeId, members: &[L
 fn removal(
     cx: &mut Context<'_>,
     request: &MemberRemoveRequest,
-    effect: &mut Option<EffectTicket<Keepers>>,
+    survey: &mut Option<Survey>,
 ) -> Poll<Result<Change, Refusal>> {
     let member = NodeId(request.id);
     let present = members::list(cx);
     // The log refuses to remove the only member in any case.
-    let may_have_data = present.len() > 1 && present.iter().any(|found| found.id == member && found.started);
-    if may_have_data && !request.force {
-        let find = |ticket| Effect::Etcd(super::Effect::FindKeepers(member, ticket));
-        if let Some(keepers) = ready!(cx.effect(effect, find)) {
-            return Poll::Ready(Ok(Change::RemoveIfKept { member, keepers: keepers? }));
+    let leaving = present.iter().find(|found| found.id == member && found.started && present.len() > 1);
+    let weak = cx.services.weak.host();
+    let Some(leaving) = leaving.filter(|_| !request.force && !weak.is_empty()) else {
+        return Poll::Ready(Ok(Change::Members(MembershipChange::Remove(member))));
+    };
+
+    let survey = survey.get_or_insert_with(|| Survey::new(cx.now));
+    let Poll::Ready(keepers) = weak.poll_keepers(cx.now, survey, member, &member_ids(cx.replica)) else {
+        cx.wake_at(cx.now + Survey::PAUSE);
+        return Poll::Pending;
+    };
+    let keepers = keepers.map_err(|why| refuse_removal(&leaving.name, why))?;
+    Poll::Ready(Ok(Change::RemoveIfKept { member, keepers }))
+}
+
+fn refuse_removal(name: &str, why: DataAtRisk) -> Refusal {
+    let text = match why {
+        DataAtRisk::NotStarted { keyspace } => {
+            let text = format!("the keyspace `{keyspace}` does not run on this member: use another member");
+            return Refusal::new(Code::Unavailable, text);
         }
-    }
-    Poll::Ready(Ok(Change::Members(MembershipChange::Remove(member))))
+        DataAtRisk::Loss { keyspace, loss: Loss::LastReplica } => format!(
+            "{name} may have the last complete replica of the keyspace `{keyspace}`: no other member reports \
+             one. Keep the data of {name}, and try again when `synod status` shows another member as ready"
+        ),
+        DataAtRisk::Loss { keyspace, loss: Loss::Updates(count) } => format!(
+            "{name} has {count} updates of the keyspace `{keyspace}` that no other reachable member has. Let \
+             it run until it has sent them, and try again"
+        ),
+    };
+    let force = "To lose these data, add --force to `synod member remove` or `synod member replace`";
+    Refusal::new(Code::FailedPrecondition, format!("{text}. {force}"))
 }
 
 fn transfer(cx: &Context<'_>, request: &MoveLeaderRequest) -> Result<Option<Change>, Refusal> {

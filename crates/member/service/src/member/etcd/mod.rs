@@ -22,7 +22,6 @@ use synod_etcd::service::{
     self, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, ServiceState, StreamId,
 };
 use synod_etcd::{Code, Refusal, Watchers};
-use synod_protocols::NodeId;
 use synod_replica::ClientError;
 
 /// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix.
@@ -85,12 +84,7 @@ pub enum Effect {
         /// Yields the end of the stream.
         ticket: EffectTicket<Response>,
     },
-    /// Finds the members that have this one's data of weak keyspaces.
-    FindKeepers(NodeId, EffectTicket<Keepers>),
 }
-
-/// Result of [`Effect::FindKeepers`]. It is `None` without weak keyspaces.
-pub type Keepers = Option<Result<Vec<NodeId>, Refusal>>;
 
 /// State that all gRPC calls share.
 pub struct Etcd {

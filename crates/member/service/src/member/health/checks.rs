@@ -51,7 +51,7 @@ fn check_progress(facts: &Facts) -> Option<(Kind, String)> {
         (_, Some(why), _) => (DISK_STALLED, sentence(why)),
         (Some(stall), ..) => (MEMBER_BEHIND, sentence(stall)),
         (.., Some(why @ Readiness::CatchingUp { .. })) => (MEMBER_BEHIND, sentence(why)),
-        _ => (MEMBER_BEHIND, sentence(facts.host.missing_data.as_ref()?)),
+        _ => (MEMBER_BEHIND, sentence(facts.missing_data.as_ref()?)),
     })
 }
 
@@ -241,7 +241,7 @@ mod tests {
         expect(DISK_STALLED, |it| it.stall = Some(Stall::Disk(DAY)));
         expect(DISK_STALLED, |it| it.disk.storage_stall = Some(String::new()));
         expect(MEMBER_BEHIND, |it| it.stall = Some(Stall::Entries { waited: DAY, count: 1 }));
-        expect(MEMBER_BEHIND, |it| it.host.missing_data = Some(String::new()));
+        expect(MEMBER_BEHIND, |it| it.missing_data = Some(String::new()));
         expect(LOG_DAMAGED, |it| it.unready = Some(Readiness::Abstaining));
         expect(CORRUPT, |it| it.unready = Some(Readiness::Repairing { is_blocked: true }));
         expect(REPAIRING, |it| it.unready = Some(Readiness::Repairing { is_blocked: false }));

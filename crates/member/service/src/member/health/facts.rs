@@ -26,8 +26,6 @@ pub struct HostFacts {
     pub repairs: u64,
     /// True while any file is under repair.
     pub is_repairing: bool,
-    /// Explanation if a weak keyspace lacks data.
-    pub missing_data: Option<String>,
     /// The member's certificates.
     pub certificates: Vec<Certificate>,
 }
@@ -36,6 +34,8 @@ pub struct HostFacts {
 #[derive(Default)]
 pub(super) struct Facts {
     pub host: HostFacts,
+    /// Explanation if a weak keyspace lacks data.
+    pub missing_data: Option<String>,
     /// The replica's reason for not being ready.
     pub unready: Option<Readiness>,
     pub stall: Option<Stall>,
@@ -132,13 +132,14 @@ impl Facts {
             && self.stall.is_none()
             && self.work.suspension.is_none()
             && self.disk.storage_stall.is_none()
-            && self.host.missing_data.is_none()
+            && self.missing_data.is_none()
     }
 }
 
 impl Collector {
     pub(super) fn collect(&mut self, cx: &Context<'_>, host: HostFacts, unfinished: Stats) -> Facts {
         Facts {
+            missing_data: cx.services.weak.host().missing_data(),
             unready: Some(cx.replica.readiness()).filter(|it| *it != Readiness::Ready),
             stall: cx.services.health.progress.stall(),
             repair_cause: cx.replica.repair_status().cause,

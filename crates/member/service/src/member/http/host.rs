@@ -6,9 +6,8 @@ use bytes::Bytes;
 use synod_api::monitoring::{self, Faults, KeyspaceName};
 use synod_keyspaces::transactions::Stats;
 use synod_keyspaces::transactions::groups::LastReport;
-use synod_keyspaces::weak::WeakError;
 use synod_keyspaces::{Keyspace, KeyspaceId, Model};
-use synod_protocols::weak::{Content, Kind, Name, Write};
+use synod_protocols::weak::Kind;
 use synod_replica::Readiness;
 
 /// A request to the host.
@@ -20,8 +19,6 @@ pub enum HostCall {
     Health(EffectTicket<HealthFacts>),
     /// Lets another member execute a request.
     Forward(Destination, Box<Forwarded>, EffectTicket<Result<Response, ForwardError>>),
-    /// Uses the replica of a causal or eventual keyspace.
-    Weak(Keyspace, WeakRequest, EffectTicket<Result<WeakResponse, WeakError>>),
     /// Subscribes a call to the member's events, or yields the response that refuses it.
     Subscribe(TaskId, EffectTicket<Result<(), Response>>),
     /// Waits for the next Server-Sent Events of a subscription. Yields `None` at its end.
@@ -83,45 +80,6 @@ pub struct HealthFacts {
     pub problem: Option<String>,
     /// Explanation if storing the state makes no progress.
     pub stall: Option<String>,
-    /// Explanation if a weak keyspace lacks data.
-    pub missing_data: Option<String>,
-}
-
-/// A request to this member's replica of a causal or eventual keyspace.
-#[derive(Debug)]
-pub enum WeakRequest {
-    /// Reads an object.
-    Read {
-        /// Session token whose updates must have arrived.
-        token: Option<Bytes>,
-        /// The object.
-        name: Name,
-    },
-    /// Makes one update.
-    Write {
-        /// Session token whose updates must have arrived.
-        token: Option<Bytes>,
-        /// The writes of the update.
-        writes: Vec<Write>,
-    },
-    /// Lists objects, without a session.
-    List {
-        /// Beginning of their keys.
-        prefix: Bytes,
-        /// Last object of the previous page.
-        after: Option<Name>,
-        /// Maximum number of objects.
-        max: usize,
-    },
-}
-
-/// Response to a [`WeakRequest`].
-#[derive(Debug)]
-pub struct WeakResponse {
-    /// The objects that were read.
-    pub objects: Vec<(Name, Content)>,
-    /// The session's next token, if the keyspace has sessions.
-    pub token: Option<Bytes>,
 }
 
 /// A request for keys, as subscribers see it.

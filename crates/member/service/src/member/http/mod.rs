@@ -28,7 +28,7 @@ mod wait;
 pub(super) use call::HttpCall;
 pub use error::ApiError;
 pub use forwarding::{Destination, ForwardError, Forwarded};
-pub use host::{HealthFacts, HostCall, HostRoute, KeyOperation, KeyRequest, WeakRequest, WeakResponse};
+pub use host::{HealthFacts, HostCall, HostRoute, KeyOperation, KeyRequest};
 pub use request::{Headers, Request, check_json};
 pub use response::{Encoded, Response, Success};
 pub use route::Route;

@@ -111,9 +111,6 @@ pub enum Fault {
     CrashBank,
     /// Wall clocks jump, by seconds or by years. Scripts have the setting `wall-clocks` for it.
     WallClock,
-    /// Wall clocks differ from the start, in some runs by more than allowed. Only in the weak-consistency
-    /// world.
-    ClocksApart,
 }
 
 /// Guarantees that a protocol keeps under a fault.
@@ -324,7 +321,6 @@ impl Fault {
             Fault::CrashCoordinator => "crash-coordinator",
             Fault::CrashBank => "crash-bank",
             Fault::WallClock => "wall-clock",
-            Fault::ClocksApart => "clocks-apart",
         }
     }
 }

@@ -128,12 +128,15 @@ fn draw_workloads(script: &mut Script, rng: &mut Rng) {
             Api::Locks | Api::Consul | Api::ZooKeeper => 3,
             Api::Keyspaces => 5,
             Api::Ranges => 7,
-            Api::Greedy | Api::Jobs | Api::Recovery | Api::Upgrades | Api::DeletedKeys => continue,
+            Api::Greedy | Api::Jobs | Api::Weak | Api::Recovery | Api::Upgrades | Api::DeletedKeys => {
+                continue;
+            }
         };
         script.apis.extend(rng.chance(1, rarity * one_in).then_some(api));
     }
     script.apis.extend((script.seed % 7 == 6).then_some(Api::Greedy));
     script.apis.extend((script.seed % 5 == 3).then_some(Api::Jobs));
+    script.apis.extend((script.seed % 11 < 2).then_some(Api::Weak));
     if rng.chance(1, 4) {
         script.users = 2;
     }

@@ -4,11 +4,9 @@
 //! partition is a minority of one member. All figures come from the sessions' requests. The partition
 //! ends with the last request. After that, the time until all members converge is measured.
 
-use super::world::run_with;
+use super::world::run;
 use super::{Level, Scenario};
-use crate::report::event::NoTrace;
 use crate::report::percentile;
-use crate::script::swarm::Faults;
 use crate::script::units::Span;
 use crate::script::{Action, Member, Target, Timed};
 use litemap::LiteMap;
@@ -122,21 +120,23 @@ pub fn cap(level: Level, what: &CapScenario) -> Cap {
     let split = what.begin(level) + what.calm;
     let end = split + what.partition;
     let scenario = Scenario {
+        level,
+        members: what.members,
+        seed: what.seed,
+        keys: 3,
         sessions: 2 * what.members,
         roams: false,
         give_up: Duration::from_secs(1),
         think: Duration::from_millis(40),
         begin: what.begin(level),
         span: end,
-        drains: true,
         timing: what.timing(),
         latency: (what.delay, what.delay),
         sync: what.sync,
-        ..Scenario::new(level, what.members, what.seed, Faults::None)
     };
     let isolate = Action::Isolate(Target::Node(Member(1)));
-    let plan = [Timed { at: Span(split.as_nanos() as u64), action: isolate }];
-    let outcome = run_with(&scenario, &plan, &mut NoTrace);
+    let plan = vec![Timed { at: Span(split.as_nanos() as u64), action: isolate }];
+    let outcome = run(&scenario, plan);
     let seen = seen(&outcome.history, scenario.give_up);
     let between = |from: Duration, to: Duration| seen.iter().filter(move |one| one.at >= from && one.at < to);
     Cap {

@@ -1,9 +1,9 @@
 //! Members of a linearizable or sequential keyspace, behind the interface of the weaker levels.
 //!
-//! They run the server's member on Raft, and sessions use its HTTP API. Their membership is fixed.
+//! They run the server's member on Raft, and sessions use its HTTP API.
 
 use super::Level;
-use super::member::{Member, Output, Start};
+use super::member::{Member, Output, Request, Start};
 use crate::cluster::settings::{RETENTION, address};
 use crate::host::map::SimMap;
 use crate::workloads::http::{self, Answer};
@@ -13,9 +13,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_api::keyspaces as api;
 use synod_keyspaces::reads::Keys;
+use synod_keyspaces::weak::host::{WeakRequest, WeakResponse};
 use synod_protocols::log::{Role, Ticket};
 use synod_protocols::raft::Raft;
-use synod_protocols::weak::{Content, Event, Request, Write};
+use synod_protocols::weak::{self, Content, Write};
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::clock::Clock;
 use synod_replica::identity::MemberRecord;
@@ -49,9 +50,8 @@ struct Facts {
 }
 
 impl Member for KeyspaceMember {
-    fn create(start: Start, joins: bool) -> KeyspaceMember {
-        assert!(!joins, "the members of the strong levels are founders");
-        let Start { level, id, peers: members, seed, timing, .. } = start;
+    fn create(start: Start) -> KeyspaceMember {
+        let Start { level, id, members, seed, timing } = start;
         let protocol = LogProtocol::of::<Raft>();
         let cluster = ClusterId(1);
         let mut config = Config::new(cluster, id);
@@ -70,45 +70,18 @@ impl Member for KeyspaceMember {
         LogMachine::new(MemberSettings { protocol, cluster, id, members, seed, timing }, service)
     }
 
-    /// Supports reads of one register, and puts. The log does not use the wall clock.
-    fn request(_: Level, request: Request) -> Option<(Ticket, http::Request)> {
-        let (ticket, token, mut request) = match request {
-            Request::Read { ticket, token, mut names } => {
-                (ticket, token, http::Request::read(KEYSPACE, &Keys::One(names.pop()?.key), None))
-            }
-            Request::Write { ticket, token, mut writes } => {
-                let Write::Put { key, value } = writes.pop()? else { return None };
-                let put = api::Write { key: Some(key.into()), ..api::Write::put(value) };
-                (ticket, token, http::Request::write(KEYSPACE, vec![put]))
-            }
-            _ => return None,
-        };
-        request.headers.session = token.and_then(|token| String::from_utf8(token.into()).ok());
-        Some((ticket, request))
-    }
-
-    fn output(event: Output) -> Option<Output> {
-        Some(event)
-    }
-
-    /// A member that may have lost a vote abstains for good, or does not start.
-    fn counts(&self) -> bool {
-        let votes = self.replica().is_some_and(|replica| replica.log_status().role != Role::Abstaining);
-        votes && (!self.has_lost_data() || self.failure().is_none())
-    }
-
     fn agrees_with(&self, other: &KeyspaceMember) -> bool {
         self.replica().map(Replica::applied) == other.replica().map(Replica::applied)
     }
 
-    fn unexplained_failure(&self) -> Option<&str> {
-        self.failure().filter(|_| !self.has_lost_data())
+    fn weak_replica(&self) -> Option<&weak::Replica> {
+        None
     }
 }
 
 impl Service for Keyspace {
     type State = Machine;
-    type Request = (Ticket, http::Request);
+    type Request = Request;
     type Event = Output;
 
     fn start(&mut self) -> Result<Machine, <Machine as StateMachine>::Error> {
@@ -132,7 +105,7 @@ impl Service for Keyspace {
 
     fn handle(&mut self, input: ServiceInput<Self>, _: &mut Context<'_, Self>) {
         match input {
-            ServiceInput::Request((ticket, request)) => self.call(Some(ticket), &request),
+            ServiceInput::Request((ticket, request)) => self.call(Some(ticket), &over_http(request)),
             ServiceInput::Reply(reply) => {
                 let ticket = self.tickets.remove(&reply.ticket).expect("a request has one reply");
                 self.member.step(Input::Reply(Reply { ticket, ..reply }));
@@ -160,7 +133,7 @@ impl Service for Keyspace {
         }
         for notice in out.notices {
             if let Notice::StateError(what, error) = notice {
-                context.out.events.push(Output::Broken(format!("{what}: {error}")));
+                context.out.broken = Some(format!("{what}: {error}"));
             }
         }
         for (call, output) in out.outputs {
@@ -230,14 +203,28 @@ impl Environment for Facts {
     fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}
 }
 
+fn over_http(request: WeakRequest) -> http::Request {
+    let (token, mut request) = match request {
+        WeakRequest::Read { token, name } => {
+            (token, http::Request::read(KEYSPACE, &Keys::One(name.key), None))
+        }
+        WeakRequest::Write { token, mut writes } => {
+            let Some(Write::Put { key, value }) = writes.pop() else { unreachable!("sessions only put") };
+            let put = api::Write { key: Some(key.into()), ..api::Write::put(value) };
+            (token, http::Request::write(KEYSPACE, vec![put]))
+        }
+    };
+    request.headers.session = token.and_then(|token| String::from_utf8(token.into()).ok());
+    request
+}
+
 fn output_of(ticket: Ticket, answer: &Answer) -> Output {
-    if let Some(mut page) = answer.page() {
-        let contents = vec![Content::Value(page.pairs.pop().map(|(_, value)| value))];
-        return Output::Event(Event::Read { ticket, contents, token: page.session.map(Into::into) });
-    }
     match answer {
         Answer::Success(success) => {
-            Output::Event(Event::Written { ticket, token: success.session.clone().map(Into::into) })
+            let content =
+                answer.page().map(|mut page| Content::Value(page.pairs.pop().map(|(_, value)| value)));
+            let token = success.session.clone().map(Into::into);
+            Output::Answered { ticket, response: WeakResponse { content, token } }
         }
         Answer::Refused(error) => Output::Refused { ticket, why: error.message.clone() },
         Answer::Unknown => Output::Unknown { ticket },

@@ -1,13 +1,13 @@
 //! Finds small histories that satisfy one consistency level but not the next stronger one.
 
-use super::{Level, Scenario, run};
-use crate::report::event::NoTrace;
-use crate::script::swarm::Faults;
+use super::world::run;
+use super::{Level, Scenario};
 use std::ops::Range;
 use std::time::Duration;
 use synod_check::history::{History, Outcome};
 use synod_check::judge::{Consistency, Object, judge};
 use synod_check::linearizable::Limits;
+use synod_protocols::log::Timing;
 
 /// A history that separates two consistency levels.
 #[derive(Clone, Debug)]
@@ -44,14 +44,23 @@ pub fn separate(level: Level, seeds: Range<u64>) -> Option<Separation> {
     let place = Level::ALL.iter().position(|other| *other == level)?;
     let stronger = *Level::ALL.get(place.checked_sub(1)?)?;
     for (tried, seed) in (1..).zip(seeds) {
-        let usual = Scenario::new(level, 3, seed, Faults::None);
+        let begin = Duration::from_millis(if level.is_on_log() { 1_000 } else { 500 });
         let scenario = Scenario {
-            span: usual.begin + Duration::from_millis(600),
+            level,
+            members: 3,
+            seed,
+            sessions: 4,
             keys: 2,
+            roams: true,
+            give_up: Duration::from_secs(3),
             think: Duration::from_millis(40),
-            ..usual
+            begin,
+            span: begin + Duration::from_millis(600),
+            latency: (Duration::from_millis(1), Duration::from_millis(20)),
+            sync: Duration::from_millis(2),
+            timing: Timing::default(),
         };
-        let history = run(&scenario, &mut NoTrace).history;
+        let history = run(&scenario, Vec::new()).history;
         if lies_between(&history, level, stronger) {
             let operations = history.operations.len();
             let history = smaller(history, level, stronger);

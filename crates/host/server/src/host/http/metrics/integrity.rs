@@ -7,7 +7,7 @@ use synod_runtime::metrics::Metrics;
 
 pub(super) fn write(member: &Runtime, out: &mut Metrics) {
     let state = member.state().files().scrub_status();
-    let log = member.log_scrub();
+    let log = crate::host::integrity::log_scrub(member);
     let repairing = (member.repair_status().is_running.into(), log.is_repairing.into());
     for (name, kind, help, (of_state, of_logs)) in [
         ("synod_scrub_passes_total", Counter, "Complete scrubbing passes.", (state.passes, log.passes)),

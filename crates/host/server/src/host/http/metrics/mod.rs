@@ -5,6 +5,7 @@ mod groups;
 mod integrity;
 mod latency;
 mod transactions;
+pub(super) mod weak;
 mod zookeeper;
 
 use crate::engine::InFiles;
@@ -31,7 +32,7 @@ pub(super) fn text(member: &Runtime, work: &Stats, reports: &groups::Reports) ->
     write_memory(member, &mut out);
     write_peers(member, &mut out);
     write_backups(member, &mut out);
-    member.weak().metrics(&mut out);
+    weak::write(member, &mut out);
     integrity::write(member, &mut out);
     transactions::write(work, &mut out);
     groups::write(member, reports, &mut out);

@@ -83,7 +83,7 @@ routes!(
                 *failure = suspension.or(cx.services.health.stall()).or(failure.take());
             }
             checks.push(("state_storage", facts.stall));
-            checks.push(("keyspaces", facts.missing_data));
+            checks.push(("keyspaces", cx.services.weak.host().missing_data()));
             // Only on request, because a learner serves clients.
             if !cx.segment(&CHECK).is_empty() {
                 checks.push(("non_learner", is_learner(cx).then(|| "this member does not vote".to_owned())));
@@ -137,7 +137,7 @@ fn problem(cx: &Context<'_, '_>, facts: HealthFacts) -> Option<String> {
         _ if is_local && (is_excluded || reads_locally(facts.readiness)) => None,
         // An alarm hides these problems.
         true if cx.conditions.leader.is_none() => Some(Readiness::NoLeader.to_string()),
-        true => cx.services.health.stall().or(facts.stall).or(facts.missing_data),
+        true => cx.services.health.stall().or(facts.stall).or(cx.services.weak.host().missing_data()),
         false => facts.problem,
     }
 }

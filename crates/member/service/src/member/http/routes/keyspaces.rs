@@ -76,13 +76,10 @@ routes!(
         let force = is_forced(cx)?;
         let space = find(cx, &cx.segment(&KEYSPACE))?;
         let deadline = cx.now + REMOVAL_WAIT;
-        if force || space.model.is_on_log() {
-            return drop_keyspace(cx, space, force, deadline);
+        if !force && !space.model.is_on_log() && super::keys::weak::holds_keys(cx, &space)? {
+            return Err(Refusal::HoldsKeys(space.name).into());
         }
-        super::keys::weak::holds_keys(cx, &space)?.then(move |cx, holds_keys| match holds_keys {
-            true => Err(Refusal::HoldsKeys(space.name).into()),
-            false => drop_keyspace(cx, space, force, deadline),
-        })
+        drop_keyspace(cx, space, force, deadline)
     }
 );
 

@@ -1,15 +1,15 @@
-//! Keys of causal and eventual keyspaces. This member serves them alone, from replicas that its host runs.
+//! Keys of causal and eventual keyspaces. This member serves them alone.
 
 use super::super::prelude::*;
 use super::{Change, KeyWrite, List, Target, continue_session, session_token};
-use crate::member::http::error::stopping;
-use crate::member::http::{HostCall, WeakRequest, WeakResponse};
 use crate::member::session::seal_of_shown;
+use crate::member::weak::WeakTicket;
 use bytes::Bytes;
 use synod_api::Text;
 use synod_api::keyspaces::{Entry, KeyPage, KeyRead, Scalar, Written};
 use synod_keyspaces::session::{Seal, SessionError, from_text, to_text};
 use synod_keyspaces::weak::WeakError;
+use synod_keyspaces::weak::host::{WeakRequest, WeakResponse};
 use synod_keyspaces::{Keyspace, Limit, Model};
 use synod_protocols::Wire;
 use synod_protocols::weak::token::open;
@@ -62,10 +62,11 @@ impl Session {
 pub(super) fn read(cx: &mut Context<'_, '_>, target: &Target, kind: Kind, key: Bytes) -> Handled<KeyRead> {
     let session = Session::of(cx, target)?;
     let consistency = in_api(target.level);
-    let request = WeakRequest::Read { token: session.awaited(), name: Name { kind, key } };
+    let name = Name { kind, key };
+    let request = WeakRequest::Read { token: session.awaited(), name: name.clone() };
     ask(cx, &target.space, request)?.map(move |cx, response| {
-        let WeakResponse { mut objects, token } = response?;
-        let entry = entry(objects.pop().expect("a read returns its object"));
+        let WeakResponse { content, token } = response?;
+        let entry = entry((name, content.expect("a read returns its object")));
         Ok(KeyRead { entry, consistency, version: None, session: session.next(cx, token) })
     })
 }
@@ -75,16 +76,17 @@ pub(super) fn list(cx: &mut Context<'_, '_>, target: Target, list: List) -> Hand
     let after = list.after.clone().map(Name::from_bytes).transpose().map_err(|_| invalid_after())?;
     // Objects are sorted by kind, and keys are never empty.
     let after = after.max(list.kind.map(|kind| Name { kind, key: list.start_after.clone() }));
-    let listing = WeakRequest::List { prefix: list.prefix.clone(), after, max: list.limit + 1 };
 
     // The first barrier waits for the session, and the second one's token covers everything that is listed.
     ask(cx, &target.space, session.barrier())?.then(move |cx, caught_up| {
         caught_up?;
-        ask(cx, &target.space, listing)?.then(move |cx, listed| {
-            let page = page(&list, target.level, listed?.objects);
-            ask(cx, &target.space, session.barrier())?
-                .map(move |cx, covered| Ok(KeyPage { session: session.next(cx, covered?.token), ..page }))
-        })
+        let page = page(
+            &list,
+            target.level,
+            objects(cx, &target.space, &list.prefix, after.as_ref(), list.limit + 1)?,
+        );
+        ask(cx, &target.space, session.barrier())?
+            .map(move |cx, covered| Ok(KeyPage { session: session.next(cx, covered?.token), ..page }))
     })
 }
 
@@ -117,9 +119,20 @@ pub(super) fn write(cx: &mut Context<'_, '_>, target: Target, writes: &[KeyWrite
 }
 
 /// True if this member sees any keys in the keyspace. Fails if its replica is not complete.
-pub(in super::super) fn holds_keys(cx: &mut Context<'_, '_>, space: &Keyspace) -> Handled<bool> {
-    let listing = WeakRequest::List { prefix: Bytes::new(), after: None, max: 1 };
-    ask(cx, space, listing)?.map(|_, listed| Ok(!listed?.objects.is_empty()))
+pub(in super::super) fn holds_keys(cx: &Context<'_, '_>, space: &Keyspace) -> Result<bool, WeakError> {
+    Ok(!objects(cx, space, b"", None, 1)?.is_empty())
+}
+
+/// Lists objects without a session.
+fn objects(
+    cx: &Context<'_, '_>,
+    space: &Keyspace,
+    prefix: &[u8],
+    after: Option<&Name>,
+    max: usize,
+) -> Result<Vec<(Name, Content)>, WeakError> {
+    let replica = cx.services.weak.host().replica(space.id).ok_or(WeakError::NotHere)?;
+    replica.list(prefix, after, max).map_err(WeakError::Refused)
 }
 
 fn ask(
@@ -127,7 +140,10 @@ fn ask(
     space: &Keyspace,
     request: WeakRequest,
 ) -> Handled<Result<WeakResponse, WeakError>> {
-    Ok(cx.ask_host(|ticket| HostCall::Weak(space.clone(), request, ticket)))
+    match WeakTicket::begin(cx.member, space.id, request) {
+        Ok(ticket) => Ok(Wait::new(move |cx| ticket.poll(cx.member).map(Ok))),
+        Err(error) => done(Err(error)),
+    }
 }
 
 fn page(list: &List, level: Model, mut objects: Vec<(Name, Content)>) -> KeyPage {
@@ -242,7 +258,6 @@ impl From<WeakError> for ApiError {
     fn from(error: WeakError) -> ApiError {
         match error {
             WeakError::Refused(why) => refusal(why),
-            WeakError::Stopped => stopping(),
             WeakError::TimedOut => ApiError::unknown_outcome("no response in time"),
             WeakError::NotHere => unavailable(
                 ErrorCode::NotStarted,

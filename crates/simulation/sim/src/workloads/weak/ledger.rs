@@ -1,7 +1,8 @@
-//! Checks for data types other than registers: counters, sets and siblings.
+//! The writes to a keyspace, and the rules for its contents.
 //!
-//! The checker has no consistency models for these types. The rules here use what the sessions were told:
+//! The checker has consistency models only for registers. The rules here use what the sessions were told:
 //!
+//! - A *register* has a value that was written, and is not empty after an acknowledged write.
 //! - The final value of a *counter* is the sum of all acknowledged additions, and possibly of some with an
 //!   unknown result.
 //! - A *set* contains an element that was added after all its removals had ended, and no element that was
@@ -13,14 +14,13 @@
 //!
 //! Causal sessions must also see their own writes, and never a smaller counter than before.
 
-use super::Level;
+use bytes::Bytes;
 use litemap::LiteMap;
-use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use synod_check::history::Call;
-use synod_protocols::Rng;
-use synod_protocols::types::{NodeId, Time};
-use synod_protocols::weak::{Content, Dot, Kind, Write};
+use synod_api::keyspaces::Write;
+use synod_keyspaces::Model;
+use synod_keyspaces::session::to_text;
+use synod_protocols::weak::{Content, Dot, Kind};
+use synod_protocols::{Rng, Time, Wire};
 
 /// Result of a write, as its session knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(super) enum Fate {
 
 #[derive(Clone, Debug)]
 enum Deed {
-    Put,
+    Put { value: String },
     Add { units: i64 },
     Insert { element: String },
     Remove { element: String },
@@ -43,7 +43,8 @@ enum Deed {
 #[derive(Debug)]
 struct Written {
     session: String,
-    at: NodeId,
+    /// The machine that executes it, if that is known.
+    at: Option<u8>,
     key: String,
     deed: Deed,
     asked: Time,
@@ -54,8 +55,7 @@ struct Written {
 /// All writes of a run, and the rules to check reads against.
 #[derive(Debug)]
 pub(super) struct Ledger {
-    kind: Kind,
-    level: Level,
+    level: Model,
     written: Vec<Written>,
     /// Siblings at each session's last read, by session and key.
     known: LiteMap<(String, String), Vec<(Dot, String)>>,
@@ -64,55 +64,47 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn new(kind: Kind, level: Level) -> Ledger {
-        Ledger { kind, level, written: Vec::new(), known: LiteMap::new(), floors: LiteMap::new() }
+    pub(super) fn new(level: Model) -> Ledger {
+        Ledger { level, written: Vec::new(), known: LiteMap::new(), floors: LiteMap::new() }
     }
 
-    /// Creates a session's next write. Returns its number, the request, and the call for the history.
+    /// Creates a session's next write. Returns its number, which is also its value, and its body.
     pub(super) fn write(
         &mut self,
         rng: &mut Rng,
         now: Time,
-        (session, at): (&str, NodeId),
+        (session, at): (&str, Option<u8>),
+        kind: Kind,
         key: &str,
-    ) -> (usize, Write, Call) {
+    ) -> (usize, Write) {
         let number = self.written.len();
-        let own = key.to_owned();
-        let (deed, write, call) = match self.kind {
+        let value = number.to_string();
+        let mut write = Write { key: Some(key.into()), kind: Some(kind.to_string()), ..Write::default() };
+        let deed = match kind {
             Kind::Register => {
-                let value = (number + 1).to_string();
-                let write = Write::Put { key: own.into(), value: value.clone().into() };
-                (Deed::Put, write, Call::put(key, value))
+                write.value = Some(Some(value.as_str().into()));
+                Deed::Put { value }
             }
-            Kind::Counter => {
-                let units = 1 + rng.below(9) as i64;
-                let write = Write::Add { key: own.into(), units };
-                (Deed::Add { units }, write, call("add", key, json!(units)))
-            }
+            Kind::Counter => Deed::Add { units: *write.add.insert(1 + rng.below(9) as i64) },
             Kind::Set => {
                 let place = rng.below(2);
                 let element = if rng.chance(1, 2) { format!("{session}-{place}") } else { place.to_string() };
-                let shown = json!(element);
-                let key_bytes = own.into();
-                let bytes = element.clone().into();
-                match rng.chance(2, 3) {
-                    true => {
-                        let write = Write::Insert { key: key_bytes, element: bytes };
-                        (Deed::Insert { element }, write, call("add", key, shown))
-                    }
-                    false => {
-                        let write = Write::Remove { key: key_bytes, element: bytes };
-                        (Deed::Remove { element }, write, call("remove", key, shown))
-                    }
+                let elements = Some(vec![element.as_str().into()]);
+                if rng.chance(2, 3) {
+                    write.insert = elements;
+                    Deed::Insert { element }
+                } else {
+                    write.remove = elements;
+                    Deed::Remove { element }
                 }
             }
             Kind::Siblings => {
-                let value = (number + 1).to_string();
-                let known = self.known.get(&(session.to_owned(), own.clone())).cloned().unwrap_or_default();
-                let (siblings, read) = known.into_iter().unzip();
-                let write = Write::Replace { key: own.into(), siblings, value: Some(value.clone().into()) };
-                let shown = Call::put(key, value.clone());
-                (Deed::Replace { value, read }, write, shown)
+                let known =
+                    self.known.get(&(session.to_owned(), key.to_owned())).cloned().unwrap_or_default();
+                let (dots, read): (Vec<Dot>, _) = known.into_iter().unzip();
+                write.context = Some(to_text(&dots.to_bytes()));
+                write.value = Some(Some(value.as_str().into()));
+                Deed::Replace { value, read }
             }
         };
         self.written.push(Written {
@@ -124,7 +116,7 @@ impl Ledger {
             ended: None,
             fate: Fate::Unknown,
         });
-        (number, write, call)
+        (number, write)
     }
 
     pub(super) fn ended(&mut self, number: usize, now: Time, fate: Fate) {
@@ -138,8 +130,11 @@ impl Ledger {
     /// Checks a read of a session. Returns a description if it violates a rule.
     pub(super) fn read(&mut self, session: &str, key: &str, content: &Content) -> Option<String> {
         let place = (session.to_owned(), key.to_owned());
-        let is_causal = self.level == Level::Causal;
+        let is_causal = self.level == Model::Causal;
         match content {
+            Content::Value(Some(value)) if !self.of(key).any(|written| written.has_put(value)) => {
+                Some(format!("{session} reads {value:?} from {key}, which nobody has written"))
+            }
             Content::Value(_) => None,
             Content::Sum(sum) => {
                 let floor = self.floors.insert(place, *sum).unwrap_or_default();
@@ -157,7 +152,7 @@ impl Ledger {
             }
             Content::Elements(_) => None,
             Content::Siblings(all) => {
-                let text = |bytes: &bytes::Bytes| String::from_utf8_lossy(bytes).into_owned();
+                let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
                 let known: Vec<(Dot, String)> = all.iter().map(|(dot, value)| (*dot, text(value))).collect();
                 let lost = is_causal.then(|| self.lost_sibling(key, &known, |w| w.session == session));
                 self.known.insert(place, known);
@@ -166,22 +161,21 @@ impl Ledger {
         }
     }
 
+    /// Lets the acknowledged writes of the machines that `may_have_lost` them count as unknown.
+    pub(super) fn forget(&mut self, may_have_lost: impl Fn(Option<u8>) -> bool) {
+        let lost = self.written.iter_mut().filter(|it| it.fate == Fate::Done && may_have_lost(it.at));
+        lost.for_each(|written| written.fate = Fate::Unknown);
+    }
+
     /// Checks the final content of a key, which is the same at all members. Returns all violations.
-    /// `forgotten` lists the members whose writes may be lost, from a time on.
-    pub(super) fn at_rest(
-        &mut self,
-        key: &str,
-        content: &Content,
-        forgotten: &BTreeMap<NodeId, Time>,
-    ) -> Vec<String> {
-        let may_be_lost =
-            |written: &Written| forgotten.get(&written.at).is_some_and(|since| written.ended >= Some(*since));
-        for written in self.written.iter_mut().filter(|written| may_be_lost(written)) {
-            written.fate = if written.fate == Fate::Done { Fate::Unknown } else { written.fate };
-        }
+    pub(super) fn at_rest(&self, key: &str, content: &Content) -> Vec<String> {
         let mut wrong = Vec::new();
         match content {
-            Content::Value(_) => {}
+            Content::Value(Some(_)) => {}
+            Content::Value(None) => {
+                let is_done = |it: &Written| it.fate == Fate::Done && matches!(it.deed, Deed::Put { .. });
+                wrong.extend(self.of(key).any(is_done).then(|| format!("all values of {key} are lost")));
+            }
             Content::Sum(sum) => {
                 let of = |fate| -> i64 {
                     self.of(key).filter(|written| written.fate == fate).filter_map(Written::units).sum()
@@ -202,14 +196,14 @@ impl Ledger {
                 wrong
                     .extend(lost.map(|element| format!("{element} was inserted into {key}, and is missing")));
                 let nobodys =
-                    |element: &&bytes::Bytes| !all.iter().any(|known| known.as_bytes() == element.as_ref());
+                    |element: &&Bytes| !all.iter().any(|known| known.as_bytes() == element.as_ref());
                 wrong.extend(
                     elements
                         .iter()
                         .find(nobodys)
                         .map(|_| format!("{key} has an element that nobody inserted")),
                 );
-                if self.level == Level::Causal {
+                if self.level == Model::Causal {
                     let mut sessions: Vec<&str> = self.of(key).map(|w| w.session.as_str()).collect();
                     sessions.dedup();
                     let own = sessions.iter().flat_map(|session| self.own_elements(session, key));
@@ -232,7 +226,7 @@ impl Ledger {
                 );
                 // An eventual member does not replace values that only other members had when its client read
                 // them.
-                let is_causal = self.level == Level::Causal;
+                let is_causal = self.level == Model::Causal;
                 let done = self.of(key).filter(|written| is_causal && written.fate == Fate::Done);
                 let replaced: Vec<&String> = done.flat_map(Written::replaces).collect();
                 let back = known.iter().find(|(_, value)| replaced.contains(&value));
@@ -295,6 +289,10 @@ impl Ledger {
 }
 
 impl Written {
+    fn has_put(&self, found: &Bytes) -> bool {
+        matches!(&self.deed, Deed::Put { value } if found == value)
+    }
+
     fn units(&self) -> Option<i64> {
         match self.deed {
             Deed::Add { units } => Some(units),
@@ -314,38 +312,5 @@ impl Written {
             Deed::Replace { read, .. } => read,
             _ => &[],
         }
-    }
-}
-
-fn call(op: &str, key: &str, value: Value) -> Call {
-    Call { key: Some(key.into()), value: Some(value), ..Call::new(op) }
-}
-
-/// Returns a read of a key in the form that histories use.
-pub(super) fn read(kind: Kind, key: &str) -> Call {
-    match kind {
-        Kind::Register | Kind::Siblings => Call::get(key),
-        Kind::Counter | Kind::Set => Call { key: Some(key.into()), ..Call::new("read") },
-    }
-}
-
-/// Returns the name of the object type in the history's header.
-pub(super) fn object(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Register => "kv",
-        Kind::Siblings => "siblings",
-        Kind::Counter => "counter",
-        Kind::Set => "set",
-    }
-}
-
-/// Returns a key's content in the form that histories use.
-pub(super) fn shown(content: &Content) -> Value {
-    let text = |bytes: &bytes::Bytes| Value::from(String::from_utf8_lossy(bytes));
-    match content {
-        Content::Value(value) => value.as_ref().map_or(Value::Null, text),
-        Content::Sum(sum) => json!(sum),
-        Content::Elements(elements) => elements.iter().map(text).collect(),
-        Content::Siblings(all) => all.iter().map(|(_, value)| text(value)).collect(),
     }
 }

@@ -1,53 +1,56 @@
 //! Output queues for messages of weak keyspaces.
 //!
-//! A new or long absent member receives whole keyspaces. On the shared connection, messages of the replicated
-//! log would wait behind them. Therefore at most [`WINDOW_BYTES`] are moved to a connection at a time. The
-//! rest stays here until the kernel has accepted those.
-//!
 //! The answer to a pull is useless without all its parts, so no limit drops them. A queue has at most one
 //! answer for each keyspace, which shares its values with the replica.
 
-use crate::runtime::events::{Events, MessageSummary};
-use crate::transport::{FRAME_BYTES_MAX, Kind, Link};
+use crate::KeyspaceId;
+use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::VecDeque;
-use synod_keyspaces::KeyspaceId;
 use synod_protocols::weak::Message;
-use synod_protocols::{NodeId, Time, Wire};
+use synod_protocols::{DecodeError, NodeId, Reader, Wire};
 
-/// Number of unsent bytes on a connection up to which more messages are added.
-const WINDOW_BYTES: usize = 1 << 20;
 /// Maximum size of the encoded messages for one peer, in bytes. Further ones are dropped. Anti-entropy
 /// repairs the loss.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// The same limit for adding an update. It is lower because missed updates are sent again anyway.
 const UPDATES_BYTES_MAX: usize = 16 << 20;
 
+/// An encoded message, with the id of its keyspace.
+#[derive(Clone, Debug)]
+pub struct WeakPacket(pub Bytes);
+
+impl WeakPacket {
+    /// Returns the keyspace and the message.
+    ///
+    /// # Errors
+    /// Fails if the bytes are no packet.
+    pub fn decode(&self) -> Result<(KeyspaceId, Message), DecodeError> {
+        let mut rest = Reader::new(self.0.clone());
+        let space = KeyspaceId::decode(&mut rest)?;
+        Ok((space, Message::from_bytes(rest.into_rest())?))
+    }
+
+    fn encode(space: KeyspaceId, message: &Message) -> WeakPacket {
+        let mut bytes = Vec::new();
+        space.encode(&mut bytes);
+        message.encode(&mut bytes);
+        WeakPacket(bytes.into())
+    }
+}
+
 #[derive(Debug, Default)]
 struct Queue {
-    /// Messages, with the content of their `send` events if they are shown.
-    frames: VecDeque<(Body, Option<MessageSummary>)>,
+    entries: VecDeque<Entry>,
     /// Size of the encoded ones.
     bytes: usize,
 }
 
 #[derive(Debug)]
-enum Body {
-    Encoded(Vec<u8>),
+enum Entry {
+    Encoded(WeakPacket),
     /// A part of an answer. It is encoded when the connection has room.
     Part(KeyspaceId, Box<Message>),
-}
-
-impl Queue {
-    fn pop(&mut self) -> Option<(Vec<u8>, Option<MessageSummary>)> {
-        match self.frames.pop_front()? {
-            (Body::Encoded(body), shown) => {
-                self.bytes -= body.len();
-                Some((body, shown))
-            }
-            (Body::Part(space, message), shown) => Some((encoded(space, &message), shown)),
-        }
-    }
 }
 
 /// Queues for all peers. See [the module](self).
@@ -60,62 +63,42 @@ pub(super) struct Queues {
 
 impl Queues {
     /// Adds a message to a peer's queue.
-    pub(super) fn push(
-        &mut self,
-        to: NodeId,
-        space: KeyspaceId,
-        message: Message,
-        shown: Option<MessageSummary>,
-    ) {
+    pub(super) fn push(&mut self, to: NodeId, space: KeyspaceId, message: Message) {
         let queue = self.of.entry(to).or_default();
         let bytes_max = match &message {
             Message::Part { answer } => {
                 if answer.part == 0 {
                     // The peer has asked again, so it ignores the rest of the earlier answer.
-                    queue.frames.retain(|(body, _)| !matches!(body, Body::Part(of, _) if *of == space));
+                    queue.entries.retain(|entry| !matches!(entry, Entry::Part(of, _) if *of == space));
                 }
-                return queue.frames.push_back((Body::Part(space, Box::new(message)), shown));
+                return queue.entries.push_back(Entry::Part(space, Box::new(message)));
             }
             Message::Updates { .. } => UPDATES_BYTES_MAX,
             Message::Digest { .. } | Message::Pull { .. } => QUEUE_BYTES_MAX,
         };
-        let body = encoded(space, &message);
-        if queue.bytes + body.len() > bytes_max {
+
+        let packet = WeakPacket::encode(space, &message);
+        if queue.bytes + packet.0.len() > bytes_max {
             self.dropped += 1;
             return;
         }
-        queue.bytes += body.len();
-        queue.frames.push_back((Body::Encoded(body), shown));
+        queue.bytes += packet.0.len();
+        queue.entries.push_back(Entry::Encoded(packet));
     }
 
-    /// Moves queued messages to a peer's link until it holds [`WINDOW_BYTES`].
-    pub(super) fn fill(&mut self, now: Time, link: &mut Link, events: &mut Events) {
-        let Some(queue) = self.of.get_mut(&link.peer) else { return };
-        if link.connection.is_none() {
-            // The messages belong to a closed connection.
-            *queue = Queue::default();
-        }
-        while link.held_bytes() < WINDOW_BYTES
-            && let Some((frame, shown)) = queue.pop()
-        {
-            if frame.len() > FRAME_BYTES_MAX {
-                self.dropped += 1;
-                continue;
+    pub(super) fn pop(&mut self, peer: NodeId) -> Option<WeakPacket> {
+        let queue = self.of.get_mut(&peer)?;
+        Some(match queue.entries.pop_front()? {
+            Entry::Encoded(packet) => {
+                queue.bytes -= packet.0.len();
+                packet
             }
-            let kind = match shown {
-                Some(shown) => {
-                    events.weak_sent(now, link, shown);
-                    Kind::WeakShown
-                }
-                None => Kind::Weak,
-            };
-            link.send(now, kind, |out| out.extend_from_slice(&frame));
-        }
+            Entry::Part(space, message) => WeakPacket::encode(space, &message),
+        })
     }
 
-    /// True if messages for this peer are queued.
-    pub(super) fn has(&self, peer: NodeId) -> bool {
-        self.of.get(&peer).is_some_and(|queue| !queue.frames.is_empty())
+    pub(super) fn receivers(&self) -> Vec<NodeId> {
+        self.of.iter().filter(|(_, queue)| !queue.entries.is_empty()).map(|(peer, _)| *peer).collect()
     }
 
     /// Discards the queue of a peer whose connection was lost.
@@ -124,17 +107,9 @@ impl Queues {
     }
 }
 
-fn encoded(space: KeyspaceId, message: &Message) -> Vec<u8> {
-    let mut body = Vec::new();
-    space.encode(&mut body);
-    message.encode(&mut body);
-    body
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use synod_protocols::Incarnation;
     use synod_protocols::weak::update::Answer;
     use synod_protocols::weak::{self, CausalContext, Name, Origin, Stamp, WallTime};
@@ -157,12 +132,12 @@ mod tests {
                 objects: vec![(name.clone(), Vec::new())],
                 covered: Vec::new(),
             };
-            queues.push(PEER, KeyspaceId(space), Message::Part { answer }, None);
+            queues.push(PEER, KeyspaceId(space), Message::Part { answer });
         }
     }
 
     fn count_sent(mut queues: Queues) -> usize {
-        std::iter::from_fn(|| queues.of.get_mut(&PEER)?.pop()).count()
+        std::iter::from_fn(|| queues.pop(PEER)).count()
     }
 
     #[test]

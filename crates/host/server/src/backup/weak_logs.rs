@@ -1,31 +1,28 @@
 //! Logs of weak keyspaces in the data directory of a new cluster's only member, before its first start.
 
-use super::begun::{self, BegunKeyspaces};
-use super::repair::{aside, if_present};
-use crate::Error;
-use crate::keys::random_number;
+use crate::weak_files::{LIST, LOGS, aside, if_present, write_list};
 use std::fmt::Display;
 use std::fs;
 use std::path::Path;
 use synod_keyspaces::weak::WeakLog;
+use synod_keyspaces::weak::host::BegunKeyspaces;
 use synod_keyspaces::{Keyspace, Registry};
 use synod_protocols::NodeId;
 use synod_protocols::weak::Contents;
 use synod_replica::ClusterId;
+use synod_runtime::Error;
+use synod_runtime::keys::random_number;
 use synod_storage::{FileDisk, sync_directory};
 
 /// Writes the log of a complete replica into a data directory, durably. All `members` get the same contents.
-///
-/// # Errors
-/// Fails if the log cannot be written or synced.
-pub fn create_log(
+pub(super) fn create_log(
     data_dir: &Path,
     (cluster, member): (ClusterId, NodeId),
     members: &[NodeId],
     space: &Keyspace,
     contents: Contents,
 ) -> Result<(), Error> {
-    let logs = data_dir.join("keyspaces");
+    let logs = data_dir.join(LOGS);
     let directory = logs.join(space.id.0.to_string());
     let failed = |why: &dyn Display| Error::Directory {
         path: directory.clone(),
@@ -38,7 +35,8 @@ pub fn create_log(
     let note = || {
         sync_directory(&directory)?;
         sync_directory(&logs)?;
-        BegunKeyspaces::read(data_dir)?.note(space.id, incarnation)
+        let earlier = if_present(fs::read(data_dir.join(LIST)))?.and_then(|it| BegunKeyspaces::parse(&it));
+        write_list(data_dir, &earlier.unwrap_or_default().with(space.id, incarnation).to_text())
     };
     note().map_err(|error| failed(&error))
 }
@@ -46,10 +44,7 @@ pub fn create_log(
 /// Replaces the logs in a copied data directory by those of a cluster with this member alone.
 ///
 /// Returns a sentence for each incomplete replica.
-///
-/// # Errors
-/// Fails if the old logs cannot be moved or read, or the new ones cannot be written.
-pub fn recover_logs(
+pub(super) fn recover_logs(
     data_dir: &Path,
     (cluster, member): (ClusterId, NodeId),
     registry: &Registry,
@@ -59,8 +54,8 @@ pub fn recover_logs(
         path: data_dir.to_owned(),
         why: format!("the logs of its keyspaces cannot be recovered: {why}"),
     };
-    if_present(fs::rename(data_dir.join("keyspaces"), &old)).map_err(|error| failed(&error))?;
-    if_present(fs::remove_file(data_dir.join(begun::FILE))).map_err(|error| failed(&error))?;
+    if_present(fs::rename(data_dir.join(LOGS), &old)).map_err(|error| failed(&error))?;
+    if_present(fs::remove_file(data_dir.join(LIST))).map_err(|error| failed(&error))?;
     let mut incomplete = Vec::new();
     for space in registry.keyspaces().filter(|space| !space.model.is_on_log()) {
         let directory = old.join(space.id.0.to_string());
