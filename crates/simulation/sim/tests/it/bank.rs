@@ -20,9 +20,6 @@ fn runs(protocol: Protocol, fault: Faults, seeds: std::ops::Range<u64>) -> Vec<O
     seeds.map(|seed| run(&scenario(seed), &mut NoTrace)).collect()
 }
 
-/// Protocols whose processes run on a replicated log.
-const ON_LOG: [Protocol; 3] = [Protocol::Replicated, Protocol::Keyspaces, Protocol::ReplicatedSaga];
-
 /// Checks that these runs keep every promise. Returns the number of completed transfers.
 fn all_pass(protocol: Protocol, fault: Faults, seeds: std::ops::Range<u64>) -> u64 {
     let outcomes = runs(protocol, fault, seeds);
@@ -83,16 +80,14 @@ fn expected_violations_of_weak_protocols_are_found() {
 }
 
 #[test]
-fn processes_on_the_log_survive_on_every_log() {
-    for protocol in ON_LOG {
-        for log in Log::all() {
-            for seed in seeds(either(1, 3)) {
-                for fault in [Faults::Only(Fault::CrashCoordinator), Faults::All] {
-                    let scenario = Scenario { fault, log, ..Scenario::new(protocol, 2, 3 + seed) };
-                    let outcome = run(&scenario, &mut NoTrace);
-                    passes(&outcome);
-                    assert!(outcome.committed > 0, "{log}: {outcome}");
-                }
+fn a_replicated_coordinator_survives_on_every_log() {
+    for log in Log::all() {
+        for seed in seeds(either(1, 3)) {
+            for fault in [Faults::Only(Fault::CrashCoordinator), Faults::All] {
+                let scenario = Scenario { fault, log, ..Scenario::new(Protocol::Replicated, 2, 3 + seed) };
+                let outcome = run(&scenario, &mut NoTrace);
+                passes(&outcome);
+                assert!(outcome.committed > 0, "{log}: {outcome}");
             }
         }
     }
@@ -102,15 +97,13 @@ fn processes_on_the_log_survive_on_every_log() {
 #[test]
 fn another_member_finishes_the_transactions_of_a_crashed_leader_on_every_log() {
     let down = Duration::from_secs(10);
-    for protocol in [Protocol::Replicated, Protocol::Keyspaces] {
-        for log in Log::all().take(either(1, usize::MAX)) {
-            let Blocking { locks, lost, .. } = blocking(protocol, log, 30, down);
-            let longest = Blocking::percentile(&locks, 100);
-            let held = locks.iter().filter(|time| !time.is_zero()).count();
-            println!("{protocol} on {log}: {held} of 30 crashes left locks, for at most {longest:?}");
-            assert!(longest < down && lost == 0, "{protocol} on {log}: {longest:?}, {lost} lost");
-            assert!(held > 3, "{protocol} on {log}: {held}");
-        }
+    for log in Log::all().take(either(1, usize::MAX)) {
+        let Blocking { locks, lost, .. } = blocking(Protocol::Replicated, log, 30, down);
+        let longest = Blocking::percentile(&locks, 100);
+        let held = locks.iter().filter(|time| !time.is_zero()).count();
+        println!("{log}: {held} of 30 crashes left locks, for at most {longest:?}");
+        assert!(longest < down && lost == 0, "{log}: {longest:?}, {lost} lost");
+        assert!(held > 3, "{log}: {held}");
     }
 }
 
@@ -136,22 +129,15 @@ fn every_saga_ends_and_readers_see_its_middle() {
 /// In these runs, the money that a compensation takes back was spent, and no other saga returns it.
 #[test]
 fn a_saga_ends_after_a_person_has_transferred_the_money_that_its_compensation_lacks() {
-    let cases = [
-        (Protocol::Saga, Faults::Only(Fault::OneWayCut), 37),
-        (Protocol::ReplicatedSaga, Faults::Only(Fault::Loss), 8),
-        (Protocol::ReplicatedSaga, Faults::Only(Fault::Late), 8),
-        (Protocol::ReplicatedSaga, Faults::All, 8),
-    ];
-    for (protocol, fault, seed) in cases {
-        // Later seeds take over when the timing changes.
-        let mut outcomes = (seed..seed + 300).flat_map(|seed| runs(protocol, fault, seed..seed + 1));
-        let has_lacked = outcomes.any(|outcome| {
-            passes(&outcome);
-            let transfers = outcome.committed + outcome.aborted + outcome.unknown;
-            transfers > outcome.scenario.transfers
-        });
-        assert!(has_lacked, "{protocol}, {fault}: no money was lacking");
-    }
+    // Later seeds take over when the timing changes.
+    let mut outcomes =
+        (37..337).flat_map(|seed| runs(Protocol::Saga, Faults::Only(Fault::OneWayCut), seed..seed + 1));
+    let has_lacked = outcomes.any(|outcome| {
+        passes(&outcome);
+        let transfers = outcome.committed + outcome.aborted + outcome.unknown;
+        transfers > outcome.scenario.transfers
+    });
+    assert!(has_lacked, "no money was lacking");
 }
 
 #[test]
@@ -172,9 +158,6 @@ fn costs_are_those_of_the_theory() {
         // The last phase has no acknowledgement. The vote and the pre-commit are synced.
         assert_eq!(of(Protocol::ThreePhase), Cost { messages: 5 * n, delays: 4, syncs: 2 });
         assert_eq!(of(Protocol::Avoid), Cost { messages: 2, delays: 2, syncs: 1 });
-        // Three entries follow each other: the votes, the decision, and the commits. All accounts are on the
-        // log.
-        assert_eq!(of(Protocol::Keyspaces), Cost { messages: 0, delays: 6, syncs: 3 });
         // The calls are sequential. The orchestrator and the service sync once for each call.
         let saga = of(Protocol::Saga);
         assert_eq!((saga.messages, saga.delays), (2 * n, 2 * n));

@@ -33,7 +33,7 @@ const SEEDS: u64 = 40;
 /// Options of `synod sim bank`.
 #[derive(Args, Debug)]
 pub struct Bank {
-    /// Commit protocol: none, avoid, 2pc, 3pc, 2pc-replicated, saga, 2pc-keyspaces or saga-replicated
+    /// Commit protocol: none, avoid, 2pc, 3pc, 2pc-replicated or saga
     #[arg(long, value_name = "NAME", default_value = "2pc")]
     pub protocol: Protocol,
     /// Number of banks, from 2 to 16

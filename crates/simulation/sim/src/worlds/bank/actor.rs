@@ -5,7 +5,6 @@ use crate::engine::{Host, Machine, MachineInput, Outbox, OutboxOf};
 use crate::script::DiskAction;
 use crate::worlds::packet::Packet;
 use litemap::LiteMap;
-use synod_keyspaces::KeyspaceId;
 use synod_protocols::commit::{ByParticipant, Decision};
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::SagaId;
@@ -24,8 +23,8 @@ pub(super) enum Told {
     Refused(Ticket, String),
     /// Decision, with the values read at each bank.
     Decided(String, Decision, ByParticipant),
-    /// Decision applied at a bank: at this machine, or in a keyspace.
-    Ended(Option<KeyspaceId>, String, Decision),
+    /// Decision applied at a bank.
+    Ended(String, Decision),
     /// A saga step needs manual intervention.
     Waits(SagaId, String),
     Other,

@@ -121,7 +121,7 @@ pub(super) fn actions(scenario: &Scenario, script: &Script) -> Vec<Timed> {
 pub(super) fn point(scenario: &Scenario) -> Option<Point> {
     let whom = match scenario.fault {
         Faults::Only(Fault::CrashCoordinator) => None,
-        Faults::Only(Fault::CrashBank) => Some(NodeId(1 + scenario.seed % scenario.banks().max(1))),
+        Faults::Only(Fault::CrashBank) => Some(NodeId(1 + scenario.seed % scenario.banks())),
         _ => return None,
     };
     let down = Duration::from_millis(Rng::new(scenario.seed ^ 0xb10e5).between(50, 1_500));

@@ -78,34 +78,27 @@ pub enum Protocol {
     Replicated,
     /// A saga.
     Saga,
-    /// Two-phase commit between keyspaces of one store: all accounts and the coordinator are on a log of
-    /// three members.
-    Keyspaces,
-    /// A saga whose orchestrator is on a log of three members.
-    ReplicatedSaga,
 }
 
 impl Protocol {
     /// All protocols, in display order.
-    pub const ALL: [Protocol; 8] = [
+    pub const ALL: [Protocol; 6] = [
         Protocol::None,
         Protocol::Avoid,
         Protocol::TwoPhase,
         Protocol::ThreePhase,
         Protocol::Replicated,
         Protocol::Saga,
-        Protocol::Keyspaces,
-        Protocol::ReplicatedSaga,
     ];
 
     /// True if reads are transactions of the protocol, and therefore see the correct sum.
     pub fn isolates(self) -> bool {
-        !matches!(self, Protocol::None | Protocol::Saga | Protocol::ReplicatedSaga)
+        !matches!(self, Protocol::None | Protocol::Saga)
     }
 
-    /// True if the coordinator or orchestrator is on a replicated log.
+    /// True if the coordinator is on a replicated log.
     pub fn is_on_log(self) -> bool {
-        matches!(self, Protocol::Replicated | Protocol::Keyspaces | Protocol::ReplicatedSaga)
+        self == Protocol::Replicated
     }
 }
 
@@ -118,8 +111,6 @@ impl fmt::Display for Protocol {
             Protocol::ThreePhase => "3pc",
             Protocol::Replicated => "2pc-replicated",
             Protocol::Saga => "saga",
-            Protocol::Keyspaces => "2pc-keyspaces",
-            Protocol::ReplicatedSaga => "saga-replicated",
         })
     }
 }
@@ -221,7 +212,6 @@ impl Scenario {
     fn banks(&self) -> u64 {
         match self.protocol {
             Protocol::Avoid => 1,
-            Protocol::Keyspaces => 0,
             _ => self.participants,
         }
     }

@@ -1,7 +1,7 @@
 //! Creates the machines of each protocol, and the functions that adapt each process type to the world.
 
 use super::actor::{Actor, Balances, BankRequest, Branches, Lens, Player, Told};
-use super::member::{Work, log_member};
+use super::member::log_member;
 use super::naive::Naive;
 use super::{Amount, Bank, BankOp, BankService, Movement, ServiceConfig, ServiceEvent};
 use super::{BALANCE, LOG_MEMBERS, Log, Protocol, Scenario, account};
@@ -58,12 +58,7 @@ pub(super) fn machines(scenario: &Scenario) -> Vec<Box<dyn Actor>> {
         }
         Protocol::Replicated => {
             ids().for_each(|id| all.push(Box::new(participant(id, &[id]))));
-            all.extend(log_members(home, log, seed, Work::Transactions));
-        }
-        Protocol::Keyspaces => all.extend(log_members(home, log, seed, Work::Keyspaces(participants))),
-        Protocol::ReplicatedSaga => {
-            ids().for_each(|id| all.push(Box::new(service(id))));
-            all.extend(log_members(home, log, seed, Work::Sagas));
+            all.extend(log_members(home, log, seed));
         }
     }
     all
@@ -111,7 +106,7 @@ fn participant(id: NodeId, accounts: &[NodeId]) -> Player<Participant<Bank>> {
     let lens = Lens {
         request: |_, _, _| None,
         told: |event| match event {
-            ParticipantEvent::Ended { txn, decision } => Told::Ended(None, txn.to_string(), decision),
+            ParticipantEvent::Ended { txn, decision } => Told::Ended(txn.to_string(), decision),
             ParticipantEvent::Prepared { .. } => Told::Other,
             // These events only follow manual resolution, which this world does not use.
             ParticipantEvent::Resolved { .. }
@@ -135,7 +130,7 @@ fn site(id: NodeId, accounts: &[NodeId]) -> Player<Site<Bank>> {
             three_phase::Event::Decided { txn, decision, answers, .. } => {
                 Told::Decided(txn.to_string(), decision, answers)
             }
-            three_phase::Event::Ended { txn, decision } => Told::Ended(None, txn.to_string(), decision),
+            three_phase::Event::Ended { txn, decision } => Told::Ended(txn.to_string(), decision),
             three_phase::Event::Prepared { .. } => Told::Other,
         },
         locks: |site: &Site<Bank>| names(site.resource()),
@@ -146,10 +141,10 @@ fn site(id: NodeId, accounts: &[NodeId]) -> Player<Site<Bank>> {
 }
 
 /// Creates the members of a log. Their ids begin with `first`.
-fn log_members(first: NodeId, log: Log, seed: u64, work: Work) -> Vec<Box<dyn Actor>> {
+fn log_members(first: NodeId, log: Log, seed: u64) -> Vec<Box<dyn Actor>> {
     let members: Vec<NodeId> = (0..LOG_MEMBERS).map(|i| NodeId(first.0 + i)).collect();
     let protocol = LogProtocol::named(log.name()).expect("a log's name is that of a protocol");
-    let member = |id: &NodeId| Box::new(log_member(protocol, *id, members.clone(), seed, work)) as _;
+    let member = |id: &NodeId| Box::new(log_member(protocol, *id, members.clone(), seed)) as _;
     members.iter().map(member).collect()
 }
 
@@ -189,11 +184,11 @@ fn orchestrator(id: NodeId) -> Player<Orchestrator> {
     Player { host: Host::new(id, |_| saga::Config::default()), lens }
 }
 
-pub(super) fn open_sagas(orchestrator: &Orchestrator) -> Vec<String> {
+fn open_sagas(orchestrator: &Orchestrator) -> Vec<String> {
     orchestrator.sagas().keys().map(SagaId::to_string).collect()
 }
 
-pub(super) fn resume(ticket: Ticket, saga: SagaId, step: &str) -> saga::Request {
+fn resume(ticket: Ticket, saga: SagaId, step: &str) -> saga::Request {
     saga::Request::Intervene {
         ticket,
         saga,
@@ -204,7 +199,7 @@ pub(super) fn resume(ticket: Ticket, saga: SagaId, step: &str) -> saga::Request 
 
 /// Builds a saga: first the debits, then the credits, one after the other. Returns `None` for reads, which
 /// sagas do not support.
-pub(super) fn plan(branches: &Branches) -> Option<Plan> {
+fn plan(branches: &Branches) -> Option<Plan> {
     let mut steps: Vec<Step> = Vec::new();
     for Leg { name, bank, action, undo } in movements(branches)? {
         let step = Step { retry: RETRY, ..Step::new(&name, bank, action.to_bytes(), undo.to_bytes()) };

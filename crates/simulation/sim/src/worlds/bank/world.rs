@@ -200,9 +200,8 @@ impl<'a> World<'a> for Banks<'a> {
                 self.record_decision(id, DecisionStage::Decided, &name, decision);
                 self.tell_client(&name, decision, &answers);
             }
-            Told::Ended(space, name, decision) => {
-                let bank = space.map_or(id, |space| NodeId(space.0));
-                if self.applied.insert((bank, name.clone()), decision) == Some(Decision::Commit) {
+            Told::Ended(name, decision) => {
+                if self.applied.insert((id, name.clone()), decision) == Some(Decision::Commit) {
                     self.report("atomicity", format!("{id} applies {name} twice"));
                 }
                 self.record_decision(id, DecisionStage::Applied, &name, decision);
