@@ -349,7 +349,7 @@ pub enum Room {
     LongRead,
 }
 
-/// Facts that a member reads from its host during a run. No method waits.
+/// Facts that a member reads from its host during a run. Only the files of weak keyspaces may wait.
 pub trait Environment {
     /// Returns a number that clients cannot predict.
     fn random(&mut self) -> u64;

@@ -358,9 +358,9 @@ impl WeakHost {
         self.queues.pop(peer)
     }
 
-    /// Returns the time at which [`WeakHost::flush`] or [`WeakHost::reconcile`] is due without any input.
+    /// Returns the time at which [`WeakHost::flush`] is due without any input.
     pub fn deadline(&self) -> Option<Time> {
-        self.hosted.values().filter_map(Hosted::deadline).chain(self.retry_at).min()
+        self.hosted.values().filter_map(Hosted::deadline).min()
     }
 }
 
