@@ -48,7 +48,7 @@ situations! {
 /// The keyspaces of the clients. Each is named after its level.
 const LEVELS: [Model; 2] = [Model::Causal, Model::Eventual];
 /// Name of a keyspace that the operator creates and drops again and again.
-const SCRATCH: &str = "scratch";
+const SCRATCH: &str = "weak-scratch";
 /// Maximum pause between two actions of the operator.
 const PAUSE_MAX: u64 = 400 * MS;
 /// Maximum time for which a member sends no data.
