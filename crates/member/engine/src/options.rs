@@ -40,7 +40,7 @@ impl Default for StateOptions {
 }
 
 /// Reduces the sizes of memtables, tables and levels alike, so that a few kilobytes behave like gigabytes.
-/// It is no part of the format.
+/// It is not part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scale {
     /// Number of times that each size is halved, below 64.

@@ -9,6 +9,7 @@ use super::reclaim::Survey;
 use super::{AT_ONCE, Pause, Prepared, Shared};
 use crate::error::StateError;
 use crate::host::Job;
+use crate::lock;
 use crate::tree::Stored;
 use crate::tree::file::Kind;
 use crate::tree::garbage::Effort;
@@ -28,7 +29,9 @@ use synod_protocols::log::Ticket;
 /// Interval at which a waiting flush checks the number of unmerged runs.
 const RUNS_POLL: Duration = Duration::from_millis(20);
 /// Interval at which a flush checks if a full disk has space again.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
+const FULL_POLL: Duration = Duration::from_secs(1);
+/// Maximum pause between two of its attempts.
+const FULL_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Pause before a garbage collection that no flush requires.
 const COLLECTION_PAUSE: Duration = Duration::from_millis(100);
 /// Time without flushes after which the member counts as idle.
@@ -74,6 +77,9 @@ pub(super) struct Flusher {
     merger: mpsc::Sender<Request>,
     /// Further work waits until this is `None`.
     stage: Option<Stage>,
+    /// A flush that has found the disk full, with the time of its next attempt. Other work overtakes it,
+    /// because that may free space.
+    postponed: Option<(Flush, Duration)>,
     /// The parts of a received state, as unmerged runs. No root names their files.
     staged: Option<Version>,
     /// Effort of the last survey.
@@ -88,8 +94,6 @@ pub(super) struct Flusher {
 enum Stage {
     /// It waits for its slot, which begins at this time.
     Slot(Flush, Duration),
-    /// After it has found the disk full, it waits for space. Further attempts would take that from the log.
-    Space(Flush),
     /// It writes its files, once the tree has room for another run.
     Write(Flush),
     Publish(Flush, Prepared),
@@ -109,6 +113,7 @@ impl Flusher {
             incoming,
             merger,
             stage: None,
+            postponed: None,
             staged: None,
             effort: Effort::Normal,
             defragmentations: Vec::new(),
@@ -134,12 +139,36 @@ impl Flusher {
                 return AT_ONCE;
             }
         }
+        if let Some(flush) = self.maybe_resume(now) {
+            return self.continue_flush(Stage::Write(flush));
+        }
         if self.next_collection <= now {
             let pause = self.collect_idly(now);
             self.next_collection = self.shared.tree.now() + pause;
         }
         self.shared.tree.progress.end();
-        Some(self.next_collection.saturating_sub(self.shared.tree.now()))
+        let pause = self.next_collection.saturating_sub(self.shared.tree.now());
+        Some(if self.postponed.is_some() { pause.min(FULL_POLL) } else { pause })
+    }
+
+    /// Returns the postponed flush if it may succeed now, or has to end.
+    fn maybe_resume(&mut self, now: Duration) -> Option<Flush> {
+        let tree = &self.shared.tree;
+        let resumed = self.postponed.take_if(|(flush, retry_at)| {
+            let must_end =
+                self.shared.is_awaited.load(Relaxed) || tree.check_writable(&tree.current()).is_err();
+            must_end || (*retry_at <= now && flush.bytes() <= tree.room_bytes())
+        });
+        resumed.map(|(flush, _)| flush)
+    }
+
+    /// The pauses grow, because a quota does not show in the free space, and each attempt takes what is left
+    /// from the log.
+    fn postpone(&mut self, flush: Flush) -> Pause {
+        let now = self.shared.tree.now();
+        let since = *lock(&self.shared.full_since).get_or_insert(now);
+        self.postponed = Some((flush, now + (now - since).clamp(FULL_POLL, FULL_PAUSE_MAX)));
+        AT_ONCE
     }
 
     fn on_work(&mut self, work: Work, now: Duration) {
@@ -175,12 +204,7 @@ impl Flusher {
                 let pause = begin.saturating_sub(tree.now());
                 self.continue_after(pause, Stage::Slot(flush, begin))
             }
-            Stage::Space(flush)
-                if tree.room_bytes() < flush.bytes() && !self.shared.is_awaited.load(Relaxed) =>
-            {
-                self.continue_after(FULL_PAUSE, Stage::Space(flush))
-            }
-            Stage::Slot(flush, _) | Stage::Space(flush) | Stage::Write(flush) => match self.prepare(&flush) {
+            Stage::Slot(flush, _) | Stage::Write(flush) => match self.prepare(&flush) {
                 Ok(Some(prepared)) => self.continue_after(Duration::ZERO, Stage::Publish(flush, prepared)),
                 Ok(None) => self.continue_after(RUNS_POLL, Stage::Write(flush)),
                 Err(error) => self.end_flush(flush, Err(error)),
@@ -219,13 +243,12 @@ impl Flusher {
         let tree = &self.shared.tree;
         let can_retry = tree.check().is_ok() && !self.shared.is_awaited.load(Relaxed);
         match &result {
-            Err(error) if error.is_full() && can_retry => {
-                return self.continue_after(FULL_PAUSE, Stage::Space(flush));
-            }
+            Err(error) if error.is_full() && can_retry => return self.postpone(flush),
             Err(error) => tree.report(&tree.current(), error),
             Ok(()) => {}
         }
 
+        *lock(&self.shared.full_since) = None;
         let ticket = flush.ticket.filter(|_| result.is_ok());
         // Ignore send errors: the map was dropped.
         let _ = flush.done.send(result);
@@ -284,7 +307,12 @@ impl Flusher {
         self.write(&staged, &[Arc::new(writes)])?.add_to(&mut staged);
         staged.tables().try_for_each(|table| table.check())?;
         staged.damage.check()?;
-        self.shared.tree.install(staged)
+        self.shared.tree.install(staged)?;
+
+        // These memtables belong to the old state.
+        self.postponed = None;
+        *lock(&self.shared.full_since) = None;
+        Ok(())
     }
 
     /// Writes memtables, of which the oldest comes first, into new files.

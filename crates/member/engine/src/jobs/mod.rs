@@ -62,6 +62,8 @@ pub(crate) struct Shared {
     is_awaited: AtomicBool,
     /// True if a merge waits for disk space.
     lacks_room: AtomicBool,
+    /// Time since which a flush waits for disk space.
+    full_since: Mutex<Option<Duration>>,
 }
 
 /// New files that are complete, with the change that adds them to the tree.
@@ -81,6 +83,7 @@ impl Jobs {
             is_urgent: AtomicBool::new(false),
             is_awaited: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
+            full_since: Mutex::default(),
         });
         let (work, incoming) = mpsc::channel();
         let scheduler = &shared.tree.dir.scheduler;
@@ -149,6 +152,12 @@ impl Jobs {
 }
 
 impl Shared {
+    /// Returns the time for which flushes have made no progress, or have waited for space.
+    pub(crate) fn stalled(&self) -> Duration {
+        let full_since = *lock(&self.full_since);
+        self.tree.progress.stalled().max(full_since.map_or(Duration::ZERO, |since| self.tree.now() - since))
+    }
+
     pub(crate) fn wake(&self, job: Job) {
         self.tree.dir.scheduler.wake(job);
     }

@@ -1,4 +1,4 @@
-//! Finds the dead pairs of the tables, and rewrites tables without them. This is a part of the merge job.
+//! Finds the dead pairs of the tables, and rewrites tables without them. This is part of the merge job.
 //!
 //! A pair is *dead* if a newer run has its key, and a tombstone also if it hides no older value. Dropping a
 //! dead pair changes no read. Merges drop them too, but only new writes cause merges, and those need space
@@ -6,7 +6,8 @@
 //! works on an idle member, and on a disk that is nearly full.
 //!
 //! Counting dead bytes would cost a read for each write. Instead, a regular *survey* looks up a sample of
-//! each table's keys. These estimates only feed the [policy](crate::tree::garbage): a rewrite checks every pair.
+//! each table's keys. These estimates only feed the [policy](crate::tree::garbage), and a rewrite
+//! checks every pair.
 
 use super::Prepared;
 use crate::error::StateError;

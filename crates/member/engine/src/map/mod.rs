@@ -179,7 +179,7 @@ impl FileMap {
 
     /// Returns the time since storing or merging last made progress. Zero if there is nothing to store.
     pub fn stalled(&self) -> Duration {
-        self.tree().progress.stalled()
+        self.jobs.shared.stalled()
     }
 
     /// Returns the first failed write of a background job, in every call from then on. The member must

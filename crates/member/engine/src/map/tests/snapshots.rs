@@ -290,3 +290,34 @@ fn a_view_is_read_ahead_only_by_its_lead() {
     let read = map.work_done().read_bytes - before;
     assert!((60_000..150_000).contains(&read), "{read} of 330 kB, with a lead of 64 KiB");
 }
+
+/// Returns a map that has staged a state, and whose flush then waits for space.
+fn waiting_for_space(directory: &Dir) -> FileMap {
+    let mut map = open(directory);
+    map.stage(true, vec![("k".into(), "theirs".into())]).expect("stages");
+    wait_until_ready(&mut map, StagingStep::Install);
+    directory.set_faults(SimFaults { is_full: true, ..SimFaults::default() });
+    map.commit(batch(0, 10, "mine")).expect("commits");
+    map.persist(Ticket(1)).expect("begins");
+    until(&mut map, "it waits", |map| map.stalled() > Duration::from_secs(5));
+    map
+}
+
+#[test]
+fn an_abandoned_state_is_removed_while_a_flush_waits_for_space() {
+    let directory = Dir::default();
+    let mut map = waiting_for_space(&directory);
+    map.unstage();
+    until(&mut map, "its files are gone", |_| files(&directory, ".table").is_empty());
+}
+
+#[test]
+fn a_flush_that_waits_for_space_adds_nothing_to_an_installed_state() {
+    let directory = Dir::default();
+    let mut map = waiting_for_space(&directory);
+    directory.set_faults(SimFaults::default());
+    map.install(WriteBatch::default()).expect("installs");
+    let end = map.tree().now() + Duration::from_secs(30);
+    until(&mut map, "the flush would have ended", |map| map.tree().now() > end);
+    assert_eq!(pairs(&map, None), [("k".into(), "theirs".into())]);
+}
