@@ -58,12 +58,12 @@ pub(super) fn adopt(config: &mut Config, cluster: RestoredCluster) -> Result<(),
     let (new, clock) = bootstrap(config, digest)?;
 
     let Some(header) = header else {
-        let (store, persisted) = import_into(&new, &file, (&input, bytes), i64::MAX)?;
+        let store = import_into(&new, &file, (&input, bytes), i64::MAX)?;
         let mut machine = Machine::open(store.into_map()).map_err(|error| new.failed(error.to_string()))?;
         let identity =
             backup::restore_etcd(protocol, &mut machine, new.cluster(), Skip { clock, bump: None })
                 .map_err(|error| new.failed(error.to_string()))?;
-        return new.finish(machine, &persisted, &[], &identity);
+        return new.finish(machine, &[], &identity);
     };
     if header.is_stale {
         tracing::warn!("the snapshot was saved without a quorum, so it may lack acknowledged writes");

@@ -14,7 +14,7 @@
 //! Integers in keys, and revisions, are big-endian. The other buckets describe the old cluster, not its data.
 
 use super::bolt::{Database, Pairs};
-use super::draft::{Persisted, open_map, skip};
+use super::draft::{open_map, skip};
 use super::format::damaged;
 use super::new_cluster::{Founders, NewDirectory};
 use bytes::Buf;
@@ -99,7 +99,7 @@ pub fn restore_etcd_snapshot(
     let (bytes, hash) = verify(&mut input).map_err(bad)?;
 
     let new = NewDirectory::begin(to, founders, cluster, protocol)?;
-    let (store, persisted) = import_into(&new, file, (&input, bytes), i64::MAX)?;
+    let store = import_into(&new, file, (&input, bytes), i64::MAX)?;
     let snapshot_revision = store.revision().0.unsigned_abs();
     let keys = store.key_count();
     let auth = store.auth();
@@ -111,7 +111,7 @@ pub fn restore_etcd_snapshot(
     let identity = backup::restore_etcd(protocol, &mut machine, new.cluster(), skip(bump)?)
         .map_err(|error| new.failed(error.to_string()))?;
     let revision = machine.store().revision().0.unsigned_abs();
-    new.finish(machine, &persisted, &[], &identity)?;
+    new.finish(machine, &[], &identity)?;
     let charter = identity.charter;
     Ok(RestoredEtcd {
         cluster_id: format!("{:x}", charter.cluster.0),
@@ -135,14 +135,14 @@ pub(super) fn import_into(
     file: &Path,
     (input, bytes): (&File, u64),
     bump_max: i64,
-) -> Result<(Store<AnyMap>, Persisted), Error> {
-    let (map, persisted) = open_map(new.state()).map_err(|why| new.failed(why))?;
+) -> Result<Store<AnyMap>, Error> {
+    let map = open_map(new.state()).map_err(|why| new.failed(why))?;
     let mut store = Store::open(map).map_err(|error| new.failed(error.to_string()))?;
     import(input, bytes, bump_max, &mut store).map_err(|error| match error {
         ImportError::File(why) => Error::Snapshot { path: file.to_owned(), why },
         ImportError::Store(why) => new.failed(why),
     })?;
-    Ok((store, persisted))
+    Ok(store)
 }
 
 /// True if these bytes are a database of etcd that can be restored. They are a snapshot without its hash.

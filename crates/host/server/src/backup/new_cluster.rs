@@ -1,6 +1,6 @@
 //! Data directories of a new cluster's initial members, with the state from a backup.
 
-use super::draft::{Persisted, close_state};
+use super::draft::close_state;
 use super::weak_logs::create_log;
 use crate::config::Config;
 use std::path::{Path, PathBuf};
@@ -122,11 +122,10 @@ impl NewDirectory {
     pub(super) fn finish(
         self,
         machine: Machine,
-        persisted: &Persisted,
         keyspaces: &[(Keyspace, Contents)],
         first: &Identity,
     ) -> Result<(), Error> {
-        close_state(machine, persisted).map_err(|why| self.failed(why))?;
+        close_state(machine).map_err(|why| self.failed(why))?;
         for draft in &self.drafts[1..] {
             copy(&self.state, &draft.path().join("state"))
                 .map_err(draft.failed("the state cannot be copied"))?;

@@ -115,7 +115,7 @@ fn apply_all(
     if let Some(problem) = verified.problems.into_iter().next() {
         return Err(state(problem));
     }
-    let (machine, persisted) = open_state(&path).map_err(state)?;
+    let machine = open_state(&path).map_err(state)?;
     let charter = &old.charter;
     let mut disk = FileDisk::open(work.join("log"));
     let unknown = || {
@@ -145,7 +145,7 @@ fn apply_all(
     let is_one_of_groups = machine.keyspaces().recovery().pending.is_some();
     let revision = machine.store().revision().0.unsigned_abs();
     let incomplete = recover_logs(work, (charter.cluster, identity.member), machine.registry())?;
-    close_state(machine, &persisted).map_err(state)?;
+    close_state(machine).map_err(state)?;
     let record = identity.record().expect("the only member is a founder");
     let remains = Remains {
         cluster: charter.name.clone(),

@@ -145,7 +145,7 @@ pub(super) fn build(
     skip: Skip,
 ) -> Result<Built, Error> {
     let bad = |why: String| bad(file, why);
-    let (store, persisted) = import_into(&new, file, (input, bytes), header.revision.cast_signed())?;
+    let store = import_into(&new, file, (input, bytes), header.revision.cast_signed())?;
     let users = store.auth().version();
     let revision = store.revision().0.unsigned_abs();
     let keys = store.key_count();
@@ -200,7 +200,7 @@ pub(super) fn build(
     )
     .map_err(failed)?;
     let revision = machine.store().revision().0.unsigned_abs();
-    new.finish(machine, &persisted, &weak, &identity)?;
+    new.finish(machine, &weak, &identity)?;
     Ok(Built {
         charter: identity.charter,
         revision,
