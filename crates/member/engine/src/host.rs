@@ -27,7 +27,7 @@ pub trait Files: Send + Sync {
     /// Reads exactly `len` bytes. The file may stay open until [`Files::close`].
     fn read(&self, name: &str, offset: u64, len: usize) -> Result<Bytes, FileError>;
 
-    /// Same as [`Files::read`], but from the disk instead of a cache. `offset` is a multiple of 4,096.
+    /// Same as [`Files::read`], but it bypasses caches if possible. `offset` is a multiple of 4,096.
     fn read_uncached(&self, name: &str, offset: u64, len: usize) -> Result<Bytes, FileError>;
 
     /// Creates an empty file in place of any other with this name. It stays open until [`Files::close`].

@@ -1,7 +1,7 @@
 //! The state's directory on a real file system.
 
 use super::trash::Trash;
-use crate::files::{evict_from_cache, file_limit};
+use crate::files::file_limit;
 use crate::{create_private, free_and_total, sync_directory};
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -93,7 +93,7 @@ impl Files for StateFiles {
         match open_direct(&path).and_then(|file| read_aligned(&file, offset, len)) {
             // The file system has no direct I/O, or needs another alignment.
             Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
-                File::open(path).inspect(evict_from_cache).and_then(|file| read_aligned(&file, offset, len))
+                File::open(path).and_then(|file| read_aligned(&file, offset, len))
             }
             other => other,
         }

@@ -19,22 +19,24 @@ const PIECE_BYTES: u64 = 2 << 20;
 const PAUSE: Duration = Duration::from_millis(10);
 /// Maximum number of files that the thread keeps open. Further ones are freed at once.
 const FILES_MAX: u64 = 256;
+/// The same for files that wait for the thread.
+const QUEUED_MAX: usize = 16;
 
 /// Handle of the thread, which starts for the first large file.
 #[derive(Default)]
-pub(super) struct Trash(OnceLock<mpsc::Sender<File>>);
+pub(super) struct Trash(OnceLock<mpsc::SyncSender<File>>);
 
 impl Trash {
     /// Removes a file or directory.
     pub(super) fn remove(&self, path: &Path) -> io::Result<()> {
         let Some(file) = unlink(path)? else { return Ok(()) };
         let thread = self.0.get_or_init(|| {
-            let (sender, incoming) = mpsc::channel();
+            let (sender, incoming) = mpsc::sync_channel(QUEUED_MAX);
             let _ = thread::Builder::new().name("synod-truncate".to_owned()).spawn(move || run(&incoming));
             sender
         });
-        // Ignore errors: without the thread, the file is freed at once.
-        let _ = thread.send(file);
+        // Ignore errors: the file is then freed at once.
+        let _ = thread.try_send(file);
         Ok(())
     }
 }

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Memory for managing one block, in bytes.
 const OVERHEAD_BYTES: u64 = 128;
+/// Maximum number of used blocks that one insertion spares. Otherwise it could visit the whole cache.
+const SPARED_MAX: usize = 64;
 
 /// The number of a block's file, and its offset there.
 type Address = (u64, u64);
@@ -41,17 +43,19 @@ impl BlockCache {
             return;
         }
         self.bytes += weight(block);
+        let mut considered = 0;
         while self.bytes > self.bytes_max {
-            self.consider_oldest();
+            self.consider_oldest(considered < SPARED_MAX);
+            considered += 1;
         }
         self.blocks.insert(address, Cached { block: block.clone(), is_used: false });
         self.clock.push_back(address);
     }
 
-    fn consider_oldest(&mut self) {
+    fn consider_oldest(&mut self, may_spare: bool) {
         let address = self.clock.pop_front().expect("the cache is full");
         let cached = self.blocks.get_mut(&address).expect("each address has its block");
-        if std::mem::take(&mut cached.is_used) {
+        if std::mem::take(&mut cached.is_used) && may_spare {
             self.clock.push_back(address);
         } else {
             self.bytes -= weight(&cached.block);
