@@ -51,8 +51,8 @@ impl Weak {
         self.host.deadline().filter(|_| self.phase == Phase::Running)
     }
 
-    /// Follows the replicated log, executes the effects of all inputs and requests so far, and wakes the calls
-    /// that have their answers.
+    /// Follows the replicated log, executes the effects of all inputs and requests so far, and wakes the
+    /// calls that have their answers.
     pub(super) fn run(
         &mut self,
         now: Time,

@@ -100,7 +100,8 @@ pub(crate) struct Node {
     pub(crate) takes_part: bool,
     /// True if a fault may have destroyed synced data. Otherwise the member must find no damage.
     pub(crate) has_lost_data: bool,
-    /// True after its data directory was deleted, or copied for a second process, of which only one can remain.
+    /// True after its data directory was deleted, or copied for a second process, of which only one can
+    /// remain.
     pub(crate) has_lost_directory: bool,
     /// True after a fault of the stored state.
     pub(crate) has_state_fault: bool,

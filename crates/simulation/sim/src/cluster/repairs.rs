@@ -89,7 +89,8 @@ impl Cluster<'_> {
             && copies.values().all(|copies| copies.len() == 1 || SimMap::have_common_damage(copies))
     }
 
-    /// Returns the running members with their indexes, except those that lag too far to catch up from any log.
+    /// Returns the running members with their indexes, except those that lag too far to catch up from any
+    /// log.
     fn current_members(&self, group: u8) -> impl Iterator<Item = (usize, &Node)> {
         let log_of = |member: &Node| member.replica().map(|replica| replica.log_status());
         let is_current = move |node: &Node| node.group == group && node.membership != Membership::Removed;

@@ -44,8 +44,8 @@ pub(crate) struct Checkers {
     by_position: bool,
     /// Number of positions after which a membership change takes effect, if `by_position`.
     alpha: u64,
-    /// The index after which this history begins: 0, or after a recovery that of the survivor's state, once it
-    /// has started. A recovery skips billions of indexes, so all others here count from this one.
+    /// The index after which this history begins: 0, or after a recovery that of the survivor's state, once
+    /// it has started. A recovery skips billions of indexes, so all others here count from this one.
     origin: Option<u64>,
     leaders: LiteMap<u64, u8>,
     /// Committed entries, from index 1.
@@ -142,8 +142,8 @@ impl Checkers {
         }
     }
 
-    /// Creates the checkers for the second history that the recovery of this group begins. It has the survivor
-    /// as its only member.
+    /// Creates the checkers for the second history that the recovery of this group begins. It has the
+    /// survivor as its only member.
     pub(crate) fn fork(&self, protocol: LogProtocol, survivor: u8) -> Checkers {
         Checkers {
             bootstrap: vec![(survivor, MemberPart::Voter)],

@@ -29,7 +29,8 @@ pub struct Swarm {
     pub protocol: String,
     /// Number of initial members, from 1 to [`crate::script::NODES_MAX`].
     pub nodes: u8,
-    /// Length of each run, which ends earlier if the cluster has recovered from its faults. Runs shorter than two seconds leave no time for useful faults.
+    /// Length of each run, which ends earlier if the cluster has recovered from its faults. Runs shorter than
+    /// two seconds leave no time for useful faults.
     pub until: Span,
     /// The only kind of fault, for all scripts. If `None`, each script draws its own kinds, and a quarter of
     /// the scripts repeat one scenario.

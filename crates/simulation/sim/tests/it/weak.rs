@@ -16,7 +16,8 @@ fn random_faults_violate_no_guarantee_of_weak_keyspaces() {
     with_api(Api::Weak, Span::secs(10), seeds(2, 60), &either(common, situations_of(Api::Weak)));
 }
 
-/// Dropping a keyspace rewrites the file KEYSPACES. The long segments of the log still have room for that entry.
+/// Dropping a keyspace rewrites the file KEYSPACES. The long segments of the log still have room for that
+/// entry.
 #[test]
 fn members_keep_running_if_a_weak_keyspace_is_dropped_on_a_full_disk() {
     let text = "synod-script 1\nnodes 3\nfor 6s\napi weak\nsettle 20s\nat 2s disk all full\nat 5s recover";

@@ -36,8 +36,8 @@ pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Config {
     /// Work for clients after which a run ends, so that the host can serve the replica.
     pub run_work: Duration,
-    /// Maximum estimated work of the clients' commands that are proposed but not applied. Additional ones wait,
-    /// and do so earlier if the log is slow.
+    /// Maximum estimated work of the clients' commands that are proposed but not applied. Additional ones
+    /// wait, and do so earlier if the log is slow.
     pub window_work: Duration,
     /// Maximum number of password hashes that the host computes at the same time. Others wait.
     pub hashes_max: usize,

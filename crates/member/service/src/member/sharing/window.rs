@@ -3,9 +3,9 @@
 //! The log is first come, first served, and a proposal cannot be taken back. So a backlog waits here instead,
 //! where a modest client can overtake it, and where a command is dropped if its client has given up.
 //!
-//! The window shrinks when the log is slow, so that a command takes only a part of the request timeout. With a
-//! fixed size, a slow log would be full of commands whose clients have given up, and all later ones would time
-//! out behind them.
+//! The window shrinks when the log is slow, so that a command takes only a part of the request timeout. With
+//! a fixed size, a slow log would be full of commands whose clients have given up, and all later ones would
+//! time out behind them.
 //!
 //! The transactions of keyspaces are proposed by a job, which does not know their clients. So their calls wait
 //! here for a *turn* before they hand them over, and the job then counts its command without waiting.

@@ -297,8 +297,8 @@ impl Client {
 
     /// Returns the lease time up to which the session must last, after a member has answered a request.
     ///
-    /// That is two thirds of the timeout, as ZooKeeper's clients assume, because the member's last renewal may
-    /// be a third old. The member measures that age on its own clock.
+    /// That is two thirds of the timeout, as ZooKeeper's clients assume, because the member's last renewal
+    /// may be a third old. The member measures that age on its own clock.
     fn trusted_until(&self, run: &Run<'_>, member: u8, sent_at: u64) -> u64 {
         let timeout = self.handshake.timeout_ms as u64 * MILLISECOND;
         run.lease_time.at(run.lease_time.earlier_on(member, sent_at, timeout / 3)) + timeout

@@ -79,7 +79,8 @@ impl Ledger {
         self.sessions.get(&session).is_some_and(|session| session.has_ended)
     }
 
-    /// Notes that a client relies on its session up to a lease time, and checks that it has not expired before.
+    /// Notes that a client relies on its session up to a lease time, and checks that it has not expired
+    /// before.
     pub(super) fn trust(&mut self, id: SessionId, until: u64) -> Checked {
         let session =
             self.sessions.get_mut(&id).ok_or(("sessions", "a session is not in the log".to_owned()))?;
