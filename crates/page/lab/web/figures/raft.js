@@ -205,6 +205,7 @@ export const REPLICATION = story({
 
 const POWER_FAILURE = `${THREE_NODES}at 1s disk n2 stall 1s
 at 1s disk n3 stall 1s
+at 1s disk all lose-unsynced
 at 1.05s put Ann $500 on n1
 at 1.4s crash all
 at 1.5s restart n2

@@ -25,6 +25,8 @@ import { Run } from './run.js';
 /** @param {string} protocol @param {string} lines */
 const cluster = (protocol, lines) => `${threeNodes(protocol, 3)}${lines}`;
 const ONE_WRITE = 'at 700ms put Ann $100 on n1\n';
+/** The hints promise that an entry which is only in memory is lost. */
+const POWER_CUT = 'disk all lose-unsynced; crash all';
 
 /**
  * A cluster that the reader breaks.
@@ -72,7 +74,7 @@ const SLOW_WRITE = 'disk n2 stall 1s; disk n3 stall 1s; put Ann $200 on n1';
 /** @param {View} v */
 function power(v) {
   const verbs = [{ label: 'Write $200', line: SLOW_WRITE }];
-  if (v.nodes.some((n) => n.up)) verbs.push({ label: 'Cut the power of all', line: 'crash all' });
+  if (v.nodes.some((n) => n.up)) verbs.push({ label: 'Cut the power of all', line: POWER_CUT });
   if (v.nodes.some((n) => !n.up)) verbs.push({ label: 'Restart n2 and n3', line: 'restart n2; restart n3' });
   return verbs;
 }
