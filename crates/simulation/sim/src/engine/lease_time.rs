@@ -14,7 +14,8 @@ pub(crate) struct LeaseTime {
     machines: Vec<ClockHistory>,
     /// Follows the leaders of the first group, which has all leases and sessions.
     first_group: ClockHistory,
-    /// Follows the leaders of all groups, because a key may move during its time to live.
+    /// Follows all members, for times to live. A key may move to another group, and a new leader also counts
+    /// the time that it has measured as a follower.
     all_groups: ClockHistory,
 }
 
@@ -71,13 +72,9 @@ impl LeaseTime {
         let mut all_groups = Gain::NONE;
         for ((index, clock), history) in (0..).zip(clocks).zip(&mut self.machines) {
             let gain = Gain { jump: history.record(now, clock), rate: beyond_drift(clock.rate()) };
-            if gain != Gain::NONE
-                && let Some(group) = led_by(index)
-            {
-                all_groups.include(gain);
-                if group == 0 {
-                    first_group.include(gain);
-                }
+            all_groups.include(gain);
+            if gain != Gain::NONE && led_by(index) == Some(0) {
+                first_group.include(gain);
             }
         }
         self.first_group.apply(now, first_group);
@@ -144,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_gains_of_a_leader_count_and_only_while_they_last() {
+    fn gains_count_only_while_they_last_and_for_leases_only_at_the_leader() {
         let mut time = LeaseTime::new(3);
         let mut clocks = [Clock::new(7); 3];
         let led_by = |machine| [Some(0), None, Some(1)][usize::from(machine)];
@@ -157,7 +154,7 @@ mod tests {
         time.follow(2_000, clocks.into_iter(), |_| None);
 
         assert_eq!([1_000, 1_500, 2_000, 3_000].map(|at| time.at(at)), [1_000, 2_001, 3_001, 4_001]);
-        assert_eq!(time.passed_in_any_group(0, 3_000), 4_300);
+        assert_eq!(time.passed_in_any_group(0, 3_000), 7_294);
         assert_eq!([300, 3_010, 3_520].map(|span| time.earlier_on(1, 2_000, span)), [1_900, 1_000, 500]);
     }
 }
