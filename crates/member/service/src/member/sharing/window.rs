@@ -5,7 +5,8 @@
 //!
 //! The window shrinks when the log is slow, so that a command takes only a part of the request timeout. With
 //! a fixed size, a slow log would be full of commands whose clients have given up, and all later ones would
-//! time out behind them.
+//! time out behind them. But a smaller window does not help a log that is slow even without load, so twice
+//! that latency is accepted, up to three quarters of the timeout.
 //!
 //! The transactions of keyspaces are proposed by a job, which does not know their clients. So their calls wait
 //! here for a *turn* before they hand them over, and the job then counts its command without waiting.
@@ -26,17 +27,17 @@ pub const COMMAND_WORK: Duration = Duration::from_micros(5);
 const COPIES: u32 = 4;
 /// Size below which the window does not shrink, so that a slow log still syncs several commands at once.
 const SIZE_MIN: Duration = COMMAND_WORK.saturating_mul(16);
-/// Part of the request timeout that a command should take in the log: a quarter.
-const LATENCY_DIVISOR: u32 = 4;
 
 pub(in crate::member) struct Window {
     size: Duration,
     size_max: Duration,
-    latency_max: Duration,
+    request_timeout: Duration,
+    /// Latency of the last command that had few others before it.
+    unloaded_latency: Duration,
     /// Time of the current run.
     now: Time,
-    /// The last command that has left the log since the last run. It shows the speed of the log.
-    sample: Option<Proposed>,
+    /// The last command that has left the log since the last run, with its latency.
+    sample: Option<(Proposed, Duration)>,
     used: Duration,
     /// Work of the turns that the last run has granted. Their commands are not counted yet.
     granted: Duration,
@@ -79,7 +80,8 @@ impl Window {
         Window {
             size: size_max,
             size_max,
-            latency_max: request_timeout / LATENCY_DIVISOR,
+            request_timeout,
+            unloaded_latency: Duration::ZERO,
             now: Time::ZERO,
             sample: None,
             used: Duration::ZERO,
@@ -132,8 +134,8 @@ impl Window {
     pub(in crate::member) fn begin_run(&mut self, now: Time) {
         self.now = now;
         self.granted = Duration::ZERO;
-        if let Some(sample) = self.sample.take() {
-            self.resize(sample.backlog, now.since(sample.at));
+        if let Some((command, latency)) = self.sample.take() {
+            self.resize(command, latency);
         }
     }
 
@@ -161,16 +163,22 @@ impl Window {
         let Some(proposed) = self.proposed.remove(&ticket) else { return };
         self.used -= proposed.work;
         if was_in_log {
-            self.sample = Some(proposed);
+            self.sample = Some((proposed, self.now.since(proposed.at)));
         }
     }
 
-    /// Sets the size to the work that the log completes in `latency_max`, if it took `latency` for `backlog`.
-    fn resize(&mut self, backlog: Duration, latency: Duration) {
-        let nanos = backlog.as_nanos() * self.latency_max.as_nanos() / latency.as_nanos().max(1);
+    /// Sets the size to the work that the log completes in an acceptable time.
+    fn resize(&mut self, Proposed { work, backlog, .. }: Proposed, latency: Duration) {
+        if backlog - work < SIZE_MIN {
+            self.unloaded_latency = latency;
+        }
+        let quarter = self.request_timeout / 4;
+        let latency_max = (self.unloaded_latency * 2).clamp(quarter, quarter * 3);
+
+        let nanos = backlog.as_nanos() * latency_max.as_nanos() / latency.as_nanos().max(1);
         let estimate = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         // A log that was in time may have had capacity left, so it never shrinks the window.
-        let floor = if latency <= self.latency_max { self.size } else { SIZE_MIN };
+        let floor = if latency <= latency_max { self.size } else { SIZE_MIN };
         self.size = estimate.max(floor).min(self.size_max);
     }
 
@@ -205,19 +213,30 @@ mod tests {
         assert!(window.is_idle());
     }
 
+    /// Passes commands through the log in `millis`. Returns the new size of the window, in commands.
+    fn size_after(window: &mut Window, commands: u64, millis: u64) -> u64 {
+        (0..commands).for_each(|number| window.occupy(Ticket(number), COMMAND_WORK));
+        window.begin_run(window.now + Duration::from_millis(millis));
+        (0..commands).for_each(|number| window.on_reply(Ticket(number), true));
+        // The time until the next run does not count.
+        window.begin_run(window.now + Duration::from_secs(9));
+        (window.size.as_nanos() / COMMAND_WORK.as_nanos()) as u64
+    }
+
     #[test]
     fn the_window_follows_the_speed_of_the_log() {
-        let mut window = Window::new(COMMAND_WORK * 1_000, Duration::from_secs(4));
-        let mut size_after = |commands: u32, millis| {
-            window.occupy(Ticket(0), COMMAND_WORK * commands);
-            window.on_reply(Ticket(0), true);
-            window.begin_run(window.now + Duration::from_millis(millis));
-            window.size.as_nanos() / COMMAND_WORK.as_nanos()
-        };
-        assert_eq!(size_after(1, 900), 1_000);
-        assert_eq!(size_after(600, 3_000), 200);
-        assert_eq!(size_after(1, 4_000), 16);
-        assert_eq!(size_after(16, 100), 160);
-        assert_eq!(size_after(16, 1), 1_000);
+        let window = &mut Window::new(COMMAND_WORK * 1_000, Duration::from_secs(4));
+        assert_eq!(size_after(window, 1, 400), 1_000);
+        assert_eq!(size_after(window, 600, 3_000), 200);
+        assert_eq!(size_after(window, 20, 4_000), 16);
+        assert_eq!(size_after(window, 16, 100), 160);
+        assert_eq!(size_after(window, 16, 1), 1_000);
+    }
+
+    #[test]
+    fn a_log_that_is_slow_without_load_keeps_its_window() {
+        let window = &mut Window::new(COMMAND_WORK * 1_000, Duration::from_secs(4));
+        assert_eq!(size_after(window, 1, 1_200), 1_000);
+        assert_eq!(size_after(window, 1_000, 1_200), 1_000);
     }
 }
