@@ -221,6 +221,8 @@ impl TransactionHost {
             {
                 self.groups.propose(Proposer::Receipts, GroupCommand::Collect { batch }, context)
             }
+            // It only asks for a layout. A group that none can reach counts as silent, so it can be removed.
+            Message::Report { report } if report.layout == Version(0) => {}
             Message::Report { report } => {
                 self.groups.leading.peers.entry(from).or_default().report = Some((context.now, report))
             }

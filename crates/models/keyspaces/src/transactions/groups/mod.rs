@@ -235,7 +235,7 @@ wire_format!(enum Rejection { 1 => Retry, 2 => KeyReused, 3 => TooLarge { why } 
 /// The state of a group, which its leader sends to the first group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Version of its layout.
+    /// Version of its layout, or 0 if it has only an invitation.
     pub layout: Version,
     /// Client URLs of its members. Empty if they are not known yet.
     pub endpoints: Vec<String>,

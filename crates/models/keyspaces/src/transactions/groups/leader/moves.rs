@@ -177,7 +177,7 @@ impl TransactionHost {
             mover.reported = news;
             mover.reports_at = now + REPORT_INTERVAL;
             let report = Report {
-                layout: layout.version,
+                layout: if membership.own == GroupId(0) { Version(0) } else { layout.version },
                 endpoints: self.groups.endpoints.clone(),
                 usage: mover.survey.usage(now, membership),
                 moved_bytes: transfer.cursor.bytes,
