@@ -12,8 +12,8 @@ use bytes::Bytes;
 /// Maximum length of a key of an [`OrderedMap`], in bytes: a common limit of storage engines.
 pub const MAP_KEY_BYTES_MAX: usize = u16::MAX as usize;
 
-/// An ordered map from byte strings to byte strings. [`MemoryMap`] is used in the simulator, a storage engine
-/// on servers.
+/// An ordered map from byte strings to byte strings. [`MemoryMap`] is used in tests, and a storage engine
+/// on servers and in the simulator.
 ///
 /// Keys are ordered bytewise. They have 1 to [`MAP_KEY_BYTES_MAX`] bytes, and do not begin with `ff`.
 pub trait OrderedMap {

@@ -235,6 +235,9 @@ impl WeakHost {
         let Some(hosted) = self.hosted.get_mut(&space) else {
             return self.answers.push((ticket, Err(WeakError::NotHere)));
         };
+        if hosted.is_held {
+            return self.answers.push((ticket, Err(WeakError::Refused(Refusal::Full))));
+        }
         if waiting >= self.config.requests_max {
             return self.answers.push((ticket, Err(WeakError::Refused(Refusal::Busy))));
         }
@@ -298,6 +301,9 @@ impl WeakHost {
                 && !write_unless_full(self.begun.note(*id, hosted.state().origin().since, files))?
             {
                 self.lines.push(lifecycle::cannot_start(name));
+                for notice in mem::take(&mut out.notices) {
+                    self.lines.push(describe_notice(name, notice)?);
+                }
                 // The next round of gossip causes another attempt.
                 hosted.hold(out);
                 continue;

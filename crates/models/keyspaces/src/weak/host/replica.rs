@@ -22,6 +22,8 @@ pub struct Hosted {
     is_touched: bool,
     /// True while it fetches its data from the peers, and its damaged log is kept aside.
     pub(super) is_rejoining: bool,
+    /// True while a full disk keeps it out of the list of begun keyspaces, so that its effects wait.
+    pub(super) is_held: bool,
     pub(super) digests: Digests,
     /// Requests in progress.
     pub(super) waiting: BTreeSet<Ticket>,
@@ -111,6 +113,7 @@ impl Hosted {
             is_touched: true,
             is_rejoining: false,
             digests: Digests::default(),
+            is_held: false,
             waiting: BTreeSet::new(),
         }
     }
@@ -137,12 +140,14 @@ impl Hosted {
             return None;
         }
         either!(&mut self.node, node => node.flush(now, &mut self.out));
+        self.is_held = false;
         Some(mem::take(&mut self.out))
     }
 
     /// Keeps the effects of a flush for the next one.
     pub(super) fn hold(&mut self, out: WeakOutbox) {
         self.out = out;
+        self.is_held = true;
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {

@@ -102,6 +102,9 @@ impl WeakHost {
         }
         self.hosted.values().find_map(|hosted| {
             let name = &hosted.space.name;
+            if hosted.is_held {
+                return Some(cannot_start(name));
+            }
             Some(match hosted.state().may_read().err()? {
                 Refusal::Joining => format!(
                     "the keyspace `{name}` is still catching up: check that a member with its data is \
