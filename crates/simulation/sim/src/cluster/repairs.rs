@@ -74,10 +74,8 @@ impl Cluster<'_> {
         let mut copies: BTreeMap<u64, Vec<&SimMap>> = BTreeMap::new();
         for (_, member) in self.current_members(group) {
             let Some(replica) = &member.host.replica else { return false };
-            if member.map.damage().is_none()
-                || !replica.repair_status().is_running
-                || replica.log_status().base.0 == 0
-            {
+            let has_state = member.map.damage().is_none() && replica.applied().0 > 0;
+            if has_state || !replica.repair_status().is_running || replica.log_status().base.0 == 0 {
                 return false;
             }
             // A member that has lost its state, or the index of it, contributes nothing.

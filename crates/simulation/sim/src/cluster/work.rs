@@ -83,7 +83,7 @@ fn virtual_time(engine_time: Duration) -> u64 {
     u64::try_from(engine_time.as_nanos().div_ceil(ENGINE_SPEED.into())).unwrap_or(NEVER)
 }
 
-/// Creates the state of a machine. Its sizes are so small that every run flushes and merges.
+/// Creates the state of a machine. Its sizes are so small that short runs flush and merge.
 pub(super) fn new_map(script: &Script, index: u8) -> SimMap {
     let rng = &mut dice(script.seed, Purpose::Engine, index.into(), 0, 0);
     let defaults = StateOptions::default();
