@@ -20,7 +20,9 @@ pub(super) fn wait(cx: &mut Context<'_, '_>, target: &Target, keys: Keys<'_>) ->
         cx.require_fresh_state()?;
     }
 
-    let deadline = cx.end_of_wait(wait);
+    // A stalled member may see no changes although it knows a leader, for example after its removal.
+    let was_stalled = cx.services.health.is_stalled();
+    let deadline = cx.end_of_wait(if was_stalled { wait.min(cx.config.request_timeout) } else { wait });
     // A member without a leader sees no changes. Its read fails, so that the client tries another one.
     let leader = cx.conditions.leader;
     if leader.is_none() && target.level == Model::Linearizable {
@@ -29,7 +31,8 @@ pub(super) fn wait(cx: &mut Context<'_, '_>, target: &Target, keys: Keys<'_>) ->
     watches::begin(cx, watched)?;
     Ok(Wait::new(move |cx| {
         let is_current = cx.conditions.leader == leader && !cx.conditions.is_draining;
-        if is_current && watches::is_waiting(cx) {
+        let has_stalled = cx.services.health.is_stalled() && !was_stalled;
+        if is_current && !has_stalled && watches::is_waiting(cx) {
             cx.wake_on_leader_change();
             ready!(cx.until(deadline));
         }
