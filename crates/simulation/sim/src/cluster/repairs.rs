@@ -74,12 +74,12 @@ impl Cluster<'_> {
         let mut copies: BTreeMap<u64, Vec<&SimMap>> = BTreeMap::new();
         for (_, member) in self.current_members(group) {
             let Some(replica) = &member.host.replica else { return false };
-            let has_state = member.map.damage().is_none() && replica.applied().0 > 0;
-            if has_state || !replica.repair_status().is_running || replica.log_status().base.0 == 0 {
+            let is_empty = member.map.first_key(b"").is_none();
+            let is_intact = !is_empty && member.map.damage().is_none();
+            if is_intact || !replica.repair_status().is_running || replica.log_status().base.0 == 0 {
                 return false;
             }
-            // A member that has lost its state, or the index of it, contributes nothing.
-            if member.damaged_at > 0 {
+            if !is_empty {
                 copies.entry(member.damaged_at).or_default().push(&member.map);
             }
         }

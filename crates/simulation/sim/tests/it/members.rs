@@ -188,3 +188,10 @@ fn changing_members_keep_their_promises() {
         }
     }
 }
+
+#[test]
+fn a_waiting_read_leaves_a_removed_member_that_still_knows_a_leader() {
+    let script = include_str!("waiting_at_removed_member.synod").parse().expect("a script");
+    let outcome = synod_sim::run(&script, &mut synod_sim::NoTrace).expect("the protocol is known");
+    assert!(outcome.passed(), "{outcome}");
+}

@@ -111,7 +111,8 @@ impl Etcd {
         let checker = &mut self.mvcc.checker;
         let member = &cluster.nodes[usize::from(index)];
         let is_needed = cluster.run.script.mvcc > 0 || cluster.run.script.drills.is_some();
-        let Some(replica) = member.replica().filter(|_| is_needed) else { return };
+        // Damage can stop an entry halfway. The member serves nothing of that state.
+        let Some(replica) = member.trusted().filter(|_| is_needed) else { return };
         let store = replica.machine().store();
         checker.observed.compacted = checker.observed.compacted.max(store.compacted_revision().0);
         let mut checked = Ok(());
