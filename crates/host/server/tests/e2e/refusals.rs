@@ -69,7 +69,7 @@ fn foreign_or_lost_data_directories_are_refused() {
     std::fs::write(&identity, text.replace("synod-data 15", "synod-data 2")).expect("written");
     let output = refusal(config.clone());
     assert!(
-        output.to_string().contains("has format 2, but this version of Synod reads format 14"),
+        output.to_string().contains("has format 2, but this version of Synod reads format 15"),
         "{output}"
     );
     std::fs::write(&identity, text).expect("written");
