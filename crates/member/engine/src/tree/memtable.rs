@@ -24,6 +24,8 @@ const HEADER_BYTES: usize = 8;
 const RECORD_BYTES_USUAL: usize = 32;
 /// Length of the value in the header of a removal.
 const REMOVED: u32 = u32::MAX;
+/// Memory of a part of [`Records`], in bytes. It is fixed, so that WebAssembly flushes at the same moments.
+const PART_BYTES: usize = 32;
 /// Memory of a key in the tree, in bytes, if its node is only half full.
 const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
 
@@ -156,7 +158,7 @@ impl Memtable {
         }
         let mut place = Place { part: self.records.0.len() as u32, offset: 0 };
         self.records.0.push(self.spare.split().freeze());
-        self.bytes += len + size_of::<Bytes>();
+        self.bytes += len + PART_BYTES;
         let mut keys = Vec::with_capacity(len.min(CHUNK_BYTES) / RECORD_BYTES_USUAL);
         while (place.offset as usize) < len {
             let record = self.records.at(place);
@@ -410,7 +412,7 @@ mod tests {
     fn overwritten_values_count_towards_the_size() {
         let mut memtable = Memtable::default();
         memtable.write(&mut [(&b"key"[..], Some(&b"12345"[..])), (b"key", None)].into_iter());
-        assert_eq!(memtable.bytes(), 2 * (HEADER_BYTES + 3) + 5 + ENTRY_BYTES + size_of::<Bytes>());
+        assert_eq!(memtable.bytes(), 2 * (HEADER_BYTES + 3) + 5 + ENTRY_BYTES + PART_BYTES);
         assert_eq!(memtable.get(b"key").map(|record| record.value), Some(None));
     }
 }
