@@ -70,9 +70,12 @@ impl Conditions {
             ..*self
         };
 
-        if new.is_trusted != self.is_trusted || new.is_abstaining != self.is_abstaining {
+        let was_serving = (self.is_trusted, self.is_abstaining);
+        if self.is_trusted && !new.is_trusted || new.is_abstaining && !self.is_abstaining {
             tasks.wake_all();
-        } else if new.trusted_users != self.trusted_users {
+        } else if (new.is_trusted, new.is_abstaining) != was_serving
+            || new.trusted_users != self.trusted_users
+        {
             tasks.defer_all();
         }
         if new.leader != self.leader || new.is_leader != self.is_leader || new.epoch != self.epoch {

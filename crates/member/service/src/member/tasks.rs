@@ -257,12 +257,11 @@ impl Tasks {
     }
 
     pub(super) fn on_leader_change(&mut self) {
-        for id in mem::take(&mut self.leader_followers) {
-            if is_job(id) { self.wake(id) } else { self.defer(id) }
-        }
+        mem::take(&mut self.leader_followers).into_iter().for_each(|id| self.wake_in_turn(id));
     }
 
-    /// Polls all tasks in this run, so that none misses a quarantine or the stop.
+    /// Polls all tasks in this run, so that none misses a quarantine or the stop. That ignores the shares, so
+    /// it is only for events that make the calls fail, which takes little work.
     pub(super) fn wake_all(&mut self) {
         for id in Vec::from_iter(self.entries.keys().copied()) {
             self.deliver(id, Priority::Urgent, |_| {});
@@ -270,7 +269,7 @@ impl Tasks {
     }
 
     pub(super) fn defer_all(&mut self) {
-        Vec::from_iter(self.entries.keys().copied()).into_iter().for_each(|id| self.defer(id));
+        Vec::from_iter(self.entries.keys().copied()).into_iter().for_each(|id| self.wake_in_turn(id));
     }
 
     /// Wakes the tasks whose wait is over.
@@ -500,6 +499,10 @@ impl Tasks {
         let old = self.entries.insert(id, Entry { task, account, ready_since: None, is_deferred: false });
         assert!(old.is_none(), "the host never repeats the id of a call");
         self.wake(id);
+    }
+
+    fn wake_in_turn(&mut self, id: TaskId) {
+        if is_job(id) { self.wake(id) } else { self.defer(id) }
     }
 
     fn next_turn(&mut self) -> Option<(TaskId, Turn)> {

@@ -38,6 +38,18 @@ fn only_requests_that_add_data_are_rejected_without_space() {
 }
 
 #[test]
+fn waiting_calls_still_take_turns_when_the_state_becomes_trusted() {
+    const CALLS: usize = 100;
+    // The first run finds a trusted state, like the one after a repair.
+    let mut host = Host::new(1);
+    for _ in 0..CALLS {
+        host.open(0, Caller::default(), Request::Admit(Policy::read(ROUTE)));
+    }
+    host.run_member(0);
+    assert!((1..CALLS / 2).contains(&host.out.outputs.len()));
+}
+
+#[test]
 fn a_cancelled_login_counts_until_its_hash_is_done() {
     let mut host = Host::with_users();
     for id in 1..=3 {
