@@ -24,6 +24,12 @@ pub enum Command {
         /// Highest zxid that the client has seen.
         last_zxid: Zxid,
     },
+    /// Moves a session to the user who has logged in on its connection. It began before the login, so until
+    /// then it counts among the sessions of strangers, and lasts only as long as it has a connection.
+    Claim {
+        /// The connection.
+        attachment: Attachment,
+    },
     /// Applies consecutive writes of one connection, with the [lookups](crate::protocol::opcode::is_lookup)
     /// between them. Each succeeds or fails alone, and each change has its own zxid.
     Write {
@@ -202,6 +208,7 @@ wire_format!(enum Command {
     4 => BeginTerm { term },
     5 => Expire { term, due },
     6 => Import { id, users_revision, step },
+    7 => Claim { attachment },
 });
 wire_format!(enum ImportStep { 1 => Begin { root }, 2 => Nodes { nodes }, 3 => Finish { zxid }, 4 => Abort });
 wire_format!(struct Attachment { session, number });

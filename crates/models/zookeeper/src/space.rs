@@ -22,6 +22,7 @@ pub enum Limited {
 pub fn creates(command: &Bytes) -> Option<Limited> {
     match Command::from_log(command)?.ok()? {
         Command::Connect { session, .. } => (session == SessionId::default()).then_some(Limited::Session),
+        Command::Claim { .. } => Some(Limited::Session),
         Command::Write { frames, .. } => {
             frames.iter().any(may_create_timed_node).then_some(Limited::TimedNode)
         }

@@ -88,6 +88,7 @@ fn of_zookeeper(command: synod_zookeeper::Command) -> Option<String> {
         Reject { .. } => "close session".to_owned(),
         BeginTerm { .. } => "session term".to_owned(),
         Expire { due, .. } => format!("expire {} sessions or nodes", due.len()),
+        Claim { .. } => "claim a session".to_owned(),
         Import { .. } => "import nodes".to_owned(),
     })
 }

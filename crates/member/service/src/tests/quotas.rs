@@ -207,6 +207,18 @@ fn zookeepers_sessions_without_a_login_block_new_ones_only_until_their_login_tim
     nobody.on_host("10.0.1.1").zookeeper();
 }
 
+#[test]
+fn a_session_of_zookeeper_counts_for_its_user_after_the_login() {
+    let nobody = Client::root(cluster(1)).nobody();
+    let logged_in = |host| {
+        let mut session = nobody.on_host(host).try_zookeeper()?;
+        session.succeed(Request::Auth { scheme: "digest".into(), credential: "root:root".into() });
+        session.call(Request::Ping).map(|_| session)
+    };
+    assert_eq!(fill(|_| logged_in("10.0.0.1").is_some()), USER_HOST_SHARE);
+    assert!(logged_in("10.0.0.2").is_some());
+}
+
 fn with_quota(members: usize) -> Host {
     Host::with(members, |config| {
         let reserve = Reserve::Bytes(1 << 30);

@@ -94,6 +94,8 @@ enum State {
     Connecting(ConnectResponse),
     /// The head of the queue may run.
     Idle,
+    /// The claim of the session is in flight.
+    Claiming,
     /// A command with this many requests from the head is in flight.
     Writing(usize),
     /// The `sync` at the head is in flight.
@@ -205,13 +207,16 @@ impl Connection {
             (State::Writing(count), Reply::Applied(Applied::Written(written))) => {
                 self.on_written(count, written)
             }
+            (State::Claiming, Reply::Applied(Applied::Done)) => {}
             // The writes are still in the queue. They are proposed again after a new check.
             (State::Writing(_), Reply::Applied(Applied::UsersChanged)) => {}
             (
-                State::Writing(_) | State::Syncing,
+                State::Writing(_) | State::Syncing | State::Claiming,
                 Reply::Failed(ClientError::Busy | ClientError::NoLeader),
             )
-            | (State::Syncing, Reply::Failed(ClientError::Timeout)) => self.state = State::Busy,
+            | (State::Syncing | State::Claiming, Reply::Failed(ClientError::Timeout)) => {
+                self.state = State::Busy
+            }
             (State::Syncing, Reply::Reached) => self.state = State::Synced,
             (_, reply) => self.on_failure(&reply),
         }
@@ -390,6 +395,7 @@ impl Connection {
     pub(super) fn is_runnable(&self, turn: &Turn<'_>) -> bool {
         let has_work = match (&self.state, self.queue.front()) {
             (State::Greeted(_), _) => true,
+            _ if self.must_claim(turn) => true,
             (State::Idle | State::Synced | State::Counting(_) | State::Listing(_), Some(head)) => {
                 self.renewal.covers(head.arrived)
             }
@@ -401,6 +407,14 @@ impl Connection {
             && self.paused_until.is_none()
             && self.admission.is_current(turn.users_revision)
             && self.output.unsent_bytes() < CONGESTED_BYTES
+    }
+
+    /// True if the client has logged in, and its session still counts as that of a stranger.
+    fn must_claim(&self, turn: &Turn<'_>) -> bool {
+        matches!(self.state, State::Idle)
+            && !self.admission.is_denied()
+            && !turn.config.allows_anonymous
+            && self.session().is_some_and(|session| turn.tree.is_unclaimed(session))
     }
 
     /// True if the head of the queue may leave much output unsent.
@@ -428,6 +442,11 @@ impl Connection {
     fn run_head(&mut self, has_room: bool, turn: &mut Turn<'_>) -> Result<(), ModelError> {
         match (&self.state, self.queue.front()) {
             (State::Greeted(request), _) => self.connect(request.clone(), turn),
+            _ if self.must_claim(turn) => {
+                let claim = Command::Claim { attachment: self.attachment.expect("it has a session") };
+                self.state = State::Claiming;
+                self.submit(Purpose::Request, ReplicaRequest::Propose(claim.to_log()), turn);
+            }
             (_, None) => unreachable!("the connection is runnable"),
             (_, Some(head)) if self.admission.is_denied() && !precedes_login(head.opcode) => {
                 // The next request must not continue the parts of this one.
@@ -569,10 +588,9 @@ impl Connection {
         if let Some(attachment) = self.attachment.filter(|_| why != DETACHED) {
             // Some clients disconnect without waiting for the reply to `Close`.
             let has_closed = self.queue.front().is_some_and(|head| head.opcode == opcode::CLOSE);
+            let is_unclaimed = attachment.number == 1 || turn.tree.is_unclaimed(attachment.session);
             if has_closed
-                || self
-                    .login_deadline()
-                    .is_some_and(|deadline| attachment.number == 1 || deadline <= turn.now)
+                || self.login_deadline().is_some_and(|deadline| is_unclaimed || deadline <= turn.now)
             {
                 turn.out.push(rejection(self.id, attachment));
             } else if self.renewal.is_owed {

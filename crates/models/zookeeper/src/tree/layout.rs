@@ -55,6 +55,8 @@ pub(super) struct Session {
     pub(super) ephemeral_bytes: u64,
     /// True if the cluster has lost history since the session began, so that it cannot be continued.
     pub(super) is_lost: bool,
+    /// True if the session needed a login, and none of its connections has had one.
+    pub(super) is_unclaimed: bool,
 }
 
 /// A stored node. Clients see the low 32 bits of its counters.
@@ -107,7 +109,7 @@ pub(super) enum Data {
 }
 
 wire_format!(struct Meta { zxid, node_count, data_bytes, last_session, last_timer });
-wire_format!(struct Session { password_hash, attachment, ephemerals, ephemeral_bytes, is_lost });
+wire_format!(struct Session { password_hash, attachment, ephemerals, ephemeral_bytes, is_lost, is_unclaimed });
 wire_format!(struct Record {
     czxid, mzxid, pzxid, imported, ctime, mtime, version, aversion, created, children, kind, timer, acl, data,
 });

@@ -167,7 +167,9 @@ impl DataModel for Tree {
             Command::Connect { .. } | Command::Write { .. } if self.is_importing() => {
                 Applied::Refused(IMPORTING)
             }
-            Command::Write { attachment, .. } | Command::Reject { attachment }
+            Command::Write { attachment, .. }
+            | Command::Claim { attachment }
+            | Command::Reject { attachment }
                 if !self.is_attached(attachment) =>
             {
                 Applied::Refused(DETACHED)
@@ -175,6 +177,7 @@ impl DataModel for Tree {
             Command::Connect { session, password_hash, timeout_ms, last_zxid } => {
                 self.connect(context, session, &password_hash, timeout_ms, last_zxid)?
             }
+            Command::Claim { attachment } => self.claim(context, attachment.session)?,
             Command::Write { attachment, caller, limits, frames, .. } => {
                 let writer = Writer { session: attachment.session, caller: &caller, limits };
                 Applied::Written(self.run_all(context, &writer, frames)?)

@@ -55,6 +55,11 @@ impl Tree {
         self.sessions.get(&session).is_some_and(|session| session.attachment == number)
     }
 
+    /// True if the session exists, and has not been [claimed](crate::Command::Claim) although it needs that.
+    pub(crate) fn is_unclaimed(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some_and(|session| session.is_unclaimed)
+    }
+
     pub(super) fn connect(
         &mut self,
         context: &Context,
@@ -86,7 +91,8 @@ impl Tree {
             self.table.leases_mut().ledger_mut().hold(id.0, 1);
             self.meta.zxid.0 += 1;
             let password_hash = Bytes::copy_from_slice(password_hash);
-            self.sessions.insert(id, Session { password_hash, ..Session::default() });
+            let is_unclaimed = context.cluster.users_revision.is_some();
+            self.sessions.insert(id, Session { password_hash, is_unclaimed, ..Session::default() });
         }
         self.change_session(id, &|session| session.attachment += 1);
         self.changes.iter_mut().for_each(|changes| changes.sessions.push(id));
@@ -94,6 +100,18 @@ impl Tree {
         self.table.leases_mut().remove(id.0);
         self.table.leases_mut().insert(id.0, Duration::from_millis(timeout_ms));
         Ok(Applied::Connected(Attachment { session: id, number: self.sessions[&id].attachment }))
+    }
+
+    /// Moves a session to the holder of the command, or ends it if that holder has no room.
+    pub(super) fn claim(&mut self, context: &Context, id: SessionId) -> Result<Applied, ModelError> {
+        let ledger = self.table.leases_mut().ledger_mut();
+        ledger.release(id.0);
+        if !ledger.has_room(1) {
+            return self.end_session(context, id).map(|()| Applied::Refused(Limit::Sessions.reason()));
+        }
+        ledger.hold(id.0, 1);
+        self.change_session(id, &|session| session.is_unclaimed = false);
+        Ok(Applied::Done)
     }
 
     /// Ends a session, and deletes its ephemeral nodes with one zxid.

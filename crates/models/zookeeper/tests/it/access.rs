@@ -97,6 +97,24 @@ fn a_client_that_has_lost_its_access_loses_its_locks_although_it_has_watches() {
 }
 
 #[test]
+fn only_a_session_that_has_had_a_login_outlasts_a_connection_without_one() {
+    for logs_in in [false, true] {
+        let mut member = Member::new();
+        member.conditions.users_revision = Some(1);
+        let first = member.connect();
+        if logs_in {
+            member.run(first, &[login("u:p")]);
+            member.service.on_verified(first, Access::User, Some(1));
+            member.settle();
+        }
+        let (second, _) = member.resume(member.session(), Zxid(0));
+        member.service.on_closed(second);
+        member.settle();
+        assert_eq!(member.tree.sessions().len(), usize::from(logs_in));
+    }
+}
+
+#[test]
 fn a_login_after_refused_watches_closes_the_connection() {
     let mut member = Member::new();
     member.conditions.users_revision = Some(1);
