@@ -47,6 +47,8 @@ pub(super) struct Measured<T> {
     pub result: Option<T>,
     /// Work of its reads.
     pub work: Duration,
+    /// Size of the pairs that it has read, in bytes.
+    pub bytes: usize,
 }
 
 impl Bound {
@@ -90,7 +92,8 @@ impl Context<'_> {
             // The other members may not know the runs that the earlier steps have passed.
             let earlier = mem::take(&mut self.task.failed_trials).saturating_sub(1) * long.entries;
             let work = work_of_keys(earlier + ended.as_ref().map_or(long.entries, |(_, reads)| reads.cost()));
-            return Poll::Ready(Measured { result: ended.map(|(result, _)| result), work });
+            let bytes = ended.as_ref().map_or(0, |(_, reads)| reads.bytes as usize);
+            return Poll::Ready(Measured { result: ended.map(|(result, _)| result), work, bytes });
         }
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct Host {
     pub(super) forwarded: BTreeMap<TaskId, Forward>,
     /// True if the links drop the responses to forwarded requests, without failing.
     pub(super) drops_responses: bool,
-    environment: Roomy,
+    pub(super) environment: Roomy,
     last_call: TaskId,
 }
 
@@ -91,7 +91,7 @@ impl Host {
             is_stalled: false,
             forwarded: BTreeMap::new(),
             drops_responses: false,
-            environment: Roomy { clock, now: Time::ZERO, rng: Rng::new(7) },
+            environment: Roomy { clock, now: Time::ZERO, rng: Rng::new(7), room_bytes: usize::MAX },
             last_call: TaskId(0),
         }
     }
@@ -269,8 +269,10 @@ impl Host {
     }
 }
 
-/// An environment without limits of memory.
-struct Roomy {
+/// An environment that counts no memory.
+pub(super) struct Roomy {
+    /// Size of the largest response that has room.
+    pub(super) room_bytes: usize,
     clock: Clock,
     now: Time,
     rng: Rng,
@@ -311,8 +313,8 @@ impl Environment for Roomy {
         String::new()
     }
 
-    fn has_room(&self, _: ConnectionId, _: usize) -> bool {
-        true
+    fn has_room(&self, _: ConnectionId, bytes: usize) -> bool {
+        bytes <= self.room_bytes
     }
 
     fn reserve(&mut self, _: ConnectionId, _: TaskId, _: usize) {}

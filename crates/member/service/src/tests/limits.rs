@@ -217,3 +217,25 @@ fn concurrent_grants_exceed_neither_the_size_of_a_role_nor_the_quota() {
         assert_eq!(bytes / 10_000, grants);
     }
 }
+
+#[test]
+fn large_responses_of_the_http_api_wait_for_memory() {
+    let client = Client::of(Host::new(1));
+    client.create("a", "linearizable");
+    client.write("a", "k", &"v".repeat(100_000));
+    let get = json!({"branches": [{"participant": "a", "work": [{"get": {"key": "k"}}]}]}).to_string();
+    let requests = [
+        ("GET /v1/keyspaces/a/keys/k", ""),
+        ("GET /v1/keyspaces/a/keys", ""),
+        ("POST /v1/transactions", &get),
+    ];
+    for (line, body) in requests {
+        client.host().environment.room_bytes = 200_000;
+        let response = client.begin_http(line, body);
+        client.pass(std::time::Duration::from_millis(100));
+        assert!(client.host().unread.values().all(|outputs| outputs.is_empty()), "{line}");
+
+        client.host().environment.room_bytes = usize::MAX;
+        assert_eq!(response().status, 200);
+    }
+}

@@ -42,12 +42,11 @@ impl Transaction {
         Transaction { branches, route: RouteChoice::Auto, timeout, at: None, key: None, guard: Bytes::new() }
     }
 
-    /// Visits what the transaction reads in this group, if it has operations on prefixes. Only those can pass
-    /// deleted keys and old versions.
+    /// Visits what the transaction reads in this group, if it returns values, or has operations on prefixes.
+    /// Only the latter can pass deleted keys and old versions.
     pub fn trial(&self, state: &Keyspaces) {
-        let has_prefix =
-            |it: &Branch| matches!(&it.work, Work::Keys(ops) if ops.iter().any(KeyOp::is_prefix));
-        if self.branches.iter().any(has_prefix)
+        let reads = |op: &KeyOp| op.is_prefix() || matches!(op, KeyOp::Get { .. });
+        if self.branches.iter().any(|it| matches!(&it.work, Work::Keys(ops) if ops.iter().any(reads)))
             && let Ok(planned) = plan(state.registry(), self.clone(), &Limits::HIGHEST, usize::MAX)
         {
             let view = self.at.filter(|at| state.has_version(*at)).map_or(View::Stored, View::At);

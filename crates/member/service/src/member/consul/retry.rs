@@ -64,7 +64,7 @@ impl Retry {
                 Measured { result: None, .. } if matches!(command, Command::Txn { ops } if ops.len() > 1) => {
                     return Poll::Ready(Ok(Err(Refusal::TooMuch(Limit::Keys))));
                 }
-                Measured { result, work } => *self.work.insert(work + work_of_keys(result.unwrap_or(0))),
+                Measured { result, work, .. } => *self.work.insert(work + work_of_keys(result.unwrap_or(0))),
             },
         };
 

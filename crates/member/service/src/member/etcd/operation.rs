@@ -433,7 +433,7 @@ impl Operation {
 
     fn propose(&self, cx: &mut Context<'_>, command: &Command) -> Poll<Result<(Stage, Limits), Refusal>> {
         let mut limits = cx.config.etcd.command_limits;
-        let Measured { result, work } =
+        let Measured { result, work, .. } =
             ready!(cx.measure(|cx| cx.state().store().trial(command, cx.login().name(), limits)));
         // Common transactions name too few values to read much.
         let may_grow =

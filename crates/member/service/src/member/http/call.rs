@@ -106,6 +106,9 @@ impl Call for HttpCall {
             };
         };
 
+        if cx.task.held > 0 {
+            cx.reserve(cx.task.held);
+        }
         self.report(cx, &response);
         Poll::Ready(Ok(member::Response::Http(response)))
     }

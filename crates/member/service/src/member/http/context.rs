@@ -28,6 +28,13 @@ const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
 /// because they have no entry.
 const LONG_READ_MIN: Duration = Duration::from_millis(5);
 
+/// Number of copies of a response that exist during its conversion: the pairs, the JSON values, and the text.
+const RESPONSE_COPIES: usize = 3;
+/// Maximum size that a transaction reserves for what it reads, in bytes. Each scan returns at most one page.
+const RESPONSE_BYTES_MAX: usize = 4 * synod_keyspaces::LIST_BYTES_MAX;
+/// Size from which a response needs room, in bytes. The number of connections bounds smaller ones.
+const COUNTED_BYTES_MIN: usize = 8 << 10;
+
 /// A request with the member that executes it.
 pub(super) struct Context<'a, 'm> {
     pub member: &'a mut member::Context<'m>,
@@ -134,6 +141,15 @@ impl Context<'_, '_> {
     }
 }
 
+/// Memory.
+impl Context<'_, '_> {
+    /// Waits for the memory of a response with this many bytes of keys and values. The call keeps it until
+    /// the front end has the response.
+    pub(super) fn hold_response(&mut self, bytes: usize) -> Poll<()> {
+        if bytes < COUNTED_BYTES_MIN { Poll::Ready(()) } else { self.hold(RESPONSE_COPIES * bytes) }
+    }
+}
+
 /// Work that begins at once, and has a result later.
 impl Context<'_, '_> {
     /// Waits for the replica's reply. That to a command comes when this member has applied it.
@@ -172,6 +188,7 @@ impl Context<'_, '_> {
         let expires = self.queue_deadline().min(began + transaction.timeout.min(COORDINATOR_TIMEOUT) / 4 * 3);
         let mut transaction = Some(transaction);
         let mut measured = None;
+        let mut response_bytes = 0;
         let mut turn = None;
         let mut running = None;
 
@@ -185,6 +202,11 @@ impl Context<'_, '_> {
                     let is_long_read =
                         work >= LONG_READ_MIN && transaction.is_snapshot(cx.state().registry());
                     measured = Some((work, is_long_read));
+                    response_bytes = trial.bytes.min(RESPONSE_BYTES_MAX);
+                }
+                if cx.hold_response(response_bytes).is_pending() {
+                    ready!(cx.until(expires));
+                    return Poll::Ready(Err(ClientError::Busy.into()));
                 }
                 if let Some((work, false)) = measured {
                     ready!(cx.window_turn(&mut turn, work, expires))?;

@@ -18,6 +18,9 @@ use synod_protocols::Wire;
 use synod_protocols::commit::{Found, KeyOp, Refusal};
 use synod_protocols::log::Index;
 
+/// Memory that a page from several groups reserves, in bytes. Most pages are much smaller than their limit.
+const RANGES_PAGE_BYTES: usize = synod_keyspaces::LIST_BYTES_MAX / 4;
+
 /// The keys that a read has found.
 struct Snapshot {
     pairs: Vec<(Bytes, Bytes)>,
@@ -123,8 +126,13 @@ fn read_keys(
     at: Option<Version>,
 ) -> Handled<Snapshot> {
     open_session(cx, space.clone(), level)?.then(move |cx, session| {
-        let read = if cx.state().keyspaces().is_divided(space.id) { read_ranges } else { read_locally };
-        read(cx, Target { space, level }, session, keys, at)
+        if !cx.state().keyspaces().is_divided(space.id) {
+            return read_locally(cx, Target { space, level }, session, keys, at);
+        }
+        // The size of a page is not known until other groups have sent it.
+        let bytes = if matches!(keys, Keys::Page { .. }) { RANGES_PAGE_BYTES } else { 0 };
+        Wait::new(move |cx| cx.hold_response(bytes).map(Ok))
+            .then(move |cx, ()| read_ranges(cx, Target { space, level }, session, keys, at))
     })
 }
 
@@ -140,8 +148,10 @@ fn read_locally(
     let request = ReadRequest { space: space.id, level, keys, at, seen, deadline };
     let mut read = Read::new(cx.now, coordinator_of(cx.config.cluster), request);
     let mut barrier = None;
+    let mut bytes = 0;
     Ok(Wait::new(move |cx| {
         loop {
+            ready!(cx.hold_response(bytes));
             let progress = read.poll(cx.now, cx.replica.applied(), cx.state().keyspaces());
             match progress.map_err(|error| read_failure(&space, error))? {
                 Progress::Confirm => {
@@ -151,6 +161,9 @@ fn read_locally(
                 // The read itself explains a timeout.
                 Progress::Wait { index, until, .. } => _ = ready!(catch_up(cx, index, until)),
                 Progress::Done { pairs, index, version } => {
+                    // Without room, the pairs are dropped, and read again later.
+                    bytes = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
+                    ready!(cx.hold_response(bytes));
                     return Poll::Ready(Ok(Snapshot {
                         pairs,
                         may_continue: false,
