@@ -20,6 +20,9 @@ const FREE_LIST_PAGE: u64 = 2;
 const CONTENT_PAGE: u64 = 3;
 /// Minimum number of children of a branch. bbolt panics when it changes a branch with only one.
 const CHILDREN_MIN: usize = 2;
+/// Minimum ratio of a page to its unused end. A page grows by additional ones until it is used that well,
+/// because values of 2 kB would otherwise take 4 kB each.
+const UNUSED_DIVISOR: usize = 16;
 
 /// A database in progress.
 pub(super) struct Writer<F> {
@@ -203,7 +206,9 @@ impl<F: Write + Seek> Bucket<'_, F> {
         let page = &mut self.levels[level];
         // The last child of a full branch moves to the next one, so that none has only one child.
         let (elements_min, moved) = if level == 0 { (1, 0) } else { (CHILDREN_MIN + 1, 1) };
-        let is_full = HEADER_BYTES + page.bytes + element.bytes() > PAGE_BYTES;
+        let used = HEADER_BYTES + page.bytes;
+        let size = used.next_multiple_of(PAGE_BYTES);
+        let is_full = used + element.bytes() > size && (size - used) * UNUSED_DIVISOR <= size;
         if is_full && page.elements.len() >= elements_min {
             let rest = page.elements.split_off(page.elements.len() - moved);
             let full = mem::take(page);
@@ -232,6 +237,20 @@ mod tests {
     use super::super::bolt::Database;
     use super::*;
     use std::io::Cursor;
+
+    #[test]
+    fn a_database_is_hardly_larger_than_its_pairs() {
+        for value_bytes in [100, 1_400, 2_100, 4_100, 9_000] {
+            let mut writer = Writer::begin(Cursor::new(Vec::new())).expect("begun");
+            let mut bucket = writer.bucket("key");
+            (0..2_000_u32)
+                .for_each(|i| bucket.put(i.to_be_bytes().into(), vec![7; value_bytes]).expect("written"));
+            bucket.end().expect("written");
+            let (_, bytes) = writer.finish().expect("written");
+            let pairs = 2_000 * (ELEMENT_BYTES + 4 + value_bytes) as u64;
+            assert!(bytes < pairs / 100 * 108 + 5 * PAGE_BYTES as u64, "{bytes} for values of {value_bytes}");
+        }
+    }
 
     #[test]
     fn a_written_database_has_all_pairs_in_order() {
