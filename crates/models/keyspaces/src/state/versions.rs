@@ -6,7 +6,8 @@
 //!
 //! The map holds the newest values. An *undo log* holds each replaced value under its key and the version
 //! that replaced it. The value at version `v` is in the key's first undo entry after `v`, or else in the map.
-//! A queue lists the same entries by version. It serves expiry, and conditions on prefixes.
+//! A queue lists the same entries by version. It serves expiry, conditions on prefixes, and pages at a
+//! recent version, whose range may have many keys that were deleted before.
 //!
 //! Expiry raises the *horizon*: the oldest version that can still be read.
 
@@ -15,7 +16,7 @@ use super::groups::{Budget, Changed, Span};
 use super::timers::Timers;
 use super::{KeyspaceId, Keyspaces, LIST_BYTES_MAX, decode, value_key};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -31,6 +32,8 @@ const KEY_END: [u8; 2] = [0, 1];
 /// Maximum number of changed keys that all conditions on prefixes of one keyspace examine. Beyond it the
 /// version is too old.
 const EXAMINED_MAX: usize = 100_000;
+/// Number of keys in the queue that take as long to examine as one key takes in the undo log.
+const SEEK_KEYS: usize = 8;
 
 /// Time after which an expiry is repeated that a backup has delayed.
 const HELD_PAUSE: Duration = Duration::from_secs(1);
@@ -261,19 +264,31 @@ impl Keyspaces {
     ) -> Result<Undone, ModelError> {
         let mut undone = Undone { values: BTreeMap::new(), last };
         let mut bytes = 0;
-        let prefix = undo_prefix(space, prefix);
         let mut after = Bytes::copy_from_slice(after);
-        while at < self.clock.now
-            && let Some((entry, _)) =
-                self.first(&prefix, &Version(u64::MAX).key(&undo_entries(space, &after)))?
-        {
-            after = key_of(&entry);
+        let mut unchanged: usize = 0;
+        // The remaining keys, once the queue has turned out to be the shorter way to them.
+        let mut changed: Option<BTreeSet<Bytes>> = None;
+        while at < self.clock.now {
+            let next = match &mut changed {
+                Some(keys) => keys.pop_first(),
+                None => {
+                    let from = Version(u64::MAX).key(&undo_entries(space, &after));
+                    self.first(&undo_prefix(space, prefix), &from)?.map(|(entry, _)| key_of(&entry))
+                }
+            };
+            let Some(next) = next else { break };
+            after = next;
             if undone.last.as_ref().is_some_and(|last| after > *last) {
                 break;
             }
             if let Some(old) = self.replaced_value(space, &after, at)? {
                 bytes += after.len() + old.as_ref().map_or(0, |old| old.value.len());
                 undone.values.insert(after.clone(), old);
+            } else {
+                unchanged += 1;
+                if changed.is_none() && unchanged.is_power_of_two() {
+                    changed = self.changed_since(space, (prefix, &after), at, unchanged * SEEK_KEYS)?;
+                }
             }
             if undone.values.len() >= max || bytes > LIST_BYTES_MAX {
                 undone.last = Some(after);
@@ -281,6 +296,30 @@ impl Keyspaces {
             }
         }
         Ok(undone)
+    }
+
+    /// Returns the keys with a prefix after `after` that have changed since a version, unless more than
+    /// `keys_max` keys of any kind have.
+    fn changed_since(
+        &self,
+        space: KeyspaceId,
+        (prefix, after): (&[u8], &[u8]),
+        since: Version,
+        keys_max: usize,
+    ) -> Result<Option<BTreeSet<Bytes>>, ModelError> {
+        let mut changed = BTreeSet::new();
+        let mut examined = Ok(0);
+        self.table.scan_from(QUEUE, &since.next().key(QUEUE), &mut |_, entry| {
+            examined = decode(entry.clone()).map(|(at, keys): (KeyspaceId, Vec<String>)| {
+                let examined = examined.clone().unwrap_or(0) + keys.len();
+                let keys = keys.into_iter().map(Bytes::from);
+                changed.extend(keys.filter(|key| at == space && key.starts_with(prefix) && key > after));
+                examined
+            });
+            let may_continue = examined.as_ref().is_ok_and(|examined| *examined <= keys_max);
+            if may_continue { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        Ok((examined? <= keys_max).then_some(changed))
     }
 
     /// Checks that the keys of an operation have not changed since a version. `pending` are changes
