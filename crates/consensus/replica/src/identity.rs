@@ -13,7 +13,7 @@ use std::fmt::{self, Write};
 use synod_protocols::NodeId;
 
 /// First line of an identity file: the format version of the whole data directory.
-pub const DATA_FORMAT: &str = "synod-data 15";
+pub const DATA_FORMAT: &str = "synod-data 16";
 /// Maximum length of the name of a member or a cluster, in bytes.
 pub const NAME_BYTES_MAX: usize = 256;
 /// Maximum number of a member's additional URLs, because the records of all members must fit into a hello.
@@ -404,7 +404,7 @@ mod tests {
         let founder = identity();
         let text = founder.to_text();
         assert!(text.starts_with(
-            "synod-data 15\nself 2 started\ncluster 00000000000000c1 a cluster\nprotocol raft\n"
+            "synod-data 16\nself 2 started\ncluster 00000000000000c1 a cluster\nprotocol raft\n"
         ));
         assert_eq!(founder.record().map(|record| record.name.as_str()), Some("süd"));
         let members = vec![

@@ -5,6 +5,7 @@ use crate::transfer::{InvalidPart, Part, StagingStep};
 use crate::types::WallTime;
 use crate::versions::Versions;
 use bytes::Bytes;
+use std::task::Poll;
 use synod_protocols::log::{Index, Ticket};
 
 /// Metadata that a state machine stores for the replica, beside its own data.
@@ -21,8 +22,8 @@ pub struct Stored {
 #[error("{0}")]
 pub struct PersistError(pub String);
 
-/// Computation of a digest of a state. Each call does about a millisecond of work. The last one returns the
-/// digest.
+/// Computation of a digest of a state. Each call does about a millisecond of work, or begins it in the
+/// background. The last one returns the digest.
 pub type DigestTask<E> = Box<dyn FnMut() -> Result<Option<u64>, E>>;
 
 /// A deterministic state machine driven by a replicated log. The same commands in the same order give the
@@ -136,12 +137,22 @@ pub trait StateMachine {
 
     /// Reads the part of a view that begins at `from`; empty means the beginning.
     ///
-    /// The part has about `bytes_max` bytes, and at least one item. The same arguments always give the same
-    /// part.
+    /// The part has about `bytes_max` bytes, and at least one item.
     ///
     /// # Errors
     /// Fails if the stored state is unreadable or damaged.
     fn read(&self, view: &Self::View, from: &Bytes, bytes_max: usize) -> Result<Part, Self::Error>;
+
+    /// Same as [`StateMachine::read`], but may read in the background. The replica repeats the call until the
+    /// part is ready, because a member that waits for its disk cannot answer its peers.
+    fn poll_read(
+        &self,
+        view: &Self::View,
+        from: &Bytes,
+        bytes_max: usize,
+    ) -> Poll<Result<Part, Self::Error>> {
+        Poll::Ready(self.read(view, from, bytes_max))
+    }
 
     /// Continues to store the staged parts, without waiting. Returns true if `next` would not wait for them.
     ///

@@ -220,7 +220,7 @@ impl<S: StateMachine> Replica<S> {
                 self.expire_changes(now, None, out);
                 self.retry_changes(now, out);
             }
-            self.snapshots.serving.expire(now);
+            self.continue_serving(now, out);
             let status = self.log_status;
             self.expire(now, status.leader, out);
             self.follow_leader(&status);

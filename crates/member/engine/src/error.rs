@@ -13,6 +13,9 @@ pub enum StateError {
     /// Stored bytes are wrong, missing or unreadable. The text names the file.
     #[error("{0}")]
     Damaged(String),
+    /// The bytes are in no cache, and the read must not wait for the disk. The map never returns it.
+    #[error("a read would wait for the disk")]
+    Uncached,
 }
 
 impl StateError {
@@ -65,7 +68,7 @@ impl StateError {
     fn kind(&self) -> Option<FileErrorKind> {
         match self {
             StateError::Io(error) => Some(error.kind),
-            StateError::Damaged(_) => None,
+            StateError::Damaged(_) | StateError::Uncached => None,
         }
     }
 }

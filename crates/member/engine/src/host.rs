@@ -27,6 +27,9 @@ pub trait Files: Send + Sync {
     /// Reads exactly `len` bytes. The file may stay open until [`Files::close`].
     fn read(&self, name: &str, offset: u64, len: usize) -> Result<Bytes, FileError>;
 
+    /// Same as [`Files::read`], but returns `None` instead of waiting for the disk, if the system can tell.
+    fn read_cached(&self, name: &str, offset: u64, len: usize) -> Result<Option<Bytes>, FileError>;
+
     /// Same as [`Files::read`], but it bypasses caches if possible. `offset` is a multiple of 4,096.
     fn read_uncached(&self, name: &str, offset: u64, len: usize) -> Result<Bytes, FileError>;
 
@@ -91,15 +94,15 @@ pub enum Job {
     Merge,
     /// Verifies all files.
     Scrub,
-    /// Reads ahead of the snapshots that are being sent.
-    ReadAhead,
+    /// Reads views for digests and snapshots.
+    Read,
     /// Removes obsolete files.
     Trash,
 }
 
 impl Job {
     /// All jobs, in the order of their discriminants.
-    pub const ALL: [Job; 5] = [Job::Flush, Job::Merge, Job::Scrub, Job::ReadAhead, Job::Trash];
+    pub const ALL: [Job; 5] = [Job::Flush, Job::Merge, Job::Scrub, Job::Read, Job::Trash];
 }
 
 /// Makes one step of a job. Returns the pause before its next one, or `None` if it waits to be woken.

@@ -14,6 +14,9 @@
 //! that runs the steps of the background [jobs](Job). The server's host is in `synod-storage`, and the
 //! simulator's in [`simulated`].
 //!
+//! A view (`map/view.rs`) shares the memtables and the files, so it is cheap, and any thread can read it. The
+//! map's own reads can be told to fail instead of waiting for the disk.
+//!
 //! # Damage
 //! A chain of checksums leads from the root (`tree/root.rs`) to every stored byte (`tree/table.rs`). Each
 //! read verifies its part of the chain, and `jobs/scrub.rs` verifies everything. After the first damage, the
@@ -31,7 +34,7 @@ mod tree;
 pub use error::StateError;
 pub use host::{FileError, FileErrorKind, Files, Job, Scheduler, Step};
 pub use jobs::{Defragmentation, FlushSlot, MergeStats, ScrubStatus, Verified, verify};
-pub use map::{FileMap, FileView, WorkDone};
+pub use map::{FileMap, WorkDone};
 pub use options::{KeyPrefixes, Scale, StateOptions};
 
 use std::sync::{Mutex, MutexGuard};

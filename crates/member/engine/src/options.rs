@@ -21,7 +21,8 @@ pub struct StateOptions {
     pub buffer_bytes: u64,
     /// Maximum rate at which scrubbing reads, at least 1. Default 16 MiB.
     pub scrub_bytes_per_second: u64,
-    /// Pause between two passes of scrubbing. The first pass begins at once. Default 10 minutes.
+    /// Pause between two passes of scrubbing, for each 512 MiB of files, and at least once. The first pass
+    /// begins at once. Default 10 minutes.
     pub scrub_interval: Duration,
     /// Default [`Scale::FULL`].
     pub scale: Scale,

@@ -23,5 +23,5 @@ mod registration;
 #[cfg(test)]
 mod tests;
 
-pub use machine::{ModelMachine, is_own};
+pub use machine::{ModelMachine, Snapshot, is_own};
 pub use models::{Answer, KEY_PREFIXES, Machine, Models, Query, Response};

@@ -1,17 +1,21 @@
 //! Data models as the state machine of a replica: atomic commits and snapshots of the map that they share.
 
 use bytes::Bytes;
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use synod_etcd::{LARGE_VALUES, StoredChange};
+use std::task::{Poll, ready};
+use synod_etcd::{CHANGES, StoredChange};
 use synod_protocols::log::{Index, Ticket};
 use synod_replica::comparison::DIGEST_ALTERED;
 use synod_replica::holdings::Allotment;
 use synod_replica::leases::LeaseOwner;
 use synod_replica::map::{
-    AnyMap, AnyView, MemoryState, OrderedMap, StateMap, WriteBatch, end_of_prefix, read_pairs, read_part,
+    AnyMap, MemoryState, OrderedMap, Spawned, StateMap, View, WriteBatch, end_of_prefix, read_pairs,
+    read_part,
 };
 use synod_replica::model::{
-    ChecksumScan, Context, DataModel, FrozenMap, ModelError, RunningChecksum, SharedMap, chain_digests,
+    ChecksumScan, Context, DataModel, ModelError, RunningChecksum, SharedMap, chain_digests,
 };
 use synod_replica::{DigestTask, InvalidPart, Part, StagingStep, StateMachine, Stored, Versions, WallTime};
 
@@ -23,12 +27,15 @@ pub(crate) const ENGINE_PREFIX: RangeInclusive<u8> = u8::MAX..=u8::MAX;
 const METADATA_KEY: &[u8] = b"#r";
 /// Map key of the metadata that belongs to this member alone.
 const OWN_KEY: &[u8] = b"#o";
-/// The running checksum of the data models. It omits the etcd store's old versions and large values, because
-/// each put would have to search the disk for them, and each compaction to read them.
+/// The running checksum of the data models. It omits the etcd store's old versions, large values and index of
+/// changes, because each put would have to search the disk for them, and each compaction to read them.
 const CHECKSUM: RunningChecksum = RunningChecksum {
     key: b"#s",
-    covered: &[*METADATA_PREFIX.end() + 1..StoredChange::OLD, LARGE_VALUES + 1..*ENGINE_PREFIX.start()],
+    covered: &[*METADATA_PREFIX.end() + 1..StoredChange::OLD, CHANGES + 1..*ENGINE_PREFIX.start()],
 };
+/// Maximum number of parts of a snapshot that are read ahead, one for each peer that shares it. Beyond it,
+/// the oldest is dropped.
+const PARTS_AHEAD_MAX: usize = 16;
 
 /// Data models on an ordered map, driven by a replicated log.
 #[derive(Debug)]
@@ -41,6 +48,14 @@ pub struct ModelMachine<M> {
     version: u8,
     is_answered: bool,
     required_version: fn(&Bytes) -> Option<u8>,
+}
+
+/// The state as of one commit, for a peer or a backup.
+#[derive(Debug)]
+pub struct Snapshot {
+    view: View,
+    /// The parts that are being read in the background, each with its beginning.
+    ahead: RefCell<VecDeque<(Bytes, Spawned<Result<Part, ModelError>>)>>,
 }
 
 /// Summary of the staged pairs.
@@ -154,7 +169,7 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
     type Answer = M::Answer;
     type Response = M::Response;
     type Error = ModelError;
-    type View = AnyView;
+    type View = Snapshot;
 
     fn required_version(&self, command: &Bytes) -> Option<u8> {
         (self.required_version)(&Allotment::split(command.clone()).1)
@@ -231,12 +246,29 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
         self.map.engine_mut().persisted(ticket);
     }
 
-    fn view(&mut self) -> Result<AnyView, ModelError> {
-        self.map.engine_mut().view().map_err(ModelError::Map)
+    fn view(&mut self) -> Result<Snapshot, ModelError> {
+        Ok(Snapshot { view: self.map.view(), ahead: RefCell::default() })
     }
 
-    fn read(&self, view: &AnyView, from: &Bytes, bytes_max: usize) -> Result<Part, ModelError> {
-        read_part(&*self.map.engine(), view, from, bytes_max, |key| key == OWN_KEY).map_err(ModelError::Map)
+    fn read(&self, snapshot: &Snapshot, from: &Bytes, bytes_max: usize) -> Result<Part, ModelError> {
+        snapshot.read(from, bytes_max)
+    }
+
+    fn poll_read(
+        &self,
+        snapshot: &Snapshot,
+        from: &Bytes,
+        bytes_max: usize,
+    ) -> Poll<Result<Part, ModelError>> {
+        let position = snapshot.read_ahead(from, bytes_max);
+        let read = ready!(snapshot.ahead.borrow()[position].1.poll());
+        snapshot.ahead.borrow_mut().remove(position);
+        let part = read.map_err(ModelError::Map).flatten()?;
+        // The next part is read while this one is on its way.
+        if let Some(next) = &part.next {
+            snapshot.read_ahead(next, bytes_max);
+        }
+        Poll::Ready(Ok(part))
     }
 
     fn stage(&mut self, first: bool, part: Bytes) -> Result<Result<(), InvalidPart>, ModelError> {
@@ -297,11 +329,11 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
     }
 
     fn digest(&mut self) -> Result<Option<DigestTask<ModelError>>, ModelError> {
-        let view = FrozenMap::of(self.map.clone()).map_err(ModelError::Map)?;
+        let view = self.map.view();
         let metadata = view.digest(METADATA_KEY, &end_of_prefix(METADATA_KEY));
         let mut digest = chain_digests(vec![metadata, self.models.digest(&view)]);
         let mut check = Some(ChecksumScan::default());
-        Ok(Some(Box::new(move || {
+        Ok(Some(view.clone().spawn_digest(Box::new(move || {
             if let Some(scan) = &mut check {
                 let Some(sum) = CHECKSUM.step(scan, &view).map_err(ModelError::Map)? else { return Ok(None) };
                 if sum != CHECKSUM.stored(&view).map_err(ModelError::Map)? {
@@ -310,8 +342,38 @@ impl<M: DataModel> StateMachine for ModelMachine<M> {
                 check = None;
             }
             digest()
-        })))
+        }))))
     }
+}
+
+impl Snapshot {
+    /// Same as [`StateMachine::read`], for any thread.
+    ///
+    /// # Errors
+    /// Fails if the stored state is unreadable or damaged.
+    pub fn read(&self, from: &Bytes, bytes_max: usize) -> Result<Part, ModelError> {
+        read_shared(&self.view, from, bytes_max)
+    }
+
+    /// Begins to read a part in the background, unless that has begun. Returns its position in `ahead`.
+    fn read_ahead(&self, from: &Bytes, bytes_max: usize) -> usize {
+        let mut ahead = self.ahead.borrow_mut();
+        if let Some(position) = ahead.iter().position(|(other, _)| other == from) {
+            return position;
+        }
+        if ahead.len() == PARTS_AHEAD_MAX {
+            ahead.pop_front();
+        }
+        let view = self.view.clone();
+        let start = from.clone();
+        ahead.push_back((from.clone(), self.view.spawn(move || read_shared(&view, &start, bytes_max))));
+        ahead.len() - 1
+    }
+}
+
+/// Reads a part without the pair that belongs to this member alone.
+fn read_shared(view: &View, from: &[u8], bytes_max: usize) -> Result<Part, ModelError> {
+    read_part(view, from, bytes_max, |key| key == OWN_KEY).map_err(ModelError::Map)
 }
 
 /// True if a pair of the map belongs to this member alone, so that it differs between replicas.
@@ -377,7 +439,7 @@ mod tests {
     }
 
     /// Returns all parts of a view.
-    fn parts(machine: &Machine, view: &AnyView, bytes_max: usize) -> Vec<Bytes> {
+    fn parts(machine: &Machine, view: &Snapshot, bytes_max: usize) -> Vec<Bytes> {
         let mut parts = Vec::new();
         let mut from = Bytes::new();
         loop {

@@ -43,11 +43,10 @@ macro_rules! data_models {
         const _: () = {
             use bytes::Bytes;
             use std::ops::{ControlFlow, RangeInclusive};
-            use synod_replica::DigestTask;
             use synod_replica::holdings::ALLOTMENT_TAG;
             use synod_replica::leases::LeaseOwner;
             use synod_replica::model::{ClusterState, Context, DataModel, ModelError, SharedMap};
-            use synod_replica::model::{FrozenMap, chain_digests};
+            use synod_replica::model::{Digest, View, chain_digests};
             use $crate::machine::{ENGINE_PREFIX, METADATA_PREFIX};
             use $crate::registration::are_disjoint;
 
@@ -139,7 +138,7 @@ macro_rules! data_models {
                     $(DataModel::share(&self.$field, cluster);)*
                 }
 
-                fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+                fn digest(&self, view: &View) -> Digest {
                     chain_digests(vec![$(DataModel::digest(&self.$field, view)),*])
                 }
 

@@ -6,7 +6,6 @@ use crate::command::{Limit, Limits, Refusal};
 use crate::footprint;
 use crate::layout::{self, Header, NAME_BYTES_MAX, Usage};
 use crate::records::{Index, Indexed};
-use crate::undo::Snapshot;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,8 +63,6 @@ pub(crate) struct Staged {
 
 pub(crate) struct Draft<'a> {
     pub(crate) table: &'a Table,
-    /// An earlier state to read instead of the current one.
-    pub(crate) snapshot: Option<&'a Snapshot>,
     /// Index of the changes.
     pub(crate) index: Index,
     pub(crate) staged: Staged,
@@ -81,7 +78,6 @@ impl<'a> Draft<'a> {
         let staged = Staged { header, ..Staged::default() };
         Draft {
             table,
-            snapshot: None,
             index,
             staged,
             author: Author::default(),
@@ -152,7 +148,7 @@ impl<'a> Draft<'a> {
         let value = match self.staged.writes.get(key) {
             Some(staged) => staged.clone(),
             None if key.len() > LOOKUP_BYTES_MAX => None,
-            None => self.snapshot.map_or_else(|| self.table.get(key), |it| it.get(self.table, key))?,
+            None => self.table.get(key)?,
         };
         self.charge(0, value.as_ref().map_or(0, |value| value_bytes(key, value)))?;
         Ok(value)
@@ -185,10 +181,8 @@ impl<'a> Draft<'a> {
                 ControlFlow::Break(())
             })
         };
-        match self.snapshot {
-            _ if prefix.len() > LOOKUP_BYTES_MAX => {}
-            Some(snapshot) => snapshot.scan(self.table, prefix, from, &mut visit)?,
-            None => self.table.scan_from(prefix, from, &mut visit)?,
+        if prefix.len() <= LOOKUP_BYTES_MAX {
+            self.table.scan_from(prefix, from, &mut visit)?;
         }
         result
     }

@@ -32,7 +32,6 @@ mod presence;
 mod reads;
 mod records;
 mod sessions;
-mod undo;
 
 pub use author::{Author, Grants};
 pub use blocking::{Changes, WaiterId, Waiters};
@@ -42,7 +41,7 @@ pub use command::{
 pub use identity::{Agent, Role};
 pub use layout::{Counts, KEY_BYTES_MAX};
 pub use listing::{ListReader, Listing};
-pub use model::{Consul, PREFIX};
+pub use model::{Consul, ConsulView, PREFIX};
 pub use records::{
     Behavior, Check, Content, Entry, HttpProbe, Index, Indexed, Key, MEMBER_CHECK, MEMBER_SERVICE, Node,
     Pairs, Polling, Probe, Row, Service, Session, SessionId, Status, TaggedAddress, Thresholds, TlsProbe,

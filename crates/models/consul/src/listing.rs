@@ -10,7 +10,6 @@ use crate::draft::{Draft, Step, decode};
 use crate::layout::{CHECK, ENTRY, INSTANCE, NODE, SERVICE, SESSION, Usage, keyed, named};
 use crate::mark_cache::MarkCache;
 use crate::records::{Entry, Index, Row};
-use crate::undo::{Snapshot, UndoLog};
 use bytes::Bytes;
 use std::mem;
 use std::ops::ControlFlow;
@@ -20,8 +19,6 @@ use synod_replica::map::end_of_prefix;
 const PASSED_KEYS_MAX: u64 = 32;
 /// Size of the data that counts as one more record of a part, in bytes.
 const RECORD_BYTES: u64 = 1_024;
-/// Number of lost snapshots after which a list is read at once, so that writers cannot starve it.
-const RESTARTS_MAX: u32 = 2;
 
 /// A query that lists records. Equal ones have equal answers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,8 +44,7 @@ enum Kind {
 /// Progress of a [`Listing`].
 #[derive(Debug, Default)]
 pub struct ListReader {
-    /// `None` before the second part.
-    snapshot: Option<Snapshot>,
+    has_begun: bool,
     /// Key of the table at which the next part begins.
     from: Bytes,
     /// Number of keys that were visited in the folder of the last item.
@@ -57,7 +53,6 @@ pub struct ListReader {
     items_bytes: usize,
     index: Index,
     work: Usage,
-    restarts: u32,
 }
 
 impl Listing {
@@ -99,32 +94,8 @@ impl ListReader {
         self.items_bytes.max(self.work.bytes as usize)
     }
 
-    /// Reads the next part. `current` is an unused draft of the current state.
+    /// Reads the next part. `draft` is an unused one.
     pub(crate) fn read_part(
-        &mut self,
-        current: Draft<'_>,
-        undo: &UndoLog,
-        marks: &MarkCache,
-        listing: &Listing,
-        limits: Limits,
-        records: u64,
-    ) -> Step<Option<Answer>> {
-        if self.snapshot.as_ref().is_some_and(Snapshot::is_lost) {
-            *self = ListReader { restarts: self.restarts + 1, ..ListReader::default() };
-        }
-        let records = if self.restarts < RESTARTS_MAX { records.max(1) } else { u64::MAX };
-        let snapshot = self.snapshot.take();
-        let mut draft = current;
-        draft.snapshot = snapshot.as_ref();
-
-        let answer = self.read(&draft, marks, listing, limits, records)?;
-        if answer.is_none() {
-            self.snapshot = Some(snapshot.unwrap_or_else(|| undo.snapshot()));
-        }
-        Ok(answer)
-    }
-
-    fn read(
         &mut self,
         draft: &Draft<'_>,
         marks: &MarkCache,
@@ -132,7 +103,7 @@ impl ListReader {
         limits: Limits,
         records: u64,
     ) -> Step<Option<Answer>> {
-        if draft.snapshot.is_none() {
+        if !mem::replace(&mut self.has_begun, true) {
             let (topic, is_prefix) = &listing.topic;
             self.index = marks.marked(draft, topic, *is_prefix)?;
             if let Kind::Services { node: Some(name) } = &listing.kind {

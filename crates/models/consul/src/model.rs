@@ -10,17 +10,16 @@ use crate::layout::{self, Counts, HEADER, Header, Usage};
 use crate::listing::{ListReader, Listing};
 use crate::mark_cache::MarkCache;
 use crate::records::{Check, Index, Indexed, MEMBER_SERVICE, Probe, SESSION_LEASES, Session, Status};
-use crate::undo::UndoLog;
 use bytes::Bytes;
 use std::mem;
 use std::ops::{ControlFlow, RangeInclusive};
 use synod_protocols::Wire;
-use synod_replica::DigestTask;
 use synod_replica::Versions;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::model::locks::{self, Generation, Mode};
 use synod_replica::model::{
-    Context, DataModel, FrozenMap, ModelError, ModelId, RANGE_COST_MIN, SharedMap, Table, VALUE_COST_MIN,
+    Context, DataModel, Digest, ModelError, ModelId, RANGE_COST_MIN, SharedMap, Table, TableView,
+    VALUE_COST_MIN, View,
 };
 
 /// First byte of the model's map keys.
@@ -34,11 +33,37 @@ pub struct Consul {
     /// The header as the table has it.
     stored: Header,
     changes: Changes,
-    undo: UndoLog,
     marks: MarkCache,
 }
 
+/// The records of a [`Consul`] at one moment.
+#[derive(Debug)]
+pub struct ConsulView {
+    table: TableView,
+    header: Header,
+}
+
+impl ConsulView {
+    /// Same as [`Consul::read_part`].
+    ///
+    /// # Errors
+    /// The state cannot be read, or is damaged.
+    pub fn read_part(
+        &self,
+        listing: &Listing,
+        reader: &mut ListReader,
+        limits: Limits,
+        records: u64,
+    ) -> Result<Option<Result<Answer, Refusal>>, ModelError> {
+        Consul::new(self.table.open(), self.header).read_part(listing, reader, limits, records)
+    }
+}
+
 impl Consul {
+    fn new(table: Table, header: Header) -> Consul {
+        Consul { table, header, stored: header, changes: Changes::default(), marks: MarkCache::default() }
+    }
+
     /// Answers a query from the applied state.
     ///
     /// # Errors
@@ -53,8 +78,8 @@ impl Consul {
         split(draft.answer(query))
     }
 
-    /// Reads about `records` more records, and returns the result after the last part. All parts see the
-    /// state of the first. If that is lost, as after very many writes, the read begins again.
+    /// Reads about `records` more records, and returns the result after the last part. All parts must read
+    /// the same state, such as that of a [view](Consul::view).
     ///
     /// # Errors
     /// The state cannot be read, or is damaged.
@@ -65,8 +90,12 @@ impl Consul {
         limits: Limits,
         records: u64,
     ) -> Result<Option<Result<Answer, Refusal>>, ModelError> {
-        Ok(split(reader.read_part(self.draft(), &self.undo, &self.marks, listing, limits, records))?
-            .transpose())
+        Ok(split(reader.read_part(&self.draft(), &self.marks, listing, limits, records.max(1)))?.transpose())
+    }
+
+    /// Returns the current state, for lists on other threads.
+    pub fn view(&self) -> ConsulView {
+        ConsulView { table: self.table.view(), header: self.header }
     }
 
     /// True if a blocking query must return a result with this `index` to a client that has `seen` another.
@@ -295,7 +324,6 @@ impl Consul {
     fn store(&mut self, index: Index, staged: Staged, limits: Limits) -> Result<(), ModelError> {
         self.header = staged.header;
         for (key, value) in staged.writes {
-            self.undo.record(&self.table, &key)?;
             match value {
                 Some(value) => self.table.put(&key, value),
                 None => self.table.remove(&key),
@@ -345,18 +373,10 @@ impl DataModel for Consul {
     fn open(map: SharedMap) -> Result<Consul, ModelError> {
         let table = Table::open(map, PREFIX)?;
         let header = load_header(&table)?;
-        Ok(Consul {
-            table,
-            header,
-            stored: header,
-            changes: Changes::default(),
-            undo: UndoLog::default(),
-            marks: MarkCache::default(),
-        })
+        Ok(Consul::new(table, header))
     }
 
     fn reload(&mut self) -> Result<(), ModelError> {
-        self.undo.lose();
         self.marks = MarkCache::default();
         self.table.reload()?;
         self.header = load_header(&self.table)?;
@@ -395,7 +415,7 @@ impl DataModel for Consul {
         visit(self);
     }
 
-    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+    fn digest(&self, view: &View) -> Digest {
         self.table.digest(view)
     }
 

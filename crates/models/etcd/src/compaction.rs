@@ -1,8 +1,8 @@
 //! Compaction of history: immediate for readers, incremental in the map.
 //!
 //! After a compaction to revision C, reads before C are refused. A *sweep* removes the unreadable versions.
-//! It scans the table of versions in steps of a bounded number of entries, and stores its position in the
-//! same commit as the removals. It advances in proportion to new writes, and when the host has time for it.
+//! It scans the table of versions, and then the index of changes, in steps of a bounded number of entries,
+//! and stores its position in the same commit as the removals. It advances in proportion to new writes, and when the host has time for it.
 //! Clients cannot see how far the sweep is, so replicas may sweep at different speeds. A sweep waits while
 //! a read in progress needs a revision before its target.
 //!
@@ -21,8 +21,8 @@ use std::ops::ControlFlow;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::layout::{
-    Record, Stamp, Sweep, VERSIONS, current_key, large_value_key, split_version_key, unescape_version_prefix,
-    version_key,
+    CHANGES, Record, Stamp, Sweep, VERSIONS, current_key, first_change_key, large_value_key,
+    split_version_key, unescape_version_prefix, version_key,
 };
 use crate::proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 use crate::refusal::{Error, Refusal};
@@ -131,6 +131,10 @@ impl<M: OrderedMap> Store<M> {
         let Some(sweep) = self.meta.sweep.clone().filter(|sweep| !is_held_back(sweep.target)) else {
             return Ok(());
         };
+        if sweep.cursor.first() == Some(&CHANGES) {
+            return self.sweep_index(&sweep, entries_max, removals_max);
+        }
+
         // Overlapping reads can hold back the newest compaction forever, so the sweep does not wait for it.
         let next_target = if is_held_back(self.meta.compacted) { sweep.target } else { self.meta.compacted };
         let mut judge = Judge { next_target, ..Judge::resume(sweep.target, &sweep.cursor)? };
@@ -140,39 +144,61 @@ impl<M: OrderedMap> Store<M> {
         let mut removals = Removals::default();
         // Tombstone of the current key that waits for the removal of the older versions.
         let mut tombstone = self.waiting_tombstone(&sweep)?;
-        let last =
-            self.visit_entries((&from, &[VERSIONS + 1]), entries_max.max(2), &mut |entry, record| {
-                if let Some(waiting) = &tombstone
-                    && judge.is_of_another_key(entry)?
-                {
-                    removals.add(waiting);
-                    tombstone = None;
+        let mut entries_left = entries_max.max(2);
+        let last = self.visit_entries((&from, &[VERSIONS + 1]), entries_left, &mut |entry, record| {
+            entries_left -= 1;
+            if let Some(waiting) = &tombstone
+                && judge.is_of_another_key(entry)?
+            {
+                removals.add(waiting);
+                tombstone = None;
+            }
+            // A removed entry can be the cursor too: all older versions of its key are unreadable.
+            let Some(record) = record else { return Ok(ControlFlow::Continue(())) };
+            match judge.judge(self, entry, record)? {
+                Verdict::Needed => {}
+                Verdict::Superseded => {
+                    removals.add(entry);
+                    removals.large_values.extend(with_large_value(record)?.map(|large| large.modified));
                 }
-                // A removed entry can be the cursor too: all older versions of its key are unreadable.
-                let Some(record) = record else { return Ok(ControlFlow::Continue(())) };
-                match judge.judge(self, entry, record)? {
-                    Verdict::Needed => {}
-                    Verdict::Superseded => {
-                        removals.add(entry);
-                        removals.large_values.extend(with_large_value(record)?.map(|large| large.modified));
-                    }
-                    Verdict::DeadTombstone => tombstone = Some(entry.clone()),
-                }
-                Ok(if removals.len() < removals_max {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                })
-            })?;
+                Verdict::DeadTombstone => tombstone = Some(entry.clone()),
+            }
+            Ok(if removals.len() < removals_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        if let (None, Some(waiting)) = (&last, tombstone) {
+            removals.add(&waiting);
+        }
+        let removals_left = removals_max.saturating_sub(removals.len());
+        self.map.write_all(removals.into_keys().map(|key| (key, None)));
+        let Some(cursor) = last else {
+            let sweep = Sweep { cursor: Bytes::from_static(&[CHANGES]), ..sweep };
+            return self.sweep_index(&sweep, entries_left, removals_left);
+        };
+        self.meta.sweep = Some(Sweep { cursor, ..sweep });
+        Ok(())
+    }
+
+    /// Removes the next changes before the last compaction from the index. The sweep ends with the last one.
+    fn sweep_index(
+        &mut self,
+        sweep: &Sweep,
+        entries_max: usize,
+        removals_max: usize,
+    ) -> Result<(), Error<M::Error>> {
+        let from = [&sweep.cursor[..], &[0]].concat();
+        let to = first_change_key(self.meta.compacted);
+        let mut removals = Removals::default();
+        let last = self.visit_entries((&from, &to), entries_max.max(1), &mut |entry, key| {
+            if key.is_some() {
+                removals.add(entry);
+            }
+            Ok(if removals.len() < removals_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+
+        let target = self.meta.compacted;
         self.meta.sweep = match last {
             Some(cursor) => Some(Sweep { target: sweep.target, cursor }),
-            None => {
-                if let Some(waiting) = tombstone {
-                    removals.add(&waiting);
-                }
-                let target = self.meta.compacted;
-                (sweep.target < target).then(|| Sweep { target, cursor: Bytes::new() })
-            }
+            None => (sweep.target < target).then(|| Sweep { target, cursor: Bytes::new() }),
         };
         self.map.write_all(removals.into_keys().map(|key| (key, None)));
         Ok(())

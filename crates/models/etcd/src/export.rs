@@ -8,8 +8,8 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use crate::layout::{
-    ATTACHED, CURRENT, Damage, LARGE_VALUES, META, Record, VERSIONS, Value, Version, large_value_key,
-    split_version_key, unescape_version_prefix, user_key,
+    ATTACHED, CHANGES, CURRENT, Damage, LARGE_VALUES, META, Record, VERSIONS, Value, Version,
+    large_value_key, split_version_key, unescape_version_prefix, user_key,
 };
 use crate::proto::mvccpb::KeyValue;
 use crate::store::Revision;
@@ -40,7 +40,7 @@ impl StoredChange {
     /// First bytes of the map keys that an import of all changes does not create. They include the pairs of
     /// all other data models.
     pub const NOT_IMPORTED: [RangeInclusive<u8>; 4] =
-        [0..=ATTACHED - 1, CURRENT + 1..=META - 1, META + 1..=VERSIONS - 1, LARGE_VALUES + 1..=u8::MAX];
+        [0..=ATTACHED - 1, CURRENT + 1..=META - 1, META + 1..=VERSIONS - 1, CHANGES + 1..=u8::MAX];
 
     /// Decodes a pair of one of the two tables.
     ///
@@ -67,7 +67,7 @@ impl StoredChange {
     /// True if the sweep after a compaction may change the pair with this map key. Such pairs can differ
     /// between replicas that have applied the same commands.
     pub fn is_swept(map_key: &[u8]) -> bool {
-        matches!(map_key.first(), Some(&(LARGE_VALUES | META | VERSIONS)))
+        matches!(map_key.first(), Some(&(CHANGES | LARGE_VALUES | META | VERSIONS)))
     }
 
     fn put(key: Bytes, version: Version) -> StoredChange {

@@ -1,132 +1,107 @@
 //! Earlier changes, for watchers that are behind.
 //!
-//! Every change since the last compaction is in one of the two tables, with its revision and sub-revision.
-//! There is no index by revision, so a read scans all versions of the range, in parts. It returns the oldest
-//! changes first, and as many as its limits allow.
+//! The index of changes has the key of every change since the last compaction, in their order. A read scans
+//! it, and loads the records of the watcher's keys. So its work does not depend on the number of other keys.
+//! If the watcher's own keys have few versions, the read finds their next change there, and jumps over the
+//! changes of other keys.
 
-use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use crate::budget::KEY_VALUE_OVERHEAD_BYTES;
 use crate::layout::{
-    Record, Span, Stamp, VERSIONS, Version, current_key, split_version_key, unescape_version_prefix, user_key,
+    Damage, Record, Span, Stamp, Version, current_key, first_change_key, split_version_key, stamp_of_change,
+    version_key,
 };
 use crate::parts::Work;
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::mvccpb::{Event, KeyValue};
 use crate::refusal::Error;
-use crate::store::{CURRENT_VALUES, OLD_VERSIONS, Store, corrupt};
+use crate::store::{CURRENT_VALUES, INDEX, OLD_VERSIONS, Store, corrupt};
 use synod_replica::map::OrderedMap;
 
-/// Maximum number of changes, and of their bytes, in one read. Changes of one revision are never separated,
-/// so a single revision may exceed them.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct HistoryLimits {
-    pub(crate) events: usize,
-    pub(crate) bytes: usize,
+/// Maximum number of changes that a watcher receives at once. A single revision may have more.
+const BATCH_EVENTS_MAX: usize = 4_096;
+/// Size of changes after which a batch ends with the current revision, in bytes.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// Number of entries of a watcher's own keys that a read visits before the index. Most watchers have one key.
+const FEW_ENTRIES: usize = 16;
+
+/// The changes that a watcher needs next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HistoryRead {
+    pub(crate) key: Bytes,
+    pub(crate) range_end: Bytes,
+    /// First revision.
+    pub(crate) from: i64,
+    pub(crate) has_previous: bool,
 }
 
-/// Changes of a watcher's keys that are read in parts, so that the caller can do other work in between.
-///
-/// Commands that are applied in between add only later changes, which are ignored. They move earlier ones
-/// from the table of current values to that of old versions, which is read last.
+/// The first changes for a [`HistoryRead`].
 #[derive(Debug)]
-pub struct HistoryReader {
-    oldest: Oldest,
-    /// Entry at which the next part begins. Empty before the first part.
-    cursor: Bytes,
+pub struct HistoryPart {
+    pub(crate) read: HistoryRead,
+    pub(crate) events: Vec<Event>,
+    /// Revision up to which they are complete.
+    pub(crate) through: i64,
 }
 
-impl HistoryReader {
-    /// Begins to read the changes from revision `from` to `to`. `from` must not be compacted before the end.
-    pub(crate) fn new(from: i64, to: i64, limits: HistoryLimits) -> Self {
-        let oldest = Oldest { from, through: to, limits, events: BTreeMap::new(), bytes: 0 };
-        Self { oldest, cursor: Bytes::new() }
+/// Changes that a watcher receives at once.
+#[derive(Default)]
+pub(crate) struct Batch {
+    pub(crate) events: Vec<Event>,
+    bytes: usize,
+}
+
+impl Batch {
+    pub(crate) fn push(&mut self, event: Event) {
+        self.bytes += event_bytes(&event);
+        self.events.push(event);
+    }
+
+    /// True if it takes no changes of another revision.
+    pub(crate) fn is_full(&self) -> bool {
+        self.events.len() >= BATCH_EVENTS_MAX || self.bytes >= BATCH_BYTES_MAX
     }
 }
 
 impl<M: OrderedMap> Store<M> {
-    /// Reads up to `entries_max` entries, at least one. Returns true after the last one.
-    pub(crate) fn history_part(
+    /// Reads the first changes for a watcher, in whole revisions. It visits about `entries_max` entries of the
+    /// index, and as many of the watcher's keys. The first revision must not be compacted.
+    ///
+    /// # Errors
+    /// Errors of the map.
+    pub fn read_history(
         &self,
-        reader: &mut HistoryReader,
-        span: Span<'_>,
+        read: HistoryRead,
         entries_max: usize,
-    ) -> Result<bool, Error<M::Error>> {
-        let is_complete = self.collect_changes(reader, span, entries_max)?;
-        // Newer versions come first, and older ones displace most of them. So values are read only now.
-        for Change { event, unread } in reader.oldest.events.values_mut() {
-            if let (Some(kv), Some(version)) = (&mut event.kv, unread.take()) {
-                kv.value = self.value(&version)?;
-            }
-        }
-        Ok(is_complete)
-    }
-
-    fn collect_changes(
-        &self,
-        HistoryReader { oldest, cursor }: &mut HistoryReader,
-        span: Span<'_>,
-        entries_max: usize,
-    ) -> Result<bool, Error<M::Error>> {
+    ) -> Result<HistoryPart, Error<M::Error>> {
+        let span = Span::new(&read.key, &read.range_end);
+        let now = self.meta.revision;
         let mut work = Work::new(entries_max);
-        if cursor.first() != Some(&VERSIONS) {
-            let (first, end) = span.in_current();
-            let from = if cursor.is_empty() { first } else { cursor.clone() };
-            let next = self.scan_part((&from, &end), &mut work, &mut |entry, record| {
-                let Some(record) = record else { return Ok(0) };
-                let version = Version::decode(record).map_err(corrupt(CURRENT_VALUES))?;
-                oldest.offer::<M::Error>(version.modified, || Ok(put(user_key(entry), version)))?;
-                Ok(0)
-            })?;
-            if let Some(next) = next {
-                *cursor = next;
-                return Ok(false);
+        let mut batch = Batch::default();
+        let mut revision = self.unchanged_through(span, read.from - 1, FEW_ENTRIES)?;
+        let mut through = now;
+        self.scan(&first_change_key(revision + 1), &first_change_key(now + 1), &mut |entry, key| {
+            let stamp = stamp_of_change(entry).map_err(corrupt(INDEX))?;
+            if stamp.main != revision && (work.is_spent() || batch.is_full()) {
+                through = revision;
+                return Ok(ControlFlow::Break(()));
             }
-            *cursor = span.in_versions().0;
-        }
-        let end = span.in_versions().1;
-        let next = self.scan_part((cursor, &end), &mut work, &mut |entry, record| {
-            let Some(record) = record else { return Ok(0) };
-            let (prefix, stamp) = split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?;
-            oldest.offer::<M::Error>(stamp, || {
-                let key = unescape_version_prefix(prefix).map_err(corrupt(OLD_VERSIONS))?;
-                Ok(match Record::decode(record).map_err(corrupt(OLD_VERSIONS))? {
-                    Record::Live(version) => put(key, version),
-                    Record::Tombstone => delete(key, stamp),
-                })
-            })?;
-            Ok(0)
+            revision = stamp.main;
+            work.spend(key.len());
+            if span.contains(key) {
+                // Copied, because the key shares the memory of a whole block of the index.
+                batch.push(self.event(Bytes::copy_from_slice(key), stamp, read.has_previous)?);
+            }
+            Ok(ControlFlow::Continue(()))
         })?;
-        let is_complete = next.is_none();
-        *cursor = next.unwrap_or_default();
-        Ok(is_complete)
-    }
 
-    /// Returns the changes that were read, in order, and the revision up to which they are complete.
-    pub(crate) fn finish_history(
-        &self,
-        reader: HistoryReader,
-        with_previous: bool,
-    ) -> Result<(Vec<Event>, i64), Error<M::Error>> {
-        let Oldest { events: changes, through, limits, .. } = reader.oldest;
-        let mut events = Vec::with_capacity(changes.len());
-        let mut bytes = 0;
-        let mut last = 0;
-        for ((revision, _), Change { mut event, .. }) in changes {
-            // Previous values count towards the limit too.
-            if revision != last && bytes > limits.bytes {
-                return Ok((events, revision - 1));
-            }
-            // A put that creates its key has no previous value, also after a deletion in the same revision.
-            if let Some(kv) = event.kv.as_ref().filter(|kv| with_previous && kv.version != 1) {
-                event.prev_kv = self.previous(&kv.key, revision)?;
-            }
-            (bytes, last) = (bytes + event_bytes(&event), revision);
-            events.push(event);
+        if batch.events.is_empty() && through < now {
+            through = self.unchanged_through(span, through, entries_max)?;
         }
-        Ok((events, through))
+        Ok(HistoryPart { read, events: batch.events, through })
     }
 
     /// Returns a key as it was before a revision, unless that is compacted.
@@ -138,75 +113,57 @@ impl<M: OrderedMap> Store<M> {
         let version = self.version_at(&current_key(key), before, revision)?;
         version.map(|(version, _)| self.key_value(key.clone(), &version)).transpose()
     }
-}
 
-/// A collected change.
-#[derive(Debug)]
-struct Change {
-    event: Event,
-    /// The version of a put whose value is not in the event yet.
-    unread: Option<Version>,
-}
-
-impl Change {
-    fn bytes(&self) -> usize {
-        event_bytes(&self.event) + self.unread.as_ref().map_or(0, |version| version.value.len())
-    }
-}
-
-fn put(key: Bytes, version: Version) -> Change {
-    let kv = Some(version.to_key_value(key, Bytes::new()));
-    Change { event: Event { r#type: EventType::Put as i32, kv, prev_kv: None }, unread: Some(version) }
-}
-
-fn delete(key: Bytes, stamp: Stamp) -> Change {
-    let kv = Some(KeyValue { key, mod_revision: stamp.main, ..KeyValue::default() });
-    Change { event: Event { r#type: EventType::Delete as i32, kv, prev_kv: None }, unread: None }
-}
-
-/// Collects the oldest changes within the limits.
-#[derive(Debug)]
-struct Oldest {
-    from: i64,
-    /// Last revision whose changes may be collected.
-    through: i64,
-    limits: HistoryLimits,
-    events: BTreeMap<(i64, u32), Change>,
-    bytes: usize,
-}
-
-impl Oldest {
-    fn offer<E>(
-        &mut self,
-        stamp: Stamp,
-        change: impl FnOnce() -> Result<Change, Error<E>>,
-    ) -> Result<(), Error<E>> {
-        if stamp.main < self.from || stamp.main > self.through {
-            return Ok(());
-        }
-        let change = change()?;
-        self.bytes += change.bytes();
-        // A version may have moved to the other table since it was read.
-        if let Some(same) = self.events.insert((stamp.main, stamp.sub), change) {
-            self.bytes -= same.bytes();
-        }
-        while (self.events.len() > self.limits.events || self.bytes > self.limits.bytes) && self.drop_newest()
-        {
-        }
-        Ok(())
+    /// Reads a change that the index has.
+    fn event(&self, key: Bytes, stamp: Stamp, has_previous: bool) -> Result<Event, Error<M::Error>> {
+        let record = match self.current(&current_key(&key))? {
+            Some((version, _)) if version.modified == stamp => Record::Live(version),
+            _ => {
+                let record = self.map.get(&version_key(&key, stamp)).map_err(Error::Map)?;
+                let record = record.ok_or(Damage("a change without its version")).map_err(corrupt(INDEX))?;
+                Record::decode(&record).map_err(corrupt(OLD_VERSIONS))?
+            }
+        };
+        let (kind, kv) = match record {
+            Record::Live(version) => (EventType::Put, self.key_value(key, &version)?),
+            Record::Tombstone => {
+                (EventType::Delete, KeyValue { key, mod_revision: stamp.main, ..KeyValue::default() })
+            }
+        };
+        // A put that creates its key has no previous value, also after a deletion in the same revision.
+        let prev_kv =
+            if has_previous && kv.version != 1 { self.previous(&kv.key, stamp.main)? } else { None };
+        Ok(Event { r#type: kind as i32, kv: Some(kv), prev_kv })
     }
 
-    /// Drops the changes of the newest revision. Returns false if there is only one revision.
-    fn drop_newest(&mut self) -> bool {
-        let revision = |pair: Option<(&(i64, u32), &Change)>| pair.map(|((main, _), _)| *main);
-        let first = revision(self.events.first_key_value());
-        let last = revision(self.events.last_key_value());
-        let Some(last) = last.filter(|last| first != Some(*last)) else { return false };
-        for (_, change) in self.events.split_off(&(last, 0)) {
-            self.bytes -= change.bytes();
-        }
-        self.through = last - 1;
-        true
+    /// Returns the revision before the first change of `span` that follows the revision `after`. Returns
+    /// `after` itself if these keys have more than `entries_max` entries.
+    fn unchanged_through(
+        &self,
+        span: Span<'_>,
+        after: i64,
+        entries_max: usize,
+    ) -> Result<i64, Error<M::Error>> {
+        let mut work = Work::new(entries_max);
+        let mut through = self.meta.revision;
+        let mut on_change = |Stamp { main, .. }| {
+            if main > after {
+                through = through.min(main - 1);
+            }
+        };
+        let (from, to) = span.in_current();
+        let unread_current = self.scan_part((&from, &to), &mut work, &mut |_, record| {
+            if let Some(record) = record {
+                on_change(Version::decode(record).map_err(corrupt(CURRENT_VALUES))?.modified);
+            }
+            Ok(0)
+        })?;
+        let (from, to) = span.in_versions();
+        let unread_versions = self.scan_part((&from, &to), &mut work, &mut |entry, _| {
+            on_change(split_version_key(entry).map_err(corrupt(OLD_VERSIONS))?.1);
+            Ok(0)
+        })?;
+        Ok(if unread_current.or(unread_versions).is_some() { after } else { through })
     }
 }
 

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::layout::{KEY_BYTES_MAX, Record, Stamp, Version, attached_key, current_key, version_key};
+use crate::layout::{
+    KEY_BYTES_MAX, Record, Stamp, Version, attached_key, change_key, current_key, version_key,
+};
 use crate::proto::authpb::{Role, User};
 use crate::proto::etcdserverpb::CompactionRequest;
 use crate::proto::mvccpb::KeyValue;
@@ -47,6 +49,7 @@ impl<M: OrderedMap> Store<M> {
             value: self.store_value(modified, &put.value),
         };
         self.map.put(current_key(&put.key), version.encode());
+        self.map.put(change_key(modified), Bytes::copy_from_slice(&put.key));
         if put.lease != 0 {
             self.map.put(attached_key(put.lease, &put.key), Bytes::from_static(&[1]));
         }
@@ -70,7 +73,9 @@ impl<M: OrderedMap> Store<M> {
             self.meta.key_count = self.meta.key_count.saturating_sub(1);
             self.totals.add(key, -1);
         }
-        self.map.put(version_key(key, Stamp { main: revision.0, sub }), Record::TOMBSTONE);
+        let stamp = Stamp { main: revision.0, sub };
+        self.map.put(version_key(key, stamp), Record::TOMBSTONE);
+        self.map.put(change_key(stamp), Bytes::copy_from_slice(key));
         self.meta.revision = self.meta.revision.max(revision.0);
         Ok(())
     }

@@ -3,18 +3,17 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use synod_replica::DigestTask;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
 use synod_replica::map::MapError;
 use synod_replica::model::{
-    ClusterState, Context, DIGEST_STEP_ENTRIES, DataModel, FrozenMap, ModelError, ModelId, SharedMap,
+    ClusterState, Context, DIGEST_STEP_ENTRIES, DataModel, Digest, ModelError, ModelId, SharedMap, View,
     chain_digests,
 };
 
 use crate::budget::CommandLimits;
 use crate::command::{Command, Outcome, Response, message_len};
 use crate::entry::limited_entry;
-use crate::layout::{CURRENT, LARGE_VALUES, META, VERSIONS};
+use crate::layout::{CURRENT, META, VERSIONS, first_change_key};
 use crate::proto::etcdserverpb::{
     LeaseLeasesResponse, LeaseStatus, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
@@ -67,6 +66,17 @@ fn unrefused<T>(result: Result<T, Error<MapError>>) -> Result<T, ModelError> {
 }
 
 impl Store<SharedMap> {
+    /// Returns the keys and their history as they are now, for a read on another thread. It has no leases and
+    /// no users.
+    pub fn view(&self) -> Store<View> {
+        self.on(self.map().view())
+    }
+
+    /// Same as [`Store::view`], with [limited](View::limited) scans.
+    pub fn limited_view(&self, entries: u64) -> Store<View> {
+        self.on(self.map().view().limited(entries))
+    }
+
     pub(crate) fn run_query(&self, query: &Query) -> Result<Answer, Error<MapError>> {
         match query {
             Query::Range(range) => self.range(range).map(Answer::Range),
@@ -126,8 +136,8 @@ impl DataModel for Store<SharedMap> {
         cluster.users_revision = self.auth.checked();
     }
 
-    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
-        let store = self.history_in(view.clone());
+    fn digest(&self, view: &View) -> Digest {
+        let store = self.on(view.clone());
         let mut reader = store.begin_hash(store.revision()).expect("the current revision can be read");
         let history = move || {
             let is_complete = unrefused(store.hash_part(&mut reader, DIGEST_STEP_ENTRIES))?;
@@ -139,7 +149,7 @@ impl DataModel for Store<SharedMap> {
             view.digest(&[*Self::PREFIXES.start()], &[CURRENT]),
             view.digest(&[CURRENT + 1], &[META]),
             view.digest(&[META + 1], &[VERSIONS]),
-            view.digest(&[LARGE_VALUES + 1], &[Self::PREFIXES.end() + 1]),
+            view.digest(&first_change_key(self.meta.compacted), &[Self::PREFIXES.end() + 1]),
         ])
     }
 

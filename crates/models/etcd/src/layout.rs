@@ -16,6 +16,9 @@ pub const CURRENT: u8 = b'c';
 /// keys, and only removed later. A storage engine therefore need not merge them with other pairs.
 pub const LARGE_VALUES: u8 = b'w';
 
+/// First byte of the map keys of the index from revisions to the keys that they have changed.
+pub const CHANGES: u8 = b'x';
+
 /// Length from which a value is stored apart from its record, in bytes. For shorter values, the additional
 /// pair would cost about as much as it saves.
 pub const LARGE_VALUE_BYTES_MIN: usize = 128;
@@ -125,12 +128,33 @@ pub(crate) fn user_key(current: &Bytes) -> Bytes {
     current.slice(1..)
 }
 
-/// Returns the map key of the large value that a change wrote. Most changes are the first of their revision,
-/// and have the shorter key.
-pub(crate) fn large_value_key(Stamp { main, sub }: Stamp) -> Bytes {
+/// Returns the map key of the large value that a change wrote.
+pub(crate) fn large_value_key(stamp: Stamp) -> Bytes {
+    stamped(LARGE_VALUES, stamp)
+}
+
+/// Returns the map key of a change in the index.
+pub(crate) fn change_key(stamp: Stamp) -> Bytes {
+    stamped(CHANGES, stamp)
+}
+
+/// Returns the lowest map key in the index for a revision. A negative one counts as 0.
+pub(crate) fn first_change_key(revision: i64) -> Bytes {
+    change_key(Stamp { main: revision.max(0), sub: 0 })
+}
+
+/// Extracts the stamp from a map key of the index.
+pub(crate) fn stamp_of_change(entry: &[u8]) -> Result<Stamp, Damage> {
+    let mut rest = entry.get(1..).filter(|rest| [size_of::<i64>(), STAMP_BYTES].contains(&rest.len()));
+    let rest = rest.as_mut().ok_or(Damage("a key without its revision"))?;
+    Ok(Stamp { main: rest.get_i64(), sub: rest.try_get_u32().unwrap_or(0) })
+}
+
+/// Most changes are the first of their revision, and have the shorter key.
+fn stamped(table: u8, Stamp { main, sub }: Stamp) -> Bytes {
     match sub {
-        0 => prefixed(LARGE_VALUES, &[&main.to_be_bytes()]),
-        _ => prefixed(LARGE_VALUES, &[&main.to_be_bytes(), &sub.to_be_bytes()]),
+        0 => prefixed(table, &[&main.to_be_bytes()]),
+        _ => prefixed(table, &[&main.to_be_bytes(), &sub.to_be_bytes()]),
     }
 }
 
@@ -348,7 +372,7 @@ pub(crate) struct Meta {
     pub(crate) sweep: Option<Sweep>,
 }
 
-/// A scan of the table of versions that removes unreadable ones.
+/// A scan of the table of versions, and then of the index of changes, that removes unreadable entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sweep {
     /// Revision of the compaction.

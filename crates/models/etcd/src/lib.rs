@@ -33,7 +33,7 @@
 //! [`Store::import_put`] and its neighbours fill an empty store with the history of another one, such as
 //! etcd's. [`StoredChange`] and [`Readable`] do the opposite.
 //!
-//! # Format of the map, version 2
+//! # Format of the map
 //! The first byte of a key selects the table. Integers in keys are big-endian; integers in values are LEB128
 //! varints of at most 64 bits.
 //!
@@ -42,6 +42,7 @@
 //! | `c` key | a record: the key's current value |
 //! | `v` escaped-key `00 01` ¬revision:8 ¬sub:4 | a record: the key's value from that change on; newest first |
 //! | `w` revision:8 sub:4 | the large value that this change wrote. A sub-revision of 0 is omitted |
+//! | `x` revision:8 sub:4 | the key that this change wrote or deleted. A sub-revision of 0 is omitted |
 //! | `l` … | the [leases](synod_replica::leases) |
 //! | `a` lease:8 key | `01`: the key is attached to the lease |
 //! | `u` | settings of users and roles, as a protobuf message |
@@ -60,7 +61,7 @@
 //! When a version is superseded, it moves unchanged from `c` to `v`. A deletion adds a tombstone to `v` and
 //! removes the key from `c`. This results in the following costs:
 //!
-//! - put of a new key: one read and one write; put of an existing key: one read and two writes;
+//! - put of a new key: one read and two writes; put of an existing key: one read and three writes;
 //! - read of the current revision: only `c`;
 //! - read of an earlier revision: `c`, and if that value is too new, the first entry in `v` that is old
 //!   enough;
@@ -68,10 +69,8 @@
 //!
 //! The module `compaction` describes what a compaction keeps.
 //!
-//! There is no index from revisions to keys, because every put would have to update it. [`Watchers`] do not
-//! need one. They get changes from a bounded buffer of recent ones. A watcher that starts far back scans its
-//! keys in both tables. Every change since the last compaction is in exactly one of them, with its revision
-//! and sub-revision, by which the changes are sorted.
+//! [`Watchers`] get changes from a bounded buffer of recent ones. A watcher that starts further back finds its
+//! changes in `x`, and their records in `c` or `v`.
 
 pub mod auth;
 mod browse;
@@ -109,11 +108,11 @@ pub use entry::{change_entry, checked_entry, checked_lease_entry, copy_entry, en
 pub use export::{Readable, StoredChange};
 pub use granting::LEASE_TTL_MAX;
 pub use hash::HashReader;
-pub use history::HistoryReader;
-pub use layout::{CURRENT, Damage, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, prefix_end};
+pub use history::{HistoryPart, HistoryRead};
+pub use layout::{CHANGES, CURRENT, Damage, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MIN, LARGE_VALUES, prefix_end};
 pub use past::PastReads;
 pub use range::{RangeProgress, RangeReader};
 pub use refusal::{Code, Error, Limit, Refusal};
 pub use store::{Revision, Store};
 pub use validate::{BOUNDS_BYTES, Limits, TXN_DEPTH_MAX, validate, validate_range};
-pub use watch::{RECENT_BYTES_MAX, Watched, WatcherId, Watchers};
+pub use watch::{Next, RECENT_BYTES_MAX, Watched, WatcherId, Watchers};

@@ -13,7 +13,7 @@ use crate::proto::etcdserverpb::response_op::Response;
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use crate::proto::mvccpb::KeyValue;
 use crate::range::{RangeProgress, RangeReader};
-use crate::refusal::Error;
+use crate::refusal::{Error, Refusal};
 use crate::store::Store;
 use crate::txn::{is_past_range, ops};
 use synod_replica::map::OrderedMap;
@@ -56,17 +56,17 @@ impl<M: OrderedMap> Store<M> {
         }))
     }
 
-    /// Reads the next [part](Store::read_part). Returns true when it has completed `response`.
+    /// [Prepares](Store::prepare_part) the next part. Returns false if there is none, and has then completed
+    /// `response`.
     ///
     /// # Errors
-    /// The response is too large, or its revision was lost. Also errors of the map. The transaction has had
-    /// its effect in all cases.
-    pub fn read_past_part(
+    /// The response is too large, or its revision was lost. The transaction has had its effect in all cases.
+    pub fn prepare_past_part(
         &mut self,
         reads: &mut PastReads,
         response: &mut TxnResponse,
         entries_max: usize,
-    ) -> Result<bool, Error<M::Error>> {
+    ) -> Result<bool, Refusal> {
         if reads.requests.is_empty() {
             for_each_past_range(&reads.txn, response, &mut |range, _| reads.requests.push(range.clone()));
             if !reads.requests.is_empty() {
@@ -77,30 +77,37 @@ impl<M: OrderedMap> Store<M> {
             if !self.pins.has(&reads.oldest) {
                 self.revision_to_read(request.revision, self.meta.revision)?;
             }
-            let (reader, kvs) = reads.reader.get_or_insert_with(|| {
+            let (reader, _) = reads.reader.get_or_insert_with(|| {
                 let limits = (reads.result_bytes_max, reads.compactions_max);
                 (self.range_reader(request, request.revision, limits), Vec::new())
             });
-            let (pairs, last) = match self.read_part(reader, entries_max)? {
-                RangeProgress::Pending => (Vec::new(), None),
-                RangeProgress::Pairs(pairs) => (pairs, None),
-                RangeProgress::Last(mut last) => (std::mem::take(&mut last.kvs), Some(last)),
-            };
-            pairs.iter().try_for_each(|pair| reads.budget.spend(pair.key.len(), pair.value.len()))?;
-            kvs.extend(pairs);
-            if let Some(last) = last {
-                reads.responses.extend(reads.reader.take().map(|(_, kvs)| RangeResponse { kvs, ..last }));
-            }
-        }
-        if reads.responses.len() < reads.requests.len() {
-            return Ok(false);
+            return self.prepare_part(reader, entries_max).map(|()| true);
         }
 
         let mut responses = reads.responses.drain(..);
         for_each_past_range(&reads.txn, response, &mut |_, empty| {
             *empty = RangeResponse { header: empty.header, ..responses.next().expect("all were read") };
         });
-        Ok(true)
+        Ok(false)
+    }
+
+    /// [Reads](Store::read_prepared_part) that part.
+    ///
+    /// # Errors
+    /// The response is too large. Also errors of the map.
+    pub fn read_past_part(&self, reads: &mut PastReads) -> Result<(), Error<M::Error>> {
+        let Some((reader, kvs)) = &mut reads.reader else { return Ok(()) };
+        let (pairs, last) = match self.read_prepared_part(reader)? {
+            RangeProgress::Pending => (Vec::new(), None),
+            RangeProgress::Pairs(pairs) => (pairs, None),
+            RangeProgress::Last(mut last) => (std::mem::take(&mut last.kvs), Some(last)),
+        };
+        pairs.iter().try_for_each(|pair| reads.budget.spend(pair.key.len(), pair.value.len()))?;
+        kvs.extend(pairs);
+        if let Some(last) = last {
+            reads.responses.extend(reads.reader.take().map(|(_, kvs)| RangeResponse { kvs, ..last }));
+        }
+        Ok(())
     }
 }
 

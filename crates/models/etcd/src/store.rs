@@ -10,8 +10,8 @@ use crate::budget::{Budget, CommandLimits, DeletionBudget};
 use crate::command::{Command, Response};
 use crate::counts::CountCache;
 use crate::layout::{
-    Damage, KEY_BYTES_MAX, LEASES, Meta, Record, Span, Stamp, Version, attached_key, current_key, user_key,
-    version_key,
+    Damage, KEY_BYTES_MAX, LEASES, Meta, Record, Span, Stamp, Version, attached_key, change_key, current_key,
+    user_key, version_key,
 };
 use crate::pins::Pins;
 use crate::proto::etcdserverpb::{
@@ -70,7 +70,7 @@ pub struct Store<M> {
 /// Speed of the sweep on this replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pace {
-    /// Number of versions that commands have added since the last commit.
+    /// Number of entries for the sweep that commands have added since the last commit.
     pub(crate) versions: usize,
     /// Number of entries that the next steps have to check.
     pub(crate) due: usize,
@@ -133,6 +133,7 @@ pub(crate) fn corrupt<E>(table: &'static str) -> impl Fn(Damage) -> Error<E> {
 
 pub(crate) const CURRENT_VALUES: &str = "current values";
 pub(crate) const OLD_VERSIONS: &str = "old versions";
+pub(crate) const INDEX: &str = "index of changes";
 
 fn stored_meta<M: OrderedMap>(map: &M) -> Result<Meta, Error<M::Error>> {
     let Some(bytes) = map.get(Meta::KEY).map_err(Error::Map)? else { return Ok(Meta::NEW) };
@@ -154,16 +155,15 @@ impl<M: OrderedMap> Store<M> {
         let meta = stored_meta(&map)?;
         let leases = Leases::load(&map, Bytes::from_static(&[LEASES]))?;
         let auth = Auth::load(&map)?;
-        Ok(Self::new(map, meta, leases, auth))
+        Ok(Self::new(Overlay::new(map), meta, leases, auth))
     }
 
-    /// Returns a store for reading keys and history in `view`, which has the same pairs as this store.
-    pub(crate) fn history_in<V: OrderedMap>(&self, view: V) -> Store<V> {
-        Store::new(view, self.meta.clone(), Leases::default(), Auth::default())
+    /// Returns a store for reading keys and history in `view`, which has the same pairs as this store's map.
+    pub(crate) fn on<V: OrderedMap>(&self, view: V) -> Store<V> {
+        Store::new(self.map.on(view), self.meta.clone(), Leases::default(), Auth::default())
     }
 
-    fn new(map: M, meta: Meta, leases: Leases, auth: Auth) -> Self {
-        let map = Overlay::new(map);
+    fn new(map: Overlay<M>, meta: Meta, leases: Leases, auth: Auth) -> Self {
         let committed_meta = meta.clone();
         Self {
             map,
@@ -195,7 +195,9 @@ impl<M: OrderedMap> Store<M> {
         if let (Command::Txn(txn), Response::Txn(response)) = (command, &mut response)
             && let Some(mut reads) = self.begin_past_reads(txn, limits.result_bytes_max, 0)
         {
-            while !self.read_past_part(&mut reads, response, usize::MAX)? {}
+            while self.prepare_past_part(&mut reads, response, usize::MAX)? {
+                self.read_past_part(&mut reads)?;
+            }
         }
         Ok(response)
     }
@@ -376,7 +378,8 @@ impl<M: OrderedMap> Store<M> {
     pub(crate) fn end_change(&mut self, change: &Change) {
         debug_assert_eq!(change.revision, self.meta.revision + 1, "one change at a time");
         self.meta.revision = change.revision_seen();
-        self.pace.versions += change.count as usize;
+        // Each change adds a version and an entry of the index.
+        self.pace.versions += 2 * change.count as usize;
     }
 
     pub(crate) fn current(&self, current: &[u8]) -> Result<Option<(Version, Bytes)>, Error<M::Error>> {
@@ -449,6 +452,7 @@ impl<M: OrderedMap> Store<M> {
             let stored = Version::decode(&record).map_err(corrupt(CURRENT_VALUES))?;
             self.record_event(EventType::Put, self.key_value(user_key(&key), &stored)?, before);
         }
+        self.map.put(change_key(stamp), user_key(&key));
         self.map.put(key, record);
         self.written.0 += 1;
         Ok(PutResponse { header: header(stamp.main), prev_kv })
@@ -485,16 +489,20 @@ impl<M: OrderedMap> Store<M> {
         let attached = deletions.iter().filter(|old| old.lease != 0);
         let attached = attached.map(|old| (attached_key(old.lease, &old.key[1..]), None));
         let current = deletions.iter().map(|old| (old.key.clone(), None));
-        let versions = deletions.iter().flat_map(|old| {
-            let versions = [(change.next_stamp(), Record::TOMBSTONE), (old.modified, old.record.clone())];
+        let subs = change.count..;
+        let stamped = deletions.iter().zip(subs.map(|sub| Stamp { main: change.revision, sub }));
+        let versions = stamped.clone().flat_map(|(old, stamp)| {
+            let versions = [(stamp, Record::TOMBSTONE), (old.modified, old.record.clone())];
             versions.map(|(stamp, record)| (version_key(&old.key[1..], stamp), Some(record)))
         });
-        let writes = attached.chain(current).chain(versions);
+        let changes = stamped.map(|(old, stamp)| (change_key(stamp), Some(user_key(&old.key))));
+        let writes = attached.chain(current).chain(versions).chain(changes);
         // A merge passes all pending writes, so it is only faster for many deletions.
         match deletions.len() > 1 + self.map.pending_len() {
             true => self.map.write_all(writes),
             false => writes.for_each(|(key, value)| self.map.write(key, value)),
         }
+        change.count += deletions.len() as u32;
         self.meta.key_count = self.meta.key_count.saturating_sub(deletions.len() as u64);
         deletions.iter().for_each(|old| self.totals.add(&old.key[1..], -1));
         self.written.1 += deletions.len() as u64;

@@ -5,26 +5,27 @@
 //! changes from a buffer that all watchers share, or from the history if it is too far behind. No watcher has
 //! a queue of its own, so a slow one needs no memory and never delays writes.
 
+mod index;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::{iter, mem};
 
 use bytes::Bytes;
 
-use crate::history::{HistoryLimits, HistoryReader, event_bytes};
+use crate::history::{Batch, HistoryPart, HistoryRead, event_bytes};
 use crate::layout::Span;
+use crate::parts::PART_ENTRIES;
 use crate::proto::etcdserverpb::WatchCreateRequest;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::mvccpb::Event;
 use crate::proto::mvccpb::event::EventType;
 use crate::refusal::Error;
 use crate::store::{Revision, Store};
+use index::Index;
 use synod_replica::map::OrderedMap;
 
 /// Maximum size of the buffer of recent changes, in bytes. Watchers that are further behind read the history.
 pub const RECENT_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of changes that a watcher receives at once, and their size in bytes. A single revision may
-/// exceed them.
-const BATCH: HistoryLimits = HistoryLimits { events: 4_096, bytes: 1 << 20 };
 
 /// Id of a watcher: the stream that it belongs to, and its id within the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,6 +67,15 @@ pub enum Watched {
     },
 }
 
+/// Source of the next changes for a watcher.
+#[derive(Debug)]
+pub enum Next {
+    /// The buffer had them. After [`Watched::Nothing`], the watcher may still be behind.
+    Ready(Watched),
+    /// They are no longer in the buffer. Pass the [result](Store::read_history) to [`Watchers::on_history`].
+    History(HistoryRead),
+}
+
 /// All watchers of a member.
 #[derive(Debug, Default)]
 pub struct Watchers {
@@ -75,7 +85,7 @@ pub struct Watchers {
     /// Watchers that have received everything.
     synced: Index,
     /// Watchers that begin after the next revision, by their first one.
-    future: BTreeSet<(i64, WatcherId)>,
+    future: Future,
     /// All other watchers, each with the next revision that it needs.
     behind: BTreeMap<WatcherId, i64>,
     /// All changes from revision `recent_from` to `seen`, in order.
@@ -155,7 +165,7 @@ impl Watchers {
             has_previous: request.prev_kv,
         };
         if start > self.seen + 1 {
-            self.future.insert((start, id));
+            self.future.insert(start, id);
         } else if start > self.seen {
             self.synced.insert(&watcher, id);
         } else {
@@ -170,7 +180,7 @@ impl Watchers {
     pub fn remove(&mut self, id: WatcherId) -> bool {
         let Some(watcher) = self.watchers.remove(&id) else { return false };
         self.key_bytes -= watcher.key.len() + watcher.range_end.len();
-        if self.behind.remove(&id).is_none() && !self.future.remove(&(watcher.start, id)) {
+        if self.behind.remove(&id).is_none() && !self.future.remove(watcher.start, id) {
             self.synced.remove(&watcher, id);
         }
         if self.watchers.is_empty() {
@@ -209,15 +219,14 @@ impl Watchers {
         if next != self.seen + 1 {
             self.forget_recent(next);
             let synced = self.synced.take_all().map(|id| (id, self.seen + 1));
-            let begun =
-                iter::from_fn(|| pop_until(&mut self.future, next - 1)).map(|(start, id)| (id, start));
+            let begun = iter::from_fn(|| self.future.pop_until(next - 1)).map(|(start, id)| (id, start));
             for (id, from) in synced.chain(begun) {
                 self.behind.insert(id, from);
                 self.woken.push(id);
             }
         }
         for event in events {
-            while let Some((_, id)) = pop_until(&mut self.future, revision_of(&event)) {
+            while let Some((_, id)) = self.future.pop_until(revision_of(&event)) {
                 if let Some(watcher) = self.watchers.get(&id) {
                     self.synced.insert(watcher, id);
                 }
@@ -262,13 +271,16 @@ impl Watchers {
     /// Returns a watcher of this stream that has not received everything, beginning after the watcher
     /// `after`.
     pub fn next_behind(&self, stream: u64, after: Option<i64>) -> Option<WatcherId> {
-        let all = || self.behind.range(all_of(stream)).map(|(id, _)| *id);
-        all().find(|id| after.is_none_or(|after| id.watch > after)).or_else(|| all().next())
+        let first_from = |watch| {
+            let ids = WatcherId { stream, watch }..=*all_of(stream).end();
+            self.behind.range(ids).next().map(|(id, _)| *id)
+        };
+        after.and_then(|after| first_from(after.checked_add(1)?)).or_else(|| first_from(i64::MIN))
     }
 
     /// True if a watcher of this stream begins later than with the next revision.
     pub fn has_future(&self, stream: u64) -> bool {
-        self.future.iter().any(|(start, id)| id.stream == stream && *start > self.seen + 1)
+        self.future.last_start(stream).is_some_and(|start| start > self.seen + 1)
     }
 
     /// Returns the next changes for a watcher.
@@ -280,66 +292,61 @@ impl Watchers {
         id: WatcherId,
         store: &Store<M>,
     ) -> Result<Watched, Error<M::Error>> {
-        let mut reading = None;
-        loop {
-            if let Some(watched) = self.next_part(id, store, &mut reading, usize::MAX)? {
+        while self.behind.contains_key(&id) {
+            let watched = match self.poll(id, store.compacted_revision()) {
+                Next::Ready(watched) => watched,
+                Next::History(read) => self.on_history(id, store.read_history(read, PART_ENTRIES)?),
+            };
+            if watched != Watched::Nothing {
                 return Ok(watched);
             }
         }
+        Ok(Watched::Nothing)
     }
 
-    /// Same as [`Watchers::next`], but visits at most `entries_max` entries of the history. Returns `None` if
-    /// that was not enough. Then call it again for the same watcher, with the same `reading`, which is `None`
-    /// at the beginning.
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn next_part<M: OrderedMap>(
-        &mut self,
-        id: WatcherId,
-        store: &Store<M>,
-        reading: &mut Option<HistoryReader>,
-        entries_max: usize,
-    ) -> Result<Option<Watched>, Error<M::Error>> {
-        let (Some(from), Some(watcher)) = (self.behind.get(&id).copied(), self.watchers.get(&id)) else {
-            *reading = None;
-            return Ok(Some(Watched::Nothing));
-        };
-        let compacted = store.compacted_revision().0;
-        if from < compacted && self.needs_history(id) {
-            *reading = None;
+    /// Same as one step of [`Watchers::next`], but leaves the history to the caller.
+    pub fn poll(&mut self, id: WatcherId, Revision(compacted): Revision) -> Next {
+        let Some(read) = self.needs(id) else { return Next::Ready(Watched::Nothing) };
+        let lacks_previous = read.has_previous && Some(read.from) < self.previous_from;
+        if read.from >= self.recent_from && !lacks_previous {
+            let (events, through) = self.recent_changes(&self.watchers[&id], read.from);
+            Next::Ready(self.advance(id, events, through))
+        } else if read.from < compacted {
             self.remove(id);
-            return Ok(Some(Watched::Compacted { revision: compacted }));
-        }
-        let (mut events, through) = if self.needs_history(id) {
-            let mut reader = reading.take().unwrap_or_else(|| HistoryReader::new(from, self.seen, BATCH));
-            if !store.history_part(&mut reader, watcher.span(), entries_max)? {
-                *reading = Some(reader);
-                return Ok(None);
-            }
-            store.finish_history(reader, watcher.has_previous)?
+            Next::Ready(Watched::Compacted { revision: compacted })
         } else {
-            self.recent_changes(watcher, from)
-        };
+            Next::History(read)
+        }
+    }
+
+    /// Returns the changes in a part of the history, unless the watcher has been replaced meanwhile.
+    pub fn on_history(&mut self, id: WatcherId, part: HistoryPart) -> Watched {
+        let HistoryPart { read, mut events, through } = part;
+        if self.needs(id) != Some(read) {
+            return Watched::Nothing;
+        }
+        // Later changes will wake the watcher.
+        events.retain(|event| revision_of(event) <= self.seen);
+        self.advance(id, events, through.min(self.seen))
+    }
+
+    fn needs(&self, id: WatcherId) -> Option<HistoryRead> {
+        let from = *self.behind.get(&id)?;
+        let Watcher { key, range_end, has_previous, .. } = self.watchers.get(&id)?.clone();
+        Some(HistoryRead { key, range_end, from, has_previous })
+    }
+
+    /// Moves a watcher past the revision `through`, and returns those of the changes that it wants.
+    fn advance(&mut self, id: WatcherId, mut events: Vec<Event>, through: i64) -> Watched {
+        let watcher = &self.watchers[&id];
         watcher.filter(&mut events);
-        let is_behind = through < self.seen;
-        if is_behind {
+        if through < self.seen {
             self.behind.insert(id, through + 1);
         } else {
             self.synced.insert(watcher, id);
             self.behind.remove(&id);
         }
-        Ok(match events.is_empty() {
-            true if is_behind => None,
-            true => Some(Watched::Nothing),
-            false => Some(Watched::Events { events, through }),
-        })
-    }
-
-    /// True if the next changes for a watcher are no longer in the buffer.
-    pub fn needs_history(&self, id: WatcherId) -> bool {
-        let lacks_previous = |from| Some(from) < self.previous_from && self.watchers[&id].has_previous;
-        self.behind.get(&id).is_some_and(|from| *from < self.recent_from || lacks_previous(*from))
+        if events.is_empty() { Watched::Nothing } else { Watched::Events { events, through } }
     }
 
     /// Last revision whose changes the watchers know of. A watcher that is not behind has received everything
@@ -351,21 +358,19 @@ impl Watchers {
     /// Reads a watcher's changes from the buffer.
     fn recent_changes(&self, watcher: &Watcher, from: i64) -> (Vec<Event>, i64) {
         let first = self.recent.partition_point(|event| revision_of(event) < from);
-        let mut events = Vec::new();
-        let mut bytes = 0;
+        let mut batch = Batch::default();
         let mut last = from - 1;
         for event in self.recent.range(first..) {
             let revision = revision_of(event);
-            if revision != last && (events.len() >= BATCH.events || bytes >= BATCH.bytes) {
-                return (events, last);
+            if revision != last && batch.is_full() {
+                return (batch.events, last);
             }
             last = revision;
             if watcher.wants(event) && event.kv.as_ref().is_some_and(|kv| watcher.span().contains(&kv.key)) {
-                bytes += event_bytes(event);
-                events.push(event.clone());
+                batch.push(event.clone());
             }
         }
-        (events, self.seen)
+        (batch.events, self.seen)
     }
 }
 
@@ -389,9 +394,36 @@ impl Watcher {
     }
 }
 
-/// Takes the first watcher that begins at revision `last` or earlier.
-fn pop_until(future: &mut BTreeSet<(i64, WatcherId)>, last: i64) -> Option<(i64, WatcherId)> {
-    if future.first()?.0 <= last { future.pop_first() } else { None }
+/// Watchers that begin after the next revision.
+#[derive(Debug, Default)]
+struct Future {
+    by_start: BTreeSet<(i64, WatcherId)>,
+    /// The same ones as stream, start and id in the stream.
+    by_stream: BTreeSet<(u64, i64, i64)>,
+}
+
+impl Future {
+    fn insert(&mut self, start: i64, id: WatcherId) {
+        self.by_start.insert((start, id));
+        self.by_stream.insert((id.stream, start, id.watch));
+    }
+
+    fn remove(&mut self, start: i64, id: WatcherId) -> bool {
+        self.by_stream.remove(&(id.stream, start, id.watch));
+        self.by_start.remove(&(start, id))
+    }
+
+    /// Takes the first watcher that begins at revision `last` or earlier.
+    fn pop_until(&mut self, last: i64) -> Option<(i64, WatcherId)> {
+        let (start, id) = self.by_start.first().copied().filter(|(start, _)| *start <= last)?;
+        self.remove(start, id);
+        Some((start, id))
+    }
+
+    fn last_start(&self, stream: u64) -> Option<i64> {
+        let all = (stream, i64::MIN, i64::MIN)..=(stream, i64::MAX, i64::MAX);
+        self.by_stream.range(all).next_back().map(|(_, start, _)| *start)
+    }
 }
 
 fn revision_of(event: &Event) -> i64 {
@@ -400,100 +432,4 @@ fn revision_of(event: &Event) -> i64 {
 
 fn all_of(stream: u64) -> std::ops::RangeInclusive<WatcherId> {
     WatcherId { stream, watch: i64::MIN }..=WatcherId { stream, watch: i64::MAX }
-}
-
-type Ids = BTreeSet<WatcherId>;
-
-/// Watchers by the keys that they watch. Most watch one key or a prefix, which takes one lookup for each
-/// length of a prefix. All other ranges that begin before a changed key are compared one by one.
-#[derive(Debug, Default)]
-struct Index {
-    keys: BTreeMap<Bytes, Ids>,
-    /// By the length of the prefix, then by the prefix.
-    prefixes: BTreeMap<usize, BTreeMap<Bytes, Ids>>,
-    /// By first key and end, as in a request.
-    ranges: BTreeMap<(Bytes, Bytes), Ids>,
-}
-
-impl Index {
-    fn insert(&mut self, watcher: &Watcher, id: WatcherId) {
-        let key = watcher.key.clone();
-        let ids = if watcher.range_end.is_empty() {
-            self.keys.entry(key).or_default()
-        } else if let Some(prefix) = prefix_of(watcher) {
-            self.prefixes.entry(prefix.len()).or_default().entry(prefix).or_default()
-        } else {
-            self.ranges.entry((key, watcher.range_end.clone())).or_default()
-        };
-        ids.insert(id);
-    }
-
-    fn remove(&mut self, watcher: &Watcher, id: WatcherId) {
-        if watcher.range_end.is_empty() {
-            remove_from(&mut self.keys, &watcher.key, id);
-        } else if let Some(prefix) = prefix_of(watcher) {
-            if let Some(all) = self.prefixes.get_mut(&prefix.len()) {
-                remove_from(all, &prefix, id);
-                if all.is_empty() {
-                    self.prefixes.remove(&prefix.len());
-                }
-            }
-        } else {
-            remove_from(&mut self.ranges, &(watcher.key.clone(), watcher.range_end.clone()), id);
-        }
-    }
-
-    /// Removes the watchers of a key, and passes them to `take`.
-    fn take_matching(&mut self, key: &Bytes, take: &mut dyn FnMut(WatcherId)) {
-        if let Some(ids) = self.keys.remove(key) {
-            ids.into_iter().for_each(&mut *take);
-        }
-        for (len, all) in self.prefixes.range_mut(..=key.len()) {
-            if let Some(ids) = all.remove(&key[..*len]) {
-                ids.into_iter().for_each(&mut *take);
-            }
-        }
-        self.prefixes.retain(|_, all| !all.is_empty());
-        if self.ranges.is_empty() {
-            return;
-        }
-        self.ranges.retain(|(first, end), ids| {
-            let matches = Span::new(first, end).contains(key);
-            if matches {
-                mem::take(ids).into_iter().for_each(&mut *take);
-            }
-            !matches
-        });
-    }
-
-    /// Removes all watchers and returns them.
-    fn take_all(&mut self) -> impl Iterator<Item = WatcherId> + use<> {
-        let Self { keys, prefixes, ranges } = mem::take(self);
-        let prefixes = prefixes.into_values().flat_map(BTreeMap::into_values);
-        keys.into_values().chain(prefixes).chain(ranges.into_values()).flatten()
-    }
-}
-
-fn remove_from<K: Ord>(all: &mut BTreeMap<K, Ids>, key: &K, id: WatcherId) {
-    if let Some(ids) = all.get_mut(key) {
-        ids.remove(&id);
-        if ids.is_empty() {
-            all.remove(key);
-        }
-    }
-}
-
-/// Returns the prefix of all keys in a watcher's range, if the range has exactly the keys with this prefix.
-fn prefix_of(watcher: &Watcher) -> Option<Bytes> {
-    let Watcher { key, range_end, .. } = watcher;
-    if **range_end == [0] {
-        // All keys are at least one zero byte.
-        return (**key == [0]).then(Bytes::new);
-    }
-    let mut end = key.to_vec();
-    while end.last() == Some(&0xff) {
-        end.pop();
-    }
-    *end.last_mut()? += 1;
-    (end == **range_end).then(|| key.clone())
 }

@@ -174,17 +174,17 @@ impl Read {
             Phase::CatchingUp(_) | Phase::Fresh | Phase::InDoubt(_) => {}
         }
         let version = self.request.at.unwrap_or(state.version());
+        if version > state.version() && !self.is_confirmed {
+            self.phase = Phase::Unconfirmed;
+            return Ok(Progress::Confirm);
+        }
+        let Visible { found, in_doubt } = self.look_up(state, version)?;
         // The read of one key keeps its version, so it never waits for transactions that are prepared later.
         // A page cannot: a later transaction of another cluster may precede the awaited one in the serial
         // order.
         if matches!(self.request.keys, Keys::One(_)) {
             self.request.at = Some(version);
         }
-        if version > state.version() && !self.is_confirmed {
-            self.phase = Phase::Unconfirmed;
-            return Ok(Progress::Confirm);
-        }
-        let Visible { found, in_doubt } = self.look_up(state, version)?;
         match in_doubt.filter(|_| level != Model::Eventual) {
             Some(txn) => {
                 assert!(state.is_prepared(space, txn), "a transaction in doubt is prepared");

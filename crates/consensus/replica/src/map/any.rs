@@ -2,23 +2,33 @@
 //!
 //! The data models are therefore compiled once. The simulator and the server share that code.
 
-use super::{OrderedMap, StateMap, VisitWrite, WriteBatch};
+use super::{OrderedMap, StateMap, View, VisitWrite, WriteBatch};
 use crate::transfer::StagingStep;
 use bytes::Bytes;
 use std::any::Any;
 use std::fmt;
 use std::ops::ControlFlow;
+use std::task::Poll;
 use synod_protocols::log::Ticket;
 
 /// Any [`StateMap`].
 pub struct AnyMap(Box<dyn DynMap>);
 
-/// A [`StateMap::View`] of an [`AnyMap`].
-pub struct AnyView(Box<dyn Any>);
-
 /// Error of an [`AnyMap`], with the text of the map's own error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MapError(pub(crate) Box<str>);
+pub struct MapError(Box<str>);
+
+impl MapError {
+    /// Takes the text of another error.
+    pub fn new(error: impl fmt::Display) -> MapError {
+        MapError(error.to_string().into())
+    }
+
+    /// Returns the error of a read that has visited more than it may. The state is intact.
+    pub fn limit() -> MapError {
+        MapError::new("a read has reached its limit")
+    }
+}
 
 impl AnyMap {
     /// Wraps a map.
@@ -63,18 +73,21 @@ impl OrderedMap for AnyMap {
 }
 
 impl StateMap for AnyMap {
-    type View = AnyView;
-
-    fn view(&mut self) -> Result<AnyView, MapError> {
+    fn view(&self) -> View {
         self.0.view()
     }
 
-    fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), MapError> {
-        self.0.scan_view(view, from, visit)
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, MapError>> {
+        self.0.get_cached(key)
     }
 
-    fn get_in_view(&self, view: &AnyView, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.0.get_in_view(view, key)
+    fn scan_cached(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Poll<Result<(), MapError>> {
+        self.0.scan_cached(from, to, visit)
     }
 
     fn damage(&self) -> Option<String> {
@@ -120,12 +133,6 @@ impl fmt::Debug for AnyMap {
     }
 }
 
-impl fmt::Debug for AnyView {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AnyView")
-    }
-}
-
 impl fmt::Display for MapError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -147,9 +154,14 @@ trait DynMap: Any {
         visit: VisitWrite<'_>,
     ) -> Result<(), MapError>;
     fn commit(&mut self, writes: WriteBatch) -> Result<(), MapError>;
-    fn view(&mut self) -> Result<AnyView, MapError>;
-    fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), MapError>;
-    fn get_in_view(&self, view: &AnyView, key: &[u8]) -> Result<Option<Bytes>, MapError>;
+    fn view(&self) -> View;
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, MapError>>;
+    fn scan_cached(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Poll<Result<(), MapError>>;
     fn damage(&self) -> Option<String>;
     fn revert(&mut self) -> Result<(), MapError>;
     fn room_bytes(&self) -> usize;
@@ -163,11 +175,11 @@ trait DynMap: Any {
 
 impl<M: StateMap> DynMap for M {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        OrderedMap::get(self, key).map_err(text)
+        OrderedMap::get(self, key).map_err(MapError::new)
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: VisitPair<'_>) -> Result<(), MapError> {
-        OrderedMap::scan(self, from, to, visit).map_err(text)
+        OrderedMap::scan(self, from, to, visit).map_err(MapError::new)
     }
 
     fn scan_with_removed(
@@ -176,25 +188,28 @@ impl<M: StateMap> DynMap for M {
         to: Option<&[u8]>,
         visit: VisitWrite<'_>,
     ) -> Result<(), MapError> {
-        OrderedMap::scan_with_removed(self, from, to, visit).map_err(text)
+        OrderedMap::scan_with_removed(self, from, to, visit).map_err(MapError::new)
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), MapError> {
-        OrderedMap::commit(self, writes).map_err(text)
+        OrderedMap::commit(self, writes).map_err(MapError::new)
     }
 
-    fn view(&mut self) -> Result<AnyView, MapError> {
-        Ok(AnyView(Box::new(StateMap::view(self).map_err(text)?)))
+    fn view(&self) -> View {
+        StateMap::view(self)
     }
 
-    fn scan_view(&self, view: &AnyView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), MapError> {
-        let view = view.0.downcast_ref().ok_or_else(|| text("the view is of another map"))?;
-        StateMap::scan_view(self, view, from, visit).map_err(text)
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, MapError>> {
+        StateMap::get_cached(self, key).map_err(MapError::new)
     }
 
-    fn get_in_view(&self, view: &AnyView, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        let view = view.0.downcast_ref().ok_or_else(|| text("the view is of another map"))?;
-        StateMap::get_in_view(self, view, key).map_err(text)
+    fn scan_cached(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Poll<Result<(), MapError>> {
+        StateMap::scan_cached(self, from, to, visit).map_err(MapError::new)
     }
 
     fn damage(&self) -> Option<String> {
@@ -202,7 +217,7 @@ impl<M: StateMap> DynMap for M {
     }
 
     fn revert(&mut self) -> Result<(), MapError> {
-        StateMap::revert(self).map_err(text)
+        StateMap::revert(self).map_err(MapError::new)
     }
 
     fn room_bytes(&self) -> usize {
@@ -210,7 +225,7 @@ impl<M: StateMap> DynMap for M {
     }
 
     fn persist(&mut self, ticket: Ticket) -> Result<(), MapError> {
-        StateMap::persist(self, ticket).map_err(text)
+        StateMap::persist(self, ticket).map_err(MapError::new)
     }
 
     fn persisted(&mut self, ticket: Ticket) {
@@ -218,11 +233,11 @@ impl<M: StateMap> DynMap for M {
     }
 
     fn stage(&mut self, first: bool, pairs: Vec<(Bytes, Bytes)>) -> Result<(), MapError> {
-        StateMap::stage(self, first, pairs).map_err(text)
+        StateMap::stage(self, first, pairs).map_err(MapError::new)
     }
 
     fn poll_staging(&mut self, next: StagingStep) -> Result<bool, MapError> {
-        StateMap::poll_staging(self, next).map_err(text)
+        StateMap::poll_staging(self, next).map_err(MapError::new)
     }
 
     fn unstage(&mut self) {
@@ -230,10 +245,6 @@ impl<M: StateMap> DynMap for M {
     }
 
     fn install(&mut self, writes: WriteBatch) -> Result<(), MapError> {
-        StateMap::install(self, writes).map_err(text)
+        StateMap::install(self, writes).map_err(MapError::new)
     }
-}
-
-fn text(error: impl fmt::Display) -> MapError {
-    MapError(error.to_string().into())
 }

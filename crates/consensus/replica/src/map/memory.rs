@@ -1,6 +1,6 @@
 //! State of a member in memory, for tests and measurements.
 
-use super::{MemoryMap, OrderedMap, StateMap, VisitWrite, WriteBatch};
+use super::{MemoryMap, OrderedMap, StateMap, View, WriteBatch};
 use bytes::Bytes;
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -47,18 +47,9 @@ impl OrderedMap for MemoryState {
 }
 
 impl StateMap for MemoryState {
-    type View = MemoryMap;
-
-    fn view(&mut self) -> Result<MemoryMap, Infallible> {
-        Ok(self.map.clone())
-    }
-
-    fn scan_view(&self, view: &MemoryMap, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Infallible> {
-        view.scan_with_removed(from, None, visit)
-    }
-
-    fn get_in_view(&self, view: &MemoryMap, key: &[u8]) -> Result<Option<Bytes>, Infallible> {
-        view.get(key)
+    /// Copies the pairs, which is fast enough for tests.
+    fn view(&self) -> View {
+        View::new(self.map.clone())
     }
 
     fn persist(&mut self, _: Ticket) -> Result<(), Infallible> {

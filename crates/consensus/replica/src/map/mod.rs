@@ -1,7 +1,8 @@
 //! The ordered map that holds the state of a member: the interface between data models and storage engines.
 //!
 //! A storage engine implements [`OrderedMap`] and [`StateMap`]. [`MemoryState`] does so in memory. A data
-//! model reads the map through an [`Overlay`], which holds its writes until the next commit.
+//! model reads the map through an [`Overlay`], which holds its writes until the next commit. Long reads
+//! use a [`View`], so that they can run on other threads.
 
 mod any;
 mod error;
@@ -10,8 +11,9 @@ mod ordered;
 mod overlay;
 mod scanned;
 mod state;
+mod view;
 
-pub use any::{AnyMap, AnyView, MapError};
+pub use any::{AnyMap, MapError};
 pub use error::ModelError;
 pub use memory::MemoryState;
 pub use ordered::{
@@ -19,3 +21,4 @@ pub use ordered::{
 };
 pub use overlay::Overlay;
 pub use state::{StateMap, read_pairs, read_part};
+pub use view::{Frozen, Spawned, View};

@@ -42,6 +42,11 @@ impl<M: OrderedMap> Overlay<M> {
         }
     }
 
+    /// Returns the same pending writes on top of another map.
+    pub fn on<N: OrderedMap>(&self, base: N) -> Overlay<N> {
+        Overlay { pending: self.pending.clone(), ..Overlay::new(base) }
+    }
+
     /// Returns the map, without the pending writes.
     pub fn base(&self) -> &M {
         &self.base

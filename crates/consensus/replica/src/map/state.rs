@@ -1,9 +1,10 @@
 //! Durability and snapshots of an ordered map.
 
-use super::{MAP_KEY_BYTES_MAX, OrderedMap, VisitWrite, WriteBatch, end_of_prefix};
+use super::{MAP_KEY_BYTES_MAX, MapError, OrderedMap, View, VisitWrite, WriteBatch, end_of_prefix};
 use crate::transfer::{InvalidPart, Part, StagingStep};
 use bytes::Bytes;
 use std::ops::ControlFlow;
+use std::task::Poll;
 use synod_protocols::Reader;
 use synod_protocols::log::Ticket;
 use synod_protocols::wire::put_bytes;
@@ -13,26 +14,24 @@ const PART_REMOVED_MAX: usize = 10_000;
 
 /// An ordered map with views for snapshots, explicit persistence, and replacement as a whole.
 pub trait StateMap: OrderedMap + 'static {
-    /// The pairs as of one commit.
-    type View: 'static;
+    /// Returns the pairs as of the last commit, in a time that does not depend on their number. Later commits
+    /// do not change the view.
+    fn view(&self) -> View;
 
-    /// Returns the pairs as of the last commit. Later commits do not change the view.
-    ///
-    /// # Errors
-    /// Fails if the storage cannot be read, or detects damage.
-    fn view(&mut self) -> Result<Self::View, Self::Error>;
+    /// Same as [`OrderedMap::get`], but returns `Pending` instead of waiting for the disk.
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, Self::Error>> {
+        Poll::Ready(self.get(key))
+    }
 
-    /// Scans a view from `from` to the end, like [`OrderedMap::scan_with_removed`].
-    ///
-    /// # Errors
-    /// Fails if the storage cannot be read, or detects damage.
-    fn scan_view(&self, view: &Self::View, from: &[u8], visit: VisitWrite<'_>) -> Result<(), Self::Error>;
-
-    /// Returns the value of a key in a view.
-    ///
-    /// # Errors
-    /// Fails if the storage cannot be read, or detects damage.
-    fn get_in_view(&self, view: &Self::View, key: &[u8]) -> Result<Option<Bytes>, Self::Error>;
+    /// Same as [`OrderedMap::scan_with_removed`], but ends with `Pending` where it would wait for the disk.
+    fn scan_cached(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(self.scan_with_removed(from, to, visit))
+    }
 
     /// Describes the first damage that a read or a background task has found since the last
     /// [`StateMap::install`]. The replica calls this in every turn, and after every error.
@@ -101,13 +100,12 @@ pub trait StateMap: OrderedMap + 'static {
 ///
 /// # Errors
 /// Errors of the map before the first pair. A later error ends the part.
-pub fn read_part<M: StateMap>(
-    map: &M,
-    view: &M::View,
+pub fn read_part(
+    view: &View,
     after: &[u8],
     bytes_max: usize,
     is_omitted: fn(&[u8]) -> bool,
-) -> Result<Part, M::Error> {
+) -> Result<Part, MapError> {
     let mut bytes = Vec::new();
     let mut last: Option<Bytes> = None;
     let mut more = false;
@@ -140,7 +138,7 @@ pub fn read_part<M: StateMap>(
         _ if after[0] == u8::MAX => Bytes::from_static(&[u8::MAX]),
         _ => end_of_prefix(&after[..MAP_KEY_BYTES_MAX]),
     };
-    match map.scan_view(view, &from, &mut visit) {
+    match view.scan_with_removed(&from, None, &mut visit) {
         Err(error) if last.is_none() => Err(error),
         result => Ok(Part { bytes: bytes.into(), next: last.filter(|_| more || result.is_err()) }),
     }

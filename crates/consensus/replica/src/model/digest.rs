@@ -1,41 +1,27 @@
 //! Digests of data models, for the [comparison](crate::comparison) of replicas.
 
-use super::SharedMap;
 use crate::machine::DigestTask;
-use crate::map::{AnyView, MapError, ModelError, OrderedMap, StateMap, VisitWrite, WriteBatch, skip_removed};
+use crate::map::{ModelError, OrderedMap, Spawned, View};
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 use std::hash::Hasher;
 use std::ops::ControlFlow;
-use std::rc::Rc;
+use std::task::Poll;
 
 /// Number of entries in one step of a digest. Each KiB of a value counts as one more.
 pub const DIGEST_STEP_ENTRIES: usize = 1_024;
 
-/// The map as of one commit. It can only be read.
-#[derive(Clone, Debug)]
-pub struct FrozenMap {
-    view: Rc<AnyView>,
-    map: SharedMap,
-}
+/// A [`DigestTask`] that reads only a view, so that it can run on another thread.
+pub type Digest = Box<dyn FnMut() -> Result<Option<u64>, ModelError> + Send>;
 
-impl FrozenMap {
-    /// Freezes the last commit of `map`.
-    ///
-    /// # Errors
-    /// Errors of the map.
-    pub fn of(mut map: SharedMap) -> Result<FrozenMap, MapError> {
-        let view = Rc::new(map.engine_mut().view()?);
-        Ok(FrozenMap { view, map })
-    }
-
+impl View {
     /// Begins a digest of the pairs from `from` (inclusive) to `to` (exclusive).
-    pub fn digest(&self, from: &[u8], to: &[u8]) -> DigestTask<ModelError> {
+    pub fn digest(&self, from: &[u8], to: &[u8]) -> Digest {
         self.digest_without(from, to, Vec::new())
     }
 
-    /// Same as [`FrozenMap::digest`], without the keys that begin with one of `omitted`.
-    pub fn digest_without(&self, from: &[u8], to: &[u8], omitted: Vec<Bytes>) -> DigestTask<ModelError> {
+    /// Same as [`View::digest`], without the keys that begin with one of `omitted`.
+    pub fn digest_without(&self, from: &[u8], to: &[u8], omitted: Vec<Bytes>) -> Digest {
         let map = self.clone();
         let mut from = from.to_vec();
         let to = to.to_vec();
@@ -63,10 +49,26 @@ impl FrozenMap {
             Ok(None)
         })
     }
+
+    /// Runs a digest [in the background](View::spawn). Each call of the task begins at most one step, so its
+    /// caller still sets the pace.
+    pub fn spawn_digest(self, digest: Digest) -> DigestTask<ModelError> {
+        let spawn = move |mut digest: Digest| self.spawn(move || (digest(), digest));
+        let mut step: Spawned<_> = spawn(digest);
+        Box::new(move || {
+            let Poll::Ready((result, digest)) = step.poll().map_err(ModelError::Map)? else {
+                return Ok(None);
+            };
+            if result == Ok(None) {
+                step = spawn(digest);
+            }
+            result
+        })
+    }
 }
 
 /// Combines digests into one, and computes them in turn.
-pub fn chain_digests(mut tasks: Vec<DigestTask<ModelError>>) -> DigestTask<ModelError> {
+pub fn chain_digests(mut tasks: Vec<Digest>) -> Digest {
     let mut hasher = SipHasher13::new();
     Box::new(move || {
         while let Some(task) = tasks.last_mut() {
@@ -76,37 +78,4 @@ pub fn chain_digests(mut tasks: Vec<DigestTask<ModelError>>) -> DigestTask<Model
         }
         Ok(Some(hasher.finish()))
     })
-}
-
-impl OrderedMap for FrozenMap {
-    type Error = MapError;
-
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        self.map.engine().get_in_view(&self.view, key)
-    }
-
-    fn scan(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), MapError> {
-        self.scan_with_removed(from, to, &mut skip_removed(visit))
-    }
-
-    fn scan_with_removed(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: VisitWrite<'_>,
-    ) -> Result<(), MapError> {
-        self.map.engine().scan_view(&self.view, from, &mut |key, value| match to {
-            Some(to) if **key >= *to => ControlFlow::Break(()),
-            _ => visit(key, value),
-        })
-    }
-
-    fn commit(&mut self, _: WriteBatch) -> Result<(), MapError> {
-        unreachable!("a digest only reads")
-    }
 }

@@ -19,19 +19,20 @@ mod cost;
 mod digest;
 mod limits;
 pub mod locks;
+mod misses;
 mod shared;
 mod table;
 
-pub use crate::map::ModelError;
+pub use crate::map::{ModelError, View};
 pub use crate::types::ModelId;
 pub use checksum::{ChecksumScan, RunningChecksum};
 pub use cost::{RANGE_COST_MIN, Reads, VALUE_COST_MIN};
-pub use digest::{DIGEST_STEP_ENTRIES, FrozenMap, chain_digests};
+pub use digest::{DIGEST_STEP_ENTRIES, Digest, chain_digests};
+pub use misses::Misses;
 pub use shared::SharedMap;
-pub use table::Table;
+pub use table::{Table, TableView};
 
 use crate::leases::LeaseOwner;
-use crate::machine::DigestTask;
 use crate::types::WallTime;
 use crate::versions::Versions;
 use bytes::Bytes;
@@ -116,7 +117,7 @@ pub trait DataModel: Sized {
     /// Begins a digest of the model's part of `view`, which is the last commit and has all applied commands.
     ///
     /// A model that sweeps must omit the pairs that await removal, as [`Table::digest`] does.
-    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+    fn digest(&self, view: &View) -> Digest {
         view.digest(&[*Self::PREFIXES.start()], &[Self::PREFIXES.end().saturating_add(1)])
     }
 

@@ -1,11 +1,13 @@
 //! The ordered map, shared by the data models of one replica.
 
+use super::misses::{Miss, Misses};
 use super::{Reads, RunningChecksum};
-use crate::map::{AnyMap, MapError, OrderedMap, VisitWrite, WriteBatch, skip_removed};
+use crate::map::{AnyMap, MapError, OrderedMap, StateMap, View, VisitWrite, WriteBatch, skip_removed};
 use bytes::Bytes;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::ops::{ControlFlow, RangeInclusive};
 use std::rc::Rc;
+use std::task::Poll;
 
 /// Number of entries that the start of a scan counts as, because it searches each level of the storage.
 const SEEK_ENTRIES: u64 = 8;
@@ -25,13 +27,19 @@ struct Shared {
     collected: RefCell<Option<WriteBatch>>,
     /// The reads so far and their limit, during [`SharedMap::measure`].
     meter: Cell<Option<(Reads, Reads)>>,
+    /// Present during [`SharedMap::without_waiting`].
+    misses: RefCell<Option<Misses>>,
 }
 
 impl SharedMap {
     /// Creates the first handle. It may write all keys.
     pub fn new(engine: AnyMap) -> SharedMap {
-        let shared =
-            Shared { engine: RefCell::new(engine), collected: RefCell::new(None), meter: Cell::new(None) };
+        let shared = Shared {
+            engine: RefCell::new(engine),
+            collected: RefCell::new(None),
+            meter: Cell::new(None),
+            misses: RefCell::new(None),
+        };
         SharedMap { shared: Rc::new(shared), prefixes: 0..=u8::MAX, checksum: None }
     }
 
@@ -69,6 +77,29 @@ impl SharedMap {
         self.shared.meter.take().filter(|_| is_complete).map(|(reads, _)| (result, reads))
     }
 
+    /// Runs `read`, during which the reads of all handles fail instead of waiting for the disk. So it must be
+    /// safe to repeat, and must not act on an error that [is a miss](SharedMap::has_missed).
+    ///
+    /// # Errors
+    /// The reads that have failed in this way. The result of `read` is dropped.
+    pub fn without_waiting<T>(&self, read: impl FnOnce() -> T) -> Result<T, Misses> {
+        let outer = self.shared.misses.replace(Some(Misses::default()));
+        let result = read();
+        let misses = self.shared.misses.replace(outer).unwrap_or_default();
+        if misses.is_empty() { Ok(result) } else { Err(misses) }
+    }
+
+    /// True if a read has failed within the running [`SharedMap::without_waiting`], although the state is
+    /// intact.
+    pub fn has_missed(&self) -> bool {
+        self.shared.misses.borrow().as_ref().is_some_and(|misses| !misses.is_empty())
+    }
+
+    /// Returns the pairs as of the last commit.
+    pub fn view(&self) -> View {
+        self.engine().view()
+    }
+
     /// Returns the storage engine.
     pub fn engine(&self) -> Ref<'_, AnyMap> {
         self.shared.engine.borrow()
@@ -89,9 +120,35 @@ impl SharedMap {
         let reads = Reads { entries: before.entries + entries, bytes: before.bytes + bytes as u64 };
         self.shared.meter.set(Some((reads, max)));
         if reads.entries > max.entries || reads.bytes > max.bytes {
-            return Err(MapError("a trial has reached its limit".into()));
+            return Err(MapError::limit());
         }
         Ok(())
+    }
+
+    fn may_wait(&self) -> bool {
+        self.shared.misses.borrow().is_none()
+    }
+
+    fn on_miss(&self, miss: Miss) -> MapError {
+        self.shared.misses.borrow_mut().get_or_insert_default().push(miss);
+        MapError::new("a read would wait for the disk")
+    }
+
+    fn scan_engine(&self, from: &[u8], to: Option<&[u8]>, visit: VisitWrite<'_>) -> Result<(), MapError> {
+        if self.may_wait() {
+            return self.engine().scan_with_removed(from, to, visit);
+        }
+        let mut passed = 0;
+        let scanned = self.engine().scan_cached(from, to, &mut |key, value| {
+            passed += 1;
+            visit(key, value)
+        });
+        match scanned {
+            Poll::Ready(result) => result,
+            Poll::Pending => {
+                Err(self.on_miss(Miss::Scan { from: from.into(), to: to.map(Vec::from), passed }))
+            }
+        }
     }
 }
 
@@ -99,7 +156,9 @@ impl OrderedMap for SharedMap {
     type Error = MapError;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MapError> {
-        let value = self.engine().get(key)?;
+        let value =
+            if self.may_wait() { Poll::Ready(self.engine().get(key)) } else { self.engine().get_cached(key) };
+        let Poll::Ready(value) = value? else { return Err(self.on_miss(Miss::Get(key.into()))) };
         self.count(1, value.as_ref().map_or(0, Bytes::len)).map(|()| value)
     }
 
@@ -119,10 +178,10 @@ impl OrderedMap for SharedMap {
         visit: VisitWrite<'_>,
     ) -> Result<(), MapError> {
         if self.shared.meter.get().is_none() {
-            return self.engine().scan_with_removed(from, to, visit);
+            return self.scan_engine(from, to, visit);
         }
         self.count(SEEK_ENTRIES, 0)?;
-        self.engine().scan_with_removed(from, to, &mut |key, value| match self
+        self.scan_engine(from, to, &mut |key, value| match self
             .count(1, key.len() + value.map_or(0, Bytes::len))
         {
             Ok(()) => visit(key, value),

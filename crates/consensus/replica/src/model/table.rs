@@ -9,10 +9,9 @@
 //! The model no longer reads a discarded range, so replicas may remove it at different speeds. Its remaining
 //! part is stored in the same commit as the removals. So a restart or a snapshot continues the work.
 
-use super::{FrozenMap, SharedMap};
+use super::{Digest, SharedMap};
 use crate::leases::Leases;
-use crate::machine::DigestTask;
-use crate::map::{ModelError, Overlay, end_of_prefix};
+use crate::map::{AnyMap, ModelError, Overlay, View, end_of_prefix};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -43,6 +42,21 @@ pub struct Table {
     discarded: BTreeMap<Bytes, Bytes>,
 }
 
+/// The pairs of a [`Table`] at one moment, on their way to another thread.
+#[derive(Debug)]
+pub struct TableView {
+    prefix: u8,
+    map: Overlay<View>,
+}
+
+impl TableView {
+    /// Returns a table with these pairs, and without leases. It can only be read.
+    pub fn open(&self) -> Table {
+        let map = self.map.on(SharedMap::new(AnyMap::new(self.map.base().clone())));
+        Table { prefix: self.prefix, map, leases: Leases::default(), discarded: BTreeMap::new() }
+    }
+}
+
 impl Table {
     /// Opens the table whose map keys begin with `prefix`.
     ///
@@ -68,6 +82,11 @@ impl Table {
     /// Returns the map, without uncommitted changes.
     pub fn map(&self) -> &SharedMap {
         self.map.base()
+    }
+
+    /// Returns the current pairs, including uncommitted changes.
+    pub fn view(&self) -> TableView {
+        TableView { prefix: self.prefix, map: self.map.on(self.map().view()) }
     }
 
     /// Returns the value of a key.
@@ -157,7 +176,7 @@ impl Table {
     }
 
     /// See [`DataModel::digest`](super::DataModel::digest). Omits the discarded ranges.
-    pub fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+    pub fn digest(&self, view: &View) -> Digest {
         let omitted = self.discarded.keys().map(|prefix| self.map_key(PAIRS, prefix)).collect();
         view.digest_without(&[self.prefix, PAIRS], &[self.prefix + 1], omitted)
     }

@@ -16,6 +16,9 @@ use synod_protocols::log::{Index, MemberPart, Role};
 
 /// Number of steps of a digest in the time of one heartbeat. It bounds the load on processor and disk.
 const STEPS_PER_HEARTBEAT: u32 = 4;
+/// Number of steps of a digest after which the pause before the next comparison grows in proportion. That is
+/// about 512 MiB, so a large state is read no faster on average than a small one.
+const STEPS_PER_INTERVAL: u32 = 512;
 /// Number of election timeouts for which a dispute waits for missing digests, beyond the time that one takes.
 const DISPUTE_ELECTIONS: u32 = 15;
 
@@ -26,6 +29,8 @@ pub(super) struct Digests<E> {
     /// Times at which the last digest began and was complete.
     began: Time,
     ended: Time,
+    /// Number of steps of that digest.
+    steps: u32,
     /// Time of the next request to the leader, while this member waits for a comparison.
     request_at: Option<Time>,
     /// True if this member, as the leader, has received such a request.
@@ -41,7 +46,15 @@ enum OwnDigest<E> {
 
 impl<E> Digests<E> {
     pub(super) fn new(now: Time) -> Self {
-        Digests { own: None, began: now, ended: now, request_at: None, is_requested: false, propose_at: now }
+        Digests {
+            own: None,
+            began: now,
+            ended: now,
+            steps: 0,
+            request_at: None,
+            is_requested: false,
+            propose_at: now,
+        }
     }
 
     /// Drops the digest, because its state is damaged or was replaced.
@@ -165,6 +178,7 @@ impl<S: StateMachine> Replica<S> {
                     digest
                 }
                 Ok(None) => {
+                    self.digests.steps = self.digests.steps.saturating_add(1);
                     self.digests.own = Some((OwnDigest::Computing(task), now + self.digest_pause()));
                     return;
                 }
@@ -183,7 +197,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns the time at which this member begins the next comparison.
     fn next_comparison(&self) -> Option<Time> {
-        let Digests { own, began, ended, is_requested, propose_at, .. } = &self.digests;
+        let Digests { own, began, ended, steps, is_requested, propose_at, .. } = &self.digests;
         if self.log_status.role != Role::Leader || self.repairs.running.is_some() || own.is_some() {
             return None;
         }
@@ -194,7 +208,7 @@ impl<S: StateMachine> Replica<S> {
         } else if *is_requested {
             grace
         } else {
-            grace.max(self.config.limits.compare_interval?)
+            grace.max(self.config.limits.compare_interval? * (steps / STEPS_PER_INTERVAL).max(1))
         };
         Some((*ended + pause).max(*propose_at))
     }

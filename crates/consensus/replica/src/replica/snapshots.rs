@@ -17,6 +17,8 @@ use crate::metadata::{LogStart, Metadata};
 use crate::peer::{Manifest, PeerMessage, SnapshotId, SnapshotPart, SnapshotRequest};
 use crate::transfer::{InvalidPart, Part, StagingStep};
 use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::task::Poll;
 use std::time::Duration;
 use synod_protocols::log::{Index, LogAnswer};
 use synod_protocols::{NodeId, Time};
@@ -35,6 +37,8 @@ const DAMAGED_MAX: u32 = 3;
 const UNANSWERED_MAX: u32 = 64;
 /// Interval between two calls of [`StateMachine::poll_staging`] while the disk is behind.
 const STAGING_POLL: Duration = Duration::from_millis(5);
+/// Interval between two calls of [`StateMachine::poll_read`] for a part that is not ready.
+const READ_POLL: Duration = Duration::from_millis(2);
 
 /// A view of the state machine that is being sent to peers.
 struct Served<V> {
@@ -55,6 +59,10 @@ struct Served<V> {
 pub(super) struct Serving<V> {
     views: Vec<Served<V>>,
     opened: u64,
+    /// The last request of each peer whose part is being read, with its view.
+    reading: BTreeMap<NodeId, (SnapshotId, SnapshotRequest)>,
+    /// Time at which those parts are tried again.
+    poll_at: Time,
 }
 
 impl<V> Serving<V> {
@@ -74,7 +82,7 @@ impl<V> Serving<V> {
         }
     }
 
-    pub(super) fn expire(&mut self, now: Time) {
+    fn expire(&mut self, now: Time) {
         self.after_opening(now);
         self.views.retain(|view| view.used + VIEW_IDLE > now);
     }
@@ -90,7 +98,8 @@ impl<V> Serving<V> {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.views.iter().map(|view| view.used + VIEW_IDLE).min()
+        let poll = (!self.reading.is_empty()).then_some(self.poll_at);
+        self.views.iter().map(|view| view.used + VIEW_IDLE).chain(poll).min()
     }
 }
 
@@ -103,7 +112,8 @@ pub(super) struct SnapshotState<V> {
 
 impl<V> SnapshotState<V> {
     pub(super) fn new() -> SnapshotState<V> {
-        SnapshotState { compaction: None, serving: Serving { views: Vec::new(), opened: 0 }, fetch: None }
+        let serving = Serving { views: Vec::new(), opened: 0, reading: BTreeMap::new(), poll_at: Time::ZERO };
+        SnapshotState { compaction: None, serving, fetch: None }
     }
 
     /// Ends all transfers. Returns the peer and the minimum index of the snapshot that was being fetched.
@@ -170,9 +180,11 @@ impl<S: StateMachine> Replica<S> {
         request: SnapshotRequest,
         out: &mut Outbox<S>,
     ) {
-        let SnapshotRequest { id, index, from, checksum } = request;
+        let SnapshotRequest { id, index, .. } = request;
         self.snapshots.serving.after_opening(now);
-        let found = match id {
+        // A repeated request for the first part must not open one view after another on a slow disk.
+        let reading = self.snapshots.serving.reading.remove(&to).filter(|(_, earlier)| *earlier == request);
+        let found = match reading.map(|(view, _)| view).or(id) {
             _ if self.is_quarantined() || self.is_state_disputed() => None,
             Some(id) => self.snapshots.serving.views.iter().position(|view| view.id == id),
             None => self.view_of(now, index, out),
@@ -192,20 +204,34 @@ impl<S: StateMachine> Replica<S> {
             return;
         }
         let manifest = if id.is_none() { served.manifest.clone() } else { Bytes::new() };
-        let from = if id.is_none() { Bytes::new() } else { from };
-        let before = if id.is_none() { 0 } else { checksum };
-        match self.state.machine.read(&served.view, &from, self.config.limits.snapshot_part_bytes) {
-            Ok(Part { bytes, next }) => {
+        let from = if id.is_none() { Bytes::new() } else { request.from.clone() };
+        let before = if id.is_none() { 0 } else { request.checksum };
+        match self.state.machine.poll_read(&served.view, &from, self.config.limits.snapshot_part_bytes) {
+            Poll::Pending => {
+                self.snapshots.serving.reading.insert(to, (served.id, request));
+                self.snapshots.serving.poll_at = now + READ_POLL;
+            }
+            Poll::Ready(Ok(Part { bytes, next })) => {
                 served.is_sent = next.is_none();
                 let mut part = SnapshotPart { id: served.id, manifest, from, bytes, next, checksum: 0 };
                 part.checksum = part.checksum_after(before);
                 out.send(to, PeerMessage::SnapshotPart(Box::new(part)));
             }
-            Err(error) => {
+            Poll::Ready(Err(error)) => {
                 self.on_state_error("the state machine cannot be read for a snapshot", &error, out);
                 out.send(to, PeerMessage::SnapshotGone { id });
             }
         }
+    }
+
+    /// Sends the parts that have been read meanwhile, and closes idle views.
+    pub(super) fn continue_serving(&mut self, now: Time, out: &mut Outbox<S>) {
+        if self.snapshots.serving.poll_at <= now {
+            for (to, (_, request)) in self.snapshots.serving.reading.clone() {
+                self.on_snapshot_request(now, to, request, out);
+            }
+        }
+        self.snapshots.serving.expire(now);
     }
 
     /// Returns a view that covers `index`: an open one or a new one.

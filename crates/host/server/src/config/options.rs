@@ -157,10 +157,10 @@ options! {
             /// Maximum rate at which scrubbing reads the state, and likewise the logs.
             scrub_bytes_per_second: u64 = runtime().scrub_bytes_per_second,
                 size, see("how-to/integrity.md#scrubbing");
-            /// Pause between two scrubbing passes.
+            /// Pause between two scrubbing passes, for each 512 MiB of the state.
             scrub_interval: Duration = StateOptions::default().scrub_interval,
                 range(100 * MILLISECOND, 30 * DAY);
-            /// Pause between two comparisons of the members' states.
+            /// Pause between two comparisons of the members' states, for about each 512 MiB.
             compare_interval: Duration = 10 * MINUTE,
                 range(100 * MILLISECOND, 30 * DAY), see("how-to/integrity.md#comparison-of-replicas");
         }

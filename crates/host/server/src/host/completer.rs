@@ -6,8 +6,8 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use synod_protocols::log::Ticket;
-use synod_runtime::task::spawn_local;
-use synod_service::member::{EffectTicket, Input, Output, Response, TaskId};
+use synod_runtime::task::{run_blocking, spawn_local};
+use synod_service::member::{EffectTicket, Input, Output, ReadStep, Response, TaskId};
 use tokio::sync::{Notify, watch};
 
 /// The effects that are neither complete nor abandoned.
@@ -79,6 +79,13 @@ impl Completer {
         work: impl Future<Output = T> + 'static,
     ) {
         spawn_local(async move { self.complete(ticket, work.await) });
+    }
+
+    /// Executes a read on another thread. It always runs to its end.
+    pub(crate) fn spawn_read(self, step: ReadStep) {
+        spawn_local(
+            async move { self.sink.runner.tell(Input::Completed(run_blocking(|| step.run()).await)) },
+        );
     }
 
     pub(crate) fn sink(&self) -> Sink {

@@ -18,6 +18,7 @@ pub(super) fn start(member: &Rc<Runtime>, effect: Effect, done: Completer) {
         Effect::QueryParticipant(query) => super::participants::query(member, *query, done),
         Effect::Probe(request, ticket) => done.spawn(ticket, consul::probe(Rc::clone(member), request)),
         Effect::Leave => member.service().consul.stop.wait().stop_after_transfer(),
+        Effect::Read(step) => done.spawn_read(step),
         Effect::HashPassword(password, ticket) => done.spawn_to_end(ticket, passwords::hash(password)),
         Effect::VerifyPassword { password, hash, ticket } => {
             done.spawn_to_end(ticket, passwords::verify(password, hash))

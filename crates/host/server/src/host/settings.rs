@@ -30,6 +30,8 @@ pub(super) fn of_member(
             // Anybody can cause hashes, so they get few cores. With two, a retry need not wait for its
             // own abandoned attempt.
             hashes_max: std::thread::available_parallelism().map_or(2, |cores| (cores.get() / 2).clamp(2, 4)),
+            // With two, one read that waits for the disk does not stop all others.
+            readers_max: std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2)),
             ..Default::default()
         },
         learners_max: config.learners_max,
@@ -71,16 +73,10 @@ pub(super) fn of_member(
 }
 
 fn of_etcd(config: &Settings<Config>) -> ServiceConfig {
-    let bytes = usize::try_from(config.request_size_max).unwrap_or(usize::MAX);
     ServiceConfig {
         cluster: config.cluster_id(),
         member: config.id(),
-        limits: Limits {
-            request_bytes_max: bytes,
-            answer_bytes_max: MESSAGE_BYTES_MAX.min(config.response_size_max as usize),
-            txn_ops_max: config.txn_ops_max,
-            ..Limits::default()
-        },
+        limits: etcd_limits(config),
         command_limits: CommandLimits {
             deletion_bytes_max: config.delete_buffer,
             result_bytes_max: config.result_size_max,
@@ -91,8 +87,18 @@ fn of_etcd(config: &Settings<Config>) -> ServiceConfig {
         leases_max: config.leases_max,
         auth_limits: AuthLimits { total_bytes_max: config.auth_quota, ..AuthLimits::default() },
         ttl_min: service::ttl_min(config.election_timeout),
-        fragment_bytes_max: bytes,
+        fragment_bytes_max: etcd_limits(config).request_bytes_max,
         part_entries: service::PART_ENTRIES,
+    }
+}
+
+/// Returns the limits of a request to etcd's API.
+pub(crate) fn etcd_limits(config: &Settings<Config>) -> Limits {
+    Limits {
+        request_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
+        answer_bytes_max: MESSAGE_BYTES_MAX.min(config.response_size_max as usize),
+        txn_ops_max: config.txn_ops_max,
+        ..Limits::default()
     }
 }
 

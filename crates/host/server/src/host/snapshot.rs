@@ -1,7 +1,7 @@
 //! Sends [backups](crate::backup) to clients, as etcd's call `Maintenance/Snapshot`.
 //!
-//! A thread writes the snapshot to a temporary file in the data directory, and then sends it. It requests the
-//! state from the member part by part, because only the member's own thread can read it.
+//! A thread writes the snapshot to a temporary file in the data directory, and then sends it. It reads a view
+//! of the state, so the member's own thread only passes the file on.
 
 use crate::backup::{Context, HASH_BYTES, Header, first_bytes, write};
 use crate::engine::InFiles;
@@ -15,7 +15,6 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
-use std::sync::mpsc as replies;
 use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use synod_etcd::proto::etcdserverpb::SnapshotResponse;
@@ -24,13 +23,11 @@ use synod_etcd::{Code, Refusal};
 use synod_keyspaces::GroupId;
 use synod_keyspaces::weak::host::{Incomplete, Survey};
 use synod_replica::disk_space::Reserve;
-use synod_replica::{Part, StateMachine};
 use synod_runtime::os::clock;
-use synod_service::Machine;
 use synod_service::member::Limit;
 use synod_service::member::etcd::{MINOR_VERSION, Response};
 use tokio::sync::mpsc;
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
 /// Size of the parts that are read from the state, and of those that are sent, in bytes.
@@ -67,7 +64,7 @@ impl Drop for Place {
 
 /// A snapshot that is being sent.
 struct Snapshot {
-    view: <Machine as StateMachine>::View,
+    view: synod_service::Snapshot,
     context: Context,
     /// Empty files for the work.
     files: [File; 2],
@@ -76,8 +73,6 @@ struct Snapshot {
     _place: Place,
 }
 
-/// Request for the part of the state that begins after a map key.
-type Ask = (Bytes, replies::Sender<io::Result<Part>>);
 /// Part of the file, and the number of bytes after it.
 pub(super) type Blob = (Bytes, u64);
 
@@ -259,14 +254,11 @@ fn unwritable(error: &io::Error) -> Refusal {
 async fn send_all(member: &Runtime, snapshot: Snapshot, sink: &mut Sink) -> Result<(), Option<Refusal>> {
     let Snapshot { view, context, files, estimate, _place } = snapshot;
     let wait = member.config.response_timeout;
-    let (ask, mut asked) = mpsc::unbounded_channel();
     let (send, mut blobs) = mpsc::channel(BLOBS_MAX);
     let directory = member.config.data_dir.clone();
     let reserve = member.config.disk_reserve;
     let work =
-        spawn_blocking(move || write_and_send(&context, files, ask, &send, (directory.as_path(), reserve)));
-    // Dropped after the last request, so that the state can remove old data.
-    let mut view = Some(view);
+        spawn_blocking(move || write_and_send(&context, files, view, &send, (directory.as_path(), reserve)));
     let mut pulse = interval_at(Instant::now() + PULSE, PULSE);
     // Some clients expect data in each message, so the first bytes are sent one by one meanwhile. If writing
     // takes longer than they last, empty messages follow.
@@ -276,17 +268,6 @@ async fn send_all(member: &Runtime, snapshot: Snapshot, sink: &mut Sink) -> Resu
     loop {
         let (blob, remaining) = tokio::select! {
             () = sink.disconnected() => return Err(None),
-            request = asked.recv(), if view.is_some() => {
-                if let (Some((from, reply)), Some(unchanged)) = (request, view.take()) {
-                    // The work must not keep the member from its other tasks.
-                    yield_now().await;
-                    let part = member.state().read(&unchanged, &from, PART_BYTES);
-                    // The thread may have ended meanwhile. Its result says why.
-                    let _ = reply.send(part.map_err(|error| io::Error::other(error.to_string())));
-                    view = Some(unchanged);
-                }
-                continue;
-            }
             blob = blobs.recv() => match blob {
                 Some((mut blob, left)) => {
                     if !is_written {
@@ -315,16 +296,14 @@ async fn send_all(member: &Runtime, snapshot: Snapshot, sink: &mut Sink) -> Resu
 fn write_and_send(
     context: &Context,
     files: [File; 2],
-    ask: mpsc::UnboundedSender<Ask>,
+    view: synod_service::Snapshot,
     send: &mpsc::Sender<Blob>,
     (directory, reserve): (&Path, Reserve),
 ) -> io::Result<()> {
     let stopped = || io::Error::new(ErrorKind::ConnectionAborted, "the client has disconnected");
-    let read = move |from: &Bytes| {
-        let (reply, answer) = replies::channel();
-        ask.send((from.clone(), reply)).map_err(|_| stopped())?;
-        answer.recv().map_err(|_| stopped())?
-    };
+    // The view is dropped with this, so the state can remove old data while the file is sent.
+    let read =
+        move |from: &Bytes| view.read(from, PART_BYTES).map_err(|error| io::Error::other(error.to_string()));
     let check = || {
         if send.is_closed() {
             return Err(stopped());

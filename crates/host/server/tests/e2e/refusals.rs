@@ -66,7 +66,7 @@ fn foreign_or_lost_data_directories_are_refused() {
     );
     let identity = config.data_dir.join("IDENTITY");
     let text = std::fs::read_to_string(&identity).expect("read");
-    std::fs::write(&identity, text.replace("synod-data 15", "synod-data 2")).expect("written");
+    std::fs::write(&identity, text.replace("synod-data 16", "synod-data 2")).expect("written");
     let output = refusal(config.clone());
     assert!(
         output.to_string().contains("has format 2, but this version of Synod reads format 15"),

@@ -88,6 +88,17 @@ impl Files for StateFiles {
         Ok(bytes.into())
     }
 
+    fn read_cached(&self, name: &str, offset: u64, len: usize) -> Result<Option<Bytes>, FileError> {
+        let mut bytes = vec![0; len];
+        match read_without_waiting(&*self.file(name)?, &mut bytes, offset) {
+            Ok(read) if read == len => Ok(Some(bytes.into())),
+            // A short read has found only the beginning in the cache, or the file is truncated.
+            Ok(_) | Err(Errno::AGAIN) => Ok(None),
+            // The file system cannot tell, or the ordinary read reports the error.
+            Err(_) => self.read(name, offset, len).map(Some),
+        }
+    }
+
     fn read_uncached(&self, name: &str, offset: u64, len: usize) -> Result<Bytes, FileError> {
         let path = self.path.join(name);
         match open_direct(&path).and_then(|file| read_aligned(&file, offset, len)) {
@@ -161,6 +172,17 @@ fn read_aligned(file: &File, offset: u64, len: usize) -> io::Result<Bytes> {
         done += read;
     }
     Ok(Bytes::from(memory).slice(padding..padding + len))
+}
+
+#[cfg(target_os = "linux")]
+fn read_without_waiting(file: &File, bytes: &mut [u8], offset: u64) -> Result<usize, Errno> {
+    let buffers = &mut [io::IoSliceMut::new(bytes)];
+    rustix::io::preadv2(file, buffers, offset, rustix::io::ReadWriteFlags::NOWAIT)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_without_waiting(_: &File, _: &mut [u8], _: u64) -> Result<usize, Errno> {
+    Err(Errno::NOTSUP)
 }
 
 #[cfg(target_os = "linux")]

@@ -126,7 +126,7 @@ fn thread_name(job: Job) -> &'static str {
         Job::Flush => STATE_THREAD,
         Job::Merge => MERGE_THREAD,
         Job::Scrub => "synod-scrub",
-        Job::ReadAhead => "synod-read-ahead",
+        Job::Read => "synod-view",
         Job::Trash => "synod-trash",
     }
 }

@@ -355,7 +355,8 @@ impl Flusher {
     /// Replaces value files by a copy of their remaining values. Verifies each value that it copies.
     fn rewrite(&self, base: &Version, files: &[ValueFile]) -> Stored {
         let mut copy = RunWriter::new(&self.shared.tree.dir, &base.damage, Kind::Values);
-        for pair in Scan::new(files.iter().map(|file| file.source(ALL_KEYS))) {
+        for pair in Scan::new(files.iter().map(|file| file.source(ALL_KEYS, crate::tree::file::Caching::Use)))
+        {
             let (key, value) = pair?;
             copy.add(key, value)?;
         }

@@ -7,7 +7,6 @@
 mod flush;
 mod flush_schedule;
 mod merge;
-mod read_ahead;
 mod reclaim;
 mod scrub;
 
@@ -16,7 +15,6 @@ pub use merge::{Defragmentation, MergeStats};
 pub use scrub::{ScrubStatus, Verified, verify};
 
 pub(crate) use flush::{Flush, Work, nothing_staged};
-pub(crate) use read_ahead::View;
 pub(crate) use reclaim::{Findings, Survey};
 
 use crate::error::StateError;
@@ -28,7 +26,6 @@ use crate::tree::version::Version;
 use crate::tree::{Stored, Tree};
 use flush::Flusher;
 use merge::Merger;
-use read_ahead::ReadAhead;
 use scrub::{ScrubControl, Scrubber};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{self, TryRecvError};
@@ -44,10 +41,14 @@ type Pause = Option<Duration>;
 /// The job has more to do at once.
 const AT_ONCE: Pause = Some(Duration::ZERO);
 
+/// A step of [`Job::Read`].
+type Read = Box<dyn FnOnce() + Send>;
+
 /// Handle of a map's jobs.
 pub(crate) struct Jobs {
     pub(crate) shared: Arc<Shared>,
     work: mpsc::Sender<Work>,
+    reads: mpsc::Sender<Read>,
 }
 
 /// State that the jobs share with each other and with the map.
@@ -55,7 +56,6 @@ pub(crate) struct Shared {
     pub(crate) tree: Tree,
     pub(crate) merges: Mutex<MergeStats>,
     pub(crate) scrub: Mutex<ScrubControl>,
-    pub(crate) read_ahead: ReadAhead,
     /// True if a flush must not wait for its slot, because the member needs it soon.
     pub(crate) is_urgent: AtomicBool,
     /// True while the member is blocked. A flush then fails on a full disk, instead of waiting for space.
@@ -79,18 +79,18 @@ impl Jobs {
             tree,
             merges: Mutex::default(),
             scrub: Mutex::default(),
-            read_ahead: ReadAhead::default(),
             is_urgent: AtomicBool::new(false),
             is_awaited: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
             full_since: Mutex::default(),
         });
         let (work, incoming) = mpsc::channel();
+        let (reads, incoming_reads) = mpsc::channel();
         let scheduler = &shared.tree.dir.scheduler;
         scheduler
-            .start(steps(Arc::clone(&shared), incoming, options))
+            .start(steps(Arc::clone(&shared), incoming, incoming_reads, options))
             .inspect_err(|_| scheduler.stop(&|| false))?;
-        Ok(Arc::new(Jobs { shared, work }))
+        Ok(Arc::new(Jobs { shared, work, reads }))
     }
 
     /// Passes work to the flush job.
@@ -98,6 +98,12 @@ impl Jobs {
         // If the job has ended, the channel for the work's result closes.
         let _ = self.work.send(work);
         self.shared.wake(Job::Flush);
+    }
+
+    /// Runs a read after the earlier ones. It is dropped if the jobs have ended.
+    pub(crate) fn spawn_read(&self, read: Read) {
+        let _ = self.reads.send(read);
+        self.shared.wake(Job::Read);
     }
 
     /// Keeps flushes from waiting for their slot.
@@ -182,18 +188,24 @@ pub(crate) fn merge_now(tree: &Tree, plan: &crate::tree::merge_policy::Plan) -> 
 }
 
 /// Creates the jobs.
-fn steps(shared: Arc<Shared>, incoming: mpsc::Receiver<Work>, options: StateOptions) -> Step {
+fn steps(
+    shared: Arc<Shared>,
+    incoming: mpsc::Receiver<Work>,
+    reads: mpsc::Receiver<Read>,
+    options: StateOptions,
+) -> Step {
     let (request, requests) = mpsc::channel();
     let flusher = Mutex::new(Flusher::new(Arc::clone(&shared), incoming, request));
     let merger = Mutex::new(Merger::new(Arc::clone(&shared), requests));
     let scrubber = Mutex::new(Scrubber::new(Arc::clone(&shared), options));
+    let reads = Mutex::new(reads);
     Arc::new(move |job| {
         let on_panic = FailOnDrop(&shared.tree);
         let pause = match job {
             Job::Flush => lock(&flusher).step(),
             Job::Merge => lock(&merger).step(),
             Job::Scrub => lock(&scrubber).step(),
-            Job::ReadAhead => shared.read_ahead.step(),
+            Job::Read => lock(&reads).try_recv().ok().map(|read| read()).and(AT_ONCE),
             Job::Trash => AT_ONCE.filter(|_| shared.tree.dir.remove_obsolete()),
         };
         std::mem::forget(on_panic);

@@ -127,7 +127,7 @@ impl Estimates {
         for key in &survey.skipped {
             if survey.has_newer(key) {
                 unflushed += sample_bytes;
-            } else if let Some((table, _)) = table::find(base.runs.iter().rev(), key)? {
+            } else if let Some((table, _)) = table::find(base.runs.iter().rev(), key, Caching::Use)? {
                 self.0.entry(table.descriptor.name).or_default().skipped_bytes += sample_bytes;
             }
         }
@@ -221,10 +221,10 @@ impl Rewrite {
 
 /// True if no read depends on this pair of the run at position `run`.
 fn is_dead(base: &Version, run: usize, key: &[u8], is_removal: bool) -> Result<bool, StateError> {
-    if is_removal && !matches!(table::find(&base.runs[run + 1..], key)?, Some((_, Some(_)))) {
+    if is_removal && !matches!(table::find(&base.runs[run + 1..], key, Caching::Use)?, Some((_, Some(_)))) {
         return Ok(true);
     }
-    Ok(table::find(&base.runs[..run], key)?.is_some())
+    Ok(table::find(&base.runs[..run], key, Caching::Use)?.is_some())
 }
 
 /// Returns the size of the stored large values that the memtables remove.

@@ -16,6 +16,9 @@ use std::time::Duration;
 
 /// Size of one read, in bytes.
 const PIECE_BYTES: u64 = 256 << 10;
+/// Size of the files beyond which the pause after a pass grows in proportion, in bytes. So a large state is
+/// read no faster on average than a small one.
+const BYTES_PER_INTERVAL: u64 = 512 << 20;
 /// Pause after an error that is no damage, such as a lack of file descriptors.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -166,7 +169,8 @@ impl Scrubber {
         }
         let mut control = lock(&self.shared.scrub);
         control.status.passes += u64::from(!control.must_restart);
-        Some(self.options.scrub_interval)
+        let intervals = (control.status.pass_bytes / BYTES_PER_INTERVAL).max(1);
+        Some(self.options.scrub_interval.saturating_mul(intervals.try_into().unwrap_or(u32::MAX)))
     }
 }
 

@@ -6,16 +6,16 @@ mod snapshot;
 mod surveys;
 #[cfg(test)]
 mod tests;
-
-pub use snapshot::FileView;
+mod view;
 
 use crate::error::StateError;
 use crate::host::{Files, Scheduler};
 use crate::jobs::{Defragmentation, Flush, FlushSlot, Jobs, MergeStats, ScrubStatus, Work};
 use crate::lock;
 use crate::options::{KeyPrefixes, StateOptions};
-use crate::tree::file::StateDir;
+use crate::tree::file::{Caching, StateDir};
 use crate::tree::memtable::{self, Memtable};
+use crate::tree::scan::KeyRange;
 use crate::tree::{Stored, Tree};
 use bytes::Bytes;
 use gaps::Gaps;
@@ -26,7 +26,7 @@ use std::cell::{Cell, RefCell};
 use std::mem;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 use surveys::Surveys;
 use synod_protocols::log::Ticket;
@@ -43,7 +43,7 @@ const MEMTABLE_BYTES_MIN: u64 = 4 << 10;
 /// Work of a map since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WorkDone {
-    /// Number of pairs that reads and commits have visited, including tombstones and replaced versions.
+    /// Number of pairs that reads, views and commits have visited, including tombstones and replaced versions.
     pub pairs: u64,
     /// Number of bytes that reads, flushes and merges have not found in a cache.
     pub read_bytes: u64,
@@ -55,7 +55,7 @@ pub struct WorkDone {
 pub struct FileMap {
     prefixes: KeyPrefixes,
     memtable: Memtable,
-    /// Memtables that a view or a request to persist has ended, oldest first. They count towards the size of
+    /// Memtables that a request to persist has ended, oldest first. They count towards the size of
     /// `memtable`, and are flushed with it.
     frozen: Vec<Arc<Memtable>>,
     /// Memtables that were passed to the flush job, oldest first. They stay here if the flush fails.
@@ -70,7 +70,8 @@ pub struct FileMap {
     row_cache: RefCell<RowCache>,
     /// Maximum size of all memtables, in bytes. At this size a commit waits until the sealed ones are stored.
     buffer_bytes: usize,
-    gaps: RefCell<Gaps>,
+    /// Shared with the views.
+    gaps: Arc<Mutex<Gaps>>,
     surveys: Surveys,
     /// This member's slot for storing a memtable. Without one, it stores at any time.
     slot: Cell<Option<FlushSlot>>,
@@ -78,8 +79,6 @@ pub struct FileMap {
     staging: Option<Staging>,
     /// See [`FileMap::sequence`].
     sequence: u64,
-    /// See [`WorkDone::pairs`].
-    visited: Cell<u64>,
     committed_bytes: u64,
     jobs: Arc<Jobs>,
 }
@@ -119,12 +118,11 @@ impl FileMap {
             persisting: None,
             row_cache: RefCell::new(RowCache::new(row_cache_bytes as usize)),
             buffer_bytes: usize::try_from(options.buffer_bytes).unwrap_or(usize::MAX),
-            gaps: RefCell::new(Gaps::new(options.scale)),
+            gaps: Arc::new(Mutex::new(Gaps::new(options.scale, tree.current().sequence))),
             surveys: Surveys::default(),
             slot: Cell::new(None),
             staging: None,
             sequence: tree.current().sequence,
-            visited: Cell::new(0),
             committed_bytes: 0,
             jobs: Jobs::start(tree, options)?,
         })
@@ -144,7 +142,8 @@ impl FileMap {
     /// Returns the work since the map was opened.
     pub fn work_done(&self) -> WorkDone {
         let read_bytes = self.tree().dir.read_bytes.load(Ordering::Relaxed);
-        WorkDone { pairs: self.visited.get(), read_bytes, committed_bytes: self.committed_bytes }
+        let pairs = self.tree().dir.visited.load(Ordering::Relaxed);
+        WorkDone { pairs, read_bytes, committed_bytes: self.committed_bytes }
     }
 
     /// Size of the pairs in files, in bytes.
@@ -366,11 +365,36 @@ impl FileMap {
         std::iter::once(&self.memtable).chain(self.immutable_memtables().map(Arc::as_ref))
     }
 
-    fn get_uncached(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        match self.memtables().find_map(|memtable| memtable.get(key)) {
-            Some(record) => Ok(record.shared_value()),
-            None => self.tree().current().get(key),
+    fn get_with(&self, key: &[u8], caching: Caching) -> Result<Option<Bytes>, StateError> {
+        self.tree().dir.visited.fetch_add(1, Ordering::Relaxed);
+        let get = || self.tree().current().get(self.memtables(), key, caching);
+        if !key.first().is_some_and(|first| self.prefixes.cached.contains(first)) {
+            return get();
         }
+        let mut row_cache = self.row_cache.borrow_mut();
+        if let Some(value) = row_cache.get(key) {
+            return Ok(Some(Bytes::copy_from_slice(value)));
+        }
+        let value = get()?;
+        row_cache.set(key, value.as_deref());
+        Ok(value)
+    }
+
+    fn scan_with(
+        &self,
+        (from, to): KeyRange<'_>,
+        caching: Caching,
+        visit: VisitWrite<'_>,
+    ) -> Result<(), StateError> {
+        let version = self.tree().current();
+        let visited = &self.tree().dir.visited;
+        gaps::scan(
+            &self.gaps,
+            self.sequence,
+            from,
+            &|from, visit| version.scan(self.memtables(), (from, to), caching, visited, visit),
+            visit,
+        )
     }
 
     /// Stores all memtables and waits for that, unless the state is damaged.
@@ -401,17 +425,7 @@ impl OrderedMap for FileMap {
     type Error = StateError;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        self.visited.set(self.visited.get() + 1);
-        if !key.first().is_some_and(|first| self.prefixes.cached.contains(first)) {
-            return self.get_uncached(key);
-        }
-        let mut row_cache = self.row_cache.borrow_mut();
-        if let Some(value) = row_cache.get(key) {
-            return Ok(Some(Bytes::copy_from_slice(value)));
-        }
-        let value = self.get_uncached(key)?;
-        row_cache.set(key, value.as_deref());
-        Ok(value)
+        self.get_with(key, Caching::Use)
     }
 
     fn scan(
@@ -429,13 +443,7 @@ impl OrderedMap for FileMap {
         to: Option<&[u8]>,
         visit: VisitWrite<'_>,
     ) -> Result<(), StateError> {
-        let version = self.tree().current();
-        gaps::scan(
-            &self.gaps,
-            from,
-            &|from, visit| version.scan(self.memtables(), (from, to), &self.visited, visit),
-            visit,
-        )
+        self.scan_with((from, to), Caching::Use, visit)
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
@@ -445,12 +453,13 @@ impl OrderedMap for FileMap {
             self.tree().current().damage.check()?;
         }
         self.memtable.write(&mut borrowed(&writes).inspect(|(key, value)| {
-            *self.visited.get_mut() += 1;
             self.committed_bytes += (key.len() + value.map_or(0, <[u8]>::len)) as u64;
         }));
         self.sequence += u64::from(!writes.is_empty());
         self.memtable.sequence = self.sequence;
-        self.gaps.get_mut().on_commit(&writes);
+        self.tree().dir.visited.fetch_add(writes.len() as u64, Ordering::Relaxed);
+        let has_views = Arc::strong_count(&self.gaps) > 1;
+        lock(&self.gaps).on_commit(self.sequence, &writes, has_views);
         let cached = self.prefixes.cached;
         for (key, value) in cached.iter().flat_map(|first| writes.range(&[*first], Some(&[first + 1]))) {
             self.row_cache.get_mut().set(key, value.map(|value| &value[..]));

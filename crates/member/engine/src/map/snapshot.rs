@@ -1,41 +1,26 @@
-//! Snapshots for other members: views for sending the state, and staging for receiving it.
+//! The map as a replica's state: views, persistence, and staging for a state from another member.
 //!
 //! A received state is staged in new files beside the current ones. Installing it writes a root that names
 //! only those. Neither step reads the current state, so both work while it is damaged.
 
+use super::view::FileView;
 use super::{FileMap, borrowed};
 use crate::error::StateError;
-use crate::host::Job;
-use crate::jobs::{Jobs, View, Work, nothing_staged};
+use crate::jobs::{Jobs, Work, nothing_staged};
+use crate::lock;
 use crate::tree::Stored;
+use crate::tree::file::Caching;
 use crate::tree::memtable::Memtable;
 use bytes::Bytes;
 use std::mem;
-use std::ops::ControlFlow;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
+use std::task::Poll;
 use synod_protocols::log::Ticket;
 use synod_replica::StagingStep;
-use synod_replica::map::{StateMap, VisitWrite, WriteBatch};
+use synod_replica::map::{StateMap, View, VisitWrite, WriteBatch};
 
 /// Size of the runs in which staged pairs are stored, in bytes.
 pub(super) const STAGE_BYTES: u64 = 16 << 20;
-/// Size of the newest memtable up to which a view copies its index, in bytes. A larger one is frozen, because
-/// the copy would delay the member. This also limits the number of frozen memtables that reads search.
-pub(super) const VIEW_COPY_BYTES_MAX: u64 = 4 << 20;
-
-/// An immutable view of the pairs after a commit.
-pub struct FileView {
-    /// `None` only while the view is being dropped.
-    pairs: Option<Arc<View>>,
-    jobs: Arc<Jobs>,
-}
-
-impl Drop for FileView {
-    /// Lets the flush job drop the pairs. If that has ended, drops them here.
-    fn drop(&mut self) {
-        self.jobs.give(Work::Free(Box::new(self.pairs.take())));
-    }
-}
 
 /// A received state that is not installed yet.
 #[derive(Default)]
@@ -108,14 +93,6 @@ impl Staging {
 }
 
 impl FileMap {
-    /// Returns the memtables whose flush has not begun, newest first, for a job.
-    pub(crate) fn share_unsealed(&mut self) -> Vec<Arc<Memtable>> {
-        if self.memtable.bytes() as u64 > self.tree().dir.scale.of(VIEW_COPY_BYTES_MAX) {
-            self.freeze();
-        }
-        std::iter::once(Arc::new(self.memtable.clone())).chain(self.frozen.iter().rev().cloned()).collect()
-    }
-
     /// Discards a received state after an error, so that it cannot be installed without one of its parts.
     fn abandon_staging(&mut self, error: &StateError) {
         self.tree().current().damage.note(error);
@@ -124,40 +101,21 @@ impl FileMap {
 }
 
 impl StateMap for FileMap {
-    type View = FileView;
-
-    fn view(&mut self) -> Result<FileView, StateError> {
-        self.settle(false)?;
-        let mut memtables = self.share_unsealed();
-        // The tables may already contain the sealed memtables. That does no harm: memtables take precedence.
-        memtables.extend(self.sealed.iter().rev().cloned());
-        let pairs = self.jobs.shared.read_ahead.open(memtables, self.tree().current(), self.tree().dir.scale);
-        self.jobs.shared.wake(Job::ReadAhead);
-        Ok(FileView { pairs: Some(pairs), jobs: Arc::clone(&self.jobs) })
+    fn view(&self) -> View {
+        View::new(FileView::of(self))
     }
 
-    fn scan_view(&self, view: &FileView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), StateError> {
-        let Some(pairs) = &view.pairs else { return Ok(()) };
-        let mut bytes = 0;
-        let result = pairs.scan(from, &self.visited, &mut |key, value| {
-            // Do not count the last pair of the previous part, or the first one of the next.
-            visit(key, value)?;
-            bytes += if key == from { 0 } else { key.len() + value.map_or(0, Bytes::len) };
-            ControlFlow::Continue(())
-        });
-        if pairs.on_read(bytes) {
-            self.jobs.shared.wake(Job::ReadAhead);
-        }
-        result
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, StateError>> {
+        pending_if_uncached(self.get_with(key, Caching::Only))
     }
 
-    fn get_in_view(&self, view: &FileView, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        let Some(pairs) = &view.pairs else { return Ok(None) };
-        self.visited.set(self.visited.get() + 1);
-        match pairs.memtables.iter().find_map(|memtable| memtable.get(key)) {
-            Some(record) => Ok(record.shared_value()),
-            None => pairs.version.get(key),
-        }
+    fn scan_cached(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Poll<Result<(), StateError>> {
+        pending_if_uncached(self.scan_with((from, to), Caching::Only, visit))
     }
 
     fn damage(&self) -> Option<String> {
@@ -172,7 +130,9 @@ impl StateMap for FileMap {
         let newest = self.immutable_memtables().next().map(|memtable| memtable.sequence);
         self.sequence = newest.unwrap_or(self.tree().current().sequence);
         self.row_cache.get_mut().clear();
-        self.gaps.get_mut().clear();
+        // Removed pairs may be back. Existing views keep the old gaps.
+        let gaps = lock(&self.gaps).emptied(self.sequence);
+        self.gaps = Arc::new(Mutex::new(gaps));
         Ok(())
     }
 
@@ -232,4 +192,8 @@ impl StateMap for FileMap {
         self.scrub_now();
         self.revert()
     }
+}
+
+fn pending_if_uncached<T>(result: Result<T, StateError>) -> Poll<Result<T, StateError>> {
+    if matches!(result, Err(StateError::Uncached)) { Poll::Pending } else { Poll::Ready(result) }
 }

@@ -3,7 +3,9 @@
 use super::FileMap;
 use crate::error::StateError;
 use crate::jobs::{Findings, Survey, Work};
+use crate::lock;
 use crate::tree::garbage::Effort;
+use std::sync::Arc;
 use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
@@ -52,7 +54,7 @@ impl FileMap {
 
     /// Number of tombstones that scans have passed one by one since the start.
     pub fn skipped_tombstones(&self) -> u64 {
-        self.gaps.borrow().skipped
+        lock(&self.gaps).skipped
     }
 
     fn maybe_survey(&mut self, is_short: bool) {
@@ -65,9 +67,10 @@ impl FileMap {
         }
 
         let (done, findings) = mpsc::channel();
+        let memtables = std::iter::once(Arc::new(self.memtable.clone()));
         let survey = Survey {
-            memtables: self.share_unsealed(),
-            skipped: self.gaps.get_mut().take_skipped(),
+            memtables: memtables.chain(self.frozen.iter().rev().cloned()).collect(),
+            skipped: lock(&self.gaps).take_skipped(),
             effort: if is_short { Effort::Short } else { Effort::Normal },
             done,
         };

@@ -14,7 +14,7 @@ use crate::tree::root;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use synod_protocols::{NodeId, Rng};
-use synod_replica::map::StateMap;
+use synod_replica::map::{StateMap, View};
 
 type Dir = Arc<SimFiles>;
 

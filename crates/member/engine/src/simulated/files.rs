@@ -3,7 +3,8 @@
 use crate::host::{FileError, FileErrorKind, Files};
 use crate::lock;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 use synod_protocols::Rng;
 
@@ -40,6 +41,8 @@ struct Directory {
     faults: SimFaults,
     /// True if a sync has kept nothing since the last crash.
     has_lied: bool,
+    /// See [`SimFiles::disk_reads`].
+    disk_reads: u64,
 }
 
 type FileId = u64;
@@ -58,6 +61,8 @@ struct File {
     synced_len: usize,
     /// True if its bytes are not those that the engine has written.
     is_altered: bool,
+    /// The sectors that are in the page cache. Only reads put them there, so that short runs miss it too.
+    cached: BTreeSet<usize>,
 }
 
 impl SimFiles {
@@ -82,6 +87,16 @@ impl SimFiles {
     /// True if the next crash may lose something that was synced.
     pub fn has_lied(&self) -> bool {
         lock(&self.0).has_lied
+    }
+
+    /// Returns the number of reads that have waited for the disk, apart from scrubbing.
+    pub fn disk_reads(&self) -> u64 {
+        lock(&self.0).disk_reads
+    }
+
+    /// Empties the page cache.
+    pub fn drop_caches(&self) {
+        lock(&self.0).files.values_mut().for_each(|file| file.cached.clear());
     }
 
     /// Simulates a power loss. Each unsynced change of a name and each unsynced sector survives with a
@@ -111,6 +126,7 @@ impl SimFiles {
             }
             file.bytes.truncate(len);
             file.synced_len = len;
+            file.cached.clear();
         }
         dir.faults.operations_left = None;
         dir.faults.syncs_left = None;
@@ -139,7 +155,7 @@ impl SimFiles {
             dir.last_id
         });
         dir.exists = true;
-        dir.files.insert(id, File { synced_len: bytes.len(), bytes, is_altered: true });
+        dir.files.insert(id, File { synced_len: bytes.len(), bytes, is_altered: true, ..File::default() });
     }
 
     /// True if [`SimFiles::alter`] or a crash has changed or removed this file.
@@ -194,6 +210,13 @@ impl Directory {
     }
 }
 
+impl File {
+    fn read(&self, offset: u64, len: usize) -> Result<Bytes, FileError> {
+        let bytes = self.bytes.get(offset as usize..).and_then(|rest| rest.get(..len));
+        bytes.map(Bytes::copy_from_slice).ok_or_else(|| error(FileErrorKind::Truncated, "the file has ended"))
+    }
+}
+
 impl NameChange {
     fn apply(&self, names: &mut Names) {
         if let Some(name) = &self.removed {
@@ -228,12 +251,23 @@ impl Files for SimFiles {
 
     fn read(&self, name: &str, offset: u64, len: usize) -> Result<Bytes, FileError> {
         let mut dir = lock(&self.0);
-        let bytes = dir.file(name)?.bytes.get(offset as usize..).and_then(|rest| rest.get(..len));
-        bytes.map(Bytes::copy_from_slice).ok_or_else(|| error(FileErrorKind::Truncated, "the file has ended"))
+        let file = dir.file(name)?;
+        let bytes = file.read(offset, len)?;
+        let before = file.cached.len();
+        file.cached.extend(sectors(offset, len));
+        dir.disk_reads += u64::from(file.cached.len() > before);
+        Ok(bytes)
+    }
+
+    fn read_cached(&self, name: &str, offset: u64, len: usize) -> Result<Option<Bytes>, FileError> {
+        let mut dir = lock(&self.0);
+        let file = dir.file(name)?;
+        let bytes = file.read(offset, len)?;
+        Ok(sectors(offset, len).all(|sector| file.cached.contains(&sector)).then_some(bytes))
     }
 
     fn read_uncached(&self, name: &str, offset: u64, len: usize) -> Result<Bytes, FileError> {
-        self.read(name, offset, len)
+        lock(&self.0).file(name)?.read(offset, len)
     }
 
     fn create(&self, name: &str) -> Result<(), FileError> {
@@ -299,6 +333,10 @@ impl Files for SimFiles {
     fn free_bytes(&self) -> Option<u64> {
         lock(&self.0).faults.is_full.then_some(0)
     }
+}
+
+fn sectors(offset: u64, len: usize) -> Range<usize> {
+    offset as usize / SECTOR_BYTES..(offset as usize + len).div_ceil(SECTOR_BYTES)
 }
 
 fn missing() -> FileError {

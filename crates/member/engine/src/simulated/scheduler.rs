@@ -11,6 +11,8 @@ use synod_protocols::log::Ticket;
 const WAIT: Duration = Duration::from_millis(100);
 /// One in this many steps takes this many times as long, so that other jobs overtake it.
 const SLOW_STEPS: u64 = 8;
+/// A read is this many times as fast as the other steps, which sync.
+const READ_SPEEDUP: u64 = 32;
 
 /// A [`Scheduler`] whose steps take a random time, and take effect at its end.
 ///
@@ -99,7 +101,8 @@ impl State {
     /// Begins a step after a pause, unless an earlier one ends first.
     fn schedule(&mut self, job: Job, pause: Duration) {
         let factor = if self.rng.chance(1, SLOW_STEPS) { SLOW_STEPS } else { 1 };
-        let nanos = 1 + self.rng.below(self.step_time.as_nanos() as u64 * factor + 1);
+        let speedup = if job == Job::Read { READ_SPEEDUP } else { 1 };
+        let nanos = 1 + self.rng.below(self.step_time.as_nanos() as u64 * factor / speedup + 1);
         let end = self.now.saturating_add(pause).saturating_add(Duration::from_nanos(nanos));
         let due = &mut self.due[job as usize];
         *due = Some(due.map_or(end, |earlier| earlier.min(end)));

@@ -97,6 +97,8 @@ pub(crate) struct StateDir {
     pub(crate) scale: Scale,
     /// Number of bytes that were read from the files, apart from scrubbing.
     pub(crate) read_bytes: AtomicU64,
+    /// See [`WorkDone::pairs`](crate::WorkDone::pairs).
+    pub(crate) visited: AtomicU64,
     cache: Mutex<BlockCache>,
     /// Names of the obsolete files.
     trash: Mutex<VecDeque<String>>,
@@ -117,6 +119,7 @@ impl StateDir {
             scheduler,
             scale,
             read_bytes: AtomicU64::new(0),
+            visited: AtomicU64::new(0),
             cache: Mutex::new(BlockCache::new(cache_bytes)),
             trash: Mutex::default(),
             last_number: AtomicU64::new(0),
@@ -199,11 +202,14 @@ impl StateDir {
     }
 }
 
-/// Use of the block cache. Merges bypass it, because they read each block once.
+/// Use of the caches.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caching {
     Use,
+    /// Without the block cache. It is for merges, which read each block once.
     Bypass,
+    /// Fails with [`StateError::Uncached`] unless the block cache or the operating system has the bytes.
+    Only,
 }
 
 /// An immutable file. Dropping it removes the file, unless it is needed.
@@ -244,11 +250,17 @@ impl DataFile {
     }
 
     /// Reads and verifies some bytes. Records damage before it returns it.
-    pub(crate) fn read(&self, Extent { offset, len, checksum }: Extent) -> Result<Bytes, StateError> {
-        self.dir.read_bytes.fetch_add(len, Relaxed);
-        let bytes = (self.dir.files.read(&self.text, offset, len as usize))
+    pub(crate) fn read(&self, extent: Extent, caching: Caching) -> Result<Bytes, StateError> {
+        let Extent { offset, len, checksum } = extent;
+        let read = match caching {
+            Caching::Only => self.dir.files.read_cached(&self.text, offset, len as usize),
+            Caching::Use | Caching::Bypass => self.dir.files.read(&self.text, offset, len as usize).map(Some),
+        };
+        let bytes = read
             .map_err(|error| StateError::of_read(&self.path(), error))
-            .inspect_err(|error| self.damage.note(error))?;
+            .inspect_err(|error| self.damage.note(error))?
+            .ok_or(StateError::Uncached)?;
+        self.dir.read_bytes.fetch_add(len, Relaxed);
         if crc32fast::hash(&bytes) != checksum {
             return Err(self.damaged(format!("the {len} bytes at offset {offset} have a wrong checksum")));
         }
@@ -257,11 +269,11 @@ impl DataFile {
 
     pub(crate) fn read_block(&self, extent: Extent, caching: Caching) -> Result<Block, StateError> {
         let address = (self.name.number, extent.offset);
-        let cache = (caching == Caching::Use).then_some(&self.dir.cache);
+        let cache = (caching != Caching::Bypass).then_some(&self.dir.cache);
         if let Some(block) = cache.and_then(|cache| lock(cache).get(address)) {
             return Ok(block);
         }
-        let block = Block::from_verified(self.read(extent)?);
+        let block = Block::from_verified(self.read(extent, caching)?);
         if let Some(cache) = cache {
             lock(cache).insert(address, &block);
         }

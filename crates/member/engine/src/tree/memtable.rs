@@ -7,8 +7,12 @@
 //! All keys of a node have the prefix that its two bounds share. An entry contains the 15 bytes after that
 //! prefix, so that few comparisons read a chunk (Graefe, "Modern B-tree techniques", 2011, section 3.7). That
 //! is enough to tell the versions of a key apart.
+//!
+//! A clone shares the records and all nodes but the root. A later write copies only the nodes on its path, so
+//! a view costs the same for a memtable of any size.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use std::sync::Arc;
 
 /// Size of a chunk, in bytes, once the memtable has that size. A larger write gets a chunk of its own size.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -46,7 +50,7 @@ pub(crate) struct Memtable {
 
 /// All writes in order of time, in parts of chunks.
 #[derive(Clone, Default)]
-struct Records(Vec<Bytes>);
+struct Records(Arc<boxcar::Vec<Bytes>>);
 
 /// Position of a record.
 #[derive(Clone, Copy)]
@@ -71,7 +75,7 @@ struct Node {
     shared: usize,
     /// In a leaf: the writes. In other nodes: the first key of each child but the first.
     entries: Vec<Entry>,
-    children: Vec<Node>,
+    children: Vec<Arc<Node>>,
 }
 
 /// The first key that a node may have, and the first one after its range. `None` means no bound.
@@ -124,6 +128,11 @@ impl Memtable {
         self.root.entries.is_empty()
     }
 
+    /// True if no clone shares its records, so that dropping it frees them.
+    pub(crate) fn is_last_clone(&self) -> bool {
+        Arc::strong_count(&self.records.0) == 1
+    }
+
     /// Size in memory, in bytes. Overwritten values stay in their chunks, so they count.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -156,8 +165,8 @@ impl Memtable {
         if len == 0 {
             return;
         }
-        let mut place = Place { part: self.records.0.len() as u32, offset: 0 };
-        self.records.0.push(self.spare.split().freeze());
+        let part = self.records.0.push(self.spare.split().freeze());
+        let mut place = Place { part: part as u32, offset: 0 };
         self.bytes += len + PART_BYTES;
         let mut keys = Vec::with_capacity(len.min(CHUNK_BYTES) / RECORD_BYTES_USUAL);
         while (place.offset as usize) < len {
@@ -169,8 +178,8 @@ impl Memtable {
         for mut ascending in keys.chunk_by(|(one, _), (next, _)| one < next) {
             while let Some((first, right)) = tree.insert(&mut self.root, &mut ascending, (None, None)) {
                 let entries = vec![Entry { head: head(self.records.at(first).key, 0), place: first }];
-                self.root =
-                    Node { shared: 0, entries, children: vec![std::mem::take(&mut self.root), right] };
+                let children = [std::mem::take(&mut self.root), right].map(Arc::new).into();
+                self.root = Node { shared: 0, entries, children };
             }
         }
         self.bytes += tree.added * ENTRY_BYTES;
@@ -251,10 +260,11 @@ impl Insertion<'_> {
             let inner = (at.checked_sub(1).and_then(bound).or(bounds.0), bound(at).or(bounds.1));
             let count = node.count_for(records, at, keys);
             let mut own = &keys[..count];
-            if let Some((first, right)) = self.insert(&mut node.children[at], &mut own, inner) {
+            if let Some((first, right)) = self.insert(Arc::make_mut(&mut node.children[at]), &mut own, inner)
+            {
                 let head = head(records.at(first).key, node.shared);
                 node.entries.insert(at, Entry { head, place: first });
-                node.children.insert(at + 1, right);
+                node.children.insert(at + 1, Arc::new(right));
             }
             *keys = &keys[count - own.len()..];
         }
@@ -330,7 +340,7 @@ pub(crate) struct Writes<'a> {
     records: &'a Records,
     leaf: std::slice::Iter<'a, Entry>,
     /// For each level above the leaf, the nodes that are left.
-    above: Vec<std::slice::Iter<'a, Node>>,
+    above: Vec<std::slice::Iter<'a, Arc<Node>>>,
     to: Option<&'a [u8]>,
 }
 
@@ -406,6 +416,21 @@ mod tests {
             model.iter().all(|(key, value)| memtable.get(key).is_some_and(|found| owned(found).1 == *value))
         );
         assert!(memtable.range(&[], None).map(owned).eq(model));
+    }
+
+    #[test]
+    fn a_clone_keeps_its_writes_and_shares_the_unchanged_nodes() {
+        let write = |memtable: &mut Memtable, number: u32, value: &[u8]| {
+            memtable.write(&mut [(&number.to_be_bytes()[..], Some(value))].into_iter());
+        };
+        let mut memtable = Memtable::default();
+        (0..5_000).for_each(|number| write(&mut memtable, 2 * number, b"old"));
+        let clone = memtable.clone();
+        (0..100).for_each(|number| write(&mut memtable, number, b"new"));
+
+        assert!(clone.range(&[], None).map(|record| record.value).eq([Some(&b"old"[..]); 5_000]));
+        let is_shared = |node: &&Arc<Node>| Arc::strong_count(node) == 2;
+        assert_eq!(clone.root.children.iter().filter(is_shared).count(), clone.root.children.len() - 1);
     }
 
     #[test]

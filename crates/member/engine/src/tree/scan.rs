@@ -4,7 +4,7 @@
 //! before that key come first, and an older value never takes the place of an unreadable one.
 
 use super::block::Pair;
-use super::file::{DataFile, Extent};
+use super::file::{Caching, DataFile, Extent};
 use super::memtable::Memtable;
 use crate::error::StateError;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ pub(crate) enum Entry<'a> {
     /// A value, or a removal.
     Write(Option<Bytes>),
     /// A large value. It is read only if the scan reaches it, and no newer source has its key.
-    Large(&'a DataFile, Extent),
+    Large(&'a DataFile, Extent, Caching),
     /// A large value that was removed or replaced. It hides no other entry. Skipping it in its source would
     /// delay scans that end before it.
     Obsolete,
@@ -86,7 +86,7 @@ impl Iterator for Scan<'_> {
                 Entry::Obsolete => continue,
                 _ if self.last_key.as_ref() == Some(&key) => continue,
                 Entry::Write(value) => Ok(value),
-                Entry::Large(file, extent) => file.read(extent).map(Some),
+                Entry::Large(file, extent, caching) => file.read(extent, caching).map(Some),
             };
             self.last_key = Some(key.clone());
             return Some(value.map(|value| (key, value)));

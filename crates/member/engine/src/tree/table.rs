@@ -80,7 +80,7 @@ impl Table {
     /// Makes the checks of [`Table::open`], and returns damage as an error.
     pub(crate) fn check(&self) -> Result<(), StateError> {
         self.file.check_length(self.descriptor.whole.len)?;
-        self.file.read(self.descriptor.top_index).map(drop)
+        self.file.read(self.descriptor.top_index, Caching::Bypass).map(drop)
     }
 
     /// Estimated memory outside the cache, in bytes.
@@ -90,14 +90,16 @@ impl Table {
     }
 
     /// Returns the pair of a key in this table's range. It shares the memory of a block.
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Pair>, StateError> {
+    pub(crate) fn get(&self, key: &[u8], caching: Caching) -> Result<Option<Pair>, StateError> {
         let (index, filter) = self.partition(key)?;
-        // The read does not need a damaged filter. The damage is recorded.
-        if self.file.read_block(filter, Caching::Use).is_ok_and(|filter| !filter.may_contain(hash(key))) {
-            return Ok(None);
+        match self.file.read_block(filter, caching) {
+            Ok(filter) if !filter.may_contain(hash(key)) => return Ok(None),
+            Err(StateError::Uncached) => return Err(StateError::Uncached),
+            // The read does not need a damaged filter. The damage is recorded.
+            Ok(_) | Err(_) => {}
         }
-        let (_, mut child) = self.child(&self.file.read_block(index, Caching::Use)?, key)?;
-        let block = self.file.read_block(self.extent(&mut child)?, Caching::Use)?;
+        let (_, mut child) = self.child(&self.file.read_block(index, caching)?, key)?;
+        let block = self.file.read_block(self.extent(&mut child)?, caching)?;
         Ok(block.pairs_from(key).next().filter(|(found, _)| found == key))
     }
 
@@ -179,9 +181,10 @@ fn at_offset<T>(items: &[T], offset: u64, bytes: impl Fn(&T) -> u64) -> Option<&
 pub(crate) fn find<'a>(
     runs: impl IntoIterator<Item = &'a Run>,
     key: &[u8],
+    caching: Caching,
 ) -> Result<Option<(&'a Table, Option<Bytes>)>, StateError> {
     for table in runs.into_iter().filter_map(|run| Some(&*run[position(run, key)?])) {
-        if let Some((_, value)) = table.get(key)? {
+        if let Some((_, value)) = table.get(key, caching)? {
             return Ok(Some((table, value)));
         }
     }

@@ -59,27 +59,33 @@ impl ValueFiles {
         self.runs.iter().flatten()
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        self.locate(key)?.map(|(file, extent)| file.table.file.read(extent)).transpose()
+    pub(crate) fn get(&self, key: &[u8], caching: Caching) -> Result<Option<Bytes>, StateError> {
+        self.locate(key, caching)?.map(|(file, extent)| file.table.file.read(extent, caching)).transpose()
     }
 
     /// Returns the size of a key's value, or 0 if there is none.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> Result<u64, StateError> {
-        Ok(self.locate(key)?.map_or(0, |(_, extent)| extent.len))
+        Ok(self.locate(key, Caching::Use)?.map_or(0, |(_, extent)| extent.len))
     }
 
-    fn locate(&self, key: &[u8]) -> Result<Option<(&ValueFile, Extent)>, StateError> {
+    fn locate(&self, key: &[u8], caching: Caching) -> Result<Option<(&ValueFile, Extent)>, StateError> {
         for file in self.runs.iter().filter_map(|run| Some(&run[position(run, key)?])) {
-            if let Some((extent, _)) = file.find(key)? {
+            if let Some((extent, _)) = file.find(key, caching)? {
                 return Ok(Some((file, extent)));
             }
         }
         Ok(None)
     }
 
-    pub(crate) fn sources<'a>(&'a self, range: KeyRange<'a>) -> impl Iterator<Item = Source<'a>> {
+    pub(crate) fn sources<'a>(
+        &'a self,
+        range: KeyRange<'a>,
+        caching: Caching,
+    ) -> impl Iterator<Item = Source<'a>> {
         let runs = self.runs.iter().map(move |run| overlapping(run, range)).filter(|run| !run.is_empty());
-        runs.map(move |run| Box::new(run.iter().flat_map(move |file| file.source(range))) as Source<'a>)
+        runs.map(move |run| {
+            Box::new(run.iter().flat_map(move |file| file.source(range, caching))) as Source<'a>
+        })
     }
 
     /// Forgets which files have lost values.
@@ -90,7 +96,7 @@ impl ValueFiles {
     /// Marks the value of a key as removed, if there is one.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Result<(), StateError> {
         for file in self.runs.iter_mut().filter_map(|run| position(run, key).map(|at| &mut run[at])) {
-            if let Some((extent, number)) = file.find(key)? {
+            if let Some((extent, number)) = file.find(key, Caching::Use)? {
                 file.removed.insert(number, extent.len);
                 file.lost_bytes += extent.len;
             }
@@ -124,20 +130,21 @@ impl ValueFile {
         ValueFile { table, removed, lost_bytes: 0 }
     }
 
-    pub(crate) fn source<'a>(&'a self, range: KeyRange<'a>) -> Source<'a> {
-        Box::new(self.table.entries(range, Caching::Use).map(|(key, entry)| {
+    pub(crate) fn source<'a>(&'a self, range: KeyRange<'a>, caching: Caching) -> Source<'a> {
+        Box::new(self.table.entries(range, caching).map(move |(key, entry)| {
             let Entry::Write(pointer) = entry else { return (key, entry) };
             match self.table.pointer(pointer) {
                 Ok((_, number)) if self.removed.contains(number) => (key, Entry::Obsolete),
-                Ok((extent, _)) => (key, Entry::Large(&self.table.file, extent)),
+                Ok((extent, _)) => (key, Entry::Large(&self.table.file, extent, caching)),
                 Err(error) => (key, Entry::Unreadable(error)),
             }
         }))
     }
 
     /// Returns the extent and the number of a key's value, unless it is removed.
-    fn find(&self, key: &[u8]) -> Result<Option<(Extent, usize)>, StateError> {
-        let pointer = self.table.get(key)?.map(|(_, pointer)| self.table.pointer(pointer)).transpose()?;
+    fn find(&self, key: &[u8], caching: Caching) -> Result<Option<(Extent, usize)>, StateError> {
+        let pointer =
+            self.table.get(key, caching)?.map(|(_, pointer)| self.table.pointer(pointer)).transpose()?;
         Ok(pointer.filter(|(_, number)| !self.removed.contains(*number)))
     }
 }

@@ -9,8 +9,8 @@ use super::table::{self, Descriptor, Run, Table};
 use super::values::{ValueFile, ValueFiles};
 use crate::error::{Damage, StateError};
 use bytes::Bytes;
-use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use synod_replica::map::VisitWrite;
 
 /// The stored pairs at one time. The engine keeps their files at least as long as the version.
@@ -101,13 +101,23 @@ impl Version {
         key.first() == Some(&self.large)
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+    /// Returns the value of a key. `memtables` take precedence, the newest first.
+    pub(crate) fn get<'a>(
+        &self,
+        mut memtables: impl Iterator<Item = &'a Memtable>,
+        key: &[u8],
+        caching: Caching,
+    ) -> Result<Option<Bytes>, StateError> {
+        if let Some(record) = memtables.find_map(|memtable| memtable.get(key)) {
+            return Ok(record.shared_value());
+        }
         self.check_root()?;
         if self.is_large(key) {
-            return self.values.get(key);
+            return self.values.get(key, caching);
         }
         // Copied, because a slice would keep its whole block in memory.
-        Ok(table::find(&self.runs, key)?.and_then(|(_, value)| value.as_deref().map(Bytes::copy_from_slice)))
+        let found = table::find(&self.runs, key, caching)?;
+        Ok(found.and_then(|(_, value)| value.as_deref().map(Bytes::copy_from_slice)))
     }
 
     /// Visits the pairs and removed keys of a range in order. `memtables` take precedence, the newest first.
@@ -116,23 +126,18 @@ impl Version {
         &'a self,
         memtables: impl Iterator<Item = &'a Memtable>,
         range: KeyRange<'a>,
-        visited: &Cell<u64>,
+        caching: Caching,
+        visited: &AtomicU64,
         visit: VisitWrite<'_>,
     ) -> Result<(), StateError> {
         self.check_root()?;
         let memtables = memtables.map(|memtable| scan::of_memtable(memtable, range));
-        let runs = self.runs.iter().filter_map(|run| table::source(run, range, Caching::Use));
-        let mut scan = Scan::new(memtables.chain(runs).chain(self.values.sources(range)));
-        loop {
-            let pair = scan.next();
-            visited.set(visited.get() + std::mem::take(&mut scan.visited));
-            let Some(pair) = pair else { break };
-            let (key, value) = pair?;
-            if visit(&key, value.as_ref()).is_break() {
-                break;
-            }
-        }
-        Ok(())
+        let runs = self.runs.iter().filter_map(|run| table::source(run, range, caching));
+        let mut scan = Scan::new(memtables.chain(runs).chain(self.values.sources(range, caching)));
+        let last = scan
+            .find(|pair| !pair.as_ref().is_ok_and(|(key, value)| visit(key, value.as_ref()).is_continue()));
+        visited.fetch_add(scan.visited, Relaxed);
+        last.transpose().map(drop)
     }
 
     fn check_root(&self) -> Result<(), StateError> {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use synod_auth::{Auth, AuthError, Login};
 use synod_protocols::log::{Epoch, Index, Role};
 use synod_protocols::{NodeId, Time};
+use synod_replica::map::StateMap;
 use synod_replica::model::ModelError;
 use synod_replica::{ClientError, Readiness, Replica, Reply};
 
@@ -97,13 +98,26 @@ impl Context<'_> {
         self.conditions.is_trusted
     }
 
-    /// Reports that the state cannot be read, which begins a quarantine.
+    /// Reports that the state cannot be read, which begins a quarantine. That is not so for a read that has
+    /// only [missed the caches](Context::without_waiting), whose result is dropped.
     pub(super) fn on_state_error(&mut self, what: &'static str, error: ModelError) -> Rejection {
+        if self.state().map().has_missed() {
+            return Rejection::Damaged;
+        }
         self.notify(Notice::StateError(what, error));
         if mem::take(&mut self.conditions.is_trusted) {
             self.tasks.wake_all();
         }
         Rejection::Damaged
+    }
+
+    /// Same as [`Context::on_state_error`], for the error of a view. It may be that of a state which has been
+    /// repaired since. The replica notices damage of the current one by itself.
+    pub(super) fn on_view_error(&mut self, what: &'static str, error: ModelError) -> Rejection {
+        match error {
+            ModelError::Map(_) if self.state().map().engine().damage().is_none() => Rejection::Damaged,
+            error => self.on_state_error(what, error),
+        }
     }
 
     /// Returns the best estimate of the time since 1970.

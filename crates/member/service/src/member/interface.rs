@@ -255,6 +255,8 @@ pub enum Effect {
     Probe(consul::ProbeRequest, EffectTicket<consul::ProbeResult>),
     /// Stops the member, after it has transferred any leadership.
     Leave,
+    /// Reads from a view of the state, on another thread. The host completes it even if it is abandoned.
+    Read(super::ReadStep),
     /// Hashes a new password. The host completes it even if it is abandoned.
     HashPassword(Password, EffectTicket<String>),
     /// Compares a password with a hash. The host completes it even if it is abandoned.

@@ -25,6 +25,7 @@ pub mod maintenance;
 pub mod members;
 mod policy;
 mod quotas;
+mod reads;
 mod requests;
 pub mod session;
 pub mod sharing;
@@ -43,6 +44,7 @@ pub use interface::{
 };
 pub use limit::Limit;
 pub use policy::{CatchUp, Check, Needs, Policy, Rejection, SpaceLimit};
+pub use reads::ReadStep;
 pub use sharing::Client;
 pub use synod_replica::disk_space::Growth;
 pub use tickets::{Completion, EffectTicket, Selector, select};
@@ -262,6 +264,11 @@ impl Member {
     /// it has work or waits for its host. The simulator finds lost wake-ups with it.
     pub fn sleeps_until(&self, call: TaskId) -> Option<Time> {
         self.tasks.sleeps_until(call).filter(|_| self.inputs.is_empty())
+    }
+
+    /// Returns the settings.
+    pub fn config(&self) -> &Config {
+        &self.config
     }
 
     /// Returns the state of the services.

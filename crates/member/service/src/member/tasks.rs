@@ -2,9 +2,11 @@
 //!
 //! A run first polls the jobs that can continue. Calls then take [fair](super::sharing) turns until the run
 //! has done enough work, and at most one long step ends it. The host serves the replica between two runs, so
-//! replication never waits for a backlog of requests.
+//! replication never waits for a backlog of requests. The [reader threads](super::reads) have turns of their
+//! own.
 
 use super::admission::{Denial, Guarded};
+use super::reads::Fetches;
 use super::sharing::{self, Account, FairQueue, Place, Record, RoomWaiters, Share, Window};
 use super::{AuditResult, Caller, Completion, Environment, FIRST_TICKET, Job, Message, Outbox, TaskId};
 use crate::Machine;
@@ -19,6 +21,8 @@ use synod_replica::{ClientError, Outcome, Reply, StateMachine};
 
 /// Minimum charge for a poll.
 const POLL_WORK: Duration = Duration::from_micros(2);
+/// Charge for a step on a reader thread in advance, so that one client does not get all free threads.
+const READ_WORK: Duration = Duration::from_micros(100);
 /// Maximum time for which long steps give way to short requests after each step.
 const REST_MAX: Duration = Duration::from_millis(10);
 /// Duration from which a job's work for a long step is followed by a pause, even if this member has no other
@@ -43,6 +47,7 @@ pub(super) struct Tasks {
     urgent: VecDeque<TaskId>,
     turns: FairQueue,
     long_steps: FairQueue,
+    readers: Readers,
     /// Tasks that join the queue in the next run.
     deferred: Vec<TaskId>,
     pub window: Window,
@@ -63,6 +68,15 @@ pub(super) struct Tasks {
     run_followers: Vec<TaskId>,
 }
 
+/// The turns on the host's reader threads.
+#[derive(Default)]
+struct Readers {
+    waiting: FairQueue,
+    /// Each step with its account and its beginning.
+    running: BTreeMap<Ticket, (Account, Time)>,
+    running_max: usize,
+}
+
 /// Progress of the current run.
 #[derive(Default)]
 struct Run {
@@ -70,6 +84,7 @@ struct Run {
     /// Work of calls.
     work: Duration,
     has_made_long_step: bool,
+    reader_turns: usize,
     /// Account of the last turn. It pays for the jobs that its call has woken.
     last_turn: Option<Account>,
 }
@@ -89,6 +104,8 @@ pub(super) enum Turn {
     Urgent,
     Short(Account),
     Long(Account),
+    /// A reader thread is free.
+    Reader(Account),
 }
 
 /// Position of a woken call.
@@ -130,6 +147,7 @@ pub(super) struct TaskState {
     pub has_window_turn: bool,
     /// Number of attempts of its current [trial](super::trial) that have reached their limit.
     pub failed_trials: u64,
+    pub fetches: Fetches,
     pub needs_admission: bool,
     pub denial: Denial,
     pub audit: Option<AuditResult>,
@@ -143,11 +161,13 @@ pub(super) struct TaskState {
     pub effects: BTreeMap<Ticket, Option<Completion>>,
     timer: Option<Time>,
     index: Option<Index>,
-    long_step: LongStep,
+    long_step: Permit,
+    reader_turn: Permit,
 }
 
+/// A task's claim to a long step or to a reader thread. It is granted for one poll.
 #[derive(Clone, Copy, Default, PartialEq)]
-enum LongStep {
+enum Permit {
     #[default]
     Unwanted,
     Queued(Time),
@@ -188,6 +208,7 @@ impl Tasks {
             urgent: VecDeque::new(),
             turns: FairQueue::default(),
             long_steps: FairQueue::default(),
+            readers: Readers { running_max: config.readers_max, ..Readers::default() },
             deferred: Vec::new(),
             window: Window::new(config.window_work, request_timeout),
             room_waiters: RoomWaiters::default(),
@@ -251,8 +272,16 @@ impl Tasks {
 
     pub(super) fn on_completed(&mut self, completion: Completion) {
         let ticket = completion.id();
+        let mut work = Duration::ZERO;
+        if let Some((account, begun)) = self.readers.running.remove(&ticket) {
+            work = self.run.now.since(begun).max(POLL_WORK);
+            self.readers.waiting.charge(&account, work.saturating_sub(READ_WORK));
+        }
         if let Some(id) = self.tickets.remove(&ticket) {
-            self.deliver(id, Priority::Resumed, |task| _ = task.effects.insert(ticket, Some(completion)));
+            self.deliver(id, Priority::Resumed, |task| {
+                task.record.work += work;
+                task.effects.insert(ticket, Some(completion));
+            });
         }
     }
 
@@ -331,12 +360,10 @@ impl Tasks {
             else {
                 continue;
             };
-            let since = match (&turn, task.state.long_step) {
-                (Turn::Long(_), LongStep::Queued(since)) => {
-                    task.state.long_step = LongStep::Granted;
-                    Some(since)
-                }
-                (Turn::Short(Account { share: Share::Deferred, .. }), _) => {
+            let since = match &turn {
+                Turn::Long(_) => task.state.long_step.grant(),
+                Turn::Reader(_) => task.state.reader_turn.grant(),
+                Turn::Short(Account { share: Share::Deferred, .. }) => {
                     mem::take(is_deferred).then_some(self.run.now)
                 }
                 _ => ready_since.take(),
@@ -365,7 +392,7 @@ impl Tasks {
                     }
                 }
             }
-            Turn::Short(account) => {
+            Turn::Short(account) | Turn::Reader(account) => {
                 self.turns.charge(&account, work);
                 self.run.work += work;
                 self.run.last_turn = Some(account);
@@ -381,8 +408,10 @@ impl Tasks {
     }
 
     pub(super) fn put_back(&mut self, mut task: Box<Task>) {
-        if task.state.long_step == LongStep::Granted {
-            task.state.long_step = LongStep::Unwanted;
+        for permit in [&mut task.state.long_step, &mut task.state.reader_turn] {
+            if *permit == Permit::Granted {
+                *permit = Permit::Unwanted;
+            }
         }
         if let Some(expiry) = self.window.expiry(task.state.id) {
             self.set_timer(&mut task.state, expiry);
@@ -414,7 +443,7 @@ impl Tasks {
     pub(super) fn deadline(&self) -> Option<Time> {
         let has_work = !self.urgent.is_empty() || !self.turns.is_empty() || !self.deferred.is_empty();
         let times = [
-            has_work.then_some(Time::ZERO),
+            (has_work || self.readers.has_turn()).then_some(Time::ZERO),
             (!self.long_steps.is_empty()).then(|| self.next_long_step()),
             self.timers.first().map(|(time, _)| *time),
             self.room_waiters.deadline(),
@@ -427,7 +456,8 @@ impl Tasks {
             self.entries.get(&id).filter(|entry| entry.ready_since.is_none() && !entry.is_deferred)?;
         let state = &entry.task.as_ref()?.state;
         let is_busy = state.unread > 0
-            || matches!(state.long_step, LongStep::Queued(_))
+            || matches!(state.long_step, Permit::Queued(_))
+            || matches!(state.reader_turn, Permit::Queued(_))
             || state.place.is_some()
             || self.tickets.values().any(|task| *task == id);
         (!is_busy).then(|| state.timer.unwrap_or(Time(u64::MAX)))
@@ -475,18 +505,17 @@ impl Tasks {
     }
 
     pub(super) fn long_step(&mut self, task: &mut TaskState) -> Poll<()> {
-        match task.long_step {
-            LongStep::Unwanted => {
-                task.long_step = LongStep::Queued(self.run.now);
-                self.long_steps.push(&task.account, task.id);
-            }
-            LongStep::Queued(_) => {}
-            LongStep::Granted => {
-                task.long_step = LongStep::Unwanted;
-                return Poll::Ready(());
-            }
-        }
-        Poll::Pending
+        task.long_step.poll(&mut self.long_steps, &task.account, task.id, self.run.now)
+    }
+
+    pub(super) fn reader_turn(&mut self, task: &mut TaskState) -> Poll<()> {
+        task.reader_turn.poll(&mut self.readers.waiting, &task.account, task.id, self.run.now)
+    }
+
+    /// Occupies a reader thread until the completion with this ticket.
+    pub(super) fn on_read_begun(&mut self, task: &TaskState, ticket: Ticket) {
+        self.readers.waiting.charge(&task.account, READ_WORK);
+        self.readers.running.insert(ticket, (task.account.clone(), self.run.now));
     }
 }
 
@@ -508,6 +537,11 @@ impl Tasks {
     fn next_turn(&mut self) -> Option<(TaskId, Turn)> {
         if let Some(id) = self.urgent.pop_front() {
             return Some((id, Turn::Urgent));
+        }
+        // Such a turn is short, and keeps a thread busy for much longer.
+        if self.readers.has_turn() && self.run.reader_turns < self.readers.running_max {
+            self.run.reader_turns += 1;
+            return self.readers.waiting.pop().map(|(account, id)| (id, Turn::Reader(account)));
         }
         if self.run.work < self.run_work_max
             && let Some((account, id)) = self.turns.pop()
@@ -540,6 +574,37 @@ impl Tasks {
         {
             task.state.record.queued += waited;
         }
+    }
+}
+
+impl Readers {
+    fn has_turn(&self) -> bool {
+        !self.waiting.is_empty() && self.running.len() < self.running_max
+    }
+}
+
+impl Permit {
+    /// Uses the permit if it is granted, and otherwise waits for it in `queue`.
+    fn poll(&mut self, queue: &mut FairQueue, account: &Account, task: TaskId, now: Time) -> Poll<()> {
+        match self {
+            Permit::Unwanted => {
+                *self = Permit::Queued(now);
+                queue.push(account, task);
+            }
+            Permit::Queued(_) => {}
+            Permit::Granted => {
+                *self = Permit::Unwanted;
+                return Poll::Ready(());
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Returns the time since which the task has waited for it.
+    fn grant(&mut self) -> Option<Time> {
+        let Permit::Queued(since) = *self else { return None };
+        *self = Permit::Granted;
+        Some(since)
     }
 }
 

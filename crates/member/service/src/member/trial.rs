@@ -1,7 +1,8 @@
 //! Trials: a member measures the work of a command on its own state, before all members have to do it.
 //!
 //! A trial only reads. It begins in the call's turn with a small limit, which suffices for ordinary commands.
-//! Beyond that it is repeated as a long step. A read that cannot be split into parts runs as a trial too.
+//! Beyond that it is repeated as a long step. A read that cannot be split into parts may run as a trial too.
+//! A trial [does not wait for the disk](super::reads), and leaves the command's data in the caches.
 //!
 //! The count includes deleted keys and old versions, whose number differs between members. So it decides only
 //! how long a command waits in the [window](super::sharing), and if it is proposed at all.
@@ -25,7 +26,7 @@ const SHORT: Reads = Reads { entries: 1_000, bytes: 1 << 20 };
 const ENTRIES_PER_KEY: u64 = 3;
 /// Maximum number of long steps. Each gets further in a used queue, because the state engine jumps over the
 /// runs of deleted keys that it has seen.
-const LONG_STEPS_MAX: u64 = 4;
+pub(super) const LONG_STEPS_MAX: u64 = 4;
 
 /// Size that a transaction may read beyond what its trial has seen, in bytes. A trial skips a few values.
 const SLACK_BYTES: u64 = 4 << 20;
@@ -71,19 +72,31 @@ impl Bound {
 }
 
 impl Context<'_> {
+    /// Returns the number of entries that one long step of a trial may visit.
+    pub(super) fn long_trial_entries(&self) -> u64 {
+        // A lower limit is meant for transactions, and must not refuse what other requests need.
+        ENTRIES_PER_KEY
+            * self.config.etcd.command_limits.txn_cost_max.max(CommandLimits::default().txn_cost_max)
+    }
+
+    /// Runs a read if it is as short as the first attempt of a trial, and finds its data in the caches.
+    pub(super) fn if_short<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let map = self.state().map().clone();
+        self.if_cached(|cx| map.measure(SHORT, || read(cx)))?.map(|(result, _)| result)
+    }
+
     /// Runs a trial, which [must only read](synod_replica::model::SharedMap::measure).
     pub(super) fn measure<T>(&mut self, mut trial: impl FnMut(&mut Self) -> T) -> Poll<Measured<T>> {
-        // A lower limit is meant for transactions, and must not refuse what other requests need.
-        let keys_max =
-            self.config.etcd.command_limits.txn_cost_max.max(CommandLimits::default().txn_cost_max);
-        let long = Reads { entries: ENTRIES_PER_KEY * keys_max, bytes: u64::MAX };
+        let long = Reads { entries: self.long_trial_entries(), bytes: u64::MAX };
         let map = self.state().map().clone();
         loop {
             let step = self.task.failed_trials;
             if step > 0 {
+                ready!(self.fetched());
                 ready!(self.long_step());
             }
-            let ended = map.measure(if step == 0 { SHORT } else { long }, || trial(self));
+            let max = if step == 0 { SHORT } else { long };
+            let ended = ready!(self.without_waiting(|cx| map.measure(max, || trial(cx))));
             if ended.is_none() && step < LONG_STEPS_MAX {
                 self.task.failed_trials += 1;
                 continue;

@@ -56,16 +56,22 @@ impl<M: DataModel> Cluster<M> {
     }
 
     pub(super) fn of(protocol: &str, count: usize) -> Self {
-        let member = |_| Member {
+        Cluster::on(protocol, (0..count).map(|_| AnyMap::new(MemoryState::default())).collect())
+    }
+
+    /// Starts one member on each empty map.
+    pub(super) fn on(protocol: &str, maps: Vec<AnyMap>) -> Self {
+        let count = maps.len();
+        let member = |map| Member {
             replica: None,
-            map: Some(AnyMap::new(MemoryState::default())),
+            map: Some(map),
             disk: MemoryDisk::default(),
             inputs: Vec::new(),
             out: Outbox::default(),
         };
         let mut cluster = Cluster {
             protocol: LogProtocol::named(protocol).expect("known"),
-            members: (0..count).map(member).collect(),
+            members: maps.into_iter().map(member).collect(),
             now: Time::from_millis(1),
             number: 0,
             replies: Vec::new(),

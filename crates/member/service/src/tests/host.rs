@@ -13,8 +13,10 @@ use ::http::StatusCode;
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_auth::Password;
+use synod_engine::simulated::SimFiles;
 use synod_protocols::log::Member as LogMember;
 use synod_protocols::{NodeId, Rng, Time};
 use synod_replica::ClusterId;
@@ -50,6 +52,10 @@ pub(super) struct Host {
     /// True if the links drop the responses to forwarded requests, without failing.
     pub(super) drops_responses: bool,
     pub(super) environment: Roomy,
+    /// The files of the members' states, if they have any.
+    pub(super) files: Arc<SimFiles>,
+    /// Number of their reads for which a run of a member has waited.
+    pub(super) waits: u64,
     last_call: TaskId,
 }
 
@@ -73,10 +79,15 @@ impl Host {
 
     /// Same as [`Host::with`], for any protocol.
     pub(super) fn of(protocol: &str, count: usize, change: impl Fn(&mut Config)) -> Host {
+        Host::on(Cluster::of(protocol, count), change)
+    }
+
+    /// Same as [`Host::with`], on replicas that have just started.
+    pub(super) fn on(mut cluster: Cluster<Models>, change: impl Fn(&mut Config)) -> Host {
+        let count = cluster.running().len();
         let mut configs = Vec::from_iter((1..=count as u64).map(|id| Config::new(ClusterId(1), NodeId(id))));
         configs.iter_mut().for_each(change);
 
-        let mut cluster = Cluster::of(protocol, count);
         let mut clock = Clock::default();
         clock.read(cluster.now, EPOCH, TOLERANCE);
         (0..count).for_each(|at| cluster.set_clock(at, clock.log_time(cluster.now)));
@@ -92,6 +103,8 @@ impl Host {
             forwarded: BTreeMap::new(),
             drops_responses: false,
             environment: Roomy { clock, now: Time::ZERO, rng: Rng::new(7), room_bytes: usize::MAX },
+            files: Arc::default(),
+            waits: 0,
             last_call: TaskId(0),
         }
     }
@@ -133,7 +146,9 @@ impl Host {
     pub(super) fn run_member(&mut self, at: usize) {
         let now = self.cluster.now;
         self.environment.now = now;
+        let reads = self.files.disk_reads();
         self.members[at].run(now, self.cluster.replica_mut(at), &mut self.environment, &mut self.out);
+        self.waits += self.files.disk_reads() - reads;
     }
 
     fn settle(&mut self) {
@@ -210,6 +225,7 @@ impl Host {
     fn execute(&self, at: usize, effect: Effect) -> Option<Completion> {
         let hash_of = |Password(text)| format!("hash of {text}");
         Some(match effect {
+            Effect::Read(step) => step.run(),
             Effect::HashPassword(password, ticket) => ticket.complete(hash_of(password)),
             Effect::VerifyPassword { password, hash, ticket } => {
                 ticket.complete(hash == Some(hash_of(password)))

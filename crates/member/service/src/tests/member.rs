@@ -382,7 +382,15 @@ impl Host {
 
     /// Runs until the member is idle, and returns the large answers by their calls.
     fn consul_answers(&mut self) -> BTreeMap<u64, Arc<consul::SharedAnswer>> {
-        while self.members[0].deadline() == Some(Time::ZERO) {
+        loop {
+            for (_, _, effect) in take(&mut self.out.effects) {
+                if let Effect::Read(step) = effect {
+                    self.members[0].step(Input::Completed(step.run()));
+                }
+            }
+            if self.members[0].deadline() != Some(Time::ZERO) {
+                break;
+            }
             self.run();
         }
         let answer = |(TaskId(id), output)| match output {

@@ -8,6 +8,7 @@
 mod applications;
 mod client;
 mod cluster;
+mod costs;
 mod elections;
 mod forwarding;
 mod host;

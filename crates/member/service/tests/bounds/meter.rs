@@ -115,17 +115,7 @@ impl OrderedMap for CountingMap {
 
 /// Commands use none of this.
 impl StateMap for CountingMap {
-    type View = ();
-
-    fn view(&mut self) -> Result<(), Infallible> {
-        unreachable!()
-    }
-
-    fn scan_view(&self, (): &(), _: &[u8], _: VisitWrite<'_>) -> Result<(), Infallible> {
-        unreachable!()
-    }
-
-    fn get_in_view(&self, (): &(), _: &[u8]) -> Result<Option<Bytes>, Infallible> {
+    fn view(&self) -> synod_replica::map::View {
         unreachable!()
     }
 

@@ -2,20 +2,27 @@
 
 use super::blocking::change;
 use super::*;
-use synod_consul::{ListReader, Listing};
+use synod_consul::{ConsulView, Limits, ListReader, Listing};
 
-fn read_part(member: &Member, query: &Query, reader: &mut ListReader, records: u64) -> Option<Answer> {
+fn read_part(
+    view: &ConsulView,
+    query: &Query,
+    reader: &mut ListReader,
+    limits: Limits,
+    records: u64,
+) -> Option<Answer> {
     let listing = Listing::of(query).expect("it lists records");
-    member.consul.read_part(&listing, reader, member.limits, records).unwrap().map(Result::unwrap)
+    view.read_part(&listing, reader, limits, records).unwrap().map(Result::unwrap)
 }
 
 #[test]
-fn overlapping_lists_each_see_the_state_of_their_first_part() {
+fn overlapping_lists_each_see_the_state_of_their_view() {
     let queries = [
         Query::Tree("".into()),
         Query::Keys { prefix: "".into(), separator: "b".into() },
         Query::Sessions,
         Query::Nodes,
+        Query::Agents,
         Query::Services,
         Query::NodeServices("m".into()),
         Query::Health("s".into()),
@@ -27,8 +34,9 @@ fn overlapping_lists_each_see_the_state_of_their_first_part() {
     let mut outdated = 0;
     for _ in 0..600 {
         for (query, read) in queries.iter().zip(&mut reads) {
-            let (reader, expected) = read.get_or_insert_with(|| (ListReader::default(), member.read(query)));
-            if let Some(answer) = read_part(&member, query, reader, 1) {
+            let (view, reader, expected) =
+                read.get_or_insert_with(|| (member.consul.view(), ListReader::default(), member.read(query)));
+            if let Some(answer) = read_part(view, query, reader, member.limits, 1) {
                 assert_eq!(answer, *expected, "{query:?}");
                 outdated += usize::from(answer != member.read(query));
                 *read = None;
@@ -40,19 +48,6 @@ fn overlapping_lists_each_see_the_state_of_their_first_part() {
 }
 
 #[test]
-fn a_list_whose_snapshots_are_lost_still_ends() {
-    let mut member = Member::new();
-    let query = Query::Tree("".into());
-    let mut reader = ListReader::default();
-    let answer = (0..3).find_map(|round| {
-        (0..5).for_each(|key| drop(member.put(&format!("kv/{key}"), round)));
-        member.consul.commit().and_then(|()| member.consul.reload()).unwrap();
-        read_part(&member, &query, &mut reader, 1)
-    });
-    assert_eq!(answer, Some(member.read(&query)));
-}
-
-#[test]
 fn a_list_of_folders_neither_counts_nor_visits_their_contents() {
     let mut member = Member::new();
     (0..1_000).for_each(|key| drop(member.put(&format!("kv/top/{}/{key}", key % 2), "")));
@@ -60,5 +55,7 @@ fn a_list_of_folders_neither_counts_nor_visits_their_contents() {
     member.limits.records_max = 3;
     assert_eq!(member.get("kv/top/?keys&separator=/"), json!(["top/0/", "top/00", "top/1/"]));
     let query = Query::Keys { prefix: "top/".into(), separator: "/".into() };
-    assert!(read_part(&member, &query, &mut ListReader::default(), 100).is_some());
+    assert!(
+        read_part(&member.consul.view(), &query, &mut ListReader::default(), member.limits, 100).is_some()
+    );
 }

@@ -6,6 +6,9 @@
 //! the delivery scans the others again. Only a sorted range has all its records in memory.
 //!
 //! Both passes read one revision. It is *pinned*: a compaction does not remove it while the reader exists.
+//!
+//! Only the preparation and the end of a part change the store, for its pins and its counts. So the part
+//! itself can be read from a [view](Store::view).
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -40,6 +43,9 @@ pub struct RangeReader {
     at: Arc<i64>,
     /// `None` once the delivery has begun.
     survey: Option<Survey>,
+    /// The survey's count, until the store has remembered it.
+    counted: Option<(Counter, Option<Counting>)>,
+    entries_max: usize,
     /// The response without its pairs.
     summary: RangeResponse,
     /// Length of the encoded pairs, in bytes.
@@ -65,8 +71,9 @@ struct Survey {
     /// First key of the next part.
     next: Bytes,
     selection: Selection<'static>,
-    /// `None` before the first part.
+    /// `None` until the first part is prepared.
     counter: Option<Counter>,
+    has_begun: bool,
     /// Present if the count becomes one of the store's [totals](crate::totals).
     counting: Option<Counting>,
 }
@@ -115,12 +122,15 @@ impl<M: OrderedMap> Store<M> {
         (sorted_bytes_max, compactions_max): (u64, u32),
     ) -> RangeReader {
         let selection = Selection::new(Cow::Owned(request.clone()), Budget::new(sorted_bytes_max));
+        let next = request.key.clone();
         RangeReader {
             request: request.clone(),
             sorted_bytes_max,
             compactions_max,
             at: self.pins.pin(at, compactions_max),
-            survey: Some(Survey { next: request.key.clone(), selection, counter: None, counting: None }),
+            survey: Some(Survey { next, selection, counter: None, has_begun: false, counting: None }),
+            counted: None,
+            entries_max: 0,
             summary: RangeResponse { header: header(self.meta.revision), ..RangeResponse::default() },
             pairs_len: 0,
             queue: VecDeque::new(),
@@ -141,15 +151,65 @@ impl<M: OrderedMap> Store<M> {
         reader: &mut RangeReader,
         entries_max: usize,
     ) -> Result<RangeProgress, Error<M::Error>> {
+        self.prepare_part(reader, entries_max)?;
+        let progress = self.read_prepared_part(reader);
+        self.end_part(reader);
+        progress
+    }
+
+    /// Returns the response if it needs only one part of `entries_max` entries. Keeps nothing otherwise.
+    ///
+    /// # Errors
+    /// As [`Store::range`].
+    pub fn range_if_short(
+        &mut self,
+        request: &RangeRequest,
+        sorted_bytes_max: u64,
+        entries_max: usize,
+    ) -> Result<Option<RangeResponse>, Error<M::Error>> {
+        let mut reader = self.begin_range(request, sorted_bytes_max, 0)?;
+        self.prepare_counter(&mut reader, entries_max);
+        Ok(match self.read_prepared_part(&mut reader)? {
+            RangeProgress::Last(response) => Some(response),
+            RangeProgress::Pending | RangeProgress::Pairs(_) => None,
+        })
+    }
+
+    /// The first step of [`Store::read_part`].
+    ///
+    /// # Errors
+    /// The revision is lost, and the read cannot begin again.
+    pub fn prepare_part(&mut self, reader: &mut RangeReader, entries_max: usize) -> Result<(), Refusal> {
         if !self.pins.has(&reader.at) {
             if reader.survey.is_none() {
                 let limit = (*reader.at < self.meta.compacted).then_some(Limit::ResponseCompactions.name());
-                return Err(Refusal { limit, ..Refusal::READ_INTERRUPTED }.into());
+                return Err(Refusal { limit, ..Refusal::READ_INTERRUPTED });
             }
             *reader = self.begin_range(&reader.request, reader.sorted_bytes_max, reader.compactions_max)?;
         }
+        self.prepare_counter(reader, entries_max);
+
+        // Later pages of a list name their revision, and each has another range.
+        let RangeRequest { key, range_end, revision, .. } = &reader.request;
+        if *reader.at == self.meta.revision
+            && *revision <= 0
+            && let Some(Survey { counter: Some(counter), counting, .. }) = &mut reader.survey
+            && !counter.has_marks()
+        {
+            *counting = Some(self.totals.begin(key, range_end));
+        }
+        Ok(())
+    }
+
+    /// The second step of [`Store::read_part`], for the store or a view that it has returned right after the
+    /// first.
+    ///
+    /// # Errors
+    /// As [`Store::range`].
+    pub fn read_prepared_part(&self, reader: &mut RangeReader) -> Result<RangeProgress, Error<M::Error>> {
+        let entries_max = reader.entries_max;
         if let Some(survey) = reader.survey.take() {
-            reader.survey = self.survey_part(reader, survey, entries_max)?;
+            reader.survey = self.survey_part(reader, survey)?;
         } else if reader.queue.is_empty() {
             self.refill(reader, entries_max)?;
         }
@@ -159,48 +219,55 @@ impl<M: OrderedMap> Store<M> {
         }
     }
 
-    /// Continues the survey. Returns it unless it is complete.
-    fn survey_part(
-        &mut self,
-        reader: &mut RangeReader,
-        Survey { next, mut selection, counter, mut counting }: Survey,
-        mut entries_max: usize,
-    ) -> Result<Option<Survey>, Error<M::Error>> {
-        let range_end = &reader.request.range_end;
-        let spacing = entries_max / MARKS_PER_PART;
-        let is_current = *reader.at == self.meta.revision;
-        let mut counter = counter.unwrap_or_else(|| {
-            let counter = match self.totals.get(&next, range_end).filter(|_| is_current) {
-                Some(count) => Counter::known(count),
-                None => self.counts.counter(&next, range_end, *reader.at, spacing),
-            };
-            if counter.has_marks() {
-                // Usually this reaches both the end of the page and a mark.
-                entries_max = entries_max.min(selection.missing().saturating_add(spacing));
-            }
-            counter
-        });
-        let revisions = (*reader.at, self.meta.revision);
-        let next = self.visit_part(Span::new(&next, range_end), revisions, entries_max, &mut |found| {
-            counter.visit(found.entry);
-            selection.offer(self, &found)
-        })?;
-        let next = next.filter(|_| !(selection.is_complete() && counter.is_complete()));
-        // Later pages of a list name their revision, and each has another range.
-        if next.is_some() && is_current && reader.request.revision <= 0 && !counter.has_marks() {
-            counting = Some(self.totals.begin(&reader.request.key, range_end));
-        }
-        reader.on_selected(selection.take(next.is_none()));
-        if let Some(next) = next {
-            return Ok(Some(Survey { next, selection, counter: Some(counter), counting }));
-        }
-        (reader.summary.count, reader.summary.more) = (counter.count() as i64, selection.has_more());
+    /// The last step of [`Store::read_part`]. It keeps a finished count for later reads.
+    pub fn end_part(&mut self, reader: &mut RangeReader) {
+        let Some((counter, counting)) = reader.counted.take() else { return };
         if let Some(counting) = counting {
             self.totals.finish(counting, counter.count());
         }
-        if reader.summary.more && counter.count() > entries_max {
+        // Without its pin, the revision may belong to a state that was replaced.
+        if reader.summary.more && counter.count() > reader.entries_max && self.pins.has(&reader.at) {
             self.counts.keep(counter);
         }
+    }
+
+    fn prepare_counter(&mut self, reader: &mut RangeReader, entries_max: usize) {
+        reader.entries_max = entries_max;
+        let Some(Survey { next, counter: counter @ None, .. }) = &mut reader.survey else { return };
+        let range_end = &reader.request.range_end;
+        *counter =
+            Some(match self.totals.get(next, range_end).filter(|_| *reader.at == self.meta.revision) {
+                Some(count) => Counter::known(count),
+                None => self.counts.counter(next, range_end, *reader.at, entries_max / MARKS_PER_PART),
+            });
+    }
+
+    /// Continues the survey. Returns it unless it is complete.
+    fn survey_part(
+        &self,
+        reader: &mut RangeReader,
+        Survey { next, mut selection, counter, has_begun, counting }: Survey,
+    ) -> Result<Option<Survey>, Error<M::Error>> {
+        let mut counter = counter.expect("the part was prepared");
+        let mut entries_max = reader.entries_max;
+        if counter.has_marks() && !has_begun {
+            // Usually this reaches both the end of the page and a mark.
+            entries_max = entries_max.min(selection.missing().saturating_add(entries_max / MARKS_PER_PART));
+        }
+        let span = Span::new(&next, &reader.request.range_end);
+        let next = self.visit_part(span, (*reader.at, self.meta.revision), entries_max, &mut |found| {
+            counter.visit(found.entry);
+            selection.offer(self, &found)
+        })?;
+
+        let next = next.filter(|_| !(selection.is_complete() && counter.is_complete()));
+        reader.on_selected(selection.take(next.is_none()));
+        if let Some(next) = next {
+            return Ok(Some(Survey { next, selection, counter: Some(counter), has_begun: true, counting }));
+        }
+        reader.summary.count = counter.count() as i64;
+        reader.summary.more = selection.has_more();
+        reader.counted = Some((counter, counting));
         Ok(None)
     }
 

@@ -33,12 +33,19 @@ impl Command {
         }
     }
 
-    /// Encodes the command with a member's limits, and with the revision of the users that permit it.
+    /// Completes the [`encoded`](Command::encode) command with a member's limits, and with the revision of the
+    /// users that permit it.
     ///
     /// # Errors
     /// The login is invalid.
-    pub fn entry(&self, auth: &Auth, login: &Login, limits: CommandLimits) -> Result<Bytes, Refusal> {
-        let encoded = limited_entry(self, self.encode(), limits);
+    pub fn entry(
+        &self,
+        encoded: Bytes,
+        auth: &Auth,
+        login: &Login,
+        limits: CommandLimits,
+    ) -> Result<Bytes, Refusal> {
+        let encoded = limited_entry(self, encoded, limits);
         Ok(match auth.checked() {
             None => encoded,
             Some(revision) if self.guarded_leases().is_empty() => checked_entry(revision, &encoded),
@@ -54,19 +61,19 @@ impl Context<'_> {
         self.store.begin_past_reads(txn, command_limits.result_bytes_max, limits.response_compactions_max)
     }
 
-    /// Same as [`Store::read_past_part`](crate::Store::read_past_part).
+    /// Same as [`Store::prepare_past_part`](crate::Store::prepare_past_part).
     ///
     /// # Errors
-    /// The store refuses the read, or cannot be read.
-    pub fn read_past_part(
+    /// The store refuses the read.
+    pub fn prepare_past_part(
         &mut self,
         reads: &mut PastReads,
         response: &mut Response,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, Refusal> {
         let (Response::Command(crate::Response::Txn(txn)) | Response::ReadTxn(txn)) = response else {
-            return Ok(true);
+            return Ok(false);
         };
-        self.store.read_past_part(reads, txn, self.state.config.part_entries)
+        self.store.prepare_past_part(reads, txn, self.state.config.part_entries)
     }
 
     /// Encodes a change of users or roles, with `hash` instead of its password. The log refuses it unless
@@ -102,7 +109,12 @@ impl Context<'_> {
     /// # Errors
     /// The store refuses the query, or cannot be read.
     pub fn query(&self, query: &Query) -> Result<Response, StoreError> {
-        Ok(match self.store.run_query(query)? {
+        Ok(self.answered(self.store.run_query(query)?))
+    }
+
+    /// Completes the answer to a query.
+    pub fn answered(&self, answer: Answer) -> Response {
+        match answer {
             Answer::Range(mut response) => {
                 self.complete(response.header.get_or_insert_default());
                 Response::Range(response)
@@ -115,7 +127,7 @@ impl Context<'_> {
                 self.complete(response.header.get_or_insert_default());
                 Response::Leases(response)
             }
-        })
+        }
     }
 
     fn complete(&self, header: &mut ResponseHeader) {

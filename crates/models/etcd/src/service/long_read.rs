@@ -1,15 +1,17 @@
 //! Reads that may visit many keys, in parts.
 //!
-//! A store may contain millions of keys, and a member has only one thread. So ranges and hashes are read in
-//! parts, and the event loop runs between them. The read first waits for the replica, as any read does. All
-//! parts are then read at one revision. A large range is also sent in parts, as fast as its client reads.
+//! A store may contain millions of keys. So ranges and hashes are read in parts, which take turns on the
+//! host's threads for reads. The read first waits for the replica, as any read does. The member then prepares
+//! each part, so that all are read at one revision. A large range is also sent in parts, as fast as its client
+//! reads.
 
 use super::errors::StoreError;
 use super::{Context, Freshness, Response, ServiceConfig};
 use crate::proto::etcdserverpb::range_request::SortTarget;
 use crate::proto::etcdserverpb::{HashKvResponse, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::range::sort_of;
-use crate::{HashReader, RangeProgress, RangeReader, Refusal, Revision, message_len};
+use crate::{HashReader, RangeProgress, RangeReader, Refusal, Revision, Store, message_len};
+use synod_replica::map::View;
 
 /// Number of entries up to which a range does not wait for other long reads.
 const SHORT_ENTRIES: usize = 100;
@@ -34,16 +36,13 @@ pub enum Framing {
 
 /// Progress of a long read.
 #[derive(Default)]
-pub struct Reading {
-    reader: Option<Box<Reader>>,
-    /// True once a part of the response was returned.
-    pub has_responded: bool,
-}
+pub struct Reading(Option<Box<Reader>>);
 
 #[expect(clippy::large_enum_variant, reason = "a member has few long reads, and most are ranges")]
 enum Reader {
-    Range(RangeReader, Framing),
-    Hash(HashReader),
+    Range(RangeReader, RangeProgress),
+    /// With true after the last part.
+    Hash(HashReader, bool),
 }
 
 /// A part of a response, and true if it is the last one.
@@ -71,62 +70,76 @@ impl LongRead {
     /// # Errors
     /// The store refuses the read, or cannot be read.
     pub fn read_if_short(&self, cx: &mut Context<'_>) -> Result<Option<Response>, StoreError> {
-        let LongRead::Range(..) = self else { return Ok(None) };
-        let part = self.read(cx, &mut Reading::default(), SHORT_ENTRIES.min(cx.state.config.part_entries))?;
-        Ok(part.and_then(|(response, is_last)| is_last.then_some(response)))
+        let LongRead::Range(range, framing) = self else { return Ok(None) };
+        let ServiceConfig { command_limits, part_entries, .. } = cx.state.config;
+        let response = cx.store.range_if_short(
+            range,
+            command_limits.result_bytes_max,
+            SHORT_ENTRIES.min(part_entries),
+        )?;
+        Ok(response.map(|response| framing.whole(with_complete_header(cx, response))))
     }
 
-    /// Makes the next step. Returns a part of the response if one is ready, and true for the last.
+    /// Prepares the next part. Returns its read, which any thread can make.
     ///
     /// # Errors
-    /// The store refuses the read, or cannot be read.
-    pub fn read_part(&self, cx: &mut Context<'_>, reading: &mut Reading) -> Result<Option<Part>, StoreError> {
-        self.read(cx, reading, cx.state.config.part_entries)
+    /// The store refuses the read.
+    pub fn prepare_part(
+        &self,
+        cx: &mut Context<'_>,
+        Reading(reading): &mut Reading,
+    ) -> Result<impl FnOnce(&mut Reading) -> Result<(), StoreError> + use<>, Refusal> {
+        let ServiceConfig { command_limits, ref limits, part_entries, .. } = cx.state.config;
+        let reader = match (reading.take(), self) {
+            (Some(reader), _) => reader,
+            (None, LongRead::Range(range, _)) => {
+                let compactions_max = limits.response_compactions_max;
+                let reader = cx.store.begin_range(range, command_limits.result_bytes_max, compactions_max)?;
+                Box::new(Reader::Range(reader, RangeProgress::Pending))
+            }
+            (None, LongRead::Hash(revision)) => {
+                Box::new(Reader::Hash(cx.store.begin_hash(*revision)?, false))
+            }
+        };
+        if let Reader::Range(reader, _) = &mut **reading.insert(reader) {
+            cx.store.prepare_part(reader, part_entries)?;
+        }
+        let view = cx.store.view();
+        Ok(move |reading: &mut Reading| reading.read_part(&view, part_entries))
     }
 
-    fn read(
+    /// Ends a part that was read. Returns a part of the response if one is ready, and true for the last.
+    /// `has_responded` is true if an earlier call has returned one.
+    ///
+    /// # Errors
+    /// The response is too large.
+    pub fn end_part(
         &self,
         cx: &mut Context<'_>,
         reading: &mut Reading,
-        entries_max: usize,
-    ) -> Result<Option<Part>, StoreError> {
-        let reader = match (reading.reader.take(), self) {
-            (Some(reader), _) => reader,
-            (None, LongRead::Range(range, framing)) => {
-                let ServiceConfig { command_limits, limits, .. } = &cx.state.config;
-                let reader = cx.store.begin_range(
-                    range,
-                    command_limits.result_bytes_max,
-                    limits.response_compactions_max,
-                )?;
-                Box::new(Reader::Range(reader, *framing))
+        has_responded: bool,
+    ) -> Result<Option<Part>, Refusal> {
+        let (reader, progress, framing) = match (reading.0.as_deref_mut(), self) {
+            (Some(Reader::Range(reader, progress)), LongRead::Range(_, framing)) => {
+                (reader, progress, framing)
             }
-            (None, LongRead::Hash(revision)) => Box::new(Reader::Hash(cx.store.begin_hash(*revision)?)),
+            (Some(Reader::Hash(reader, true)), _) => return Ok(Some((self.hashed(cx, reader), true))),
+            _ => return Ok(None),
         };
-        match &mut **reading.reader.insert(reader) {
-            Reader::Range(reader, framing) => {
-                let (part, is_last) = match cx.store.read_part(reader, entries_max)? {
-                    RangeProgress::Pending => return Ok(None),
-                    RangeProgress::Pairs(kvs) => (RangeResponse { kvs, ..RangeResponse::default() }, false),
-                    RangeProgress::Last(response) => (with_complete_header(cx, response), true),
-                };
-                let response = match (framing, std::mem::replace(&mut reading.has_responded, true)) {
-                    (Framing::Stream, _) => {
-                        Response::RangeStream(RangeStreamResponse { range_response: Some(part) })
-                    }
-                    (Framing::OneMessage, false) if is_last => Response::Range(part),
-                    (Framing::OneMessage, false) => first_piece(cx, reader, part)?,
-                    (Framing::OneMessage, true) => Response::RangePiece {
-                        piece: RangeResponse { header: None, ..part },
-                        whole_len: None,
-                    },
-                };
-                Ok(Some((response, is_last)))
+        cx.store.end_part(reader);
+        let (part, is_last) = match std::mem::replace(progress, RangeProgress::Pending) {
+            RangeProgress::Pending => return Ok(None),
+            RangeProgress::Pairs(kvs) => (RangeResponse { kvs, ..RangeResponse::default() }, false),
+            RangeProgress::Last(response) => (with_complete_header(cx, response), true),
+        };
+        let response = match framing {
+            Framing::OneMessage if has_responded => {
+                Response::RangePiece { piece: RangeResponse { header: None, ..part }, whole_len: None }
             }
-            Reader::Hash(reader) => {
-                Ok(cx.store.hash_part(reader, entries_max)?.then(|| (self.hashed(cx, reader), true)))
-            }
-        }
+            Framing::OneMessage if !is_last => first_piece(cx, reader, part)?,
+            _ => framing.whole(part),
+        };
+        Ok(Some((response, is_last)))
     }
 
     fn hashed(&self, cx: &Context<'_>, reader: &HashReader) -> Response {
@@ -138,6 +151,25 @@ impl LongRead {
         // Combines both halves, so that a difference in either changes the result.
         let hash = (hash ^ (hash >> 32)) as u32;
         Response::Hash(HashKvResponse { header: Some(header), hash, compact_revision, hash_revision })
+    }
+}
+
+impl Framing {
+    fn whole(self, message: RangeResponse) -> Response {
+        match self {
+            Framing::OneMessage => Response::Range(message),
+            Framing::Stream => Response::RangeStream(RangeStreamResponse { range_response: Some(message) }),
+        }
+    }
+}
+
+impl Reading {
+    fn read_part(&mut self, view: &Store<View>, entries_max: usize) -> Result<(), StoreError> {
+        match self.0.as_deref_mut().expect("the part was prepared") {
+            Reader::Range(reader, progress) => *progress = view.read_prepared_part(reader)?,
+            Reader::Hash(reader, is_complete) => *is_complete = view.hash_part(reader, entries_max)?,
+        }
+        Ok(())
     }
 }
 

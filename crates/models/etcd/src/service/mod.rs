@@ -47,7 +47,7 @@ pub use long_read::{Framing, LongRead, Reading};
 pub use maintenance::{AutoCompaction, SweepStep, Sweeper};
 pub use permissions::{PERMISSIONS, find_route};
 pub use recipes::{Candidate, Changes, Observer, Place};
-pub use request::{Body, Conversion, Decoded, HostCall, MembersCall, UsersQuery};
+pub use request::{Body, Conversion, Decoded, HostCall, MembersCall, Prepared, UsersQuery};
 pub use response::Response;
 pub use rpc::{Rpc, RpcKind, decode};
 pub use synod_auth::{Access, Login, Route, Verified};

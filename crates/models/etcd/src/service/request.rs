@@ -67,6 +67,15 @@ pub struct Decoded {
     pub conversion: Option<Conversion>,
 }
 
+/// A small request that a front end has decoded and validated, so that the member's thread need not.
+#[derive(Debug)]
+pub struct Prepared {
+    /// The operation.
+    pub body: Body,
+    /// The [encoding](Command::encode) of its command, if it has one.
+    pub command: Option<Bytes>,
+}
+
 /// Converts the response to an operation for the client. Returns `None` for that of another operation.
 pub type Conversion = fn(Response) -> Option<Result<Response, Refusal>>;
 
@@ -217,6 +226,7 @@ impl Body {
     }
 
     /// Checks that the request is valid, and that its user may make it according to this member's state.
+    /// Without `limits`, it was [validated](Prepared) before.
     ///
     /// # Errors
     /// The refusal for the client.
@@ -225,20 +235,21 @@ impl Body {
         access: Access,
         login: &Login,
         store: &Store<SharedMap>,
-        limits: &Limits,
+        limits: Option<&Limits>,
     ) -> Result<(), Refusal> {
+        let validate = || limits.map_or(Ok(()), |limits| self.validate(limits));
         let auth = store.auth();
         // As in etcd, only calls that would need more than a login refuse a token from before `auth disable`.
         let needs_only_login = access == Access::User || matches!(self, Body::Renew(_) | Body::TimeToLive(_));
         if access == Access::Open || needs_only_login && !auth.is_enabled() {
-            return self.validate(limits);
+            return validate();
         }
         let user = login.user(auth)?;
         access.check(auth, user)?;
         if access == Access::AdminOrOwn && !self.is_own(auth, user) {
             auth.check_admin(user)?;
         }
-        self.validate(limits)?;
+        validate()?;
         if access == Access::Keys && auth.is_enabled() { self.check_keys(store, user) } else { Ok(()) }
     }
 
@@ -252,7 +263,7 @@ impl Body {
         }
     }
 
-    fn validate(&self, limits: &Limits) -> Result<(), Refusal> {
+    pub(super) fn validate(&self, limits: &Limits) -> Result<(), Refusal> {
         match self {
             Body::Command(command) => validate(command, limits),
             Body::Query(Query::Range(range), _) | Body::LongRead(LongRead::Range(range, _)) => {

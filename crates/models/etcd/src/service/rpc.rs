@@ -1,17 +1,20 @@
 //! The gRPC methods of the API, each with its decoder.
 
 use super::recipes;
-use super::request::{Body, Decoded, HostCall, MembersCall, UsersQuery};
+use super::request::{Body, Decoded, HostCall, MembersCall, Prepared, UsersQuery};
 use super::{Freshness, Route, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, txn_size};
 use crate::kv::Query;
 use crate::proto::etcdserverpb::auth_change::Change;
 use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, MemberListRequest, SnapshotRequest};
-use crate::{Code, CommandKind, Refusal};
+use crate::{Code, CommandKind, Limits, Refusal};
 use bytes::Bytes;
 use prost::Message;
 
 /// Decodes and classifies the request of one method.
 type Decoder = fn(Bytes) -> Result<Decoded, Refusal>;
+
+/// Maximum number of comparisons and operations in a transaction that a front end decodes.
+const PREPARED_OPS_MAX: u64 = 16;
 
 const NO_DOWNGRADE: Refusal = Refusal::fixed(
     Code::FailedPrecondition,
@@ -83,6 +86,22 @@ impl Rpc {
         let decoded = self.try_decode(message, config).unwrap_or_else(|why| Body::Malformed(why).into());
         // A decoded transaction is much larger than its message, and a call may wait.
         Decoded { body: decoded.body.without_invalid_txn(&config.limits), ..decoded }
+    }
+
+    /// Decodes, validates and encodes a request about keys, on any thread. Returns `None` if it is invalid,
+    /// or if it would take much memory while it waits for admission. The member then decodes it itself.
+    pub fn prepare(self, message: &Bytes, limits: &Limits) -> Option<Prepared> {
+        let method = self.route.name.strip_prefix("/etcdserverpb.KV/")?;
+        if message.len() > SMALL_MESSAGE_BYTES_MAX {
+            return None;
+        }
+        if method == "Txn" {
+            txn_size::check(message, limits, PREPARED_OPS_MAX).ok()?;
+        }
+        let Decoded { body, .. } = (self.decoder)(message.clone()).ok()?;
+        body.validate(limits).ok()?;
+        let command = if let Body::Command(command) = &body { Some(command.encode()) } else { None };
+        Some(Prepared { body, command })
     }
 
     /// Refuses a message that would need too much memory.

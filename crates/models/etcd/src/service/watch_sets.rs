@@ -4,9 +4,8 @@
 //! room for them. After a batch of commands, the sets with new changes wait to be woken in turn. So writes do
 //! not wait for thousands of watchers.
 
-use super::ServiceState;
-use crate::{Code, HistoryReader, Refusal, Store, Watched, WatcherId, Watchers};
-use prost::Message;
+use super::{ServiceState, StoreError};
+use crate::{Code, HistoryPart, HistoryRead, Next, Refusal, Store, Watched, WatcherId, Watchers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use synod_replica::model::SharedMap;
@@ -40,11 +39,11 @@ struct WatchSet {
     history: History,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 enum History {
     #[default]
     Idle,
-    Reading(Option<HistoryReader>),
+    Reading,
     Found(Result<Watched, Refusal>),
 }
 
@@ -52,7 +51,7 @@ enum History {
 pub(super) enum Polled {
     /// Changes for the watcher with this id. Never [`Watched::Nothing`].
     Watcher(i64, Watched),
-    /// A watcher needs [`ServiceState::read_history`].
+    /// A watcher needs [`ServiceState::begin_history`].
     History,
     /// A watcher is behind, but the client has no room.
     NoRoom,
@@ -80,32 +79,28 @@ impl ServiceState {
         self.watches.next_woken()
     }
 
-    /// Reads the next part of the history for a stream. A read begins only if the client `has_room`. Returns
-    /// the size of the changes in bytes once the read is done. The stream's next step takes them.
-    pub fn read_history(
+    /// Returns the [read](Store::read_history) that a stream needs now. It needs none if the client no longer
+    /// `has_room`, or if a compaction has ended the watcher.
+    pub fn begin_history(
         &mut self,
         stream: StreamId,
         store: &Store<SharedMap>,
         has_room: bool,
-    ) -> Option<usize> {
-        let WatchSets { watchers, sets, .. } = &mut self.watches;
-        let Some(WatchSet { served: Some(watch), history }) = sets.get_mut(&stream) else { return Some(0) };
-        let History::Reading(reader) = history else { return Some(0) };
-        if reader.is_none() && !has_room {
-            *history = History::Idle;
-            return Some(0);
-        }
-        let part = watchers.next_part(stream.watcher(*watch), store, reader, self.config.part_entries);
-        if part.is_ok() && reader.is_some() {
-            return None;
-        }
-        let found = part.map(|watched| watched.unwrap_or(Watched::Nothing)).map_err(unreadable);
-        let bytes = match &found {
-            Ok(Watched::Events { events, .. }) => events.iter().map(Message::encoded_len).sum(),
-            _ => 0,
+    ) -> Option<HistoryRead> {
+        let (watchers, id, history) = self.watches.reading(stream)?;
+        *history = match has_room.then(|| watchers.poll(id, store.compacted_revision())) {
+            Some(Next::History(read)) => return Some(read),
+            Some(Next::Ready(watched)) => History::Found(Ok(watched)),
+            None => History::Idle,
         };
-        *history = History::Found(found);
-        Some(bytes)
+        None
+    }
+
+    /// Keeps the result of that read for the stream's next step.
+    pub fn end_history(&mut self, stream: StreamId, part: Result<HistoryPart, StoreError>) {
+        if let Some((watchers, id, history)) = self.watches.reading(stream) {
+            *history = History::Found(part.map(|part| watchers.on_history(id, part)).map_err(unreadable));
+        }
     }
 
     /// True if a stream reads the history, or has not taken the result yet.
@@ -141,6 +136,12 @@ impl WatchSets {
         self.opened += 1;
         self.sets.insert(StreamId(self.opened), WatchSet::default());
         StreamId(self.opened)
+    }
+
+    /// Returns the watcher for which a set waits for the history.
+    fn reading(&mut self, stream: StreamId) -> Option<(&mut Watchers, WatcherId, &mut History)> {
+        let set = self.sets.get_mut(&stream).filter(|set| matches!(set.history, History::Reading))?;
+        Some((&mut self.watchers, stream.watcher(set.served?), &mut set.history))
     }
 
     fn next_woken(&mut self) -> Option<StreamId> {
@@ -179,8 +180,8 @@ impl WatchSets {
     ) -> Result<Polled, Refusal> {
         let set = self.sets.get_mut(&stream).expect("a stream makes no step after it was closed");
         match (mem::take(&mut set.history), set.served) {
-            (History::Reading(reader), _) => {
-                set.history = History::Reading(reader);
+            (History::Reading, _) => {
+                set.history = History::Reading;
                 return Ok(Polled::History);
             }
             (History::Found(found), Some(watch)) if found != Ok(Watched::Nothing) => {
@@ -194,13 +195,13 @@ impl WatchSets {
                 return Ok(Polled::NoRoom);
             }
             set.served = Some(id.watch);
-            if self.watchers.needs_history(id) {
-                set.history = History::Reading(None);
-                return Ok(Polled::History);
-            }
-            match self.watchers.next_part(id, store, &mut None, 0).map_err(unreadable)? {
-                Some(Watched::Nothing) | None => {}
-                Some(watched) => return Ok(Polled::Watcher(id.watch, watched)),
+            match self.watchers.poll(id, store.compacted_revision()) {
+                Next::Ready(Watched::Nothing) => {}
+                Next::Ready(watched) => return Ok(Polled::Watcher(id.watch, watched)),
+                Next::History(_) => {
+                    set.history = History::Reading;
+                    return Ok(Polled::History);
+                }
             }
         }
         Ok(Polled::Unfinished)
@@ -209,16 +210,6 @@ impl WatchSets {
 
 fn unreadable(error: impl std::fmt::Display) -> Refusal {
     Refusal::new(Code::Unavailable, format!("the history cannot be read ({error}): use another member"))
-}
-
-impl std::fmt::Debug for History {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            History::Idle => "Idle",
-            History::Reading(_) => "Reading",
-            History::Found(_) => "Found",
-        })
-    }
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ pub enum WatchStep {
     /// Begin a linearizable barrier, and pass its result to [`WatchStream::on_caught_up`]. The stream
     /// continues meanwhile.
     CatchUp,
-    /// Call [`ServiceState::read_history`] until it is done. The stream takes requests meanwhile.
+    /// Make the read of [`ServiceState::begin_history`]. The stream takes requests meanwhile.
     ReadHistory,
     /// Let the event loop run.
     Yield,

@@ -129,7 +129,8 @@ fn a_range_at_an_earlier_revision_is_read_after_its_transaction_despite_later_co
     assert_ne!(Response::Txn(response.clone()), expected);
     store.apply(&compact(store.revision().0)).unwrap();
     let mut parts = 0;
-    while !store.read_past_part(&mut reads, &mut response, 7).unwrap() {
+    while store.prepare_past_part(&mut reads, &mut response, 7).unwrap() {
+        store.read_past_part(&mut reads).unwrap();
         store.commit().unwrap();
         store.sweep_if_idle().unwrap();
         parts += 1;

@@ -72,22 +72,22 @@ fn open() -> Store<Counting> {
 }
 
 #[test]
-fn a_new_key_costs_one_read_and_one_write_beside_the_stores_numbers() {
+fn a_new_key_costs_one_read_and_two_writes_beside_the_stores_numbers() {
     let mut store = open();
     store.apply(&Command::Put(put("a", "1"))).unwrap();
     store.commit().unwrap();
-    assert_eq!(spent(&mut store), (1, 0, vec![2]));
+    assert_eq!(spent(&mut store), (1, 0, vec![3]));
 }
 
 #[test]
-fn an_old_key_costs_one_read_and_two_writes_beside_the_stores_numbers() {
+fn an_old_key_costs_one_read_and_three_writes_beside_the_stores_numbers() {
     let mut store = open();
     store.apply(&Command::Put(put("a", "1"))).unwrap();
     store.commit().unwrap();
     spent(&mut store);
     store.apply(&Command::Put(put("a", "2"))).unwrap();
     store.commit().unwrap();
-    assert_eq!(spent(&mut store), (1, 0, vec![3]));
+    assert_eq!(spent(&mut store), (1, 0, vec![4]));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_batch_is_one_commit_and_writes_the_stores_numbers_once() {
         store.apply(&Command::Put(put(key, ""))).unwrap();
     }
     store.commit().unwrap();
-    assert_eq!(spent(&mut store), (4, 0, vec![5]));
+    assert_eq!(spent(&mut store), (4, 0, vec![9]));
 }
 
 #[test]

@@ -395,7 +395,7 @@ fn compacting_everything_leaves_the_current_values_alone() {
         let all = store.range(&crate::support::range("\0", "\0")).unwrap().kvs;
         let large =
             all.iter().filter(|kv| kv.value.len() >= synod_etcd::LARGE_VALUE_BYTES_MIN).count() as u64;
-        let numbers = 1;
-        assert_eq!(store.map().len() as u64, store.key_count() + large + numbers);
+        let numbers_and_last_change = 2;
+        assert_eq!(store.map().len() as u64, store.key_count() + large + numbers_and_last_change);
     });
 }

@@ -4,7 +4,7 @@ use crate::engine::Engine;
 use crate::large_ranges::read_in_parts;
 use crate::support::{Random, compact, delete, each_seed, range};
 use synod_etcd::proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
-use synod_etcd::{Command, Revision, Store, WatcherId, Watchers};
+use synod_etcd::{Command, Next, Revision, Store, WatcherId, Watchers};
 
 const PART: usize = 100;
 
@@ -76,8 +76,11 @@ fn each_part_of_the_history_passes_few_entries() {
         let start_revision = store.revision().0;
         let request = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         watchers.add(id, &request, &mut store).unwrap();
-        let mut reading = None;
-        short_parts(&store, || watchers.next_part(id, &store, &mut reading, PART).unwrap().is_some());
+        short_parts(&store, || {
+            let Next::History(read) = watchers.poll(id, store.compacted_revision()) else { return true };
+            watchers.on_history(id, store.read_history(read, PART).unwrap());
+            false
+        });
     }
 }
 

@@ -565,7 +565,7 @@ fn a_sweep_cut_short_goes_on_after_a_restart() {
         commits += 1;
     }
     assert!(commits > 1, "a commit looks at a bounded number of entries");
-    assert_eq!(store.map().len(), 2, "the key, and the store's numbers");
+    assert_eq!(store.map().len(), 3, "the key, its last change, and the store's numbers");
 }
 
 #[test]
@@ -580,7 +580,7 @@ fn no_deleted_value_reappears_while_history_is_removed() {
     }
     do_compact(&mut store, 7).unwrap();
     store.commit().unwrap();
-    assert_eq!(store.map().len(), 2);
+    assert_eq!(store.map().len(), 3);
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn a_step_passes_a_limited_number_of_removed_entries() {
         }
         assert!(store.map().passed.take() < 300);
         let pairs = store.map().entries.iter().filter(|(_, value)| value.is_some());
-        assert_eq!(pairs.count(), 3, "two versions of one key, and the store's numbers");
+        assert_eq!(pairs.count(), 5, "two versions of one key, their changes, and the store's numbers");
     }
 }
 
@@ -67,16 +67,17 @@ fn small_commits_sweep_in_proportion_to_their_writes() {
     store.apply(&compact(2)).unwrap();
     overwrite(&mut store, 1);
     store.map().passed.set(0);
-    overwrite(&mut store, 1000);
+    overwrite(&mut store, 500);
     assert!((3000..4500).contains(&store.map().passed.get()));
 }
 
 #[test]
-fn commits_remove_at_most_three_versions_for_two_new_ones() {
+fn commits_remove_at_most_three_entries_for_two_new_ones() {
     let mut store = with_history();
     compact_all(&mut store);
     let before = versions(&store, "a");
-    overwrite(&mut store, 2048);
+    // Each put adds a version and a change.
+    overwrite(&mut store, 1024);
     assert!((2600..=3072).contains(&(before - versions(&store, "a"))));
 }
 

@@ -6,7 +6,7 @@ use synod_etcd::proto::etcdserverpb::watch_create_request::FilterType;
 use synod_etcd::proto::etcdserverpb::{PutRequest, WatchCreateRequest};
 use synod_etcd::proto::mvccpb::Event;
 use synod_etcd::proto::mvccpb::event::EventType;
-use synod_etcd::{Command, Limits, Revision, Store, Watched, WatcherId, Watchers, validate};
+use synod_etcd::{Command, Limits, Next, Revision, Store, Watched, WatcherId, Watchers, validate};
 use synod_replica::map::MemoryMap;
 
 type Memory = Store<MemoryMap>;
@@ -182,20 +182,34 @@ fn history_that_is_read_in_parts_is_complete_though_its_keys_change_meanwhile() 
         do_delete(&mut store, "b", "");
         let mut watchers = Watchers::default();
         watchers.add(ONE, &watch("a", "z", 2), &mut store).unwrap();
-        let mut reading = None;
-        let watched = loop {
-            if let Some(watched) = watchers.next_part(ONE, &store, &mut reading, entries_max).unwrap() {
-                break watched;
-            }
+        let mut events = Vec::new();
+        while let Next::History(read) = watchers.poll(ONE, store.compacted_revision()) {
+            let part = store.read_history(read, entries_max).unwrap();
             ["a", "d", "b"].into_iter().for_each(|key| do_put(&mut store, key));
-            do_delete(&mut store, "c", "");
             watchers.update(&mut store);
-        };
-        let Watched::Events { events, through } = watched else { panic!("nothing is compacted") };
-        assert_eq!((short(&events), through), (expected.clone(), 7), "in parts of {entries_max}");
-        let later = next(&mut watchers, ONE, &store);
-        assert_eq!(later.len() as i64, store.revision().0 - 7);
+            if let Watched::Events { events: more, .. } = watchers.on_history(ONE, part) {
+                events.extend(short(&more));
+            }
+            if events.len() >= expected.len() {
+                break;
+            }
+        }
+        events.extend(short(&next(&mut watchers, ONE, &store)));
+        assert_eq!(events[..expected.len()], expected, "in parts of {entries_max}");
+        assert_eq!(events.len() as i64, store.revision().0 - 1);
     }
+}
+
+#[test]
+fn a_watcher_that_has_taken_the_id_of_another_gets_none_of_its_history() {
+    let mut store = with(&["a", "b"]);
+    let mut watchers = Watchers::default();
+    watchers.add(ONE, &watch("a", "", 2), &mut store).unwrap();
+    let Next::History(read) = watchers.poll(ONE, store.compacted_revision()) else { panic!("no buffer") };
+    watchers.remove(ONE);
+    watchers.add(ONE, &watch("b", "", 2), &mut store).unwrap();
+    assert_eq!(watchers.on_history(ONE, store.read_history(read, 100).unwrap()), Watched::Nothing);
+    assert_eq!(short(&next(&mut watchers, ONE, &store)), [change(3, "b", EventType::Put)]);
 }
 
 #[test]

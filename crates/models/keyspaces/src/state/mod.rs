@@ -88,8 +88,8 @@ use std::time::Duration;
 use synod_protocols::log::Index;
 use synod_protocols::{NodeId, Wire, wire_format};
 use synod_replica::Versions;
-use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, SharedMap, Table};
-use synod_replica::{DigestTask, WallTime};
+use synod_replica::WallTime;
+use synod_replica::model::{Context, DataModel, Digest, ModelError, SharedMap, Table};
 use values::value_key;
 use versions::Clock;
 
@@ -509,7 +509,7 @@ impl DataModel for Keyspaces {
         self.table.uncommitted_bytes()
     }
 
-    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+    fn digest(&self, view: &synod_replica::map::View) -> Digest {
         self.table.digest(view)
     }
 

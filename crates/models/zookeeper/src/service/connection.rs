@@ -106,8 +106,8 @@ enum State {
     Synced,
     /// The count at the head has begun.
     Counting(Count),
-    /// The long list of children at the head has begun.
-    Listing(LongList),
+    /// The long list of children at the head has begun, for this path.
+    Listing(String, LongList),
 }
 
 /// A request without a reply. It is decoded only when it runs, because it may then be many times as large.
@@ -275,8 +275,12 @@ impl Connection {
     }
 
     pub(super) fn long_read_bytes(&self) -> Option<usize> {
-        let State::Listing(list) = &self.state else { return None };
+        let State::Listing(_, list) = &self.state else { return None };
         Some(list.bytes() + 2 * LIST_PART_BYTES)
+    }
+
+    pub(super) fn long_list(&mut self) -> Option<(&str, &mut LongList)> {
+        if let State::Listing(path, list) = &mut self.state { Some((path, list)) } else { None }
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -396,7 +400,7 @@ impl Connection {
         let has_work = match (&self.state, self.queue.front()) {
             (State::Greeted(_), _) => true,
             _ if self.must_claim(turn) => true,
-            (State::Idle | State::Synced | State::Counting(_) | State::Listing(_), Some(head)) => {
+            (State::Idle | State::Synced | State::Counting(_) | State::Listing(..), Some(head)) => {
                 self.renewal.covers(head.arrived)
             }
             _ => false,
@@ -420,7 +424,7 @@ impl Connection {
     /// True if the head of the queue may leave much output unsent.
     fn needs_room(&self, turn: &Turn<'_>) -> Result<bool, ModelError> {
         let Some(head) = self.queue.front().filter(|_| self.attachment.is_some()) else { return Ok(false) };
-        if matches!(self.state, State::Listing(_)) {
+        if matches!(self.state, State::Listing(..)) {
             // It holds its memory already, and other long reads may be waiting for that.
             return Ok(false);
         } else if self.unsent_bytes() >= SMALL_BYTES {
@@ -493,13 +497,13 @@ impl Connection {
     }
 
     fn read(&mut self, request: &Request, turn: &mut Turn<'_>) -> Result<(), ModelError> {
-        let state = mem::replace(&mut self.state, State::Idle);
         let session = self.session().unwrap_or_default();
         let lookups = turn.tree.lookups(&self.admission.caller);
         let mut reader = Reader { id: self.id, session, lookups, turn, missed: Vec::new() };
         let is_scan = matches!(request, Request::CountDescendants { .. } | Request::GetEphemerals { .. });
         let result = if let Request::CountDescendants { path } = request {
-            let mut count = if let State::Counting(count) = state { count } else { Count::default() };
+            let mut count =
+                if let State::Counting(count) = &self.state { count.clone() } else { Count::default() };
             let Some(result) = reader.count(path, &mut count).transpose() else {
                 self.state = State::Counting(count);
                 turn.work_bytes += STEP_BYTES;
@@ -507,9 +511,12 @@ impl Connection {
             };
             result
         } else if let Request::GetChildren { path, with_stat, .. } = request {
-            let mut list = if let State::Listing(list) = state { Some(list) } else { None };
-            let Some(result) = reader.list(path, *with_stat, list.as_mut()).transpose() else {
-                self.state = State::Listing(list.unwrap_or_default());
+            let list = if let State::Listing(_, list) = &mut self.state { Some(list) } else { None };
+            let has_begun = list.is_some();
+            let Some(result) = reader.list(path, *with_stat, list).transpose() else {
+                if !has_begun {
+                    self.state = State::Listing(path.clone(), LongList::default());
+                }
                 turn.work_bytes += STEP_BYTES;
                 return Ok(());
             };
@@ -519,7 +526,9 @@ impl Connection {
         };
         let Reader { missed, lookups, .. } = reader;
         turn.work_bytes += lookups.acl_bytes + result.as_ref().map_or(0, Response::bytes);
+        // After an error of the state nothing has changed, so the request can run again.
         let result = self.counted(result)?;
+        self.state = State::Idle;
         // These may be costly although their replies are small.
         if is_scan || matches!(result, Err(ErrorCode::MARSHALLING)) {
             turn.work_bytes += STEP_BYTES;

@@ -32,6 +32,7 @@ pub use interface::{
 use crate::command::{Applied, Attachment, Command};
 use crate::limits::Limit;
 use crate::protocol::{SessionId, Zxid};
+pub use crate::tree::ListPart;
 use crate::tree::{Changes, DETACHED, IMPORTING, Tree};
 use bytes::Bytes;
 use connection::Connection;
@@ -257,7 +258,8 @@ impl Service {
     /// member `has_room` for unread replies, the step ends before a large one.
     ///
     /// # Errors
-    /// As [`Service::turn`].
+    /// As [`Service::turn`]. If a read has only [missed the caches](synod_replica::model::SharedMap::has_missed),
+    /// the next step repeats its request.
     pub fn serve(
         &mut self,
         now: Time,
@@ -273,7 +275,10 @@ impl Service {
         let first = out.len();
         let turn = &mut self.shared.turn(now, tree, out);
         connection.refresh(turn);
-        let progress = connection.run(has_room, turn).inspect_err(|_| connection.close(UNTRUSTED));
+        let progress = connection.run(has_room, turn);
+        if progress.is_err() && !tree.has_missed() {
+            connection.close(UNTRUSTED);
+        }
         self.connections.ready.remove(&id);
         self.connections.flush(id, turn);
         if !self.connections.all.contains_key(&id) {
@@ -282,6 +287,24 @@ impl Service {
             self.outputs.extend(out.extract_if(first.., |output| matches!(output, Output::Submit { .. })));
         }
         progress
+    }
+
+    /// Returns the read of the next part of a connection's [long list](Service::long_read_bytes), for another
+    /// thread. The connection must make no step until [`Service::on_list_part`].
+    pub fn list_part(
+        &mut self,
+        id: ConnectionId,
+        tree: &Tree,
+    ) -> Option<impl FnOnce() -> Result<ListPart, ModelError> + use<>> {
+        let (path, list) = self.connections.all.get_mut(&id)?.long_list()?;
+        Some(tree.next_children(path.to_owned(), list))
+    }
+
+    /// Keeps that part for the connection's next step.
+    pub fn on_list_part(&mut self, id: ConnectionId, part: ListPart) {
+        if let Some((_, list)) = self.connections.all.get_mut(&id).and_then(|it| it.long_list()) {
+            list.part = Some(part);
+        }
     }
 
     /// Returns the time of the next turn, unless something else causes one before.

@@ -22,7 +22,7 @@ pub(super) struct Reader<'a, 'b> {
 }
 
 /// Progress of a [`Request::CountDescendants`].
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Count {
     nodes: u64,
     after: Vec<u8>,
@@ -121,6 +121,9 @@ impl Reader<'_, '_> {
 
     fn set_watches(&mut self, set: &SetWatches) -> Result<(), Failure> {
         use EventKind::{Children, Created, Data, Deleted};
+        // No watch is set before all nodes are read, because the request may have to run again.
+        let mut unfired = Vec::new();
+        let mut unread = Ok(());
         for (paths, awaited) in [(&set.data, Data), (&set.exist, Created), (&set.children, Children)] {
             // One frame could otherwise have a large ACL checked 200,000 times.
             let mut known: BTreeMap<&str, Option<EventKind>> = BTreeMap::new();
@@ -129,7 +132,10 @@ impl Reader<'_, '_> {
                     self.missed.extend(missed.map(|kind| Event { kind, path: path.clone() }));
                     continue;
                 }
-                let node = self.turn.tree.record(path)?;
+                // The other reads continue, so that all uncached nodes are fetched together.
+                let Ok(node) = self.turn.tree.record(path).map_err(|error| unread = Err(error)) else {
+                    continue;
+                };
                 self.lookups.acl_bytes += node.as_ref().map_or(0, |node| node.acl.bytes());
                 if self.lookups.acl_bytes as u64 > self.turn.config.limits.result_bytes_max {
                     return Err(Limit::MultiSize.into());
@@ -145,15 +151,16 @@ impl Reader<'_, '_> {
                 };
                 known.insert(path.as_str(), missed);
                 self.missed.extend(missed.map(|kind| Event { kind, path: path.clone() }));
-                self.maybe_watch(missed.is_none(), path, if awaited == Children { CHILDREN } else { DATA })?;
+                unfired.extend(
+                    missed.is_none().then_some((path, if awaited == Children { CHILDREN } else { DATA })),
+                );
             }
         }
+        unread?;
+
+        unfired.into_iter().try_for_each(|(path, kind)| self.watch(path, kind))?;
         set.persistent.iter().try_for_each(|path| self.watch(path, PERSISTENT))?;
         Ok(set.recursive.iter().try_for_each(|path| self.watch(path, RECURSIVE))?)
-    }
-
-    fn maybe_watch(&mut self, is_wanted: bool, path: &str, kind: Kinds) -> Result<(), Limit> {
-        if is_wanted { self.watch(path, kind) } else { Ok(()) }
     }
 
     fn watch(&mut self, path: &str, kind: Kinds) -> Result<(), Limit> {

@@ -34,6 +34,15 @@ pub(crate) struct LongList {
     /// Total length of the names, in bytes.
     pub(super) text_bytes: usize,
     journal: Rc<RefCell<Journal>>,
+    /// The next names, if another thread has read them.
+    pub(crate) part: Option<ListPart>,
+}
+
+/// Some names of a long list of children.
+#[derive(Debug)]
+pub struct ListPart {
+    pub(super) names: Vec<String>,
+    pub(super) is_last: bool,
 }
 
 /// The changes below one parent, which all of its long lists share.
@@ -48,6 +57,10 @@ impl LongList {
     /// Returns its approximate memory, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.names.len() * NAME_BYTES + self.text_bytes + self.journal.borrow().bytes
+    }
+
+    pub(super) fn last_name(&self) -> &str {
+        self.names.last().map_or("", String::as_str)
     }
 
     /// Returns the current names in order, after the last part.
@@ -72,7 +85,7 @@ impl ChildCache {
             self.journals.retain(|_, journal| journal.strong_count() > 0);
             let journal = self.journals.get(parent).and_then(Weak::upgrade).unwrap_or_default();
             self.journals.insert(parent.to_owned(), Rc::downgrade(&journal));
-            *list = LongList { names: Vec::new(), text_bytes: 0, journal };
+            *list = LongList { names: Vec::new(), text_bytes: 0, journal, part: None };
         }
     }
 

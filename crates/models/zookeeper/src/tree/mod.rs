@@ -19,6 +19,7 @@ mod sessions;
 mod store;
 
 pub(crate) use changes::{Change, Changes};
+pub use children::ListPart;
 pub(crate) use children::LongList;
 pub(crate) use layout::Record;
 pub use layout::{CONTAINER_DELAY, PREFIX};
@@ -39,10 +40,9 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use synod_protocols::Wire;
-use synod_replica::DigestTask;
 use synod_replica::Versions;
 use synod_replica::leases::{LeaseOwner, LeaseTerm, Leases};
-use synod_replica::model::{Context, DataModel, FrozenMap, ModelError, ModelId, SharedMap, Table};
+use synod_replica::model::{Context, DataModel, Digest, ModelError, ModelId, SharedMap, Table, View};
 
 pub(crate) const IMPORTING: &str = "an import has not finished";
 pub(crate) const DETACHED: &str = "the session has ended or moved";
@@ -214,7 +214,7 @@ impl DataModel for Tree {
         visit(self);
     }
 
-    fn digest(&self, view: &FrozenMap) -> DigestTask<ModelError> {
+    fn digest(&self, view: &View) -> Digest {
         self.table.digest(view)
     }
 

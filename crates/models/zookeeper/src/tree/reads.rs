@@ -1,5 +1,6 @@
 //! Reads of the applied state.
 
+use super::children::ListPart;
 use super::layout::{self, Data, EPHEMERALS, Record, corrupt, numbered_key};
 use super::{Failure, LongList, Tree};
 use crate::command::Node;
@@ -8,7 +9,7 @@ use crate::path;
 use crate::protocol::{SessionId, Stat, Zxid};
 use bytes::Bytes;
 use std::ops::ControlFlow;
-use synod_replica::model::ModelError;
+use synod_replica::model::{ModelError, Table};
 
 /// Number of nodes in one part of a count.
 const COUNT_PART_NODES: u64 = 4_096;
@@ -168,23 +169,33 @@ impl Tree {
         list: &mut LongList,
     ) -> Result<Option<Vec<String>>, Failure> {
         self.child_cache.borrow_mut().follow(path, list);
-        let after = layout::child_key(path, list.names.last().map_or("", String::as_str));
-        let mut part_bytes = 0;
-        self.scan(&layout::child_key(path, ""), &after, &mut |name, _| {
-            part_bytes += size_of::<String>() + name.len();
-            list.text_bytes += name.len();
-            list.names.push(layout::text(name)?.to_owned());
-            Ok(part_bytes < LIST_PART_BYTES)
-        })?;
+        let ListPart { names, is_last } = match list.part.take() {
+            Some(part) => part,
+            None => ListPart::read(&self.table, path, list.last_name())?,
+        };
+        list.text_bytes += names.iter().map(String::len).sum::<usize>();
+        list.names.extend(names);
 
         if record.children * size_of::<String>() as u64 + list.text_bytes as u64 > bytes_max {
             return Err(Limit::ReplySize.into());
-        } else if part_bytes >= LIST_PART_BYTES {
+        } else if !is_last {
             return Ok(None);
         }
         let names = std::mem::take(list).finish();
         self.child_cache.borrow_mut().insert(path, &names);
         Ok(Some(names))
+    }
+
+    /// Returns the read of the next part of a list, which any thread can make.
+    pub(crate) fn next_children(
+        &self,
+        path: String,
+        list: &mut LongList,
+    ) -> impl FnOnce() -> Result<ListPart, ModelError> + use<> {
+        self.child_cache.borrow_mut().follow(&path, list);
+        let view = self.table.view();
+        let after = list.last_name().to_owned();
+        move || ListPart::read(&view.open(), &path, &after)
     }
 
     /// Counts a part of the nodes below the children of `path`, which is not the root. `after` is empty for
@@ -204,17 +215,39 @@ impl Tree {
         Ok((count, next))
     }
 
+    /// True if a read has failed only because it [must not wait](synod_replica::model::SharedMap::has_missed).
+    pub(crate) fn has_missed(&self) -> bool {
+        self.table.map().has_missed()
+    }
+
     /// Visits the pairs with a prefix whose keys follow `after`.
     pub(super) fn scan(&self, prefix: &[u8], after: &[u8], visit: Visit<'_>) -> Result<(), ModelError> {
-        let mut result = Ok(true);
-        self.table.scan_from(prefix, &[after, &[0]].concat(), &mut |key, value| {
-            result = visit(&key[prefix.len()..], value);
-            if matches!(result, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
-        result.map(drop)
+        scan(&self.table, prefix, after, visit)
     }
 
     pub(super) fn to_node(&self, path: String, record: &Record) -> Result<Node, ModelError> {
         Ok(Node { data: self.data(&path, record)?, acl: record.acl.entries(), stat: record.stat(), path })
     }
+}
+
+impl ListPart {
+    fn read(table: &Table, parent: &str, after: &str) -> Result<ListPart, ModelError> {
+        let mut names = Vec::new();
+        let mut bytes = 0;
+        scan(table, &layout::child_key(parent, ""), &layout::child_key(parent, after), &mut |name, _| {
+            bytes += size_of::<String>() + name.len();
+            names.push(layout::text(name)?.to_owned());
+            Ok(bytes < LIST_PART_BYTES)
+        })?;
+        Ok(ListPart { names, is_last: bytes < LIST_PART_BYTES })
+    }
+}
+
+fn scan(table: &Table, prefix: &[u8], after: &[u8], visit: Visit<'_>) -> Result<(), ModelError> {
+    let mut result = Ok(true);
+    table.scan_from(prefix, &[after, &[0]].concat(), &mut |key, value| {
+        result = visit(&key[prefix.len()..], value);
+        if matches!(result, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    result.map(drop)
 }

@@ -41,6 +41,8 @@ const TURNS_MAX: u32 = 10_000;
 const IDLE: Duration = Duration::from_secs(30);
 /// Duration of a password's hash in a run that measures delays, in nanoseconds.
 const HASH_NANOS: u64 = 20_000_000;
+/// Number of steps of a read that take as long as another effect. A list may have hundreds.
+const READS_PER_DELAY: u64 = 16;
 /// First ticket of [`Cluster::submit`], between those of the operator and those of a member.
 pub(super) const SUBMITTED_FROM: u64 = 1 << 40;
 
@@ -111,7 +113,7 @@ struct OpenCall {
 struct Delayed {
     machine: u8,
     incarnation: u32,
-    input: Input,
+    input: Box<dyn FnOnce() -> Input>,
 }
 
 impl Services {
@@ -234,6 +236,10 @@ impl Cluster<'_> {
     ) -> TaskId {
         let id = self.calls.insert(machine, owner, None);
         let caller = self.connect_call(machine, Caller { connection: ConnectionId(id.0), ..caller });
+        let request = match (request, self.member(machine)) {
+            (Request::Etcd(call), Some(member)) => Request::Etcd(call.prepared(&member.config().etcd.limits)),
+            (request, _) => request,
+        };
         self.tell(machine, Input::Call { id, caller, request });
         id
     }
@@ -250,10 +256,15 @@ impl Cluster<'_> {
     }
 
     pub(super) fn tell_later(&mut self, machine: u8, delay: u64, input: Input) {
+        self.compute_later(machine, delay, || input);
+    }
+
+    /// Computes an input when it is due, unless the member has crashed by then.
+    fn compute_later(&mut self, machine: u8, delay: u64, input: impl FnOnce() -> Input + 'static) {
         self.calls.count += 1;
         let number = self.calls.count;
         let incarnation = self.node(machine).state.incarnation;
-        self.calls.delayed.insert(number, Delayed { machine, incarnation, input });
+        self.calls.delayed.insert(number, Delayed { machine, incarnation, input: Box::new(input) });
         self.run.queue.push(self.run.now + delay, Due::Input { number });
     }
 
@@ -261,6 +272,7 @@ impl Cluster<'_> {
         let Delayed { machine, incarnation, input } =
             self.calls.delayed.remove(&number).expect("it is due once");
         if self.node(machine).state.incarnation == incarnation {
+            let input = input();
             if self.is_answered_ping(machine, &input) {
                 self.schedule_ping(machine, input);
             } else {
@@ -270,7 +282,7 @@ impl Cluster<'_> {
             self.twin.as_mut().filter(|(at, it)| *at == machine && it.state.incarnation == incarnation)
             && let Some(services) = &mut twin.services
         {
-            services.member.step(input);
+            services.member.step(input());
         }
     }
 
@@ -444,6 +456,11 @@ impl Cluster<'_> {
         let hash_of = |password: synod_auth::Password| format!("hash of {}", password.0);
         let is_slow = matches!(effect, Effect::VerifyPassword { .. }) && self.run.script.is_for_adversary();
         let completion = match effect {
+            // The state changes meanwhile, so a view that is not immutable gives a wrong result.
+            Effect::Read(step) => {
+                let delay = self.delay(machine).div_ceil(READS_PER_DELAY);
+                return self.compute_later(machine, delay, || Input::Completed(step.run()));
+            }
             Effect::HashPassword(password, ticket) => ticket.complete(hash_of(password)),
             Effect::VerifyPassword { password, hash, ticket } => {
                 ticket.complete(hash == Some(hash_of(password)))

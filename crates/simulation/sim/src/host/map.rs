@@ -7,23 +7,26 @@ mod faults;
 mod model;
 #[cfg(test)]
 mod tests;
+mod view;
 
 pub(crate) use faults::StateCrash;
 
 use bytes::Bytes;
 use model::{Model, Pairs};
-use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::cell::{Ref, RefCell, RefMut};
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use synod_engine::simulated::{SimFiles, SimScheduler};
-use synod_engine::{FileMap, FileView, Scheduler, StateError, StateOptions, WorkDone};
+use synod_engine::{FileMap, Scheduler, StateError, StateOptions, WorkDone};
 use synod_protocols::Rng;
 use synod_protocols::log::Ticket;
 use synod_replica::StagingStep;
-use synod_replica::map::{AnyMap, OrderedMap, StateMap, VisitWrite, WriteBatch, skip_removed};
+use synod_replica::map::{AnyMap, OrderedMap, StateMap, View, VisitWrite, WriteBatch, skip_removed};
 use synod_service::KEY_PREFIXES;
+use view::{Mismatch, SimView};
 
 /// Shared handle to a machine's state. The files outlive the state machine that uses them.
 #[derive(Clone)]
@@ -42,8 +45,7 @@ struct Storage {
     is_scheduled: bool,
     /// True if a fault has deleted files, or a disk has lied, so that the engine may open empty.
     may_be_empty: bool,
-    /// The first difference between the engine and the model.
-    mismatch: Cell<Option<String>>,
+    mismatch: Mismatch,
     /// True if a commit has waited for a flush, since the host last asked.
     has_waited: bool,
 }
@@ -58,12 +60,6 @@ struct Engine {
     staged: Pairs,
     /// The state at the start of the running repair.
     quarantined: Option<SimView>,
-}
-
-/// A view of the model, and of the engine unless a checker has opened it.
-pub(crate) struct SimView {
-    pairs: Pairs,
-    files: Option<FileView>,
 }
 
 impl SimMap {
@@ -82,7 +78,7 @@ impl SimMap {
             is_observed: false,
             is_scheduled: false,
             may_be_empty: false,
-            mismatch: Cell::new(None),
+            mismatch: Mismatch::default(),
             has_waited: false,
         })))
     }
@@ -222,51 +218,16 @@ impl Storage {
     }
 
     fn report(&self, why: String) {
-        self.mismatch.set(self.mismatch.take().or(Some(why)));
+        self.mismatch.report(why);
     }
 
-    /// Compares the result of a read with the model.
-    fn checked_get(
-        &self,
-        pairs: &Pairs,
-        key: &[u8],
-        found: Result<Option<Bytes>, StateError>,
-    ) -> Result<Option<Bytes>, StateError> {
-        let expected = pairs.get(key);
-        if let Ok(found) = &found
-            && found.as_ref() != expected
-        {
-            self.report(format!("the key `{}` has {found:?} instead of {expected:?}", key.escape_ascii()));
+    fn view(&self) -> SimView {
+        SimView {
+            pairs: Arc::clone(&self.model.pairs),
+            files: (!self.is_observed).then(|| self.engine().map.view()),
+            is_scheduled: self.is_scheduled,
+            mismatch: self.mismatch.clone(),
         }
-        found
-    }
-
-    /// Runs a scan, and compares its pairs with those of the model.
-    fn checked_scan<'a>(
-        &self,
-        mut expected: impl Iterator<Item = (&'a Bytes, &'a Bytes)>,
-        scan: impl FnOnce(VisitWrite<'_>) -> Result<(), StateError>,
-        visit: VisitWrite<'_>,
-    ) -> Result<(), StateError> {
-        let mut flow = ControlFlow::Continue(());
-        scan(&mut |key, value| {
-            if let Some(value) = value {
-                let next = expected.next();
-                if next != Some((key, value)) {
-                    self.report(format!("a scan has found {:?} instead of {next:?}", (key, value)));
-                }
-            }
-            flow = visit(key, value);
-            flow
-        })?;
-        if let Some(missed) = expected.next().filter(|_| flow.is_continue()) {
-            self.report(format!("a scan has missed {missed:?}"));
-        }
-        Ok(())
-    }
-
-    fn view(&mut self) -> Result<SimView, StateError> {
-        Ok(SimView { pairs: self.model.pairs.clone(), files: Some(self.engine_mut().map.view()?) })
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
@@ -292,7 +253,11 @@ impl OrderedMap for SimMap {
         if storage.is_observed {
             return Ok(storage.model.pairs.get(key).cloned());
         }
-        storage.checked_get(&storage.model.pairs, key, storage.engine().map.get(key))
+        storage
+            .engine()
+            .map
+            .get(key)
+            .inspect(|found| storage.mismatch.check_get(&storage.model.pairs, key, found))
     }
 
     fn scan(
@@ -316,7 +281,11 @@ impl OrderedMap for SimMap {
             let _ = expected.try_for_each(|(key, value)| visit(key, Some(value)));
             return Ok(());
         }
-        storage.checked_scan(expected, |visit| storage.engine().map.scan_with_removed(from, to, visit), visit)
+        storage.mismatch.check_scan(
+            expected,
+            |visit| storage.engine().map.scan_with_removed(from, to, visit),
+            visit,
+        )
     }
 
     fn commit(&mut self, writes: WriteBatch) -> Result<(), StateError> {
@@ -325,31 +294,42 @@ impl OrderedMap for SimMap {
 }
 
 impl StateMap for SimMap {
-    type View = SimView;
+    fn view(&self) -> View {
+        View::new(self.0.borrow().view())
+    }
 
-    fn view(&mut self) -> Result<SimView, StateError> {
-        let mut storage = self.0.borrow_mut();
+    fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, StateError>> {
+        let storage = self.0.borrow();
         if storage.is_observed {
-            Ok(SimView { pairs: storage.model.pairs.clone(), files: None })
-        } else {
-            storage.view()
+            return Poll::Ready(self.get(key));
         }
+        let found = storage.engine().map.get_cached(key);
+        if let Poll::Ready(Ok(found)) = &found {
+            storage.mismatch.check_get(&storage.model.pairs, key, found);
+        }
+        found
     }
 
-    fn scan_view(&self, view: &SimView, from: &[u8], visit: VisitWrite<'_>) -> Result<(), StateError> {
+    fn scan_cached(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: VisitWrite<'_>,
+    ) -> Poll<Result<(), StateError>> {
         let storage = self.0.borrow();
-        let mut expected = model::range(&view.pairs, from, None);
-        let Some(files) = &view.files else {
-            let _ = expected.try_for_each(|(key, value)| visit(key, Some(value)));
-            return Ok(());
+        if storage.is_observed {
+            return Poll::Ready(self.scan_with_removed(from, to, visit));
+        }
+        // A miss is an error without a cause.
+        let scan = |visit: VisitWrite<'_>| match storage.engine().map.scan_cached(from, to, visit) {
+            Poll::Ready(result) => result.map_err(Some),
+            Poll::Pending => Err(None),
         };
-        storage.checked_scan(expected, |visit| storage.engine().map.scan_view(files, from, visit), visit)
-    }
-
-    fn get_in_view(&self, view: &SimView, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        let storage = self.0.borrow();
-        let Some(files) = &view.files else { return Ok(view.pairs.get(key).cloned()) };
-        storage.checked_get(&view.pairs, key, storage.engine().map.get_in_view(files, key))
+        let result = storage.mismatch.check_scan(model::range(&storage.model.pairs, from, to), scan, visit);
+        result.map_or_else(
+            |error| error.map_or(Poll::Pending, |error| Poll::Ready(Err(error))),
+            |()| Poll::Ready(Ok(())),
+        )
     }
 
     fn damage(&self) -> Option<String> {

@@ -257,10 +257,10 @@ fn run(fixtures: &[Fixture; 2], fault: Fault, target: Target, is_running: bool, 
     store(&mut map, &[("a", Some("only in memory"))]);
     assert!(path.contents() == damaged, "files have changed");
 
-    let view = map.view().expect("a view");
+    let view = map.view();
     path.alter("unknown", Some(Vec::new()));
     install(&mut map, model);
-    let _ = map.scan_view(&view, b"", &mut |_, _| ControlFlow::Continue(()));
+    let _ = view.scan(b"", None, &mut |_, _| ControlFlow::Continue(()));
     compare(&map, model);
     assert_eq!(map.damage(), None);
     drop((view, map));

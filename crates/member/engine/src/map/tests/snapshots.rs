@@ -1,7 +1,7 @@
 //! Views, and received states.
 
 use super::*;
-use crate::map::snapshot::{STAGE_BYTES, VIEW_COPY_BYTES_MAX};
+use crate::map::snapshot::STAGE_BYTES;
 use synod_replica::StagingStep;
 
 fn batch(from: u32, to: u32, value: &str) -> WriteBatch {
@@ -10,16 +10,14 @@ fn batch(from: u32, to: u32, value: &str) -> WriteBatch {
     batch
 }
 
-fn pairs(map: &FileMap, view: Option<&FileView>) -> Vec<(Bytes, Bytes)> {
+fn pairs(map: &FileMap, view: Option<&View>) -> Vec<(Bytes, Bytes)> {
     let mut pairs = Vec::new();
     let mut visit = |key: &Bytes, value: &Bytes| {
         pairs.push((key.clone(), value.clone()));
         ControlFlow::Continue(())
     };
     match view {
-        Some(view) => {
-            map.scan_view(view, b"", &mut synod_replica::map::skip_removed(&mut visit)).expect("scans")
-        }
+        Some(view) => view.scan(b"", None, &mut visit).expect("scans"),
         None => map.scan(b"a", None, &mut visit).expect("scans"),
     }
     pairs
@@ -94,13 +92,13 @@ fn a_snapshot_passes_many_removed_keys_in_several_parts() {
     let mut removal = WriteBatch::default();
     (0..25_000).for_each(|i| removal.remove(format!("k{i:05}").into()));
     map.commit(removal).expect("commits");
-    let mut source = map;
+    let source = map;
     let mut target = open(&directories[1]);
-    let view = source.view().expect("a view");
+    let view = source.view();
     let mut next = Some(Bytes::new());
     let mut parts = 0;
     while let Some(from) = next {
-        let part = read_part(&source, &view, &from, 1 << 20, |_| false).expect("reads");
+        let part = read_part(&view, &from, 1 << 20, |_| false).expect("reads");
         target.stage(parts == 0, read_pairs(part.bytes, None).expect("valid")).expect("stages");
         (next, parts) = (part.next, parts + 1);
     }
@@ -122,7 +120,7 @@ fn a_view_is_unchanged_by_later_writes() {
     removal.remove("k00000".into());
     map.commit(removal).expect("commits");
     let expected = pairs(&map, None);
-    let view = map.view().expect("a view");
+    let view = map.view();
     map.commit(batch(0, 500, "new")).expect("commits");
     map.store_all().expect("stores");
     merge_all(&map);
@@ -134,9 +132,9 @@ fn a_view_is_unchanged_by_later_writes() {
 fn a_view_causes_no_flush_and_a_revert_goes_back_behind_it() {
     let directory = Dir::default();
     let mut map = open(&directory);
-    map.commit(batch(0, 1, &"v".repeat(VIEW_COPY_BYTES_MAX as usize))).expect("commits");
-    let view = map.view().expect("a view");
-    assert_eq!((map.frozen.len(), map.sealed.len()), (1, 0));
+    map.commit(batch(0, 1, &"v".repeat(4 << 20))).expect("commits");
+    let view = map.view();
+    assert_eq!((map.frozen.len(), map.sealed.len()), (0, 0));
     map.revert().expect("reverts");
     assert_eq!((pairs(&map, None).len(), pairs(&map, Some(&view)).len()), (0, 1));
 }
@@ -277,18 +275,56 @@ fn persisted_values_are_in_the_tree() {
 }
 
 #[test]
-fn a_view_is_read_ahead_only_by_its_lead() {
-    let options = StateOptions { cache_bytes: 0, scale: Scale { halvings: 10 }, ..StateOptions::default() };
-    let (mut map, scheduler) = open_with(&Dir::default(), options);
-    map.commit(batch(0, 3000, &"v".repeat(100))).expect("commits");
-    map.store_all().expect("stores");
-    scheduler.run_until(Duration::from_secs(1));
+fn a_cached_read_never_waits_for_the_disk_and_finds_what_a_view_has_read() {
+    let directory = Dir::default();
+    let mut map = open(&directory);
+    let mut writes = batch(0, 1_000, "v");
+    writes.put("w".into(), "large".into());
+    map.commit(writes).expect("commits");
+    drop(map);
 
-    let before = map.work_done().read_bytes;
-    let _view = map.view().expect("a view");
-    scheduler.run_until(Duration::from_secs(2));
-    let read = map.work_done().read_bytes - before;
-    assert!((60_000..150_000).contains(&read), "{read} of 330 kB, with a lead of 64 KiB");
+    let map = open(&directory);
+    directory.drop_caches();
+    let before = directory.disk_reads();
+    let count = |map: &FileMap| {
+        let mut count = 0;
+        let scanned = map.scan_cached(b"k", None, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        });
+        scanned.map(|result| result.map(|()| count).expect("scans"))
+    };
+    assert!(
+        count(&map).is_pending()
+            && map.get_cached(b"k00001").is_pending()
+            && map.get_cached(b"w").is_pending()
+    );
+    assert_eq!((directory.disk_reads(), map.damage()), (before, None));
+
+    pairs(&map, Some(&map.view()));
+    assert_eq!(count(&map), std::task::Poll::Ready(1_001));
+}
+
+#[test]
+fn views_and_the_map_share_only_the_gaps_that_hold_for_both() {
+    let mut removal = WriteBatch::default();
+    (0..1_000).for_each(|i| removal.remove(format!("k{i:05}").into()));
+    let mut map = open(&Dir::default());
+    map.commit(batch(0, 1_000, "v")).expect("commits");
+    let full = map.view();
+    map.commit(removal.clone()).expect("commits");
+    let empty = map.view();
+    map.commit(batch(500, 501, "new")).expect("commits");
+    assert_eq!((pairs(&map, Some(&empty)).len(), pairs(&map, None).len()), (0, 1));
+    assert_eq!(pairs(&map, Some(&full)).len(), 1_000);
+
+    let mut map = open(&Dir::default());
+    map.commit(removal).expect("commits");
+    let empty = map.view();
+    map.commit(batch(2_000, 2_001, "elsewhere")).expect("commits");
+    pairs(&map, Some(&empty));
+    pairs(&map, None);
+    assert_eq!(map.skipped_tombstones(), 1_000);
 }
 
 /// Returns a map that has staged a state, and whose flush then waits for space.

@@ -31,13 +31,13 @@ fn wait_for_bytes(map: &mut FileMap, dir: &Dir, expected: u64) {
     until(map, "the value files have the expected size", |_| sizes.contains(&size(dir, ".values")));
 }
 
-fn pairs(map: &FileMap, view: &FileView) -> BTreeMap<Bytes, Bytes> {
+fn pairs(view: &View) -> BTreeMap<Bytes, Bytes> {
     let mut pairs = BTreeMap::new();
     let mut visit = |key: &Bytes, value: &Bytes| {
         pairs.insert(key.clone(), value.clone());
         ControlFlow::Continue(())
     };
-    map.scan_view(view, b"w", &mut synod_replica::map::skip_removed(&mut visit)).expect("scans");
+    view.scan(b"w", None, &mut visit).expect("scans");
     pairs
 }
 
@@ -71,11 +71,11 @@ fn the_space_of_removed_values_is_freed_after_the_last_view() {
     let mut map = open(&directory);
     store(&mut map, 0..100, 0..0);
     store(&mut map, 100..200, 0..0);
-    let view = map.view().expect("a view");
+    let view = map.view();
     store(&mut map, 0..0, 0..190);
     store(&mut map, 0..0, 0..0);
     wait_for_bytes(&mut map, &directory, 210 * VALUE_BYTES);
-    assert_eq!(pairs(&map, &view).len(), 200);
+    assert_eq!(pairs(&view).len(), 200);
     drop(view);
     wait_for_bytes(&mut map, &directory, 10 * VALUE_BYTES);
     assert_eq!(map.get(&key(189)).expect("reads"), None);
@@ -117,8 +117,8 @@ fn random_writes_collections_and_restarts_keep_all_values() {
             1..10 => map.store_all().expect("stores"),
             _ => {}
         }
-        let view = map.view().expect("a view");
-        assert_eq!(pairs(&map, &view), model, "round {round}");
+        let view = map.view();
+        assert_eq!(pairs(&view), model, "round {round}");
     }
 }
 
@@ -161,10 +161,10 @@ fn an_installed_state_replaces_the_value_files() {
     let mut map = open(&directory);
     store(&mut map, 0..10, 0..0);
     let old = files(&directory, ".values").remove(0);
-    let view = map.view().expect("a view");
+    let view = map.view();
     map.stage(true, vec![(key(0), value(77))]).expect("stages");
     map.install(WriteBatch::default()).expect("installs");
-    assert_eq!(pairs(&map, &view)[&key(0)], value(0));
+    assert_eq!(pairs(&view)[&key(0)], value(0));
     drop((view, map));
     let map = open(&directory);
     assert_eq!(map.get(&key(0)).expect("reads"), Some(value(77)));

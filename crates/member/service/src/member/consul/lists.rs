@@ -1,19 +1,31 @@
 //! Lists that all calls with the same query read together.
 //!
-//! Whichever of them is polled reads the next part, so none depends on the turn of another client. A call may
+//! The member reads a short first part itself, and the [reader threads](crate::member::reads) read the others
+//! from a view. Whichever call has a turn there reads the next part, so none depends on another client. A call may
 //! use an answer that is *current*, because nothing in it has changed, or one that began after the call's
 //! barrier. It may block only on a current one. The records are freed once all calls that wanted them have
 //! had them.
 
 use super::{SharedAnswer, read_state};
+use crate::member::reads::Reader;
 use crate::member::{Context, Rejection, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Poll, ready};
-use synod_consul::{Changes, Consul, Index, ListReader, Listing, Query, WaiterId, Waiters};
+use std::time::Duration;
+use synod_consul::{
+    Changes, Consul, ConsulView, Index, Limits, ListReader, Listing, Query, WaiterId, Waiters,
+};
+use synod_protocols::Time;
+use synod_replica::model::ModelError;
 
 /// Ratio of a later part to the first one, which does not wait for a turn or for memory.
 const FIRST_PART_DIVISOR: u64 = 4;
+/// Time without a new part after which a list that waits for memory gives up its view, and begins again.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A call's reads of parts.
+pub(super) type PartReader = Reader<(), (Weak<Mutex<Parts>>, Result<Progress, ModelError>)>;
 
 #[derive(Default)]
 pub(super) struct Lists {
@@ -39,8 +51,30 @@ struct List {
     waiter: Option<WaiterId>,
     /// Number of times that the waiter was woken.
     changes: u64,
-    reading: Option<(Version, ListReader)>,
+    reading: Option<Reading>,
     last: Option<Finished>,
+}
+
+struct Reading {
+    version: Version,
+    parts: Arc<Mutex<Parts>>,
+    /// Memory of the records so far, in bytes.
+    bytes: usize,
+    expires: Time,
+}
+
+/// The part of a [`Reading`] that only reader threads use.
+pub(super) struct Parts {
+    view: ConsulView,
+    reader: ListReader,
+    progress: Result<Progress, ModelError>,
+}
+
+#[derive(Clone)]
+pub(super) enum Progress {
+    /// Has the memory of the records so far, in bytes.
+    Unfinished(usize),
+    Finished(Arc<SharedAnswer>),
 }
 
 /// The state at the beginning of a read.
@@ -71,11 +105,12 @@ pub(super) fn read(
     query: &Query,
     listing: &Listing,
     wanted: Wanted,
+    reader: &mut PartReader,
 ) -> Poll<Result<Option<Arc<SharedAnswer>>, Rejection>> {
     let lists = &mut cx.services.consul.lists.lists;
     let (listing, mut list) =
         lists.remove_entry(listing).unwrap_or_else(|| (listing.clone(), List::default()));
-    let progress = list.poll(cx, query, &listing, wanted);
+    let progress = list.poll(cx, query, &listing, wanted, reader);
     cx.services.consul.lists.lists.insert(listing, list);
     progress
 }
@@ -110,32 +145,23 @@ impl List {
         query: &Query,
         listing: &Listing,
         wanted: Wanted,
+        reader: &mut PartReader,
     ) -> Poll<Result<Option<Arc<SharedAnswer>>, Rejection>> {
         self.calls.insert(cx.id());
         self.readers.insert(cx.id());
         loop {
             if let Poll::Ready(answer) = self.answer(cx.state().consul(), wanted) {
                 self.end_read(cx.id());
+                reader.cancel(cx);
                 return Poll::Ready(Ok(answer));
             }
 
-            let mut records = cx.config.consul.part_records;
-            if let Some((_, reader)) = &self.reading {
-                ready!(cx.hold(reader.bytes() / self.readers.len()));
-                ready!(cx.long_step());
+            if self.reading.is_some() {
+                ready!(self.read_next_part(cx, listing, reader))?;
             } else {
                 self.waiter
                     .get_or_insert_with(|| cx.services.consul.lists.waiters.insert(query, listing.clone()));
-                records /= FIRST_PART_DIVISOR;
-            }
-            let is_first = self.reading.is_none();
-            self.read_part(cx, listing, records)?;
-            // No call holds the memory of a first part yet, so thousands of them must not wait with one.
-            if let Some((_, reader)) = self.reading.as_ref().filter(|_| is_first)
-                && cx.hold(reader.bytes()).is_pending()
-            {
-                self.reading = None;
-                return Poll::Pending;
+                ready!(self.begin(cx, listing))?;
             }
         }
     }
@@ -152,22 +178,82 @@ impl List {
         }
     }
 
-    fn read_part(&mut self, cx: &mut Context<'_>, listing: &Listing, records: u64) -> Result<(), Rejection> {
+    /// Reads the first part, unless it is not cached.
+    fn begin(&mut self, cx: &mut Context<'_>, listing: &Listing) -> Poll<Result<(), Rejection>> {
         let consul = cx.state().consul();
-        let current =
+        let version =
             Version { index: consul.index(), index_floor: consul.index_floor(), changes: self.changes };
-        let (version, mut reader) = self.reading.take().unwrap_or_else(|| (current, ListReader::default()));
         let limits = cx.config.consul.limits;
-        let Some(result) = read_state(cx, |consul| consul.read_part(listing, &mut reader, limits, records))?
-        else {
-            self.reading = Some((version, reader));
-            return Ok(());
-        };
+        let records = cx.config.consul.part_records / FIRST_PART_DIVISOR;
+        let mut reader = ListReader::default();
+        let first =
+            cx.if_cached(|cx| read_state(cx, |it| it.read_part(listing, &mut reader, limits, records)));
+        match first.transpose()? {
+            Some(Some(result)) => {
+                self.finish(cx, version, SharedAnswer::new(result));
+                return Poll::Ready(Ok(()));
+            }
+            Some(None) => {}
+            None => reader = ListReader::default(),
+        }
 
-        let answer = SharedAnswer::new(result);
+        // No call holds the memory of a first part yet, so thousands of them must not wait with one.
+        let bytes = reader.bytes();
+        ready!(cx.hold(bytes));
+        let parts =
+            Parts { view: cx.state().consul().view(), reader, progress: Ok(Progress::Unfinished(bytes)) };
+        let parts = Arc::new(Mutex::new(parts));
+        self.reading = Some(Reading { version, parts, bytes, expires: cx.now + VIEW_TIMEOUT });
+        Poll::Ready(Ok(()))
+    }
+
+    fn read_next_part(
+        &mut self,
+        cx: &mut Context<'_>,
+        listing: &Listing,
+        reader: &mut PartReader,
+    ) -> Poll<Result<(), Rejection>> {
+        let Some(reading) = &mut self.reading else { return Poll::Ready(Ok(())) };
+        if !reader.is_running() && cx.hold(reading.bytes / self.readers.len()).is_pending() {
+            ready!(cx.until(reading.expires));
+            self.reading = None;
+            cx.release();
+            return Poll::Ready(Ok(()));
+        }
+
+        let ((), (parts, progress)) = ready!(reader.read(cx, |cx| {
+            let parts = Arc::clone(&reading.parts);
+            let listing = listing.clone();
+            let limits = cx.config.consul.limits;
+            let records = cx.config.consul.part_records;
+            move |(): &mut ()| {
+                let mut locked = parts.lock().unwrap_or_else(PoisonError::into_inner);
+                (Arc::downgrade(&parts), locked.read_next(&listing, limits, records))
+            }
+        }));
+        // The list may have begun again meanwhile.
+        if parts.as_ptr() != Arc::as_ptr(&reading.parts) {
+            return Poll::Ready(Ok(()));
+        }
+        let version = reading.version;
+        match progress {
+            Ok(Progress::Unfinished(bytes)) => {
+                reading.bytes = reading.bytes.max(bytes);
+                reading.expires = cx.now + VIEW_TIMEOUT;
+            }
+            Ok(Progress::Finished(answer)) => self.finish(cx, version, answer),
+            Err(error) => {
+                self.reading = None;
+                return Poll::Ready(Err(cx.on_view_error("a list of Consul's data", error)));
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn finish(&mut self, cx: &mut Context<'_>, version: Version, answer: Arc<SharedAnswer>) {
+        self.reading = None;
         self.last = Some(Finished { version, index: answer.index, answer: Some(answer) });
         self.readers.iter().filter(|id| **id != cx.task.id).for_each(|id| cx.tasks.defer(*id));
-        Ok(())
     }
 
     fn end_read(&mut self, call: TaskId) {
@@ -176,5 +262,19 @@ impl List {
             self.reading = None;
             self.last.iter_mut().for_each(|last| last.answer = None);
         }
+    }
+}
+
+impl Parts {
+    /// Reads the next part, unless another call has read the last one.
+    fn read_next(&mut self, listing: &Listing, limits: Limits, records: u64) -> Result<Progress, ModelError> {
+        if let Ok(Progress::Unfinished(_)) = self.progress {
+            self.progress =
+                self.view.read_part(listing, &mut self.reader, limits, records).map(|result| match result {
+                    Some(result) => Progress::Finished(SharedAnswer::new(result)),
+                    None => Progress::Unfinished(self.reader.bytes()),
+                });
+        }
+        self.progress.clone()
     }
 }

@@ -184,11 +184,12 @@ struct LocalRead {
     listing: Option<Listing>,
     /// Index of the state at the first read after a barrier.
     since: Option<Index>,
+    reader: lists::PartReader,
 }
 
 impl LocalRead {
     fn new(query: &Query) -> LocalRead {
-        LocalRead { listing: Listing::of(query), since: None }
+        LocalRead { listing: Listing::of(query), since: None, reader: lists::PartReader::default() }
     }
 
     /// Waits for an answer. Returns `None` if the current one is not new to a client that has `seen` an
@@ -202,7 +203,7 @@ impl LocalRead {
         let wanted = Wanted { since: *self.since.get_or_insert(cx.state().consul().index()), seen };
         let limits = cx.config.consul.limits;
         let answer = if let Some(listing) = &self.listing {
-            ready!(lists::read(cx, query, listing, wanted))?
+            ready!(lists::read(cx, query, listing, wanted, &mut self.reader))?
         } else {
             let is_long = !matches!(query, Query::Key(_) | Query::Session(_) | Query::Node(_));
             if is_long {

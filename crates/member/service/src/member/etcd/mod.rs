@@ -4,6 +4,7 @@ mod administration;
 mod membership;
 mod metadata;
 mod operation;
+mod reads;
 mod recipes;
 mod streams;
 mod watch;
@@ -19,9 +20,9 @@ use std::task::Poll;
 use synod_auth::{Access, Login, Route};
 use synod_etcd::proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use synod_etcd::service::{
-    self, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, ServiceState, StreamId,
+    self, Prepared, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, ServiceState, StreamId,
 };
-use synod_etcd::{Code, Refusal, Watchers};
+use synod_etcd::{Code, Limits, Refusal, Watchers};
 use synod_replica::ClientError;
 
 /// Version of etcd whose API is supported. Clients split it into numbers, so it has no suffix.
@@ -32,15 +33,17 @@ pub const MINOR_VERSION: &str = "3.6.0";
 const PART_BYTES: usize = 4 << 20;
 
 /// A gRPC call.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Request {
     /// Its method.
     pub rpc: Rpc,
-    /// Its message, which is still encoded because a write enters the log as it is.
+    /// Its encoded message.
     ///
     /// `None` opens a stream. Watch requests then arrive as [frames](super::Message::Frames), while each
     /// renewal of a lease is a call of its own.
     pub message: Option<Bytes>,
+    /// The decoded message, after [`Request::prepared`].
+    pub prepared: Option<Box<Prepared>>,
     /// The token of a session, or [`NEW`](super::session::NEW).
     pub session: Option<String>,
     /// The sequencer on which a write depends.
@@ -112,7 +115,22 @@ pub struct Stats {
 impl Request {
     /// Creates a call without metadata.
     pub fn new(rpc: Rpc, message: Option<Bytes>) -> Request {
-        Request { rpc, message, session: None, sequencer: None, needs_leader: false }
+        Request { rpc, message, prepared: None, session: None, sequencer: None, needs_leader: false }
+    }
+
+    /// Does the work that needs no state, on the calling thread. `limits` must be those of the member.
+    pub fn prepared(self, limits: &Limits) -> Request {
+        let prepared = self.message.as_ref().and_then(|message| self.rpc.prepare(message, limits));
+        Request { prepared: prepared.map(Box::new), ..self }
+    }
+}
+
+/// The member decodes the message of a copy itself.
+impl Clone for Request {
+    fn clone(&self) -> Request {
+        let Request { rpc, ref message, ref session, ref sequencer, needs_leader, .. } = *self;
+        let request = Request::new(rpc, message.clone());
+        Request { session: session.clone(), sequencer: sequencer.clone(), needs_leader, ..request }
     }
 }
 

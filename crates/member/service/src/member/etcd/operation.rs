@@ -6,7 +6,8 @@
 
 use super::administration::Administration;
 use super::metadata::Metadata;
-use super::{PART_BYTES, Request, Response, conclude, on_refused, policy_for_large, policy_of, with_service};
+use super::reads::{PartRead, PastRead, TxnRead, begin_past_reads, read_store};
+use super::{Request, Response, conclude, on_refused, policy_for_large, policy_of, with_service};
 use crate::Query;
 use crate::member::logins::Hashing;
 use crate::member::maintenance::Records;
@@ -22,14 +23,14 @@ use std::mem;
 use std::task::{Poll, ready};
 use synod_auth::{Access, Login, Password};
 use synod_etcd::proto::etcdserverpb::auth_change::Change;
-use synod_etcd::proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader, TxnRequest};
+use synod_etcd::proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 use synod_etcd::service::{
-    self, Body, Conversion, Decoded, Freshness, HostCall, LongRead, Reading, Reservation,
-    Response as Message, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, StoreError, UsersQuery,
+    self, Body, Conversion, Decoded, Freshness, HostCall, LongRead, Prepared, Reservation,
+    Response as Message, Rpc, RpcKind, SMALL_MESSAGE_BYTES_MAX, ServiceConfig, UsersQuery,
 };
 use synod_etcd::{Code, Command, Error, Limit, PastReads, Refusal, kv};
-use synod_replica::LeaseTime;
 use synod_replica::model::VALUE_COST_MIN;
+use synod_replica::{ClientError, LeaseTime};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 /// Size above which decoding a transaction may take milliseconds, in bytes.
@@ -41,6 +42,10 @@ pub(super) struct Operation {
     rpc: Rpc,
     metadata: Metadata,
     body: Body,
+    /// True if a front end has validated the body.
+    is_valid: bool,
+    /// The command of the body, if a front end has encoded it.
+    encoded: Option<Bytes>,
     conversion: Option<Conversion>,
     /// True if it is made for a lock or an election, and is not the client's own.
     is_nested: bool,
@@ -77,21 +82,22 @@ enum Stage {
     Hashing(Box<Change>, Password, Hashing<String>),
     Proposing(Ticket<synod_etcd::Outcome>, Option<Reservation>),
 
-    // A read. It runs in the call's own turn after any barrier, so that its client is charged.
+    // A read. It begins in the call's own turn after any barrier, so that its client is charged.
     Querying(Option<Ticket>, kv::Query),
+    ReadingTxn(Option<Ticket>, Box<TxnRead>),
     LookingUp(Ticket, UsersQuery),
     ReadingIfShort(Ticket, LongRead),
-    ReadingParts(LongRead, Reading),
+    ReadingParts(Box<PartRead>),
     /// A result of this size had no room. It was dropped, and is read again.
     AwaitingRoom(usize),
 
     /// The response to a transaction, with or without writes, lacks its ranges at earlier revisions.
-    ReadingPast(Box<PastReads>, Box<Message>),
+    ReadingPast(Box<PastRead>),
 
     // A lease. As in etcd, the revision in the header of a renewal is older than any later end of the lease.
     Renewing(Ticket<Option<LeaseTime>>, i64, ResponseHeader),
     Timing(Ticket<Option<LeaseTime>>, LeaseTimeToLiveRequest),
-    ListingKeys(Ticket, i64, LeaseTime),
+    ListingKeys(Option<Ticket>, i64, LeaseTime),
 
     Administering(Box<Administration>),
 }
@@ -135,10 +141,23 @@ impl Call for Operation {
 }
 
 impl Operation {
-    pub(super) fn new(config: &ServiceConfig, request: Request, message: Bytes) -> Operation {
+    pub(super) fn new(config: &ServiceConfig, mut request: Request, message: Bytes) -> Operation {
         let rpc = request.rpc;
+        let prepared = request.prepared.take();
         let mut operation =
             Operation { metadata: Metadata::new(request), ..Operation::nested(rpc, Body::Absent) };
+        if let Some(prepared) = prepared {
+            let Prepared { body, command } = *prepared;
+            return Operation {
+                body,
+                is_valid: true,
+                encoded: command,
+                is_nested: false,
+                stage: Stage::JoiningSession,
+                ..operation
+            };
+        }
+
         // The policy depends on the content. But a stranger's message must not cost much memory while it
         // waits for admission, and a decoded transaction is much larger than its message.
         operation.stage = match message.len() <= SMALL_MESSAGE_BYTES_MAX && rpc.route.name != TXN {
@@ -154,6 +173,8 @@ impl Operation {
             rpc,
             metadata: Metadata::default(),
             body,
+            is_valid: false,
+            encoded: None,
             conversion: None,
             is_nested: true,
             guard: None,
@@ -226,7 +247,7 @@ impl Operation {
                     BEGINNING
                 }
                 &mut Stage::Authorizing { has_caught_up } => {
-                    let permitted = self.authorize(cx);
+                    let permitted = ready!(self.authorize(cx));
                     if !has_caught_up && permitted.as_ref().is_err_and(Refusal::is_denial) {
                         ready!(cx.confirm_denial(self.catch_up()));
                     }
@@ -262,24 +283,21 @@ impl Operation {
                     let response = outcome?;
                     let message = with_service(cx, |service| service.applied(response));
                     let Some(reads) = self.past_reads.take() else { break message };
-                    Stage::ReadingPast(reads, Box::new(message))
+                    Stage::ReadingPast(PastRead::new(reads, message))
                 }
 
                 Stage::Querying(barrier, query) => {
-                    if let Some(ticket) = *barrier {
-                        ready!(cx.reply(ticket))?;
-                        *barrier = None;
-                    }
+                    ready!(pass(cx, barrier))?;
                     recheck(cx, self.users)?;
-                    let kv::Query::Txn(txn, _) = &*query else {
-                        break read_store(cx, |service| service.query(query))?;
-                    };
-                    let past_reads = ready!(begin_past_reads(cx, txn));
-                    let read = ready!(cx.measure(|cx| with_service(cx, |service| service.query(query))));
-                    let result = read.result.ok_or(Refusal::TXN_PASSES_DELETED_KEYS)?;
-                    let message = read_store(cx, |_| result)?;
-                    let Some(reads) = past_reads else { break message };
-                    Stage::ReadingPast(reads, Box::new(message))
+                    break ready!(cx.without_waiting(|cx| read_store(cx, |service| service.query(query))))?;
+                }
+                Stage::ReadingTxn(barrier, read) => {
+                    ready!(pass(cx, barrier))?;
+                    recheck(cx, self.users)?;
+                    match ready!(read.poll(cx))? {
+                        (message, None) => break message,
+                        (message, Some(reads)) => Stage::ReadingPast(PastRead::new(reads, message)),
+                    }
                 }
                 Stage::LookingUp(barrier, query) => {
                     ready!(cx.reply(*barrier))?;
@@ -288,21 +306,20 @@ impl Operation {
                 }
                 Stage::ReadingIfShort(barrier, read) => {
                     ready!(cx.reply(*barrier))?;
-                    if let Some(message) = read_store(cx, |service| read.read_if_short(service))? {
+                    let short = cx.if_cached(|cx| read_store(cx, |service| read.read_if_short(service)));
+                    if let Some(message) = short.transpose()?.flatten() {
                         recheck(cx, self.users)?;
                         break message;
                     }
-                    Stage::ReadingParts(read.clone(), Reading::default())
+                    Stage::ReadingParts(PartRead::new(read.clone()))
                 }
                 // The client has a part of the response, so the read cannot begin again.
-                Stage::ReadingParts(_, Reading { has_responded: true, .. })
-                    if recheck(cx, self.users).is_err() =>
-                {
-                    self.authorize(cx)?;
+                Stage::ReadingParts(read) if read.has_responded && recheck(cx, self.users).is_err() => {
+                    ready!(self.authorize(cx))?;
                     continue;
                 }
-                Stage::ReadingParts(read, reading) => {
-                    let (message, is_last) = ready!(read_part(cx, read, reading))?;
+                Stage::ReadingParts(read) => {
+                    let (message, is_last) = ready!(read.poll(cx))?;
                     recheck(cx, self.users)?;
                     if is_last {
                         break message;
@@ -316,25 +333,22 @@ impl Operation {
                     BEGINNING
                 }
 
-                Stage::ReadingPast(reads, message) => match ready!(read_past(cx, reads, message)) {
-                    Ok(()) => break mem::replace(&mut **message, Message::ReadTxn(Default::default())),
-                    Err(refusal) if message.is_change() => return Poll::Ready(Err(after_commit(&refusal))),
-                    Err(refusal) => return Poll::Ready(Err(refusal)),
-                },
+                Stage::ReadingPast(read) => break ready!(read.poll(cx))?,
 
                 Stage::Renewing(ticket, id, header) => {
                     break Message::renewed(*header, *id, ready!(cx.reply(*ticket))?);
                 }
                 Stage::Timing(ticket, request) => match ready!(cx.reply(*ticket))? {
                     Some(time) if request.keys => {
-                        Stage::ListingKeys(cx.submit(requests::barrier()), request.id, time)
+                        Stage::ListingKeys(Some(cx.submit(requests::barrier())), request.id, time)
                     }
                     time => break Message::time_to_live(super::header(cx), request.id, time, Vec::new()),
                 },
                 Stage::ListingKeys(barrier, id, time) => {
-                    ready!(cx.reply(*barrier))?;
+                    ready!(pass(cx, barrier))?;
                     let login = cx.login().clone();
-                    let keys = read_store(cx, |service| service.lease_keys(*id, &login))?;
+                    let keys =
+                        ready!(cx.without_waiting(|cx| read_store(cx, |it| it.lease_keys(*id, &login))))?;
                     break Message::time_to_live(super::header(cx), *id, Some(*time), keys);
                 }
 
@@ -353,10 +367,15 @@ impl Operation {
     }
 
     /// Checks the operation with this member's users, and remembers their revision.
-    fn authorize(&mut self, cx: &Context<'_>) -> Result<(), Refusal> {
-        self.body.authorize(self.rpc.route.access, cx.login(), cx.state().store(), &cx.config.etcd.limits)?;
+    fn authorize(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Refusal>> {
+        let authorize = |cx: &mut Context<'_>| {
+            let limits = (!self.is_valid).then_some(&cx.config.etcd.limits);
+            self.body.authorize(self.rpc.route.access, cx.login(), cx.state().store(), limits)
+        };
+        // The permission for a lease depends on its keys.
+        ready!(cx.check_without_waiting(authorize))?;
         self.users = cx.state().users().checked();
-        Ok(())
+        Poll::Ready(Ok(()))
     }
 
     /// Handles the failure to catch up. Returns the refusal, unless the operation can do without.
@@ -393,6 +412,7 @@ impl Operation {
                 if !self.restarts() && limits != Limits::Lowered {
                     // The command shares the memory of a whole network buffer.
                     self.body = Body::Absent;
+                    self.encoded = None;
                 }
                 stage
             }
@@ -407,9 +427,9 @@ impl Operation {
                 }
             },
 
-            Body::Query(query, freshness) => begin_query(cx, query.clone(), *freshness),
+            Body::Query(query, freshness) => Stage::Querying(maybe_barrier(cx, *freshness), query.clone()),
             Body::ReadTxn(txn, freshness) => {
-                begin_query(cx, kv::Query::Txn(txn.clone(), cx.config.etcd.command_limits), *freshness)
+                Stage::ReadingTxn(maybe_barrier(cx, *freshness), TxnRead::new(txn))
             }
             Body::Users(query) => Stage::LookingUp(cx.submit(requests::barrier()), query.clone()),
             Body::LongRead(read) => {
@@ -467,7 +487,8 @@ impl Operation {
         let records = matches!(command, Command::LeaseGrant(_)).then_some(Records::EtcdLeases);
         cx.check_space_for(&cx.holder(), command.growth(), records).map_err(Rejection::NoSpace)?;
 
-        let mut entry = command.entry(cx.state().users(), cx.login(), limits)?;
+        let encoded = self.encoded.clone().unwrap_or_else(|| command.encode());
+        let mut entry = command.entry(encoded, cx.state().users(), cx.login(), limits)?;
         if let Some(guard) = &self.guard {
             entry = [&guard[..], &entry].concat().into();
         }
@@ -519,35 +540,13 @@ fn propose_users(
     Ok(Stage::Proposing(cx.submit(requests::store(entry)), Some(reservation)))
 }
 
-fn begin_query(cx: &mut Context<'_>, query: kv::Query, freshness: Freshness) -> Stage {
-    Stage::Querying((freshness == Freshness::Linearizable).then(|| cx.submit(requests::barrier())), query)
+fn maybe_barrier(cx: &mut Context<'_>, freshness: Freshness) -> Option<Ticket> {
+    (freshness == Freshness::Linearizable).then(|| cx.submit(requests::barrier()))
 }
 
-/// Reads up to the next part of the response, when the client has taken the last one.
-fn read_part(
-    cx: &mut Context<'_>,
-    read: &LongRead,
-    reading: &mut Reading,
-) -> Poll<Result<(Message, bool), Refusal>> {
-    ready!(cx.credit());
-    let sorted_bytes = cx.config.etcd.command_limits.result_bytes_max as usize;
-    ready!(cx.hold(if read.sorts_much() { sorted_bytes } else { PART_BYTES }));
-    loop {
-        ready!(cx.long_step());
-        if let Some(part) = read_store(cx, |service| read.read_part(service, reading))? {
-            return Poll::Ready(Ok(part));
-        }
-    }
-}
-
-/// Waits for the memory of a transaction's past reads, if it has any. Its other results wait for them, so
-/// they must not be built before.
-fn begin_past_reads(cx: &mut Context<'_>, txn: &TxnRequest) -> Poll<Option<Box<PastReads>>> {
-    let reads = with_service(cx, |service| service.begin_past_reads(txn));
-    if reads.is_some() {
-        ready!(cx.hold(cx.config.etcd.command_limits.result_bytes_max as usize));
-    }
-    Poll::Ready(reads)
+/// Waits for a barrier, unless it has been passed.
+fn pass(cx: &mut Context<'_>, barrier: &mut Option<Ticket>) -> Poll<Result<(), ClientError>> {
+    if barrier.is_some() { cx.barrier(barrier) } else { Poll::Ready(Ok(())) }
 }
 
 /// True if a limit in its entry has refused a transaction, which then has changed nothing.
@@ -555,41 +554,8 @@ fn exceeds_entry(refusal: &Refusal) -> bool {
     [Limit::TxnKeys, Limit::ResultSize].iter().any(|limit| refusal.limit == Some(limit.name()))
 }
 
-fn read_past(
-    cx: &mut Context<'_>,
-    reads: &mut PastReads,
-    message: &mut Message,
-) -> Poll<Result<(), Refusal>> {
-    loop {
-        ready!(cx.long_step());
-        if read_store(cx, |service| service.read_past_part(reads, message))? {
-            return Poll::Ready(Ok(()));
-        }
-    }
-}
-
-/// Returns the error of a committed transaction without a response. It is a timeout, because clients take
-/// other errors to mean that nothing was done.
-fn after_commit(why: &Refusal) -> Refusal {
-    let text = format!(
-        "{}\nthe transaction was committed, but its ranges at earlier revisions cannot be read: {}",
-        Refusal::TIMEOUT.message,
-        why.text_and_reason().0
-    );
-    Refusal { message: text.into(), limit: why.limit, ..Refusal::TIMEOUT }
-}
-
 /// Refuses a read if users or roles have changed since it was permitted: this member may have lagged behind
 /// then. The log does the same for commands.
 fn recheck(cx: &Context<'_>, users: Option<u64>) -> Result<(), Refusal> {
     if cx.state().users().still_permits(users) { Ok(()) } else { Err(Refusal::AUTH_CHANGED) }
-}
-
-/// Runs a read. If the state cannot be read, that begins a quarantine.
-fn read_store<T>(
-    cx: &mut Context<'_>,
-    read: impl FnOnce(&mut service::Context<'_>) -> Result<T, StoreError>,
-) -> Result<T, Refusal> {
-    kv::settle(with_service(cx, read))
-        .map_err(|error| cx.on_state_error("the state machine cannot be read", error))?
 }

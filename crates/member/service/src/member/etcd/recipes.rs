@@ -5,7 +5,7 @@
 
 use super::metadata::Metadata;
 use super::operation::Operation;
-use super::watch::read_history;
+use super::reads::HistoryRead;
 use super::{Request, Response, close_stream, conclude, on_refused, policy_of, with_service};
 use crate::member::tickets::{Selector, select};
 use crate::member::{self, Call, Check, Context, Policy, Rejection};
@@ -72,7 +72,7 @@ struct Nested<T> {
 /// A wait for the changes of a stream.
 #[derive(Default)]
 struct Watching {
-    is_reading_history: bool,
+    history: Option<HistoryRead>,
 }
 
 impl Call for Candidacy {
@@ -288,14 +288,14 @@ impl Watching {
     /// Waits for the next changes. Returns `None` if they were compacted.
     fn poll(&mut self, cx: &mut Context<'_>, stream: StreamId) -> Poll<Result<Option<Vec<Event>>, Refusal>> {
         loop {
-            if self.is_reading_history {
-                ready!(read_history(cx, stream, true));
-                self.is_reading_history = false;
+            if let Some(read) = &mut self.history {
+                ready!(read.poll(cx, stream, true));
+                self.history = None;
             }
             match with_service(cx, |service| service.changes(stream))? {
                 Changes::Events(events) => return Poll::Ready(Ok(Some(events))),
                 Changes::Compacted => return Poll::Ready(Ok(None)),
-                Changes::InHistory => self.is_reading_history = true,
+                Changes::InHistory => self.history = Some(HistoryRead::default()),
                 Changes::Unfinished => return cx.yield_now(),
                 Changes::None => {
                     cx.services.etcd.streams.insert(stream, cx.task.id);

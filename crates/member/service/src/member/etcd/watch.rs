@@ -1,14 +1,15 @@
 //! Watch streams, and their reads of the history.
 
+use super::reads::HistoryRead;
 use super::streams::Stream;
-use super::{PART_BYTES, Request, Response, close_stream, conclude, with_service};
+use super::{Request, Response, close_stream, conclude, with_service};
 use crate::member::admission::audit_entry;
 use crate::member::sharing::STREAM_PART_BYTES;
 use crate::member::{self, AuditResult, Call, Context, Message, Notice, Policy, Rejection, Ticket};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
-use synod_etcd::service::{StreamId, WatchStep, WatchStream, decode};
+use synod_etcd::service::{WatchStep, WatchStream, decode};
 use synod_etcd::{Refusal, message_len};
 
 /// Number of steps of a stream after which other tasks run.
@@ -25,6 +26,7 @@ struct Watchers {
     requests: VecDeque<Bytes>,
     barrier: Option<Ticket>,
     history: History,
+    read: HistoryRead,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -45,7 +47,13 @@ impl Watch {
         let watchers = self.watchers.get_or_insert_with(|| {
             let stream = WatchStream::open(&mut cx.services.etcd.state, cx.task.login.clone(), cx.now);
             cx.services.etcd.streams.insert(stream.id(), cx.task.id);
-            Watchers { stream, requests: VecDeque::new(), barrier: None, history: History::Idle }
+            Watchers {
+                stream,
+                requests: VecDeque::new(),
+                barrier: None,
+                history: History::Idle,
+                read: HistoryRead::default(),
+            }
         });
         // A password that came before authentication was enabled is verified only later.
         watchers.stream.log_in(cx.login().clone());
@@ -118,7 +126,7 @@ impl Watchers {
             if self.history != History::Idle && !cx.services.etcd.state.is_reading_history(self.stream.id()) {
                 // The changes were taken, or their watcher has ended. Requests may have arrived meanwhile.
                 self.history = History::Idle;
-                cx.release();
+                self.read.cancel(cx);
                 cx.tasks.defer(cx.task.id);
             }
 
@@ -151,22 +159,9 @@ impl Watchers {
 
     fn continue_history(&mut self, cx: &mut Context<'_>) {
         if self.history == History::Reading
-            && read_history(cx, self.stream.id(), cx.has_room(STREAM_PART_BYTES)).is_ready()
+            && self.read.poll(cx, self.stream.id(), cx.has_room(STREAM_PART_BYTES)).is_ready()
         {
             self.history = History::Found;
-        }
-    }
-}
-
-/// Reads one batch of the history for a stream, in parts. A read begins only if the client `has_room`.
-pub(super) fn read_history(cx: &mut Context<'_>, stream: StreamId, has_room: bool) -> Poll<()> {
-    ready!(cx.hold(PART_BYTES));
-    loop {
-        ready!(cx.long_step());
-        let etcd = &mut cx.services.etcd;
-        if etcd.state.read_history(stream, cx.replica.machine().store(), has_room).is_some() {
-            cx.release();
-            return Poll::Ready(());
         }
     }
 }

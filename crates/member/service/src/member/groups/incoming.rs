@@ -145,7 +145,7 @@ impl Incoming {
                 upgrade::check_members(cx, u8::try_from(*version).unwrap_or(u8::MAX))?;
                 Ok(LinkResponse::Supported { newest: upgrade::newest_in_group(cx).into() })
             }
-            (LinkRequest::Read { query }, Some(_)) => reads::serve(cx, query),
+            (LinkRequest::Read { query }, Some(_)) => ready!(reads::serve(cx, query)),
             (LinkRequest::Changes { after }, Some(_)) => {
                 ready!(feed::serve_changes(cx, *after, &mut self.deadline))
             }

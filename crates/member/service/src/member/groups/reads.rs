@@ -65,7 +65,7 @@ impl EventualRead {
                 return Poll::Ready(Ok(slice));
             }
             ready!(cx.until(self.paused_until));
-            if let Some(slice) = read_locally(cx, self.pager.query())? {
+            if let Some(slice) = ready!(read_locally(cx, self.pager.query()))? {
                 return Poll::Ready(Ok(slice));
             }
 
@@ -140,12 +140,12 @@ pub(in crate::member) fn leave_readers(cx: &mut Context<'_>) {
 }
 
 /// Serves the read of another group's member.
-pub(super) fn serve(cx: &mut Context<'_>, query: &RangeQuery) -> Result<LinkResponse, LinkError> {
-    let slice = read_locally(cx, query).map_err(|error| {
+pub(super) fn serve(cx: &mut Context<'_>, query: &RangeQuery) -> Poll<Result<LinkResponse, LinkError>> {
+    let slice = ready!(read_locally(cx, query)).map_err(|error| {
         cx.on_state_error("a range", error);
         LinkError::Refused("the member cannot read its state")
     })?;
-    Ok(LinkResponse::Read { slice, has_leader: cx.conditions.leader.is_some() })
+    Poll::Ready(Ok(LinkResponse::Read { slice, has_leader: cx.conditions.leader.is_some() }))
 }
 
 fn take_turn(cx: &mut Context<'_>, group: GroupId) -> Poll<()> {
@@ -164,7 +164,9 @@ fn take_turn(cx: &mut Context<'_>, group: GroupId) -> Poll<()> {
     }
 }
 
-fn read_locally(cx: &Context<'_>, query: &RangeQuery) -> Result<Option<Slice>, ModelError> {
-    let state = cx.state().keyspaces();
-    Ok(state.read_range(query, state.version())?.map(|visible| visible.found))
+fn read_locally(cx: &mut Context<'_>, query: &RangeQuery) -> Poll<Result<Option<Slice>, ModelError>> {
+    cx.without_waiting(|cx| {
+        let state = cx.state().keyspaces();
+        Ok(state.read_range(query, state.version())?.map(|visible| visible.found))
+    })
 }

@@ -45,6 +45,8 @@ enum Stage {
     AwaitingLeader {
         retry_at: Time,
     },
+    /// The handler is about to run. That of a read may run again, when its data is in the caches.
+    Starting,
     Running(Wait<Response>),
     /// This member does not lead, so the request goes to the one that does.
     SeekingLeader,
@@ -189,6 +191,18 @@ impl HttpCall {
                 self.stage = self.begin(member)?;
                 return self.advance(member);
             }
+            Stage::Starting => {
+                let HttpCall { request, attempt, .. } = self;
+                let mut start =
+                    |member: &mut member::Context<'_>| run(&mut Context { member, request, attempt });
+                let wait = if request.route.is_read() {
+                    ready!(member.without_waiting(start))
+                } else {
+                    start(member)
+                };
+                self.stage = Stage::Running(wait?);
+                return self.advance(member);
+            }
             Stage::SeekingLeader => {
                 let leader = member.conditions.leader.filter(|id| *id != member.config.id);
                 let leader = Destination::Member(leader.ok_or(ClientError::NoLeader)?);
@@ -252,7 +266,7 @@ impl HttpCall {
             let route = groups::route_to_first(member, self.failures).ok_or(Hop::FirstGroup.unavailable())?;
             return self.forward(member, Hop::FirstGroup, Destination::FirstGroup(route));
         }
-        run(&mut Context { member, request: &self.request, attempt: &mut self.attempt }).map(Stage::Running)
+        Ok(Stage::Starting)
     }
 
     fn forward(&mut self, cx: &mut member::Context<'_>, hop: Hop, to: Destination) -> Result<Stage, Halt> {

@@ -2,8 +2,8 @@
 //!
 //! Each call has an *account*: its share, its [`Client`], the client's [`Host`], and its connection.
 //!
-//! - **Work** is ordered by a fair queue of accounts. The member's thread, its long steps, the window of
-//!   proposals, the password hashes and each thread of the host's front ends have one. An account is charged
+//! - **Work** is ordered by a fair queue of accounts. The member's thread, its long steps, the reader
+//!   threads, the window of proposals, the password hashes and each thread of the host's front ends have one. An account is charged
 //!   for the work that was really done, and a queue never waits for an idle account, so a lone client can use
 //!   the whole member.
 //! - **Amounts** cannot be taken back, so each holder must leave a part free: see [`has_room`]. The
@@ -48,11 +48,18 @@ pub struct Config {
     pub window_work: Duration,
     /// Maximum number of password hashes that the host computes at the same time. Others wait.
     pub hashes_max: usize,
+    /// Maximum number of [reads](super::Effect::Read) that the host makes at the same time. Others wait.
+    pub readers_max: usize,
 }
 
 impl Default for Config {
     fn default() -> Config {
-        Config { run_work: Duration::from_millis(1), window_work: Duration::from_millis(32), hashes_max: 2 }
+        Config {
+            run_work: Duration::from_millis(1),
+            window_work: Duration::from_millis(32),
+            hashes_max: 2,
+            readers_max: 2,
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::logins::{Logins, ROUTE};
 use super::{LARGE_BYTES, Mailbox, Response, Violation, execute, frame_weight};
+use crate::member::reads::Reader;
 use crate::member::sharing::STREAM_PART_BYTES;
 use crate::member::{self, Call, Check, Context, Message, Notice, Policy, Rejection};
 use bytes::Bytes;
@@ -9,8 +10,12 @@ use core::net::{Ipv4Addr, SocketAddr};
 use std::collections::VecDeque;
 use std::mem;
 use std::task::{Poll, ready};
+use synod_replica::model::ModelError;
 use synod_zookeeper::Limit;
+use synod_zookeeper::service::ListPart;
 use synod_zookeeper::service::{Client, ConnectionId, Output, Progress};
+
+const UNREADABLE: &str = "ZooKeeper's nodes cannot be read";
 
 /// Size of the unread events and results at which a member without room closes a connection, in bytes. Unlike
 /// reads, they cannot wait.
@@ -22,6 +27,7 @@ pub(super) struct Connection {
     /// `None` until the connection is admitted.
     id: Option<ConnectionId>,
     logins: Logins,
+    list: Reader<(), Result<ListPart, ModelError>>,
     /// The client that the service knows.
     client: member::Client,
     /// Frames for which the service has no room yet.
@@ -133,23 +139,26 @@ impl Connection {
     }
 
     /// Runs some requests, and arranges for the next step.
-    fn step(&self, cx: &mut Context<'_>, id: ConnectionId) -> Result<(), Rejection> {
-        if let Some(bytes) = cx.services.zookeeper.service.long_read_bytes(id)
-            && (cx.hold(bytes).is_pending() || cx.long_step().is_pending())
-        {
+    fn step(&mut self, cx: &mut Context<'_>, id: ConnectionId) -> Result<(), Rejection> {
+        if self.read_list_part(cx, id)?.is_pending() {
             return Ok(());
         }
 
         let has_room = cx.has_room(STREAM_PART_BYTES);
-        let tree = &cx.replica.machine().models().zookeeper;
-        let zookeeper = &mut cx.services.zookeeper;
         let mut outputs = Vec::new();
-        let deadline = zookeeper.service.deadline();
-        let progress = zookeeper.service.serve(cx.now, tree, id, has_room, &mut outputs);
-        if zookeeper.service.deadline() < deadline {
-            cx.tasks.wake(zookeeper.job);
+        let deadline = cx.services.zookeeper.service.deadline();
+        let progress = cx.without_waiting(|cx| {
+            let tree = &cx.replica.machine().models().zookeeper;
+            cx.services.zookeeper.service.serve(cx.now, tree, id, has_room, &mut outputs)
+        });
+        if cx.services.zookeeper.service.deadline() < deadline {
+            cx.tasks.wake(cx.services.zookeeper.job);
+        }
+        if !outputs.is_empty() {
+            cx.task.fetches.reset();
         }
         outputs.into_iter().for_each(|output| execute(cx, output));
+        let Poll::Ready(progress) = progress else { return Ok(()) };
 
         let is_reading = cx.services.zookeeper.service.long_read_bytes(id).is_some();
         if !is_reading && (cx.task.held > 0 || !matches!(progress, Ok(Progress::NeedsRoom))) {
@@ -160,12 +169,29 @@ impl Connection {
             Ok(Progress::Idle) => !self.backlog.is_empty() && cx.services.zookeeper.service.wants_frames(id),
             Ok(Progress::Runnable) => true,
             Ok(Progress::NeedsRoom) => cx.room(STREAM_PART_BYTES).is_ready(),
-            Err(error) => return Err(cx.on_state_error("ZooKeeper's nodes cannot be read", error)),
+            Err(error) => return Err(cx.on_state_error(UNREADABLE, error)),
         };
         if can_continue {
             cx.tasks.defer(cx.task.id);
         }
         Ok(())
+    }
+
+    /// Reads the next part of a long list of children, if the connection has one.
+    fn read_list_part(&mut self, cx: &mut Context<'_>, id: ConnectionId) -> Poll<Result<(), Rejection>> {
+        let Some(bytes) = cx.services.zookeeper.service.long_read_bytes(id) else {
+            return Poll::Ready(Ok(()));
+        };
+        ready!(cx.fetched());
+        ready!(cx.hold(bytes));
+        let ((), part) = ready!(self.list.read(cx, |cx| {
+            let read = cx.services.zookeeper.service.list_part(id, &cx.replica.machine().models().zookeeper);
+            let read = read.expect("the connection has a long list");
+            move |(): &mut ()| read()
+        }));
+        let part = part.map_err(|error| cx.on_view_error(UNREADABLE, error))?;
+        cx.services.zookeeper.service.on_list_part(id, part);
+        Poll::Ready(Ok(()))
     }
 
     /// Executes the service's outputs in order. Returns the reason when the connection ends.

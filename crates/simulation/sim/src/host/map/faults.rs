@@ -8,7 +8,7 @@ use std::time::Duration;
 use synod_engine::StateError;
 use synod_engine::simulated::SimFaults;
 use synod_protocols::Rng;
-use synod_replica::map::{StateMap, WriteBatch};
+use synod_replica::map::{OrderedMap, WriteBatch};
 use synod_service::KEY_PREFIXES;
 
 /// Key of the pair that makes a state diverge. It belongs to the etcd store, which never reads it.
@@ -117,19 +117,17 @@ impl SimMap {
     /// Records the state at the start of a repair, which may then revert and reapply commits.
     pub(crate) fn on_quarantined(&self) {
         let storage = &mut *self.0.borrow_mut();
-        storage.engine_mut().quarantined = storage.view().ok();
+        storage.engine_mut().quarantined = Some(storage.view());
     }
 
     /// True if the states at the start of their repairs cannot be combined into a complete one: after some
     /// key, none of them can read its next pair.
     pub(crate) fn have_common_damage(copies: &[&SimMap]) -> bool {
         let copies = Vec::from_iter(copies.iter().map(|copy| copy.0.borrow()));
-        let views = Vec::from_iter(
-            copies.iter().filter_map(|copy| Some((copy, copy.engine().quarantined.as_ref()?))),
-        );
-        let keys = views.iter().flat_map(|(_, view)| view.pairs.keys());
+        let views = Vec::from_iter(copies.iter().filter_map(|copy| copy.engine().quarantined.as_ref()));
+        let keys = views.iter().flat_map(|view| view.pairs.keys());
         let mut starts = keys.map(|key| [key, &[0][..]].concat()).chain([Vec::new()]);
-        starts.any(|from| views.iter().all(|(copy, view)| !copy.can_continue(view, &from)))
+        starts.any(|from| views.iter().all(|view| !view.can_continue(&from)))
     }
 }
 
@@ -165,14 +163,16 @@ impl Storage {
         self.engine.take_if(|_| was_down);
         is_stored
     }
+}
 
+impl SimView {
     /// True if a view has a readable pair at or after `from`, or its end, before any damage.
-    fn can_continue(&self, view: &SimView, from: &[u8]) -> bool {
-        let files = view.files.as_ref().expect("it is a view of the engine");
+    fn can_continue(&self, from: &[u8]) -> bool {
+        let files = self.files.as_ref().expect("it is a view of the engine");
         let mut stop_at_pair = |_: &Bytes, value: Option<&Bytes>| match value {
             Some(_) => ControlFlow::Break(()),
             None => ControlFlow::Continue(()),
         };
-        self.engine().map.scan_view(files, from, &mut stop_at_pair).is_ok()
+        files.scan_with_removed(from, None, &mut stop_at_pair).is_ok()
     }
 }

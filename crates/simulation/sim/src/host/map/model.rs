@@ -5,6 +5,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::Hasher;
 use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
 use synod_etcd::StoredChange;
 use synod_protocols::Fingerprint;
 use synod_service::is_own;
@@ -13,7 +14,8 @@ pub(super) type Pairs = BTreeMap<Bytes, Bytes>;
 
 #[derive(Clone, Default)]
 pub(super) struct Model {
-    pub(super) pairs: Pairs,
+    /// Views share them until the next commit.
+    pub(super) pairs: Arc<Pairs>,
     /// Sum of the digests of all pairs.
     pub(super) digest: u64,
     /// Sequence number of the last commit that must survive.
@@ -60,8 +62,8 @@ impl Model {
         let digest_of = |value: &Option<Bytes>| value.as_ref().map_or(0, |value| pair_digest(&key, value));
         let added = digest_of(&value);
         let old = match value {
-            Some(value) => self.pairs.insert(key.clone(), value),
-            None => self.pairs.remove(&key),
+            Some(value) => Arc::make_mut(&mut self.pairs).insert(key.clone(), value),
+            None => Arc::make_mut(&mut self.pairs).remove(&key),
         };
         self.digest = self.digest.wrapping_add(added).wrapping_sub(digest_of(&old));
         old

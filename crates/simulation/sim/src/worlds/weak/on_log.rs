@@ -144,16 +144,19 @@ impl Service for Keyspace {
             }
         }
 
-        // The world carries a forwarded request and its response, so the call ends here.
         for (call, _, effect) in out.effects {
-            if let Effect::Http(effect) = effect
-                && let HostCall::Forward(Destination::Member(leader), ..) = *effect
-            {
-                let ticket = self.calls.remove(&call).flatten();
-                context.out.events.extend(ticket.map(|ticket| Output::Forward { ticket, leader }));
-                self.member.step(Input::Cancel(call));
-                self.flush(context);
+            match effect {
+                Effect::Read(step) => self.member.step(Input::Completed(step.run())),
+                // The world carries a forwarded request and its response, so the call ends here.
+                Effect::Http(effect) => {
+                    let HostCall::Forward(Destination::Member(leader), ..) = *effect else { continue };
+                    let ticket = self.calls.remove(&call).flatten();
+                    context.out.events.extend(ticket.map(|ticket| Output::Forward { ticket, leader }));
+                    self.member.step(Input::Cancel(call));
+                }
+                _ => continue,
             }
+            self.flush(context);
         }
     }
 }

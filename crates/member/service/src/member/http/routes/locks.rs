@@ -222,10 +222,15 @@ routes!(
         let mut page = Vec::new();
         let mut value_bytes = 0;
         Ok(Wait::new(move |cx| {
-            let model = cx.state().locks();
             let more = page.len() == limit || value_bytes >= PAGE_VALUE_BYTES_MAX;
-            let following = locks::list(model.table(), format!("{last}\0").as_bytes(), 1)?.pop();
-            let Some((name, _)) = following.filter(|_| !more) else {
+            let following = ready!(cx.without_waiting(|cx| {
+                let model = cx.state().locks();
+                let first = locks::list(model.table(), format!("{last}\0").as_bytes(), 1)?.pop();
+                let name =
+                    first.filter(|_| !more).map(|(name, _)| String::from_utf8_lossy(&name).into_owned());
+                name.map(|name| describe_lock(model, &name, Owner(0)).map(|lock| (name, lock))).transpose()
+            }))?;
+            let Some((name, lock)) = following else {
                 return Poll::Ready(Ok(LockPage {
                     locks: mem::take(&mut page),
                     more,
@@ -233,10 +238,9 @@ routes!(
                 }));
             };
 
-            last = String::from_utf8_lossy(&name).into_owned();
+            last = name;
             let (first, end) = range_of(&last);
             if cx.may_read(&first, &end) {
-                let lock = describe_lock(model, &last, Owner(0))?;
                 let values = lock.holders.iter().chain(&lock.waiting).flat_map(|claim| &claim.value);
                 value_bytes += values.map(|value| value.0.len()).sum::<usize>();
                 page.push(lock);

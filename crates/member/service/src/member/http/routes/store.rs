@@ -2,6 +2,7 @@
 //! need no quorum and may be stale.
 
 use super::prelude::*;
+use crate::member::reads::Reader;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::mem;
@@ -112,13 +113,16 @@ routes!(
         let mut next = Some(Bytes::new());
         let mut bytes = 0;
         let mut parts = 0;
+        let mut reader = Reader::default();
         Ok(Wait::new(move |cx| {
-            while let Some(position) = next.as_ref().filter(|_| parts < PARTS_MAX && bytes < LOCK_BYTES_MAX) {
-                ready!(cx.long_step());
+            while let Some(position) = next.clone().filter(|_| parts < PARTS_MAX && bytes < LOCK_BYTES_MAX) {
+                let (found, result) = ready!(reader.read(cx, |cx| {
+                    let view = cx.state().store().view();
+                    move |found: &mut Vec<KeyValue>| view.lock_keys_part(&position, found)
+                }));
                 parts += 1;
-                let mut found = Vec::new();
-                next = cx.state().store().lock_keys_part(position, &mut found).map_err(unreadable)?;
-                for pair in found {
+                next = result.map_err(unreadable)?;
+                for pair in found.drain(..) {
                     let slash = pair.key.iter().rposition(|byte| *byte == b'/').unwrap_or_default();
                     if cx.may_read(&pair.key[..=slash], &prefix_end(&pair.key[..=slash])) {
                         bytes += pair.key.len();
@@ -141,16 +145,20 @@ routes!(
 fn read(cx: &Context<'_, '_>, measures: bool) -> Handled<Listing> {
     let prefix = cx.request.bytes(&PREFIX);
     let from = cx.query(&AFTER).map(from_text).transpose().map_err(|_| invalid_after())?;
-    let mut listing = Listing::new(prefix.clone(), from.unwrap_or_default(), cx.limit(&LIMIT)?, measures);
+    let listing = Listing::new(prefix.clone(), from.unwrap_or_default(), cx.limit(&LIMIT)?, measures);
+    let mut reader = Reader::new(listing);
     let mut parts = 0;
     Ok(Wait::new(move |cx| {
         loop {
             permit_prefix(cx, &prefix)?;
-            ready!(cx.long_step());
-            cx.state().store().list_part(&mut listing).map_err(unreadable)?;
+            let (listing, result) = ready!(reader.read(cx, |cx| {
+                let view = cx.state().store().view();
+                move |listing: &mut Listing| view.list_part(listing)
+            }));
+            result.map_err(unreadable)?;
             parts += 1;
             if listing.is_complete() || parts == PARTS_MAX {
-                return Poll::Ready(Ok(mem::take(&mut listing)));
+                return Poll::Ready(Ok(mem::take(listing)));
             }
         }
     }))

@@ -152,8 +152,9 @@ fn read_locally(
     Ok(Wait::new(move |cx| {
         loop {
             ready!(cx.hold_response(bytes));
-            let progress = read.poll(cx.now, cx.replica.applied(), cx.state().keyspaces());
-            match progress.map_err(|error| read_failure(&space, error))? {
+            let progress =
+                cx.without_waiting(|cx| read.poll(cx.now, cx.replica.applied(), cx.state().keyspaces()));
+            match ready!(progress).map_err(|error| read_failure(&space, error))? {
                 Progress::Confirm => {
                     ready!(cx.barrier(&mut barrier))?;
                     read.on_confirmed();

@@ -1,0 +1,193 @@
+//! Reads of the store that may be long, on the [reader threads](crate::member::reads).
+
+use super::{PART_BYTES, with_service};
+use crate::member::Context;
+use crate::member::reads::Reader;
+use crate::member::trial::LONG_STEPS_MAX;
+use std::mem;
+use std::task::{Poll, ready};
+use synod_etcd::proto::etcdserverpb::{TxnRequest, TxnResponse};
+use synod_etcd::service::{self, LongRead, Reading, Response as Message, StoreError, StreamId};
+use synod_etcd::{Error, HistoryPart, PastReads, Refusal, kv};
+use synod_replica::map::MapError;
+
+const UNREADABLE: &str = "the state machine cannot be read";
+
+/// A range or a hash.
+pub(super) struct PartRead {
+    read: LongRead,
+    reader: Reader<Reading, Result<(), StoreError>>,
+    /// True once it has returned a part of the response.
+    pub has_responded: bool,
+}
+
+/// A transaction without writes.
+pub(super) struct TxnRead {
+    reader: Reader<TxnRequest, Result<TxnResponse, StoreError>>,
+    /// The transaction, until it has turned out to be long.
+    short: Option<TxnRequest>,
+    long_steps: u64,
+    past_reads: Option<Box<PastReads>>,
+}
+
+/// The ranges at earlier revisions that the response to a transaction lacks.
+pub(super) struct PastRead {
+    reader: Reader<Box<PastReads>, Result<(), StoreError>>,
+    response: Message,
+}
+
+/// The next changes for a watcher that is behind.
+#[derive(Default)]
+pub(super) struct HistoryRead(Reader<(), Result<HistoryPart, StoreError>>);
+
+impl PartRead {
+    pub(super) fn new(read: LongRead) -> Box<PartRead> {
+        Box::new(PartRead { read, reader: Reader::default(), has_responded: false })
+    }
+
+    /// Reads up to the next part of the response, when the client has taken the last one. Also returns true
+    /// with the last part.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Message, bool), Refusal>> {
+        ready!(cx.credit());
+        let sorted_bytes = cx.config.etcd.command_limits.result_bytes_max as usize;
+        ready!(cx.hold(if self.read.sorts_much() { sorted_bytes } else { PART_BYTES }));
+        loop {
+            let (reading, result) = ready!(self.reader.step(cx, |cx, reading| {
+                with_service(cx, |service| self.read.prepare_part(service, reading))
+            }))?;
+            settle_view(cx, result)?;
+            let part = with_service(cx, |service| self.read.end_part(service, reading, self.has_responded))?;
+            if let Some(part) = part {
+                self.has_responded = true;
+                return Poll::Ready(Ok(part));
+            }
+        }
+    }
+}
+
+impl TxnRead {
+    pub(super) fn new(txn: &TxnRequest) -> Box<TxnRead> {
+        let reader = Reader::new(txn.clone());
+        Box::new(TxnRead { reader, short: Some(txn.clone()), long_steps: 0, past_reads: None })
+    }
+
+    /// Returns the response, and the reads that must complete it.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(Message, Option<Box<PastReads>>), Refusal>> {
+        let limits = cx.config.etcd.command_limits;
+        if let Some(txn) = &self.short {
+            self.past_reads = ready!(begin_past_reads(cx, txn));
+            let result = cx.if_short(|cx| cx.state().store().read_txn(txn, limits));
+            self.short = None;
+            if let Some(result) = result {
+                let response = read_store(cx, |_| result)?;
+                return Poll::Ready(Ok(self.finish(cx, response)));
+            }
+        }
+
+        // As in a trial, each attempt gets further, because the state engine jumps over known deleted keys.
+        while self.long_steps < LONG_STEPS_MAX {
+            let (_, result) = ready!(self.reader.read(cx, |cx| {
+                let view = cx.state().store().limited_view(cx.long_trial_entries());
+                move |txn: &mut TxnRequest| view.read_txn(txn, limits)
+            }));
+            self.long_steps += 1;
+            if !matches!(&result, Err(Error::Map(error)) if *error == MapError::limit()) {
+                let response = settle_view(cx, result)?;
+                return Poll::Ready(Ok(self.finish(cx, response)));
+            }
+        }
+        Poll::Ready(Err(Refusal::TXN_PASSES_DELETED_KEYS))
+    }
+
+    fn finish(&mut self, cx: &mut Context<'_>, response: TxnResponse) -> (Message, Option<Box<PastReads>>) {
+        (with_service(cx, |service| service.answered(kv::Answer::Txn(response))), self.past_reads.take())
+    }
+}
+
+impl PastRead {
+    pub(super) fn new(reads: Box<PastReads>, response: Message) -> Box<PastRead> {
+        Box::new(PastRead { reader: Reader::new(reads), response })
+    }
+
+    /// Returns the complete response.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Message, Refusal>> {
+        let refusal = loop {
+            // The preparation ends with `None` if no part is left.
+            let step = self.reader.step(cx, |cx, reads| {
+                let has_part =
+                    with_service(cx, |service| service.prepare_past_part(reads, &mut self.response))?;
+                let view = has_part.then(|| cx.state().store().view()).ok_or(None)?;
+                Ok(move |reads: &mut Box<PastReads>| view.read_past_part(reads))
+            });
+            if let Err(end) = ready!(step).and_then(|(_, result)| settle_view(cx, result).map_err(Some)) {
+                break end;
+            }
+        };
+        Poll::Ready(match refusal {
+            None => Ok(mem::replace(&mut self.response, Message::ReadTxn(TxnResponse::default()))),
+            Some(refusal) if self.response.is_change() => Err(after_commit(&refusal)),
+            Some(refusal) => Err(refusal),
+        })
+    }
+}
+
+impl HistoryRead {
+    /// Reads one batch of the history for a stream. A read begins only if the client `has_room`.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: StreamId, has_room: bool) -> Poll<()> {
+        ready!(cx.hold(PART_BYTES));
+        let step = self.0.step(cx, |cx, ()| {
+            let store = cx.replica.machine().store();
+            let read = cx.services.etcd.state.begin_history(stream, store, has_room).ok_or(())?;
+            let view = store.view();
+            let entries_max = cx.config.etcd.part_entries;
+            Ok::<_, ()>(move |(): &mut ()| view.read_history(read, entries_max))
+        });
+        if let Ok(((), part)) = ready!(step) {
+            cx.services.etcd.state.end_history(stream, part);
+        }
+        cx.release();
+        Poll::Ready(())
+    }
+
+    /// Discards the read, because its watcher has ended.
+    pub(super) fn cancel(&mut self, cx: &mut Context<'_>) {
+        self.0.cancel(cx);
+        cx.release();
+    }
+}
+
+/// Waits for the memory of a transaction's past reads, if it has any. Its other results wait for them, so
+/// they must not be built before.
+pub(super) fn begin_past_reads(cx: &mut Context<'_>, txn: &TxnRequest) -> Poll<Option<Box<PastReads>>> {
+    let reads = with_service(cx, |service| service.begin_past_reads(txn));
+    if reads.is_some() {
+        ready!(cx.hold(cx.config.etcd.command_limits.result_bytes_max as usize));
+    }
+    Poll::Ready(reads)
+}
+
+/// Runs a read on the member's thread. If the state cannot be read, that begins a quarantine.
+pub(super) fn read_store<T>(
+    cx: &mut Context<'_>,
+    read: impl FnOnce(&mut service::Context<'_>) -> Result<T, StoreError>,
+) -> Result<T, Refusal> {
+    kv::settle(with_service(cx, read)).map_err(|error| cx.on_state_error(UNREADABLE, error))?
+}
+
+fn settle_view<T>(cx: &mut Context<'_>, result: Result<T, StoreError>) -> Result<T, Refusal> {
+    kv::settle(result).map_err(|error| cx.on_view_error(UNREADABLE, error))?
+}
+
+/// Returns the error of a committed transaction without a response. It is a timeout, because clients take
+/// other errors to mean that nothing was done.
+fn after_commit(why: &Refusal) -> Refusal {
+    let text = format!(
+        "{}\nthe transaction was committed, but its ranges at earlier revisions cannot be read: {}",
+        Refusal::TIMEOUT.message,
+        why.text_and_reason().0
+    );
+    Refusal { message: text.into(), limit: why.limit, ..Refusal::TIMEOUT }
+}

@@ -1,0 +1,402 @@
+//! The cost of each access path, on the real state engine.
+//!
+//! The work of a request may grow with what it returns or changes, but only logarithmically with everything
+//! else. And no read makes the member's thread wait for the disk. `docs/reference/costs.md` lists the
+//! exceptions.
+
+use super::client::Client;
+use super::client::etcd::{put, range, txn, watcher};
+use super::cluster::Cluster;
+use super::host::Host;
+use crate::KEY_PREFIXES;
+use serde_json::{Value, json};
+use std::any::Any;
+use std::sync::Arc;
+use std::time::Duration;
+use synod_engine::simulated::{SimFiles, SimScheduler};
+use synod_engine::{FileMap, StateOptions};
+use synod_etcd::proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange};
+use synod_etcd::proto::etcdserverpb::{self as pb, request_op};
+use synod_protocols::Rng;
+use synod_replica::map::AnyMap;
+use synod_zookeeper::protocol::{ANY_VERSION, Create, Request};
+
+/// Size of a dimension in the small state. In the large one it is a hundred times as much.
+const FEW: usize = 20;
+/// Counts that are too small to compare, such as the entries of one block.
+const SLACK: Cost = Cost { pairs: 50, allocations: 200 };
+
+/// Adds this many of something. The result must live for as long as they should.
+type Dimension = (&'static str, fn(&Client, usize) -> Box<dyn Any>);
+/// Makes requests whose results are the same in every state.
+type Path = (&'static str, fn(&Client));
+
+struct Model {
+    name: &'static str,
+    /// Creates what the paths need. Each model has a key `a`, three keys below `l`, and a queue `q`.
+    prepare: fn(&Client),
+    dimensions: &'static [Dimension],
+    reads: &'static [Path],
+    writes: &'static [Path],
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Cost {
+    /// Number of pairs that the engine has visited.
+    pairs: u64,
+    allocations: u64,
+}
+
+const MODELS: [Model; 5] = [ETCD, ZOOKEEPER, CONSUL, KEYSPACES, LOCKS];
+
+#[test]
+fn a_hundred_times_as_much_of_anything_else_at_most_doubles_the_cost_of_a_request() {
+    let mut excesses = Vec::new();
+    for model in MODELS {
+        for (dimension, grow) in model.dimensions {
+            let [small, large] = [FEW, 100 * FEW].map(|size| {
+                let client = start(StateOptions::default());
+                (model.prepare)(&client);
+                let _kept = grow(&client, size);
+                store_all(&client);
+                Vec::from_iter(
+                    model.reads.iter().chain(model.writes).map(|(_, path)| cost_of(&client, *path)),
+                )
+            });
+            for ((path, _), (small, large)) in
+                model.reads.iter().chain(model.writes).zip(small.iter().zip(large))
+            {
+                if large.pairs > 2 * small.pairs + SLACK.pairs
+                    || large.allocations > 2 * small.allocations + SLACK.allocations
+                {
+                    excesses.push(format!("{}, {path}, {dimension}: {small:?}, then {large:?}", model.name));
+                }
+            }
+        }
+    }
+    assert!(excesses.is_empty(), "{excesses:#?}");
+}
+
+#[test]
+fn no_read_makes_the_member_wait_for_the_disk() {
+    for model in MODELS {
+        let mut disk_reads = 0;
+        for (path, read) in model.reads {
+            let client = start(StateOptions { cache_bytes: 0, ..StateOptions::default() });
+            (model.prepare)(&client);
+            store_all(&client);
+            let files = Arc::clone(&client.host().files);
+            files.drop_caches();
+            let before = (files.disk_reads(), client.host().waits);
+            read(&client);
+            assert_eq!(client.host().waits, before.1, "{}, {path}", model.name);
+            disk_reads += files.disk_reads() - before.0;
+        }
+        assert!(disk_reads > 0, "{}: everything was cached", model.name);
+    }
+}
+
+fn start(options: StateOptions) -> Client {
+    let files = Arc::new(SimFiles::default());
+    let scheduler = Arc::new(SimScheduler::new(Rng::new(1), Duration::ZERO));
+    let map = FileMap::open(files.clone(), scheduler, KEY_PREFIXES, options, 1).expect("the files are empty");
+    let mut host = Host::on(Cluster::on("raft", vec![AnyMap::new(map)]), |_| {});
+    host.files = files;
+    Client::of(host)
+}
+
+fn with_engine<T>(client: &Client, use_it: impl FnOnce(&mut FileMap) -> T) -> T {
+    let mut map = client.host().cluster.replica(0).machine().map().clone();
+    use_it(map.engine_mut().downcast_mut().expect("the state is in files"))
+}
+
+fn store_all(client: &Client) {
+    with_engine(client, FileMap::store_all).expect("the disk does not fail");
+}
+
+/// Returns the cost of the third use of a path, because that of deleted keys may be amortised. The first use
+/// may only fill the caches.
+fn cost_of(client: &Client, path: fn(&Client)) -> Cost {
+    path(client);
+    path(client);
+    let before = with_engine(client, |map| map.work_done());
+    let allocations = allocation_counter::measure(|| path(client)).count_total;
+    Cost { pairs: with_engine(client, |map| map.work_done()).pairs - before.pairs, allocations }
+}
+
+fn repeat(count: usize, step: impl FnMut(usize)) -> Box<dyn Any> {
+    (0..count).for_each(step);
+    Box::new(())
+}
+
+const KEYS: [&str; 5] = ["a", "l/1", "l/2", "l/3", "q/last"];
+
+const ETCD: Model = Model {
+    name: "etcd",
+    prepare: |client| {
+        KEYS.iter().for_each(|key| client.put(key, &"v".repeat(200)).expect("it succeeds"));
+        client.send("Lease/LeaseGrant", &pb::LeaseGrantRequest { id: 7, ttl: 600 }).expect("it succeeds");
+        client.send("KV/Put", &pb::PutRequest { lease: 7, ..put("leased", "") }).expect("it succeeds");
+    },
+    dimensions: &[
+        ("other keys", |client, count| {
+            repeat(count, |i| execute(client, [RequestPut(put(&format!("k{i}"), ""))]))
+        }),
+        ("old versions", |client, count| repeat(count, |_| execute(client, [RequestPut(put("l/2", ""))]))),
+        ("deleted keys", |client, count| {
+            repeat(count, |i| {
+                execute(client, [RequestPut(put(&format!("q/{i}"), ""))]);
+                execute(client, [deletion(&format!("q/{i}"), "")]);
+            })
+        }),
+        ("watchers", |client, count| {
+            let stream = client.open_watch();
+            for i in 0..count {
+                stream.create(pb::WatchCreateRequest {
+                    range_end: format!("0{i}z").into(),
+                    ..watcher(&format!("0{i}"))
+                });
+            }
+            Box::new(stream)
+        }),
+        ("leases", |client, count| {
+            repeat(count, |i| {
+                let lease = client.grant(600);
+                execute(client, [RequestPut(pb::PutRequest { lease, ..put(&format!("k{i}"), "") })]);
+            })
+        }),
+    ],
+    reads: &[
+        ("get", |client| assert!(client.get("a").is_ok_and(|value| value.is_some()))),
+        ("list", |client| assert_eq!(list(client, range("l/", "l0")), 3)),
+        ("list of the past", |client| {
+            assert_eq!(list(client, pb::RangeRequest { revision: 5, ..range("l/", "l0") }), 3)
+        }),
+        ("head of a queue", |client| {
+            assert_eq!(list(client, pb::RangeRequest { limit: 1, ..range("q/", "q0") }), 1)
+        }),
+        ("transaction", |client| {
+            execute(client, [RequestRange(range("a", "")), RequestRange(range("l/", "l0"))])
+        }),
+        ("keys of a lease", |client| {
+            let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
+            client.send("Lease/LeaseTimeToLive", &request).expect("it succeeds");
+        }),
+        ("resumed watch of all keys", |client| {
+            let start_revision = client.host().cluster.models(0).store.revision().0 - 2;
+            let stream = client.open_watch();
+            stream.create(pb::WatchCreateRequest { range_end: "\0".into(), start_revision, ..watcher("\0") });
+            assert_eq!(stream.next().events.len(), 3);
+        }),
+        ("resumed watch of an idle key", |client| {
+            let stream = client.open_watch();
+            stream.create(pb::WatchCreateRequest { start_revision: 3, ..watcher("a") });
+            assert!(stream.0.is_silent());
+        }),
+    ],
+    writes: &[
+        ("put", |client| client.put("l/2", "").expect("it succeeds")),
+        ("deletion of a range", |client| {
+            execute(client, [RequestPut(put("q/0", ""))]);
+            execute(client, [deletion("q/", "q/a")]);
+        }),
+        ("lease", |client| {
+            let id = client.grant(600);
+            execute(client, [RequestPut(pb::PutRequest { lease: id, ..put("b", "") })]);
+            client.send("Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id }).expect("it succeeds");
+        }),
+    ],
+};
+
+fn execute<const N: usize>(client: &Client, operations: [request_op::Request; N]) {
+    client.send("KV/Txn", &txn(operations)).expect("it succeeds");
+}
+
+fn deletion(key: &str, end: &str) -> request_op::Request {
+    let pb::RangeRequest { key, range_end, .. } = range(key, end);
+    RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
+}
+
+fn list(client: &Client, request: pb::RangeRequest) -> usize {
+    client.call::<pb::RangeResponse>("KV/Range", &request).expect("it succeeds").kvs.len()
+}
+
+const ZOOKEEPER: Model = Model {
+    name: "ZooKeeper",
+    prepare: |client| {
+        _ = in_session(client, ["l", "q"].iter().chain(&KEYS).map(|path| create(path, Create::PERSISTENT)))
+    },
+    dimensions: &[
+        ("other nodes", |client, count| {
+            in_session(client, (0..count).map(|i| create(&format!("k{i}"), Create::PERSISTENT)))
+        }),
+        ("deleted nodes", |client, count| {
+            let paths = (0..count).map(|i| format!("q/{i}"));
+            in_session(client, paths.flat_map(|path| [create(&path, Create::PERSISTENT), delete(&path)]))
+        }),
+        ("watches", |client, count| {
+            in_session(
+                client,
+                (0..count).map(|i| Request::AddWatch { path: format!("/k{i}"), mode: i as i32 % 2 }),
+            )
+        }),
+        ("ephemeral nodes", |client, count| {
+            in_session(client, (0..count).map(|i| create(&format!("k{i}"), Create::EPHEMERAL)))
+        }),
+        ("sessions", |client, count| repeat(count, |_| drop(client.zookeeper()))),
+    ],
+    reads: &[
+        ("data", |client| _ = in_session(client, [Request::GetData { path: "/a".into(), watch: true }])),
+        ("children", |client| _ = in_session(client, [children("l")])),
+        ("head of a queue", |client| _ = in_session(client, [children("q")])),
+        ("count", |client| _ = in_session(client, [Request::CountDescendants { path: "/l".into() }])),
+    ],
+    writes: &[
+        ("queue", |client| _ = in_session(client, [create("q/new", Create::PERSISTENT), delete("q/new")])),
+        ("session", |client| _ = in_session(client, [create("l/own", Create::EPHEMERAL), Request::Close])),
+    ],
+};
+
+fn in_session(client: &Client, requests: impl IntoIterator<Item = Request>) -> Box<dyn Any> {
+    let mut session = client.zookeeper();
+    requests.into_iter().for_each(|request| session.succeed(request));
+    Box::new(session)
+}
+
+fn create(path: &str, flags: i32) -> Request {
+    Request::Create(Create::new(&format!("/{path}"), vec![7; 2_000].into(), flags))
+}
+
+fn delete(path: &str) -> Request {
+    Request::Delete { path: format!("/{path}"), version: ANY_VERSION }
+}
+
+fn children(path: &str) -> Request {
+    Request::GetChildren { path: format!("/{path}"), watch: false, with_stat: true }
+}
+
+const CONSUL: Model = Model {
+    name: "Consul",
+    prepare: |client| {
+        KEYS.iter().for_each(|key| consul(client, &format!("PUT /v1/kv/{key}"), json!(1)));
+        register(client, "n1", "web");
+    },
+    dimensions: &[
+        ("other keys", |client, count| {
+            repeat(count, |i| consul(client, &format!("PUT /v1/kv/k{i}"), json!(1)))
+        }),
+        ("deleted keys", |client, count| {
+            repeat(count, |i| {
+                consul(client, &format!("PUT /v1/kv/q/{i}"), json!(1));
+                consul(client, &format!("DELETE /v1/kv/q/{i}"), Value::Null);
+            })
+        }),
+        ("blocking queries", |client, count| {
+            let begin = |i| client.begin_consul(&format!("GET /v1/kv/k{i}/?recurse&index=999999"), "");
+            Box::new(Vec::from_iter((0..count).map(begin)))
+        }),
+        ("sessions", |client, count| {
+            repeat(count, |_| consul(client, "PUT /v1/session/create", json!({"Checks": []})))
+        }),
+        ("other services", |client, count| {
+            repeat(count, |i| register(client, &format!("m{i}"), &format!("s{i}")))
+        }),
+    ],
+    reads: &[
+        ("get", |client| consul(client, "GET /v1/kv/a", Value::Null)),
+        ("list", |client| consul(client, "GET /v1/kv/l/?recurse", Value::Null)),
+        ("head of a queue", |client| consul(client, "GET /v1/kv/q/?keys", Value::Null)),
+        ("health of a service", |client| consul(client, "GET /v1/health/service/web", Value::Null)),
+    ],
+    writes: &[
+        ("put", |client| {
+            let value = client.host().random();
+            consul(client, "PUT /v1/kv/l/2", json!(value));
+        }),
+        ("deletion of a tree", |client| {
+            consul(client, "PUT /v1/kv/d/1", json!(1));
+            consul(client, "DELETE /v1/kv/d/?recurse", Value::Null);
+        }),
+        ("registration", |client| {
+            register(client, "n2", "web");
+            consul(client, "PUT /v1/catalog/deregister", json!({"Node": "n2"}));
+        }),
+    ],
+};
+
+fn consul(client: &Client, line: &str, body: Value) {
+    let reply = client.consul(line, if body.is_null() { String::new() } else { body.to_string() });
+    assert!(reply.as_ref().is_ok_and(|reply| reply.status == 200), "{line}: {reply:?}");
+}
+
+fn register(client: &Client, node: &str, service: &str) {
+    let body = json!({"Node": node, "Address": "::1", "Service": {"Service": service}});
+    consul(client, "PUT /v1/catalog/register", body);
+}
+
+const KEYSPACES: Model = Model {
+    name: "keyspaces",
+    prepare: |client| {
+        client.create("s", "linearizable");
+        KEYS.iter().for_each(|key| _ = write(client, key));
+    },
+    dimensions: &[
+        ("other keys", |client, count| repeat(count, |i| _ = write(client, &format!("k{i}")))),
+        ("old versions", |client, count| repeat(count, |_| _ = write(client, "l/2"))),
+        ("deleted keys", |client, count| {
+            repeat(count, |i| {
+                write(client, &format!("q/{i}"));
+                http(client, &format!("DELETE /v1/keyspaces/s/keys/q%2F{i}"), "");
+            })
+        }),
+    ],
+    reads: &[
+        ("get", |client| _ = http(client, "GET /v1/keyspaces/s/keys/a", "")),
+        ("list", |client| _ = http(client, "GET /v1/keyspaces/s/keys?prefix=l/", "")),
+        ("head of a queue", |client| _ = http(client, "GET /v1/keyspaces/s/keys?prefix=q/&limit=1", "")),
+    ],
+    writes: &[
+        ("put", |client| _ = write(client, "l/2")),
+        // With several groups, every read is of this kind.
+        ("head of a queue at an earlier version", |client| {
+            let version = write(client, "a");
+            write(client, "q/last");
+            http(client, &format!("GET /v1/keyspaces/s/keys?prefix=q/&limit=1&at={version}"), "");
+        }),
+    ],
+};
+
+/// Changes a key of the keyspace, and returns the new version.
+fn write(client: &Client, key: &str) -> String {
+    let value = client.host().random().to_string();
+    client.write("s", &key.replace('/', "%2F"), &value).text("version").to_owned()
+}
+
+fn http(client: &Client, line: &str, body: &str) -> Value {
+    let answer = client.http(line, body);
+    assert!((200..300).contains(&answer.status), "{line}: {answer:?}");
+    answer.json
+}
+
+const LOCKS: Model = Model {
+    name: "locks",
+    prepare: |client| _ = claim(client, "a"),
+    dimensions: &[
+        ("other locks", |client, count| repeat(count, |i| _ = claim(client, &format!("k{i}")))),
+        ("released claims", |client, count| repeat(count, |_| claim_and_release(client))),
+    ],
+    reads: &[
+        ("holder", |client| _ = http(client, "GET /v1/locks/a", "")),
+        ("first of the list", |client| _ = http(client, "GET /v1/locks?limit=1", "")),
+    ],
+    writes: &[("claim and release", claim_and_release)],
+};
+
+fn claim(client: &Client, lock: &str) -> Value {
+    http(client, &format!("POST /v1/locks/{lock}/claims"), "{}")["claim"].take()
+}
+
+fn claim_and_release(client: &Client) {
+    let claim = claim(client, "q");
+    http(client, &format!("DELETE /v1/locks/q/claims/{}", claim.as_str().expect("an id")), "");
+}
