@@ -119,16 +119,16 @@ class Handler(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def serve(respond, tls=None):
+def serve(respond, tls=None, address=("127.0.0.1", 0)):
     """Yields the address of a server. `respond` returns a status, a body and headers, or None to hang up."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with ThreadingHTTPServer(address, Handler) as server:
         server.socket.listen(128)
         server.respond = respond
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
         threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
         try:
-            yield f"127.0.0.1:{server.server_port}"
+            yield f"{address[0]}:{server.server_port}"
         finally:
             server.shutdown()
 

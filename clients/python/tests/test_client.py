@@ -5,6 +5,7 @@ import json
 import os
 import queue
 import re
+import socket
 import subprocess
 import sys
 import threading
@@ -440,6 +441,20 @@ class Failover(Case):
                 reader = synod.Client(self.cluster.endpoints, timeout=TIMEOUT)
                 self.assertIsNone(reader.keyspace(model).get("key"))
                 self.assertEqual(reader.keyspace(model, session=writer.session).get("key"), b"new")
+
+    @unittest.skipUnless(sys.platform == "linux", "needs a second loopback address")
+    def test_a_name_leads_past_an_address_that_accepts_connections_without_serving(self):
+        port = int(self.address.rsplit(":", 1)[1])
+        lookup = socket.getaddrinfo
+
+        def resolve(host, *rest, **options):
+            hosts = ["127.0.0.2", "127.0.0.1"] if host == "localhost" else [host]
+            return [found for one in hosts for found in lookup(one, *rest, **options)]
+
+        self.enterContext(serve(lambda _: None, address=("127.0.0.2", port)))
+        self.enterContext(mock.patch("socket.getaddrinfo", resolve))
+        with synod.Client(f"localhost:{port}", timeout=TIMEOUT) as db:
+            self.assertIsNone(db.keyspace("bank").get("missing"))
 
     def test_a_member_that_has_not_heard_of_a_saga_is_passed_over(self):
         stale, *others = self.cluster.groups[0]

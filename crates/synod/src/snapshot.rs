@@ -171,7 +171,7 @@ async fn fetch(
     let mut refused = None;
     let mut is_damaged = false;
     let mut targets = grpc::Targets::new(cluster.endpoints());
-    while let Some(endpoint) = &targets.next_untried() {
+    while let Some(endpoint) = &targets.next().await {
         // Discard what another member sent before it failed.
         file.set_len(0).and_then(|()| file.rewind()).map_err(&unwritten)?;
         let mut written = Ok(());

@@ -166,7 +166,8 @@ impl Found {
             (status.leader != 0, status.raft_term, leads)
         })?;
         let client = api::client_at(std::slice::from_ref(endpoint), &cluster.login, cluster.timeout);
-        let request = api::request(Method::GET, "/diagnosis", &());
+        // The endpoint may be a name that also has the address of a frozen member.
+        let request = api::Request::new(Method::GET, "/diagnosis");
         let diagnosis = client.and_then(|client| block_on(client.call(&request)));
         Some(diagnosis.map(|diagnosis| (at, diagnosis)).map_err(Failure::from))
     }

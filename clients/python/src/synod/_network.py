@@ -13,9 +13,10 @@ import asyncio
 import codecs
 import contextlib
 import os
+import socket
 import ssl
 import time
-from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar, cast
@@ -53,6 +54,9 @@ class Network(Protocol):
     async def exchange(self, request: httpcore2.Request, deadline: float) -> tuple[int, bytes]:
         """Returns the status and the body of the response."""
 
+    async def resolve(self, host: str) -> list[str]:
+        """Returns an address for each server with this name. The list is empty after an error."""
+
     async def sleep(self, seconds: float) -> None: ...
 
     async def close(self) -> None:
@@ -75,7 +79,7 @@ class BlockingNetwork:
             connection.close()
         connection = connection or httpcore2.HTTPConnection(origin, self._tls, IDLE_TIMEOUT)
 
-        request.extensions = {"timeout": Timeouts(deadline)}
+        request.extensions = {**request.extensions, "timeout": Timeouts(deadline)}
         body = bytearray()
         try:
             with contextlib.closing(connection.handle_request(request)) as response:
@@ -88,6 +92,12 @@ class BlockingNetwork:
         if not pool.keep(origin, connection):
             connection.close()
         return response.status, bytes(body)
+
+    async def resolve(self, host: str) -> list[str]:
+        try:
+            return servers(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
+        except OSError:
+            return []
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -125,7 +135,7 @@ class AsyncNetwork:
             await connection.aclose()
         connection = connection or httpcore2.AsyncHTTPConnection(origin, self._tls, IDLE_TIMEOUT)
 
-        request.extensions = {"timeout": Timeouts(deadline)}
+        request.extensions = {**request.extensions, "timeout": Timeouts(deadline)}
         body = bytearray()
         try:
             async with contextlib.aclosing(await connection.handle_async_request(request)) as response:
@@ -138,6 +148,14 @@ class AsyncNetwork:
         if not pool.keep(origin, connection):
             await connection.aclose()
         return response.status, bytes(body)
+
+    async def resolve(self, host: str) -> list[str]:
+        loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT):
+                return servers(await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM))
+        except OSError:
+            return []
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -161,6 +179,11 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     except StopIteration as end:
         return cast(T, end.value)
     raise AssertionError("a blocking call never suspends")
+
+
+def servers(found: Sequence[tuple[Any, ...]]) -> list[str]:
+    """Returns the addresses of the preferred IP version. The others usually belong to the same servers."""
+    return sorted({address[0] for family, *_, address in found if family == found[0][0]})
 
 
 def now() -> float:

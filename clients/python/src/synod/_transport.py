@@ -1,9 +1,11 @@
 """Requests with failover and retries."""
 
 import base64
+import contextlib
 import contextvars
 import copy
 import enum
+import ipaddress
 import json
 import math
 import os
@@ -103,6 +105,8 @@ class Transport:
             self._headers["Authorization"] = "Basic " + base64.b64encode(user.encode()).decode()
         self._tls = tls or (ssl.create_default_context() if "https" in schemes else None)
         self._preferred = 0
+        # The current address of each name that has several.
+        self._addresses: dict[str, str] = {}
         self.timeout = timeout
         self.network = network(self._tls)
 
@@ -138,6 +142,7 @@ class Transport:
         while now() < deadline:
             index = self._preferred
             endpoint = self._endpoints[index]
+            address = self._addresses.get(endpoint.netloc, "")
             try:
                 return await self._attempt(endpoint, request, deadline)
             except Refused as refusal:
@@ -154,6 +159,8 @@ class Transport:
             # Concurrent requests that fail at the same member advance only once.
             if self._preferred == index:
                 self._preferred = (index + 1) % len(self._endpoints)
+            if now() < deadline:
+                await self._pass_over(endpoint, address)
             if request.doubt and request.effect is Effect.EACH_TIME:
                 break
             failures += 1
@@ -165,6 +172,17 @@ class Transport:
         raise Unavailable(
             f"No member could serve the request ({reasons}). Check the cluster and the endpoints."
         )
+
+    async def _pass_over(self, endpoint: urllib.parse.SplitResult, failed: str) -> None:
+        """Turns to the next address of a name, because a member may accept connections without serving."""
+        with contextlib.suppress(ValueError):
+            ipaddress.ip_address(endpoint.hostname or "")
+            return
+        addresses = await self.network.resolve(endpoint.hostname or "")
+        if len(addresses) < 2:
+            self._addresses.pop(endpoint.netloc, None)
+        else:
+            self._addresses[endpoint.netloc] = next((it for it in addresses if it > failed), addresses[0])
 
     async def _attempt(self, endpoint: urllib.parse.SplitResult, request: Request, deadline: float) -> Any:
         """Returns the JSON of a success. Otherwise raises `Refused` or `Failure`."""
@@ -199,10 +217,16 @@ class Transport:
 
         query = "&".join(f"{name}={segment(str(value))}" for name, value in present(request.query).items())
         target = f"{request.path}?{query}" if query else request.path
-        url = httpcore2.URL(
-            scheme=endpoint.scheme, host=endpoint.hostname or "", port=endpoint.port, target=target
+        name = endpoint.hostname or ""
+        host = self._addresses.get(endpoint.netloc, name)
+        url = httpcore2.URL(scheme=endpoint.scheme, host=host, port=endpoint.port, target=target)
+        return httpcore2.Request(
+            request.method,
+            url,
+            headers=list(headers.items()),
+            content=content,
+            extensions={"sni_hostname": name},
         )
-        return httpcore2.Request(request.method, url, headers=list(headers.items()), content=content)
 
 
 def margin(seconds: float) -> float:

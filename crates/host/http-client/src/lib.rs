@@ -3,3 +3,4 @@
 #[cfg(feature = "grpc")]
 pub mod grpc;
 pub mod http1;
+pub mod tcp;

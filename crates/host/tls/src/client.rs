@@ -19,6 +19,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use synod_http_client::http1::refusal;
+use synod_http_client::tcp;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -186,7 +187,19 @@ fn explained(error: io::Error) -> io::Error {
 /// # Errors
 /// If there is no connection, see [`Client::connect`].
 pub async fn dial(address: &str, client: Option<&Client>, protocol: Protocol) -> io::Result<Stream> {
-    let socket = TcpStream::connect(address).await?;
+    open(tcp::connect(address).await?, address, client, protocol).await
+}
+
+/// Same as [`dial`], on a socket that is already connected to `address`.
+///
+/// # Errors
+/// See [`Client::connect`].
+pub async fn open(
+    socket: TcpStream,
+    address: &str,
+    client: Option<&Client>,
+    protocol: Protocol,
+) -> io::Result<Stream> {
     // Disable Nagle's algorithm: requests are small, and the caller waits for the answer. It works without.
     let _ = socket.set_nodelay(true);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

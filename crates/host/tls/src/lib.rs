@@ -31,7 +31,7 @@ mod subject;
 mod unsupported;
 
 #[cfg(feature = "client")]
-pub use client::{Client, ClientFiles, Identity, Protocol, dial};
+pub use client::{Client, ClientFiles, Identity, Protocol, dial, open};
 pub use files::{authority_validity, chain_validity};
 pub use options::{Security, TlsVersion};
 pub use peers::PeerTls;

@@ -221,16 +221,13 @@ impl Client {
     /// one could take the request. So a slow transaction gets all of the caller's time, and a frozen member
     /// only a part of it.
     async fn until_frozen(&self, member: &Endpoint, request: &Request) {
-        if request.effect == Effect::EachTime || !self.pool.can_fail_over() {
+        let interval = (self.timeout / 4).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
+        sleep_until(after(request.wait.saturating_add(interval))).await;
+        if request.effect == Effect::EachTime || !self.pool.can_fail_over().await {
             return pending().await;
         }
-        let interval = (self.timeout / 4).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
-        sleep_until(after(request.wait)).await;
-        loop {
+        while timeout_at(after(interval), self.probe(member)).await.is_ok() {
             sleep(interval).await;
-            if timeout_at(after(interval), self.probe(member)).await.is_err() {
-                return;
-            }
         }
     }
 

@@ -2,10 +2,12 @@
 
 use crate::{Config, Error, Result};
 use http::Uri;
+use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::{fmt, io, mem, process};
 use synod_http_client::http1::Connection;
-use synod_tls::{ClientFiles, Protocol, TlsError, dial};
+use synod_http_client::tcp;
+use synod_tls::{ClientFiles, Protocol, TlsError, open};
 use tokio::runtime::{self, Handle};
 
 /// Maximum number of idle connections. Additional ones are closed after their request.
@@ -47,6 +49,8 @@ pub(crate) struct Pool {
 struct State {
     /// Position of the endpoint that gets the next request.
     turn: usize,
+    /// The address of its name that is in use, so that all connections lead to one member.
+    address: Option<SocketAddr>,
     /// Connections to it. Each is used only in the runtime that drives it, because another may be blocked.
     idle: Vec<(runtime::Id, Connection)>,
     /// Id of the process that has opened them.
@@ -62,7 +66,7 @@ impl Pool {
         let endpoints: Option<Vec<Endpoint>> =
             config.endpoints.iter().map(|address| Endpoint::parse(address)).collect();
         let endpoints = endpoints.filter(|endpoints| !endpoints.is_empty()).ok_or_else(invalid)?;
-        let state = Mutex::new(State { turn: 0, idle: Vec::new(), process: process::id() });
+        let state = Mutex::new(State { turn: 0, address: None, idle: Vec::new(), process: process::id() });
         let pool = Pool { endpoints, files: config.tls.clone(), tls: OnceLock::new(), state };
 
         if pool.files != ClientFiles::default() {
@@ -80,8 +84,8 @@ impl Pool {
         &self.endpoints[self.state().turn]
     }
 
-    pub(crate) fn can_fail_over(&self) -> bool {
-        self.endpoints.len() > 1
+    pub(crate) async fn can_fail_over(&self) -> bool {
+        self.endpoints.len() > 1 || tcp::servers_of(&self.endpoints[0].authority).await > 1
     }
 
     /// Returns the next member to try. Tasks that fail at the same one advance only once.
@@ -90,6 +94,7 @@ impl Pool {
         for _ in &self.endpoints {
             if self.endpoints[state.turn] == *failed {
                 state.turn = (state.turn + 1) % self.endpoints.len();
+                state.address = None;
                 state.idle.clear();
             }
         }
@@ -101,7 +106,15 @@ impl Pool {
             return Ok(idle);
         }
         let tls = to.is_secure.then(|| self.tls()).transpose()?;
-        let stream = dial(&to.authority, tls, Protocol::Http1).await?;
+        let address = self.state_of(to).and_then(|state| state.address);
+        let socket = match address {
+            Some(address) => tcp::connect_any(&[address]).await?,
+            None => tcp::connect(&to.authority).await?,
+        };
+        if let Some(mut state) = self.state_of(to) {
+            state.address = socket.peer_addr().ok();
+        }
+        let stream = open(socket, &to.authority, tls, Protocol::Http1).await?;
         Connection::new(stream, &to.authority).await.map_err(io::Error::other)
     }
 
@@ -118,6 +131,11 @@ impl Pool {
         let current = Handle::current().id();
         let position = state.idle.iter().rposition(|(runtime, _)| *runtime == current)?;
         (self.endpoints[state.turn] == *to).then(|| state.idle.remove(position).1)
+    }
+
+    /// Returns the state if it is the turn of this endpoint.
+    fn state_of(&self, endpoint: &Endpoint) -> Option<MutexGuard<'_, State>> {
+        Some(self.state()).filter(|state| self.endpoints[state.turn] == *endpoint)
     }
 
     fn tls(&self) -> io::Result<&synod_tls::Client> {

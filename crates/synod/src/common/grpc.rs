@@ -15,6 +15,7 @@ use synod_etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse}
 use synod_etcd::proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest};
 use synod_etcd::{Code, Refusal};
 use synod_http_client::grpc::{Limits, Requests};
+use synod_http_client::tcp::servers_of;
 use synod_tls::{Protocol, refusal};
 use tokio::time::{Instant, timeout_at};
 
@@ -87,6 +88,8 @@ const OUTCOME_UNKNOWN: [&str; 3] = ["timed out", "server stopped", "leader chang
 pub struct Targets {
     endpoints: Vec<String>,
     attempts: usize,
+    /// Number of additional attempts at the current endpoint.
+    repeats: usize,
     /// True after a referral. The first group never refers a client, so a second one is an error.
     is_referred: bool,
 }
@@ -94,7 +97,7 @@ pub struct Targets {
 impl Targets {
     /// Begins with the endpoints of a command.
     pub fn new(endpoints: &[String]) -> Targets {
-        Targets { endpoints: endpoints.to_vec(), attempts: 0, is_referred: false }
+        Targets { endpoints: endpoints.to_vec(), attempts: 0, repeats: 0, is_referred: false }
     }
 
     /// Returns all current endpoints.
@@ -102,8 +105,19 @@ impl Targets {
         &self.endpoints
     }
 
-    /// Returns the next endpoint, or `None` once all were tried.
-    pub fn next_untried(&mut self) -> Option<String> {
+    /// Returns the next endpoint, or `None` once all were tried. A name is tried once for each server.
+    pub async fn next(&mut self) -> Option<String> {
+        if let Some(failed) = self.attempts.checked_sub(1).map(|last| &self.endpoints[last]) {
+            self.repeats += 1;
+            if self.repeats < servers_of(super::http::authority(failed)).await {
+                return Some(failed.clone());
+            }
+        }
+        self.repeats = 0;
+        self.next_untried()
+    }
+
+    fn next_untried(&mut self) -> Option<String> {
         let endpoint = self.endpoints.get(self.attempts)?.clone();
         self.attempts += 1;
         Some(endpoint)
@@ -118,7 +132,7 @@ impl Targets {
         if self.is_referred || endpoints.is_empty() {
             return false;
         }
-        *self = Targets { endpoints, attempts: 0, is_referred: true };
+        *self = Targets { endpoints, attempts: 0, repeats: 0, is_referred: true };
         true
     }
 }
@@ -224,7 +238,7 @@ pub async fn call_as<Request: Message, Answer: Message + Default>(
     let mut tried = Vec::new();
     let mut refused = None;
     let mut targets = Targets::new(endpoints);
-    while let Some(endpoint) = &targets.next_untried() {
+    while let Some(endpoint) = &targets.next().await {
         let until = Instant::now() + timeout;
         let mut connection = match timeout_at(until, connect(endpoint)).await {
             Ok(Ok(connection)) => connection,

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::Tls;
@@ -47,7 +46,7 @@ impl Endpoint {
     }
 
     pub(crate) async fn connect(&self) -> io::Result<Box<dyn Stream>> {
-        let socket = TcpStream::connect(self.addresses.as_slice()).await?;
+        let socket = synod_http_client::tcp::connect_any(&self.addresses).await?;
         socket.set_nodelay(true)?;
         Ok(match &self.tls {
             Some((connector, name)) => Box::new(connector.connect(name.clone(), socket).await?),

@@ -171,7 +171,7 @@ impl Incoming {
 
 async fn connect(Route { own, endpoint, pinned }: &Route) -> io::Result<Stream> {
     let address = endpoint.split_once("://").map_or(endpoint.as_str(), |(_, address)| address);
-    let mut socket = TcpStream::connect(address.trim_end_matches('/')).await?;
+    let mut socket = synod_http_client::tcp::connect(address.trim_end_matches('/')).await?;
     socket.set_nodelay(true)?;
     exchange_prefaces(&mut socket).await?;
 

@@ -14,6 +14,7 @@ use ipnet::IpNet;
 use std::error::Error;
 use synod_consul::agent::{ProbeRequest, ProbeResult};
 use synod_consul::{Status, TlsProbe, Transport};
+use synod_http_client::tcp::connect_any;
 use synod_runtime::tls::{Client, ClientFiles, Protocol, Stream, outgoing};
 use tokio::net::TcpStream;
 
@@ -62,6 +63,6 @@ impl Prober<'_> {
         if addresses.is_empty() {
             return Err(format!("{target} is outside the allowed networks: see {}", self.option).into());
         }
-        Ok(TcpStream::connect(&addresses[..]).await.map_err(|error| failed(error.to_string()))?)
+        Ok(connect_any(&addresses).await.map_err(|error| failed(error.to_string()))?)
     }
 }
