@@ -5,28 +5,38 @@ use crate::common::failure::{Done, Failure};
 use crate::common::runtime::{asked_to_stop, block_on};
 use crate::serve::Logger;
 use clap::Args;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use synod_server::Config;
-use synod_server::agent::{self, AgentConfig, IpNet};
+use synod_server::agent::{self, AgentConfig, AgentError, IpNet, Stop};
+use tokio::signal::unix::{SignalKind, signal};
 
 pub const EXAMPLE: &str = "\
 Example: beside `synod demo`, which has the usual ports on this machine:
-  export SYNOD_AGENT_JOIN=localhost:8500,localhost:8501,localhost:8502
+  export SYNOD_AGENT_JOIN=localhost:8500
   synod agent --node app1 --listen-consul 127.0.0.1:8510 \\
       --listen-dns 127.0.0.1:8610 &
 
 Applications register their services and sessions at the agent, so that these
 depend on their own machine, and not on a member. The agent runs their checks,
 and relays each request with the token of its caller. It uses --user only for
-its heartbeats and for DNS. See docs/reference/consul.md.";
+its heartbeats and for DNS. See docs/reference/consul.md.
+
+On SIGTERM or SIGINT the agent leaves the catalog, which frees its locks. On
+SIGHUP it exits without leaving, and loses nothing if it is back within 10 s.";
 
 /// Options of `synod agent`.
 #[derive(Args, Debug)]
 pub struct Agent {
-    /// Addresses of the members' Consul ports, separated by commas; with https:// for TLS
+    /// Addresses of members' Consul ports, separated by commas; with https:// for TLS. The agent learns
+    /// those of the other members
     #[arg(long, env = "SYNOD_AGENT_JOIN", value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     pub join: Vec<String>,
+    /// Directory for the registrations and their tokens [default: agent-NODE-HOST-PORT.data, from --node and
+    /// --listen-consul]
+    #[arg(long, env = "SYNOD_AGENT_DATA_DIR", value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
     /// Name of this machine in the catalog [default: its host name]
     #[arg(long, env = "SYNOD_AGENT_NODE", value_name = "NAME")]
     pub node: Option<String>,
@@ -48,6 +58,9 @@ pub struct Agent {
     #[arg(long, env = "SYNOD_AGENT_CHECK_NETWORKS", value_name = "CIDR", value_delimiter = ',',
           value_parser = parse_network)]
     pub check_networks: Vec<IpNet>,
+    /// Treat SIGTERM like SIGHUP, for a supervisor that has only one signal for stops and restarts
+    #[arg(long)]
+    pub no_leave: bool,
     #[command(flatten)]
     pub login: Login,
     #[command(flatten)]
@@ -55,9 +68,13 @@ pub struct Agent {
 }
 
 pub fn run(options: Agent) -> Done {
+    let node = options.node.map_or_else(host_name, Ok)?;
+    // Several agents may run in one directory.
+    let default_dir = format!("agent-{node}-{}.data", options.listen_consul).replace([':', '/'], "-");
     let config = AgentConfig {
         members: options.join,
-        node: options.node.map_or_else(host_name, Ok)?,
+        data_dir: options.data_dir.unwrap_or(default_dir.into()),
+        node,
         advertise: options.advertise,
         listen: options.listen_consul,
         dns_listen: options.listen_dns,
@@ -69,13 +86,20 @@ pub fn run(options: Agent) -> Done {
     logger.install();
 
     let result = block_on(async {
-        tokio::select! {
-            result = agent::run(config) => result,
-            () = asked_to_stop() => Ok(()),
-        }
+        let mut hangups = signal(SignalKind::hangup()).expect("SIGHUP can be handled");
+        let stop = async {
+            tokio::select! {
+                () = asked_to_stop() => if options.no_leave { Stop::Restart } else { Stop::Leave },
+                _ = hangups.recv() => Stop::Restart,
+            }
+        };
+        agent::run(config, stop).await
     });
     logger.finish();
-    result.map_err(|why| Failure::Usage(why.to_string()))
+    result.map_err(|why| match why {
+        AgentError::Directory { .. } | AgentError::File { .. } => Failure::Storage(why.to_string()),
+        _ => Failure::Usage(why.to_string()),
+    })
 }
 
 fn host_name() -> Result<String, Failure> {

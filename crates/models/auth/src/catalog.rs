@@ -1,4 +1,4 @@
-//! Permissions for the names in Consul's catalog.
+//! Permissions for the names in Consul's catalog, and for lists of its keys.
 //!
 //! A permission with the name `service` or `node` covers a range of such names. One without a name permits
 //! reading the whole catalog, and writing only the service that has the user's own name.
@@ -29,11 +29,29 @@ impl NameKind {
     }
 }
 
+/// A set of keys, as ranges in the form of etcd's requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ranges(Vec<(Bytes, Bytes)>);
+
+wire_format!(struct Ranges(_));
+
+impl Ranges {
+    /// True if the set contains a key.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.0.iter().any(|(first, end)| Span::new(first, end).contains(key))
+    }
+
+    /// True if the set contains any key of a range.
+    pub fn overlaps(&self, key: &[u8], range_end: &[u8]) -> bool {
+        self.contains(key) || self.0.iter().any(|(first, _)| Span::new(key, range_end).contains(first))
+    }
+}
+
 /// A set of names, which ignores case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// Ranges of names in lower case, given as in etcd's requests.
-    ranges: Vec<(Bytes, Bytes)>,
+    /// The names in lower case.
+    ranges: Ranges,
 }
 
 wire_format!(struct Names { ranges });
@@ -41,13 +59,12 @@ wire_format!(struct Names { ranges });
 impl Names {
     /// Returns the set with one name.
     pub fn only(name: &str) -> Names {
-        Names { ranges: vec![(name.to_ascii_lowercase().into(), Bytes::new())] }
+        Names { ranges: Ranges(vec![(name.to_ascii_lowercase().into(), Bytes::new())]) }
     }
 
     /// True if the set contains a name.
     pub fn contains(&self, name: &str) -> bool {
-        let name = name.to_ascii_lowercase();
-        self.ranges.iter().any(|(first, end)| Span::new(first, end).contains(name.as_bytes()))
+        self.ranges.contains(name.to_ascii_lowercase().as_bytes())
     }
 }
 
@@ -88,9 +105,17 @@ impl Auth {
             if is_about(permission, (Scope::ConsulCatalog, kind.word())) {
                 ranges.push((permission.key.clone(), permission.range_end.clone()));
             } else if is_about(permission, (Scope::ConsulCatalog, "")) && kind == NameKind::Service {
-                ranges.extend(Names::only(user).ranges);
+                ranges.extend(Names::only(user).ranges.0);
             }
         }
-        Names { ranges }
+        Names { ranges: Ranges(ranges) }
+    }
+
+    /// Returns the keys of Consul that a user's permissions let it read. An administrator needs none.
+    pub fn readable_consul_keys(&self, user: &str) -> Ranges {
+        let permissions = self.users.get(user).into_iter().flat_map(|user| self.permissions(user));
+        let readable =
+            permissions.filter(|has| is_about(has, (Scope::ConsulKeys, "")) && grants(has, Type::Read));
+        Ranges(readable.map(|has| (has.key.clone(), has.range_end.clone())).collect())
     }
 }

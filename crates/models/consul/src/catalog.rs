@@ -1,24 +1,23 @@
 //! Changes of nodes, services and checks.
 //!
 //! A check has at most one *timer*, which is a lease. While the check is critical, the timer removes its
-//! service. Otherwise it makes a TTL check critical. Every write of such a check replaces the lease. So a
-//! successful renewal proves that the check is still as the renewing member has read it.
+//! service, or the node of a failed agent. Otherwise it makes a TTL check critical. Every write of such a
+//! check replaces the lease. So a successful renewal proves that the check is still as the renewing member
+//! has read it.
 
 use crate::blocking::Topic;
 use crate::command::{CatalogVerb, Refusal};
 use crate::draft::{Draft, Effect, Step, subtract, validate};
 use crate::footprint;
 use crate::layout::{CHECK, CHECK_TIMER, INSTANCE, NODE, SERVICE, SERVICE_CHECK, TIMER, leased, named};
-use crate::records::{Check, Index, Indexed, MEMBER_CHECK, Node, Probe, Row, Service, Status};
+use crate::records::{Check, Index, Indexed, Node, Probe, Row, Service, Status};
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::time::Duration;
 
 /// Maximum size of a check's output, in bytes. The rest is dropped.
 const OUTPUT_BYTES_MAX: usize = 4_096;
-/// Interval at which a postponed removal checks if its agent has returned, in milliseconds. It is long
-/// because each check is a command, and the machine may never return.
-const ABSENCE_RECHECK_MS: u64 = 3_600_000;
+const AGENT_FAILED: &str = "Agent not live or unreachable";
 
 /// Reads.
 impl Draft<'_> {
@@ -134,38 +133,37 @@ impl Draft<'_> {
     pub(crate) fn update_check(&mut self, node: &str, id: &str, status: Status, output: String) -> Step {
         let old = self.check(node, id)?.ok_or_else(|| unknown("check", id))?.record;
         self.permit_check(node, &old.service)?;
-        if !matches!(old.probe, Probe::Ttl { .. }) {
-            return Err(Refusal::Invalid(format!("CheckID \"{id}\" does not have associated TTL")).into());
-        }
+        require_ttl(&old)?;
         self.set_check(node, Check { status, output, ..old })
     }
 
     pub(crate) fn on_timer(&mut self, lease: i64) -> Step {
         let (node, id): (String, String) = self.require(&leased(TIMER, lease))?;
         let check = self.require::<Indexed<Check>>(&named(CHECK, &node, &[&id]))?.record;
-        if check.status == Status::Critical {
-            if let Some(ms) = self.postponement_ms(&node, &check, lease)? {
-                return self.set_timer(&node, &id, ms);
+        match (check.status, check.probe.is_agent()) {
+            (Status::Critical, true) => self.delete_node(&self.registered(&node)?.record),
+            (Status::Critical, false) => {
+                let service: Indexed<Service> = self.require(&named(SERVICE, &node, &[&check.service]))?;
+                self.delete_service(&node, &service)
             }
-            let service: Indexed<Service> = self.require(&named(SERVICE, &node, &[&check.service]))?;
-            return self.delete_service(&node, &service);
+            (_, true) => {
+                self.fail_reported_checks(&node)?;
+                self.set_check(&node, failed(check, AGENT_FAILED))
+            }
+            (_, false) => self.set_check(&node, failed(check, "TTL expired")),
         }
-        let is_agent = matches!(check.probe, Probe::Member { .. } | Probe::Agent { .. });
-        let output = if is_agent { "Agent not live or unreachable" } else { "TTL expired" }.to_owned();
-        self.set_check(&node, Check { status: Status::Critical, output, ..check })
     }
 
-    /// Returns the additional time for a critical service whose remote agent was absent while this timer ran.
-    /// Nobody could report its health meanwhile, and its application would not register it again.
-    fn postponement_ms(&self, node: &str, check: &Check, lease: i64) -> Step<Option<u64>> {
-        if !self.check(node, MEMBER_CHECK)?.is_some_and(|own| matches!(own.probe, Probe::Agent { .. })) {
-            return Ok(None);
+    /// Makes the checks critical that a failed agent can no longer report. The caller marks the change.
+    fn fail_reported_checks(&mut self, node: &str) -> Step {
+        // One at a time, because the outputs of all checks may not fit into memory.
+        for (_, id) in self.list::<String>(&named(SERVICE_CHECK, node, &[]))? {
+            let check: Indexed<Check> = self.require(&named(CHECK, node, &[&id]))?;
+            if check.probe.is_reported() && check.status != Status::Critical {
+                self.store_check(node, failed(check.record, AGENT_FAILED))?;
+            }
         }
-        Ok(match self.timer(node, MEMBER_CHECK)? {
-            None => Some(ABSENCE_RECHECK_MS),
-            // Timers are numbered in order, and an agent gets a new one only when it joins.
-            Some(joined) => (joined > lease).then_some(check.deregister_after_ms),
-        })
+        Ok(())
     }
 }
 
@@ -226,7 +224,13 @@ impl Draft<'_> {
         subtract(&mut self.staged.header.catalog, footprint::of(service))
     }
 
-    pub(crate) fn set_check(&mut self, node: &str, mut check: Check) -> Step {
+    pub(crate) fn set_check(&mut self, node: &str, check: Check) -> Step {
+        let service = check.service.clone();
+        if self.store_check(node, check)? { self.mark_checks(node, &service) } else { Ok(()) }
+    }
+
+    /// Writes a check. Returns true if it has changed, which the caller must mark.
+    fn store_check(&mut self, node: &str, mut check: Check) -> Step<bool> {
         self.registered(node)?;
         if !check.service.is_empty() && self.service(node, &check.service)?.is_none() {
             return Err(unknown("service", &check.service).into());
@@ -238,7 +242,7 @@ impl Draft<'_> {
             self.set_timer(node, &check.id, timer_ms(&check))?;
         }
         match &old {
-            Some(old) if old.record == check => return Ok(()),
+            Some(old) if old.record == check => return Ok(false),
             Some(old) if old.service == check.service => {}
             Some(old) => {
                 self.remove(named(SERVICE_CHECK, node, &[&old.service, &old.id]));
@@ -250,10 +254,9 @@ impl Draft<'_> {
         if check.status == Status::Critical {
             self.end_dependents(node, &check.id)?;
         }
-        self.mark_checks(node, &check.service)?;
         self.put(named(SERVICE_CHECK, node, &[&check.service, &check.id]), &check.id);
         self.put(named(CHECK, node, &[&check.id]), &self.indexed(old.as_ref(), check));
-        Ok(())
+        Ok(true)
     }
 
     /// Deletes a check. The caller marks the change, once for all checks of a service.
@@ -323,13 +326,24 @@ fn admit(verb: CatalogVerb, (kind, id): (&str, &str), current: Option<Index>) ->
     }
 }
 
-fn unknown(kind: &str, id: &str) -> Refusal {
+pub(crate) fn require_ttl(check: &Check) -> Result<(), Refusal> {
+    match check.probe {
+        Probe::Ttl { .. } => Ok(()),
+        _ => Err(Refusal::Invalid(format!("CheckID \"{}\" does not have associated TTL", check.id))),
+    }
+}
+
+fn failed(check: Check, output: &str) -> Check {
+    Check { status: Status::Critical, output: output.to_owned(), ..check }
+}
+
+pub(crate) fn unknown(kind: &str, id: &str) -> Refusal {
     Refusal::Missing(format!("Unknown {kind} ID \"{id}\""))
 }
 
 fn timer_ms(check: &Check) -> u64 {
     match (check.status, &check.probe) {
-        (Status::Critical, _) if check.service.is_empty() => 0,
+        (Status::Critical, probe) if check.service.is_empty() && !probe.is_agent() => 0,
         (Status::Critical, _) => check.deregister_after_ms,
         (_, Probe::Ttl { ttl_ms } | Probe::Member { ttl_ms, .. } | Probe::Agent { ttl_ms, .. }) => *ttl_ms,
         _ => 0,

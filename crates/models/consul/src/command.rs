@@ -2,10 +2,10 @@
 
 use crate::author::Author;
 use crate::identity::Agent;
-use crate::records::{Check, Content, Entry, Index, Indexed, Key, Node, Row, Service};
+use crate::records::{Check, Content, Entry, Index, Indexed, Node, Row, Service};
 use crate::records::{Session, SessionId, Status};
 use bytes::Bytes;
-use synod_protocols::{Wire, wire_format};
+use synod_protocols::{NodeId, Wire, wire_format};
 use synod_replica::disk_space::Growth;
 use synod_replica::leases::LeaseTerm;
 
@@ -121,15 +121,45 @@ pub enum Command {
     },
     /// Registers an [agent](crate::agent), unless another healthy one has its node.
     Join {
-        /// The agent. A remote one gets its new key unless it has one.
+        /// The agent.
         agent: Agent,
     },
-    /// Stores the results of checks that an agent has run.
+    /// Same as [`Command::Join`], for an agent that owns its registrations.
+    JoinRemote {
+        /// The agent.
+        agent: Agent,
+        /// Index of an inventory that has the right records, or 0. With any other, a failed node stays so.
+        reconciled: Index,
+    },
+    /// Deletes the node of an agent, with its services and sessions.
+    Leave {
+        /// The agent. Nothing happens unless it has the node.
+        agent: Agent,
+    },
+    /// Stores registrations of a remote agent.
+    Publish {
+        /// The agent, which must have its node.
+        agent: Agent,
+        /// The records.
+        publication: Publication,
+    },
+    /// Stores the results of checks that an agent has run, and deletes records that it does not have.
     Report {
-        /// Its node.
-        node: String,
+        /// The agent. Nothing happens unless it has its node.
+        agent: Agent,
         /// The results.
         reports: Vec<Report>,
+        /// The records to delete.
+        strays: Vec<Stray>,
+    },
+    /// Stores the address at which remote agents reach a member.
+    Advertise {
+        /// The member.
+        member: NodeId,
+        /// Host and port of its HTTP API, or empty if other machines cannot reach it.
+        address: String,
+        /// All members. The addresses of others are dropped.
+        members: Vec<NodeId>,
     },
     /// See [`LeaseOwner::begin_command`](synod_replica::leases::LeaseOwner::begin_command).
     Begin {
@@ -153,7 +183,11 @@ wire_format!(enum Command {
     5 => Join { agent },
     6 => Begin { term },
     7 => Expire { term, due },
-    8 => Report { node, reports },
+    8 => Report { agent, reports, strays },
+    9 => JoinRemote { agent, reconciled },
+    10 => Leave { agent },
+    11 => Publish { agent, publication },
+    12 => Advertise { member, address, members },
 });
 
 impl Command {
@@ -164,7 +198,10 @@ impl Command {
             Command::CreateSession { .. } => "create session",
             Command::DestroySession { .. } => "destroy session",
             Command::UpdateCheck { .. } | Command::Report { .. } => "check result",
-            Command::Join { .. } => "agent is healthy",
+            Command::Join { .. } | Command::JoinRemote { .. } => "agent is healthy",
+            Command::Leave { .. } => "agent leaves",
+            Command::Publish { .. } => "publish",
+            Command::Advertise { .. } => "member's address",
             Command::Begin { .. } => "lease term",
             Command::Expire { .. } => "expire",
         }
@@ -181,6 +218,7 @@ impl Command {
         };
         match self {
             Command::Txn { ops } => ops.iter().map(growth).sum(),
+            Command::Publish { .. } => Growth::Data,
             Command::CreateSession { session } => Growth::of_record(session.to_bytes().len()),
             _ => Growth::None,
         }
@@ -202,6 +240,32 @@ pub struct Report {
 }
 
 wire_format!(struct Report { id, index, status, output });
+
+/// A record on a remote agent's node that the agent does not have. `index` is the modify index that it must
+/// have to be deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the enum describes the fields")]
+pub enum Stray {
+    /// A service, with its checks.
+    Service { id: String, index: Index },
+    /// A check.
+    Check { id: String, index: Index },
+}
+
+wire_format!(enum Stray { 1 => Service { id, index }, 2 => Check { id, index } });
+
+/// Records that a remote agent adds to the catalog, or replaces there.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Publication {
+    /// The index that the node's inventory must have. So a delayed publication never replaces newer records.
+    pub seen: Index,
+    /// Services.
+    pub services: Vec<Service>,
+    /// Checks. An existing one keeps its result.
+    pub checks: Vec<Check>,
+}
+
+wire_format!(struct Publication { seen, services, checks });
 
 /// An operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -247,13 +311,6 @@ pub enum Op {
         /// Ids of the checks that stay.
         checks: Vec<String>,
     },
-    /// Fails unless the agent of a node has this key.
-    RequireKey {
-        /// Name of the node.
-        node: String,
-        /// The key.
-        key: Key,
-    },
 }
 
 wire_format!(enum Op {
@@ -262,7 +319,6 @@ wire_format!(enum Op {
     3 => Service { verb, node, service },
     4 => Check { verb, node, check },
     5 => KeepChecks { node, service, checks },
-    6 => RequireKey { node, key },
 });
 
 impl Op {
@@ -275,7 +331,6 @@ impl Op {
                 *verb != CatalogVerb::Get
             }
             Op::KeepChecks { .. } => true,
-            Op::RequireKey { .. } => false,
         }
     }
 }

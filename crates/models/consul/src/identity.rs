@@ -3,12 +3,16 @@
 use crate::records::{Check, Key, MEMBER_CHECK, MEMBER_SERVICE, Node, Probe, Service, Status, Weights};
 use synod_protocols::{NodeId, wire_format};
 
+/// Time after which the node of a failed member is deleted, in milliseconds. It is as long as in Consul,
+/// because the catalog has the only copy of the services that were registered at a member.
+const MEMBER_RETENTION_MS: u64 = 72 * 3_600_000;
+
 /// The process that represents a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agent {
     /// Name of its node.
     pub node: String,
-    /// Its host. It tells two remote agents with the same node name apart.
+    /// Its host.
     pub address: String,
     /// Time without a heartbeat after which its check becomes critical, in milliseconds.
     pub ttl_ms: u64,
@@ -30,22 +34,19 @@ pub enum Role {
     },
     /// `synod agent`.
     Remote {
-        /// Its key, or the default before it has one.
+        /// Its key.
         key: Key,
+        /// Time for which its node stays in the catalog after a failure, in milliseconds.
+        retention_ms: u64,
     },
 }
 
-wire_format!(enum Role { 1 => Member { id, port }, 2 => Remote { key } });
+wire_format!(enum Role { 1 => Member { id, port }, 2 => Remote { key, retention_ms } });
 
 impl Agent {
     /// True unless this is a member's own agent.
     pub fn is_remote(&self) -> bool {
         matches!(self.role, Role::Remote { .. })
-    }
-
-    /// Returns a remote agent with another key. A member's agent has none.
-    pub fn with_key(&self, key: Key) -> Agent {
-        Agent { role: if self.is_remote() { Role::Remote { key } } else { self.role }, ..self.clone() }
     }
 
     pub(crate) fn record(&self) -> Node {
@@ -72,14 +73,13 @@ impl Agent {
         Some(Service { id: name.clone(), name, port, weights: Weights::EQUAL, ..Service::default() })
     }
 
-    /// Returns the agent's check, given the stored one. A remote agent keeps its key.
-    pub(crate) fn check(&self, stored: Option<&Check>) -> Check {
+    /// Returns the check of a healthy agent.
+    pub(crate) fn check(&self) -> Check {
         let ttl_ms = self.ttl_ms;
-        let probe = match self.role {
-            Role::Member { id, .. } => Probe::Member { member: id, ttl_ms },
-            Role::Remote { key } => {
-                let kept = stored.filter(|check| self.owns(check)).and_then(Check::key);
-                Probe::Agent { address: self.address.clone(), key: kept.unwrap_or(key), ttl_ms }
+        let (probe, deregister_after_ms) = match self.role {
+            Role::Member { id, .. } => (Probe::Member { member: id, ttl_ms }, MEMBER_RETENTION_MS),
+            Role::Remote { key, retention_ms } => {
+                (Probe::Agent { address: self.address.clone(), key, ttl_ms }, retention_ms)
             }
         };
         Check {
@@ -88,6 +88,7 @@ impl Agent {
             status: Status::Passing,
             output: "Agent alive and reachable".to_owned(),
             probe,
+            deregister_after_ms,
             ..Check::default()
         }
     }
@@ -96,7 +97,9 @@ impl Agent {
     pub(crate) fn owns(&self, check: &Check) -> bool {
         match (&check.probe, self.role) {
             (Probe::Member { member, .. }, Role::Member { id, .. }) => *member == id,
-            (Probe::Agent { address, .. }, Role::Remote { .. }) => *address == self.address,
+            (Probe::Agent { address, key, .. }, Role::Remote { key: own, .. }) => {
+                *address == self.address && *key == own
+            }
             _ => false,
         }
     }

@@ -11,6 +11,8 @@ pub const KEY_BYTES_MAX: usize = 15 << 10;
 pub(crate) const NAME_BYTES_MAX: usize = 512;
 
 pub(crate) const HEADER: &[u8] = b"h";
+/// The addresses that members have advertised.
+pub(crate) const MEMBERS: &[u8] = b"a";
 /// By key.
 pub(crate) const ENTRY: u8 = b'e';
 /// By key.

@@ -7,9 +7,9 @@
 //!   transaction.
 //! - Locks and their lock-delay are those of [`synod_replica::model::locks`].
 //! - All time is counted by [leases](synod_replica::leases): sessions, TTL checks, the health of agents, and
-//!   the removal of critical services. None of them ends early, and none needs a wall clock.
+//!   the removal of critical services and failed nodes. None of them ends early, and none needs a wall clock.
 //! - [`blocking`] decides when a blocking query returns.
-//! - [`agent`] keeps a machine in the catalog, and schedules its checks.
+//! - [`agent`] keeps a machine and its registrations in the catalog, and schedules its checks.
 //! - [`api`] and [`dns`] translate requests into commands and queries, and results into responses.
 
 pub mod agent;
@@ -33,17 +33,18 @@ mod reads;
 mod records;
 mod sessions;
 
-pub use author::{Author, Grants};
+pub use author::{Author, Grants, Permissions};
 pub use blocking::{Changes, WaiterId, Waiters};
 pub use command::{
-    Answer, CatalogVerb, Command, Item, Limit, Limits, Op, Proposal, Query, Refusal, Report, Response, Verb,
+    Answer, CatalogVerb, Command, Item, Limit, Limits, Op, Proposal, Publication, Query, Refusal, Report,
+    Response, Stray, Verb,
 };
 pub use identity::{Agent, Role};
 pub use layout::{Counts, KEY_BYTES_MAX};
 pub use listing::{ListReader, Listing};
 pub use model::{Consul, ConsulView, PREFIX};
 pub use records::{
-    Behavior, Check, Content, Entry, HttpProbe, Index, Indexed, Key, MEMBER_CHECK, MEMBER_SERVICE, Node,
-    Pairs, Polling, Probe, Row, Service, Session, SessionId, Status, TaggedAddress, Thresholds, TlsProbe,
-    Transport, Weights,
+    Behavior, Check, CheckKind, Content, Entry, HttpProbe, Index, Indexed, Key, MEMBER_CHECK, MEMBER_SERVICE,
+    Node, Pairs, Polling, Probe, Row, Service, Session, SessionId, Status, TaggedAddress, Thresholds,
+    TlsProbe, Transport, Weights,
 };

@@ -165,8 +165,11 @@ impl Consul {
                 _ = draft.update_check(node, id, *status, output.clone());
             }
             Command::Join { agent } => _ = draft.join(agent),
-            Command::Report { node, reports } => _ = draft.store_reports(node, reports.clone(), limits),
-            Command::Begin { .. } | Command::Expire { .. } => {}
+            Command::JoinRemote { agent, reconciled } => _ = draft.join_remote(agent, *reconciled),
+            Command::Leave { agent } => _ = draft.leave(agent),
+            Command::Publish { agent, publication } => _ = draft.publish(agent, publication, limits),
+            Command::Report { agent, reports, strays } => _ = draft.correct(agent, reports, strays, limits),
+            Command::Advertise { .. } | Command::Begin { .. } | Command::Expire { .. } => {}
         }
         let Usage { records, bytes } = draft.work.get();
         minimum + records + (bytes >> 10) + draft.staged.writes.len() as u64
@@ -263,7 +266,11 @@ impl Consul {
                 draft.update_check(&node, &id, status, output)?
             }
             Command::Join { agent } => draft.join(&agent)?,
-            Command::Report { node, reports } => draft.store_reports(&node, reports, limits)?,
+            Command::JoinRemote { agent, reconciled } => draft.join_remote(&agent, reconciled)?,
+            Command::Leave { agent } => draft.leave(&agent)?,
+            Command::Publish { agent, publication } => draft.publish(&agent, &publication, limits)?,
+            Command::Report { agent, reports, strays } => draft.correct(&agent, &reports, &strays, limits)?,
+            Command::Advertise { member, address, members } => draft.advertise(member, &address, &members)?,
         }
         let old = self.header;
         let new = draft.staged.header;

@@ -8,7 +8,7 @@ use crate::author::{Author, Grants};
 use crate::command::{Command, Op, Refusal};
 use crate::draft::{Draft, Step};
 use crate::records::{MEMBER_CHECK, Probe, Session};
-use synod_auth::{Auth, NameKind, Names, PermissionType};
+use synod_auth::{Auth, PermissionType};
 
 impl Author {
     /// Describes a user. The names are included only if the command needs them, because they go into the log.
@@ -16,13 +16,10 @@ impl Author {
         let name = user.filter(|_| users.is_enabled()).unwrap_or_default();
         let needs_names = match command {
             Command::Txn { ops } => ops.iter().any(|op| !matches!(op, Op::Key { .. })),
-            other => matches!(other, Command::UpdateCheck { .. }),
+            other => matches!(other, Command::UpdateCheck { .. } | Command::Publish { .. }),
         };
-        let names = |kind| match needs_names {
-            true => users.catalog_names(name, kind, PermissionType::Write),
-            false => Names::default(),
-        };
-        let grants = || Grants { services: names(NameKind::Service), nodes: names(NameKind::Node) };
+        let grants =
+            || if needs_names { Grants::of(users, name, PermissionType::Write) } else { Grants::default() };
         Author { user: name.to_owned(), grants: users.check_admin(user).is_err().then(grants) }
     }
 }

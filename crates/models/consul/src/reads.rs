@@ -57,7 +57,6 @@ impl Draft<'_> {
             Op::Node { verb, node } => self.on_node(*verb, node)?,
             Op::Service { verb, node, service } => self.on_service(*verb, node, service)?,
             Op::Check { verb, node, check } => self.on_check(*verb, node, check)?,
-            Op::RequireKey { node, key } => self.require_key(node, *key).map(|()| None)?,
             Op::KeepChecks { node, service, checks } => {
                 self.permit_check(node, service)?;
                 self.keep_checks(node, service, checks).map(|()| None)?

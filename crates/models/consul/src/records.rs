@@ -198,7 +198,7 @@ pub struct Service {
     pub meta: Pairs,
     /// Weights in SRV records.
     pub weights: Weights,
-    /// Stored for clients. Tags can always be changed, because no agent has a copy of them.
+    /// True if an agent leaves the tags in the catalog as clients change them there.
     pub enable_tag_override: bool,
 }
 
@@ -292,19 +292,13 @@ pub struct Check {
     /// Source of results.
     pub probe: Probe,
     /// Time for which the check may be critical before its service is removed, in milliseconds. 0: for ever.
+    /// An agent's own check removes its node.
     pub deregister_after_ms: u64,
 }
 
 wire_format!(struct Check { id, name, service, notes, status, output, probe, deregister_after_ms });
 
-impl Check {
-    /// Returns the key if this is the check of a remote agent.
-    pub(crate) fn key(&self) -> Option<Key> {
-        if let Probe::Agent { key, .. } = self.probe { Some(key) } else { None }
-    }
-}
-
-/// The secret that proves that a request has passed through the [agent](crate::agent) of a node.
+/// A random number that tells a remote [agent](crate::agent) from others with the same node name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Key(pub u64);
 
@@ -337,13 +331,18 @@ pub enum Probe {
         /// Maximum time between two heartbeats, in milliseconds.
         ttl_ms: u64,
     },
-    /// The node's agent connects to an address.
+    /// The node's agent connects to an address. Only a member's agent has such checks in the catalog.
     Connect {
         /// The definition.
         polling: Polling,
     },
     /// A command, which never runs.
     Script,
+    /// A remote agent has the definition, and reports the results.
+    Remote {
+        /// The type of that definition.
+        kind: CheckKind,
+    },
 }
 
 wire_format!(enum Probe {
@@ -353,7 +352,56 @@ wire_format!(enum Probe {
     3 => Connect { polling },
     4 => Script,
     5 => Agent { address, key, ttl_ms },
+    6 => Remote { kind },
 });
+
+impl Probe {
+    /// Returns the type that clients see.
+    pub fn kind(&self) -> CheckKind {
+        match self {
+            Probe::None | Probe::Member { .. } | Probe::Agent { .. } => CheckKind::None,
+            Probe::Ttl { .. } => CheckKind::Ttl,
+            Probe::Connect { polling } => match polling.transport {
+                Transport::Tcp => CheckKind::Tcp,
+                Transport::Http { .. } => CheckKind::Http,
+                Transport::Grpc { .. } => CheckKind::Grpc,
+            },
+            Probe::Script => CheckKind::Script,
+            Probe::Remote { kind } => *kind,
+        }
+    }
+
+    /// True if this is an agent's own check.
+    pub(crate) fn is_agent(&self) -> bool {
+        matches!(self, Probe::Member { .. } | Probe::Agent { .. })
+    }
+
+    /// True if the node's agent reports the results.
+    pub(crate) fn is_reported(&self) -> bool {
+        matches!(self, Probe::Connect { .. } | Probe::Remote { .. })
+    }
+}
+
+/// The type of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are Consul's")]
+pub enum CheckKind {
+    None,
+    Ttl,
+    Tcp,
+    Http,
+    Grpc,
+    Script,
+}
+
+wire_format!(enum CheckKind { 0 => None, 1 => Ttl, 2 => Tcp, 3 => Http, 4 => Grpc, 5 => Script });
+
+impl CheckKind {
+    /// Returns the name in the API.
+    pub fn name(self) -> &'static str {
+        ["", "ttl", "tcp", "http", "grpc", "script"][self as usize]
+    }
+}
 
 /// Definition of a check that an agent runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -368,11 +416,9 @@ pub struct Polling {
     pub timeout_ms: u64,
     /// Number of results in a row before the status changes.
     pub thresholds: Thresholds,
-    /// True if it was registered at a remote agent. That needs no administrator, so a member never runs it.
-    pub is_remote: bool,
 }
 
-wire_format!(struct Polling { target, transport, interval_ms, timeout_ms, thresholds, is_remote });
+wire_format!(struct Polling { target, transport, interval_ms, timeout_ms, thresholds });
 
 /// The protocol of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,6 +3,8 @@
 use ipnet::IpNet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::path::PathBuf;
+use synod_consul::agent::DamagedFile;
 use synod_consul::api::relayed;
 use synod_consul::{Agent, Key};
 use synod_runtime::tls::{ClientFiles, TlsError};
@@ -10,8 +12,10 @@ use synod_runtime::tls::{ClientFiles, TlsError};
 /// Options of an agent.
 #[derive(Clone, Default)]
 pub struct AgentConfig {
-    /// Addresses of the members' ports for Consul's HTTP API, with `https://` for TLS.
+    /// Addresses of some members' ports for Consul's HTTP API, with `https://` for TLS.
     pub members: Vec<String>,
+    /// Directory for the registrations, and for the addresses of all members.
+    pub data_dir: PathBuf,
     /// Name of the node.
     pub node: String,
     /// Address of the node. By default, the one from which this machine reaches the members.
@@ -54,13 +58,37 @@ pub enum AgentError {
         /// The system's error.
         source: io::Error,
     },
+    /// The data directory cannot be used.
+    #[error("Cannot use the directory {}: {source}. Correct that, or set --data-dir.", path.display())]
+    Directory {
+        /// The directory.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The agent's file is invalid.
+    #[error(
+        "Cannot read {}: {source}. To start without its registrations, move it away. Applications must then \
+         register again.",
+        path.display()
+    )]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        source: DamagedFile,
+    },
     /// A certificate or a key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
 }
 
 impl AgentConfig {
-    pub(super) fn identify<'a>(&self, members: impl Iterator<Item = &'a str>) -> Result<Agent, AgentError> {
+    pub(super) fn identify<'a>(
+        &self,
+        members: impl Iterator<Item = &'a str>,
+        key: Key,
+    ) -> Result<Agent, AgentError> {
         let detect = || {
             let routes =
                 members.flat_map(|it| it.to_socket_addrs().into_iter().flatten()).filter_map(source_for);
@@ -69,7 +97,7 @@ impl AgentConfig {
             routes.min_by_key(|address| (address.is_loopback(), *address)).map(|address| address.to_string())
         };
         let address = self.advertise.clone().or_else(detect).ok_or(AgentError::NoRoute)?;
-        relayed::agent(&self.node, &address, Key::default())
+        relayed::agent(&self.node, &address, key)
             .ok_or_else(|| AgentError::Node(format!("{:?} at {address:?}", self.node)))
     }
 

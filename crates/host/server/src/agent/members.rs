@@ -3,10 +3,10 @@
 use super::{AgentConfig, AgentError, Shared};
 use crate::net::Account;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::future::pending;
-use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
-use synod_consul::agent::{Failure, Relay, RelayKind, Timing};
+use synod_consul::agent::{Contact, Failure, Relay, RelayKind, Timing};
 use synod_consul::api::relayed;
 use synod_http_client::http1::{Answer, Connection, NoAnswer, Request};
 use synod_runtime::tls::{Client, Protocol, dial};
@@ -24,13 +24,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum duration of a relayed request, which exceeds that of the longest blocking query.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(660);
 
-/// The members, in an order that differs between agents so that they share the load.
-pub(super) struct Members(Vec<Member>);
-
-pub(super) struct Member {
-    pub address: String,
+/// The connections to the members. A member is named by its address, with `https://` for TLS.
+pub(super) struct Members {
     tls: Option<Client>,
-    idle: RefCell<Vec<Idle>>,
+    idle: RefCell<BTreeMap<String, Vec<Idle>>>,
 }
 
 struct Idle {
@@ -40,87 +37,99 @@ struct Idle {
     credentials: Vec<String>,
 }
 
-impl Members {
-    pub(super) fn new(config: &AgentConfig) -> Result<Members, AgentError> {
-        let mut members = Vec::new();
-        for url in &config.members {
-            let (scheme, address) = url.trim_end_matches('/').split_once("://").unwrap_or(("http", url));
-            let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-            if !has_port || !["http", "https"].contains(&scheme) {
-                return Err(AgentError::Member(url.clone()));
-            }
-            let tls = (scheme == "https").then(|| Client::new(&config.tls)).transpose()?;
-            members.push(Member { address: address.to_owned(), tls, idle: RefCell::default() });
-        }
-        let order = RandomState::new();
-        members.sort_by_key(|member| order.hash_one(&member.address));
-        if members.is_empty() { Err(AgentError::Member(String::new())) } else { Ok(Members(members)) }
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.0.len()
-    }
-
-    pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|member| member.address.as_str())
-    }
-
-    pub(super) fn get(&self, position: usize) -> &Member {
-        &self.0[position]
-    }
-
-    pub(super) fn close_unused(&self) {
-        for member in &self.0 {
-            member.idle.borrow_mut().retain(|idle| idle.since.elapsed() < IDLE_TIMEOUT);
-        }
+/// Returns the configured members, in the form of their names.
+pub(super) fn seeds(config: &AgentConfig) -> Result<Vec<String>, AgentError> {
+    let seed = |url: &String| {
+        let seed = url.trim_end_matches('/').trim_start_matches("http://");
+        let has_port = seed.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let is_valid = has_port && !authority(seed).contains('/');
+        if is_valid { Ok(seed.to_owned()) } else { Err(AgentError::Member(url.clone())) }
+    };
+    if config.members.is_empty() {
+        Err(AgentError::Member(String::new()))
+    } else {
+        config.members.iter().map(seed).collect()
     }
 }
 
-impl Member {
+/// Returns the host and the port of a member.
+pub(super) fn authority(member: &str) -> &str {
+    member.strip_prefix("https://").unwrap_or(member)
+}
+
+impl Members {
+    pub(super) fn new(config: &AgentConfig) -> Result<Members, AgentError> {
+        let has_tls = config.members.iter().any(|member| member.starts_with("https://"));
+        Ok(Members { tls: has_tls.then(|| Client::new(&config.tls)).transpose()?, idle: RefCell::default() })
+    }
+
+    pub(super) fn close_unused(&self) {
+        self.idle.borrow_mut().retain(|_, all| {
+            all.retain(|idle| idle.since.elapsed() < IDLE_TIMEOUT);
+            !all.is_empty()
+        });
+    }
+
+    /// Closes the idle connections to a member that has failed. The next one goes to another address of its
+    /// name, if that has several.
+    pub(super) fn close(&self, member: &str) {
+        self.idle.borrow_mut().remove(member);
+    }
+
     /// Sends a request at most once. The response stays unread until `payer` has memory for it. Heartbeats
-    /// and DNS queries have no payer, because they are few or small, and must never wait for an application.
+    /// and DNS have none, so that they never wait for applications.
     pub(super) async fn send(
         &self,
+        member: &str,
         request: &Request<'_>,
         payer: Option<&Account>,
     ) -> Result<Answer, NoAnswer> {
-        if let Some(connection) = self.take_idle(&credentials(request)) {
-            match self.send_on(connection, request, payer).await {
+        if let Some(connection) = self.take_idle(member, &credentials(request)) {
+            match self.send_on(member, connection, request, payer).await {
                 Err(NoAnswer::NotSent(_)) => {}
                 result => return result,
             }
         }
-        let dialled =
-            timeout(Timing::REMOTE.timeout, dial(&self.address, self.tls.as_ref(), Protocol::Http1)).await;
+        let address = authority(member);
+        let tls = match &self.tls {
+            _ if address == member => None,
+            Some(tls) => Some(tls),
+            None => return Err(NoAnswer::NotSent("it needs TLS, which --join does not use".to_owned())),
+        };
+        let dialled = timeout(Timing::REMOTE.timeout, dial(address, tls, Protocol::Http1)).await;
         let stream = dialled
             .unwrap_or_else(|late| Err(late.into()))
             .map_err(|why| NoAnswer::NotSent(why.to_string()))?;
-        self.send_on(Connection::new(stream, &self.address).await?, request, payer).await
+        self.send_on(member, Connection::new(stream, address).await?, request, payer).await
     }
 
-    fn take_idle(&self, credentials: &[String]) -> Option<Connection> {
-        let mut idle = self.idle.borrow_mut();
+    fn take_idle(&self, member: &str, credentials: &[String]) -> Option<Connection> {
+        let mut all = self.idle.borrow_mut();
+        let idle = all.get_mut(member)?;
         let newest = idle.iter().rposition(|it| it.credentials == credentials)?;
         Some(idle.remove(newest).connection)
     }
 
     async fn send_on(
         &self,
+        member: &str,
         connection: Connection,
         request: &Request<'_>,
         payer: Option<&Account>,
     ) -> Result<Answer, NoAnswer> {
-        let result = exchange(connection, request, payer).await;
-        let mut idle = self.idle.borrow_mut();
         // If the member's machine has restarted, each other connection would lose a request too.
-        let (answer, connection) = result.inspect_err(|_| idle.clear())?;
-        if answer.body.len() > REUSE_BYTES_MAX {
-            return Ok(answer);
+        let (answer, connection) =
+            exchange(connection, request, payer).await.inspect_err(|_| self.close(member))?;
+        if answer.status == relayed::UNAVAILABLE {
+            self.close(member);
+        } else if answer.body.len() <= REUSE_BYTES_MAX {
+            let mut all = self.idle.borrow_mut();
+            let idle = all.entry(member.to_owned()).or_default();
+            if idle.len() == IDLE_MAX {
+                idle.remove(0);
+            }
+            idle.push(Idle { connection, since: Instant::now(), credentials: credentials(request) });
         }
-        if idle.len() == IDLE_MAX {
-            idle.remove(0);
-        }
-        idle.push(Idle { connection, since: Instant::now(), credentials: credentials(request) });
         Ok(answer)
     }
 }
@@ -132,14 +141,14 @@ pub(super) async fn relay(
     request: &Request<'_>,
     payer: Option<&Account>,
 ) -> Result<Answer, NoAnswer> {
-    let contact = || *shared.contact.borrow();
+    let contact = || Contact::clone(&shared.contact.borrow());
     let silence = || NoAnswer::Lost("the member does not respond".to_owned());
     let attempts = async {
-        let mut relay = Relay::new(shared.now(), kind, Timing::REMOTE, shared.members.count(), contact());
+        let mut relay = Relay::new(shared.now(), kind, Timing::REMOTE, &contact());
         loop {
             let result = tokio::select! {
                 biased;
-                result = shared.members.get(relay.member()).send(request, payer) => result,
+                result = shared.members.send(relay.member(), request, payer) => result,
                 () = deadline_of(shared, &relay) => Err(silence()),
             };
             let failure = match &result {
@@ -147,7 +156,7 @@ pub(super) async fn relay(
                 Ok(_) | Err(NoAnswer::NotSent(_)) => Failure::NotExecuted,
                 Err(NoAnswer::Lost(_)) => Failure::Unknown,
             };
-            if !relay.retry(shared.now(), failure, contact()) {
+            if !relay.retry(shared.now(), failure, &contact()) {
                 return result;
             }
         }
@@ -173,7 +182,7 @@ async fn exchange(
 async fn deadline_of(shared: &Shared, relay: &Relay) {
     let mut contact = shared.contact.subscribe();
     loop {
-        let deadline = relay.deadline(*contact.borrow_and_update());
+        let deadline = relay.deadline(&contact.borrow_and_update());
         let expiry = async {
             match deadline {
                 Some(time) => shared.sleep_until(time).await,

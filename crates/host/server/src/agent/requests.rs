@@ -1,23 +1,24 @@
-//! Relays the HTTP requests of applications, each with its own token.
+//! The HTTP requests of applications. Most are relayed, each with its own token.
 
-use super::Shared;
 use super::members::relay;
-use crate::api::consul::{redirect, reply_of, response};
+use super::{Shared, local};
+use crate::api::consul::{authorization, redirect, reply_of, response};
 use crate::config::HTTP_HEADER_BYTES_MAX;
 use crate::net::grpc::SEQUENCER;
 use crate::net::http1::{self, Bounds, Content};
 use crate::net::{ClientConnection, Upload};
 use axum::body::Body;
+use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONNECTION, TRANSFER_ENCODING};
+use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use synod_console::origin::Policy;
-use synod_consul::Key;
-use synod_consul::agent::RelayKind;
-use synod_consul::api::{ENDPOINTS, Endpoint, Reply, relayed};
+use synod_consul::agent::{RelayKind, Token};
+use synod_consul::api::{self, Cluster, Description, ENDPOINTS, Endpoint, Reply, relayed};
 use synod_http_client::http1::{self as client, Answer, NoAnswer};
 use synod_runtime::config::REQUEST_BYTES_MAX_MAX;
 use synod_runtime::tls::Stream;
@@ -30,7 +31,9 @@ static HEADERS: [HeaderName; 3] = [HeaderName::from_static("x-consul-token"), AU
 const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
 /// Time within which a client must send its body, and read some of its response.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for which a registration waits for the node, since applications often start together with the agent.
+/// Maximum number of values in the JSON of a registration, as on a member by default. More are refused.
+const JSON_VALUES_MAX: usize = 100_000;
+/// Time for which a new session waits for the node, since applications often start together with the agent.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves a connection until it closes.
@@ -61,41 +64,72 @@ async fn answer(
         return Ok(response);
     }
     let (head, body) = request.into_parts();
-    let (position, _) = Endpoint::find(head.method.as_str(), head.uri.path())?;
+    let (position, rest) = Endpoint::find(head.method.as_str(), head.uri.path())?;
     let endpoint = &ENDPOINTS[position];
+    if endpoint.is_internal() {
+        return Err(Reply::text(404, "This is an agent, and not a member"));
+    }
     // A blocking query has no use for a body, but would hold its memory for minutes.
     let body = if head.method.is_safe() { Body::empty() } else { body };
     let mut upload =
         Upload::begin(body, connection, REQUEST_BYTES_MAX_MAX, TRANSFER_TIMEOUT).await.map_err(reply_of)?;
     let body = upload.finish().await.map_err(reply_of)?;
 
-    let key = if endpoint.needs_node() { await_key(shared).await? } else { Key::default() };
-    let identity = relayed::header(&shared.agent, key);
+    if endpoint.is_local() {
+        let mut response = response(answer_locally(shared, endpoint, &head, rest, body).await?);
+        if endpoint.stops_agent() && response.status().is_success() {
+            has_left.set(true);
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        return Ok(response);
+    }
+    if endpoint.needs_node() {
+        await_node(shared).await?;
+    }
+
+    let identity = (relayed::HEADER, shared.identity.as_str());
     let request = client::Request {
         method: &head.method,
         path: &format!("{}{}", relayed::PREFIX, head.uri.path_and_query().map_or("", |it| it.as_str())),
-        headers: &relayed_headers(&head.headers).chain([(relayed::HEADER, &*identity)]).collect::<Vec<_>>(),
+        headers: &relayed_headers(&head.headers).chain([identity]).collect::<Vec<_>>(),
         body: &body,
     };
     let kind = endpoint.relay_kind();
-    let result = relay(shared, kind, &request, Some(&connection.memory)).await;
-    let mut response = convert(result.map_err(|why| failure(kind, &why))?);
-
-    if response.status().is_success() && endpoint.changes_checks() {
-        shared.checks_changed.notify_one();
-    } else if response.status().is_success() && endpoint.stops_agent() {
-        has_left.set(true);
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    let relaying = relay(shared, kind, &request, Some(&connection.memory));
+    if !endpoint.describes_agent() {
+        return Ok(convert(relaying.await.map_err(|why| failure(kind, &why))?));
     }
-    Ok(response)
+    match shared.unless_failing(relaying).await {
+        Some(Ok(answer)) if !answer.status.is_server_error() => Ok(convert(answer)),
+        _ => Ok(response(Description::Agent.reply(&local::site(shared).await, &Cluster::default()))),
+    }
 }
 
-async fn await_key(shared: &Shared) -> Result<Key, Reply> {
-    let mut contact = shared.contact.subscribe();
-    // Ignore the timeout: the key is still missing then.
-    let _ = timeout(JOIN_TIMEOUT, contact.wait_for(|contact| contact.key.is_some())).await;
-    let key = contact.borrow().key;
-    key.ok_or(Reply::text(500, "This agent's node is not in the catalog: see the agent's log"))
+async fn answer_locally(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    head: &Parts,
+    rest: &str,
+    body: Bytes,
+) -> Result<Reply, Reply> {
+    if head.headers.contains_key(SEQUENCER) {
+        return Err(Reply::text(400, "An agent's registrations cannot depend on a sequencer"));
+    }
+    let target = (rest, head.uri.query().unwrap_or_default());
+    let site = local::site(shared).await;
+    let token =
+        authorization(&head.headers, api::Request::new(&site, target, Bytes::new(), &|| 0)?.text("token"));
+    // Such a token could never be sent to a member.
+    HeaderValue::from_str(&token).map_err(|_| Reply::text(403, "ACL not found"))?;
+
+    let admitted = local::admit(shared, Token(token)).await?;
+    http1::check_json(&body, JSON_VALUES_MAX).map_err(reply_of)?;
+    local::answer(shared, admitted, endpoint, target, body).await
+}
+
+async fn await_node(shared: &Shared) -> Result<(), Reply> {
+    let joined = timeout(JOIN_TIMEOUT, shared.until(|| shared.contact.borrow().has_node)).await;
+    joined.map_err(|_| Reply::text(500, "This agent's node is not in the catalog: see the agent's log"))
 }
 
 fn relayed_headers(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {

@@ -2,6 +2,7 @@
 
 use super::{Config, Url};
 use ipnet::IpNet;
+use std::net::IpAddr;
 use synod_consul::api::{RequestLimits, Site};
 use synod_consul::dns::is_host_name;
 use synod_consul::{Agent, Role};
@@ -23,6 +24,12 @@ impl Config {
             ttl_ms: AGENT_TTL_MS,
         };
         Site { agent, datacenter: config.consul_datacenter.clone(), limits: config.consul_limits() }
+    }
+
+    /// Returns the address of Consul's HTTP API for the agents of other machines, if they can reach it.
+    pub(crate) fn consul_address(config: &Settings<Config>) -> Option<String> {
+        let me = config.me()?;
+        advertised(config.listen_consul.as_ref()?, me.clients.as_ref().unwrap_or(&me.peers))
     }
 
     /// Returns the listen addresses for Consul's HTTP API and for DNS.
@@ -62,6 +69,40 @@ impl Config {
         }
         for text in self.consul_check_networks.iter().filter(|text| text.parse::<IpNet>().is_err()) {
             problems.push(format!("consul-check-networks: {text:?} is not a network: write 10.0.0.0/8"));
+        }
+    }
+}
+
+/// Combines a listen address with the address for clients. A name is preferred, because certificates have it.
+fn advertised(listen: &str, clients: &str) -> Option<String> {
+    let ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+    let is_loopback = |host: &str| host == "localhost" || ip(host).is_some_and(|ip| ip.is_loopback());
+    let (bound, port) = listen.rsplit_once(':')?;
+    let (host, _) = clients.rsplit_once(':')?;
+    if is_loopback(bound) && !is_loopback(host) {
+        None
+    } else if ip(bound).is_some_and(|ip| ip.is_unspecified()) || (ip(host).is_none() && !is_loopback(host)) {
+        Some(format!("{host}:{port}"))
+    } else {
+        Some(listen.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agents_learn_an_address_that_other_machines_can_reach() {
+        for (listen, clients, expected) in [
+            ("0.0.0.0:8500", "10.0.0.1:2379", Some("10.0.0.1:8500")),
+            ("[::]:8500", "[fd00::1]:2379", Some("[fd00::1]:8500")),
+            ("10.1.0.1:8500", "10.0.0.1:2379", Some("10.1.0.1:8500")),
+            ("10.0.0.1:8500", "n1.example:2379", Some("n1.example:8500")),
+            ("127.0.0.2:8500", "localhost:2379", Some("127.0.0.2:8500")),
+            ("127.0.0.1:8500", "10.0.0.1:2379", None),
+        ] {
+            assert_eq!(advertised(listen, clients).as_deref(), expected, "{listen}, {clients}");
         }
     }
 }

@@ -28,6 +28,7 @@ impl ConsulState {
 pub(super) fn settings(config: &Settings<Config>) -> consul::Config {
     consul::Config {
         agent: config.listen_consul.is_some().then(|| Config::consul_site(config).agent),
+        address: Config::consul_address(config).unwrap_or_default(),
         datacenter: config.consul_datacenter.clone(),
         dns_user: config.consul_dns_user.clone(),
         limits: Limits {

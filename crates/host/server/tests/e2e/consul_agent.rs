@@ -8,9 +8,11 @@ use hickory_proto::rr::RecordType;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use synod_server::Config;
-use synod_server::agent::{self, AgentConfig};
+use synod_server::agent::{self, AgentConfig, Stop};
+use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 /// The agent of the node `app`. Dropping it stops it.
@@ -18,7 +20,9 @@ pub(crate) struct Agent {
     /// Its ports, in the form that the helpers for members take.
     pub ports: Config,
     thread: JoinHandle<()>,
-    _running: oneshot::Sender<()>,
+    stop: oneshot::Sender<Stop>,
+    config: AgentConfig,
+    directory: Arc<TempDir>,
 }
 
 impl Agent {
@@ -32,27 +36,41 @@ impl Agent {
     fn start_with(members: Vec<String>, change: impl FnOnce(&mut AgentConfig)) -> Agent {
         let mut ports = Config::default();
         open_ports(&mut ports);
+        let directory = Arc::new(tempfile::tempdir().expect("a directory"));
         let mut config = AgentConfig {
             members,
+            data_dir: directory.path().join("agent"),
             node: "app".to_owned(),
             listen: address(&ports).to_owned(),
             dns_listen: ports.listen_dns.clone().expect("an open port"),
             ..AgentConfig::default()
         };
         change(&mut config);
+        Agent::run(ports, config, directory)
+    }
 
-        let (running, stopped) = oneshot::channel();
+    fn run(ports: Config, config: AgentConfig, directory: Arc<TempDir>) -> Agent {
+        let (stop, stopped) = oneshot::channel();
+        let own = config.clone();
+        let kept = Arc::clone(&directory);
         let thread = std::thread::spawn(move || {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-            runtime.block_on(async {
-                tokio::select! {
-                    result = agent::run(config) => result.expect("the agent starts"),
-                    _ = stopped => {}
-                }
-            });
+            let stop = async { stopped.await.unwrap_or(Stop::Restart) };
+            runtime.block_on(agent::run(own, stop)).expect("the agent runs");
+            drop(kept);
         });
-        Agent { ports, thread, _running: running }
+        Agent { ports, thread, stop, config, directory }
+    }
+
+    /// Stops the agent, and starts it again with its file after `meanwhile`.
+    fn restart(self, stop: Stop, meanwhile: impl FnOnce()) -> Agent {
+        self.stop.send(stop).expect("it runs");
+        self.thread.join().expect("it ends");
+        meanwhile();
+        let agent = Agent::run(self.ports, self.config, self.directory);
+        surely(&agent.ports, "GET", "agent/self", &Value::Null);
+        agent
     }
 
     fn put(&self, target: &str, body: Value) -> Value {
@@ -96,11 +114,52 @@ fn a_restarted_agent_runs_the_checks_that_were_registered_before() {
     agent.put("agent/service/register", json!({"Name": "db", "Check": check}));
     agent.await_dns(ResponseCode::NoError);
 
-    drop(agent);
-    application.down(0);
-    let agent = Agent::start(&cluster, |_| {});
+    let agent = agent.restart(Stop::Restart, || application.down(0));
     agent.await_dns(ResponseCode::NXDomain);
     application.up(0);
+    agent.await_dns(ResponseCode::NoError);
+}
+
+#[test]
+fn a_restart_keeps_the_sessions_and_leaving_keeps_only_the_registrations() {
+    let cluster = Cluster::with(1, open_ports);
+    let count = |path| surely(&cluster.configs[0], "GET", path, &Value::Null).json().as_array().map(Vec::len);
+    let counts = || ["session/list", "catalog/service/db"].map(count);
+    let agent = Agent::start(&cluster, |_| {});
+    agent.put("agent/service/register", json!({"Name": "db"}));
+    agent.put("session/create", json!({"Checks": []}));
+    agent.await_dns(ResponseCode::NoError);
+
+    let agent = agent.restart(Stop::Restart, || assert_eq!(counts(), [Some(1); 2]));
+    let agent = agent.restart(Stop::Leave, || assert_eq!(counts(), [Some(0); 2]));
+    agent.await_dns(ResponseCode::NoError);
+}
+
+#[test]
+fn an_agent_remembers_the_members_that_it_has_learned() {
+    let mut cluster = Cluster::with(3, open_ports);
+    let agent = Agent::start(&cluster, |config| config.members.truncate(1));
+    until("the addresses in the file", || {
+        let content = std::fs::read(agent.config.data_dir.join("AGENT")).ok()?;
+        cluster.configs.iter().all(|it| String::from_utf8_lossy(&content).contains(address(it))).then_some(())
+    });
+    let agent = agent.restart(Stop::Restart, || cluster.down(0));
+    agent.put("agent/service/register", json!({"Name": "db"}));
+    agent.await_dns(ResponseCode::NoError);
+}
+
+#[test]
+fn a_registration_without_a_quorum_outlasts_a_restart_and_is_published_later() {
+    let mut cluster = Cluster::with(3, open_ports);
+    let agent = Agent::start(&cluster, |_| {});
+    cluster.down(0);
+    cluster.down(1);
+    let local = address(&agent.ports);
+    assert_eq!(ask(local, "PUT", "/v1/agent/service/register", &[], r#"{"Name": "db"}"#).status, 200);
+
+    let agent = agent.restart(Stop::Restart, || {});
+    assert_eq!(ask(address(&agent.ports), "GET", "/v1/agent/service/db", &[], "").status, 200);
+    cluster.up(0);
     agent.await_dns(ResponseCode::NoError);
 }
 

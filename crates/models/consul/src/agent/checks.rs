@@ -1,14 +1,14 @@
-//! Schedules the HTTP, TCP and gRPC checks of a node. The host has the sockets.
+//! Schedules the checks of a node, and keeps their results. The host has the sockets.
 //!
 //! A check that hangs occupies a socket until its timeout, and sockets are limited. So each check runs in a
 //! [`Pool`] with others that have behaved alike. A run that turns out to be slow leaves its pool at once.
 
-use super::heartbeat::{Assigned, checksum};
+use super::heartbeat::{ListedCheck, checksum};
 use crate::catalog::shortened;
 use crate::command::Report;
-use crate::records::{Status, Transport};
+use crate::records::{Check, Index, Polling, Probe, Status, Transport};
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
+use std::mem::{self, discriminant};
 use std::time::Duration;
 use synod_protocols::Time;
 
@@ -32,14 +32,12 @@ pub struct ProbeRequest {
     pub target: String,
     /// The protocol.
     pub transport: Transport,
-    /// See [`Polling::is_remote`](crate::Polling::is_remote).
-    pub is_remote: bool,
     /// True if the previous run has succeeded, so that this one may use resources that the host reserves.
     pub was_healthy: bool,
 }
 
 /// The result of a [`ProbeRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProbeResult {
     /// The status, before the check's thresholds.
     pub status: Status,
@@ -61,7 +59,19 @@ enum Pool {
 
 const POOLS: [Pool; 4] = [Pool::New, Pool::Quick, Pool::Slow, Pool::Hanging];
 
-/// The checks of a node. Each is either in a queue or running.
+/// The part of a check that its agent needs.
+#[derive(PartialEq, Eq)]
+pub(super) struct Definition {
+    id: String,
+    /// Tells a check from a deleted one with the same id, if the catalog has the only copy.
+    create_index: Index,
+    probe: Probe,
+    /// Time for which it may be critical before its service is removed.
+    removal: Option<Duration>,
+    initial: Option<ProbeResult>,
+}
+
+/// The checks of a node. Each HTTP, TCP or gRPC check is either in a queue or running.
 #[derive(Default)]
 pub(super) struct Checks {
     all: BTreeMap<String, Scheduled>,
@@ -69,6 +79,8 @@ pub(super) struct Checks {
     queues: [BTreeSet<(Time, String)>; POOLS.len()],
     running: BTreeMap<RunId, Run>,
     last_run: RunId,
+    /// No result expires and no service is overdue before this time.
+    expiry: Option<Time>,
     /// Runs that the host must cancel.
     pub(super) cancelled: Vec<RunId>,
     /// True if there may be results to report.
@@ -77,13 +89,26 @@ pub(super) struct Checks {
 }
 
 struct Scheduled {
-    stored: Assigned,
-    /// The last result that has reached its threshold.
+    definition: Definition,
+    /// `None` while the catalog lacks the check.
+    stored: Option<Stored>,
+    /// The last result that has reached its threshold. Without one, the catalog keeps its own.
     result: Option<ProbeResult>,
     /// Numbers of consecutive results. One of them is 0.
     successes: u64,
     failures: u64,
     output_due_at: Time,
+    /// Time at which the check becomes critical, unless there is an update or a successful run.
+    expires_at: Option<Time>,
+    critical_since: Option<Time>,
+}
+
+/// The result in the catalog.
+#[derive(Clone, Copy)]
+struct Stored {
+    modify_index: Index,
+    status: Status,
+    output_checksum: u64,
 }
 
 struct Run {
@@ -93,25 +118,47 @@ struct Run {
     timeout: Duration,
 }
 
+impl Definition {
+    /// Returns a check of a member's node, if the agent must run it.
+    pub(super) fn of_listed(listed: &ListedCheck) -> Option<Definition> {
+        let probe = Probe::Connect { polling: listed.polling.clone()? };
+        let id = listed.id.clone();
+        Some(Definition { id, create_index: listed.create_index, probe, removal: None, initial: None })
+    }
+
+    /// Returns a check of a remote agent. It sends no requests until its registration is verified.
+    pub(super) fn of_registered(check: &Check, is_verified: bool) -> Definition {
+        let is_held = !is_verified && matches!(check.probe, Probe::Connect { .. });
+        let has_removal = !is_held && !check.service.is_empty() && check.deregister_after_ms > 0;
+        let initial = match is_held {
+            true => critical("The check runs once a member has verified the token of its registration"),
+            false => ProbeResult { status: check.status, output: check.output.clone() },
+        };
+        Definition {
+            id: check.id.clone(),
+            create_index: Index::default(),
+            probe: if is_held { Probe::None } else { check.probe.clone() },
+            removal: has_removal.then(|| Duration::from_millis(check.deregister_after_ms)),
+            initial: Some(initial),
+        }
+    }
+}
+
 impl Checks {
-    /// Replaces the checks. One whose definition is unchanged keeps its schedule and its results.
-    pub(super) fn assign(&mut self, now: Time, checks: Vec<Assigned>) {
+    /// Replaces the checks. One of the same type keeps its result, and an equal one also its schedule.
+    pub(super) fn assign(&mut self, now: Time, definitions: impl Iterator<Item = Definition>) {
         let mut old = mem::take(&mut self.all);
         let mut added = Vec::new();
-        for stored in checks {
-            let is_same = |it: &Scheduled| {
-                it.stored.create_index == stored.create_index && it.stored.polling == stored.polling
-            };
-            let Some(mut kept) = old.remove(&stored.id).filter(is_same) else {
-                added.push(stored);
-                continue;
-            };
-            if kept.stored.output_checksum != stored.output_checksum {
-                kept.output_due_at = now + OUTPUT_INTERVAL;
+        for definition in definitions {
+            match old
+                .remove(&definition.id)
+                .filter(|it| it.definition.create_index == definition.create_index)
+            {
+                Some(kept) if kept.definition.probe == definition.probe => {
+                    self.all.insert(definition.id.clone(), Scheduled { definition, ..kept });
+                }
+                predecessor => added.push(Scheduled::new(now, definition, predecessor)),
             }
-            kept.stored = stored;
-            self.has_news |= kept.news(now).is_some();
-            self.all.insert(kept.stored.id.clone(), kept);
         }
 
         for queue in &mut self.queues {
@@ -123,14 +170,100 @@ impl Checks {
             is_kept
         });
 
-        for stored in added {
-            let id = stored.id.clone();
-            self.queues[Pool::New as usize].insert((now, id.clone()));
-            self.all.insert(
-                id,
-                Scheduled { stored, result: None, successes: 0, failures: 0, output_due_at: now },
-            );
+        for check in added {
+            let id = check.definition.id.clone();
+            if matches!(check.definition.probe, Probe::Connect { .. }) {
+                self.queues[Pool::New as usize].insert((now, id.clone()));
+            }
+            self.has_news |= check.news(now).is_some();
+            self.all.insert(id, check);
         }
+        self.update_expiry();
+    }
+
+    /// Lets the checks of an agent that has restarted continue with the results in the catalog. An HTTP, TCP
+    /// or gRPC check must have had a successful run by the `deadline`, if there is one.
+    pub(super) fn resume(&mut self, deadline: Option<Time>) {
+        for check in self.all.values_mut() {
+            match check.definition.probe {
+                Probe::Connect { .. } => check.expires_at = deadline,
+                Probe::Ttl { .. } => {}
+                _ => continue,
+            }
+            check.result = None;
+            check.critical_since = None;
+        }
+        self.update_expiry();
+    }
+
+    /// Makes all HTTP, TCP and gRPC checks critical until they have run again.
+    pub(super) fn fail_probes(&mut self, now: Time) {
+        for check in self.all.values_mut().filter(|it| matches!(it.definition.probe, Probe::Connect { .. })) {
+            check.set_result(now, critical("The agent was suspended, and has not run the check since"));
+            self.has_news = true;
+        }
+        self.update_expiry();
+    }
+
+    /// Takes the results that the catalog has.
+    pub(super) fn on_stored(&mut self, now: Time, listed: &[ListedCheck]) {
+        let listed = BTreeMap::from_iter(listed.iter().map(|check| (&check.id, check)));
+        for (id, check) in &mut self.all {
+            let stored =
+                listed.get(id).map(|&&ListedCheck { modify_index, status, output_checksum, .. }| Stored {
+                    modify_index,
+                    status,
+                    output_checksum,
+                });
+            let checksums = [check.stored, stored].map(|it| it.map(|it| it.output_checksum));
+            if matches!(checksums, [Some(old), Some(new)] if old != new) {
+                check.output_due_at = now + OUTPUT_INTERVAL;
+            }
+            check.stored = stored;
+            self.has_news |= check.news(now).is_some();
+        }
+    }
+
+    /// Takes the update of a TTL check.
+    pub(super) fn update(&mut self, now: Time, id: &str, result: ProbeResult) {
+        let Some(check) = self.all.get_mut(id) else { return };
+        check.set_result(now, result);
+        check.renew(now);
+        self.has_news |= check.news(now).is_some();
+        self.expiry = self.expiry.into_iter().chain(check.next_expiry()).min();
+    }
+
+    /// Makes expired checks critical. Returns those whose services must be removed.
+    pub(super) fn expire(&mut self, now: Time) -> Vec<String> {
+        if self.expiry.is_none_or(|time| now < time) {
+            return Vec::new();
+        }
+        let mut overdue = Vec::new();
+        for (id, check) in &mut self.all {
+            if check.expires_at.take_if(|time| now >= *time).is_some() {
+                let is_ttl = matches!(check.definition.probe, Probe::Ttl { .. });
+                let output = if is_ttl { "TTL expired" } else { "No successful run since the agent's start" };
+                check.set_result(now, critical(output));
+                self.has_news = true;
+            }
+            overdue.extend(check.removal_at().filter(|time| now >= *time).map(|_| id.clone()));
+        }
+        self.update_expiry();
+        overdue
+    }
+
+    /// Returns the result of a check, or else the status in the catalog.
+    pub(super) fn result(&self, id: &str) -> Option<ProbeResult> {
+        let check = self.all.get(id)?;
+        check
+            .result
+            .clone()
+            .or_else(|| Some(ProbeResult { status: check.stored?.status, output: String::new() }))
+    }
+
+    /// True if the catalog lacks the result of a check.
+    pub(super) fn is_news(&self, id: &str) -> bool {
+        self.all.get(id).is_some_and(|check| check.news(Time::ZERO).is_some())
     }
 
     /// Handles runs that are late, and returns the runs to begin.
@@ -146,7 +279,7 @@ impl Checks {
                 && let Some((_, id)) = self.queues[pool as usize].pop_first()
             {
                 let check = &self.all[&id];
-                let timeout = Duration::from_millis(check.stored.polling.timeout_ms.max(1));
+                let timeout = Duration::from_millis(check.polling().timeout_ms.max(1));
                 self.last_run.0 += 1;
                 requests.push((self.last_run, check.request()));
                 self.running.insert(self.last_run, Run { id, pool, began: now, timeout });
@@ -157,18 +290,19 @@ impl Checks {
 
     pub(super) fn deadline(&self) -> Option<Time> {
         let starts = POOLS.into_iter().filter_map(|pool| self.next_run_at(pool));
-        self.running.values().map(Run::deadline).chain(starts).min()
+        self.running.values().map(Run::deadline).chain(starts).chain(self.expiry).min()
     }
 
     pub(super) fn on_result(&mut self, now: Time, number: RunId, result: ProbeResult) {
         let Some(run) = self.running.remove(&number) else { return };
         let check = self.all.get_mut(&run.id).expect("a run is cancelled when its check is removed");
-        check.count(result);
+        check.count(now, result);
+        self.expiry = self.expiry.into_iter().chain(check.next_expiry()).min();
         self.runs_finished += 1;
         self.has_news |= check.news(now).is_some();
 
         let pool = if now.since(run.began) < SLOW.min(run.timeout) { Pool::Quick } else { check.slow_pool() };
-        let pause = Duration::from_millis(check.stored.polling.interval_ms);
+        let pause = Duration::from_millis(check.polling().interval_ms);
         self.queues[pool as usize].insert((now + pause, run.id));
     }
 
@@ -176,18 +310,19 @@ impl Checks {
     /// that were stored longest ago, so that checks which keep changing cannot starve the others.
     pub(super) fn reports(&mut self, now: Time) -> Vec<Report> {
         self.has_news = false;
-        let mut news: Vec<_> = self.all.values().filter_map(|it| Some((&it.stored, it.news(now)?))).collect();
-        news.sort_by_key(|(stored, result)| (stored.status == result.status, stored.modify_index));
+        let mut news: Vec<_> =
+            self.all.iter().filter_map(|(id, it)| Some((id, it.stored?, it.news(now)?))).collect();
+        news.sort_by_key(|(_, stored, result)| (stored.status == result.status, stored.modify_index));
 
         let mut reports = Vec::new();
         let mut bytes = 0;
-        for (stored, result) in news {
-            bytes += size_of::<Report>() + stored.id.len() + result.output.len();
+        for (id, stored, result) in news {
+            bytes += size_of::<Report>() + id.len() + result.output.len();
             if bytes > REPORTS_BYTES_MAX {
                 break;
             }
             let ProbeResult { status, output } = result.clone();
-            reports.push(Report { id: stored.id.clone(), index: stored.modify_index, status, output });
+            reports.push(Report { id: id.clone(), index: stored.modify_index, status, output });
         }
         reports
     }
@@ -208,6 +343,10 @@ impl Checks {
         }
     }
 
+    fn update_expiry(&mut self) {
+        self.expiry = self.all.values().filter_map(Scheduled::next_expiry).min();
+    }
+
     fn next_run_at(&self, pool: Pool) -> Option<Time> {
         self.queues[pool as usize].first().filter(|_| self.has_room(pool)).map(|(time, _)| *time)
     }
@@ -218,18 +357,46 @@ impl Checks {
 }
 
 impl Scheduled {
+    fn new(now: Time, definition: Definition, predecessor: Option<Scheduled>) -> Scheduled {
+        let mut check = Scheduled {
+            stored: predecessor.as_ref().and_then(|old| old.stored),
+            result: None,
+            successes: 0,
+            failures: 0,
+            output_due_at: now,
+            expires_at: None,
+            critical_since: None,
+            definition,
+        };
+        let has_same_type =
+            |old: &Scheduled| discriminant(&old.definition.probe) == discriminant(&check.definition.probe);
+        if let Some(old) = predecessor.filter(has_same_type) {
+            check = Scheduled { definition: check.definition, output_due_at: now, ..old };
+        } else if let Some(initial) = check.definition.initial.clone() {
+            check.set_result(now, initial);
+        }
+        check.renew(now);
+        check
+    }
+
+    fn polling(&self) -> &Polling {
+        let Probe::Connect { polling } = &self.definition.probe else {
+            unreachable!("only these checks run")
+        };
+        polling
+    }
+
     fn request(&self) -> ProbeRequest {
-        let polling = &self.stored.polling;
+        let polling = self.polling();
         ProbeRequest {
             target: polling.target.clone(),
             transport: polling.transport.clone(),
-            is_remote: polling.is_remote,
             was_healthy: self.successes > 0,
         }
     }
 
-    fn count(&mut self, result: ProbeResult) {
-        let thresholds = self.stored.polling.thresholds;
+    fn count(&mut self, now: Time, result: ProbeResult) {
+        let thresholds = self.polling().thresholds;
         let has_reached_threshold = if result.status == Status::Critical {
             self.successes = 0;
             self.failures += 1;
@@ -237,25 +404,50 @@ impl Scheduled {
         } else {
             self.failures = 0;
             self.successes += 1;
+            self.expires_at = None;
             self.successes >= thresholds.successes
         };
         if has_reached_threshold {
-            self.result = Some(ProbeResult { output: shortened(&result.output).to_owned(), ..result });
+            self.expires_at = None;
+            self.set_result(now, result);
         }
     }
 
-    /// Returns the result if it should be stored.
+    fn set_result(&mut self, now: Time, result: ProbeResult) {
+        let is_critical = result.status == Status::Critical;
+        self.critical_since = is_critical.then(|| self.critical_since.unwrap_or(now));
+        self.result = Some(ProbeResult { output: shortened(&result.output).to_owned(), ..result });
+    }
+
+    /// Restarts the timer of a TTL check.
+    fn renew(&mut self, now: Time) {
+        if let Probe::Ttl { ttl_ms } = self.definition.probe {
+            self.expires_at = Some(now + Duration::from_millis(ttl_ms));
+        }
+    }
+
+    fn removal_at(&self) -> Option<Time> {
+        Some(self.critical_since? + self.definition.removal?)
+    }
+
+    fn next_expiry(&self) -> Option<Time> {
+        self.expires_at.into_iter().chain(self.removal_at()).min()
+    }
+
+    /// Returns the result if it should be stored. A client's output is never delayed.
     fn news(&self, now: Time) -> Option<&ProbeResult> {
+        let stored = self.stored?;
+        let is_output_due =
+            now >= self.output_due_at || !matches!(self.definition.probe, Probe::Connect { .. });
         self.result.as_ref().filter(|result| {
-            let has_new_output =
-                now >= self.output_due_at && checksum(&result.output) != self.stored.output_checksum;
-            result.status != self.stored.status || has_new_output
+            result.status != stored.status
+                || (is_output_due && checksum(result.output.as_bytes()) != stored.output_checksum)
         })
     }
 
     fn slow_pool(&self) -> Pool {
-        let status = self.result.as_ref().map_or(self.stored.status, |result| result.status);
-        if status == Status::Critical { Pool::Hanging } else { Pool::Slow }
+        let status = self.result.as_ref().map(|result| result.status).or(self.stored.map(|it| it.status));
+        if status.unwrap_or_default() == Status::Critical { Pool::Hanging } else { Pool::Slow }
     }
 }
 
@@ -266,4 +458,8 @@ impl Run {
             Pool::Slow | Pool::Hanging => self.began + self.timeout,
         }
     }
+}
+
+fn critical(output: &str) -> ProbeResult {
+    ProbeResult { status: Status::Critical, output: output.to_owned() }
 }

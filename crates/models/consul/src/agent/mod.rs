@@ -5,23 +5,40 @@
 //!
 //! **A lease replaces gossip.** The node's check `serfHealth` has a lease, which each heartbeat renews. So
 //! the check becomes critical if the machine fails or cannot reach a quorum, and the sessions that depend on
-//! it end.
+//! it end. All checks that the agent runs become critical with it, because their results are out of date.
 //!
-//! **The catalog has the only copy of all registrations.** Unlike Consul's agent, this one stores nothing, so
-//! it has no copy to reconcile and no tokens of applications on its disk. It [relays](Relay) registrations
-//! like any other request, and learns its checks from the response to a heartbeat.
+//! **A remote agent owns its registrations**, and keeps them in its [`AgentFile`]. The response to a
+//! heartbeat has the catalog's [`Inventory`] of the node, and the agent removes every difference. That one
+//! mechanism publishes new registrations, and repairs the catalog after an outage, a restore or a mistake. A
+//! member's agent has no file, and takes its checks from the inventory.
 //!
-//! **An agent has a key.** A check makes an agent send requests, so only its own applications may register
-//! one. The cluster gives a random [`Key`](crate::Key) to the agent that has a node, and refuses relayed
-//! registrations without it. That also fences an agent whose node name has passed to another machine.
+//! **Each change depends on the inventory that has caused it**, so a delayed message changes nothing that is
+//! newer. A failed node becomes healthy only when its inventory is right again.
+//!
+//! **A machine has no permissions for services.** Otherwise any machine could take the place of any service.
+//! So each [`Publication`] has the token of the application that has registered it.
+//!
+//! **An agent has a [`Key`](crate::Key)**, which it draws once for each boot. An agent with another key gets
+//! the node only after the lease has expired, and without its services and sessions.
 
 mod checks;
+mod file;
 mod heartbeat;
+mod members;
+mod reconciliation;
+mod registry;
 mod relay;
 mod runner;
 
 pub(crate) use checks::REPORTS_BYTES_MAX;
 pub use checks::{ProbeRequest, ProbeResult, RunId};
-pub use heartbeat::{Acknowledgement, Assigned, Assignment, Heartbeat};
+pub use file::{AgentFile, DamagedFile, Start};
+pub use heartbeat::{Acknowledgement, Directory, Heartbeat, Inventory, ListedCheck, ListedService, Standing};
+pub use members::{Contact, Timing};
+pub(crate) use registry::PUBLICATION_BYTES_MAX;
+pub use registry::{Caller, Subject, Token};
 pub use relay::{Failure, Relay, RelayKind};
-pub use runner::{Contact, HeartbeatId, HeartbeatResult, Runner, Timing, Work};
+pub use runner::{HeartbeatResult, MessageId, PublicationResult, Runner, Work};
+
+#[cfg(doc)]
+use crate::Publication;

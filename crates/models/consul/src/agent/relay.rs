@@ -4,7 +4,7 @@
 //! query moves when they do. If they reach nobody, it fails before the node's lease expires, so the holder of
 //! a lock learns in time that it is cut off.
 
-use super::runner::{Contact, Timing};
+use super::members::{Contact, Timing};
 use std::time::Duration;
 use synod_protocols::Time;
 
@@ -37,39 +37,38 @@ pub enum Failure {
 #[derive(Debug)]
 pub struct Relay {
     kind: RelayKind,
-    members: usize,
     /// Minimum duration of an attempt.
     grace: Duration,
     /// The members of the failed attempts.
-    failed: Vec<usize>,
-    member: usize,
+    failed: Vec<String>,
+    member: String,
     began: Time,
 }
 
 impl Relay {
-    /// Begins the first attempt, at one of this number of members.
-    pub fn new(now: Time, kind: RelayKind, timing: Timing, members: usize, contact: Contact) -> Relay {
+    /// Begins the first attempt.
+    pub fn new(now: Time, kind: RelayKind, timing: Timing, contact: &Contact) -> Relay {
         let grace = match kind {
             RelayKind::Write => timing.timeout * WRITE_TIMEOUTS,
             RelayKind::Idempotent => timing.timeout,
             RelayKind::Lookup => timing.timeout / LOOKUP_FACTOR,
         };
-        Relay { kind, members, grace, failed: Vec::new(), member: contact.member, began: now }
+        Relay { kind, grace, failed: Vec::new(), member: contact.members[0].clone(), began: now }
     }
 
-    /// Returns the position of the member for the current attempt.
-    pub fn member(&self) -> usize {
-        self.member
+    /// Returns the address of the member for the current attempt.
+    pub fn member(&self) -> &str {
+        &self.member
     }
 
     /// Returns the time at which the host abandons the attempt, unless the contact changes before.
-    pub fn deadline(&self, contact: Contact) -> Option<Time> {
-        let is_alive = contact.member == self.member && !contact.is_lost;
+    pub fn deadline(&self, contact: &Contact) -> Option<Time> {
+        let is_alive = contact.members[0] == self.member && !contact.is_lost;
         (!is_alive || self.kind == RelayKind::Lookup).then(|| self.began + self.grace)
     }
 
     /// Ends the current attempt. Returns true if another one begins, and false if the request has failed.
-    pub fn retry(&mut self, now: Time, failure: Failure, contact: Contact) -> bool {
+    pub fn retry(&mut self, now: Time, failure: Failure, contact: &Contact) -> bool {
         let has_waited = now >= self.began + self.grace;
         match self.kind {
             RelayKind::Write if failure == Failure::Unknown => return false,
@@ -78,11 +77,10 @@ impl Relay {
             RelayKind::Idempotent if has_waited && failure == Failure::Unknown => self.failed.clear(),
             _ => {}
         }
-        self.failed.push(self.member);
+        self.failed.push(self.member.clone());
 
-        let mut candidates = (0..self.members).map(|offset| (contact.member + offset) % self.members);
-        let Some(member) = candidates.find(|member| !self.failed.contains(member)) else { return false };
-        self.member = member;
+        let Some(member) = contact.members.iter().find(|it| !self.failed.contains(it)) else { return false };
+        self.member = member.clone();
         self.began = now;
         true
     }

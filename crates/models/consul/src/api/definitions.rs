@@ -319,7 +319,6 @@ fn probe(request: &Request<'_>, fields: Fields<'_>) -> Parsed<Probe> {
             polling: Polling {
                 target,
                 transport: transport(request, fields)?,
-                is_remote: request.site.agent.is_remote(),
                 interval_ms: interval_ms.max(INTERVAL_MS_MIN),
                 timeout_ms: match fields.millis("Timeout")? {
                     0 => TIMEOUT_MS_DEFAULT,

@@ -1,9 +1,7 @@
 //! Records as JSON.
 
 use super::{Reply, Site};
-use crate::records::{
-    Behavior, Check, Entry, Indexed, Node, Pairs, Probe, Row, Service, Session, TaggedAddress, Transport,
-};
+use crate::records::{Behavior, Check, Entry, Indexed, Node, Pairs, Row, Service, Session, TaggedAddress};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -156,20 +154,10 @@ pub(super) fn nested(row: &Row, datacenter: &str) -> Value {
 pub(super) fn check(row: &Row, check: &Indexed<Check>) -> Value {
     let service = row.service.as_ref().filter(|service| service.id == check.service);
     let (name, tags) = service.map_or(("", &[][..]), |service| (&service.name, &service.tags));
-    let kind = match &check.probe {
-        Probe::None | Probe::Member { .. } | Probe::Agent { .. } => "",
-        Probe::Ttl { .. } => "ttl",
-        Probe::Connect { polling } => match polling.transport {
-            Transport::Tcp => "tcp",
-            Transport::Http { .. } => "http",
-            Transport::Grpc { .. } => "grpc",
-        },
-        Probe::Script => "script",
-    };
     let document = json!({
         "Node": row.node.name, "CheckID": check.id, "Name": check.name, "Status": check.status.name(),
         "Notes": check.notes, "Output": check.output, "ServiceID": check.service, "ServiceName": name,
-        "ServiceTags": tags, "Type": kind, "Definition": {},
+        "ServiceTags": tags, "Type": check.probe.kind().name(), "Definition": {},
     });
     indexed(document, check)
 }

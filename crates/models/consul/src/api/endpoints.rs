@@ -6,7 +6,6 @@ use super::view::{Form, View};
 use super::{Action, Description, DnsPacket, Parsed, Read, Reply, Request, bad, relayed, unsupported};
 use crate::agent::RelayKind;
 use crate::command::{CatalogVerb, Command, Op, Query, Verb};
-use crate::identity::Role;
 use crate::records::{Content, Index, Node, SessionId, Status};
 use synod_auth::Access::{Admin, Open, User};
 use synod_auth::{Access, Route, Scope};
@@ -39,6 +38,10 @@ pub const ENDPOINTS: &[Endpoint] = &[
     endpoint("Consul PUT /v1/txn", User, txn),
     endpoint("Consul GET /v1/synod/locks", READ_KEYS, |r| read(r, Query::Locks, Form::List)),
     endpoint("Consul PUT /v1/synod/agent/heartbeat", WRITE_CATALOG, relayed::heartbeat),
+    endpoint("Consul PUT /v1/synod/agent/publish", WRITE_CATALOG, |r| {
+        write(r, relayed::publication(r)?, Form::True)
+    }),
+    endpoint("Consul GET /v1/synod/agent/permissions", User, |_| Ok(Action::Authorize)),
     endpoint("Consul PUT /v1/synod/agent/dns", READ_CATALOG, |r| {
         Ok(Action::Resolve(DnsPacket { bytes: r.body.clone(), is_udp: r.has("udp") }))
     }),
@@ -106,26 +109,26 @@ pub const ENDPOINTS: &[Endpoint] = &[
         local(r, Query::NodeServices(r.node()), Form::AgentServices)
     }),
     endpoint("Consul GET /v1/agent/service/", READ_CATALOG, |r| {
-        let op = service_op(CatalogVerb::Get, r.node(), r.named("service ID")?);
-        local(r, Query::Txn(vec![op]), Form::AgentService)
+        r.named("service ID")?;
+        local(r, Query::NodeServices(r.node()), Form::AgentService)
     }),
     endpoint("Consul GET /v1/agent/checks", READ_CATALOG, |r| {
         local(r, Query::NodeChecks(r.node()), Form::AgentChecks)
     }),
     endpoint("Consul PUT /v1/agent/service/register", WRITE_CATALOG, |r| {
-        change_own(r, defined(r, definitions::service_registration)?)
+        change(r, defined(r, definitions::service_registration)?, Form::Empty)
     }),
     endpoint("Consul PUT /v1/agent/service/deregister/", WRITE_CATALOG, |r| {
         deregister(r, service_op, r.named("service ID")?)
     }),
     endpoint("Consul PUT /v1/agent/service/maintenance/", WRITE_CATALOG, |r| {
-        change_own(r, definitions::maintenance(r, r.named("service ID")?)?)
+        change(r, definitions::maintenance(r, r.named("service ID")?)?, Form::Empty)
     }),
     endpoint("Consul PUT /v1/agent/maintenance", WRITE_CATALOG, |r| {
-        change_own(r, definitions::maintenance(r, String::new())?)
+        change(r, definitions::maintenance(r, String::new())?, Form::Empty)
     }),
     endpoint("Consul PUT /v1/agent/check/register", WRITE_CATALOG, |r| {
-        change_own(r, defined(r, definitions::check_registration)?)
+        change(r, defined(r, definitions::check_registration)?, Form::Empty)
     }),
     endpoint("Consul PUT /v1/agent/check/deregister/", WRITE_CATALOG, |r| {
         deregister(r, check_op, r.named("check ID")?)
@@ -151,7 +154,7 @@ pub const ENDPOINTS: &[Endpoint] = &[
     }),
     // A member notices new certificates by itself, and no other setting can be reloaded.
     endpoint("Consul PUT /v1/agent/reload", Admin, |r| describe(r, Description::Nothing)),
-    endpoint("Consul PUT /v1/agent/leave", Admin, leave),
+    endpoint("Consul PUT /v1/agent/leave", Admin, |_| Ok(Action::Leave)),
 ];
 
 /// Beginnings of paths that Synod leaves out.
@@ -207,47 +210,42 @@ impl Endpoint {
 
     /// True unless the body is a value or a binary message.
     pub fn takes_json(&self) -> bool {
-        !self.name().ends_with("/v1/kv/") && !self.name().contains("/v1/synod/agent/")
+        !self.name().ends_with("/v1/kv/") && !self.is_internal()
     }
 
-    /// True if a request changes the node of its agent, which must therefore be in the catalog.
-    pub fn needs_node(&self) -> bool {
-        self.is_put_of(&[
-            "session/create",
-            "agent/service/",
-            "agent/check/",
-            "agent/maintenance",
-            "agent/leave",
-        ])
+    /// True if a remote agent serves a request from its own registrations, instead of relaying it.
+    pub fn is_local(&self) -> bool {
+        self.is_in(&["agent/service", "agent/check", "agent/maintenance", "agent/leave"])
     }
 
-    /// True if a request may add or remove checks that its agent runs.
-    pub fn changes_checks(&self) -> bool {
-        self.needs_node() && self.name().contains("register")
+    /// True if only remote agents send such requests.
+    pub fn is_internal(&self) -> bool {
+        self.is_in(&["synod/agent/"])
     }
 
-    /// True if a remote agent stops after it has relayed a request successfully.
+    /// True if a request describes its agent, which is possible without a member.
+    pub fn describes_agent(&self) -> bool {
+        self.is_in(&["agent/self"])
+    }
+
+    /// True if a remote agent stops after a successful request.
     pub fn stops_agent(&self) -> bool {
-        self.is_put_of(&["agent/leave"])
+        self.is_in(&["agent/leave"])
+    }
+
+    /// True if a relayed request needs the node of its agent in the catalog.
+    pub fn needs_node(&self) -> bool {
+        self.is_in(&["session/create"])
     }
 
     /// Returns the rule by which a remote agent retries a request.
     pub fn relay_kind(&self) -> RelayKind {
-        let renewals = [
-            "session/renew/",
-            "agent/check/pass/",
-            "agent/check/warn/",
-            "agent/check/fail/",
-            "agent/check/update/",
-        ];
-        let is_idempotent = self.name().starts_with("GET") || self.is_put_of(&renewals);
+        let is_idempotent = self.name().starts_with("GET") || self.is_in(&["session/renew/"]);
         if is_idempotent { RelayKind::Idempotent } else { RelayKind::Write }
     }
 
-    fn is_put_of(&self, areas: &[&str]) -> bool {
-        self.name()
-            .strip_prefix("PUT /v1/")
-            .is_some_and(|path| areas.iter().any(|area| path.starts_with(area)))
+    fn is_in(&self, areas: &[&str]) -> bool {
+        self.name().split_once(" /v1/").is_some_and(|(_, path)| areas.iter().any(|it| path.starts_with(it)))
     }
 
     /// Translates a request.
@@ -326,27 +324,11 @@ fn deregister(
     id: String,
 ) -> Parsed<Action> {
     let ops = [CatalogVerb::Get, CatalogVerb::Delete].map(|verb| op(verb, request.node(), id.clone()));
-    change_own(request, ops.into())
-}
-
-/// Stops a member. A remote agent leaves the catalog instead, and then stops by itself.
-fn leave(request: &Request<'_>) -> Parsed<Action> {
-    if !request.site.agent.is_remote() {
-        return Ok(Action::Leave);
-    }
-    change_own(request, vec![Op::Node { verb: CatalogVerb::Delete, node: request.site.agent.record() }])
+    change(request, ops.into(), Form::Empty)
 }
 
 fn defined(request: &Request<'_>, parse: fn(&Request<'_>, Fields<'_>) -> Parsed<Vec<Op>>) -> Parsed<Vec<Op>> {
     parse(request, Fields::of(&request.json()?)?)
-}
-
-/// Changes the node of the agent that has received the request.
-fn change_own(request: &Request<'_>, mut ops: Vec<Op>) -> Parsed<Action> {
-    if let Role::Remote { key } = request.site.agent.role {
-        ops.insert(0, Op::RequireKey { node: request.node(), key });
-    }
-    change(request, ops, Form::Empty)
 }
 
 fn change(request: &Request<'_>, ops: Vec<Op>, form: Form) -> Parsed<Action> {

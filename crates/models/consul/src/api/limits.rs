@@ -5,6 +5,8 @@
 use super::{Parsed, Reply};
 use crate::command::{Command, Limit, Op, Verb};
 use crate::footprint;
+use synod_protocols::Wire;
+use synod_protocols::wire::{DecodeError, Reader};
 
 /// Limits of the member that serves a request. Beyond them, the response has the status 413.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +32,24 @@ impl Default for RequestLimits {
     }
 }
 
+impl Wire for RequestLimits {
+    fn encode(&self, out: &mut Vec<u8>) {
+        for limit in [self.ops_max, self.key_bytes_max, self.value_bytes_max, self.record_bytes_max] {
+            (limit as u64).encode(out);
+        }
+    }
+
+    fn decode(input: &mut Reader) -> Result<RequestLimits, DecodeError> {
+        let mut next = || u64::decode(input).map(|limit| limit as usize);
+        Ok(RequestLimits {
+            ops_max: next()?,
+            key_bytes_max: next()?,
+            value_bytes_max: next()?,
+            record_bytes_max: next()?,
+        })
+    }
+}
+
 impl RequestLimits {
     pub(super) fn check(&self, command: &Command) -> Parsed<()> {
         match command {
@@ -37,6 +57,12 @@ impl RequestLimits {
             Command::CreateSession { session } => {
                 self.check_count("Session contains too many checks", session.checks.len())?;
                 self.check_record(footprint::of(session))
+            }
+            Command::Publish { publication, .. } => {
+                let services = publication.services.iter().map(footprint::of);
+                services
+                    .chain(publication.checks.iter().map(footprint::of))
+                    .try_for_each(|it| self.check_record(it))
             }
             _ => Ok(()),
         }

@@ -17,6 +17,7 @@ mod view;
 pub use documents::{Cluster, Description};
 pub use endpoints::{ENDPOINTS, Endpoint};
 pub use limits::RequestLimits;
+pub use permissions::Readable;
 pub use request::{Request, Site};
 pub use view::View;
 
@@ -38,11 +39,13 @@ pub enum Action {
     Renew(SessionId, View),
     /// Serves the heartbeat of a remote agent.
     Heartbeat(Heartbeat),
+    /// Tells a remote agent the permissions of its client.
+    Authorize,
     /// Answers a DNS query that a remote agent has received.
     Resolve(DnsPacket),
     /// Describes the cluster.
     Describe(Description),
-    /// Stops the member.
+    /// Stops the member, or lets a remote agent leave.
     Leave,
 }
 
@@ -96,6 +99,8 @@ pub enum Operation {
     Renew(SessionId),
     /// Serves the heartbeat of a remote agent.
     Heartbeat(Heartbeat),
+    /// Returns the caller's [`Permissions`](crate::Permissions).
+    Authorize,
     /// Returns the [`Cluster`].
     Describe,
     /// Stops the member.
@@ -127,6 +132,7 @@ impl Action {
             Action::Renew(session, view) => (Operation::Renew(session), Rendering::View(view)),
             Action::Describe(description) => (Operation::Describe, Rendering::Description(description)),
             Action::Heartbeat(heartbeat) => (Operation::Heartbeat(heartbeat), Rendering::Empty),
+            Action::Authorize => (Operation::Authorize, Rendering::Empty),
             Action::Resolve(packet) => (Operation::Describe, Rendering::Dns(packet)),
             Action::Leave => (Operation::Leave, Rendering::Empty),
         }

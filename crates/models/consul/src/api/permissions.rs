@@ -1,15 +1,47 @@
 //! The permissions for the data that a request names. It also needs that of its [endpoint](super::ENDPOINTS).
 //!
 //! The names in a write to the catalog are checked when it is applied, against its [`Author`](crate::Author).
+//! A list leaves out the records that are not [`Readable`].
 
 use super::Write;
-use crate::command::{Command, Op, Query};
-use crate::records::{Check, Probe};
-use synod_auth::{Auth, AuthError, NameKind, PermissionType, Scope};
+use crate::author::{Grants, Permissions};
+use crate::command::{Command, Item, Op, Query};
+use crate::records::{Check, Index, Probe};
+use bytes::Bytes;
+use synod_auth::{Auth, AuthError, NameKind, PermissionType, Ranges, Scope};
 use synod_replica::map::end_of_prefix;
 
+/// The part of a list that a user may see.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Readable {
+    /// All of it.
+    #[default]
+    All,
+    /// These keys, and the folders that may contain them.
+    Keys(Ranges),
+    /// These services and nodes.
+    Catalog(Grants),
+}
+
+impl Readable {
+    pub(super) fn includes(&self, item: &Item) -> bool {
+        match (self, item) {
+            (Readable::All, _) => true,
+            // Only a folder has no index.
+            (Readable::Keys(ranges), Item::Entry(folder)) if folder.create_index == Index(0) => {
+                ranges.overlaps(&folder.key, &range_end(&folder.key))
+            }
+            (Readable::Keys(ranges), Item::Entry(entry)) => ranges.contains(&entry.key),
+            (Readable::Catalog(grants), Item::Row(row)) => {
+                grants.can_read(&row.node.name, row.service.as_deref())
+            }
+            _ => false,
+        }
+    }
+}
+
 impl Query {
-    /// Checks that a user may read all that the query names.
+    /// Checks that a user may read the record that the query names, or may see a part of its list.
     ///
     /// # Errors
     /// The user lacks a permission.
@@ -19,16 +51,42 @@ impl Query {
                 return ops.iter().try_for_each(|op| Subject::of(op).check(users, user, access_of(op)));
             }
             Query::Key(key) => Subject::Key(key),
-            Query::Tree(prefix) | Query::Keys { prefix, .. } => Subject::Prefix(prefix),
-            Query::Locks => Subject::Prefix(b""),
+            Query::Tree(prefix) | Query::Keys { prefix, .. } => Subject::SomeKeys(prefix),
+            Query::Locks => Subject::SomeKeys(b""),
             Query::Session(_) | Query::Sessions | Query::NodeSessions(_) => return Ok(()),
             Query::Service(name) | Query::Health(name) => Subject::Name(NameKind::Service, name),
-            Query::Node(name) | Query::NodeServices(name) | Query::NodeChecks(name) => {
-                Subject::Name(NameKind::Node, name)
+            Query::Node(name) => Subject::Name(NameKind::Node, name),
+            Query::Nodes
+            | Query::Agents
+            | Query::Services
+            | Query::Checks
+            | Query::NodeServices(_)
+            | Query::NodeChecks(_) => {
+                return users.check_scope(user, Scope::ConsulCatalog, Some(PermissionType::Read));
             }
-            Query::Nodes | Query::Agents | Query::Services | Query::Checks => Subject::Catalog,
         };
         subject.check(users, user, PermissionType::Read)
+    }
+
+    /// Returns the part of the result that a user may see, if the query is [permitted](Query::permit).
+    pub fn readable(&self, users: &Auth, user: Option<&str>) -> Readable {
+        let keys = |prefix| match Subject::Prefix(prefix).check(users, user, PermissionType::Read) {
+            Ok(()) => Readable::All,
+            Err(_) => Readable::Keys(users.readable_consul_keys(user.unwrap_or_default())),
+        };
+        match self {
+            Query::Tree(prefix) | Query::Keys { prefix, .. } => keys(prefix),
+            Query::Locks => keys(b""),
+            Query::Nodes
+            | Query::Agents
+            | Query::Services
+            | Query::Checks
+            | Query::NodeServices(_)
+            | Query::NodeChecks(_) => {
+                Permissions::of(users, user).reads.map_or(Readable::All, Readable::Catalog)
+            }
+            _ => Readable::All,
+        }
     }
 }
 
@@ -49,6 +107,8 @@ impl Write {
 enum Subject<'a> {
     Key(&'a [u8]),
     Prefix(&'a [u8]),
+    /// Any key with this prefix, for reading.
+    SomeKeys(&'a [u8]),
     Name(NameKind, &'a str),
     Catalog,
     /// A check that makes a member send requests from its own machine.
@@ -60,11 +120,7 @@ impl Subject<'_> {
         match op {
             Op::Key { key, verb } if verb.is_tree() => Subject::Prefix(key),
             Op::Key { key, .. } => Subject::Key(key),
-            Op::Check { check: Check { probe: Probe::Connect { polling }, .. }, .. }
-                if !polling.is_remote =>
-            {
-                Subject::MemberProbe
-            }
+            Op::Check { check: Check { probe: Probe::Connect { .. }, .. }, .. } => Subject::MemberProbe,
             _ => Subject::Catalog,
         }
     }
@@ -72,17 +128,23 @@ impl Subject<'_> {
     fn check(self, users: &Auth, user: Option<&str>, access: PermissionType) -> Result<(), AuthError> {
         match self {
             Subject::Key(key) => users.check_consul_keys(user, (key, b""), access),
-            // No key follows such a prefix. In permissions, a zero byte is the end of all keys.
-            Subject::Prefix(key) if key.iter().all(|byte| *byte == u8::MAX) => {
-                users.check_consul_keys(user, (key, b"\0"), access)
-            }
-            Subject::Prefix(key) => users.check_consul_keys(user, (key, &end_of_prefix(key)), access),
+            Subject::Prefix(key) => users.check_consul_keys(user, (key, &range_end(key)), access),
+            Subject::SomeKeys(key) => Subject::Prefix(key).check(users, user, access).or_else(|denial| {
+                let readable = users.readable_consul_keys(user.unwrap_or_default());
+                if readable.overlaps(key, &range_end(key)) { Ok(()) } else { Err(denial) }
+            }),
             Subject::Name(kind, name) => users.check_catalog_name(user, kind, name, access),
             Subject::MemberProbe => users.check_admin(user),
             Subject::Catalog if access == PermissionType::Read => users.check_whole_catalog(user),
             Subject::Catalog => users.check_scope(user, Scope::ConsulCatalog, Some(access)),
         }
     }
+}
+
+/// Returns the end of a prefix, as permissions have it.
+fn range_end(prefix: &[u8]) -> Bytes {
+    // No key follows such a prefix. In permissions, a zero byte is the end of all keys.
+    if prefix.iter().all(|byte| *byte == u8::MAX) { Bytes::from_static(b"\0") } else { end_of_prefix(prefix) }
 }
 
 fn access_of(op: &Op) -> PermissionType {

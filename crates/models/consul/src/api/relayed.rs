@@ -1,11 +1,12 @@
 //! The HTTP protocol between `synod agent` and a member.
 
-use super::{Action, Parsed, Reply, Request, bad};
-use crate::agent::{Acknowledgement, Heartbeat, REPORTS_BYTES_MAX, Timing};
-use crate::command::Refusal;
+use super::{Action, Parsed, Reply, Request, RequestLimits, bad};
+use crate::agent::{Acknowledgement, Heartbeat, PUBLICATION_BYTES_MAX, REPORTS_BYTES_MAX, Timing};
+use crate::author::Permissions;
+use crate::command::{Command, Publication, Refusal};
 use crate::dns::is_host_name;
 use crate::identity::{Agent, Role};
-use crate::records::Key;
+use crate::records::{Check, Key, MEMBER_CHECK, Probe};
 use core::net::IpAddr;
 use synod_protocols::Wire;
 
@@ -16,6 +17,10 @@ pub const PREFIX: &str = "/relay";
 pub const HEADER: &str = "synod-agent";
 /// Path of heartbeats.
 pub const HEARTBEAT: &str = "/v1/synod/agent/heartbeat";
+/// Path of publications, behind the [`PREFIX`]. The response is `false` if the inventory has changed.
+pub const PUBLISH: &str = "/v1/synod/agent/publish";
+/// Path at which an agent asks for the permissions of a token, behind the [`PREFIX`].
+pub const PERMISSIONS: &str = "/v1/synod/agent/permissions";
 /// Path of DNS queries. With `?udp`, the response fits into the client's datagram.
 pub const DNS: &str = "/v1/synod/agent/dns";
 /// Status of a relayed request that this member has not executed, but another one may.
@@ -30,13 +35,13 @@ pub fn agent(node: &str, address: &str, key: Key) -> Option<Agent> {
         node: node.to_owned(),
         address: address.to_owned(),
         ttl_ms: Timing::REMOTE_TTL_MS,
-        role: Role::Remote { key },
+        role: Role::Remote { key, retention_ms: Timing::REMOTE_RETENTION_MS },
     })
 }
 
 /// Returns the value of [`HEADER`].
-pub fn header(agent: &Agent, key: Key) -> String {
-    format!("{} {} {}", agent.node, agent.address, key.0)
+pub fn header(agent: &Agent) -> String {
+    format!("{} {} {}", agent.node, agent.address, key_of(agent).0)
 }
 
 /// Parses the value of [`HEADER`]. Anybody can send one, so only the log checks its key.
@@ -60,16 +65,48 @@ pub fn acknowledgement(result: &Result<Acknowledgement, Refusal>) -> Reply {
     }
 }
 
+/// Creates the response with a caller's permissions. It has the member's limits too, because the agent
+/// parses the caller's request.
+pub fn permissions(permissions: Permissions, limits: RequestLimits) -> Reply {
+    Reply::text(200, (permissions, limits).to_bytes())
+}
+
 pub(super) fn heartbeat(request: &Request<'_>) -> Parsed<Action> {
     if request.body.len() > 2 * REPORTS_BYTES_MAX {
         return invalid();
     }
     let Ok(sent) = Heartbeat::from_bytes(request.body.clone()) else { return invalid() };
-    // The sender chooses neither its role nor the time of its lease.
-    let Some(agent) = agent(&sent.agent.node, &sent.agent.address, Key::default()) else { return invalid() };
+    // The sender chooses neither its role nor its times.
+    let Some(agent) = agent(&sent.agent.node, &sent.agent.address, key_of(&sent.agent)) else {
+        return invalid();
+    };
     Ok(Action::Heartbeat(Heartbeat { agent, ..sent }))
 }
 
-fn invalid<T>() -> Parsed<T> {
+pub(super) fn publication(request: &Request<'_>) -> Parsed<Command> {
+    let agent = request.site.agent.clone();
+    // The lengths of the lists and the index add a few bytes.
+    if request.body.len() > PUBLICATION_BYTES_MAX + 64 || !agent.is_remote() {
+        return invalid();
+    }
+    let Ok(publication) = Publication::from_bytes(request.body.clone()) else { return invalid() };
+    // Any other check would make a member send requests, or would belong to an agent itself.
+    let is_valid = |check: &Check| matches!(check.probe, Probe::Remote { .. }) && check.id != MEMBER_CHECK;
+    if publication.checks.iter().all(is_valid) {
+        Ok(Command::Publish { agent, publication })
+    } else {
+        invalid()
+    }
+}
+
+fn key_of(agent: &Agent) -> Key {
+    if let Role::Remote { key, .. } = agent.role { key } else { Key::default() }
+}
+
+/// Refuses a request that no agent of this release sends.
+///
+/// # Errors
+/// Always.
+pub fn invalid<T>() -> Result<T, Reply> {
     bad("The request of the agent is invalid: use `synod agent` from the same release as the members")
 }

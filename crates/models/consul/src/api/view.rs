@@ -1,7 +1,8 @@
 //! Selection and form of results.
 
 use super::filter::{ANY_KEY, Filter};
-use super::{Parsed, Reply, Request, bad, documents};
+use super::{Parsed, Readable, Reply, Request, bad, documents};
+use crate::catalog::unknown;
 use crate::command::{Item, Limit, Refusal, Response};
 use crate::records::{
     Check, Indexed, MEMBER_CHECK, MEMBER_SERVICE, Node, Pairs, Row, Service, Status, TaggedAddress,
@@ -61,6 +62,7 @@ pub struct View {
     only_passing: bool,
     filters: Vec<Filter>,
     is_pretty: bool,
+    readable: Readable,
 }
 
 impl View {
@@ -75,6 +77,7 @@ impl View {
             only_passing: form == Form::Nested && request.flag("passing")?,
             filters: Vec::new(),
             is_pretty: request.has("pretty"),
+            readable: Readable::All,
             form,
         };
         for text in request.all("filter").filter(|text| !text.trim().is_empty()) {
@@ -93,10 +96,15 @@ impl View {
         Ok(view)
     }
 
+    /// Leaves out the records that the client may not see.
+    pub fn limited_to(self, readable: Readable) -> View {
+        View { readable, ..self }
+    }
+
     /// Creates the response.
     pub fn reply(&self, result: &Response) -> Reply {
         let mut reply = match result {
-            Ok(items) => self.success(items),
+            Ok(items) => self.success(&Vec::from_iter(items.iter().filter(|it| self.readable.includes(it)))),
             Err(refusal) => self.failure(refusal),
         };
         if self.is_pretty
@@ -128,7 +136,7 @@ impl View {
         text(status)
     }
 
-    fn success(&self, items: &[Item]) -> Reply {
+    fn success(&self, items: &[&Item]) -> Reply {
         let by = |field: &str| -> Value {
             self.selected(items)
                 .map(|one| (one[field].as_str().unwrap_or_default().to_owned(), one))
@@ -137,7 +145,7 @@ impl View {
         let node = |row: &Row, services: Value| {
             Value::from_iter([("Node", documents::node(&row.node, &self.datacenter)), ("Services", services)])
         };
-        Reply::json(&match (&self.form, items.first()) {
+        Reply::json(&match (&self.form, items.first().copied()) {
             (Form::Empty, _) => return Reply::text(200, ""),
             (Form::Entries | Form::Raw | Form::Keys, None) => return Reply::text(404, ""),
             (Form::Renewed, None) => {
@@ -152,7 +160,7 @@ impl View {
                 let results = items.iter().map(|item| Value::from_iter([self.record(item)]));
                 return list_between(r#"{"Results":"#, results, r#","Errors":null}"#);
             }
-            (Form::Keys, _) => items.iter().filter_map(key).collect(),
+            (Form::Keys, _) => items.iter().copied().filter_map(key).collect(),
             (Form::SessionId, Some(Item::Session(session))) => json!({"ID": session.id.to_string()}),
             (Form::Node, Some(Item::Row(row))) => node(row, by("ID")),
             (Form::NodeList, Some(Item::Row(row))) => node(row, self.selected(items).collect()),
@@ -160,7 +168,11 @@ impl View {
             (Form::Tags, _) => self.tags(items),
             (Form::AgentServices, _) => by("ID"),
             (Form::AgentChecks, _) => by("CheckID"),
-            (Form::AgentService, _) => self.selected(items).next().into(),
+            (Form::AgentService, _) => match self.selected(items).find(|service| service["ID"] == *self.name)
+            {
+                Some(service) => service,
+                None => return self.failure(&unknown("service", &self.name)),
+            },
             _ => return list(self.selected(items)),
         })
     }
@@ -178,8 +190,8 @@ impl View {
         }
     }
 
-    fn selected(&self, items: &[Item]) -> impl Iterator<Item = Value> {
-        let rows = items.iter().filter_map(Item::row).filter(|row| {
+    fn selected(&self, items: &[&Item]) -> impl Iterator<Item = Value> {
+        let rows = items.iter().copied().filter_map(Item::row).filter(|row| {
             self.tags.iter().all(|tag| row.service.as_ref().is_some_and(|service| service.has_tag(tag)))
                 && self.node_meta.iter().all(|pair| row.node.meta.contains(pair))
                 && (!self.only_passing || row.status() == Status::Passing)
@@ -223,7 +235,7 @@ impl View {
         }]
     }
 
-    fn tags(&self, items: &[Item]) -> Value {
+    fn tags(&self, items: &[&Item]) -> Value {
         let mut services = BTreeMap::<String, BTreeSet<String>>::new();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         for instance in self.selected(items) {

@@ -2,8 +2,8 @@
 
 use super::*;
 use synod_consul::agent::{
-    Acknowledgement, Assigned, Assignment, Contact, Failure, HeartbeatResult, ProbeResult, Relay, RelayKind,
-    Runner, Timing, Work,
+    Acknowledgement, AgentFile, Contact, Failure, HeartbeatResult, Inventory, ListedCheck, ProbeResult,
+    Relay, RelayKind, Runner, Standing, Start, Timing, Work,
 };
 use synod_consul::{Index, Polling, Report, Status, Thresholds};
 use synod_protocols::Time;
@@ -33,41 +33,35 @@ fn services_and_sessions_of_an_agent_depend_on_it_and_not_on_the_member() {
     assert_eq!(member.column("agent/members", "/Status"), json!([1, 1, 4]));
 
     member.expire(REMOTE_TTL);
-    member.enter(remote("b", "::1", 2));
+    member.enter(remote("b", "::1", 1));
     assert_eq!(member.column("health/service/web?passing", "/Node/Node"), json!(["b"]));
     assert_eq!(member.get("session/list"), json!([]));
 }
 
 #[test]
-fn a_critical_service_is_removed_only_after_its_agent_was_present_for_the_whole_time() {
-    let minutes = |count: u64| Duration::from_secs(60 * count);
-    let mut member = Member::new();
-    member.enter(remote("a", "::1", 1));
-    let check = json!({"TTL": "10s", "DeregisterCriticalServiceAfter": "2m"});
-    member.put("agent/service/register", json!({"Name": "web", "Check": check}));
-    for time in [REMOTE_TTL, minutes(2), minutes(60)] {
-        assert_eq!(member.expire(time), 1);
+fn a_member_keeps_the_services_of_a_predecessor_only_on_the_same_machine() {
+    for (id, address, expected) in [(2, "127.0.0.1", json!(["m"])), (3, "::2", json!([]))] {
+        let mut member = Member::new();
+        member.put("agent/service/register", web());
+        member.expire(MEMBER_TTL);
+        let role = Role::Member { id: NodeId(id), port: 1 };
+        member.enter(Agent { address: address.into(), role, ..member.site.agent.clone() });
+        assert_eq!(member.column("catalog/service/web", "/Node"), expected);
     }
-
-    member.enter(remote("a", "::1", 1));
-    assert_eq!(member.expire(minutes(60)), 1);
-    assert_eq!(member.column("catalog/service/web", "/Node"), json!(["a"]));
-    member.expire(minutes(2));
-    assert_eq!(member.get("catalog/service/web"), json!([]));
 }
 
 #[test]
-fn a_node_name_passes_to_another_machine_only_after_a_failure_which_fences_the_first() {
+fn the_checks_of_a_failed_member_must_run_again_and_its_node_is_removed_after_three_days() {
     let mut member = Member::new();
-    member.enter(remote("a", "::1", 1));
-    member.join(&remote("a", "::1", 2)).expect("it is the same agent");
-    assert!(member.join(&remote("A", "::2", 3)).is_err());
-    member.put("agent/service/register", web());
+    let check = json!({"TCP": ":80", "Interval": "1s", "Status": "passing"});
+    member.put("agent/service/register", json!({"Name": "web", "Check": check}));
+    member.expire(MEMBER_TTL);
+    member.enter(member.site.agent.clone());
+    assert_eq!(member.column("health/checks/web", "/Status"), json!(["critical"]));
 
-    member.expire(REMOTE_TTL);
-    member.join(&remote("a", "::2", 3)).expect("the first has failed");
-    assert_eq!(member.call("PUT agent/service/register", web()).0, 500);
-    assert_eq!(member.consul.acknowledge(&member.site.agent, Index(0)), Ok(Acknowledgement::default()));
+    member.expire(MEMBER_TTL);
+    member.expire(Duration::from_secs(72 * 3_600));
+    assert_eq!(member.consul.counts().catalog, 0);
 }
 
 #[test]
@@ -84,44 +78,46 @@ fn a_delayed_result_does_not_replace_a_newer_one() {
     let index = member.consul.index();
     for status in [Status::Warning, Status::Passing] {
         let report = Report { id: "service:web".into(), index, status, output: String::new() };
-        member.apply(Command::Report { node: "m".into(), reports: vec![report] }).expect("never refused");
+        member
+            .apply(Command::Report {
+                agent: member.site.agent.clone(),
+                reports: vec![report],
+                strays: Vec::new(),
+            })
+            .expect("never refused");
     }
     assert_eq!(member.column("health/checks/web", "/Status"), json!(["warning"]));
 }
 
-fn assigned(id: &str, thresholds: Thresholds) -> Assigned {
-    Assigned {
-        id: id.to_owned(),
-        create_index: Index(1),
-        modify_index: Index(1),
-        polling: Polling {
-            target: id.into(),
-            interval_ms: 1_000,
-            timeout_ms: 60_000,
-            thresholds,
-            ..Polling::default()
-        },
-        status: Status::Critical,
-        output_checksum: 0,
-    }
+fn assigned(id: &str, thresholds: Thresholds) -> ListedCheck {
+    let polling = Polling {
+        target: id.into(),
+        interval_ms: 1_000,
+        timeout_ms: 60_000,
+        thresholds,
+        ..Polling::default()
+    };
+    ListedCheck { id: id.to_owned(), polling: Some(polling), ..ListedCheck::default() }
+}
+
+fn acknowledged(checks: Vec<ListedCheck>) -> HeartbeatResult {
+    let inventory = Some(Inventory { index: Index(1), checks, ..Inventory::default() });
+    HeartbeatResult::Acknowledged(Acknowledgement {
+        standing: Standing::Healthy,
+        inventory,
+        ..Default::default()
+    })
 }
 
 /// Runs an agent for ten seconds, in which only the check `up` responds. Returns its work.
-fn run(checks_at: impl Fn(Time) -> Vec<Assigned>) -> Vec<(Time, Work)> {
-    let mut runner = Runner::new(remote("a", "::1", 0), Timing::REMOTE, 1);
+fn run(checks_at: impl Fn(Time) -> Vec<ListedCheck>) -> Vec<(Time, Work)> {
+    let mut runner = Runner::of_member(Member::new().site.agent, Timing::REMOTE);
     let mut log = Vec::new();
     let mut now = Time::ZERO;
     while now < second(10) {
         for work in runner.poll(now) {
             match &work {
-                Work::Send { id, .. } => {
-                    let assignment = Some(Assignment { index: Index(1), checks: checks_at(now) });
-                    runner.on_heartbeat(
-                        now,
-                        *id,
-                        HeartbeatResult::Acknowledged(Acknowledgement { key: None, assignment }),
-                    );
-                }
+                Work::Send { id, .. } => runner.on_heartbeat(now, *id, acknowledged(checks_at(now))),
                 Work::Probe(run, request) if request.target == "up" => {
                     runner.on_probe(
                         now,
@@ -152,7 +148,7 @@ fn runs_beside_hanging_checks(up_from: Time, hanging_from: Time) -> Vec<Time> {
             Work::Probe(_, request) if request.target == "up" => times.push(time),
             Work::Probe(..) => sockets += 1,
             Work::Cancel(_) => sockets -= 1,
-            Work::Send { .. } => {}
+            Work::Send { .. } | Work::Publish { .. } => {}
         }
         assert!(sockets <= 512);
     }
@@ -175,37 +171,41 @@ fn a_result_is_reported_when_it_reaches_its_threshold() {
 }
 
 #[test]
-fn an_agent_that_is_cut_off_tries_all_members_and_fails_its_queries_within_its_lease() {
-    let mut runner = Runner::new(remote("a", "::1", 0), Timing::REMOTE, 3);
+fn an_agent_that_is_cut_off_tries_many_addresses_and_fails_its_queries_within_its_lease() {
+    let seeds = Vec::from_iter((0..20).map(|number| format!("{number:02}")));
+    let start = Start { node: "a".into(), boot: String::new(), key: Key(0), seeds: seeds.clone() };
+    let file = AgentFile::open(None, start).expect("there is no content");
+    let mut runner = Runner::new(Time::ZERO, remote("a", "::1", 0), Timing::REMOTE, file);
     let [Work::Send { id, .. }] = runner.poll(Time::ZERO)[..] else { panic!("it begins with a heartbeat") };
-    runner.on_heartbeat(Time::ZERO, id, HeartbeatResult::Acknowledged(Acknowledgement::default()));
-    let mut query = Relay::new(Time::ZERO, RelayKind::Idempotent, Timing::REMOTE, 3, runner.contact());
+    runner.on_heartbeat(Time::ZERO, id, acknowledged(Vec::new()));
+    let mut query = Relay::new(Time::ZERO, RelayKind::Idempotent, Timing::REMOTE, &runner.contact());
 
     let mut tried = Vec::new();
     let mut now = Time::ZERO;
-    while query.deadline(runner.contact()).is_none_or(|deadline| now < deadline) {
+    while query.deadline(&runner.contact()).is_none_or(|deadline| now < deadline) {
         now = runner.deadline();
         assert!(now < Time::ZERO + REMOTE_TTL);
-        if let [Work::Send { member, .. }] = runner.poll(now)[..] {
-            tried.push(member);
+        if let [Work::Send { member, .. }] = &runner.poll(now)[..] {
+            tried.push(member.clone());
         }
     }
-    assert_eq!(tried, [0, 1, 2]);
-    assert!(!query.retry(now, Failure::Unknown, runner.contact()));
+    assert_eq!(tried[..20], seeds);
+    assert!(!query.retry(now, Failure::Unknown, &runner.contact()));
 }
 
 #[test]
 fn a_write_goes_to_another_member_only_if_it_was_not_executed() {
-    let contact = Contact { member: 1, is_lost: false, key: None };
+    let members = ["b", "c", "a"].map(String::from).into();
+    let contact = &Contact { members, is_failing: false, is_lost: false, has_node: true };
     for (kind, failure, expected) in [
-        (RelayKind::Write, Failure::Unknown, &[1][..]),
-        (RelayKind::Write, Failure::NotExecuted, &[1, 2, 0]),
-        (RelayKind::Idempotent, Failure::Unknown, &[1, 2, 0]),
+        (RelayKind::Write, Failure::Unknown, "b"),
+        (RelayKind::Write, Failure::NotExecuted, "bca"),
+        (RelayKind::Idempotent, Failure::Unknown, "bca"),
     ] {
-        let mut relay = Relay::new(Time::ZERO, kind, Timing::REMOTE, 3, contact);
-        let mut tried = vec![relay.member()];
+        let mut relay = Relay::new(Time::ZERO, kind, Timing::REMOTE, contact);
+        let mut tried = relay.member().to_owned();
         while relay.retry(Time::ZERO, failure, contact) {
-            tried.push(relay.member());
+            tried += relay.member();
         }
         assert_eq!(tried, expected, "{kind:?}, {failure:?}");
     }

@@ -338,7 +338,7 @@ fn size_of_response(response: &Response) -> usize {
         Response::Etcd(etcd::Response::Message(message, _)) => message.message_len(),
         Response::Etcd(etcd::Response::Changes(parts)) => parts.iter().map(|it| it.encoded_len()).sum(),
         Response::ZooKeeper(zookeeper::Response::Frames { bytes, .. }) => bytes.len(),
-        Response::Consul(consul::Response::Read(answer, _)) => answer.bytes,
+        Response::Consul(consul::Response::Read(answer, ..)) => answer.bytes,
         Response::Consul(consul::Response::Written(Ok(items))) => items.iter().map(Item::bytes).sum(),
         Response::Http(response) => response.clone().encode().body.len(),
         _ => 0,

@@ -74,6 +74,7 @@ pub(super) fn member_config(script: &Script, index: u8, cluster: ClusterId, id: 
     }
     if script.apis.contains(&Api::Consul) {
         config.consul = consul_config(id, election);
+        config.consul.address = index.to_string();
         config.consul.part_records = config.etcd.part_entries as u64 / 2;
     }
     if script.apis.contains(&Api::Adversary) {

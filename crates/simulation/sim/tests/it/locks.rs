@@ -24,6 +24,9 @@ fn locks_of_consul_keep_their_guarantees_and_no_blocking_query_misses_a_change()
             "blocking query woken by a deletion",
             "agent moved to another member",
             "result of an agent's check stored",
+            "agent uses a member that it has learned of",
+            "service registered at an agent without a cluster",
+            "failed node removed from the catalog",
             "write to another user's service denied",
         ],
     );

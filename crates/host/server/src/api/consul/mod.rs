@@ -5,4 +5,4 @@ mod encoding;
 mod rejections;
 mod requests;
 
-pub(crate) use requests::{answer, redirect, reply_of, response};
+pub(crate) use requests::{answer, authorization, redirect, reply_of, response};

@@ -78,7 +78,9 @@ async fn submit(
     // The model refuses the session id 0.
     let random = || synod_runtime::keys::random().map_or(0, u128::from_be_bytes);
     let mut site = Config::consul_site(config);
-    if relayed_path.is_some() {
+    if relayed_path.is_some() && ENDPOINTS[position].is_local() {
+        return relayed::invalid();
+    } else if relayed_path.is_some() {
         site.agent =
             relayed::parse_header(head.headers.get(relayed::HEADER).map_or(b"", |it| it.as_bytes()))?;
     }
@@ -133,8 +135,9 @@ impl Submitted {
             }
         };
         response(match (result, self.rendering) {
-            (Response::Read(result, freshness), Rendering::View(view)) => {
-                return with_freshness(response(render_shared(view, result).await), freshness);
+            (Response::Read(result, freshness, readable), Rendering::View(view)) => {
+                let reply = render_shared(view.limited_to(readable), result).await;
+                return with_freshness(response(reply), freshness);
             }
             (Response::Written(result), Rendering::View(view)) => {
                 render(view, result, &caller.connection.memory).await
@@ -146,6 +149,7 @@ impl Submitted {
                 Box::pin(resolve(self.call.handle(), *self.resolver.unwrap_or_default(), packet)).await
             }
             (Response::Heartbeat(result), _) => relayed::acknowledgement(&result),
+            (Response::Permissions(permissions), _) => relayed::permissions(permissions, self.site.limits),
             (Response::Done, Rendering::Empty) => Reply::text(200, ""),
             (Response::TooManyQueries, _) => rejections::too_many_queries(),
             (Response::Unregistered(why), _) => {
@@ -222,13 +226,20 @@ pub(crate) fn redirect(request: &http::Request<Body>) -> Option<http::Response<C
     Some(response)
 }
 
+/// Returns the client's credentials as the value of the header `Authorization`, or an empty text.
+pub(crate) fn authorization(headers: &HeaderMap, parameter: &str) -> String {
+    let header = |name| headers.get(name).map(|value| str::from_utf8(value.as_bytes()).unwrap_or("invalid"));
+    match [Some(parameter), header("x-consul-token")].into_iter().flatten().find(|token| !token.is_empty()) {
+        Some(token) => format!("Bearer {token}"),
+        None => header("authorization").unwrap_or_default().to_owned(),
+    }
+}
+
 /// Returns the client's proof. Consul's token is `NAME:PASSWORD`, or the token of a login.
 fn proof(headers: &HeaderMap, parameter: &str) -> Option<Proof> {
-    let header = |name| headers.get(name).map(|value| str::from_utf8(value.as_bytes()).unwrap_or("invalid"));
-    let bearer = header("authorization").and_then(|value| value.strip_prefix("Bearer "));
-    let mut tokens = [Some(parameter), header("x-consul-token"), bearer].into_iter().flatten();
-    let Some(token) = tokens.find(|token| !token.is_empty()) else {
-        return header("authorization").map(Proof::parse);
+    let authorization = Some(authorization(headers, parameter)).filter(|value| !value.is_empty())?;
+    let Some(token) = authorization.strip_prefix("Bearer ").filter(|token| !token.is_empty()) else {
+        return Some(Proof::parse(&authorization));
     };
     Some(match token.split_once(':') {
         Some((user, password)) => {

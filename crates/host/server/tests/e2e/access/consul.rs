@@ -77,9 +77,15 @@ fn an_agent_lends_its_permissions_only_to_dns_and_cannot_be_bypassed() {
     assert!(is_permitted(local, "app:app", "PUT /v1/agent/service/register", web));
     assert!(!is_permitted(local, "", "GET /v1/catalog/nodes", ""));
     assert!(!is_permitted(local, "app:app", "PUT /v1/agent/maintenance?enable=true", ""));
+    assert!(!is_permitted(local, "app:wrong", "PUT /v1/agent/service/deregister/web", ""));
+    assert!(!is_permitted(local, "app:app", "PUT /v1/agent/leave", ""));
+    // The agent may not write `web` itself, so it publishes that with the application's token.
+    assert!(is_permitted(member, "root:root", "PUT /v1/agent/force-leave/app", ""));
+    let instances = || ask(member, "GET", "/v1/catalog/service/web", &[("x-consul-token", "root:root")], "");
+    until("the service returns", || instances().text.contains("ServiceID").then_some(()));
     for node in ["app", "n1"] {
         let forged = format!("{node} 127.0.0.1 0");
         let headers = [("x-consul-token", "app:app"), ("synod-agent", &forged)];
-        assert_eq!(ask(member, "PUT", "/relay/v1/agent/service/register", &headers, web).status, 500);
+        assert_eq!(ask(member, "PUT", "/relay/v1/agent/service/register", &headers, web).status, 400);
     }
 }

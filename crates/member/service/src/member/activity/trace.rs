@@ -196,7 +196,7 @@ fn size(response: &Response) -> usize {
     match response {
         Response::Etcd(etcd::Response::Message(message, _)) => message.message_len(),
         Response::Etcd(etcd::Response::Changes(parts)) => parts.iter().map(Message::encoded_len).sum(),
-        Response::Consul(consul::Response::Read(answer, _)) => answer.bytes,
+        Response::Consul(consul::Response::Read(answer, ..)) => answer.bytes,
         Response::Http(http::Response::Encoded(encoded)) => encoded.body.len(),
         _ => 0,
     }

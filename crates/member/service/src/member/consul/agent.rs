@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::task::Poll;
 use synod_auth::Route;
-use synod_consul::agent::{HeartbeatId, HeartbeatResult, ProbeResult, RunId, Runner, Timing, Work};
+use synod_consul::agent::{HeartbeatResult, MessageId, ProbeResult, RunId, Runner, Timing, Work};
 use synod_consul::api::Cluster;
-use synod_consul::{Agent, Refusal, Status};
+use synod_consul::{Agent, Refusal};
 
 /// The job that keeps the member in the catalog, and runs the checks of its node.
 pub(super) struct OwnAgent {
     runner: Runner,
-    heartbeat: Option<(HeartbeatId, Exchange)>,
+    heartbeat: Option<(MessageId, Exchange)>,
     probes: BTreeMap<RunId, EffectTicket<ProbeResult>>,
 }
 
@@ -37,7 +37,11 @@ impl Job for OwnAgent {
 impl OwnAgent {
     pub(super) fn new(agent: &Agent, config: &Config) -> OwnAgent {
         let timing = Timing { interval: config.heartbeat_interval, timeout: config.election_wait };
-        OwnAgent { runner: Runner::new(agent.clone(), timing, 1), heartbeat: None, probes: BTreeMap::new() }
+        OwnAgent {
+            runner: Runner::of_member(agent.clone(), timing),
+            heartbeat: None,
+            probes: BTreeMap::new(),
+        }
     }
 
     fn begin(&mut self, cx: &mut Context<'_>, work: Work) {
@@ -48,15 +52,7 @@ impl OwnAgent {
                 }
                 self.poll_heartbeat(cx);
             }
-            Work::Probe(run, request) if request.is_remote => {
-                let output =
-                    "a member has taken over this node: an administrator must register the check again";
-                self.runner.on_probe(
-                    cx.now,
-                    run,
-                    ProbeResult { status: Status::Critical, output: output.into() },
-                );
-            }
+            Work::Publish { .. } => unreachable!("a member's agent has no registrations of its own"),
             Work::Probe(run, request) => {
                 self.probes.insert(run, cx.start(|ticket| Effect::Probe(request, ticket)));
             }

@@ -1,4 +1,5 @@
-//! Serves the heartbeats of [agents](synod_consul::agent), including the member's own.
+//! Serves the heartbeats of [agents](synod_consul::agent), including the member's own, and their questions
+//! about permissions.
 
 use super::retry::Retry;
 use super::{Response, read_state, respond};
@@ -7,8 +8,8 @@ use crate::member::{self, Call, Context, Policy, Rejection};
 use std::mem;
 use std::task::{Poll, ready};
 use synod_auth::{Auth, AuthError, NameKind, PermissionType, Route};
-use synod_consul::agent::{Acknowledgement, Heartbeat};
-use synod_consul::{Author, Command, Key, Refusal};
+use synod_consul::agent::{Acknowledgement, Directory, Heartbeat};
+use synod_consul::{Author, Command, Consul, Index, Permissions, Refusal, Role};
 
 /// The heartbeat of a remote agent.
 pub(super) struct HeartbeatCall {
@@ -36,6 +37,24 @@ impl Call for HeartbeatCall {
     }
 }
 
+/// A remote agent's question about the permissions of its client.
+pub(super) struct AuthorizeCall {
+    pub route: Route,
+    pub retry: Retry,
+}
+
+impl Call for AuthorizeCall {
+    /// As for a read, admission checks the login again after the barrier.
+    fn policy(&self, _: &Context<'_>) -> Policy {
+        Policy::read(self.route)
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<member::Response, Rejection>> {
+        ready!(self.retry.barrier(cx))?;
+        respond(Response::Permissions(Permissions::of(cx.state().users(), cx.login().name())))
+    }
+}
+
 /// One heartbeat in progress. The renewal comes first, so a slow log does not cost an agent its lease.
 pub(super) struct Exchange {
     heartbeat: Heartbeat,
@@ -46,7 +65,7 @@ pub(super) struct Exchange {
 enum Stage {
     Received,
     Renewing(i64),
-    /// Joins, or stores results.
+    /// Joins, leaves, or corrects records.
     Proposing(Box<Command>),
     /// A remote agent may come from a member that was ahead of this one.
     CatchingUp,
@@ -62,29 +81,37 @@ impl Exchange {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Result<Acknowledgement, Refusal>, Rejection>> {
-        let Heartbeat { agent, seen, reports } = &mut self.heartbeat;
-        let join = |cx: &mut Context<'_>| {
-            Stage::Proposing(Box::new(Command::Join { agent: agent.with_key(Key(cx.env.random())) }))
+        let Heartbeat { agent, seen, is_reconciled, is_leaving, reports, strays } = &mut self.heartbeat;
+        let propose = |command| Stage::Proposing(Box::new(command));
+        let reconciled = if *is_reconciled { *seen } else { Index::default() };
+        let join = || match agent.is_remote() {
+            true => propose(Command::JoinRemote { agent: agent.clone(), reconciled }),
+            false => propose(Command::Join { agent: agent.clone() }),
         };
-        let mut report_or = |otherwise| match mem::take(reports) {
-            reports if reports.is_empty() => otherwise,
-            reports => Stage::Proposing(Box::new(Command::Report { node: agent.node.clone(), reports })),
+        let mut report_or = |otherwise| match (mem::take(reports), mem::take(strays)) {
+            (reports, strays) if reports.is_empty() && strays.is_empty() => otherwise,
+            (reports, strays) => propose(Command::Report { agent: agent.clone(), reports, strays }),
         };
 
         loop {
             self.stage = match &self.stage {
+                Stage::Received if *is_leaving => propose(Command::Leave { agent: agent.clone() }),
                 Stage::Received => match read_state(cx, |consul| consul.lease_of(agent))? {
                     Some(lease) => Stage::Renewing(lease),
-                    None => join(cx),
+                    None => join(),
                 },
                 Stage::Renewing(lease) => match ready!(self.retry.renew(cx, *lease))? {
                     true if agent.is_remote() => report_or(Stage::CatchingUp),
-                    true => report_or(Stage::Responding),
-                    false => join(cx),
+                    true => report_or(advertisement(cx)?.map_or(Stage::Responding, propose)),
+                    false => join(),
                 },
                 Stage::Proposing(command) => {
                     let users = cx.state().users().checked();
                     match ready!(self.retry.propose(cx, command, &Author::default(), users))? {
+                        Ok(_) if *is_leaving => Stage::Responding,
+                        Ok(_) if matches!(**command, Command::Join { .. }) => {
+                            report_or(advertisement(cx)?.map_or(Stage::Responding, propose))
+                        }
                         Ok(_) => report_or(Stage::Responding),
                         Err(refusal) => return Poll::Ready(Ok(Err(refusal))),
                     }
@@ -94,13 +121,15 @@ impl Exchange {
                     Stage::Responding
                 }
                 Stage::Responding => {
-                    if read_state(cx, |consul| consul.assignment_index(&agent.node))? != *seen {
+                    if read_state(cx, |consul| consul.inventory_index(&agent.node))? != *seen {
                         if agent.is_remote() {
                             ready!(cx.room(STREAM_PART_BYTES));
                         }
                         ready!(cx.long_step());
                     }
-                    return Poll::Ready(read_state(cx, |consul| consul.acknowledge(agent, *seen)).map(Ok));
+                    let acknowledgement = read_state(cx, |consul| consul.acknowledge(agent, *seen))?;
+                    let directory = if agent.is_remote() { directory(cx)? } else { Directory::default() };
+                    return Poll::Ready(Ok(Ok(Acknowledgement { directory, ..acknowledgement })));
                 }
             };
         }
@@ -110,4 +139,30 @@ impl Exchange {
     pub(super) fn abandon(self, cx: &mut Context<'_>) {
         self.retry.abandon(cx);
     }
+}
+
+/// Returns the command that stores this member's address, unless the state has it.
+fn advertisement(cx: &mut Context<'_>) -> Result<Option<Command>, Rejection> {
+    let Some(Role::Member { id: member, .. }) = cx.config.consul.agent.as_ref().map(|agent| agent.role)
+    else {
+        return Ok(None);
+    };
+    let addresses = read_state(cx, Consul::member_addresses)?;
+    let stored = addresses.iter().find(|(id, _)| *id == member).map_or("", |(_, address)| address);
+    Ok((stored != cx.config.consul.address).then(|| Command::Advertise {
+        member,
+        address: cx.config.consul.address.clone(),
+        members: cx.replica.process().members().iter().map(|member| member.id).collect(),
+    }))
+}
+
+fn directory(cx: &mut Context<'_>) -> Result<Directory, Rejection> {
+    let mut addresses = read_state(cx, Consul::member_addresses)?;
+    let members = cx.replica.process().members();
+    addresses.retain(|(id, _)| members.iter().any(|member| member.id == *id));
+    Ok(Directory {
+        members: addresses.into_iter().map(|(_, address)| address).collect(),
+        datacenter: cx.config.consul.datacenter.clone(),
+        needs_tokens: cx.state().users().is_enabled(),
+    })
 }

@@ -21,9 +21,9 @@ use std::task::Poll;
 use std::time::Duration;
 use synod_auth::Route;
 use synod_consul::agent::Acknowledgement;
-use synod_consul::api::{Cluster, Operation, is_large};
+use synod_consul::api::{Cluster, Operation, Readable, is_large};
 use synod_consul::dns::Target;
-use synod_consul::{Agent, Answer, Changes, Index, Item, Limits, Query, Refusal, Waiters};
+use synod_consul::{Agent, Answer, Changes, Index, Item, Limits, Permissions, Query, Refusal, Waiters};
 use synod_protocols::Time;
 use synod_replica::model::ModelError;
 
@@ -32,6 +32,8 @@ use synod_replica::model::ModelError;
 pub struct Config {
     /// This member as a node of the catalog. With `None`, it does not register, and runs no checks.
     pub agent: Option<Agent>,
+    /// Host and port at which remote agents reach this member's HTTP API. Empty if they cannot.
+    pub address: String,
     /// Pause between two heartbeats of the agent.
     pub heartbeat_interval: Duration,
     /// Name of the only datacenter.
@@ -53,6 +55,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             agent: None,
+            address: String::new(),
             heartbeat_interval: Duration::from_secs(1),
             datacenter: "dc1".to_owned(),
             dns_user: None,
@@ -89,12 +92,14 @@ pub enum Request {
 /// The response to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Response {
-    /// The result of a read.
-    Read(Arc<SharedAnswer>, Freshness),
+    /// The result of a read, and the part of it that the client may see.
+    Read(Arc<SharedAnswer>, Freshness, Readable),
     /// The result of a command or of a renewal.
     Written(synod_consul::Response),
     /// The result of a remote agent's heartbeat.
     Heartbeat(Result<Acknowledgement, Refusal>),
+    /// The client's permissions, for its agent.
+    Permissions(Permissions),
     /// The member's view of its cluster.
     Cluster(Cluster),
     /// The healthy instances that a name has.
@@ -196,6 +201,7 @@ pub(super) fn call_for(request: Request) -> Box<dyn Call> {
             Operation::Heartbeat(sent) => {
                 Box::new(heartbeat::HeartbeatCall { route, exchange: heartbeat::Exchange::new(sent) })
             }
+            Operation::Authorize => Box::new(heartbeat::AuthorizeCall { route, retry: Default::default() }),
             Operation::Describe => Box::new(agent::Describe(route)),
             Operation::Leave => Box::new(agent::Leave(route)),
         },

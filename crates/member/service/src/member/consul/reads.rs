@@ -105,10 +105,10 @@ impl Call for ReadCall {
                     },
                     Some(answer) if answer.is_large => {
                         self.local.leave(cx);
-                        cx.send(member::Response::Consul(response(cx, answer)));
+                        cx.send(member::Response::Consul(response(cx, &self.read.query, answer)));
                         Stage::Encoding
                     }
-                    Some(answer) => return respond(response(cx, answer)),
+                    Some(answer) => return respond(response(cx, &self.read.query, answer)),
                 },
                 Stage::Blocked(waiter) => {
                     if cx.services.consul.waiters.contains(waiter) {
@@ -230,9 +230,9 @@ impl LocalRead {
     }
 }
 
-fn response(cx: &Context<'_>, answer: Arc<SharedAnswer>) -> Response {
+fn response(cx: &Context<'_>, query: &Query, answer: Arc<SharedAnswer>) -> Response {
     let index = answer.index.unwrap_or(cx.state().consul().index());
     let silence = |lost_at| cx.now.since(lost_at) + cx.config.election_timeout;
     let freshness = Freshness { index, leaderless: cx.services.consul.leader_lost_at.map(silence) };
-    Response::Read(answer, freshness)
+    Response::Read(answer, freshness, query.readable(cx.state().users(), cx.login().name()))
 }

@@ -59,9 +59,12 @@ pub(crate) fn site() -> Site {
 fn render(response: member::Response, rendering: Rendering) -> Reply {
     let member::Response::Consul(response) = response else { panic!("not Consul's API: {response:?}") };
     match (response, rendering) {
-        (Response::Read(answer, _), Rendering::View(view)) => view.reply(&answer.result),
+        (Response::Read(answer, _, readable), Rendering::View(view)) => {
+            view.limited_to(readable).reply(&answer.result)
+        }
         (Response::Written(result), Rendering::View(view)) => view.reply(&result),
         (Response::Heartbeat(result), _) => relayed::acknowledgement(&result),
+        (Response::Permissions(permissions), _) => relayed::permissions(permissions, site().limits),
         (Response::Cluster(_) | Response::Done, _) => Reply::text(200, ""),
         (other, _) => panic!("the request has failed: {other:?}"),
     }

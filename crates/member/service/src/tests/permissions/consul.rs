@@ -6,7 +6,7 @@ use crate::member::consul::Response;
 use crate::tests::client::consul::site;
 use synod_consul::agent::Heartbeat;
 use synod_consul::api::{ENDPOINTS, relayed};
-use synod_consul::{Index, Key, Query};
+use synod_consul::{Key, Query};
 use synod_protocols::Wire;
 
 /// Returns `root`, and `app`, whose permissions also apply to DNS.
@@ -65,7 +65,7 @@ fn each_endpoint_needs_exactly_its_permission() {
             for name in ENDPOINTS.iter().map(|endpoint| endpoint.name()) {
                 let fits = |own| own == scope && name.starts_with("GET") == (access == Read);
                 let expected = match name.split('/').skip(2).collect::<Vec<_>>()[..] {
-                    ["status" | "txn", ..] | [_, "self" | "datacenters"] => true,
+                    ["status" | "txn", ..] | [_, "self" | "datacenters"] | [.., "permissions"] => true,
                     [_, "leave" | "force-leave" | "reload", ..] => false,
                     ["synod", "agent", "dns"] => reads_catalog,
                     ["synod", "agent", _] => fits(Scope::ConsulCatalog),
@@ -90,9 +90,8 @@ fn a_user_reaches_only_its_keys() {
         ("PUT /v1/kv/a/x", "", true),
         ("PUT /v1/kv/b", "", false),
         ("GET /v1/kv/a/?keys", "", true),
-        ("GET /v1/kv/a?recurse", "", false),
+        ("GET /v1/kv/b?recurse", "", false),
         ("DELETE /v1/kv/?recurse", "", false),
-        ("GET /v1/synod/locks", "", false),
         ("PUT /v1/txn", r#"[{"KV": {"Verb": "get-tree", "Key": "r"}}]"#, true),
         ("PUT /v1/txn", r#"[{"KV": {"Verb": "get-tree"}}]"#, false),
         ("PUT /v1/txn", r#"[{"KV": {"Verb": "delete", "Key": "r"}}]"#, false),
@@ -120,8 +119,6 @@ fn a_user_reaches_only_its_services_and_sessions() {
         (register, r#"{"Name": "app", "Check": {"TCP": ":22", "Interval": "1h"}}"#, false),
         ("GET /v1/health/service/db-1", "", true),
         ("GET /v1/health/service/vault", "", false),
-        ("GET /v1/catalog/services", "", false),
-        ("GET /v1/catalog/node/n1", "", false),
         ("PUT /v1/txn", other_service, false),
         (&format!("PUT /v1/session/renew/{id}"), "", false),
         (&format!("PUT /v1/session/destroy/{id}"), "", false),
@@ -129,6 +126,47 @@ fn a_user_reaches_only_its_services_and_sessions() {
         assert_eq!(is_permitted(&app, line, body), expected, "{line} {body}");
     }
     assert_eq!(["db-1", "consul"].map(|name| is_resolved(&app, Query::Health(name.into()))), [true, false]);
+}
+
+#[test]
+fn lists_leave_out_what_a_user_may_not_read() {
+    let (root, app) = root_and_app();
+    root.permit(
+        "app",
+        &[names("service", "seen", Read), names("node", "seen", Read), prefix("a/seen", Read)],
+    );
+    let created = root.consul("PUT /v1/session/create", "").unwrap();
+    let session: Value = serde_json::from_slice(&created.body).unwrap();
+    for name in ["seen", "hidden"] {
+        let service = json!({"Name": name, "Check": {"TTL": "1h"}});
+        root.consul("PUT /v1/agent/service/register", service.to_string()).unwrap();
+        root.consul("PUT /v1/catalog/register", json!({"Node": name, "Address": "::1"}).to_string()).unwrap();
+        root.consul(&format!("PUT /v1/kv/a/{name}/k?acquire={}", session["ID"].as_str().unwrap()), "")
+            .unwrap();
+    }
+
+    for path in [
+        "agent/services",
+        "agent/checks",
+        "agent/service/seen",
+        "catalog/services",
+        "catalog/nodes",
+        "catalog/node/n1",
+        "health/node/n1",
+        "health/state/any",
+        "kv/?recurse",
+        "kv/a/?keys&separator=/",
+        "synod/locks",
+    ] {
+        let body = app.consul(&format!("GET /v1/{path}"), "").unwrap().body;
+        let text = String::from_utf8_lossy(&body);
+        assert!(
+            text.contains("seen") && !text.contains("hidden") && !text.contains("serf"),
+            "{path}: {text}"
+        );
+    }
+    assert_eq!(app.consul("GET /v1/agent/service/hidden", "").unwrap().status, 404);
+    assert_eq!(app.consul("GET /v1/catalog/node/hidden", "").unwrap().body, "null");
 }
 
 #[test]
@@ -150,7 +188,7 @@ fn a_heartbeat_needs_the_permission_for_its_node() {
     for (node, expected) in [("n1", true), ("other", false)] {
         let agent = relayed::agent(node, "::1", Key::default()).expect("valid names");
         let agent = synod_consul::Agent { ttl_ms: 1, ..agent };
-        let heartbeat = Heartbeat { agent, seen: Index(0), reports: Vec::new() };
+        let heartbeat = Heartbeat::of(agent);
         assert_eq!(
             is_permitted(&app, &format!("PUT {}", relayed::HEARTBEAT), heartbeat.to_bytes()),
             expected

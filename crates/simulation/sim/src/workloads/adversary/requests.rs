@@ -183,7 +183,7 @@ pub(super) fn is_success(output: &Output) -> bool {
     match response {
         Response::Etcd(etcd::Response::Message(service::Response::KeepAlive(renewal), _)) => renewal.ttl > 0,
         Response::Etcd(response) => matches!(response, etcd::Response::Message(..)),
-        Response::Consul(consul::Response::Read(answer, _)) => answer.result.is_ok(),
+        Response::Consul(consul::Response::Read(answer, ..)) => answer.result.is_ok(),
         Response::Consul(consul::Response::Written(result)) => result.is_ok(),
         Response::Consul(response) => matches!(response, consul::Response::Done),
         Response::Http(response) => matches!(response, member::http::Response::Success(_)),

@@ -1,47 +1,81 @@
 //! An application's machine: the host of a remote agent, with a service that fails and recovers.
 
-use super::{AGENT_MOVED, AGENT_REFUSED, Cluster, MS, QUERY_CUT_OFF, RELAY_RETRIED, request};
+use super::{AGENT_LEFT, AGENT_MOVED, AGENT_REFUSED, Cluster, MEMBER_LEARNED, MS, QUERY_CUT_OFF};
+use super::{REGISTERED_OFFLINE, RELAY_RETRIED, request};
 use crate::cluster::{Output, root};
 use crate::script::Script;
 use crate::script::dice::pick;
+use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use synod_consul::agent::{
-    Failure, Heartbeat, HeartbeatId, HeartbeatResult, ProbeResult, Relay, RelayKind, Runner, Timing, Work,
+    AgentFile, Failure, HeartbeatResult, MessageId, ProbeResult, PublicationResult, Relay, RelayKind, Runner,
+    Standing, Start, Timing, Token, Work,
 };
 use synod_consul::api::{Blocking, Operation, Read, Write};
 use synod_consul::{
-    Agent, CatalogVerb, Check, Command, Index, Key, Op, Polling, Probe, Query, Refusal, Role, Service, Status,
+    Agent, CatalogVerb, Check, Command, Content, Index, Key, Op, Permissions, Polling, Probe, Query, Refusal,
+    Role, Service, Status, Verb,
 };
 use synod_protocols::{Rng, Time};
 use synod_service::member::{Response, TaskId, consul};
 
 /// Name and id of the application's service, and id of its check.
 pub(super) const SERVICE: &str = "shop";
-/// An agent's lease and the timeout of its heartbeats, in election timeouts.
+/// The key that the application writes through its agent.
+pub(super) const RELAYED_KEY: &str = "relayed";
+/// The only address that an agent is given. It is a name of the first member that runs.
+const SEED: &str = "seed";
+/// An agent's lease, the time for which its failed node stays, and its timeout, in election timeouts.
 const TTL_ELECTIONS: u64 = 9;
+const RETENTION_ELECTIONS: u64 = 6;
 const TIMEOUT_ELECTIONS: u32 = 2;
 
 pub(super) struct Machine {
+    /// The agent, with the key of its last start.
     pub(super) agent: Agent,
+    /// An agent, and the lease time until which the cluster has promised to keep its node healthy.
+    pub(super) promise: Option<(Agent, u64)>,
+    /// Heartbeats from before this virtual time promise nothing, because the node was deleted on purpose.
+    voided_at: u64,
+    /// The last virtual time at which the running agent had reason to take the instance for healthy.
+    pub(super) vouched_at: u64,
     /// The application's response to a check. `None` while it hangs.
-    pub(super) health: Option<Status>,
-    /// Lease time until which the cluster has promised to keep the node healthy.
-    pub(super) healthy_until: u64,
+    health: Option<Status>,
+    registered: Option<Registered>,
     timing: Timing,
-    members: usize,
-    runner: Runner,
-    sent: Option<Sent>,
-    /// A heartbeat that the network delivers much later.
-    delayed: Option<Heartbeat>,
-    relayed: Option<Relayed>,
+    boots: u64,
+    /// Virtual time at which an agent that is down starts again.
+    starts_at: u64,
+    file: Option<Bytes>,
+    process: Option<Process>,
+    /// A message that the network delivers much later.
+    delayed: Option<Operation>,
     /// Virtual time since which the network drops all of its messages.
     cut_since: Option<u64>,
 }
 
+#[derive(Clone, Copy)]
+struct Registered {
+    port: u16,
+    has_check: bool,
+}
+
+/// One run of the agent.
+struct Process {
+    runner: Runner,
+    sent: BTreeMap<TaskId, Sent>,
+    relayed: Option<Relayed>,
+    /// True if the last run of the check has succeeded.
+    has_passed: bool,
+    /// Virtual time at which it stops, even if it could not leave.
+    exits_at: Option<u64>,
+}
+
 struct Sent {
-    call: TaskId,
-    id: HeartbeatId,
+    id: MessageId,
     at: u64,
+    is_heartbeat: bool,
 }
 
 /// A request of the application.
@@ -53,96 +87,183 @@ struct Relayed {
 }
 
 impl Machine {
-    pub(super) fn new(script: &Script, node: &str, address: &str) -> Machine {
+    /// Creates a machine whose agent starts at its first tick.
+    pub(super) fn new(script: &Script, node: &str, number: u64) -> Machine {
         let interval = Duration::from_nanos(script.election.0);
-        let timing = Timing { interval, timeout: interval * TIMEOUT_ELECTIONS };
-        let members = script.nodes.into();
-        let agent = Agent {
-            node: node.to_owned(),
-            address: address.to_owned(),
-            ttl_ms: (script.election.0 * TTL_ELECTIONS).div_ceil(MS),
-            role: Role::Remote { key: Key::default() },
-        };
+        let ms = |elections: u64| (script.election.0 * elections).div_ceil(MS);
         Machine {
-            runner: Runner::new(agent.clone(), timing, members),
-            agent,
+            agent: Agent {
+                node: node.to_owned(),
+                address: format!("fd00::{number:x}"),
+                ttl_ms: ms(TTL_ELECTIONS),
+                role: Role::Remote { key: Key::default(), retention_ms: ms(RETENTION_ELECTIONS) },
+            },
+            promise: None,
+            voided_at: 0,
+            vouched_at: 0,
             health: Some(Status::Passing),
-            healthy_until: 0,
-            timing,
-            members,
-            sent: None,
+            registered: None,
+            timing: Timing { interval, timeout: interval * TIMEOUT_ELECTIONS },
+            boots: 0,
+            starts_at: 0,
+            file: None,
+            process: None,
             delayed: None,
-            relayed: None,
             cut_since: None,
         }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Returns the address and the port of the service, if DNS should have them.
+    pub(super) fn healthy_instance(&self) -> Option<(String, u16)> {
+        let registered =
+            self.registered.filter(|it| !it.has_check || self.health == Some(Status::Passing))?;
+        Some((self.agent.address.clone(), registered.port))
+    }
+
+    /// Ends a partition or a downtime.
+    pub(super) fn come_back(&mut self) {
+        self.cut_since = None;
+        self.starts_at = 0;
+    }
+
+    pub(super) fn void_promises(&mut self, now: u64) {
+        self.promise = None;
+        self.voided_at = now;
     }
 
     pub(super) fn tick(&mut self, cluster: &mut Cluster<'_>, rng: &mut Rng) {
         if cluster.is_settling {
             self.cut_since = None;
-        } else {
+        } else if self.is_running() {
             self.act(cluster, rng);
+        } else if cluster.run.now >= self.starts_at {
+            self.start(cluster, rng);
         }
-
-        let now = Time(cluster.run.now);
-        for work in if now >= self.runner.deadline() { self.runner.poll(now) } else { Vec::new() } {
-            match (work, self.health) {
-                (Work::Send { id, member, heartbeat }, _) => self.send(cluster, rng, id, member, heartbeat),
-                // The output tells the age of a result.
-                (Work::Probe(run, _), Some(status)) => {
-                    self.runner.on_probe(now, run, ProbeResult { status, output: now.0.to_string() });
-                }
-                (Work::Probe(..), None) | (Work::Cancel(_), _) => {}
-            }
-        }
-
-        let Some(relayed) = &self.relayed else { return };
-        let is_overdue = |since: u64| now.0 >= since.max(relayed.began) + self.agent.ttl_ms * MS;
-        if relayed.relay.deadline(self.runner.contact()).is_some_and(|deadline| now >= deadline) {
-            self.retry(cluster, Failure::Unknown);
-        } else if matches!(relayed.operation, Operation::Read(_)) && self.cut_since.is_some_and(is_overdue) {
-            cluster.violation("agents", format!("a query at {} has outlasted the lease", self.agent.node));
-        }
+        self.run(cluster, rng);
+        self.watch_request(cluster);
     }
 
     pub(super) fn on_output(&mut self, cluster: &mut Cluster<'_>, call: TaskId, output: &Output) {
-        if self.cut_since.is_some() {
-            return;
-        }
-        if let Some(sent) = self.sent.take_if(|sent| sent.call == call) {
-            self.on_heartbeat(cluster, &sent, output);
-        } else if self.relayed.as_ref().is_some_and(|relayed| relayed.call == Some(call)) {
-            match output {
-                Output::End(Err(why)) if !why.is_outcome_unknown() => {
-                    self.retry(cluster, Failure::NotExecuted)
-                }
-                Output::End(Err(_)) | Output::Lost => self.retry(cluster, Failure::Unknown),
-                Output::Part(_) | Output::End(Ok(_)) => {
-                    self.relayed = None;
-                    self.runner.hurry();
+        let Some(process) = self.process.as_mut().filter(|_| self.cut_since.is_none()) else { return };
+        match process.sent.remove(&call) {
+            Some(sent) if sent.is_heartbeat => self.on_heartbeat(cluster, &sent, output),
+            Some(sent) => process.runner.on_publication(Time(cluster.run.now), sent.id, published(output)),
+            None if process.relayed.as_ref().is_some_and(|relayed| relayed.call == Some(call)) => {
+                match output {
+                    Output::End(Err(why)) if !why.is_outcome_unknown() => {
+                        self.retry(cluster, Failure::NotExecuted)
+                    }
+                    Output::End(Err(_)) | Output::Lost => self.retry(cluster, Failure::Unknown),
+                    Output::Part(_) | Output::End(Ok(_)) => process.relayed = None,
                 }
             }
+            None => {}
+        }
+    }
+
+    /// Ends the agent's process at once.
+    pub(super) fn stop(&mut self, cluster: &mut Cluster<'_>) {
+        let Some(mut process) = self.process.take() else { return };
+        self.file = process.runner.take_unsaved().or(self.file.take());
+        let relayed = process.relayed.and_then(|relayed| relayed.call);
+        process.sent.into_keys().chain(relayed).for_each(|call| cluster.cancel(call, 0));
+    }
+
+    fn start(&mut self, cluster: &mut Cluster<'_>, rng: &mut Rng) {
+        let node = self.agent.node.clone();
+        let start =
+            Start { node, boot: self.boots.to_string(), key: Key(rng.next()), seeds: vec![SEED.into()] };
+        let is_new = self.file.is_none();
+        let file = AgentFile::open(self.file.clone(), start).expect("the agent has written it");
+        if let Role::Remote { key, .. } = &mut self.agent.role {
+            *key = file.key();
+        }
+        let runner = Runner::new(Time(cluster.run.now), self.agent.clone(), self.timing, file);
+        self.process =
+            Some(Process { runner, sent: BTreeMap::new(), relayed: None, has_passed: false, exits_at: None });
+        if is_new {
+            self.register(cluster, rng);
         }
     }
 
     /// Makes a random request or injects a fault.
     fn act(&mut self, cluster: &mut Cluster<'_>, rng: &mut Rng) {
-        match rng.below(64) {
-            0 => self.cut_since = self.cut_since.or(Some(cluster.run.now)),
-            1 | 2 => self.cut_since = None,
-            3 => {
-                self.runner = Runner::new(self.agent.clone(), self.timing, self.members);
-                self.sent = None;
-                self.relayed = None;
+        let process = self.process.as_mut().expect("it runs");
+        let now = cluster.run.now;
+        match rng.below(128) {
+            0 | 1 => self.cut_since = self.cut_since.or(Some(now)),
+            2..6 => self.cut_since = None,
+            // The agent crashes, or is upgraded.
+            6 | 7 => {
+                if rng.chance(1, 2) {
+                    process.runner.hand_over();
+                }
+                self.stop(cluster);
+                self.start(cluster, rng);
             }
-            4..=11 => self.health = pick(rng, &[Some(Status::Passing), Some(Status::Critical), None]),
-            12..=15 => {
-                if let Some((heartbeat, member)) = self.delayed.take().zip(cluster.any_member(0, rng)) {
-                    cluster.call(member, root(), request(Operation::Heartbeat(heartbeat)));
+            // The machine or the agent is down for a while. The application may need longer.
+            8 | 9 => {
+                self.stop(cluster);
+                self.starts_at = now + self.agent.ttl_ms * MS * rng.between(0, 3);
+                self.boots += u64::from(rng.chance(1, 3));
+                self.health = pick(rng, &[Some(Status::Passing), None]);
+            }
+            10 => {
+                self.starts_at = now + self.agent.ttl_ms * MS / 2;
+                process.runner.leave();
+                process.exits_at = Some(now + self.agent.ttl_ms * MS / 2);
+            }
+            11..31 => self.health = pick(rng, &[Some(Status::Passing), Some(Status::Critical), None]),
+            31..37 => {
+                if let Some((operation, member)) = self.delayed.take().zip(cluster.any_member(0, rng)) {
+                    cluster.call(member, root(), request(operation));
                 }
             }
-            16..=27 if self.relayed.is_none() => self.begin_request(cluster, rng),
+            37..42 => self.register(cluster, rng),
+            42..58 if process.relayed.is_none() => self.begin_request(cluster, rng),
             _ => {}
+        }
+    }
+
+    /// Does the agent's work.
+    fn run(&mut self, cluster: &mut Cluster<'_>, rng: &mut Rng) {
+        let Some(process) = &mut self.process else { return };
+        let now = Time(cluster.run.now);
+        // A message may have the result from before a probe of the same poll.
+        let had_passed = process.has_passed;
+        let mut messages = Vec::new();
+        for work in if now >= process.runner.deadline() { process.runner.poll(now) } else { Vec::new() } {
+            match (work, self.health) {
+                (Work::Send { id, member, heartbeat }, _) => {
+                    messages.push((id, member, Operation::Heartbeat(heartbeat)));
+                }
+                (Work::Publish { id, member, publication, .. }, _) => {
+                    let command = Command::Publish { agent: self.agent.clone(), publication };
+                    messages.push((id, member, Operation::Write(Write { command, returns_reads: false })));
+                }
+                // The output tells the age of a result.
+                (Work::Probe(run, _), Some(status)) => {
+                    process.has_passed = status == Status::Passing;
+                    process.runner.on_probe(now, run, ProbeResult { status, output: now.0.to_string() });
+                }
+                (Work::Probe(..), None) | (Work::Cancel(_), _) => {}
+            }
+        }
+        if self.registered.is_some_and(|it| !it.has_check || had_passed || process.has_passed) {
+            self.vouched_at = now.0;
+        }
+        self.file = process.runner.take_unsaved().or(self.file.take());
+
+        let has_ended = process.runner.has_left() || process.exits_at.is_some_and(|time| now.0 >= time);
+        messages
+            .into_iter()
+            .for_each(|(id, member, operation)| self.send(cluster, rng, id, &member, operation));
+        if has_ended {
+            self.stop(cluster);
         }
     }
 
@@ -150,20 +271,33 @@ impl Machine {
         &mut self,
         cluster: &mut Cluster<'_>,
         rng: &mut Rng,
-        id: HeartbeatId,
-        member: usize,
-        heartbeat: Heartbeat,
+        id: MessageId,
+        member: &str,
+        operation: Operation,
     ) {
+        let process = self.process.as_mut().expect("it runs");
         let at = cluster.run.now;
-        if let Some(abandoned) = self.sent.take() {
-            cluster.cancel(abandoned.call, 0);
-        }
-        if !heartbeat.reports.is_empty() && !cluster.is_settling && rng.chance(1, 4) {
-            self.delayed = Some(heartbeat);
+        let timeout = self.timing.timeout.as_nanos() as u64;
+        process.sent.retain(|call, sent| {
+            let is_open = at < sent.at + timeout;
+            if !is_open {
+                cluster.cancel(*call, 0);
+            }
+            is_open
+        });
+
+        let is_heartbeat = matches!(operation, Operation::Heartbeat(_));
+        let changes_records = match &operation {
+            Operation::Heartbeat(heartbeat) => heartbeat.reports.len() + heartbeat.strays.len() > 0,
+            _ => true,
+        };
+        if changes_records && !cluster.is_settling && rng.chance(1, 3) {
+            self.delayed.get_or_insert(operation);
         } else if self.cut_since.is_none() {
-            match connect(cluster, member, Operation::Heartbeat(heartbeat)) {
-                Some(call) => self.sent = Some(Sent { call, id, at }),
-                None => self.runner.on_heartbeat(Time(at), id, HeartbeatResult::Failed),
+            match connect(cluster, member, operation) {
+                Some(call) => _ = process.sent.insert(call, Sent { id, at, is_heartbeat }),
+                None if is_heartbeat => process.runner.on_heartbeat(Time(at), id, HeartbeatResult::Failed),
+                None => process.runner.on_publication(Time(at), id, PublicationResult::Failed),
             }
         }
     }
@@ -172,7 +306,10 @@ impl Machine {
         let result = match output {
             Output::End(Ok(Response::Consul(consul::Response::Heartbeat(result)))) => match result {
                 Ok(acknowledgement) => {
-                    self.healthy_until = cluster.run.lease_time.at(sent.at) + self.agent.ttl_ms * MS;
+                    if acknowledgement.standing == Standing::Healthy && sent.at > self.voided_at {
+                        let until = cluster.run.lease_time.at(sent.at) + self.agent.ttl_ms * MS;
+                        self.promise = Some((self.agent.clone(), until));
+                    }
                     HeartbeatResult::Acknowledged(acknowledgement.clone())
                 }
                 Err(Refusal::UsersChanged) => HeartbeatResult::Failed,
@@ -183,30 +320,85 @@ impl Machine {
             },
             _ => HeartbeatResult::Failed,
         };
-        let before = self.runner.contact();
-        self.runner.on_heartbeat(Time(cluster.run.now), sent.id, result);
-        if !before.is_lost && before.member != self.runner.contact().member {
-            cluster.run.reach(AGENT_MOVED);
+
+        let runner = &mut self.process.as_mut().expect("it runs").runner;
+        let before = runner.contact();
+        runner.on_heartbeat(Time(cluster.run.now), sent.id, result);
+        let member = &runner.contact().members[0];
+        if runner.has_left() {
+            cluster.run.reach(AGENT_LEFT);
+        } else if !before.is_lost && before.members[0] != *member {
+            cluster.run.reach(if before.members[0] == SEED { MEMBER_LEARNED } else { AGENT_MOVED });
         }
     }
 
+    /// Registers the service on a new port, with or without a check, or deregisters it.
+    fn register(&mut self, cluster: &mut Cluster<'_>, rng: &mut Rng) {
+        let process = self.process.as_mut().expect("it runs");
+        let old = self.registered;
+        let new = Registered { port: rng.next() as u16, has_check: rng.chance(3, 4) };
+        self.registered = Some(new).filter(|_| old.is_none() || rng.chance(3, 4));
+        process.has_passed &= old.is_some_and(|old| old.has_check);
+
+        let node = || self.agent.node.clone();
+        let id = || SERVICE.to_owned();
+        let address = self.agent.address.clone();
+        let service = Service { id: id(), name: id(), address, port: new.port.into(), ..Service::default() };
+        let interval_ms = self.timing.interval.as_millis() as u64;
+        let polling =
+            Polling { interval_ms, timeout_ms: interval_ms * rng.between(1, 2), ..Polling::default() };
+        let check = Check { id: id(), service: id(), probe: Probe::Connect { polling }, ..Check::default() };
+        let verb = |is_set| if is_set { CatalogVerb::Set } else { CatalogVerb::Delete };
+        let ops = vec![
+            Op::Service { verb: verb(self.registered.is_some()), node: node(), service },
+            Op::Check { verb: verb(self.registered.is_some_and(|it| it.has_check)), node: node(), check },
+        ];
+
+        let is_offline = process.runner.contact().is_failing;
+        if is_offline {
+            cluster.run.reach(REGISTERED_OFFLINE);
+        }
+        let caller = process.runner.caller(Token("root".into()), (!is_offline).then(Permissions::default));
+        let caller = caller.expect("it has a token");
+        let executed = process.runner.execute(Time(cluster.run.now), &caller, Command::Txn { ops });
+        cluster
+            .require("agents", executed.map(drop).map_err(|why| format!("a registration has failed: {why}")));
+    }
+}
+
+/// The requests that the agent relays.
+impl Machine {
     fn begin_request(&mut self, cluster: &mut Cluster<'_>, rng: &mut Rng) {
-        let contact = self.runner.contact();
-        let (kind, operation) = match contact.key.filter(|_| rng.chance(2, 3)) {
-            Some(key) => (RelayKind::Write, self.registration(key, rng)),
-            None => {
-                let blocking = Some(Blocking { seen: Index(u64::MAX), wait: self.timing.timeout });
-                let read = Read { query: Query::Key("lock".into()), is_stale: false, blocking };
-                (RelayKind::Idempotent, Operation::Read(read))
-            }
+        let (kind, operation) = if rng.chance(2, 3) {
+            // Its random flags tell it from all others.
+            let verb = Verb::Set { content: Content { flags: rng.next(), ..Content::default() } };
+            let command = Command::Txn { ops: vec![Op::Key { key: RELAYED_KEY.into(), verb }] };
+            (RelayKind::Write, Operation::Write(Write { command, returns_reads: false }))
+        } else {
+            let blocking = Some(Blocking { seen: Index(u64::MAX), wait: self.timing.timeout });
+            let read = Read { query: Query::Key("lock".into()), is_stale: false, blocking };
+            (RelayKind::Idempotent, Operation::Read(read))
         };
-        let relay = Relay::new(Time(cluster.run.now), kind, self.timing, self.members, contact);
-        self.relayed = Some(Relayed { operation, relay, call: None, began: cluster.run.now });
+        let process = self.process.as_mut().expect("it runs");
+        let relay = Relay::new(Time(cluster.run.now), kind, self.timing, &process.runner.contact());
+        process.relayed = Some(Relayed { operation, relay, call: None, began: cluster.run.now });
         self.attempt(cluster);
     }
 
+    fn watch_request(&mut self, cluster: &mut Cluster<'_>) {
+        let Some(Process { runner, relayed: Some(relayed), .. }) = &self.process else { return };
+        let now = Time(cluster.run.now);
+        let is_overdue = |since: u64| now.0 >= since.max(relayed.began) + self.agent.ttl_ms * MS;
+        if relayed.relay.deadline(&runner.contact()).is_some_and(|deadline| now >= deadline) {
+            self.retry(cluster, Failure::Unknown);
+        } else if matches!(relayed.operation, Operation::Read(_)) && self.cut_since.is_some_and(is_overdue) {
+            cluster.violation("agents", format!("a query at {} has outlasted the lease", self.agent.node));
+        }
+    }
+
     fn attempt(&mut self, cluster: &mut Cluster<'_>) {
-        let Some(relayed) = self.relayed.as_mut().filter(|_| self.cut_since.is_none()) else { return };
+        let process = self.process.as_mut().expect("it runs");
+        let Some(relayed) = process.relayed.as_mut().filter(|_| self.cut_since.is_none()) else { return };
         relayed.call = connect(cluster, relayed.relay.member(), relayed.operation.clone());
         if relayed.call.is_none() {
             self.retry(cluster, Failure::NotExecuted);
@@ -214,41 +406,36 @@ impl Machine {
     }
 
     fn retry(&mut self, cluster: &mut Cluster<'_>, failure: Failure) {
-        let Some(mut relayed) = self.relayed.take() else { return };
+        let process = self.process.as_mut().expect("it runs");
+        let Some(mut relayed) = process.relayed.take() else { return };
         if let Some(call) = relayed.call.take() {
             cluster.cancel(call, 0);
         }
-        if relayed.relay.retry(Time(cluster.run.now), failure, self.runner.contact()) {
+        if relayed.relay.retry(Time(cluster.run.now), failure, &process.runner.contact()) {
             cluster.run.reach(RELAY_RETRIED);
-            self.relayed = Some(relayed);
+            process.relayed = Some(relayed);
             self.attempt(cluster);
         } else if self.cut_since.is_some() && matches!(relayed.operation, Operation::Read(_)) {
             cluster.run.reach(QUERY_CUT_OFF);
         }
     }
+}
 
-    /// Returns a registration. Its random port tells it from all others.
-    fn registration(&self, key: Key, rng: &mut Rng) -> Operation {
-        let node = || self.agent.node.clone();
-        let id = || SERVICE.to_owned();
-        let interval_ms = self.timing.interval.as_millis() as u64;
-        let timeout_ms = interval_ms * rng.between(1, 2);
-        let polling = Polling { interval_ms, timeout_ms, is_remote: true, ..Polling::default() };
-        let address = self.agent.address.clone();
-        let service = Service { id: id(), name: id(), address, port: rng.next(), ..Service::default() };
-        let check = Check { id: id(), service: id(), probe: Probe::Connect { polling }, ..Check::default() };
-        let ops = vec![
-            Op::RequireKey { node: node(), key },
-            Op::Service { verb: CatalogVerb::Set, node: node(), service },
-            Op::Check { verb: CatalogVerb::Ensure, node: node(), check },
-        ];
-        Operation::Write(Write { command: Command::Txn { ops }, returns_reads: false })
+fn published(output: &Output) -> PublicationResult {
+    match output {
+        Output::End(Ok(Response::Consul(consul::Response::Written(result)))) => match result {
+            Ok(_) => PublicationResult::Stored,
+            Err(Refusal::Condition(_)) => PublicationResult::Outdated,
+            Err(_) => PublicationResult::Refused,
+        },
+        _ => PublicationResult::Failed,
     }
 }
 
-/// Begins a call at the member with this position in an agent's list, unless it refuses the connection.
-fn connect(cluster: &mut Cluster<'_>, position: usize, operation: Operation) -> Option<TaskId> {
-    let members = cluster.known_members(0);
-    let member = members.into_iter().cycle().nth(position).filter(|member| cluster.node(*member).is_up())?;
+/// Begins a call at the member with this address, unless it refuses the connection.
+fn connect(cluster: &mut Cluster<'_>, address: &str, operation: Operation) -> Option<TaskId> {
+    let is_named = |member: &u8| address == SEED || address == member.to_string();
+    let machines = if address == SEED { cluster.known_members(0) } else { cluster.machines_of(0).collect() };
+    let member = machines.into_iter().find(|member| is_named(member) && cluster.node(*member).is_up())?;
     Some(cluster.call(member, root(), request(operation)))
 }

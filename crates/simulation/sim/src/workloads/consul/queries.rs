@@ -152,7 +152,7 @@ impl Queries {
             return;
         };
         let (Output::Part(response) | Output::End(Ok(response))) = output else { return };
-        let Response::Consul(consul::Response::Read(shared, freshness)) = response else { return };
+        let Response::Consul(consul::Response::Read(shared, freshness, _)) = response else { return };
         let Ok(items) = shared.result.clone() else { return };
         let answer = Answer { index: freshness.index, items };
         let applied = cluster.node(member).replica().expect("it has responded").applied();

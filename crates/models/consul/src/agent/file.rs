@@ -1,0 +1,109 @@
+//! The file in which a remote agent keeps its registrations and the addresses of the members.
+
+use super::heartbeat::Directory;
+use super::members::addresses;
+use super::registry::Registry;
+use crate::records::Key;
+use bytes::Bytes;
+use std::sync::Arc;
+use synod_protocols::{Wire, wire_format};
+
+/// Beginning of the file, with the version of its format.
+const MAGIC: &[u8] = b"synod agent 1\n";
+
+/// The circumstances in which an agent starts.
+#[derive(Clone, Debug)]
+pub struct Start {
+    /// Name of its node.
+    pub node: String,
+    /// A text that changes when the machine boots.
+    pub boot: String,
+    /// A random key, for the case that the agent needs a new one.
+    pub key: Key,
+    /// Addresses of members from its configuration, at least one.
+    pub seeds: Vec<String>,
+}
+
+/// The state of a remote agent that outlasts a restart. It has no results of checks.
+#[derive(Clone, Debug, Default)]
+pub struct AgentFile {
+    node: String,
+    boot: String,
+    key: Key,
+    pub(super) seeds: Vec<String>,
+    /// `None` until a member has responded.
+    pub(super) directory: Option<Directory>,
+    /// True if the agent has stopped for a planned restart, so the results in the catalog were current.
+    pub(super) is_handed_over: bool,
+    pub(super) registry: Registry,
+}
+
+wire_format!(struct AgentFile { node, boot, key, seeds, directory, is_handed_over, registry });
+
+/// The content of an [`AgentFile`] is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("it is damaged, or from a later release")]
+pub struct DamagedFile;
+
+impl AgentFile {
+    /// Returns the state for a start, from the content of the file if there is one.
+    ///
+    /// # Errors
+    /// The content is invalid.
+    pub fn open(content: Option<Bytes>, start: Start) -> Result<AgentFile, DamagedFile> {
+        let Start { node, boot, key, seeds } = start;
+        let found = content.map(decode).transpose()?;
+        // The file of another node comes from the image of another machine.
+        let Some(old) = found.filter(|old| old.node.eq_ignore_ascii_case(&node)) else {
+            return Ok(AgentFile { node, boot, key, seeds, ..AgentFile::default() });
+        };
+
+        let is_same_boot = old.boot == boot;
+        // Other seeds may belong to another cluster.
+        let has_same_seeds = old.seeds.iter().any(|seed| seeds.contains(seed));
+        Ok(AgentFile {
+            node,
+            boot,
+            key: if is_same_boot { old.key } else { key },
+            seeds,
+            directory: old.directory.filter(|_| has_same_seeds),
+            is_handed_over: old.is_handed_over && is_same_boot,
+            registry: old.registry.without_results(),
+        })
+    }
+
+    /// Returns the agent's key.
+    pub fn key(&self) -> Key {
+        self.key
+    }
+
+    /// Returns the addresses of all members that the agent knows, with the `current` one first.
+    pub fn members(&self, current: Option<&str>) -> Arc<[String]> {
+        addresses(current, self.learned(), &self.seeds, self.key.0)
+    }
+
+    /// True if the agent has learned addresses, and this is none of them.
+    pub(super) fn knows_better_than(&self, member: &str) -> bool {
+        let learned = self.learned();
+        !learned.is_empty() && learned.iter().all(|address| address != member)
+    }
+
+    /// Returns the content of the file.
+    pub(super) fn content(&self) -> Bytes {
+        let body = self.to_bytes();
+        [MAGIC, &crc32fast::hash(&body).to_be_bytes(), &body].concat().into()
+    }
+
+    fn learned(&self) -> &[String] {
+        self.directory.as_ref().map_or(&[], |directory| &directory.members)
+    }
+}
+
+fn decode(content: Bytes) -> Result<AgentFile, DamagedFile> {
+    let (checksum, body) =
+        content.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk).ok_or(DamagedFile)?;
+    if u32::from_be_bytes(*checksum) != crc32fast::hash(body) {
+        return Err(DamagedFile);
+    }
+    AgentFile::from_bytes(content.slice_ref(body)).map_err(|_| DamagedFile)
+}
