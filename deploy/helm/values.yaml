@@ -2,19 +2,13 @@
 image: ""
 imagePullSecrets: []
 
-# Number of members in each group. Change it with `helm upgrade`, and not with `kubectl scale`.
+# Number of members. Change it with `helm upgrade`, and not with `kubectl scale`. 0 only stops them.
 replicas: 3
 # The consensus protocol, which cannot change later.
 protocol: raft
-# Number of groups. Run `synod group remove` before you lower it.
-groups: 1
-# Required with several groups: the most that a node's clock differs from true time, such as 5ms.
-clockErrorMax: ""
 # Secret whose key `user` is NAME:PASSWORD of an administrator. After `auth enable`, the chart needs it to
-# scale, to replace a lost volume, and to add groups.
+# scale, and to replace a lost volume.
 existingAdminSecret: ""
-# Secret with the key group.secret, without which nobody can add the groups. By default, one is created.
-existingGroupSecret: ""
 
 tls:
   # Encrypts the connections of clients, and requires their certificates.
@@ -27,6 +21,24 @@ tls:
 # installation creates one.
 existingPeerSecret: ""
 clusterDomain: cluster.local
+
+# ZooKeeper's API on port 2181, with TLS if that is enabled.
+zookeeper: { enabled: false }
+# Consul's HTTP API on port 8500, with TLS if that is enabled, and its DNS on port 8600, which has none.
+consul: { enabled: false }
+# `synod agent` on ports 8500 and 8600 of each node's address, without TLS. It needs `consul.enabled`.
+agent:
+  enabled: false
+  # Networks to which health checks may connect, such as that of the pods.
+  checkNetworks: []
+  # Secret whose key `user` is NAME:PASSWORD of a user who may write the nodes, and read the catalog.
+  existingUserSecret: ""
+  # Secret with tls.crt, tls.key and ca.crt of a client. By default, the one that the chart has created.
+  existingTlsSecret: ""
+  resources:
+    requests: { cpu: 10m, memory: 64Mi }
+  nodeSelector: {}
+  tolerations: []
 
 storage: { size: 10Gi, className: "" }
 # Scheduled backups, on a second volume of each member. Kubernetes cannot add that volume later.

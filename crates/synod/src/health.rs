@@ -5,6 +5,7 @@
 
 use crate::common::failure::{Done, Failure};
 use crate::common::http::{Answer, HttpClient, authority};
+use crate::common::kubernetes::holds_up_later_pod;
 use crate::common::running_demos;
 use crate::common::runtime::block_on;
 use clap::Args;
@@ -39,6 +40,10 @@ pub struct Health {
     /// Also check that the members can serve clients
     #[arg(long)]
     pub ready: bool,
+    /// Also succeed while the StatefulSet of the pod SYNOD_NAME waits to create a later pod. The Helm chart
+    /// sets this
+    #[arg(long, requires = "ready", hide_short_help = true)]
+    pub pod: bool,
     /// Client addresses to check, separated by commas [default: see below]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub endpoints: Vec<String>,
@@ -74,7 +79,15 @@ pub fn run(options: &Health) -> Done {
         }
         problems.extend(problem);
     }
-    if problems.is_empty() { Ok(()) } else { Err(Failure::No(problems.join("\n"))) }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    match options.pod.then(|| holds_up_later_pod(&env::var("SYNOD_NAME")?)) {
+        Some(Ok(true)) => return Ok(()),
+        Some(Err(why)) => problems.push(format!("Cannot ask Kubernetes for the later pods: {why}.")),
+        _ => {}
+    }
+    Err(Failure::No(problems.join("\n")))
 }
 
 /// Returns the addresses to check. A member's own variable comes before SYNOD_ENDPOINTS, because a container

@@ -75,10 +75,12 @@ pub struct Serve {
 }
 
 pub fn run(options: &Serve, program: &Command) -> Done {
-    start(options, configuration(options)?, &[], program, |config| match &options.bootstrap_config_map {
-        Some(config_map) => kubernetes::prepare(config, config_map),
-        None => Ok(()),
-    })
+    let config = configuration(options)?;
+    let Some(config_map) = &options.bootstrap_config_map else {
+        return start(options, config, &[], program, |_| Ok(()));
+    };
+    start(options, config.clone(), &[], program, |config| kubernetes::prepare(config, config_map))
+        .inspect_err(|why| kubernetes::linger(&config, why))
 }
 
 /// Returns the defaults, overridden by the file, and then by the variables and flags.

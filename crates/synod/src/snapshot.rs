@@ -1,4 +1,4 @@
-//! `synod snapshot`: saves, checks and restores backups.
+//! `synod snapshot`: saves, lists, checks and restores backups.
 
 use crate::common::arguments::{Cluster, protocol};
 use crate::common::failure::{Done, Failure};
@@ -9,20 +9,24 @@ use crate::recover::{Revisions, start_command};
 use clap::{Args, Subcommand};
 use http::HeaderValue;
 use serde_json::{Value, json};
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, IsTerminal, Seek, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use synod_etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use synod_replica::identity::shell_word;
 use synod_server::{Error, Founders, MemberAddress, SnapshotInfo};
+use tempfile::TempDir;
 use tokio::time::timeout;
 
 pub const EXAMPLE: &str = "\
 Examples:
   synod snapshot save monday.snapshot
   synod snapshot status monday.snapshot
+  synod snapshot list .
+  # Through standard output and input, for a container without other programs
+  synod snapshot save - | synod snapshot status -
   # A new cluster of one member, with the data of the snapshot
   synod snapshot restore monday.snapshot --data-dir restored.data --bump-revision clock --mark-compacted
   # The same with the data of an etcd cluster, saved by `etcdctl snapshot save`
@@ -34,11 +38,16 @@ Examples:
 A snapshot contains all data of the cluster, including the passwords of
 registered databases. See docs/how-to/backup.md.";
 
+/// The name that stands for standard input or output.
+const STREAM: &str = "-";
+
 /// Subcommands of `synod snapshot`.
 #[derive(Subcommand, Debug)]
 pub enum SnapshotCommand {
     /// Save a backup of a running cluster
     Save(SnapshotSave),
+    /// List the backups in a directory, oldest first
+    List(SnapshotList),
     /// Check a backup's integrity, and show its revision and size
     Status(SnapshotStatus),
     /// Restore a backup into the data directories of a new cluster
@@ -48,8 +57,11 @@ pub enum SnapshotCommand {
 /// Options of `synod snapshot save`.
 #[derive(Args, Debug)]
 pub struct SnapshotSave {
-    /// File to create
+    /// File to create, or - for standard output
     pub file: PathBuf,
+    /// Verify and copy this file, such as a scheduled backup, instead of asking the cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["allow_stale", "without_group"])]
+    pub from: Option<PathBuf>,
     /// Accept the data of a member without a quorum, which may lack acknowledged writes
     #[arg(long)]
     pub allow_stale: bool,
@@ -60,10 +72,20 @@ pub struct SnapshotSave {
     pub cluster: Cluster,
 }
 
+/// Options of `synod snapshot list`.
+#[derive(Args, Debug)]
+pub struct SnapshotList {
+    /// Directory with files whose names end with .snapshot
+    pub directory: PathBuf,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
 /// Options of `synod snapshot status`.
 #[derive(Args, Debug)]
 pub struct SnapshotStatus {
-    /// Snapshot file
+    /// Snapshot file, or - for standard input
     pub file: PathBuf,
     /// Print the result as JSON
     #[arg(long)]
@@ -73,7 +95,7 @@ pub struct SnapshotStatus {
 /// Options of `synod snapshot restore`.
 #[derive(Args, Debug)]
 pub struct SnapshotRestore {
-    /// Snapshot file
+    /// Snapshot file, or - for standard input
     pub file: PathBuf,
     /// New data directory. With --initial-cluster, it contains one for each member
     #[arg(long, value_name = "DIR")]
@@ -103,14 +125,80 @@ pub struct SnapshotRestore {
 
 pub fn run(command: &SnapshotCommand) -> Done {
     match command {
-        SnapshotCommand::Save(options) => save(options),
+        SnapshotCommand::Save(options) if options.file == Path::new(STREAM) => save_to_output(options),
+        SnapshotCommand::Save(options) => {
+            show(&options.file, &save(options, &options.file)?, options.cluster.json);
+            Ok(())
+        }
+        SnapshotCommand::List(options) => list(options),
         SnapshotCommand::Status(options) => {
-            let info = synod_server::verify_snapshot(&options.file).map_err(failure)?;
+            let info = with_file(&options.file, |file| synod_server::verify_snapshot(file).map_err(failure))?;
             show(&options.file, &info, options.json);
             Ok(())
         }
         SnapshotCommand::Restore(options) => restore(options),
     }
+}
+
+/// Returns a private directory, and the path of a snapshot in it. Verifying a snapshot needs a file.
+fn scratch() -> Result<(TempDir, PathBuf), Failure> {
+    let directory = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
+    let directory = directory
+        .map_err(|error| Failure::Storage(format!("{error}: set TMPDIR to a writable directory.")))?;
+    let path = directory.path().join("stream.snapshot");
+    Ok((directory, path))
+}
+
+/// Calls `read` with a snapshot file, which is a temporary one for standard input.
+fn with_file<T>(file: &Path, read: impl FnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
+    if file != Path::new(STREAM) {
+        return read(file);
+    }
+    let (_directory, path) = scratch()?;
+    let copied = File::create(&path).and_then(|mut copy| io::copy(&mut io::stdin().lock(), &mut copy));
+    copied.map_err(|error| {
+        Failure::Storage(format!("Cannot copy the input to {}: {error}.", path.display()))
+    })?;
+    read(&path)
+}
+
+/// Writes nothing unless the snapshot is intact.
+fn save_to_output(options: &SnapshotSave) -> Done {
+    let mut output = io::stdout().lock();
+    if output.is_terminal() || options.cluster.json {
+        let text = "The snapshot is binary: redirect the output, without --json and without a terminal (-t).";
+        return Err(Failure::Usage(text.to_owned()));
+    }
+    let (_directory, path) = scratch()?;
+    let info = save(options, &path)?;
+    let copied =
+        File::open(&path).and_then(|mut file| io::copy(&mut file, &mut output)).and_then(|_| output.flush());
+    copied.map_err(|error| Failure::Storage(format!("Cannot write the output: {error}.")))?;
+    eprintln!("{}", summary(Path::new("The snapshot"), &info));
+    maybe_warn_stale(&info);
+    Ok(())
+}
+
+fn list(SnapshotList { directory, json }: &SnapshotList) -> Done {
+    let unread = |error| Failure::Storage(format!("Cannot read {}: {error}.", directory.display()));
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory).map_err(unread)? {
+        let path = entry.map_err(unread)?.path();
+        // A member may delete an old backup at any time.
+        if path.extension().is_some_and(|extension| extension == "snapshot")
+            && let Ok(modified) = fs::metadata(&path).and_then(|it| it.modified())
+        {
+            files.push((modified, path.display().to_string()));
+        }
+    }
+    files.sort();
+
+    let paths = files.into_iter().map(|(_, path)| path);
+    match json {
+        true => println!("{}", json!({"files": Vec::from_iter(paths)})),
+        false => paths.for_each(|path| println!("{path}")),
+    }
+    Ok(())
 }
 
 fn failure(error: Error) -> Failure {
@@ -131,8 +219,7 @@ impl Drop for Unfinished {
     }
 }
 
-fn save(options: &SnapshotSave) -> Done {
-    let path = &options.file;
+fn save(options: &SnapshotSave, path: &Path) -> Result<SnapshotInfo, Failure> {
     if path.exists() {
         return Err(Failure::Usage(format!("{} exists already: choose another name.", path.display())));
     }
@@ -144,12 +231,19 @@ fn save(options: &SnapshotSave) -> Done {
     // The snapshot contains passwords. An existing file could belong to somebody else.
     let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&part.0);
     let mut file = file.map_err(unwritten)?;
-    let info = block_on(fetch(options, &mut file, &part.0, unwritten))?;
+    let info = match &options.from {
+        Some(source) => {
+            let unread = |error| Failure::Storage(format!("Cannot read {}: {error}.", source.display()));
+            let mut source = File::open(source).map_err(unread)?;
+            io::copy(&mut source, &mut file).and_then(|_| file.sync_all()).map_err(unwritten)?;
+            synod_server::verify_snapshot(&part.0).map_err(failure)?
+        }
+        None => block_on(fetch(options, &mut file, &part.0, unwritten))?,
+    };
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let renamed = fs::rename(&part.0, path).and_then(|()| File::open(directory)?.sync_all());
     renamed.map_err(unwritten)?;
-    show(path, &info, options.cluster.json);
-    Ok(())
+    Ok(info)
 }
 
 /// Writes and verifies the snapshot of the first member that sends an intact one. `path` names the `file`.
@@ -258,7 +352,8 @@ fn restore(options: &SnapshotRestore) -> Done {
     let SnapshotRestore { data_dir, member, initial_cluster, json, .. } = options;
     let members = initial_cluster.as_ref().map(InitialCluster::members);
     let founders = members.as_deref().map_or(Founders::One(member), Founders::All);
-    let Created { cluster, cluster_id, protocol, revision, left, snapshot } = create(options, founders)?;
+    let Created { cluster, cluster_id, protocol, revision, left, snapshot } =
+        with_file(&options.file, |file| create(options, file, founders))?;
     let command = members.is_none().then(|| start_command(data_dir, member, &cluster, &protocol));
     let directories: Vec<String> = match &members {
         Some(members) => {
@@ -302,8 +397,8 @@ fn restore(options: &SnapshotRestore) -> Done {
     Ok(())
 }
 
-fn create(options: &SnapshotRestore, founders: Founders<'_>) -> Result<Created, Failure> {
-    let SnapshotRestore { file, data_dir, cluster, .. } = options;
+fn create(options: &SnapshotRestore, file: &Path, founders: Founders<'_>) -> Result<Created, Failure> {
+    let SnapshotRestore { data_dir, cluster, .. } = options;
     let bump = options.revisions.bump_revision;
     if !options.from_etcd {
         let restored = synod_server::restore_snapshot(file, data_dir, founders, cluster.as_deref(), bump);
@@ -350,7 +445,12 @@ fn show(file: &Path, info: &SnapshotInfo, json: bool) {
         println!("{}", described(info));
         return;
     }
-    println!(
+    println!("{}", summary(file, info));
+    maybe_warn_stale(info);
+}
+
+fn summary(file: &Path, info: &SnapshotInfo) -> String {
+    let text = format!(
         "{} is intact: revision {} with {} etcd keys, of the cluster {}, taken at {}\n{} bytes, SHA-256 {}",
         file.display(),
         info.revision,
@@ -360,8 +460,7 @@ fn show(file: &Path, info: &SnapshotInfo, json: bool) {
         info.bytes,
         info.hash
     );
-    info.missing.iter().for_each(|line| println!("{line}"));
-    maybe_warn_stale(info);
+    info.missing.iter().fold(text, |text, line| format!("{text}\n{line}"))
 }
 
 fn maybe_warn_stale(info: &SnapshotInfo) {

@@ -9,51 +9,41 @@
 {{ dict "app.kubernetes.io/name" "synod" "app.kubernetes.io/instance" .Release.Name | toJson }}
 {{- end }}
 
-{{/* Labels of the pods of all groups. */}}
-{{- define "synod.allPods" -}}
-{{ dict "synod/cluster" (include "synod.name" .) | toJson }}
-{{- end }}
-
 {{/* Domain of the pods. The member list names them, so it must be valid in other namespaces too. */}}
 {{- define "synod.domain" -}}
 {{ include "synod.name" . }}-peers.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{/* Names of the StatefulSets, one for each group, as JSON. */}}
-{{- define "synod.sets" -}}
-{{- $sets := list (include "synod.name" .) }}
-{{- range untilStep 2 (int (add1 .Values.groups)) 1 }}
-{{- $sets = append $sets (print (first $sets) "-g" .) }}
-{{- end }}
-{{- if gt (len (last $sets)) 52 }}{{ fail "The release's name is too long: use at most 42 characters." }}{{ end }}
-{{- toJson $sets }}
-{{- end }}
-
-{{/* Names and addresses of the members of the StatefulSet `set`. */}}
+{{/* Names and addresses of the members. */}}
 {{- define "synod.members" -}}
-{{- range until (int .root.Values.replicas) }}
-{{- $pod := printf "%s-%d" $.set . }}
-{{- $host := print $pod "." (include "synod.domain" $.root) }}
+{{- range until (int .Values.replicas) }}
+{{- $pod := printf "%s-%d" (include "synod.name" $) . }}
+{{- $host := print $pod "." (include "synod.domain" $) }}
 {{- printf "%s=%s:2380,%s:2379 " $pod $host $host }}
 {{- end }}
 {{- end }}
 
-{{/* Client URLs of the StatefulSet `set`, separated by commas. */}}
+{{/* Client URLs of the members, separated by commas. */}}
 {{- define "synod.endpoints" -}}
 {{- $urls := list }}
-{{- $scheme := ternary "https" "http" .root.Values.tls.enabled }}
-{{- range until (int .root.Values.replicas) }}
-{{- $urls = append $urls (printf "%s://%s-%d.%s:2379" $scheme $.set . (include "synod.domain" $.root)) }}
+{{- $scheme := ternary "https" "http" .Values.tls.enabled }}
+{{- range until (int .Values.replicas) }}
+{{- $urls = append $urls (printf "%s://%s-%d.%s:2379" $scheme (include "synod.name" $) . (include "synod.domain" $)) }}
 {{- end }}
 {{- join "," $urls }}
 {{- end }}
 
-{{/* Volume with the secret that the additional groups share with the job that adds them. */}}
-{{- define "synod.groupSecret" -}}
-- name: groups
-  secret:
-    secretName: {{ .Values.existingGroupSecret | default (print (include "synod.name" .) "-groups") }}
-    defaultMode: 0440
+{{/* Ports for clients, as a service lists them. */}}
+{{- define "synod.ports" -}}
+- { name: clients, port: 2379 }
+{{- if .Values.zookeeper.enabled }}
+- { name: zookeeper, port: 2181 }
+{{- end }}
+{{- if .Values.consul.enabled }}
+- { name: consul, port: 8500 }
+- { name: dns, port: 8600, protocol: UDP }
+- { name: dns-tcp, port: 8600 }
+{{- end }}
 {{- end }}
 
 {{/* Volume with the members' certificate. */}}

@@ -7,4 +7,4 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{ include "synod.allPods" . }}
+    matchLabels: {{ include "synod.labels" . }}

@@ -9,7 +9,7 @@ metadata:
   labels: {{ $labels }}
 spec:
   selector:
-    matchLabels: {{ include "synod.allPods" . }}
+    matchLabels: {{ include "synod.labels" . }}
   podMetricsEndpoints:
     - { port: metrics, path: /metrics }
 ---

@@ -4,10 +4,6 @@
 {{- $old := lookup "v1" "Secret" .Release.Namespace (print $name "-peers") }}
 {{- $_ := set $secrets "peers" ($old.data | default (dict "peer.secret" (randAlphaNum 64 | b64enc))) }}
 {{- end }}
-{{- if and (gt (int .Values.groups) 1) (not .Values.existingGroupSecret) }}
-{{- $old := lookup "v1" "Secret" .Release.Namespace (print $name "-groups") }}
-{{- $_ := set $secrets "groups" ($old.data | default (dict "group.secret" (randAlphaNum 64 | b64enc))) }}
-{{- end }}
 
 {{- if and .Values.tls.enabled (not .Values.tls.existingSecret) }}
 {{- $days := int .Values.tls.days }}

@@ -1,6 +1,6 @@
 {{- $name := include "synod.name" . }}
 {{- $metadata := dict "name" $name "labels" (include "synod.labels" . | fromJson) | toJson -}}
-# The first pod of each group records the bootstrap in a ConfigMap. It can access nothing else.
+# The first pod records the bootstrap in a ConfigMap, and a pod that is not ready looks for the later ones.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{ $metadata }}
@@ -12,9 +12,17 @@ rules:
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [create, patch]
+    resourceNames: [{{ $name }}-bootstrap]
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    verbs: [get]
+    resourceNames: [{{ $name }}]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get]
     resourceNames:
-      {{- range include "synod.sets" . | fromJsonArray }}
-      - {{ . }}-bootstrap
+      {{- range until (int (max .Values.replicas 1)) }}
+      - {{ $name }}-{{ . }}
       {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

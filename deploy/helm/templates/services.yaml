@@ -6,8 +6,7 @@ metadata:
   labels: {{ $labels }}
 spec:
   selector: {{ $labels }}
-  ports:
-    - { name: clients, port: 2379 }
+  ports: {{- include "synod.ports" . | nindent 4 }}
 ---
 apiVersion: v1
 kind: Service
@@ -18,7 +17,7 @@ spec:
   clusterIP: None
   # Members must find each other before any of them can serve clients.
   publishNotReadyAddresses: true
-  selector: {{ include "synod.allPods" . }}
+  selector: {{ $labels }}
   ports:
     - { name: peers, port: 2380 }
-    - { name: clients, port: 2379 }
+    {{- include "synod.ports" . | nindent 4 }}

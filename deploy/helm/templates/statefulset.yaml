@@ -1,43 +1,42 @@
 {{- $name := include "synod.name" . }}
-{{- range $set := include "synod.sets" . | fromJsonArray }}
-{{- with $ }}
-{{- $isFirst := eq $set $name }}
-{{- $labels := include "synod.labels" . | fromJson }}
-{{- $labels = set $labels "app.kubernetes.io/name" (print "synod" (trimPrefix $name $set)) | toJson }}
-{{- $hasBackups := and .Values.backups.enabled $isFirst }}
+{{- $labels := include "synod.labels" . }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $protocol := dig "metadata" "annotations" "synod/protocol" .Values.protocol $installed }}
 {{- if ne $protocol .Values.protocol }}
 {{- fail (print "The cluster was bootstrapped with protocol=" $protocol ", which cannot change.") }}
 {{- end }}
+{{- $members := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-members") }}
 ---
 # The list is not part of the pods' template, so that scaling restarts no member.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ $set }}-members
+  name: {{ $name }}-members
   labels: {{ $labels }}
 data:
-  replicas: {{ quote .Values.replicas }}
-  members: {{ include "synod.members" (dict "root" . "set" $set) | quote }}
+  # A stopped cluster keeps its number of members.
+  replicas: {{ .Values.replicas | default (dig "data" "replicas" 0 $members) | quote }}
+  members: {{ include "synod.members" . | quote }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $set }}
+  name: {{ $name }}
   labels: {{ $labels }}
   annotations: { synod/protocol: {{ $protocol }} }
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
-  # All initial members must run at the same time to bootstrap the cluster. Updates still restart one after the
-  # other, and wait until it is ready.
-  podManagementPolicy: Parallel
+  # Only with this policy does an update wait until all pods are ready before it stops one. But a pod is then
+  # created only after the earlier ones are ready, so the readiness probe makes an exception for that.
+  podManagementPolicy: OrderedReady
+  # Longer than the probe needs to end that exception, or to notice a failure.
+  minReadySeconds: 10
   selector:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ merge (fromJson $labels) (include "synod.allPods" . | fromJson) | toJson }}
+      labels: {{ $labels }}
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "2381" }
     spec:
       serviceAccountName: {{ $name }}
@@ -71,12 +70,12 @@ spec:
       containers:
         - name: synod
           image: {{ required "Set `image`: see deploy/README.md." .Values.image | quote }}
-          command: [/synod, serve, --bootstrap-config-map, {{ $set }}-bootstrap]
+          command: [/synod, serve, --bootstrap-config-map, {{ $name }}-bootstrap]
           env:
             - name: SYNOD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: SYNOD_MEMBERS
-              valueFrom: { configMapKeyRef: { name: {{ $set }}-members, key: members } }
+              valueFrom: { configMapKeyRef: { name: {{ $name }}-members, key: members } }
             - { name: SYNOD_PROTOCOL, value: {{ .Values.protocol }} }
             # A directory of its own, because some volumes are not empty at first.
             - { name: SYNOD_DATA_DIR, value: /data/synod }
@@ -84,8 +83,12 @@ spec:
             - { name: SYNOD_LISTEN_PEERS, value: "0.0.0.0:2380" }
             - { name: SYNOD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381" }
             - { name: SYNOD_PEER_SECRET_FILE, value: /peers/peer.secret }
-            {{- if not $isFirst }}
-            - { name: SYNOD_GROUP_SECRET_FILE, value: /groups/group.secret }
+            {{- if .Values.zookeeper.enabled }}
+            - { name: SYNOD_LISTEN_ZOOKEEPER{{ if .Values.tls.enabled }}_TLS{{ end }}, value: "0.0.0.0:2181" }
+            {{- end }}
+            {{- if .Values.consul.enabled }}
+            - { name: SYNOD_LISTEN_CONSUL, value: "0.0.0.0:8500" }
+            - { name: SYNOD_LISTEN_DNS, value: "0.0.0.0:8600" }
             {{- end }}
             {{- if .Values.tls.enabled }}
             - { name: SYNOD_CERT_FILE, value: /tls/tls.crt }
@@ -97,7 +100,7 @@ spec:
             - { name: SYNOD_ENDPOINTS, value: "127.0.0.1:2379" }
             {{- end }}
             {{- include "synod.login" . | nindent 12 }}
-            {{- if $hasBackups }}
+            {{- if .Values.backups.enabled }}
             - { name: SYNOD_BACKUP_DIR, value: /backups }
             - { name: SYNOD_BACKUP_INTERVAL, value: {{ quote .Values.backups.interval }} }
             - { name: SYNOD_BACKUP_KEEP, value: {{ include "synod.string" .Values.backups.keep }} }
@@ -106,7 +109,9 @@ spec:
             - { name: {{ $variable }}, value: {{ include "synod.string" $value }} }
             {{- end }}
           ports:
-            - { name: clients, containerPort: 2379 }
+            {{- range include "synod.ports" . | fromYamlArray }}
+            - { name: {{ .name }}, containerPort: {{ .port }}, protocol: {{ .protocol | default "TCP" }} }
+            {{- end }}
             - { name: peers, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
           # A member answers only after it has read its log.
@@ -122,9 +127,11 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: metrics }
-            periodSeconds: 5
+            exec:
+              command: [/synod, health, --ready, --timeout=2s, --pod]
+            periodSeconds: 2
             timeoutSeconds: 5
+            failureThreshold: 3
           resources: {{ toJson .Values.resources }}
           securityContext:
             allowPrivilegeEscalation: false
@@ -133,13 +140,11 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: peers, mountPath: /peers, readOnly: true }
-            {{- if not $isFirst }}
-            - { name: groups, mountPath: /groups, readOnly: true }
-            {{- end }}
+            - { name: scratch, mountPath: /tmp }
             {{- if .Values.tls.enabled }}
             - { name: tls, mountPath: /tls, readOnly: true }
             {{- end }}
-            {{- if $hasBackups }}
+            {{- if .Values.backups.enabled }}
             - { name: backups, mountPath: /backups }
             {{- end }}
       volumes:
@@ -147,16 +152,13 @@ spec:
           secret:
             secretName: {{ .Values.existingPeerSecret | default (print $name "-peers") }}
             defaultMode: 0440
-        {{- if not $isFirst }}
-        {{- include "synod.groupSecret" . | nindent 8 }}
-        {{- end }}
+        # For snapshots that pass through `kubectl exec`.
+        - { name: scratch, emptyDir: {} }
         {{- include "synod.tlsSecret" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec: {{- include "synod.claim" .Values.storage | nindent 8 }}
-    {{- if $hasBackups }}
+    {{- if .Values.backups.enabled }}
     - metadata: { name: backups }
       spec: {{- include "synod.claim" .Values.backups | nindent 8 }}
     {{- end }}
-{{- end }}
-{{- end }}

@@ -10,6 +10,7 @@ pub mod delete;
 pub mod failure;
 pub mod grpc;
 pub mod http;
+pub mod kubernetes;
 pub mod progress;
 pub mod running_demos;
 pub mod runtime;

@@ -6,30 +6,34 @@
 //! Without a quorum, the pod can only wait for a bootstrap. The members cannot tell a new installation from
 //! the loss of all volumes, so that knowledge is kept in Kubernetes. Only the first member ever bootstraps
 //! (see [`synod_replica::bootstrap`]), and it first *claims* that right by writing the public key of its data
-//! directory to an immutable ConfigMap. A new volume has a new key, so its claim fails.
+//! directory to an immutable ConfigMap. A new volume has a new key, so its claim fails. It then
+//! waits until it can join, or until an operator has restored a backup on its volume.
 
 use crate::common::arguments::Cluster;
 use crate::common::failure::{Done, Failure};
-use crate::common::http::HttpClient;
-use crate::common::runtime::block_on;
+use crate::common::kubernetes::{holds_up_later_pod, refusal, with_api};
+use crate::common::runtime::{asked_to_stop, block_on};
 use crate::member::{self, New};
 use clap::{Args, Command, FromArgMatches};
-use http::{Method, StatusCode};
+use http::StatusCode;
 use serde_json::json;
-use std::net::{IpAddr, SocketAddr};
+use std::future::pending;
 use std::path::Path;
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{fs, io, process, thread};
 use synod_replica::bootstrap::bootstrap_order;
 use synod_replica::identity::Digits;
-use synod_server::tls::{Client, ClientFiles};
 use synod_server::{Config, MemberAddress};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-/// Directory in which Kubernetes provides the pod's credentials.
-const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// Name of the directory, beside the data directory, into which an operator restores a backup.
+const RESTORED: &str = "restored";
 
-/// Timeout of a request to the API server.
-const API_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two attempts of a pod that waits.
+const WAIT_PAUSE: Duration = Duration::from_secs(2);
 
 /// Pause before a running member retries its claim.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -41,34 +45,112 @@ enum Claim {
     Taken,
 }
 
-/// Gets a join token for an empty data directory, or else checks that it may take part in a bootstrap.
+/// Gets a join token for an empty data directory, or else waits until it may take part in a bootstrap.
 /// Kubernetes restarts the container after an error, which retries both.
 pub(super) fn prepare(config: &mut Config, config_map: &str) -> Done {
-    let directory = synod_server::prepare_directory(config).map_err(super::failure)?;
+    let mut logged = String::new();
+    while_alive(&config.clone(), || {
+        while !try_to_prepare(config, config_map, &mut logged)? {
+            thread::sleep(WAIT_PAUSE);
+        }
+        Ok(())
+    })
+}
+
+/// Delays the exit of a member that has failed until all later pods exist. They are created only while this
+/// container runs, and may have a quorum without it.
+pub(super) fn linger(config: &Config, why: &Failure) {
+    let is_needed = || holds_up_later_pod(&config.name).unwrap_or(false);
+    if is_needed() {
+        eprintln!("{}\nThe pod exits once Kubernetes has created the later ones.", why.text());
+        while_alive(config, || {
+            while is_needed() {
+                thread::sleep(WAIT_PAUSE);
+            }
+        });
+    }
+}
+
+/// Returns false if the pod must wait. `logged` is the last reason for that.
+fn try_to_prepare(config: &mut Config, config_map: &str, logged: &mut String) -> Result<bool, Failure> {
+    let mut directory = synod_server::prepare_directory(config).map_err(super::failure)?;
+    let restored = config.data_dir.with_file_name(RESTORED);
+    if directory.is_blank && restored.exists() {
+        let failed = |error| Failure::Storage(format!("Cannot move {}: {error}.", restored.display()));
+        adopt(&restored, &config.data_dir).map_err(failed)?;
+        tracing::info!("starts from the restored backup");
+        directory = synod_server::prepare_directory(config).map_err(super::failure)?;
+    }
     if !directory.is_blank {
         // After a restore, the ConfigMap may be missing, and the first pod may have no data.
         claim_in_background(config_map.to_owned(), directory.public_key);
-        return Ok(());
+        return Ok(true);
     }
 
-    match enrol(config) {
+    let mut reason = match enrol(config) {
         Ok(token) => {
             config.token = Some(token);
-            return Ok(());
+            return Ok(true);
         }
-        Err(why) => tracing::info!("cannot join an existing cluster: {}", why.text()),
-    }
-    if !is_first(config) {
-        return Ok(());
-    }
-    match claim(config_map, directory.public_key)? {
-        Claim::Granted => Ok(()),
-        Claim::Taken => Err(Failure::Storage(format!(
-            "The volume of {} is empty, but the ConfigMap {config_map} shows that this cluster was \
+        Err(why) => format!("cannot join an existing cluster: {}", why.text()),
+    };
+    let must_wait = is_first(config) && matches!(claim(config_map, directory.public_key)?, Claim::Taken);
+    if must_wait {
+        reason += &format!(
+            "\nThe volume of {} is empty, but the ConfigMap {config_map} shows that this cluster was \
              bootstrapped before. The pod joins as soon as the others have a quorum and admit it. If their \
-             volumes are lost too, see \"Lost volumes\" in deploy/README.md.",
+             volumes are lost too, see \"Backups\" in deploy/README.md.",
             config.name
-        ))),
+        );
+    }
+    if *logged != reason {
+        tracing::info!("{reason}");
+        *logged = reason;
+    }
+    Ok(!must_wait)
+}
+
+/// Replaces a blank data directory. After a crash, the next start repeats that.
+fn adopt(restored: &Path, data_dir: &Path) -> io::Result<()> {
+    fs::remove_dir_all(data_dir)?;
+    fs::rename(restored, data_dir)?;
+    fs::File::open(data_dir.join(".."))?.sync_all()
+}
+
+/// Answers the probes of Kubernetes during `work`, while no member runs. A signal ends the process at once.
+fn while_alive<T>(config: &Config, work: impl FnOnce() -> T) -> T {
+    let (running, finished) = oneshot::channel::<()>();
+    let address = config.listen_metrics_urls.first().map(|url| url.address.as_str());
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            block_on(async {
+                tokio::select! {
+                    _ = finished => {}
+                    () = answer_probes(address) => {}
+                    () = asked_to_stop() => process::exit(0),
+                }
+            });
+        });
+        let _running = running;
+        work()
+    })
+}
+
+/// Reports that the process is alive and not ready, for ever.
+async fn answer_probes(address: Option<&str>) {
+    // The member reports a port that it cannot open.
+    let Ok(listener) = TcpListener::bind(address.unwrap_or_default()).await else { return pending().await };
+    loop {
+        let Ok((mut socket, _)) = listener.accept().await else {
+            tokio::time::sleep(WAIT_PAUSE).await;
+            continue;
+        };
+        tokio::spawn(timeout(WAIT_PAUSE, async move {
+            let mut head = Vec::with_capacity(4_096);
+            socket.read_buf(&mut head).await?;
+            let status = if head.starts_with(b"GET /livez ") { "200 OK" } else { "503 Service Unavailable" };
+            socket.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n").as_bytes()).await
+        }));
     }
 }
 
@@ -88,7 +170,7 @@ fn enrol(config: &Config) -> Result<String, Failure> {
 
     let cluster = connect(config.client_scheme(), &others)?;
     let present = member::listed(&cluster)?;
-    // Kubernetes reuses the addresses of pods, so a stale DNS record can lead to another group.
+    // Kubernetes reuses the addresses of pods, so a stale DNS record can lead to another cluster.
     if !present.iter().any(|member| others.iter().any(|other| other.name == member.known_as)) {
         return Err(Failure::No("the response came from a cluster with other members".to_owned()));
     }
@@ -136,32 +218,6 @@ fn claim_in_background(config_map: String, key: Digits) {
 }
 
 fn claim(config_map: &str, key: Digits) -> Result<Claim, Failure> {
-    let outcome = block_on(async { tokio::time::timeout(API_TIMEOUT, apply(config_map, key)).await });
-    outcome.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|why| {
-        Failure::Unreachable(format!(
-            "Cannot write the ConfigMap {config_map} ({why}). Check that the pod can reach the API server of \
-             Kubernetes, and that its service account may create and patch this ConfigMap."
-        ))
-    })
-}
-
-/// Makes a server-side apply, which creates the ConfigMap, finds it equal, or fails because it is immutable.
-async fn apply(config_map: &str, key: Digits) -> Result<Claim, Box<dyn std::error::Error>> {
-    let account = Path::new(SERVICE_ACCOUNT);
-    let namespace = fs::read_to_string(account.join("namespace"))?;
-    let bearer = format!("Bearer {}", fs::read_to_string(account.join("token"))?.trim());
-    let trusted_ca = Some(account.join("ca.crt"));
-    let tls = Client::new(&ClientFiles { trusted_ca, identity: None, skip_verification: false });
-
-    let host = env::var("KUBERNETES_SERVICE_HOST")?;
-    let port: u16 = env::var("KUBERNETES_SERVICE_PORT")?.parse()?;
-    let server = match host.parse::<IpAddr>() {
-        Ok(ip) => format!("https://{}", SocketAddr::new(ip, port)),
-        Err(_) => format!("https://{host}:{port}"),
-    };
-
-    let path = format!("/api/v1/namespaces/{}/configmaps/{config_map}?fieldManager=synod", namespace.trim());
-    let headers = [("authorization", bearer.as_str()), ("content-type", "application/apply-patch+yaml")];
     let body = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -169,12 +225,19 @@ async fn apply(config_map: &str, key: Digits) -> Result<Claim, Box<dyn std::erro
         "immutable": true,
         "data": {"directory": key.to_string()},
     });
-    let mut client = HttpClient::new(&server).with_tls(tls);
-    let response =
-        client.ask(&Method::PATCH, &path, &headers, body.to_string()).await.map_err(|why| why.to_string())?;
-    match response.status {
-        StatusCode::OK | StatusCode::CREATED => Ok(Claim::Granted),
-        StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY => Ok(Claim::Taken),
-        status => Err(format!("{status}: {}", response.json()["message"]).into()),
-    }
+    // This creates the ConfigMap, finds it equal, or fails because it is immutable.
+    let outcome = with_api(async |api| {
+        let answer = api.apply(&format!("configmaps/{config_map}"), &body).await?;
+        match answer.status {
+            StatusCode::OK | StatusCode::CREATED => Ok(Claim::Granted),
+            StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY => Ok(Claim::Taken),
+            _ => Err(refusal(&answer)),
+        }
+    });
+    outcome.map_err(|why| {
+        Failure::Unreachable(format!(
+            "Cannot write the ConfigMap {config_map} ({why}). Check that the pod can reach the API server of \
+             Kubernetes, and that its service account may create and patch this ConfigMap."
+        ))
+    })
 }

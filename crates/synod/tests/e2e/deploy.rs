@@ -4,6 +4,7 @@ use crate::support::{TIMEOUT, exchange};
 use http::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -155,6 +156,41 @@ fn a_pod_does_not_bootstrap_unless_kubernetes_has_recorded_it() {
     let folder = tempfile::tempdir().expect("a directory");
     let (code, printed) = Container::new(folder.path(), 0, &ports(1)).check(&as_pod());
     assert_eq!(code, Some(3), "{printed}");
+}
+
+#[test]
+fn the_units_do_not_hide_the_memory_and_the_boot_id_of_the_machine() {
+    for unit in ["synod.service", "synod-agent.service"] {
+        assert!(!shipped(unit).lines().any(|line| line.starts_with("ProcSubset=")), "{unit}");
+    }
+}
+
+#[test]
+fn a_backup_goes_through_standard_output_and_input_and_an_empty_pod_starts_from_it() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let ports = ports(1);
+    let mut pod = Container::new(folder.path(), 0, &ports);
+    let words = |line: &str| Vec::from_iter(line.split(' ').map(String::from));
+    pod.start();
+    pod.wait_for(&readiness());
+    pod.wait_for(&words("/synod put greeting hello"));
+    let saved = pod.command(&words("/synod snapshot save -")).output().expect("it runs").stdout;
+    pod.stop();
+
+    let data_dir = Path::new(&pod.variables["SYNOD_DATA_DIR"]);
+    std::fs::remove_dir_all(data_dir).expect("deleted");
+    let restored = data_dir.with_file_name("restored");
+    let member = &pod.variables["SYNOD_MEMBERS"];
+    let restore =
+        words(&format!("/synod snapshot restore - --data-dir {} --member {member}", restored.display()));
+    for (input, is_intact) in [(&saved[..saved.len() - 1], false), (&saved, true)] {
+        let mut process = pod.command(&restore).stdin(Stdio::piped()).spawn().expect("it starts");
+        process.stdin.take().expect("a pipe").write_all(input).expect("written");
+        assert_eq!([process.wait().expect("it ends").success(), restored.exists()], [is_intact; 2]);
+    }
+    pod.process = Some(pod.command(&as_pod()).stderr(Stdio::null()).spawn().expect("it starts"));
+    pod.wait_for(&readiness());
+    pod.wait_for(&words("/synod get greeting"));
 }
 
 fn as_pod() -> [String; 3] {

@@ -539,8 +539,15 @@ fn the_files_for_deployment_use_options_that_exist() {
         let words = text.split(|character: char| !(character.is_ascii_uppercase() || character == '_'));
         words.filter(|word| word.starts_with("SYNOD_")).map(str::to_owned).collect()
     };
-    let known = variables(&(help(&["serve"]) + &help(&["status"])));
-    for name in ["Containerfile", "README.md", "helm/templates/statefulset.yaml", "synod.service"] {
+    let known = variables(&(help(&["serve"]) + &help(&["status"]) + &help(&["agent"])));
+    for name in [
+        "Containerfile",
+        "README.md",
+        "helm/templates/agent.yaml",
+        "helm/templates/statefulset.yaml",
+        "synod.service",
+        "synod-agent.service",
+    ] {
         let text = std::fs::read_to_string(root().join("deploy").join(name)).expect("a file");
         let used = variables(&text);
         assert!(!used.is_empty() && used.is_subset(&known), "{name}: {:?}", used.difference(&known));
