@@ -53,7 +53,9 @@ pub trait Process: Clone + Sized {
 
     /// Adds all state that affects future behaviour to `digest`, so that exploration recognises equal states.
     ///
-    /// Random generators and counters are left out. Times are relative to `now`.
+    /// Two processes with the same configuration and fingerprint must react alike to all inputs. So only the
+    /// random generator, whose draws an exploration fixes, and statistics are left out. Times are relative to
+    /// `now`. A process that puts its time into messages or records must add `now` itself.
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint);
 }
 

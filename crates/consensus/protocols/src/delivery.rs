@@ -1,8 +1,11 @@
 //! Delivery of committed entries to the host, in order. Each is delivered once, unless the host rewinds.
 
 use crate::contract::{Effects, Process};
+use crate::fingerprint::Fingerprint;
 use crate::host_read::HostRead;
 use crate::log::{Index, LogAsk};
+use crate::types::Time;
+use core::hash::Hash;
 
 /// Progress of the delivery.
 #[derive(Clone, Debug)]
@@ -88,5 +91,11 @@ impl Delivery {
 
     fn advance_to(&mut self, index: Index) {
         (self.position, self.delivered) = (index, self.delivered.max(index));
+    }
+
+    /// Adds the state that affects future behaviour to `digest`, with times relative to `now`.
+    pub fn digest(&self, now: Time, digest: &mut Fingerprint) {
+        (self.delivered, self.position, self.applied).hash(digest);
+        self.read.digest(now, digest);
     }
 }

@@ -247,11 +247,12 @@ impl Process for Paxos {
     }
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
-        (self.promised, &self.accepted, &self.votes, &self.chosen, self.round_seen).hash(digest);
-        if let Some(Attempt { own, ballot, promisers, highest, deadline, .. }) = &self.attempt {
+        (self.promised, &self.accepted, &self.votes, &self.chosen, self.round_seen, self.abstains)
+            .hash(digest);
+        if let Some(Attempt { own, ballot, promisers, highest, deadline, count, preempted }) = &self.attempt {
             let mut promisers = promisers.clone();
             promisers.sort_unstable();
-            (own, ballot, promisers, highest, deadline.since(now)).hash(digest);
+            (own, ballot, promisers, highest, deadline.since(now), count, preempted).hash(digest);
         }
     }
 }

@@ -230,10 +230,12 @@ impl Forwarding {
 
     /// Adds the state that affects future behaviour to `digest`, with times relative to `now`.
     pub fn digest(&self, now: Time, digest: &mut Fingerprint) {
-        (self.current.as_slice(), self.next.as_slice()).hash(digest);
+        (self.batch, self.current.as_slice(), self.next.as_slice()).hash(digest);
         if !self.current.is_empty() {
-            let ago = |time: Time| now.since(time).as_nanos() as u64;
-            (self.batch, ago(self.current_since), ago(self.sent)).hash(digest);
+            (now.since(self.current_since), now.since(self.sent)).hash(digest);
+        }
+        if !self.next.is_empty() {
+            now.since(self.next_since).hash(digest);
         }
     }
 }

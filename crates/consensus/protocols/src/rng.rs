@@ -3,19 +3,35 @@
 
 /// A SplitMix64 generator.
 #[derive(Clone, Debug)]
-pub struct Rng(u64);
+pub struct Rng {
+    state: u64,
+    increment: u64,
+}
+
+/// Upper bits of the seeds from [`fixed_seed`]. A random seed has them with a probability of 2⁻⁵².
+const FIXED: u64 = 0x000F_1ED5_EED5_0A17;
+/// Number of lower bits, which tell those seeds apart.
+const FIXED_BITS: u32 = 12;
+
+/// Returns a seed whose generator repeats one number for ever. Only the low 12 bits of `number` count.
+///
+/// Such a generator has no state that a fingerprint could omit, so exploration gives these seeds to
+/// processes.
+pub const fn fixed_seed(number: u64) -> u64 {
+    FIXED << FIXED_BITS | number & ((1 << FIXED_BITS) - 1)
+}
 
 impl Rng {
-    /// Creates a generator. All seeds are equally good.
+    /// Creates a generator. All seeds are equally good, except those from [`fixed_seed`].
     pub const fn new(seed: u64) -> Rng {
-        Rng(seed)
+        Rng { state: seed, increment: if seed >> FIXED_BITS == FIXED { 0 } else { 0x9E37_79B9_7F4A_7C15 } }
     }
 
     /// Returns the next 64 bits.
     #[allow(clippy::should_implement_trait)] // The name is correct: an iterator could end.
     pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        mix(self.0)
+        self.state = self.state.wrapping_add(self.increment);
+        mix(self.state)
     }
 
     /// Returns a number below `bound`, which must not be zero. The bias is below 2⁻³² for bounds below 2³².
@@ -59,6 +75,13 @@ mod tests {
         let mut rng = Rng::new(1_234_567);
         let first: [u64; 3] = core::array::from_fn(|_| rng.next());
         assert_eq!(first, [6457827717110365317, 3203168211198807973, 9817491932198370423]);
+    }
+
+    #[test]
+    fn each_fixed_seed_repeats_a_number_of_its_own() {
+        let [mut one, mut other] = [1, 2].map(|number| Rng::new(fixed_seed(number)));
+        assert_eq!(one.next(), one.next());
+        assert_ne!(one.next(), other.next());
     }
 
     #[test]

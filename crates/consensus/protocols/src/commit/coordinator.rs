@@ -141,7 +141,7 @@ impl Process for Coordinator {
         (self.epoch, self.number, self.is_full, self.is_inert).hash(digest);
         for (id, txn) in &self.txns {
             (id, txn.phase, &txn.branches, txn.limit.since(now), txn.resend.since(now)).hash(digest);
-            (&txn.recorded, &txn.receipt).hash(digest);
+            (txn.attempts, &txn.recorded, &txn.receipt).hash(digest);
         }
     }
 }

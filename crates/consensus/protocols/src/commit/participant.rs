@@ -139,8 +139,8 @@ impl<R: Resource> Process for Participant<R> {
         (self.incarnation, &self.resource, &self.ended, &self.coordinators, self.is_full, self.abstains)
             .hash(digest);
         for (txn, branch) in &self.branches {
-            let Branch { work, addresses, peers, is_prepared, deadline, .. } = branch;
-            (txn, work, addresses, peers, is_prepared, deadline.since(now)).hash(digest);
+            let Branch { work, answers, addresses, peers, is_prepared, deadline, asked, since: _ } = branch;
+            (txn, work, answers, addresses, peers, is_prepared, deadline.since(now), asked).hash(digest);
         }
         for (txn, heuristic) in &self.heuristics {
             let until = heuristic.deadline().map(|deadline| deadline.since(now));

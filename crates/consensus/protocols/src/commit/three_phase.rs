@@ -242,7 +242,8 @@ impl<R: Resource> Process for Site<R> {
     }
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
-        (self.epoch, self.number, &self.resource, &self.ended, &self.forgotten).hash(digest);
+        (self.epoch, self.number, &self.resource, &self.ended, &self.forgotten, self.abstains).hash(digest);
+        self.begun.len().hash(digest);
         for (txn, begun) in &self.begun {
             let Begun { answers, missing, sites, is_pre_committing, deadline } = begun;
             (txn, answers, missing, sites, is_pre_committing, deadline.since(now)).hash(digest);

@@ -156,8 +156,8 @@ impl MultiPaxos {
         self.repair.digest(now, digest);
         self.log.hash(digest);
         (self.upto, self.writing, self.log.stored()).hash(digest);
-        (self.log.chosen(), self.delivery.delivered(), self.delivery.applied()).hash(digest);
-        self.delivery.read.digest(now, digest);
+        (self.log.chosen(), self.chosen_heard, self.hard_recorded, self.members_changed).hash(digest);
+        self.delivery.digest(now, digest);
         self.catch_up.digest(now, digest);
         self.promise_wanted.hash(digest);
         (core::mem::discriminant(&self.state), self.leader, until(self.stickiness.silent_until)).hash(digest);

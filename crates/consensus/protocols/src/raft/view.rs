@@ -167,9 +167,9 @@ impl Raft {
         }
         self.log.hash(digest);
         (self.log.stored(), self.truncations, self.log.committed()).hash(digest);
-        (self.delivery.delivered(), self.delivery.applied()).hash(digest);
+        (self.commit_heard, self.members_changed).hash(digest);
         (&self.fetch, self.fetched_for).hash(digest);
-        self.delivery.read.digest(now, digest);
+        self.delivery.digest(now, digest);
         self.catch_up.digest(now, digest);
         (core::mem::discriminant(&self.state), self.leader, until(self.stickiness.silent_until)).hash(digest);
         // A contact older than the election timeout has no effect.

@@ -103,9 +103,12 @@ impl Process for Orchestrator {
 
     fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
         (self.last, self.is_loading, self.is_full, self.abstains).hash(digest);
+        if self.config.tick.is_some() {
+            (self.clock.read(now), self.clock.tick_at.map(|at| at.since(now))).hash(digest);
+        }
         for (id, saga) in &self.sagas {
             (id, &saga.plan, &saga.backward, &saga.origin, saga.is_suspended).hash(digest);
-            for (step, Progress { state, is_agreed, paused, attempts, call, .. }) in
+            for (step, Progress { state, is_agreed, paused, attempts, call, is_overdue, failure, .. }) in
                 saga.steps.iter().enumerate()
             {
                 let times = match *call {
@@ -116,7 +119,7 @@ impl Process for Orchestrator {
                 let deadline = saga.deadline(step).map(|deadline| deadline.since(now));
                 (state, is_agreed, paused, attempts, deadline, times.map(|time| time.since(now)))
                     .hash(digest);
-                core::mem::discriminant(call).hash(digest);
+                (core::mem::discriminant(call), is_overdue, failure).hash(digest);
             }
         }
     }

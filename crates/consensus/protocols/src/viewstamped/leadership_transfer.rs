@@ -9,7 +9,7 @@ use crate::log::{ChangeRefusal, LogEvent, Refusal, Ticket};
 use crate::types::{NodeId, Time};
 
 /// A leadership transfer in progress.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct LeadershipTransfer {
     ticket: Ticket,
     pub(super) transferee: NodeId,

@@ -3,7 +3,7 @@
 use super::configuration::Configuration;
 use super::progress::Sending;
 use super::view_change::Campaign;
-use super::{Config, OpNumber, Participation, Record, Status, Viewstamped};
+use super::{Config, Participation, Record, Status, Viewstamped};
 use crate::fingerprint::Fingerprint;
 use crate::log::{
     Epoch, Index, LogConfig, LogStatus, Member, MemberIds, Payload, ReplicatedLog, Role, SnapshotPoint,
@@ -182,14 +182,12 @@ impl Viewstamped {
         let election = self.config.timing.election.as_nanos() as u64;
         (self.participation, core::mem::discriminant(&self.status), self.storage_full).hash(digest);
         (self.views, self.views_recorded).hash(digest);
-        (&self.epochs, self.change.is_some(), self.told_replaced).hash(digest);
+        (&self.epochs, self.change, self.told_replaced, self.members_changed).hash(digest);
         let handover = self.handover.as_ref();
         handover.map(|handover| (handover.started(), until(handover.repeat))).hash(digest);
         (&self.log, self.truncations).hash(digest);
-        let marks: (OpNumber, OpNumber, OpNumber, OpNumber) =
-            (self.log.stored(), self.log.committed(), self.delivery.delivered(), self.delivery.applied());
-        marks.hash(digest);
-        self.delivery.read.digest(now, digest);
+        (self.log.stored(), self.log.committed(), self.commit_heard, self.skipped).hash(digest);
+        self.delivery.digest(now, digest);
         self.catch_up.digest(now, digest);
         (self.leader, until(self.stickiness.silent_until)).hash(digest);
         // A contact older than the election timeout has no effect.
@@ -201,16 +199,16 @@ impl Viewstamped {
         }
         self.loopback.digest(now, &self.config.timing, digest);
         let heartbeat = self.config.timing.heartbeat.as_nanos() as u64;
-        self.state_asked
-            .map(|asked| (ago(asked.at), asked.hint))
-            .filter(|(ago, _)| *ago < heartbeat)
-            .hash(digest);
-        self.campaign.hash(digest);
+        self.state_asked.map(|asked| (ago(asked.at).min(heartbeat), asked.hint)).hash(digest);
+        (&self.campaign, self.commit_asked).hash(digest);
         (self.replayed, self.recovery.target, self.recovery.asked.map(ago)).hash(digest);
-        self.transfer.map(|transfer| (transfer.transferee, until(transfer.deadline))).hash(digest);
+        if let Some(mut transfer) = self.transfer {
+            let left = until(core::mem::take(&mut transfer.deadline));
+            (transfer, left).hash(digest);
+        }
         if let Status::Primary(primary) = &self.status {
             let deadlines = (until(primary.heartbeat_deadline), until(primary.quorum_deadline));
-            (primary.start, primary.matched, deadlines, self.commit_asked).hash(digest);
+            (primary.start, primary.matched, deadlines).hash(digest);
             (primary.lease.void, until(primary.lease.until)).hash(digest);
             for (round, began) in &primary.lease.rounds {
                 (round, ago(*began)).hash(digest);
@@ -220,8 +218,7 @@ impl Viewstamped {
         for peer in &self.progress {
             let mut relative = peer.clone();
             relative.heard = Time::ZERO;
-            let heard = if self.is_primary() { ago(peer.heard).min(election) } else { 0 };
-            (relative, heard).hash(digest);
+            (relative, ago(peer.heard).min(election)).hash(digest);
         }
         self.forwarding.digest(now, digest);
     }

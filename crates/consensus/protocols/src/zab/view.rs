@@ -179,11 +179,18 @@ impl Zab {
             .hash(digest);
         self.history.hash(digest);
         (self.history.stored(), self.cuts, self.history.committed()).hash(digest);
-        (self.delivery.delivered(), self.delivery.applied()).hash(digest);
-        self.delivery.read.digest(now, digest);
+        (self.commit_heard, self.commit_pinged, self.accepted_seen, self.repair.nonce, self.members_changed)
+            .hash(digest);
+        if let Some(mut transfer) = self.transfer {
+            let left = until(core::mem::take(&mut transfer.deadline));
+            (transfer, left).hash(digest);
+        }
+        self.delivery.digest(now, digest);
         self.catch_up.digest(now, digest);
         let Election { round, vote, votes, heard, answered, hopeful } = &self.election;
-        (core::mem::discriminant(&self.state), self.leader, round, vote).hash(digest);
+        let mut answered = answered.clone();
+        answered.sort_unstable();
+        (core::mem::discriminant(&self.state), self.leader, round, vote, answered, hopeful).hash(digest);
         (until(self.election_timer.deadline), self.election_timer.wait, until(self.repeat_at)).hash(digest);
         self.loopback.digest(now, &self.config.timing, digest);
         match &self.state {
@@ -191,19 +198,16 @@ impl Zab {
                 let mut votes = votes.clone();
                 votes.sort_unstable();
                 let mut heard = heard.clone();
-                let mut answered = answered.clone();
                 heard.sort_unstable();
-                answered.sort_unstable();
-                (votes, heard, answered, hopeful).hash(digest);
+                (votes, heard).hash(digest);
             }
             ServerState::Following(follower) => follower.hash(digest),
             ServerState::Leading(leader) => {
-                (leader.phase, leader.epoch, self.accepted_seen, leader.promised).hash(digest);
+                (leader.phase, leader.epoch, leader.promised).hash(digest);
                 leader.fetching.map(|id| (id, leader.fetch_after)).hash(digest);
                 (leader.adopted, leader.start, leader.catch_up_wanted).hash(digest);
-                (until(leader.quorum_deadline), self.commit_pinged).hash(digest);
-                let transferee = self.transfer.map(|transfer| transfer.transferee);
-                (leader.change.is_some(), transferee, &leader.reads).hash(digest);
+                until(leader.quorum_deadline).hash(digest);
+                (leader.change, &leader.reads).hash(digest);
                 for learner in &leader.learners {
                     let mut relative = learner.clone();
                     relative.heard = Time::ZERO;
