@@ -42,7 +42,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Grow a cluster", &["group", "range"]),
     ("Security", &["cert", "auth", "user", "role"]),
     #[cfg(feature = "tools")]
-    ("Test and measure", &["sim", "shrink", "check", "test", "bench"]),
+    ("Test and measure", &["sim", "prove", "shrink", "check", "test", "bench"]),
     ("Shell", &["completions", "man"]),
 ];
 
@@ -57,7 +57,8 @@ Exit codes:
   4  a data directory cannot be used: foreign, damaged, locked or failing
   5  a member stopped because of an error, such as a failing disk
 
-`synod check` and `synod test` have their own exit codes: see their help.";
+`synod check`, `synod prove` and `synod test` have their own exit codes: see
+their help.";
 
 /// Consensus and consistency that you can watch, run and prove.
 #[cfg_attr(feature = "tools", doc = "")]

@@ -3,11 +3,12 @@
 //! A member that wants the lock chooses a number and asks all members to grant it. It holds the lock once a
 //! majority has granted that number. Each member grants a number only once, so a number never has two
 //! holders. A member that forgets its grants breaks this guarantee, and the simulator must find that bug.
+//! The same invariant is then checked in every schedule within bounds, instead of in random ones.
 
 use std::collections::BTreeSet;
 use std::hash::Hash;
 use synod_protocols::{Effects, Fingerprint, Input, NodeId, Process, Recovery, Time};
-use synod_sim::{MemberConfig, Simulation, Story, message_format};
+use synod_sim::{Answer, Bounds, MemberConfig, Search, Simulation, Story, message_format};
 
 #[derive(Clone, Debug)]
 enum Message {
@@ -105,7 +106,20 @@ fn simulation(remembers: bool) -> Simulation<Lock> {
         })
 }
 
+/// Checks every schedule in which the lock is requested twice, and one member crashes and restarts.
+fn prove(remembers: bool) -> Answer {
+    let bounds = Bounds { requests: vec!["take".into(); 2], crashes: 1, restarts: 1, ..Bounds::default() };
+    let proof = simulation(remembers).proof(bounds);
+    let report = proof.check(&Search::default());
+    println!("{report}");
+    report.answer
+}
+
 fn main() -> std::io::Result<()> {
+    assert_eq!(prove(true), Answer::Holds);
+    println!("Without its records:\n");
+    assert!(matches!(prove(false), Answer::Violated(_)));
+
     assert!(simulation(true).search(0..1000).is_none(), "with records every run keeps the promise");
     println!("A thousand runs under faults, and never two holders.\n\nWithout its records:\n");
     let forgetful = simulation(false);

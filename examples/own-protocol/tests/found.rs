@@ -7,7 +7,14 @@ fn a_member_that_forgets_is_found_out() {
     let output = Command::new(env!("CARGO_BIN_EXE_own-protocol")).output().expect("it starts");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}\n{}", String::from_utf8_lossy(&output.stderr));
-    for part in ["never two holders", "one holder is violated", "`propose take` at n"] {
+    for part in [
+        "lock, faults: holds",
+        "lock, faults: violated",
+        "restarts.",
+        "never two holders",
+        "one holder is violated",
+        "`propose take` at n",
+    ] {
         assert!(text.contains(part), "{part}: {text}");
     }
     let page = text.lines().last().and_then(|line| line.split_once(": ")).expect("it names the page").1;

@@ -212,14 +212,13 @@ impl<P: Process> MemoryHost<P> {
         self.unsynced.clear();
     }
 
-    /// Adds the state of the process, the disk and the waiting effects to `digest`.
+    /// Adds the state of the process, the unsynced writes and the waiting effects to `digest`, but not the
+    /// disk.
     pub fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
         self.process.is_some().hash(digest);
         if let Some(process) = &self.process {
             process.fingerprint(now, digest);
         }
-        self.disk.len().hash(digest);
-        self.disk.iter().for_each(|record| record.as_ref().map(Wire::to_bytes).hash(digest));
         self.unsynced.len().hash(digest);
         for write in &self.unsynced {
             (write.is_checkpoint, write.records.len()).hash(digest);

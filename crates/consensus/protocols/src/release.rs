@@ -8,7 +8,7 @@ use crate::contract::Release;
 use crate::fingerprint::Fingerprint;
 use crate::types::NodeId;
 use crate::wire::Wire;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 use core::fmt::Debug;
@@ -142,14 +142,16 @@ impl<M, E> Held<M, E> {
 }
 
 impl<M: Wire, E: Debug> Held<M, E> {
-    /// Adds all waiting effects to `digest`, with the number of syncs that each one waits for.
+    /// Adds all waiting effects to `digest`, with the number of syncs that each one waits for. The messages
+    /// that one sync releases to a peer count as a set, because the network may reorder and duplicate them.
     pub fn fingerprint(&self, durable: u64, digest: &mut Fingerprint) {
-        for queue in self.peers.iter().filter(|queue| !queue.messages.is_empty()) {
-            (queue.peer, queue.messages.len()).hash(digest);
-            for (gate, message) in &queue.messages {
-                (gate.saturating_sub(durable), message.to_bytes()).hash(digest);
-            }
+        let mut sends = BTreeSet::new();
+        for PeerQueue { peer, messages } in &self.peers {
+            sends.extend(
+                messages.iter().map(|(gate, sent)| (peer, gate.saturating_sub(durable), sent.to_bytes())),
+            );
         }
+        sends.hash(digest);
         (self.returns.len(), self.events.len()).hash(digest);
         for (gate, message) in &self.returns {
             (gate.saturating_sub(durable), message.to_bytes()).hash(digest);

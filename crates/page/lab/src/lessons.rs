@@ -4,7 +4,7 @@
 //! real protocol only in that rule. A script names it like a protocol: `protocol raft/old_term_counted`.
 
 use synod_mutants::{plant, raft};
-use synod_sim::{Outcome, Script, Sink, UnknownProtocol, run_with};
+use synod_sim::{Invalid, Outcome, Proof, Script, Sink, run_with};
 
 /// Names of all lessons that a script may use as its protocol.
 pub const LESSONS: &[&str] = &[
@@ -17,16 +17,38 @@ pub const LESSONS: &[&str] = &[
 /// Runs a script on its protocol or lesson.
 ///
 /// # Errors
-/// [`UnknownProtocol`] if there is no protocol or lesson of that name.
-pub(crate) fn run(script: &Script, sink: &mut dyn Sink) -> Result<Outcome, UnknownProtocol> {
-    let lesson = LESSONS.iter().find(|lesson| **lesson == script.protocol);
-    match lesson.and_then(|lesson| lesson.strip_prefix("raft/")) {
-        Some(mistake) => {
-            plant(mistake);
-            Ok(run_with::<raft::Raft>(script, sink))
-        }
-        None => synod_sim::run(script, sink),
+/// There is no protocol or lesson of that name, or the script's schedule cannot be replayed.
+pub fn run(script: &Script, sink: &mut dyn Sink) -> Result<Outcome, Invalid> {
+    if mistake(&script.protocol).is_none() {
+        return synod_sim::run(script, sink);
     }
+    enable(&script.protocol);
+    match script.schedule {
+        Some(_) => synod_sim::replay(&proofs(&script.protocol)?, script, sink),
+        None => Ok(run_with::<raft::Raft>(script, sink)),
+    }
+}
+
+/// Returns the proofs of a protocol or lesson. Each thread that checks those of a lesson must [`enable`] it.
+///
+/// # Errors
+/// There is no protocol or lesson of that name.
+pub fn proofs(protocol: &str) -> Result<Vec<Proof>, Invalid> {
+    if mistake(protocol).is_none() {
+        return synod_sim::proofs(protocol);
+    }
+    let mut proofs = Proof::of_log::<raft::Raft>();
+    proofs.iter_mut().for_each(|proof| proof.protocol = protocol.into());
+    Ok(proofs)
+}
+
+/// Removes a lesson's rule from the copy of Raft, on this thread. Any other name restores all rules.
+pub fn enable(protocol: &str) {
+    plant(mistake(protocol).unwrap_or_default());
+}
+
+fn mistake(protocol: &str) -> Option<&'static str> {
+    LESSONS.iter().find(|lesson| **lesson == protocol)?.strip_prefix("raft/")
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 mod api;
 mod excerpts;
 mod flp;
-mod lessons;
+pub mod lessons;
 mod runs;
 mod timestamps;
 mod trace;

@@ -135,8 +135,10 @@ fn simulate_observed(text: &str, observer: Observer<'_>, bytes_max: usize) -> Re
     let events = synod_sim::Trace::new();
     let until = script.until;
     let mut recorder = Recorder { events, observer, until, percent: 0, bytes_max };
-    let outcome = lessons::run(&script, &mut recorder)
-        .map_err(|error| ScriptError { error: error.to_string(), line: line_of(text, "protocol") })?;
+    let outcome = lessons::run(&script, &mut recorder).map_err(|error| {
+        let keyword = if script.schedule.is_some() { "schedule" } else { "protocol" };
+        ScriptError { error: error.to_string(), line: line_of(text, keyword) }
+    })?;
     if recorder.is_full() {
         let error = format!(
             "the run has too many events to be shown: {} MiB after {}% of its time. Shorten it with `for`, or \

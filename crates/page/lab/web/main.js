@@ -8,6 +8,7 @@ import { LabError, request } from './data/request.js';
 import {
   DEFAULT_SCRIPT,
   compareAddress,
+  isSchedule,
   lasting,
   nanoseconds,
   readAddress,
@@ -165,7 +166,7 @@ function draw() {
   if (state.playing) spacetime.reveal(t, true);
   else if (t < spacetime.from || t > spacetime.to) spacetime.reveal(t, false);
   // The future is hidden while the page asks who will be the next leader.
-  const asks = protocol !== SINGLE && !lessonOf(protocol),
+  const asks = protocol !== SINGLE && !lessonOf(protocol) && !isSchedule(trace.header.script),
     e = asks ? election(trace, t) : null;
   spacetime.secret = !!e && t < e.won;
   spacetime.draw();
@@ -387,7 +388,8 @@ function show(trace, t, keep) {
   };
   transport.show(trace);
   spacetime.show(trace, keep);
-  if (!keep) spacetime.setWindow(t - FIRST_SPAN_NS * 0.12, t + FIRST_SPAN_NS * 0.88);
+  if (!keep && isSchedule(trace.header.script)) spacetime.setWindow(0, trace.until);
+  else if (!keep) spacetime.setWindow(t - FIRST_SPAN_NS * 0.12, t + FIRST_SPAN_NS * 0.88);
   spacetime.seen = state.t;
   story.key = '';
   drawVerdict(
@@ -411,6 +413,8 @@ function show(trace, t, keep) {
 function hint() {
   if (forkable())
     return 'Click a node to crash it, or a link to cut it. Right-click or long press: all faults.';
+  if (isSchedule(state.trace.header.script))
+    return 'This run follows a schedule. The script lists every step.';
   return 'This file contains one run. To inject faults, run its script with synod lab.';
 }
 
@@ -418,6 +422,7 @@ function hint() {
 function firstMoment(trace) {
   const [e] = elections(trace),
     first = trace.header.marks.find((/** @type {any} */ m) => m.kind !== 'leader');
+  if (isSchedule(trace.header.script)) return trace.header.verdict.violations[0]?.t ?? 0;
   if (trace.header.protocol === SINGLE) return Math.max(0, (first?.t ?? 0) - DUEL_PRELUDE_NS);
   const at = e?.at ?? first?.t ?? 0;
   return Math.max(0, at - PRELUDE_NS);

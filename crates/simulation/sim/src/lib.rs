@@ -8,6 +8,8 @@
 //! [`Simulation`] tests your own code under the same faults: a protocol, or a state machine on any replicated
 //! log. [`Engine`] runs any other machines, with clients and checks that you write.
 //!
+//! [`proofs`] and [`Simulation::proof`] check every schedule within bounds, instead of random ones.
+//!
 //! Not simulated: memory and processor faults, and Byzantine (malicious) members.
 
 mod campaign;
@@ -39,9 +41,16 @@ pub use script::parse::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, ScriptError, WORD_
 pub use script::swarm::{Drawn, Expected, Fault, Faults, Swarm, service_swarm, swarm};
 pub use script::units::{Factor, Share, Span};
 pub use script::{Api, Script};
-pub use worlds::processes::{Applied, MemberConfig, Moment, Replica, Simulated, Simulation, Told};
+pub use worlds::processes::{
+    Applied, MemberConfig, Moment, Replica, SharedProcess, Simulated, Simulation, Told,
+};
+pub use worlds::proofs::log::SharedLog;
+pub use worlds::proofs::{Answer, Counterexample, Proof, Report};
 pub use worlds::system::{Engine, System, SystemInput};
-pub use worlds::{PROTOCOLS, UnknownProtocol, bank, flp, paused_holder, run, run_with, weak};
+pub use worlds::{
+    PROTOCOLS, PROVED, UnknownProtocol, bank, case, flp, paused_holder, proofs, replay, run, run_with, weak,
+};
 
+pub use synod_explore::{Bounds, Broken, Coverage, REQUESTS_MAX, Search};
 pub use synod_protocols::paxos::Paxos;
 pub use synod_protocols::{Describe, NodeId, wire_format};

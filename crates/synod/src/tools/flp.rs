@@ -34,8 +34,8 @@ pub struct Flp {
     pub seeds: u64,
     /// Number of retries of the proposers in the exhaustive search, at most 2
     #[arg(long = "retries", value_name = "NUMBER", default_value_t = 0,
-          value_parser = clap::value_parser!(u32).range(0..=2))]
-    pub wakes: u32,
+          value_parser = clap::value_parser!(u8).range(0..=2))]
+    pub wakes: u8,
     /// Number of the adversary's choices to print
     #[arg(long = "limit", value_name = "NUMBER", default_value_t = 6)]
     pub show: usize,

@@ -8,6 +8,7 @@ mod lab;
 mod lines;
 mod log;
 mod prefix;
+mod prove;
 mod shrink;
 mod sim;
 pub mod supervisor;
@@ -36,6 +37,9 @@ pub enum Tool {
     /// Simulate a cluster under faults and check its guarantees
     #[command(after_help = sim::EXAMPLE)]
     Sim(sim::Sim),
+    /// Check a protocol's code in every schedule of messages and faults, within bounds
+    #[command(after_help = prove::EXAMPLE)]
+    Prove(prove::Prove),
     /// Reduce a failing simulation to a minimal one, and explain it
     #[command(after_help = shrink::EXAMPLE)]
     Shrink(shrink::Shrink),
@@ -58,6 +62,7 @@ pub fn run(tool: Tool) -> Result<ExitCode, Failure> {
     match tool {
         Tool::Check(options) => return Ok(check::run(&options)),
         Tool::Test(options) => return Ok(test::run(&options)),
+        Tool::Prove(options) => return prove::run(&options),
         Tool::Demo(options) => demo::run(&options)?,
         Tool::Lab(options) => lab::run(&options)?,
         Tool::Sim(options) => sim::run(&options)?,
@@ -89,6 +94,6 @@ fn warn_if_slow(tool: &Tool, notice: &'static str) {
                 crate::common::progress::suspend(warn);
             });
         }
-        Tool::Demo(_) | Tool::Lab(_) | Tool::Test(_) => {}
+        Tool::Demo(_) | Tool::Lab(_) | Tool::Prove(_) | Tool::Test(_) => {}
     }
 }

@@ -32,10 +32,15 @@ pub struct Shrink {
 
 pub fn run(options: &Shrink) -> Done {
     let original = script(&options.run)?;
+    if original.schedule.is_some() {
+        return Err(Failure::Usage(
+            "A schedule cannot be reduced: `synod prove` already prints a shortest one.".into(),
+        ));
+    }
     let progress = Progress::spinner();
     // Refuses a script with an unknown protocol.
     simulate(&original, &mut NoTrace)?;
-    let run = |candidate: &_| synod_sim::run(candidate, &mut NoTrace).expect("the protocol is known");
+    let run = |candidate: &_| simulate(candidate, &mut NoTrace).expect("the protocol is known");
     let shrunk = synod_sim::shrink(&original, run, |best, runs| {
         let nodes = best.nodes;
         let lines = best.actions.len();

@@ -8,6 +8,7 @@ mod architecture;
 mod check;
 #[cfg(debug_assertions)]
 mod development_build;
+mod prove;
 mod smoke;
 mod snapshot;
 mod verify;

@@ -1,4 +1,4 @@
-//! Atomic commit: golden scripts, seeded random runs, and every interleaving of small instances.
+//! Atomic commit: golden scripts and seeded random runs.
 
 /// Modules under test. The planted bugs replace them by copies of their own.
 mod subject {
@@ -6,7 +6,6 @@ mod subject {
     pub use synod_sim::bank::{Bank, BankOp};
 }
 
-mod explore;
 mod party;
 mod random;
 mod resources;

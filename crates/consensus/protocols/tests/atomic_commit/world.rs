@@ -9,9 +9,8 @@ use crate::driver::{Driver, Network};
 use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::BTreeSet;
-use std::hash::Hash;
 use synod_protocols::log::Ticket;
-use synod_protocols::{Fingerprint, Input, NodeId, Wire};
+use synod_protocols::{Input, NodeId, Wire};
 
 /// Initial balance of each account.
 pub const BALANCE: u64 = 100;
@@ -68,11 +67,6 @@ impl Oracle {
             Decision::Abort => self.aborts += 1,
         }
         self.decided(who, txn, decision);
-    }
-
-    /// Adds what a new state of the machines must agree with to `digest`.
-    pub fn fingerprint(&self, digest: &mut Fingerprint) {
-        self.ended.iter().for_each(|ended| ended.hash(digest));
     }
 }
 

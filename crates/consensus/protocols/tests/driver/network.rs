@@ -4,11 +4,10 @@ use bytes::Bytes;
 use litemap::LiteMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
-use std::hash::Hash;
 use std::time::Duration;
 use synod_protocols::memory_host::{MemoryHost, Outgoing, Start};
 use synod_protocols::release::Local;
-use synod_protocols::{Describe, Fingerprint, Input, LinkSession, NodeId, Process, Time, Wire};
+use synod_protocols::{Describe, Input, LinkSession, NodeId, Process, Time, Wire};
 
 /// Maximum number of deliveries in [`Driver::run`].
 const DELIVERIES_MAX: u32 = 1_000_000;
@@ -119,12 +118,6 @@ impl<P: Process> Network<P> {
         }
     }
 
-    /// Adds all machines and messages to `digest`. Deadlines count relative to `now`.
-    pub fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
-        self.machines.values().for_each(|machine| machine.host.fingerprint(now, digest));
-        self.flight.fingerprint(digest);
-    }
-
     /// Sends a message. It is lost if the direction is cut or the receiver does not exist.
     fn post(&mut self, from: NodeId, to: NodeId, message: P::Message) {
         let is_lost = self.is_cut(from, to) || !self.machines.contains_key(&to);
@@ -204,13 +197,6 @@ impl<M: Clone + Wire> Flight<M> {
             all.extend(link.drain(..).map(|(_, message)| Flying { from, to: *to, message }));
         }
         all
-    }
-
-    fn fingerprint(&self, digest: &mut Fingerprint) {
-        for (link, messages) in self.links.iter().filter(|(_, messages)| !messages.is_empty()) {
-            (link, messages.len()).hash(digest);
-            messages.iter().for_each(|(_, message)| message.to_bytes().hash(digest));
-        }
     }
 }
 

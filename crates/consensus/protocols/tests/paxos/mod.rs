@@ -1,16 +1,16 @@
-//! Paxos for one value: every interleaving of small instances, and duels that end.
+//! Paxos for one value: its rules, every schedule of two members, and duels that end.
 
-use crate::driver::explore::{Budget, Found, Kept, explore};
 use crate::driver::simulated::{Run, each_seed};
-use crate::driver::{Driver, Network};
+use crate::driver::{Driver, Flying, Network};
 use bytes::Bytes;
+use litemap::LiteMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use synod_protocols::ballot::Ballot;
 use synod_protocols::paxos::{Chosen, Config, Message, Paxos, Propose, Record};
 use synod_protocols::types::NodeId;
 use synod_protocols::{Input, Rng, Wire};
-use synod_sim::Script;
+use synod_sim::{Answer, Bounds, MemberConfig, Script, Search, Simulation};
 
 #[derive(Clone)]
 struct World {
@@ -63,11 +63,52 @@ impl World {
 }
 
 /// Members on a network that keeps every message.
-fn members(size: u64) -> Kept<World> {
+fn members(size: u64) -> Kept {
     Kept::new(World::new(size, 0))
 }
 
-impl Kept<World> {
+/// A world whose network keeps every message for ever. A test delivers any of them, at any time.
+struct Kept {
+    world: World,
+    sent: LiteMap<(NodeId, NodeId, Bytes), Message>,
+}
+
+impl Kept {
+    fn new(world: World) -> Kept {
+        let mut kept = Kept { world, sent: LiteMap::new() };
+        kept.act(|_| {});
+        kept
+    }
+
+    /// Changes the world, and keeps the messages that it sends.
+    fn act(&mut self, act: impl FnOnce(&mut World)) {
+        act(&mut self.world);
+        while let Some(Flying { from, to, message }) = self.world.network_mut().flight.take_oldest() {
+            self.sent.insert((from, to, message.to_bytes()), message);
+        }
+    }
+
+    fn deliver(&mut self, from: NodeId, to: NodeId, message: Message) {
+        self.act(|world| world.arrive(from, to, message));
+    }
+
+    /// Delivers all messages from one machine to another that `is_meant` accepts.
+    fn deliver_all(&mut self, from: u64, to: u64, is_meant: fn(&Message) -> bool) {
+        let from = NodeId(from);
+        let to = NodeId(to);
+        let all = self.sent.iter().filter(|((a, b, _), message)| (*a, *b) == (from, to) && is_meant(message));
+        let all: Vec<_> = all.map(|(_, message)| message.clone()).collect();
+        all.into_iter().for_each(|message| self.deliver(from, to, message));
+    }
+
+    /// Crashes a machine without unsynced records, and starts it again.
+    fn restart(&mut self, id: NodeId) {
+        self.act(|world| {
+            world.crash(id, 0);
+            world.start(id);
+        });
+    }
+
     fn propose(&mut self, id: u64, value: &'static str) {
         self.act(|world| world.propose(id, value));
     }
@@ -79,52 +120,26 @@ impl Kept<World> {
     }
 }
 
-/// Visits every state within a budget of crashes. Some states must have an outcome.
-fn explored(what: &str, world: Kept<World>, crashes: u8, states_max: usize) -> Found {
-    let mut decided = 0;
-    let found = explore(
-        world,
-        Budget { timeouts: 0, crashes },
-        states_max,
-        |_, _| {},
-        |world| {
-            decided += usize::from(!world.chosen.is_empty());
-        },
-    );
-    println!("paxos, {what}: {found:?}, {decided} states with an outcome");
-    assert!(decided > 0, "no run came to an end");
-    found
-}
-
 #[test]
-fn two_members_and_two_proposers_agree_in_every_interleaving() {
-    let mut world = members(2);
-    world.propose(1, "a");
-    world.propose(2, "b");
-    let found = explored("2 members, 2 proposers", world, 0, 30_000);
-    assert!(found.is_complete, "not all states were visited");
-}
-
-#[test]
-fn three_members_and_two_proposers_agree_as_far_as_one_can_see() {
-    let mut world = members(3);
-    world.propose(1, "a");
-    world.propose(3, "b");
-    explored("3 members, 2 proposers", world, 0, 15_000);
-}
-
-#[test]
-fn a_proposer_that_crashes_and_proposes_something_else_agrees_with_itself() {
-    let mut world = members(2);
-    world.propose(1, "a");
-    world.deliver_all(1, 1, |_| true);
-    world.deliver_all(1, 2, |_| true);
-    world.deliver_all(2, 1, |_| true);
-    world.deliver_all(1, 1, |_| true);
-    // Its Accept is on its way for ever.
-    world.restart(NodeId(1));
-    world.propose(1, "c");
-    explored("2 members, a proposer that changed its mind, 1 crash", world, 1, 30_000);
+fn two_members_agree_in_every_schedule_even_if_a_proposer_crashes_and_proposes_something_else() {
+    let configure = |member: &MemberConfig| Config {
+        id: member.id,
+        members: member.members.clone(),
+        timeout: member.timeout,
+        seed: member.seed,
+    };
+    let simulation = Simulation::<Paxos>::new("paxos", 2, configure)
+        .proposals(&["a", "b"], |value| Some(Propose(Bytes::copy_from_slice(value.as_bytes()))))
+        .invariant("agreement", |moment| {
+            match moment.events.windows(2).all(|two| two[0].event == two[1].event) {
+                true => Ok(()),
+                false => Err(format!("{:?}", moment.events)),
+            }
+        });
+    let requests = vec!["a".into(), "b".into()];
+    let proof = simulation.proof(Bounds { requests, crashes: 1, restarts: 1, ..Bounds::default() });
+    let report = proof.check(&Search { audit_steps: 1000, ..Search::default() });
+    assert_eq!(report.answer, Answer::Holds, "{report}");
 }
 
 #[test]

@@ -5,12 +5,11 @@ use super::segments::Segments;
 use crate::driver::{Driver, Network};
 use bytes::Bytes;
 use litemap::LiteMap;
-use std::hash::{Hash, Hasher};
 use synod_protocols::log::{
     CommittedEntry, Index, Lease, LogAsk, LogBase, LogConfig, LogEvent, LogLimits, LogRequest, Member,
     MembershipChange, Refusal, ReplicatedLog, Role, SnapshotPoint, Ticket, Timing,
 };
-use synod_protocols::{Fingerprint, Input, NodeId, Time, memory_host};
+use synod_protocols::{Input, NodeId, Time, memory_host};
 
 /// Configuration of all members.
 #[derive(Clone, Default)]
@@ -344,18 +343,6 @@ impl<P: ReplicatedLog> Cluster<P> {
 
     pub fn transfer(&mut self, id: NodeId, to: Option<NodeId>) -> Ticket {
         self.ask(id, |ticket| LogRequest::TransferLeadership { ticket, to })
-    }
-
-    /// A digest of everything that decides what can happen next, and of what the oracle remembers.
-    pub fn fingerprint(&self) -> u64 {
-        let mut digest = Fingerprint::new();
-        self.network.fingerprint(self.network.now, &mut digest);
-        for (node, machine) in self.nodes.iter().zip(self.network.machines.values()) {
-            (node.delivered.len(), node.applied, machine.host.asks.len()).hash(&mut digest);
-            (&node.snapshot, node.installed).hash(&mut digest);
-        }
-        self.oracle.hash_into(&mut digest);
-        digest.finish()
     }
 }
 

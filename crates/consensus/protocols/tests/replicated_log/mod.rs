@@ -1,7 +1,6 @@
-//! The replicated logs: golden scripts, seeded random runs, and every interleaving of small instances.
+//! The replicated logs: golden scripts and seeded random runs.
 
 mod cluster;
-mod explore;
 mod host;
 mod hostile;
 mod multi_paxos;

@@ -60,12 +60,6 @@ impl Oracle {
         self.reads.retain(|ticket, _| !tickets.contains(ticket));
     }
 
-    /// Adds the leaders, the committed log and the open reads to `digest`.
-    pub fn hash_into(&self, digest: &mut impl std::hash::Hasher) {
-        use std::hash::Hash;
-        (&self.leaders, &self.committed, &self.reads).hash(digest);
-    }
-
     pub fn read_asked(&mut self, ticket: Ticket) {
         self.reads.insert(ticket, self.committed());
     }

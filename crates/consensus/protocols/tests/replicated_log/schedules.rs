@@ -1,7 +1,7 @@
 //! Random schedules: short runs in which a seed chooses every single step.
 //!
 //! [`super::random`] gives messages and syncs plausible durations, so a fault rarely hits the few steps
-//! between a decision and its sync. [`super::explore`] tries every order, but only for a few steps. Here a
+//! between a decision and its sync. `synod prove` tries every order, but only of a few faults. Here a
 //! fault often follows the step in which a member changed its role, wrote or committed, and hits that member.
 //! A link or a disk stalls for a number of steps. Stalled messages outlive their sender and their receiver.
 

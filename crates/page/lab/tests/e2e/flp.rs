@@ -66,12 +66,13 @@ fn a_search_that_reached_its_limit_claims_no_only_decision() {
     let browser = Browser::start();
     let lab = Served::start();
     let mut page = open(&browser, &lab, LAPTOP, "challenge/undecided");
-    for step in "d2 d4 d8 d3 w1 d10".split(' ') {
+    let steps = "w2 d3 w2 d2 d4 w2 w1 w1 w2 d16 d19 d18 w1 d9 d8 d13 d21 d0 w2 d31 d12 d14 w1 d23 w1";
+    for step in steps.split(' ') {
         take(&mut page, step);
     }
-    let choice = page.text("[data-step=d12]");
+    let choice = page.text("[data-step=d33]");
     assert!(choice.contains("unknown after 4000 configurations") && !choice.contains("only"), "{choice}");
-    assert_eq!(page.text("[data-step=d12] .empty"), "?");
-    assert_eq!(page.text("[data-step=d12] .value-1"), "1", "a schedule has reached this decision");
+    assert_eq!(page.text("[data-step=d33] .empty"), "?");
+    assert_eq!(page.text("[data-step=d33] .value-0"), "0", "a schedule has reached this decision");
     page.assert_clean();
 }

@@ -10,5 +10,6 @@ mod page;
 mod pages;
 mod play;
 mod regressions;
+mod schedules;
 mod transfer;
 mod verdicts;

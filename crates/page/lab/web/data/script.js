@@ -46,6 +46,9 @@ export function withLine(script, line) {
   return `${script.replace(/\s+$/, '')}\n${line}\n`;
 }
 
+/** True if a script fixes every step, like a counterexample of `synod prove`. @param {string} [script] */
+export const isSchedule = (script = '') => /^schedule /m.test(script);
+
 /** Returns the script with another protocol. @param {string} script @param {string} protocol */
 export function withProtocol(script, protocol) {
   const line = `protocol ${protocol}`;

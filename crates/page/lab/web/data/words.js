@@ -24,8 +24,12 @@ const EPOCH = {
 /** Viewstamped Replication's words for the roles. @type {Record<string, string>} */
 const PRIMARY = { leader: 'primary', follower: 'backup' };
 
+/** True for the protocols that move money between banks. @param {string} protocol */
+export const isBanking = (protocol) => ['2pc', '3pc', 'saga'].includes(protocol);
+
 /** Returns a protocol's word for a role. @param {string} role @param {string} protocol */
 export function roleWord(role, protocol) {
+  if (isBanking(protocol)) return role === 'leader' ? 'coordinator' : 'bank';
   return baseOf(protocol) === 'viewstamped' ? (PRIMARY[role] ?? role) : role;
 }
 
@@ -114,6 +118,7 @@ export function summary(v, protocol) {
   if (!v.known) return 'Loading this part of the run…';
   const down = names(v, (n) => !n.up);
   if (protocol === SINGLE) return [onOneValue(v), are(down, 'down')].join(' ').trim();
+  if (isBanking(protocol)) return [...v.nodes.map(holdings), are(down, 'down')].join(' ').trim();
   if (protocol === EVENTUAL) return [onReplicas(v), are(down, 'down')].join(' ').trim();
   const up = v.nodes.filter((n) => n.up && !n.paused && (n.part === 'voter' || n.part === 'leaving'));
   const parts = [
@@ -244,6 +249,12 @@ function nextTimer(v, up) {
   return `The election timeout of ${first.id} expires first, in ${duration(Number(first.deadline) - v.t)}.`;
 }
 
+/** Describes the balance and the lock of a bank. @param {NodeView} n */
+function holdings({ id, fields }) {
+  const { balance, lock } = Object.fromEntries(fields);
+  return balance ? `${id} has ${balance}${lock ? ', and holds its lock' : ''}.` : '';
+}
+
 /**
  * Describes what a node does, and what it waits for. @param {View} v @param {string} id
  * @param {string} protocol
@@ -253,6 +264,7 @@ export function waits(v, id, protocol) {
     word = epochWord(protocol);
   if (!n || !n.known) return '';
   if (protocol === SINGLE) return waitsForOneValue(v, n);
+  if (isBanking(protocol)) return holdings(n);
   if (protocol === EVENTUAL) return `${id} answers every request from its own copy, without waiting.`;
   const at = `${word} ${epochNumber(n.epoch)}`;
   if (!n.up) return `${id} is down. After a restart it has everything that was synced to its disk.`;

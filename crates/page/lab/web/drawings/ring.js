@@ -7,7 +7,7 @@
  */
 
 import { s, put } from '../shell/dom.js';
-import { SINGLE, epochNumber, epochWord, roleWord } from '../data/words.js';
+import { SINGLE, epochNumber, epochWord, isBanking, roleWord } from '../data/words.js';
 
 /** Approximate width of a letter in a node. */
 const LETTER = 7;
@@ -291,7 +291,8 @@ export class Ring {
     put(parts.name, { text: n.id });
     const epoch = `${word} ${epochNumber(n.epoch)}`;
     const fits = epoch.length * LETTER < 2 * r;
-    put(parts.epoch, { text: this.inside?.(n) ?? (fits ? epoch : epochNumber(n.epoch)) });
+    const balance = isBanking(this.protocol ?? '') ? (Object.fromEntries(n.fields).balance ?? '') : null;
+    put(parts.epoch, { text: this.inside?.(n) ?? balance ?? (fits ? epoch : epochNumber(n.epoch)) });
     this.#drawTimer(parts, n, v.t, r + 10);
   }
 

@@ -1,6 +1,7 @@
 // @ts-check
 /** The current run, its current moment, and what else the parts of the page share. */
 
+import { isSchedule } from '../data/script.js';
 import { byId } from '../shell/dom.js';
 
 export const lab = byId('lab');
@@ -22,7 +23,8 @@ export const state = {
   loading: 0,
 };
 
-/** True if the run has a script that can be changed. */
+/** True if the run has a script that a click can change. */
 export function forkable() {
-  return !carried && !!state.trace?.header.script;
+  const script = state.trace?.header.script;
+  return !carried && !!script && !isSchedule(script);
 }

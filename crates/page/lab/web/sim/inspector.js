@@ -2,7 +2,7 @@
 /** The state of one node in the protocol's own terms: role, timer, log and fields. */
 
 import { h, put, update } from '../shell/dom.js';
-import { duration, epochNumber, epochWord, roleWord, waits } from '../data/words.js';
+import { duration, epochNumber, epochWord, isBanking, roleWord, waits } from '../data/words.js';
 
 /** @typedef {import('../data/view.js').View} View */
 /** @typedef {import('../data/view.js').NodeView} NodeView */
@@ -65,7 +65,8 @@ export class Inspector {
     const word = epochWord(protocol),
       own = roleWord(n.role, protocol),
       role = !n.up ? 'crashed' : n.paused ? `paused ${own}` : own;
-    put(this.title, { text: `${id}, ${role} in ${word} ${epochNumber(n.epoch)}` });
+    const epoch = isBanking(protocol) ? '' : ` in ${word} ${epochNumber(n.epoch)}`;
+    put(this.title, { text: `${id}, ${role}${epoch}` });
     put(this.waits, { text: waits(v, id, protocol) });
     this.#timer(n, v.t);
     // The log and the fields change far less often than the time.

@@ -8,7 +8,7 @@ import { h, update } from '../shell/dom.js';
 import { aboutFault } from '../data/faults.js';
 import { lessonOf } from '../data/lessons.js';
 import { aboutProtocol } from '../data/protocols.js';
-import { simAddress, timed, withProtocol } from '../data/script.js';
+import { isSchedule, simAddress, timed, withProtocol } from '../data/script.js';
 import { leaderOf, reach, view } from '../data/view.js';
 import {
   EVENTUAL,
@@ -51,6 +51,12 @@ function phaseOf(e, t) {
   return t < e.at ? 'before' : t < e.won ? 'during' : 'after';
 }
 
+/** Returns the steps of a schedule up to a moment. @param {any} trace @param {number} t @returns {Mark[]} */
+function stepsUntil(trace, t) {
+  const isStep = (/** @type {Mark} */ mark) => mark.kind !== 'leader' && mark.kind !== 'violation';
+  return trace.header.marks.filter((/** @type {Mark} */ mark) => mark.t <= t && isStep(mark));
+}
+
 export class Story {
   /**
    * @param {HTMLElement} box
@@ -65,7 +71,7 @@ export class Story {
 
   /** @param {any} trace @param {View} v @param {About} about */
   draw(trace, v, about) {
-    const { protocol, hash, seed } = trace.header,
+    const { protocol, hash, seed, script } = trace.header,
       e = election(trace, v.t),
       phase = phaseOf(e, v.t),
       leader = leaderOf(v),
@@ -81,6 +87,7 @@ export class Story {
       ...states,
       about.title,
       about.warning,
+      isSchedule(script) && stepsUntil(trace, v.t).length,
     ].join('/');
     // More of the run may have arrived, which the explanation needs.
     if (`${key}/${trace.chunks.size}` === this.key) return;
@@ -89,9 +96,10 @@ export class Story {
     if (about.warning)
       parts.push(h('p', { class: 'warning', key: 'warning', role: 'alert', text: about.warning }));
     const lesson = lessonOf(protocol),
-      isRun = !(protocol in PROPOSALS) && !lesson,
+      isRun = !(protocol in PROPOSALS) && !lesson && !isSchedule(script),
       isBroken = isRun && trace.header.verdict?.safe === false;
-    if (protocol === SINGLE) parts.push(...this.#oneValue(trace));
+    if (isSchedule(script)) parts.push(...this.#schedule(trace, v.t));
+    else if (protocol === SINGLE) parts.push(...this.#oneValue(trace));
     else if (protocol === EVENTUAL) parts.push(...replicas());
     else if (lesson) parts.push(...this.#lesson(trace, lesson));
     else if (isBroken || about.fault) parts.push(...this.#fault(trace, about, v.t));
@@ -174,6 +182,21 @@ export class Story {
           text: 'The clients’ answers contradict each other. The verdict below shows the contradiction.',
         }),
       this.#steps(steps),
+    ];
+  }
+
+  /** Tells the latest steps of a schedule. @param {any} trace @param {number} now */
+  #schedule(trace, now) {
+    const { verdict, protocol } = trace.header,
+      [first] = verdict.violations,
+      title = first ? `${sentence(first.promise)} is violated` : 'The invariants hold in this schedule',
+      steps = stepsUntil(trace, now).map(({ t, label }) => ({ t, label, isBad: t === first?.t }));
+    return [
+      this.#eyebrow(trace, 'one schedule'),
+      h('h1', { text: title }),
+      first && h('p', {}, h('strong', { text: `${withOwnEpochs(first.detail, protocol)}.` })),
+      h('p', { text: 'The steps have an order, but no real times. These are the latest ones:' }),
+      this.#steps(steps.slice(-CAUSES_MAX)),
     ];
   }
 

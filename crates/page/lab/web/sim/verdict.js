@@ -2,7 +2,7 @@
 /** The verdict on a run: the checked properties, and whether they held. */
 
 import { h, update } from '../shell/dom.js';
-import { verdictsAddress } from '../data/script.js';
+import { isSchedule, verdictsAddress } from '../data/script.js';
 import { EVENTUAL, SINGLE, clock, list, sentence, withOwnEpochs } from '../data/words.js';
 
 /** Safety of the protocols that have proposals instead of operations. They have no linearizability. */
@@ -28,14 +28,18 @@ function linearizable(verdict) {
  * @param {boolean} forkable true if the operations can be checked at other consistency levels
  */
 export function drawVerdict(box, chips, trace, jump, forkable) {
-  const { verdict, protocol } = trace.header;
-  update(chips, ...(verdict ? shortForm(verdict, protocol, jump, box) : []));
+  const { verdict } = trace.header;
+  update(chips, ...(verdict ? shortForm(trace.header, jump, box) : []));
   update(box, ...(verdict ? longForm(trace, jump, forkable) : []));
 }
 
-/** @param {any} verdict @param {string} protocol @param {(t:number) => void} jump @param {HTMLElement} box */
-function shortForm(verdict, protocol, jump, box) {
-  const first = verdict.violations?.[0],
+/** True if the clients of a run have operations that can be linearizable. @param {any} header */
+const hasOperations = ({ protocol, script }) => !(protocol in PROPOSED) && !isSchedule(script);
+
+/** @param {any} header @param {(t:number) => void} jump @param {HTMLElement} box */
+function shortForm(header, jump, box) {
+  const { verdict } = header,
+    first = verdict.violations?.[0],
     more = () => box.scrollIntoView({ block: 'nearest' });
   const chip = (/** @type {Kind} */ kind, /** @type {string} */ text, onclick = more) => {
     const sign = h('span', { 'aria-hidden': 'true', text: SIGN[kind] });
@@ -45,8 +49,7 @@ function shortForm(verdict, protocol, jump, box) {
   if (verdict.safe) parts.push(chip('good', 'safe'));
   else if (first) parts.push(chip('bad', `${first.promise} violated: show it`, () => jump(first.t)));
   else parts.push(chip('bad', 'not safe'));
-  if (!(protocol in PROPOSED) && verdict.linearizable)
-    parts.push(chip(...linearizable(verdict.linearizable)));
+  if (hasOperations(header) && verdict.linearizable) parts.push(chip(...linearizable(verdict.linearizable)));
   if (typeof verdict.live === 'boolean')
     parts.push(chip(verdict.live ? 'good' : 'bad', verdict.live ? 'made progress' : 'made no progress'));
   return parts;
@@ -55,7 +58,7 @@ function shortForm(verdict, protocol, jump, box) {
 /** @param {any} trace @param {(t:number) => void} jump @param {boolean} forkable */
 function longForm(trace, jump, forkable) {
   const { verdict, protocol, script } = trace.header,
-    isProposed = protocol in PROPOSED,
+    isProposed = !hasOperations(trace.header),
     parts = [h('h2', { text: 'Verdict on this run' }), safety(verdict, protocol)];
   for (const { t, promise, detail } of verdict.violations ?? []) {
     const text = `${clock(t)}: ${promise} violated. ${sentence(withOwnEpochs(detail ?? '', protocol))}`;

@@ -50,6 +50,7 @@ mod commit;
 #[path = "../../../../consensus/protocols/tests/driver/mod.rs"]
 mod driver;
 mod finder;
+mod proved;
 mod replicated_log;
 mod saga;
 mod shrink;

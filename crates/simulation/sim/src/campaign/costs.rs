@@ -9,7 +9,8 @@ use crate::report::event::NoTrace;
 use crate::report::event::{Event, Sink};
 use crate::script::units::Span;
 use crate::script::{Action, Delay, HandOperation, Limits, Member, Script, Timed};
-use crate::worlds::{UnknownProtocol, run};
+use crate::workloads::run_script;
+use crate::worlds::{UnknownProtocol, protocol_named};
 use litemap::LiteMap;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -76,7 +77,7 @@ pub fn costs(protocol: &str, nodes: u8, commands: u32) -> Result<Costs, UnknownP
     let commands = commands.clamp(1, COMMANDS_MAX);
     let measure = |latency: Span, sync: Span, every: Span| -> Result<Meter, UnknownProtocol> {
         let quiet = quiet(protocol, nodes, latency, sync);
-        let outcome = run(&quiet, &mut NoTrace)?;
+        let outcome = run_script(protocol_named(protocol)?, &quiet, &mut NoTrace);
         let leader = outcome.marks.iter().rfind(|mark| mark.kind == "leader");
         let leader = leader.expect("without faults somebody is elected");
         let (name, _) = leader.label.split_once(' ').expect("a mark names the leader first");
@@ -84,7 +85,7 @@ pub fn costs(protocol: &str, nodes: u8, commands: u32) -> Result<Costs, UnknownP
         let leader = (Member(number.expect("members are numbered")), Span(leader.t));
         let (script, from) = with_commands(quiet, leader, commands, every);
         let mut meter = Meter { from: from.0, ..Meter::default() };
-        let outcome = run(&script, &mut meter)?;
+        let outcome = run_script(protocol_named(protocol)?, &script, &mut meter);
         assert!(outcome.passed() && outcome.counts.failed + outcome.counts.unknown == 0, "{outcome}");
         Ok(meter)
     };

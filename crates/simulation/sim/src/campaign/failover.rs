@@ -10,7 +10,8 @@ use crate::report::percentile;
 use crate::script::dice::{Purpose, dice};
 use crate::script::units::Span;
 use crate::script::{Action, Mix, Progress, Script, Target, Timed, Workload};
-use crate::worlds::{UnknownProtocol, run};
+use crate::workloads::run_script;
+use crate::worlds::{UnknownProtocol, protocol_named};
 use serde::{Serialize, Serializer};
 use std::fmt;
 use std::ops::Range;
@@ -110,7 +111,8 @@ pub fn failovers(
     let work = || {
         loop {
             let Some(seed) = next.lock().expect("no thread panics holding it").next() else { return Ok(()) };
-            let outcome = run(&script(protocol, nodes, loss, seed), &mut NoTrace)?;
+            let outcome =
+                run_script(protocol_named(protocol)?, &script(protocol, nodes, loss, seed), &mut NoTrace);
             let mut found = found.lock().expect("no thread panics holding it");
             match without_leader(&outcome).filter(|_| outcome.passed()) {
                 Some(took) => found.times.push((took, seed)),

@@ -2,13 +2,13 @@
 
 use super::Cluster;
 use crate::engine::member;
-use crate::report::event::{Event, LOG_SHOWN, NodeState};
+use crate::report::event::{Event, NodeState};
 use synod_etcd::Command;
 use synod_protocols::ballot::ID_BOUND;
-use synod_protocols::log::{Index, LogStatus, Payload, Role};
+use synod_protocols::log::Payload;
 use synod_protocols::viewstamped::ViewNumber;
 use synod_replica::comparison::ComparisonEntry;
-use synod_replica::{AnyLog, dedup};
+use synod_replica::dedup;
 
 impl Cluster<'_> {
     /// Writes a member's state to the trace if it has changed.
@@ -49,6 +49,7 @@ impl Cluster<'_> {
         if at.deadline.0 != deadline {
             at.deadline = (deadline, now);
         }
+        let entry = |index| node.process().entry(index).map(|(epoch, payload)| (epoch, label(payload)));
         NodeState {
             up: true,
             paused: at.state.paused,
@@ -56,7 +57,7 @@ impl Cluster<'_> {
             deadline: deadline.map(|deadline| at.state.clock.when(deadline)),
             deadline_from: at.deadline.1,
             fields: node.process().describe(at.state.clock.at(now)),
-            ..log_state(node.process(), &status.log)
+            ..NodeState::of_log(&status.log, &node.process().members(), entry)
         }
     }
 
@@ -90,35 +91,6 @@ impl Cluster<'_> {
             error,
         };
         self.run.show(&event);
-    }
-}
-
-/// Returns the parts of a member's state that the protocol reports.
-fn log_state(process: &dyn AnyLog, status: &LogStatus) -> NodeState {
-    let last = status.last.0;
-    let log = (last.saturating_sub(LOG_SHOWN) + 1..=last).filter_map(|index| {
-        let (epoch, payload) = process.entry(Index(index))?;
-        Some((index, epoch.0, label(payload)))
-    });
-    NodeState {
-        role: match status.role {
-            Role::Leader => "leader",
-            Role::Candidate => "candidate",
-            Role::Follower => "follower",
-            Role::Learner => "learner",
-            Role::Abstaining => "abstaining",
-        },
-        epoch: status.epoch.0,
-        voted: status.voted_for.map(|id| id.to_string()),
-        leader: status.leader.map(|id| id.to_string()),
-        base: status.base.0,
-        members: process.members().iter().map(|member| (member.id.to_string(), member.part.name())).collect(),
-        last,
-        last_epoch: status.last_epoch.0,
-        durable: status.durable.0,
-        committed: status.committed.0,
-        log: log.collect(),
-        ..NodeState::default()
     }
 }
 

@@ -28,7 +28,7 @@ use std::hash::{Hash, Hasher};
 use std::ops::Range;
 use synod_protocols::Fingerprint;
 use synod_protocols::NodeId;
-use synod_protocols::log::{Committed, Index, LogStatus, Member, MemberPart, Payload, Role};
+use synod_protocols::log::{Committed, Epoch, Index, LogStatus, Member, MemberPart, Payload, Role};
 use synod_replica::{AnyLog, LogProtocol};
 
 /// Maximum number of violations that a run reports. Most of those after the first are its consequences.
@@ -37,8 +37,20 @@ pub const VIOLATIONS_MAX: usize = 16;
 /// Epoch of an entry that was already evicted from the member's memory when the checkers first looked.
 const UNSEEN: u64 = 0;
 
+/// The entries of a member's log.
+pub(crate) trait LogView {
+    /// Returns the epoch and payload at `index` if it is in memory.
+    fn entry(&self, index: Index) -> Option<(Epoch, &Payload)>;
+}
+
+impl LogView for dyn AnyLog {
+    fn entry(&self, index: Index) -> Option<(Epoch, &Payload)> {
+        AnyLog::entry(self, index)
+    }
+}
+
 /// State of all checks.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Checkers {
     /// True if the protocol decides each log position independently, as Multi-Paxos does.
     by_position: bool,
@@ -64,7 +76,7 @@ pub(crate) struct Checkers {
     fresh: Vec<(u64, u64, u64)>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct Chosen {
     epoch: u64,
     digest: u64,
@@ -73,13 +85,13 @@ struct Chosen {
 }
 
 /// All entries seen at one index. There is nearly always only one.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Known {
     first: Option<Seen>,
     more: Vec<Seen>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct Seen {
     epoch: u64,
     digest: u64,
@@ -87,7 +99,7 @@ struct Seen {
 }
 
 /// The checkers' copy of one member's state.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Shadow {
     /// Epochs of the log entries, from index 1.
     log: Vec<u64>,
@@ -180,7 +192,7 @@ impl Checkers {
         &mut self,
         t: u64,
         member: u8,
-        process: &dyn AnyLog,
+        process: &(impl LogView + ?Sized),
         status: &LogStatus,
         applied: Index,
     ) {
@@ -300,7 +312,13 @@ impl Checkers {
 
     /// Checks a member's state after a step.
     #[inline]
-    pub(crate) fn observe(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
+    pub(crate) fn observe(
+        &mut self,
+        t: u64,
+        member: u8,
+        process: &(impl LogView + ?Sized),
+        status: &LogStatus,
+    ) {
         let shadow = &self.members[usize::from(member)];
         let last = self.since_origin(status.last.0);
         let last_epoch = status.last_epoch.0;
@@ -328,7 +346,7 @@ impl Checkers {
     }
 
     #[inline(never)]
-    fn observe_log(&mut self, t: u64, member: u8, process: &dyn AnyLog, status: &LogStatus) {
+    fn observe_log(&mut self, t: u64, member: u8, process: &(impl LogView + ?Sized), status: &LogStatus) {
         let n = member + 1;
         let last = self.since_origin(status.last.0);
         let at = usize::from(member);

@@ -3,6 +3,7 @@
 use crate::script::Member;
 use serde::{Serialize, Serializer};
 use std::fmt::{self, Write as _};
+use synod_protocols::log::{self, Epoch, Index, LogStatus, Role};
 
 impl Serialize for Member {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -185,6 +186,42 @@ pub struct NodeState {
     pub fields: Vec<(&'static str, String)>,
 }
 
+impl NodeState {
+    /// Returns the parts of a member's state that a replicated log reports. `entry` returns an epoch and a
+    /// label.
+    pub(crate) fn of_log(
+        status: &LogStatus,
+        members: &[log::Member],
+        entry: impl Fn(Index) -> Option<(Epoch, String)>,
+    ) -> NodeState {
+        let last = status.last.0;
+        let log = (last.saturating_sub(LOG_SHOWN) + 1..=last).filter_map(|index| {
+            let (epoch, label) = entry(Index(index))?;
+            Some((index, epoch.0, label))
+        });
+        NodeState {
+            role: match status.role {
+                Role::Leader => "leader",
+                Role::Candidate => "candidate",
+                Role::Follower => "follower",
+                Role::Learner => "learner",
+                Role::Abstaining => "abstaining",
+            },
+            epoch: status.epoch.0,
+            voted: status.voted_for.map(|id| id.to_string()),
+            leader: status.leader.map(|id| id.to_string()),
+            base: status.base.0,
+            members: members.iter().map(|member| (member.id.to_string(), member.part.name())).collect(),
+            last,
+            last_epoch: status.last_epoch.0,
+            durable: status.durable.0,
+            committed: status.committed.0,
+            log: log.collect(),
+            ..NodeState::default()
+        }
+    }
+}
+
 /// Maximum number of log entries in a [`NodeState`].
 pub const LOG_SHOWN: u64 = 12;
 
@@ -195,7 +232,8 @@ pub struct Mark {
     pub t: u64,
     /// Description for people.
     pub label: String,
-    /// `leader`, `crash`, `restart`, `partition`, `heal`, `fault`, `recover` or `violation`.
+    /// `leader`, `crash`, `restart`, `partition`, `heal`, `fault`, `recover` or `violation`; in a
+    /// schedule also `step`.
     pub kind: &'static str,
 }
 

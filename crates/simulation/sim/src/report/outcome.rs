@@ -8,7 +8,7 @@ use std::fmt;
 use synod_check::history::History;
 
 /// A violated safety or liveness property.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Violation {
     /// Virtual time, in nanoseconds.
     pub t: u64,

@@ -18,6 +18,7 @@ use crate::script::units::{Factor, Share, Span};
 pub use api::Api;
 pub use outage::{Outage, OutageKind};
 use std::collections::BTreeSet;
+pub use synod_explore::Step;
 pub use wall_clocks::WallClocks;
 
 /// Maximum number of members of a cluster, including those that join later.
@@ -26,6 +27,10 @@ pub const NODES_MAX: u8 = 15;
 pub const DURATION_MAX: Span = Span::secs(24 * 3600);
 /// Maximum number of `at` lines in a script.
 pub const ACTIONS_MAX: usize = 10_000;
+/// Maximum number of `step` lines in a script.
+pub const STEPS_MAX: usize = 1000;
+/// Time between two steps of a schedule in its trace.
+pub const STEP: Span = Span::millis(50);
 /// Maximum size of a script's text, in bytes.
 pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of clients.
@@ -120,6 +125,25 @@ pub struct Script {
     pub settle: Option<Span>,
     /// Timed actions, in order of time.
     pub actions: Vec<Timed>,
+    /// Every single step of the run, instead of timed actions and all other settings.
+    pub schedule: Option<Schedule>,
+}
+
+/// The steps of a bare protocol in one of its proofs, such as a counterexample.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Schedule {
+    /// Name of the proof, which determines the members and the invariants.
+    pub case: String,
+    /// The steps, at most [`STEPS_MAX`].
+    pub steps: Vec<Step>,
+}
+
+impl Schedule {
+    /// Returns the script with nothing but this schedule.
+    pub(crate) fn into_script(self, protocol: &str, nodes: u8) -> Script {
+        let until = Span((self.steps.len() as u64 + 1) * STEP.0);
+        Script { protocol: protocol.into(), nodes, until, schedule: Some(self), ..Script::default() }
+    }
 }
 
 impl Default for Script {
@@ -160,6 +184,7 @@ impl Default for Script {
             progress: None,
             settle: None,
             actions: Vec::new(),
+            schedule: None,
         }
     }
 }

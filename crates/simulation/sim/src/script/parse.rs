@@ -10,7 +10,8 @@ mod setting;
 use crate::Invalid;
 use crate::script::units::{Share, Span};
 use crate::script::{
-    ACTIONS_MAX, Action, Api, Member, NODES_MAX, NetworkChange, SCRIPT_BYTES_MAX, Script, Timed, Transport,
+    ACTIONS_MAX, Action, Api, Member, NODES_MAX, NetworkChange, SCRIPT_BYTES_MAX, STEPS_MAX, Script, Timed,
+    Transport,
 };
 use line::Line;
 pub use line::WORD_BYTES_MAX;
@@ -68,6 +69,10 @@ impl FromStr for Script {
                 seen.push("synod-script");
                 continue;
             }
+            if keyword == "step" {
+                add_step(&mut script, &words[1..].join(" ")).map_err(at(number))?;
+                continue;
+            }
             if keyword != "at" {
                 if seen.contains(&keyword) {
                     return Err(at(number)(format!("`{keyword}` is set twice; remove one of the lines")));
@@ -84,6 +89,16 @@ impl FromStr for Script {
         }
         if seen.is_empty() {
             return Err(at(1)("the script is empty; it begins with `synod-script 1`".into()));
+        }
+        if let Some(schedule) = script.schedule.take() {
+            let is_other =
+                |keyword: &&&str| !["synod-script", "protocol", "nodes", "schedule"].contains(keyword);
+            return match seen.iter().find(is_other).or(script.actions.first().and(Some(&"at"))) {
+                Some(other) => {
+                    Err(at(last)(format!("a schedule fixes every step; remove the lines with `{other}`")))
+                }
+                None => Ok(schedule.into_script(&script.protocol, script.nodes)),
+            };
         }
         Timed::sort(&mut script.actions);
         check(&script).map_err(at(last))?;
@@ -117,6 +132,16 @@ fn version(words: &[&str]) -> Parsed<()> {
         }
         _ => Err(format!("found `{}`; a script begins with `synod-script 1`", words.join(" "))),
     }
+}
+
+fn add_step(script: &mut Script, text: &str) -> Parsed<()> {
+    let schedule =
+        script.schedule.as_mut().ok_or("a step needs a line such as `schedule failover` before it")?;
+    if schedule.steps.len() == STEPS_MAX {
+        return Err(format!("a schedule can have at most {STEPS_MAX} steps"));
+    }
+    schedule.steps.push(text.parse()?);
+    Ok(())
 }
 
 /// Returns the number of the member that a line adds.

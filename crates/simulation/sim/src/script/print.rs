@@ -168,6 +168,10 @@ impl fmt::Display for Script {
         if self.has_remote_cluster {
             writeln!(f, "remote-cluster")?;
         }
+        if let Some(schedule) = &self.schedule {
+            writeln!(f, "schedule {}", schedule.case)?;
+            return schedule.steps.iter().try_for_each(|step| writeln!(f, "step {step}"));
+        }
         writeln!(f, "seed {}", self.seed)?;
         writeln!(f, "for {}", self.until)?;
         if self.transport == Transport::Datagrams {

@@ -18,9 +18,9 @@
 //!
 //! There are infinitely many schedules, because a proposer can always try a higher ballot.
 //! [`Configuration::valence`] therefore checks a *finite instance*: it limits the number of timeouts. It also
-//! delivers messages that only spread an outcome (Accepted, Chosen, Decided) at once. This loses no
-//! generality: a value is chosen when a majority has accepted it, and learning of it later does not change
-//! the decision. Configurations are identified by 64-bit fingerprints.
+//! leaves out the messages that only spread an outcome (Accepted, Chosen). This loses no generality: a value
+//! is chosen when a majority has accepted it, and learning of it later does not change the decision. The
+//! search is that of `synod prove`, in which a message may also arrive twice.
 //!
 //! One more timeout can change the outcome of such an instance. [`Configuration::classify`] has no limit of
 //! timeouts: it uses an argument that only holds for Paxos.
@@ -33,6 +33,7 @@
 //! bivalent. According to the lemma, such steps always exist.
 
 mod findings;
+mod valence;
 
 pub use findings::Findings;
 
@@ -75,9 +76,6 @@ pub trait Consensus: Process<Base = ()> {
     /// Returns the decided value.
     fn outcome(event: &Self::Event) -> bool;
 
-    /// True if a message only spreads an outcome.
-    fn spreads(message: &Self::Message) -> bool;
-
     /// Returns the current round, or the number of attempts.
     fn round(&self) -> u64;
 
@@ -98,10 +96,6 @@ impl Consensus for Paxos {
 
     fn outcome(event: &paxos::Chosen) -> bool {
         bit(&event.0)
-    }
-
-    fn spreads(message: &paxos::Message) -> bool {
-        matches!(message, paxos::Message::Accepted(_) | paxos::Message::Chosen(_))
     }
 
     fn round(&self) -> u64 {
@@ -127,10 +121,6 @@ impl Consensus for BenOr {
 
     fn outcome(event: &ben_or::Decided) -> bool {
         event.0
-    }
-
-    fn spreads(message: &ben_or::Message) -> bool {
-        matches!(message, ben_or::Message::Decided(_))
     }
 
     fn round(&self) -> u64 {
@@ -200,8 +190,6 @@ pub struct Configuration<P: Consensus> {
     sent: u64,
     steps: u64,
     decided: Option<bool>,
-    /// True if messages that only spread an outcome are delivered at once.
-    spreads_at_once: bool,
 }
 
 impl<P: Consensus> Configuration<P> {
@@ -219,7 +207,6 @@ impl<P: Consensus> Configuration<P> {
             sent: 0,
             steps: 0,
             decided: None,
-            spreads_at_once: false,
         };
         for (id, value) in ids.into_iter().zip(values) {
             if let Some(value) = value {
@@ -317,7 +304,7 @@ impl<P: Consensus> Configuration<P> {
             for send in out.sends.drain(..) {
                 let to = send.to;
                 let message = send.message;
-                if to == at || self.spreads_at_once && P::spreads(&message) {
+                if to == at {
                     inputs.push_back((to, Input::Message { from: at, message }));
                     continue;
                 }
@@ -427,49 +414,6 @@ impl<P: Consensus> Configuration<P> {
         }
         Some((ahead.decided?, schedule))
     }
-
-    /// Returns the possible outcomes of the finite instance with at most `wakes` further timeouts. Examines
-    /// at most `configurations_max` configurations.
-    pub fn valence(&self, wakes: u32, configurations_max: usize) -> Valence {
-        self.explore(wakes, configurations_max, &|_| Vec::new())
-    }
-
-    /// Visits the configurations of a finite instance. `beyond` returns the outcomes that an undecided one
-    /// can reach with more timeouts.
-    fn explore(&self, wakes: u32, configurations_max: usize, beyond: &dyn Fn(&Self) -> Vec<bool>) -> Valence {
-        let mut first = self.clone();
-        first.spreads_at_once = true;
-        let mut seen = HashSet::from([(first.digest(), wakes)]);
-        let mut stack = vec![(first, wakes)];
-        let mut outcome = None;
-        while let Some((configuration, wakes)) = stack.pop() {
-            for possible in configuration.decided.map_or_else(|| beyond(&configuration), |value| vec![value])
-            {
-                if outcome.replace(possible) == Some(!possible) {
-                    return Valence::Bivalent;
-                }
-            }
-            if configuration.decided.is_some() {
-                continue;
-            }
-            for step in configuration.enabled() {
-                let left = match step {
-                    Step::Wake(_) => wakes.checked_sub(1),
-                    Step::Deliver(_) => Some(wakes),
-                };
-                let Some(left) = left else { continue };
-                let mut next = configuration.clone();
-                next.apply(step);
-                if seen.insert((next.digest(), left)) {
-                    if seen.len() > configurations_max {
-                        return Valence::Unknown { configurations: configurations_max };
-                    }
-                    stack.push((next, left));
-                }
-            }
-        }
-        Valence::Univalent { outcome, configurations: seen.len() }
-    }
 }
 
 /// One turn of the adversary.
@@ -573,45 +517,8 @@ pub fn harmless<P: Consensus>(from: &Configuration<P>, due: Step, turn: u64) -> 
     None
 }
 
-/// The searches for Paxos. They are not generic, so they are optimised even if their caller is not.
+/// The search for Paxos. It is not generic, so it is optimised even if its caller is not.
 impl Configuration<Paxos> {
-    /// Returns the possible outcomes of all schedules, with any number of timeouts. If no witness of
-    /// bivalence is found, examines up to `configurations_max` configurations.
-    ///
-    /// The search needs no timeouts. Consider the first new ballot that proposes a value. Its majority has
-    /// accepted only present ballots, or it would repeat an earlier new proposal. Other new ballots can only
-    /// prevent these acceptances. So a schedule without timeouts leads to a configuration in which the next
-    /// ballot proposes that value.
-    pub fn classify(&self, configurations_max: usize) -> Valence {
-        if let Some(chosen) = self.chosen() {
-            return Valence::Univalent { outcome: Some(chosen), configurations: 1 };
-        }
-        match self.bivalence() {
-            Some(_) => Valence::Bivalent,
-            None => self.explore(0, configurations_max, &Self::next_proposals),
-        }
-    }
-
-    /// Returns the value that a majority has accepted under one ballot. No process may know it yet.
-    pub fn chosen(&self) -> Option<bool> {
-        let accepted = || self.members.iter().filter_map(|member| member.status().accepted);
-        let chosen = accepted().find(|one| accepted().filter(|other| other == one).count() > MEMBERS / 2);
-        self.decided.or(chosen.map(|(_, value)| bit(value)))
-    }
-
-    /// Returns the values that a new highest ballot can decide: one for each proposer and majority.
-    fn next_proposals(&self) -> Vec<bool> {
-        let mut values = Vec::new();
-        for (at, proposer) in self.members.iter().map(Paxos::status).enumerate() {
-            let Some(attempt) = proposer.attempt else { continue };
-            for (_, helper) in self.members.iter().enumerate().filter(|(other, _)| *other != at) {
-                let highest = proposer.accepted.max(helper.status().accepted);
-                values.push(bit(highest.map_or(attempt.own, |(_, value)| value)));
-            }
-        }
-        values
-    }
-
     /// Returns the fewest steps after which `due` keeps both outcomes possible, if the search finds them.
     pub fn detour(&self, due: Step) -> Option<Vec<Step>> {
         harmless(self, due, 0)
@@ -662,7 +569,7 @@ mod tests {
             let mut now = Configuration::<Paxos>::new([Some(false), Some(true), None], 1);
             while now.steps() < 10 && now.bivalence().is_some() {
                 let is_fixed = |valence| matches!(valence, Valence::Univalent { .. });
-                assert!(!is_fixed(now.explore(0, 300, &Configuration::next_proposals)), "seed {seed}");
+                assert!(!is_fixed(now.explore(0, 300, true)), "seed {seed}");
                 needs_timeout += u32::from(is_fixed(now.valence(0, 300)));
                 let mut steps = now.enabled();
                 steps.retain(|step| matches!(step, Step::Deliver(_)));

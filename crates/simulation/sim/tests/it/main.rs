@@ -14,6 +14,7 @@ mod keyspaces;
 mod leases;
 mod locks;
 mod members;
+mod proofs;
 mod repairs;
 mod services;
 mod space;

@@ -288,7 +288,7 @@ fn verdict(passed: bool) -> Done {
 }
 
 pub fn simulate(script: &Script, sink: &mut dyn Sink) -> Result<Outcome, Failure> {
-    synod_sim::run(script, sink).map_err(|e| Failure::Usage(e.to_string()))
+    synod_lab::lessons::run(script, sink).map_err(|e| Failure::Usage(e.to_string()))
 }
 
 pub fn save(path: &Path, write: impl FnOnce(&mut BufWriter<File>) -> std::io::Result<()>) -> Done {

@@ -1,7 +1,7 @@
 //! Tests of the checkers: they detect violations, and accept correct behaviour.
 
 use super::*;
-use synod_protocols::log::{Entry, Epoch};
+use synod_protocols::log::Entry;
 use synod_protocols::multi_paxos::MultiPaxos;
 use synod_protocols::raft::Raft;
 

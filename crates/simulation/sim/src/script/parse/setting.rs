@@ -6,8 +6,8 @@ use super::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 use crate::Invalid;
 use crate::script::units::Span;
 use crate::script::{
-    CLIENTS_MAX, DELAY_MAX, DURATION_MAX, KEYS_MAX, Mix, NODES_MAX, Outage, OutageKind, Progress, Script,
-    Timed, Transport, WallClocks, Workload,
+    CLIENTS_MAX, DELAY_MAX, DURATION_MAX, KEYS_MAX, Mix, NODES_MAX, Outage, OutageKind, Progress, Schedule,
+    Script, Timed, Transport, WallClocks, Workload,
 };
 use synod_protocols::catalogue::replicated_log;
 
@@ -27,6 +27,10 @@ impl Line<'_> {
             "remote-cluster" => script.has_remote_cluster = true,
             "nodes" => {
                 script.nodes = self.number("the number of members", 1, NODES_MAX.into(), "nodes 5")? as u8;
+            }
+            "schedule" => {
+                let case = self.word("the name of a proof", "schedule failover")?.to_owned();
+                script.schedule = Some(Schedule { case, steps: Vec::new() });
             }
             "seed" => script.seed = self.number("a seed", 0, u64::MAX, "seed 7")?,
             "for" => script.until = self.span("the length of the run", Span(1), DURATION_MAX, "for 12s")?,

@@ -21,6 +21,7 @@ mod member;
 mod naive;
 mod outcome;
 mod parts;
+pub(crate) mod proofs;
 mod recording;
 mod resource;
 

@@ -7,7 +7,6 @@ use super::{Amount, Bank, BankOp, BankService, Movement, ServiceConfig, ServiceE
 use super::{BALANCE, LOG_MEMBERS, Log, Protocol, Scenario, account};
 use crate::engine::Host;
 use std::time::Duration;
-use synod_protocols::Wire;
 use synod_protocols::commit::three_phase::{self, Site};
 use synod_protocols::commit::{
     ByParticipant, Config, Coordinator, Decision, Event, Participant, ParticipantConfig, ParticipantEvent,
@@ -16,6 +15,7 @@ use synod_protocols::commit::{
 use synod_protocols::log::Ticket;
 use synod_protocols::saga::{self, Intervention, Orchestrator, Plan, Retry, SagaId, Step};
 use synod_protocols::types::NodeId;
+use synod_protocols::{Process, Wire};
 use synod_replica::LogProtocol;
 
 /// Timeouts of a saga's step. It is given up after three attempts, so that faults of a few seconds cause
@@ -27,6 +27,20 @@ const RETRY: Retry = Retry {
     deadline: Duration::from_millis(700),
 };
 
+/// A machine before it is put on a host: that of the simulator, or that of a proof.
+pub(super) struct Part<P: Process> {
+    pub(super) id: NodeId,
+    pub(super) config: P::Config,
+    pub(super) lens: Lens<P>,
+}
+
+impl<P: Process<Base = ()> + 'static> Part<P> {
+    fn player(self) -> Box<dyn Actor> {
+        let Part { id, config, lens } = self;
+        Box::new(Player { host: Host::new(id, move |_| config.clone()), lens })
+    }
+}
+
 /// Creates the machines of a scenario: first the banks, then the coordinators.
 pub(super) fn machines(scenario: &Scenario) -> Vec<Box<dyn Actor>> {
     let Scenario { protocol, participants, log, seed, .. } = *scenario;
@@ -35,29 +49,29 @@ pub(super) fn machines(scenario: &Scenario) -> Vec<Box<dyn Actor>> {
     let home = scenario.coordinator();
     match protocol {
         Protocol::None => {
-            ids().for_each(|id| all.push(Box::new(service(id))));
+            ids().for_each(|id| all.push(service(id).player()));
             all.push(Box::new(Naive::default()));
         }
         Protocol::Saga => {
-            ids().for_each(|id| all.push(Box::new(service(id))));
-            all.push(Box::new(orchestrator(home)));
+            ids().for_each(|id| all.push(service(id).player()));
+            all.push(orchestrator(home).player());
         }
         Protocol::TwoPhase | Protocol::Avoid => {
             match protocol {
                 // All accounts in one partition.
                 Protocol::Avoid => {
-                    all.push(Box::new(participant(NodeId(1), &ids().collect::<Vec<NodeId>>())));
+                    all.push(participant(NodeId(1), &ids().collect::<Vec<NodeId>>()).player());
                 }
-                _ => ids().for_each(|id| all.push(Box::new(participant(id, &[id])))),
+                _ => ids().for_each(|id| all.push(participant(id, &[id]).player())),
             }
-            all.push(Box::new(coordinator(home)));
+            all.push(coordinator(home).player());
         }
         Protocol::ThreePhase => {
-            ids().for_each(|id| all.push(Box::new(site(id, &[id]))));
-            all.push(Box::new(site(home, &[])));
+            ids().for_each(|id| all.push(site(id, &[id]).player()));
+            all.push(site(home, &[]).player());
         }
         Protocol::Replicated => {
-            ids().for_each(|id| all.push(Box::new(participant(id, &[id]))));
+            ids().for_each(|id| all.push(participant(id, &[id]).player()));
             all.extend(log_members(home, log, seed));
         }
     }
@@ -90,7 +104,7 @@ fn told(event: Event) -> Told {
     }
 }
 
-fn coordinator(id: NodeId) -> Player<Coordinator> {
+pub(super) fn coordinator(id: NodeId) -> Part<Coordinator> {
     let lens = Lens {
         request: |_, ticket, asked| Some(Request::Run { ticket, branches: encoded(asked)? }),
         told,
@@ -98,10 +112,10 @@ fn coordinator(id: NodeId) -> Player<Coordinator> {
         open_sagas: |_| Vec::new(),
         balances: |_| Balances::new(),
     };
-    Player { host: Host::new(id, move |_| Config::new(id)), lens }
+    Part { id, config: Config::new(id), lens }
 }
 
-fn participant(id: NodeId, accounts: &[NodeId]) -> Player<Participant<Bank>> {
+pub(super) fn participant(id: NodeId, accounts: &[NodeId]) -> Part<Participant<Bank>> {
     let initial = bank(accounts);
     let lens = Lens {
         request: |_, _, _| None,
@@ -117,10 +131,10 @@ fn participant(id: NodeId, accounts: &[NodeId]) -> Player<Participant<Bank>> {
         open_sagas: |_| Vec::new(),
         balances: |bank| bank.resource().accounts().clone(),
     };
-    Player { host: Host::new(id, move |_| ParticipantConfig::new(id, initial.clone())), lens }
+    Part { id, config: ParticipantConfig::new(id, initial), lens }
 }
 
-fn site(id: NodeId, accounts: &[NodeId]) -> Player<Site<Bank>> {
+pub(super) fn site(id: NodeId, accounts: &[NodeId]) -> Part<Site<Bank>> {
     let initial = bank(accounts);
     let lens = Lens {
         request: |_, ticket, asked| Some(three_phase::Run { ticket, branches: encoded(asked)? }),
@@ -137,7 +151,7 @@ fn site(id: NodeId, accounts: &[NodeId]) -> Player<Site<Bank>> {
         open_sagas: |_| Vec::new(),
         balances: |site| site.resource().accounts().clone(),
     };
-    Player { host: Host::new(id, move |_| three_phase::Config::new(id, initial.clone())), lens }
+    Part { id, config: three_phase::Config::new(id, initial), lens }
 }
 
 /// Creates the members of a log. Their ids begin with `first`.
@@ -148,7 +162,7 @@ fn log_members(first: NodeId, log: Log, seed: u64) -> Vec<Box<dyn Actor>> {
     members.iter().map(member).collect()
 }
 
-fn service(id: NodeId) -> Player<BankService> {
+pub(super) fn service(id: NodeId) -> Part<BankService> {
     let lens = Lens {
         request: |_, _, _| None,
         told: |ServiceEvent::Moved { .. }| Told::Other,
@@ -156,10 +170,10 @@ fn service(id: NodeId) -> Player<BankService> {
         open_sagas: |_| Vec::new(),
         balances: |bank: &BankService| bank.accounts().clone(),
     };
-    Player { host: Host::new(id, move |_| ServiceConfig::new([(account(id), BALANCE)])), lens }
+    Part { id, config: ServiceConfig::new([(account(id), BALANCE)]), lens }
 }
 
-fn orchestrator(id: NodeId) -> Player<Orchestrator> {
+pub(super) fn orchestrator(id: NodeId) -> Part<Orchestrator> {
     let lens = Lens {
         request: |_, ticket, asked| match asked {
             BankRequest::Run(branches) => Some(saga::Request::Begin { ticket, plan: plan(branches)? }),
@@ -181,7 +195,7 @@ fn orchestrator(id: NodeId) -> Player<Orchestrator> {
         open_sagas,
         balances: |_| Balances::new(),
     };
-    Player { host: Host::new(id, |_| saga::Config::default()), lens }
+    Part { id, config: saga::Config::default(), lens }
 }
 
 fn open_sagas(orchestrator: &Orchestrator) -> Vec<String> {

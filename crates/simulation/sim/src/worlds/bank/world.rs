@@ -7,6 +7,7 @@ use super::parts::{deposit_step, machines};
 use super::{BALANCE, BankOp, Protocol, Scenario, account};
 use crate::engine::hosts::index;
 use crate::engine::{Hosts, MachineInput, Machines as _, World};
+use crate::invariants::atomicity::Decisions;
 use crate::report::event::{Event, Sink};
 use crate::script::Script;
 use bytes::Bytes;
@@ -72,8 +73,7 @@ pub(super) struct Banks<'a> {
     recorder: Recorder,
     clients: LiteMap<Ticket, Client>,
     names: LiteMap<String, Ticket>,
-    decisions: LiteMap<String, Decision>,
-    applied: LiteMap<(NodeId, String), Decision>,
+    decisions: Decisions,
     violations: Vec<String>,
     /// Coordinator of the last request.
     coordinator: Option<NodeId>,
@@ -127,8 +127,7 @@ impl<'a> Banks<'a> {
             recorder: Recorder::new(header),
             clients: LiteMap::new(),
             names: LiteMap::new(),
-            decisions: LiteMap::new(),
-            applied: LiteMap::new(),
+            decisions: Decisions::default(),
             violations: Vec::new(),
             coordinator: None,
             point: None,
@@ -201,8 +200,8 @@ impl<'a> World<'a> for Banks<'a> {
                 self.tell_client(&name, decision, &answers);
             }
             Told::Ended(name, decision) => {
-                if self.applied.insert((id, name.clone()), decision) == Some(Decision::Commit) {
-                    self.report("atomicity", format!("{id} applies {name} twice"));
+                if let Err(why) = self.decisions.on_applied(id, &name, decision) {
+                    self.report("atomicity", why);
                 }
                 self.record_decision(id, DecisionStage::Applied, &name, decision);
             }
@@ -324,10 +323,8 @@ impl Banks<'_> {
             DecisionStage::Applied => format!("{id} applies: {decision} {name}"),
         });
         self.decision_log.push(DecisionUse { at: self.hosts.now(), machine: id, stage, decision });
-        let first = *self.decisions.entry(name.to_owned()).or_insert(decision);
-        if first != decision {
-            // The laboratory page looks for "another said".
-            self.report("atomicity", format!("{name}: {id} said {decision}, but another said {first}"));
+        if let Err(why) = self.decisions.on_decided(id, name, decision) {
+            self.report("atomicity", why);
         }
     }
 
@@ -497,7 +494,7 @@ pub(super) fn to_json(
 }
 
 /// Creates a transfer between the accounts of two banks.
-fn transfer(from: NodeId, to: NodeId, amount: u64) -> Branches {
+pub(super) fn transfer(from: NodeId, to: NodeId, amount: u64) -> Branches {
     let mut branches = Branches::new();
     branches.entry(from).or_default().push(BankOp::Debit { account: account(from), amount });
     branches.entry(to).or_default().push(BankOp::Credit { account: account(to), amount });

@@ -31,7 +31,7 @@ pub struct Findings {
 impl Findings {
     /// Runs the adversary against Paxos for `steps` steps, and each random experiment with `seeds` seeds. In
     /// the exhaustive search, the proposers retry `wakes` times. `progress` gets the name of each experiment.
-    pub fn of(steps: u64, seeds: u64, wakes: u32, progress: &dyn Fn(String)) -> Findings {
+    pub fn of(steps: u64, seeds: u64, wakes: u8, progress: &dyn Fn(String)) -> Findings {
         progress("possible decisions of every schedule".into());
         let same = [false, true].map(|value| {
             let first = Configuration::<Paxos>::new([Some(value), Some(value), None], 1);

@@ -4,6 +4,8 @@
 //! members, the client proposals, and the invariants that must hold after every step. The simulator injects
 //! faults, and reduces a failing run to a small script.
 //!
+//! [`Simulation::proof`] checks the same invariants in every schedule within bounds.
+//!
 //! [`Simulation::replicated`] runs a program's own state machine on the server's replica, with any
 //! replicated log.
 //!
@@ -11,6 +13,7 @@
 
 mod eventual;
 mod paxos;
+mod proof;
 mod replicated;
 #[cfg(test)]
 mod tests;
@@ -26,11 +29,13 @@ use crate::script::units::Span;
 use crate::script::{Action, DiskAction, HandOperation, Member, OperatorChange, Script, Timed};
 use std::fmt::Debug;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use synod_protocols::{NodeId, Process, Rng, Time};
 
 pub(crate) use eventual::{EVENTUAL, run_eventual};
-pub(crate) use paxos::{SINGLE_PAXOS, run_single_paxos};
+pub(crate) use paxos::{SINGLE_PAXOS, run_single_paxos, single_paxos_proof};
+pub use proof::SharedProcess;
 pub use replicated::{Applied, Replica};
 
 /// Implements [`Wire`](synod_protocols::Wire) and [`Describe`](synod_protocols::Describe) for an enum of
@@ -93,11 +98,14 @@ pub trait Simulated {
     type Request;
     /// An event that a member emits.
     type Event: Debug;
+    /// Configuration of a member.
+    type Config;
 }
 
 impl<P: Process> Simulated for P {
     type Request = P::Request;
     type Event = P::Event;
+    type Config = P::Config;
 }
 
 /// An event that a process emitted, with its time and sender.
@@ -126,6 +134,7 @@ pub struct Moment<'a, P: Simulated> {
 
 type Invariant<P> = Box<dyn Fn(&Moment<'_, P>) -> Result<(), String> + Send + Sync>;
 type Play<P> = Box<dyn Fn(&Simulation<P>, &Script, &mut dyn Sink) -> Outcome + Send + Sync>;
+type Configure<P> = Arc<dyn Fn(&MemberConfig) -> <P as Simulated>::Config + Send + Sync>;
 type Understand<P> = Box<dyn Fn(&str) -> Option<<P as Simulated>::Request> + Send + Sync>;
 type Words<P> = Box<dyn Fn(&<P as Simulated>::Event) -> String + Send + Sync>;
 type Show<P> = Box<dyn Fn(&P, &mut NodeState) + Send + Sync>;
@@ -136,6 +145,8 @@ pub struct Simulation<P: Simulated> {
     nodes: u8,
     /// Creates the machines, and runs a script on them.
     play: Play<P>,
+    /// `None` for a [`Replica`].
+    configure: Option<Configure<P>>,
     requests: Vec<String>,
     request: Understand<P>,
     words: Words<P>,
@@ -165,7 +176,9 @@ impl<P: Process<Base = ()> + 'static> Simulation<P> {
         nodes: u8,
         configure: impl Fn(&MemberConfig) -> P::Config + Send + Sync + 'static,
     ) -> Simulation<P> {
-        Simulation::with_player(name, nodes, move |simulation, script, sink| {
+        let configure: Configure<P> = Arc::new(configure);
+        let kept = Some(Arc::clone(&configure));
+        let simulation = Simulation::with_player(name, nodes, move |simulation, script, sink| {
             let members: Vec<NodeId> = (1..=script.nodes.into()).map(NodeId).collect();
             let members = &members;
             let configure = &configure;
@@ -179,7 +192,8 @@ impl<P: Process<Base = ()> + 'static> Simulation<P> {
             };
             let machines = members.iter().copied().map(machine).collect();
             world::Bench::play(simulation, machines, Host::process, script, sink)
-        })
+        });
+        Simulation { configure: kept, ..simulation }
     }
 }
 
@@ -195,6 +209,7 @@ impl<P: Simulated + 'static> Simulation<P> {
             name: name.to_owned(),
             nodes,
             play: Box::new(play),
+            configure: None,
             requests: Vec::new(),
             request: Box::new(|_| None),
             words: Box::new(|event| format!("{event:?}")),

@@ -5,8 +5,11 @@ use super::Simulation;
 use crate::report::event::{NodeState, Sink};
 use crate::report::outcome::Outcome;
 use crate::script::Script;
+use crate::worlds::proofs::Proof;
 use bytes::Bytes;
 use std::sync::LazyLock;
+use synod_explore::{Action, Bounds, Run, Step};
+use synod_protocols::NodeId;
 use synod_protocols::ballot::{Ballot, ID_BOUND};
 use synod_protocols::paxos::{Chosen, Config, Paxos, Phase, Propose};
 
@@ -17,6 +20,17 @@ pub(crate) const SINGLE_PAXOS: &str = "single-paxos";
 pub(crate) fn run_single_paxos(script: &Script, sink: &mut dyn Sink) -> Outcome {
     static SIMULATION: LazyLock<Simulation<Paxos>> = LazyLock::new(simulation);
     SIMULATION.run(script, sink)
+}
+
+/// Returns the proof with two proposers and a crash.
+pub(crate) fn single_paxos_proof() -> Proof {
+    let bounds = Bounds { crashes: 1, restarts: 1, ..Bounds::default() };
+    let propose = |run: &mut Run| {
+        run.take(Step::new(NodeId(1), Action::Request("red".into())))?;
+        run.take(Step::new(NodeId(3), Action::Request("blue".into())))
+    };
+    let start = "n1 has proposed red, and n3 blue";
+    Proof { case: "duel", start, prepare: Box::new(propose), ..simulation().proof_of(bounds, false) }
 }
 
 fn simulation() -> Simulation<Paxos> {

@@ -100,6 +100,7 @@ impl<L, M> fmt::Debug for Replica<L, M> {
 impl<L, M: StateMachine> Simulated for Replica<L, M> {
     type Request = M::Command;
     type Event = Applied;
+    type Config = ();
 }
 
 impl<L: ReplicatedLog, M: StateMachine> Simulation<Replica<L, M>> {
