@@ -42,8 +42,8 @@ const INCOMPLETE: u8 = 3;
 /// Options of `synod prove`.
 #[derive(Args, Debug)]
 pub struct Prove {
-    /// raft, multi-paxos, zab, viewstamped, paxos (one value), 2pc, 3pc or saga; or Raft without a rule, such
-    /// as raft/old_term_counted
+    /// Protocol: raft, multi-paxos, zab, viewstamped, paxos (one value), 2pc, 3pc or saga; or Raft without a
+    /// rule, such as raft/old_term_counted
     pub protocol: String,
     /// Name of one proof [default: all but the known negative results]
     #[arg(long, value_name = "NAME")]

@@ -86,6 +86,12 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod test examples/nats", Not("needs NATS and a minute; `.ci/nightly` runs it")),
     ("synod test examples/sqlite/server.toml", With("--for 2s", &[0, 1, 2])),
     ("synod flp", With("--seeds 2 --steps 200", &[0])),
+    ("synod prove", With("--for 200ms", &[0, 3])),
+    // The negative results.
+    ("synod prove 2pc --case blocking", With("", &[1])),
+    ("synod prove 3pc --case partition", With("", &[1])),
+    ("synod prove raft/", With("", &[1])),
+    ("synod sim --script lost.synod", With("", &[1])),
     ("synod shrink --nodes 3 --swarm=majority-lies", With("--for 1s", &[0])),
     // Shorter runs are refused, because they cannot show progress.
     ("synod sim --nodes", With("--for 5s", &[0])),
@@ -486,7 +492,7 @@ fn run_all(desk: &Desk, commands: &[Found]) -> Vec<String> {
 
 /// True if a command neither uses nor changes the shared cluster.
 fn is_alone(command: &str) -> bool {
-    let alone = ["sim", "check", "shrink", "flp", "lab", "man", "completions"];
+    let alone = ["sim", "prove", "check", "shrink", "flp", "lab", "man", "completions"];
     let name = command.strip_prefix("synod ").and_then(|rest| rest.split_whitespace().next());
     let has_own_nodes = name == Some("test") && !command.contains("--endpoints");
     has_own_nodes
