@@ -39,7 +39,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "recover",
         ],
     ),
-    ("Grow a cluster", &["group", "range"]),
+    ("Sharding (experimental)", &["group", "range"]),
     ("Security", &["cert", "auth", "user", "role"]),
     #[cfg(feature = "tools")]
     ("Test and measure", &["sim", "prove", "shrink", "check", "test", "bench"]),

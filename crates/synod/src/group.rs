@@ -22,8 +22,9 @@ Examples:
   synod group list
   synod group recovery
 
-`synod demo --groups 3` starts a cluster with three groups. Adding and removing
-groups, clocks, and the limits: docs/how-to/groups.md.";
+One group holds gigabytes, so most clusters need no other. Several groups are
+experimental, because scaling across machines has never been measured. Try them
+with `synod demo --groups 3`, and see docs/how-to/groups.md.";
 
 /// Interval at which a command asks for the progress of moves.
 const POLL: Duration = Duration::from_millis(100);

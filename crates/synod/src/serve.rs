@@ -50,8 +50,8 @@ The same options in a file, for `synod serve --config n1.toml`:
   ]
 
 A flag overrides its environment variable, and a variable overrides the file.
---help lists all options, including those for TLS, ZooKeeper and Consul.
-docs/reference/configuration.md also has their keys in the file.";
+These are the options that most clusters need. For timeouts, limits, logging
+and all others, see docs/reference/configuration.md.";
 
 /// Interval between checks whether the member has stopped by itself.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

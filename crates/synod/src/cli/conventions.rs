@@ -44,9 +44,10 @@ pub(super) fn descendants(parent: &Command) -> Vec<(String, &Command)> {
     found
 }
 
-/// Returns the arguments that a command's help lists.
+/// Returns the arguments that a command's help or the reference of a member's options lists.
 pub(super) fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
-    command.get_arguments().filter(|argument| !argument.is_hide_set() && argument.get_id() != "help")
+    let is_listed = |argument: &Arg| !argument.is_hide_set() || argument.get_env().is_some();
+    command.get_arguments().filter(move |argument| is_listed(argument) && argument.get_id() != "help")
 }
 
 fn flags(command: &Command) -> impl Iterator<Item = (&str, &Arg)> {

@@ -32,7 +32,8 @@ pub fn warnings(program: &Command) -> Vec<String> {
     std::env::vars_os()
         .filter(|(name, value)| is_unknown(program, &name.to_string_lossy(), &value.to_string_lossy()))
         .map(|(name, _)| {
-            format!("{} is ignored, because it is not an option: see `synod serve --help`", name.display())
+            let name = name.display();
+            format!("{name} is ignored, because it is not an option: see docs/reference/configuration.md")
         })
         .collect()
 }

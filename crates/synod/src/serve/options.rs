@@ -115,7 +115,7 @@ fn argument(Declaration { about, .. }: &'static Declaration) -> Arg {
         .help_heading(about.heading)
         .help(short_help(about))
         .long_help(long_help(about))
-        .hide_short_help(!about.is_common);
+        .hide(!about.is_common);
     let argument = match about.flag.as_str() {
         "listen-consul" => argument.alias("consul-listen"),
         "listen-dns" => argument.alias("consul-dns-listen"),

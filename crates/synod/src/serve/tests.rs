@@ -97,9 +97,10 @@ fn an_empty_value_does_not_turn_off_a_protection() {
 }
 
 #[test]
-fn the_short_help_has_a_dozen_options() {
-    let help = command().render_help().to_string();
-    assert_eq!(help.matches("SYNOD_").count(), 12, "{help}");
+fn the_help_lists_only_the_common_options() {
+    let help = command().render_long_help().to_string();
+    assert!(help.contains("--cert-file") && !help.contains("--segment-size"), "{help}");
+    assert!(help.matches("SYNOD_").count() <= 25, "{help}");
 }
 
 #[test]

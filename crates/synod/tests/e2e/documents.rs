@@ -545,7 +545,8 @@ fn the_files_for_deployment_use_options_that_exist() {
         let words = text.split(|character: char| !(character.is_ascii_uppercase() || character == '_'));
         words.filter(|word| word.starts_with("SYNOD_")).map(str::to_owned).collect()
     };
-    let known = variables(&(help(&["serve"]) + &help(&["status"]) + &help(&["agent"])));
+    let reference = include_str!("../../../../docs/reference/configuration.md");
+    let known = variables(&(help(&["serve"]) + &help(&["status"]) + &help(&["agent"]) + reference));
     for name in [
         "Containerfile",
         "README.md",

@@ -92,7 +92,7 @@ pub struct About {
     pub range: Option<String>,
     /// Document with more details, relative to `docs/`.
     pub see: Option<&'static str>,
-    /// True if the short help lists the option.
+    /// True if the help lists the option. The reference lists all of them.
     pub is_common: bool,
     /// True if the value must never be printed.
     pub is_secret: bool,
@@ -144,7 +144,7 @@ impl<T: Value> Builder<T> {
         Builder { about, parse: T::parse_all, format: T::format, is_in_range: Box::new(|_| true) }
     }
 
-    /// Lists the option in `synod serve -h`.
+    /// Lists the option in the help of `synod serve`, because most operators need it.
     pub(super) fn common(mut self) -> Self {
         self.about.is_common = true;
         self

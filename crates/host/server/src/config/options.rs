@@ -61,12 +61,12 @@ options! {
             /// Treatment of an empty data directory. With `new`, the member bootstraps a cluster if all
             /// initial members are reachable and empty too. With `existing`, it assumes that its disk was
             /// lost, and refuses to start.
-            start: Start = Start::New, see("how-to/bootstrap.md");
+            start: Start = Start::New, common, see("how-to/bootstrap.md");
             /// File with a secret that all members share, instead of peer certificates.
             peer_secret_file: Option<PathBuf> = None, common, see("how-to/tls.md");
             /// File with the secret that `synod group add` needs. It bootstraps an additional group of
             /// another cluster, and appends `.additional-group` to `cluster`. Clients are rejected until the
-            /// group is added.
+            /// group is added. Groups are experimental.
             group_secret_file: Option<PathBuf> = None, see("how-to/groups.md#adding-and-removing-groups");
         }
 
@@ -85,14 +85,16 @@ options! {
             listen_metrics_urls: Vec<Url> = Vec::new();
             /// Listen address for ZooKeeper's clients, such as `127.0.0.1:2181`. It has no TLS, even if the
             /// client port does.
-            listen_zookeeper: Option<String> = None, value_name("HOST:PORT"), see("reference/zookeeper.md");
+            listen_zookeeper: Option<String> = None,
+                value_name("HOST:PORT"), common, see("reference/zookeeper.md");
             /// Listen address for ZooKeeper's clients that uses the TLS options of the client port.
             listen_zookeeper_tls: Option<String> = None, value_name("HOST:PORT");
             /// Listen address for Consul's HTTP API, such as `127.0.0.1:8500`. It makes this member a node of
             /// the catalog, and uses TLS if the client port has a certificate.
-            listen_consul: Option<String> = None, value_name("HOST:PORT"), see("reference/consul.md");
+            listen_consul: Option<String> = None,
+                value_name("HOST:PORT"), common, see("reference/consul.md");
             /// Listen address for Consul's DNS interface over UDP and TCP, such as `127.0.0.1:8600`.
-            listen_dns: Option<String> = None, value_name("HOST:PORT");
+            listen_dns: Option<String> = None, value_name("HOST:PORT"), common;
             /// Origins of web pages that may send requests, such as `https://example.org`.
             allow_origin: Vec<String> = Vec::new(),
                 value_name("ORIGIN"), split(|text| text.split([' ', ',']).collect());
@@ -200,7 +202,7 @@ options! {
         "Capacity" {
             /// Memory budget, from which the sizes of caches and buffers are derived. It is at least 256MiB.
             /// With 0, it is the least of the cgroup's limit, half of the machine's memory, and 2GiB.
-            memory: u64 = 0, size, see("reference/configuration.md#memory");
+            memory: u64 = 0, size, common, see("reference/configuration.md#memory");
             /// Maximum number of client connections.
             client_connections_max: usize = 10_000, range(1, 1 << 20),
                 see("reference/configuration.md#limits");

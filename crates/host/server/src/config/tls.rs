@@ -4,7 +4,10 @@ use super::declaration::{Builder, Declaration};
 
 /// Declares fields of the runtime's `Security` for both ports. The flags follow etcd's irregular names.
 macro_rules! for_both_ports {
-    ($($(#[doc = $help:literal])+ $field:ident: $client_flag:literal, $peer_flag:literal;)*) => {
+    ($(
+        $(#[doc = $help:literal])+
+        $field:ident: $client_flag:literal, $peer_flag:literal $(, $method:ident)?;
+    )*) => {
         pub(super) fn declarations() -> Vec<Declaration> {
             vec![
                 $(Builder::new(
@@ -13,6 +16,7 @@ macro_rules! for_both_ports {
                     concat!($($help),+),
                 )
                 .flag($client_flag)
+                $(.$method())?
                 .bind(|config| &mut config.client_transport_security.$field),)*
                 $(Builder::new(
                     concat!("peer-transport-security.", stringify!($field)),
@@ -20,6 +24,7 @@ macro_rules! for_both_ports {
                     concat!($($help),+),
                 )
                 .flag($peer_flag)
+                $(.$method())?
                 .bind(|config| &mut config.peer_transport_security.$field),)*
             ]
         }
@@ -28,11 +33,11 @@ macro_rules! for_both_ports {
 
 for_both_ports! {
     /// This member's certificate, followed by any intermediate certificates. It enables TLS.
-    cert_file: "cert-file", "peer-cert-file";
+    cert_file: "cert-file", "peer-cert-file", common;
     /// Private key of the certificate.
-    key_file: "key-file", "peer-key-file";
+    key_file: "key-file", "peer-key-file", common;
     /// CAs that sign the other side's certificates. It enables mTLS.
-    trusted_ca_file: "trusted-ca-file", "peer-trusted-ca-file";
+    trusted_ca_file: "trusted-ca-file", "peer-trusted-ca-file", common;
     /// Require a certificate from the other side. This needs the trusted CAs, which already imply it.
     client_cert_auth: "client-cert-auth", "peer-client-cert-auth";
     /// Certificate revocation lists, in PEM or DER format.

@@ -43,7 +43,7 @@ pub struct Demo {
     #[arg(long, value_name = "NUMBER", default_value_t = 3,
           value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX))]
     pub nodes: u64,
-    /// Number of groups, from 1 to 4, each with --nodes members
+    /// Number of groups, from 1 to 4, each with --nodes members. Several groups are experimental
     #[arg(long, value_name = "NUMBER", default_value_t = 1,
           value_parser = clap::value_parser!(u64).range(1..=groups::GROUPS_MAX))]
     pub groups: u64,
