@@ -65,6 +65,16 @@ impl Config {
         })
     }
 
+    /// Returns the limits of a request to etcd's API.
+    pub(crate) fn etcd_limits(&self) -> synod_etcd::Limits {
+        synod_etcd::Limits {
+            request_bytes_max: usize::try_from(self.request_size_max).unwrap_or(usize::MAX),
+            answer_bytes_max: synod_etcd::MESSAGE_BYTES_MAX.min(self.response_size_max as usize),
+            txn_ops_max: self.txn_ops_max,
+            ..synod_etcd::Limits::default()
+        }
+    }
+
     /// Validates everything that can be checked without touching disk or network.
     ///
     /// # Errors

@@ -28,7 +28,6 @@ pub(crate) use completer::{Completer, Sink};
 pub(crate) use consul::ConsulState;
 pub(crate) use runner::{connect, handle, services, start, tell, weak};
 pub(crate) use service::Host;
-pub(crate) use settings::etcd_limits;
 pub(crate) use synod_service::Machine;
 
 /// The runtime of a server: its replica, its links, and the [`Host`].

@@ -3,8 +3,8 @@
 use crate::config::{Config, parse_retention};
 use std::time::Duration;
 use synod_auth::AuthLimits;
+use synod_etcd::CommandLimits;
 use synod_etcd::service::{self, ServiceConfig};
-use synod_etcd::{CommandLimits, Limits, MESSAGE_BYTES_MAX};
 use synod_keyspaces::Retention;
 use synod_keyspaces::weak::host::WeakConfig;
 use synod_runtime::config::{REQUEST_BYTES_MAX_MAX, Settings};
@@ -76,7 +76,7 @@ fn of_etcd(config: &Settings<Config>) -> ServiceConfig {
     ServiceConfig {
         cluster: config.cluster_id(),
         member: config.id(),
-        limits: etcd_limits(config),
+        limits: config.etcd_limits(),
         command_limits: CommandLimits {
             deletion_bytes_max: config.delete_buffer,
             result_bytes_max: config.result_size_max,
@@ -87,18 +87,8 @@ fn of_etcd(config: &Settings<Config>) -> ServiceConfig {
         leases_max: config.leases_max,
         auth_limits: AuthLimits { total_bytes_max: config.auth_quota, ..AuthLimits::default() },
         ttl_min: service::ttl_min(config.election_timeout),
-        fragment_bytes_max: etcd_limits(config).request_bytes_max,
+        fragment_bytes_max: config.etcd_limits().request_bytes_max,
         part_entries: service::PART_ENTRIES,
-    }
-}
-
-/// Returns the limits of a request to etcd's API.
-pub(crate) fn etcd_limits(config: &Settings<Config>) -> Limits {
-    Limits {
-        request_bytes_max: usize::try_from(config.request_size_max).unwrap_or(usize::MAX),
-        answer_bytes_max: MESSAGE_BYTES_MAX.min(config.response_size_max as usize),
-        txn_ops_max: config.txn_ops_max,
-        ..Limits::default()
     }
 }
 

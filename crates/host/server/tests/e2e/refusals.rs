@@ -69,7 +69,7 @@ fn foreign_or_lost_data_directories_are_refused() {
     std::fs::write(&identity, text.replace("synod-data 16", "synod-data 2")).expect("written");
     let output = refusal(config.clone());
     assert!(
-        output.to_string().contains("has format 2, but this version of Synod reads format 15"),
+        output.to_string().contains("has format 2, but this version of Synod reads format 16"),
         "{output}"
     );
     std::fs::write(&identity, text).expect("written");

@@ -27,7 +27,7 @@ pub(super) fn begin(handle: &Handle, call: grpc::Call<Rpc>, caller: &Caller) {
         sequencer: sequencer.map(|sequencer| Bytes::copy_from_slice(sequencer.as_bytes())),
         ..Request::new(rpc, payload.plain())
     };
-    let request = request.prepared(&crate::host::etcd_limits(handle.config()));
+    let request = request.prepared(&handle.config().etcd_limits());
 
     if request.message.is_none() {
         handle.executor().spawn(client, decompress(handle.clone(), caller, request, payload, responder));

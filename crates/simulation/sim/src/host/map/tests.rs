@@ -19,12 +19,12 @@ fn put(map: &mut SimMap, key: impl Into<Bytes>, value: &'static str) {
 fn the_digest_depends_only_on_the_present_pairs() {
     let mut one = small_map(1);
     let mut other = small_map(2);
-    put(&mut one, "x", "1");
+    put(&mut one, "a", "1");
     put(&mut one, "y", "2");
     put(&mut other, "y", "3");
     put(&mut other, "y", "2");
     assert_ne!(one.digest(), other.digest());
-    put(&mut other, "x", "1");
+    put(&mut other, "a", "1");
     assert_eq!(one.digest(), other.digest());
 }
 
