@@ -15,7 +15,8 @@
 //!   messages in flight count as one.
 //! - **Time.** Each member has its own clock, which moves only in two cases. A *timeout* moves it to the
 //!   member's deadline. A *pause* moves it by [`Model::pause`] before a message or a timeout, and is tried
-//!   only where the member then sends other kinds of messages, or differs in whether it writes.
+//!   only where the member then sends other messages, shows the monitor something else, or differs in whether
+//!   it writes. So a pause whose effect shows only in a later step is not visited.
 //! - **Disks.** A write is synced at once, unless the disk *stalls*. Then each sync is a step of its own,
 //!   until none is left, and at most two writes wait. A crash loses the unsynced writes, and all effects that
 //!   wait for them.

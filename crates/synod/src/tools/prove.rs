@@ -3,12 +3,14 @@
 use crate::common::arguments::size;
 use crate::common::failure::Failure;
 use crate::common::progress::Progress;
+use crate::common::runtime::{asked_to_stop, block_on};
 use crate::tools::sim::{address, page_line, save, simulate, threads};
 use clap::Args;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use synod_lab::lessons;
 use synod_server::parse_duration;
@@ -33,11 +35,14 @@ Exit codes:
   0  holds: all states within the bounds were visited
   1  violated: a shortest schedule is printed
   2  the command line is invalid
-  3  incomplete: a limit of time or memory was reached, or the bounds are too
-     small to reach a required situation";
+  3  incomplete: the search was stopped by a limit or by Ctrl-C, or has not
+     reached a required situation";
 
 const VIOLATED: u8 = 1;
 const INCOMPLETE: u8 = 3;
+
+/// True after Ctrl-C, which ends the search with a report of what it has covered.
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Options of `synod prove`.
 #[derive(Args, Debug)]
@@ -70,7 +75,8 @@ pub struct Prove {
 /// Replacements for the default bounds.
 #[derive(Args, Debug)]
 pub struct BoundOptions {
-    /// Requests of clients, separated by commas, such as x,y,read
+    /// Requests of clients, separated by commas. A log has the commands x, y and z, and read, transfer,
+    /// remove-follower and remove-leader
     #[arg(long, value_name = "WORD", value_delimiter = ',', help_heading = "Bounds")]
     pub requests: Option<Vec<String>>,
     /// Number of timers that fire
@@ -94,8 +100,16 @@ pub struct BoundOptions {
 }
 
 pub fn run(options: &Prove) -> Result<ExitCode, Failure> {
+    std::thread::spawn(|| {
+        block_on(asked_to_stop());
+        IS_INTERRUPTED.store(true, Ordering::Relaxed);
+    });
+
     let mut code = 0;
     for proof in select(options)? {
+        if IS_INTERRUPTED.load(Ordering::Relaxed) {
+            return Ok(INCOMPLETE.into());
+        }
         let began = Instant::now();
         let report = check(options, &proof, began);
         let seconds = began.elapsed().as_secs_f64();
@@ -130,6 +144,9 @@ fn select(options: &Prove) -> Result<Vec<Proof>, Failure> {
     let mut proofs = lessons::proofs(protocol).map_err(unknown)?;
     if let Some(name) = &options.case {
         synod_sim::case(&proofs, name).map_err(|error| Failure::Usage(error.to_string()))?;
+    }
+    for proof in proofs.iter().filter(|proof| proof.is_negative && options.case.is_none()) {
+        eprintln!("Skipping `--case {}`, which {protocol} is known to violate.", proof.case);
     }
     proofs.retain(|proof| options.case.as_ref().map_or(!proof.is_negative, |name| name == proof.case));
     for proof in &mut proofs {
@@ -187,7 +204,7 @@ fn check<'a>(options: &Prove, proof: &'a Proof, began: Instant) -> Report<'a> {
     let watch = |coverage: &Coverage| {
         let Coverage { states, depth, memory_bytes, .. } = coverage;
         bar.set_message(format!("{case}: {states} states, depth {depth}, {} MiB", memory_bytes >> 20));
-        options.span.is_none_or(|span| began.elapsed() < span)
+        options.span.is_none_or(|span| began.elapsed() < span) && !IS_INTERRUPTED.load(Ordering::Relaxed)
     };
     proof.check(&Search {
         threads: threads(options.threads.map(usize::from)),

@@ -49,6 +49,7 @@ fn raft_without_a_rule_loses_a_write_and_the_script_shows_it_again() {
         synod(&format!("prove raft/old_term_counted --case diverged --threads 2 --json --out {file}"));
     assert_eq!(code, 1, "{text}");
     let report: Value = serde_json::from_str(text.lines().next().unwrap_or_default()).expect("JSON");
+    assert!(report["counterexample"]["story"].to_string().contains("discards x@1"), "{report}");
     let detail = report["counterexample"]["detail"].as_str().expect("a description");
 
     let (code, text) = synod(&format!("sim --script {file}"));

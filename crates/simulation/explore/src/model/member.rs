@@ -3,7 +3,6 @@
 use super::{Broken, Happening, Model, Monitor, Observations, Role};
 use bytes::Bytes;
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -111,23 +110,23 @@ impl dyn Node {
         })
     }
 
-    /// True if a pause changes the kinds of messages that an input causes, or whether it causes a write.
+    /// True if a pause changes the messages or the observations that an input causes, or whether it causes
+    /// a write.
     pub(crate) fn minds_pause(&self, model: &Model, input: Input<'_>) -> bool {
         let outline = |is_late| {
             let mut reaction =
                 self.try_react(model, input, Manner { is_late, is_stalled: false }, false).ok()??;
-            let mut kinds = BTreeSet::new();
-            let mut syncs = 0;
+            let mut effects = Fingerprint::new();
             // A stalled disk would hide the difference.
-            loop {
-                kinds.extend(reaction.sent.iter().map(|letter| (letter.to, letter.name)));
-                syncs += usize::from(reaction.could_stall);
+            for _ in 0..LOCAL_STEPS_MAX {
+                let observed = reaction.observations.as_ref().map(|observations| observations.digest);
+                (&reaction.sent, observed, reaction.could_stall).hash(&mut effects);
                 match reaction.next.try_react(model, Input::Sync, Manner::default(), false).ok()? {
-                    Some(synced) if syncs < LOCAL_STEPS_MAX => reaction = synced,
-                    _ => return Some((kinds, syncs)),
+                    Some(synced) => reaction = synced,
+                    None => break,
                 }
-                syncs += 1;
             }
+            Some(effects.finish())
         };
         !model.is_timely
             && matches!(input, Input::Receive(_) | Input::Timeout)

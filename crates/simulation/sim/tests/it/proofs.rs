@@ -38,10 +38,14 @@ enum Number {
 }
 message_format!(enum Number { 1 => Is { number } });
 
-/// n1 sends 1, 2 and 3 to n2, which stores each, and reports all that it has stored.
+/// Event of a listener that gets a number after its start.
+const LATE: u64 = 0;
+
+/// n1 sends 1, 2 and 3 to n2, which stores each, and reports the first.
 #[derive(Clone)]
 struct Listener {
     heard: Vec<u64>,
+    started: Time,
     /// True if the fingerprint omits the order.
     is_careless: bool,
 }
@@ -60,7 +64,7 @@ impl Process for Listener {
         (id, is_careless): (NodeId, bool),
         from: Recovery<'_, Number>,
         (): (),
-        _: Time,
+        started: Time,
         out: &mut Effects<Self>,
     ) -> Self {
         let mut heard = Vec::new();
@@ -69,21 +73,22 @@ impl Process for Listener {
             _ if id == NodeId(1) => (1..=3).for_each(|number| out.send(NodeId(2), Number::Is { number })),
             _ => {}
         }
-        Listener { heard, is_careless }
+        Listener { heard, started, is_careless }
     }
 
-    fn step(&mut self, _: Time, input: Input<Self>, out: &mut Effects<Self>) {
+    fn step(&mut self, now: Time, input: Input<Self>, out: &mut Effects<Self>) {
         let Input::Message { message: Number::Is { number }, .. } = input else { return };
         self.heard.push(number);
         out.record(Number::Is { number });
-        out.event(self.heard[0]);
+        out.event(if now > self.started { LATE } else { self.heard[0] });
     }
 
     fn deadline(&self) -> Option<Time> {
         None
     }
 
-    fn fingerprint(&self, _: Time, digest: &mut Fingerprint) {
+    fn fingerprint(&self, now: Time, digest: &mut Fingerprint) {
+        (now > self.started).hash(digest);
         match self.is_careless {
             true => self.heard.len().hash(digest),
             false => self.heard.hash(digest),
@@ -161,7 +166,21 @@ fn a_search_that_reaches_a_limit_gives_no_proof() {
 fn bounds_that_miss_a_required_situation_give_no_proof() {
     let mut failover = proof("raft", "failover");
     failover.bounds.timeouts = 0;
-    assert!(gap(&failover, &quick()).contains("a leader is elected after a commit"));
+    assert!(gap(&failover, &quick()).contains("a leader is elected after a request"));
+
+    let mut add = proof("viewstamped", "add");
+    add.bounds.timeouts = 0;
+    assert!(gap(&add, &quick()).contains("becomes a voter"));
+}
+
+#[test]
+fn a_pause_is_visited_if_it_changes_only_the_contents_of_an_event() {
+    let simulation = listeners(false).invariant("prompt", |moment| {
+        let is_late = moment.events.iter().any(|told| told.event == LATE);
+        if is_late { Err("it has paused".into()) } else { Ok(()) }
+    });
+    let found = counterexample(&simulation.proof(Bounds { pauses: 1, ..Bounds::default() }));
+    assert_eq!(found.story.len(), 1);
 }
 
 #[test]

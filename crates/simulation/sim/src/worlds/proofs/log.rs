@@ -29,13 +29,14 @@ const WORDS: &str = "x y z read remove-follower remove-leader transfer";
 
 const COMMAND_COMMITTED: &str = "a command is committed";
 const LEADER_ELECTED: &str = "a leader is elected";
-const LEADER_CHANGED: &str = "a leader is elected after a commit";
+const LEADER_CHANGED: &str = "a leader is elected after a request is committed";
 const TWO_LEADERS: &str = "two members believe that they lead";
 const ENTRY_REPLACED: &str = "an entry is truncated or replaced";
 const WRITE_LOST: &str = "a crash loses an unsynced write";
 const RESTARTED: &str = "a member restarts";
 const READ_SERVED: &str = "a read is served";
 const MEMBERS_CHANGED: &str = "a change of members is committed";
+const VOTER_ADDED: &str = "the new member becomes a voter";
 
 /// Creates a model whose first `founders` members begin a cluster. The others join it. `alpha` is that of
 /// Multi-Paxos.
@@ -45,6 +46,7 @@ fn model<P: SharedLog>(founders: u8, alpha: u32) -> Model {
         logs: vec![None; SIZE.into()],
         reads: LiteMap::new(),
         epochs: BTreeSet::new(),
+        has_committed_request: false,
     };
     let machine = |_| Machine::new(LogRole::<P> { founders: founders.into(), alpha, protocol: PhantomData });
     let mut model = Model::new(monitor, (0..SIZE).map(machine));
@@ -172,6 +174,10 @@ impl Log {
     fn leads(&self) -> bool {
         self.status.role == log::Role::Leader
     }
+
+    fn voters(&self) -> usize {
+        self.members.iter().filter(|member| member.part == MemberPart::Voter).count()
+    }
 }
 
 impl LogView for Log {
@@ -204,6 +210,8 @@ struct LogMonitor {
     reads: LiteMap<(NodeId, Ticket), u64>,
     /// All epochs that members have entered.
     epochs: BTreeSet<Epoch>,
+    /// True once an entry other than a no-op is committed.
+    has_committed_request: bool,
 }
 
 impl Monitor for LogMonitor {
@@ -256,9 +264,12 @@ impl LogMonitor {
         if !log.entries.starts_with(&before.entries) {
             reached.push(ENTRY_REPLACED);
         }
+        if log.voters() > before.voters().max(2) && log.entries.starts_with(&before.entries) {
+            reached.push(VOTER_ADDED);
+        }
         if log.leads() && !before.leads() {
             reached.push(LEADER_ELECTED);
-            reached.extend((self.checkers.committed() > 0).then_some(LEADER_CHANGED));
+            reached.extend(self.has_committed_request.then_some(LEADER_CHANGED));
             reached.extend(self.logs.iter().flatten().any(|other| other.leads()).then_some(TWO_LEADERS));
         }
         self.checkers.observe(0, index, log, &log.status);
@@ -278,8 +289,9 @@ impl LogMonitor {
             match entry.payload {
                 Payload::Command(_) => reached.push(COMMAND_COMMITTED),
                 Payload::Membership(_) => reached.push(MEMBERS_CHANGED),
-                Payload::Noop => {}
+                Payload::Noop => continue,
             }
+            self.has_committed_request = true;
         }
         let log = self.logs[usize::from(index)].as_ref().expect("a member starts before its first event");
         self.checkers.on_committed(0, index, &committed, &log.status);

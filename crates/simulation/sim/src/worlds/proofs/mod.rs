@@ -97,7 +97,7 @@ impl Proof {
             }
             (Exploration::Incomplete(gap), _) => Answer::Incomplete(explain(gap)),
             (Exploration::Complete, Some(missing)) => Answer::Incomplete(format!(
-                "no schedule within the bounds reaches the situation \"{missing}\", so they are too small"
+                "no schedule within the bounds reaches the required situation \"{missing}\""
             )),
             (Exploration::Complete, None) => Answer::Holds,
         };
@@ -115,24 +115,25 @@ impl Proof {
     }
 
     /// Returns the assumptions of the model, in words.
-    pub fn assumptions(&self) -> [&'static str; 5] {
-        let [network, time] = match self.is_timely() {
-            true => [
+    pub fn assumptions(&self) -> Vec<&'static str> {
+        let model: &[_] = match self.is_timely() {
+            true => &[
                 "messages arrive in any order, but before the next timeout",
                 "members share one clock, and lose messages only in a crash or a partition",
             ],
-            false => [
+            false => &[
                 "messages may be lost, reordered and delayed without limit",
-                "a member's clock moves only at its timeouts and pauses",
+                "a member's clock moves only at its timeouts, and at pauses that have a visible effect",
+                "a stalled disk holds at most two writes",
             ],
         };
-        [
-            network,
-            time,
+        let common = [
+            "equal messages in flight count as one, apart from the duplicates",
             "random draws are fixed",
             "no damaged disks, snapshots, leases or connection events",
             "states with equal fingerprints behave alike, which a complete search tests on random schedules",
-        ]
+        ];
+        [model, &common].concat()
     }
 
     /// Returns the answer for a schedule that cannot continue. Its first `prepared` steps are not told.

@@ -115,6 +115,10 @@ fn tell(earlier: &[Frame], frame: &Frame) -> String {
     if after.up && before.up && after.role != before.role {
         effects.push(format!("becomes {}", after.role));
     }
+    if after.up {
+        effects.extend(tell_entries("discards", &before.log, &after.log));
+        effects.extend(tell_entries("appends", &after.log, &before.log));
+    }
     let mut sent: Vec<(&str, Vec<String>)> = Vec::new();
     for note in &frame.notes {
         match note {
@@ -133,6 +137,13 @@ fn tell(earlier: &[Frame], frame: &Frame) -> String {
         true => format!("{input}{pause}{stall}."),
         false => format!("{input}{pause}{stall}. {id} {}.", effects.join(", ")),
     }
+}
+
+/// Names the entries of a log that another one lacks, if there are any.
+fn tell_entries(verb: &str, log: &[(u64, u64, String)], other: &[(u64, u64, String)]) -> Option<String> {
+    let entries = log.iter().filter(|entry| !other.contains(entry));
+    let names: Vec<_> = entries.map(|(_, epoch, label)| format!("{label}@{epoch}")).collect();
+    (!names.is_empty()).then(|| format!("{verb} {}", names.join(" and ")))
 }
 
 /// Converts frames to the events of a trace.

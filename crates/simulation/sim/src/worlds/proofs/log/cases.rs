@@ -5,7 +5,7 @@
 
 use super::{
     COMMAND_COMMITTED, ENTRY_REPLACED, LEADER_CHANGED, LEADER_ELECTED, MEMBERS_CHANGED, READ_SERVED,
-    RESTARTED, SharedLog, TWO_LEADERS, WORDS, WRITE_LOST, model, show,
+    RESTARTED, SharedLog, TWO_LEADERS, VOTER_ADDED, WORDS, WRITE_LOST, model, show,
 };
 use crate::worlds::proofs::{Proof, words};
 use synod_explore::{Action, Bounds, Letter, Run, Step, Stop};
@@ -52,6 +52,7 @@ impl Proof {
         // Zab's election has far more states, above all after a restart, so it gets fewer faults at once.
         let is_zab = P::NAME == Zab::NAME;
         let unless_zab = u8::from(!is_zab);
+        let restarted: &[_] = if is_zab { &[] } else { &[RESTARTED] };
         let calm = |requests, elections| Bounds {
             requests: words(requests),
             elections: Some(elections),
@@ -82,7 +83,7 @@ impl Proof {
             elected(
                 "failover",
                 crash(unless_zab, Bounds { stalls: 1, ..failover("x") }),
-                &[COMMAND_COMMITTED, LEADER_CHANGED, TWO_LEADERS, ENTRY_REPLACED],
+                &[&[COMMAND_COMMITTED, LEADER_CHANGED, TWO_LEADERS, ENTRY_REPLACED], restarted].concat(),
             ),
             Proof {
                 start: if is_zab {
@@ -99,7 +100,7 @@ impl Proof {
                 ..blank(
                     "deposed",
                     Bounds { timeouts: unless_zab, duplicates: 1, stalls: 1, ..failover("") },
-                    &[COMMAND_COMMITTED],
+                    &[COMMAND_COMMITTED, ENTRY_REPLACED],
                 )
             },
             Proof {
@@ -113,8 +114,8 @@ impl Proof {
                 model: model::<P>(3, 1),
                 ..elected(
                     "remove",
-                    Bounds { elections: Some(2), ..failover("remove-follower") },
-                    &[MEMBERS_CHANGED, LEADER_CHANGED],
+                    crash(unless_zab, Bounds { elections: Some(2), ..failover("remove-follower") }),
+                    &[&[MEMBERS_CHANGED, LEADER_CHANGED], restarted].concat(),
                 )
             },
             Proof {
@@ -122,7 +123,11 @@ impl Proof {
                 words: words(&format!("{WORDS} add")),
                 model: model::<P>(2, 1),
                 prepare: Box::new(|run| elect::<P>(run, &ALL[..2]).map(drop)),
-                ..blank("add", Bounds { timeouts: unless_zab, ..calm("add", 2) }, &[MEMBERS_CHANGED])
+                ..blank(
+                    "add",
+                    Bounds { timeouts: unless_zab, ..calm("add", 2) },
+                    &[MEMBERS_CHANGED, VOTER_ADDED],
+                )
             },
         ]
     }
