@@ -7,7 +7,7 @@
 use crate::author::{Author, Grants};
 use crate::command::{Command, Op, Refusal};
 use crate::draft::{Draft, Step};
-use crate::records::{MEMBER_CHECK, Probe, Session};
+use crate::records::{Check, MEMBER_CHECK, Probe, Session, Status};
 use synod_auth::{Auth, PermissionType};
 
 impl Author {
@@ -48,6 +48,19 @@ impl Draft<'_> {
         } else {
             Err(Refusal::Denied("this node").into())
         }
+    }
+
+    /// Checks a client's write of a service or a check on a node whose remote agent has failed. The agent
+    /// returns only if the node stays unchanged for a moment, so a user who may write one service could
+    /// otherwise keep all others down.
+    pub(crate) fn permit_on_failed_node(&self, node: &str) -> Step {
+        let has_failed =
+            |own: &Check| matches!(own.probe, Probe::Agent { .. }) && own.status == Status::Critical;
+        if self.author.grants.is_some() && self.check(node, MEMBER_CHECK)?.is_some_and(|own| has_failed(&own))
+        {
+            self.permit_node(node)?;
+        }
+        Ok(())
     }
 
     /// Checks a change of a check that belongs to the service with this id, or with an empty id to the node.

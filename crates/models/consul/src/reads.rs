@@ -52,6 +52,11 @@ impl Draft<'_> {
     }
 
     fn execute(&mut self, op: &Op) -> Step<Vec<Item>> {
+        if let Op::Service { verb, node, .. } | Op::Check { verb, node, .. } = op
+            && verb.sets()
+        {
+            self.permit_on_failed_node(node)?;
+        }
         let row = match op {
             Op::Key { key, verb } => return self.on_key(key, verb),
             Op::Node { verb, node } => self.on_node(*verb, node)?,

@@ -10,6 +10,8 @@ use synod_replica::model::locks::Owner;
 
 /// Id of an agent's own check. Clients know it by Consul's name.
 pub const MEMBER_CHECK: &str = "serfHealth";
+/// Id of the critical check that a node has during its maintenance.
+pub(crate) const MAINTENANCE_CHECK: &str = "_node_maintenance";
 /// The service that all members provide.
 pub const MEMBER_SERVICE: &str = "consul";
 

@@ -82,6 +82,9 @@ fn try_to_prepare(config: &mut Config, config_map: &str, logged: &mut String) ->
         directory = synod_server::prepare_directory(config).map_err(super::failure)?;
     }
     if !directory.is_blank {
+        if restored.exists() {
+            tracing::warn!("ignores {}, because this volume already has a member's data", restored.display());
+        }
         // After a restore, the ConfigMap may be missing, and the first pod may have no data.
         claim_in_background(config_map.to_owned(), directory.public_key);
         return Ok(true);

@@ -20,6 +20,8 @@ pub(super) struct Store {
     directory: PathBuf,
     /// The content that is not durable yet, because its write has failed or is in progress.
     unsaved: Arc<Mutex<Option<Bytes>>>,
+    /// True if the directory had no file at the start.
+    pub(super) is_new: bool,
     _lock: File,
 }
 
@@ -39,8 +41,9 @@ impl Store {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             content => Some(content.map_err(failed)?.into()),
         };
+        let is_new = content.is_none();
         let file = AgentFile::open(content, start).map_err(|source| AgentError::File { path, source })?;
-        Ok((Store { directory: directory.to_owned(), unsaved: Arc::default(), _lock: lock }, file))
+        Ok((Store { directory: directory.to_owned(), unsaved: Arc::default(), is_new, _lock: lock }, file))
     }
 
     /// Makes all changes so far durable. Concurrent calls share a write.

@@ -14,6 +14,9 @@ use tokio::time::timeout;
 
 /// Maximum time for which a change waits until the catalog has it. The response is the same afterwards.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of credentials, in bytes. Larger ones are denied, because a member might refuse to read them,
+/// and so never deny them.
+const TOKEN_BYTES_MAX: usize = 8 << 10;
 /// The name of the datacenter until a member has told it.
 const DATACENTER_DEFAULT: &str = "dc1";
 
@@ -34,6 +37,12 @@ pub(super) async fn site(shared: &Shared) -> Site {
 
 /// Asks a member for the permissions of a token, unless none can be reached.
 pub(super) async fn admit(shared: &Shared, token: Token) -> Result<Admitted, Reply> {
+    if token.0.len() > TOKEN_BYTES_MAX {
+        return Err(Reply::text(
+            403,
+            format!("Permission denied: a token has at most {TOKEN_BYTES_MAX} bytes"),
+        ));
+    }
     let request = client::Request {
         method: &Method::GET,
         path: &format!("{}{}", relayed::PREFIX, relayed::PERMISSIONS),
@@ -45,7 +54,7 @@ pub(super) async fn admit(shared: &Shared, token: Token) -> Result<Admitted, Rep
         Some(answer) if answer.status == StatusCode::OK => {
             <(Permissions, RequestLimits)>::from_bytes(answer.body).ok()
         }
-        Some(answer) if matches!(answer.status.as_u16(), 403 | 429) => {
+        Some(answer) if answer.status.is_client_error() => {
             return Err(Reply::text(answer.status.as_u16(), answer.body));
         }
         _ => None,

@@ -133,7 +133,11 @@ pub async fn run(config: AgentConfig, stop: impl Future<Output = Stop>) -> Resul
         is_leaving: Cell::new(false),
         left: Notify::new(),
     });
-    shared.store.save(&shared.runner).await?;
+    // A full disk must not take the existing services down. `keep_saving` tries again, and reports it.
+    let saved = shared.store.save(&shared.runner).await;
+    if shared.store.is_new {
+        saved?;
+    }
 
     let serve = async {
         tokio::select! {

@@ -164,6 +164,28 @@ fn a_registration_without_a_quorum_outlasts_a_restart_and_is_published_later() {
 }
 
 #[test]
+fn an_agent_that_cannot_write_its_file_restarts_with_its_services() {
+    let cluster = Cluster::with(1, open_ports);
+    let agent = Agent::start(&cluster, |_| {});
+    agent.put("agent/service/register", json!({"Name": "db"}));
+    let obstacle = agent.config.data_dir.join("AGENT.new");
+    let agent = agent.restart(Stop::Restart, || std::fs::create_dir(&obstacle).expect("it is free"));
+    agent.await_dns(ResponseCode::NoError);
+    std::fs::remove_dir(obstacle).expect("it is empty");
+}
+
+#[test]
+fn a_token_that_is_too_large_for_a_member_registers_nothing() {
+    let cluster = Cluster::with(1, open_ports);
+    let agent = Agent::start(&cluster, |_| {});
+    let token = "x".repeat(49_000);
+    let headers = [("x-consul-token", token.as_str())];
+    let answer =
+        ask(address(&agent.ports), "PUT", "/v1/agent/service/register", &headers, r#"{"Name": "db"}"#);
+    assert_eq!(answer.status, 403);
+}
+
+#[test]
 fn leaving_stops_the_agent_and_not_its_member() {
     let cluster = Cluster::with(1, open_ports);
     let agent = Agent::start(&cluster, |_| {});

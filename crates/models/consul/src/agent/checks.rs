@@ -182,9 +182,10 @@ impl Checks {
     }
 
     /// Lets the checks of an agent that has restarted continue with the results in the catalog. An HTTP, TCP
-    /// or gRPC check must have had a successful run by the `deadline`, if there is one.
-    pub(super) fn resume(&mut self, deadline: Option<Time>) {
-        for check in self.all.values_mut() {
+    /// or gRPC check must have had a successful run by the `deadline`, if there is one. The checks in `critical`
+    /// keep their initial result instead.
+    pub(super) fn resume(&mut self, deadline: Option<Time>, critical: &[String]) {
+        for check in self.all.values_mut().filter(|it| critical.binary_search(&it.definition.id).is_err()) {
             match check.definition.probe {
                 Probe::Connect { .. } => check.expires_at = deadline,
                 Probe::Ttl { .. } => {}
@@ -194,6 +195,13 @@ impl Checks {
             check.critical_since = None;
         }
         self.update_expiry();
+    }
+
+    /// Returns the ids of the TTL checks that are critical, in ascending order.
+    pub(super) fn critical_ttl_checks(&self) -> Vec<String> {
+        let is_ttl = |check: &&Scheduled| matches!(check.definition.probe, Probe::Ttl { .. });
+        let critical = self.all.values().filter(is_ttl).filter(|check| check.critical_since.is_some());
+        critical.map(|check| check.definition.id.clone()).collect()
     }
 
     /// Makes all HTTP, TCP and gRPC checks critical until they have run again.

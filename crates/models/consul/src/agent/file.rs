@@ -24,7 +24,7 @@ pub struct Start {
     pub seeds: Vec<String>,
 }
 
-/// The state of a remote agent that outlasts a restart. It has no results of checks.
+/// The state of a remote agent that outlasts a restart. It has no results that would make a check pass.
 #[derive(Clone, Debug, Default)]
 pub struct AgentFile {
     node: String,
@@ -35,10 +35,14 @@ pub struct AgentFile {
     pub(super) directory: Option<Directory>,
     /// True if the agent has stopped for a planned restart, so the results in the catalog were current.
     pub(super) is_handed_over: bool,
+    /// True if the agent has asked to leave. That message may still be under way, so the key is spent.
+    pub(super) is_leaving: bool,
     pub(super) registry: Registry,
+    /// Ids of the TTL checks that were critical. The catalog may not know it yet.
+    pub(super) critical: Vec<String>,
 }
 
-wire_format!(struct AgentFile { node, boot, key, seeds, directory, is_handed_over, registry });
+wire_format!(struct AgentFile { node, boot, key, seeds, directory, is_handed_over, is_leaving, registry, critical });
 
 /// The content of an [`AgentFile`] is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,17 +62,19 @@ impl AgentFile {
             return Ok(AgentFile { node, boot, key, seeds, ..AgentFile::default() });
         };
 
-        let is_same_boot = old.boot == boot;
+        let keeps_key = old.boot == boot && !old.is_leaving;
         // Other seeds may belong to another cluster.
         let has_same_seeds = old.seeds.iter().any(|seed| seeds.contains(seed));
         Ok(AgentFile {
             node,
             boot,
-            key: if is_same_boot { old.key } else { key },
+            key: if keeps_key { old.key } else { key },
             seeds,
             directory: old.directory.filter(|_| has_same_seeds),
-            is_handed_over: old.is_handed_over && is_same_boot,
+            is_handed_over: old.is_handed_over && keeps_key,
+            is_leaving: false,
             registry: old.registry.without_results(),
+            critical: old.critical,
         })
     }
 

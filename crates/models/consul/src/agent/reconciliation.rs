@@ -3,7 +3,7 @@
 use super::heartbeat::Inventory;
 use super::registry::{PUBLICATION_BYTES_MAX, Registration, Registry, Subject, Token};
 use crate::command::{Publication, Stray};
-use crate::records::{Check, Status};
+use crate::records::{Check, MAINTENANCE_CHECK, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use synod_protocols::Time;
@@ -114,10 +114,17 @@ impl Differences {
         registry: &Registry,
         status_of: impl Fn(&Check) -> Status,
     ) -> Option<(Publication, Token, Vec<Subject>)> {
+        // Without the node's own checks, its services could seem healthy.
+        let is_check = |subject: &Subject| matches!(subject, Subject::Check(_));
+        let lacks_check = self.hides_maintenance()
+            || self.outdated.keys().any(|subject| is_check(subject) && !self.is_hopeless(subject));
+        let is_due = |subject: &Subject| is_check(subject) || !lacks_check;
+
         let mut candidates =
-            Vec::from_iter(self.outdated.keys().filter(|it| !self.refusals.contains_key(it)));
+            Vec::from_iter(self.outdated.keys().filter(|it| is_due(it) && !self.refusals.contains_key(it)));
         if candidates.is_empty() {
-            let oldest = self.refusals.iter().min_by_key(|(_, refused)| refused.retry_at);
+            let refusals = self.refusals.iter().filter(|(subject, _)| is_due(subject));
+            let oldest = refusals.min_by_key(|(_, refused)| refused.retry_at);
             candidates.push(oldest.filter(|(_, refused)| refused.retry_at <= now)?.0);
         }
 
@@ -160,11 +167,21 @@ impl Differences {
     /// True if the catalog will soon be corrected for this subject.
     pub(super) fn is_pending(&self, subject: &Subject) -> bool {
         let is_refused = self.refusals.get(subject).is_some_and(|refused| refused.count > 0);
-        (self.outdated.contains_key(subject) && !is_refused)
+        (self.outdated.contains_key(subject) && !is_refused && !self.is_hopeless(subject))
             || self.strays.iter().any(|(own, _)| own == subject)
     }
 
     fn is_hopeless(&self, subject: &Subject) -> bool {
+        self.is_refused_for_good(subject)
+            || (matches!(subject, Subject::Service(_)) && self.hides_maintenance())
+    }
+
+    /// True if the node is in maintenance, but cannot publish that. It withdraws its services instead.
+    fn hides_maintenance(&self) -> bool {
+        self.is_refused_for_good(&Subject::Check(MAINTENANCE_CHECK.to_owned()))
+    }
+
+    fn is_refused_for_good(&self, subject: &Subject) -> bool {
         self.refusals.get(subject).is_some_and(|refused| refused.is_lasting)
     }
 }

@@ -154,6 +154,11 @@ impl Registration {
     /// Checks that a caller may write the records, and makes it their owner.
     pub(super) fn take(&mut self, node: &str, caller: &Caller) -> Result<(), Refusal> {
         match &caller.permissions {
+            // Otherwise a TTL update of the rightful owner would publish the address of a stranger.
+            Some(_) if !self.is_verified && self.token != caller.token => {
+                let why = "This ID was registered with another token, which is not verified yet: try again";
+                return Err(Refusal::Invalid(why.to_owned()));
+            }
             Some(Permissions { writes, .. }) => {
                 permit(writes.as_ref(), node, self.service.as_ref())?;
                 self.token = caller.token.clone();

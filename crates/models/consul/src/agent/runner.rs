@@ -104,7 +104,6 @@ pub struct Runner {
     last_id: MessageId,
     /// True if a client waits for the next message.
     is_awaited: bool,
-    is_leaving: bool,
     polled_at: Time,
 }
 
@@ -126,8 +125,8 @@ impl Runner {
         Runner::new(Time::ZERO, agent, timing, file)
     }
 
-    /// Creates a remote agent, which has the key of its file. The host must
-    /// [save](Runner::take_unsaved) the file before the first poll.
+    /// Creates a remote agent, which has the key of its file. The host should
+    /// [save](Runner::take_unsaved) the file before the first poll, so that a restart keeps that key.
     pub fn new(now: Time, agent: Agent, timing: Timing, mut file: AgentFile) -> Runner {
         let is_handed_over = mem::take(&mut file.is_handed_over);
         let mut runner = Runner {
@@ -144,11 +143,10 @@ impl Runner {
             stage: Stage::Searching(Search::first(now)),
             last_id: MessageId::default(),
             is_awaited: false,
-            is_leaving: false,
             polled_at: now,
         };
         runner.on_registry_changed(now);
-        runner.checks.resume((!is_handed_over).then(|| now + timing.grace()));
+        runner.checks.resume((!is_handed_over).then(|| now + timing.grace()), &runner.file.critical);
         runner
     }
 
@@ -265,7 +263,8 @@ impl Runner {
 
     /// Begins to delete the node from the catalog. The registrations stay in the file.
     pub fn leave(&mut self) {
-        self.is_leaving = true;
+        self.file.is_leaving = true;
+        self.is_unsaved = true;
     }
 
     /// True once the agent has no node after [`Runner::leave`].
@@ -282,7 +281,10 @@ impl Runner {
     /// Returns the new content of the file, if it has changed since the last call. It must be durable before
     /// the response to a change.
     pub fn take_unsaved(&mut self) -> Option<Bytes> {
-        mem::take(&mut self.is_unsaved).then(|| self.file.content())
+        mem::take(&mut self.is_unsaved).then(|| {
+            self.file.critical = self.checks.critical_ttl_checks();
+            self.file.content()
+        })
     }
 
     /// Returns the state as of the last poll.
@@ -317,7 +319,7 @@ impl Runner {
         };
         Some(match &self.stage {
             Stage::Searching(search) => search.deadline(self.timing),
-            Stage::Paused { .. } if self.is_awaited || self.is_leaving => self.polled_at,
+            Stage::Paused { .. } if self.is_awaited || self.file.is_leaving => self.polled_at,
             Stage::Paused { earliest, .. } if has_corrections => *earliest,
             Stage::Paused { latest, .. } => *latest,
             Stage::Sent { attempt, .. } | Stage::Publishing { attempt, .. } => {
@@ -352,7 +354,7 @@ impl Runner {
     }
 
     fn maybe_publish(&mut self, now: Time, attempt: &Attempt) -> Option<Work> {
-        let seen = self.inventory.as_ref().filter(|_| !self.is_leaving)?.index;
+        let seen = self.inventory.as_ref().filter(|_| !self.file.is_leaving)?.index;
         let status_of = |check: &Check| match self.checks.result(&check.id) {
             Some(result) if self.standing == Standing::Healthy => result.status,
             _ => Status::Critical,
@@ -366,7 +368,8 @@ impl Runner {
     }
 
     fn send_heartbeat(&mut self, now: Time, attempt: Attempt) -> Work {
-        let mut heartbeat = Heartbeat { is_leaving: self.is_leaving, ..Heartbeat::of(self.agent.clone()) };
+        let mut heartbeat =
+            Heartbeat { is_leaving: self.file.is_leaving, ..Heartbeat::of(self.agent.clone()) };
         if let Some(inventory) = &self.inventory {
             heartbeat.seen = inventory.index;
             heartbeat.is_reconciled = self.differences.is_reconciled();
@@ -374,7 +377,7 @@ impl Runner {
             heartbeat.reports = self.checks.reports(now);
         }
         let work = Work::Send { id: attempt.id, member: attempt.member.clone(), heartbeat };
-        self.stage = Stage::Sent { attempt, is_leaving: self.is_leaving };
+        self.stage = Stage::Sent { attempt, is_leaving: self.file.is_leaving };
         work
     }
 
@@ -525,6 +528,8 @@ impl Runner {
             self.file.registry.0.insert(subject.clone(), registration);
             self.on_registry_changed(now);
         }
+        self.is_unsaved |=
+            self.file.critical.iter().any(|it| it == id) != (result.status == Status::Critical);
         self.checks.update(now, id, result);
         Ok(subject)
     }

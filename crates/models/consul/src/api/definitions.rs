@@ -8,7 +8,7 @@ use crate::records::{
     Behavior, Check, Content, HttpProbe, Index, MEMBER_CHECK, Node, Polling, Probe, Service, TaggedAddress,
     Thresholds, TlsProbe, Transport, Weights,
 };
-use crate::records::{Session, SessionId, Status};
+use crate::records::{MAINTENANCE_CHECK, Session, SessionId, Status};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -382,11 +382,7 @@ fn check_namespace(fields: Fields<'_>) -> Parsed<()> {
 }
 
 fn maintenance_id(service: &str) -> String {
-    if service.is_empty() {
-        "_node_maintenance".to_owned()
-    } else {
-        format!("_service_maintenance:{service}")
-    }
+    if service.is_empty() { MAINTENANCE_CHECK.to_owned() } else { format!("_service_maintenance:{service}") }
 }
 
 fn provided(text: String, what: &str) -> Parsed<String> {

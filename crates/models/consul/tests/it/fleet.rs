@@ -333,6 +333,86 @@ fn an_agent_leaves_at_once_with_the_lock_delay_and_returns_with_its_registration
 }
 
 #[test]
+fn a_delayed_request_to_leave_does_not_remove_the_next_run_of_the_agent() {
+    let mut fleet = Fleet::with_web(tcp());
+    let agent = fleet.a().agent.clone();
+    fleet.a().runner.leave();
+    fleet.run(1);
+    let file = fleet.kill();
+    fleet.start("::a", "a", file, "first");
+    fleet.run(2);
+    fleet.apply(Command::Leave { agent }).expect("never refused");
+    assert_eq!(fleet.named(), ["::a"]);
+}
+
+#[test]
+fn a_failed_ttl_check_stays_critical_after_a_restart_without_a_quorum() {
+    let mut fleet = Fleet::with_web(ttl());
+    let members = std::mem::take(&mut fleet.members);
+    fleet.a().runner.take_unsaved();
+    fleet.put("agent/check/fail/service:web", Value::Null);
+    let file = fleet.kill();
+    fleet.start("::a", "a", file, "first");
+    fleet.members = members;
+    fleet.run(5);
+    assert!(fleet.named().is_empty());
+
+    fleet.put("agent/check/pass/service:web", Value::Null);
+    fleet.run(1);
+    assert_eq!(fleet.named(), ["::a"]);
+}
+
+#[test]
+fn a_node_in_maintenance_never_returns_as_healthy_even_if_that_token_is_denied() {
+    for is_denied in [false, true] {
+        let mut fleet = Fleet::new();
+        fleet.put("agent/service/register", json!({"Name": "web"}));
+        let maintenance = "PUT agent/maintenance?enable=true";
+        assert_eq!(fleet.call_at("::a", "operator", maintenance, Value::Null).0, 200);
+        fleet.a().runner.leave();
+        fleet.run(1);
+        let file = fleet.kill();
+        fleet.needs_tokens = is_denied;
+        fleet.start("::a", "a", file, "second");
+        fleet.run(60);
+        assert!(!fleet.was_named, "{is_denied}");
+
+        fleet.needs_tokens = false;
+        fleet.put("agent/maintenance?enable=false", Value::Null);
+        fleet.run(5);
+        assert_eq!(fleet.named(), ["::a"]);
+    }
+}
+
+#[test]
+fn the_owner_of_a_service_cannot_adopt_the_unverified_registration_of_a_stranger() {
+    let mut fleet = Fleet::new();
+    fleet.needs_tokens = true;
+    fleet.run(3);
+    let members = std::mem::take(&mut fleet.members);
+    let service = json!({"Name": "web", "Address": "::666", "Check": ttl()});
+    assert_eq!(fleet.call_at("::a", "stranger", "PUT agent/service/register", service).0, 200);
+    fleet.members = members;
+    assert_eq!(fleet.call_at("::a", "web", "PUT agent/check/pass/service:web", Value::Null).0, 500);
+    fleet.run(20);
+    assert!(!fleet.was_named && fleet.listed("web").is_empty());
+}
+
+#[test]
+fn a_user_of_one_service_cannot_keep_a_failed_node_from_returning() {
+    let mut fleet = Fleet::with_web(tcp());
+    fleet.a().is_cut_off = true;
+    fleet.run(20);
+    let body = json!({"Node": "a", "SkipNodeUpdate": true, "Service": {"Service": "other"}});
+    let Ok(Action::Write(command, _)) = fleet.cluster.action("PUT catalog/register", body.to_string().into())
+    else {
+        panic!("it is a write")
+    };
+    fleet.cluster.author.grants = Some(Grants { services: Names::only("other"), nodes: Names::default() });
+    assert_eq!(fleet.apply(command).err(), Some(Refusal::Denied("this node")));
+}
+
+#[test]
 fn a_critical_service_is_removed_with_or_without_its_agent() {
     let check = json!({"TCP": ":80", "Interval": "1s", "DeregisterCriticalServiceAfter": "1m"});
     let mut fleet = Fleet::with_web(check);

@@ -161,11 +161,10 @@ impl Agents {
         reference: &Consul,
         proposal: &Proposal,
     ) -> Result<(), String> {
-        let is_deliberate =
-            proposal.author.user == RESTORE || matches!(proposal.command, Command::Leave { .. });
         for (node, old) in mem::replace(&mut self.nodes, remote_nodes(reference)) {
             match self.nodes.get(&node) {
-                None if is_deliberate => {
+                None if matches!(proposal.command, Command::Leave { .. }) => {}
+                None if proposal.author.user == RESTORE => {
                     let machines = self.machines.iter_mut().filter(|machine| machine.agent.node == node);
                     machines.for_each(|machine| machine.void_promises(cluster.run.now));
                 }

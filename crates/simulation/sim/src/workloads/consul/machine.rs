@@ -216,6 +216,7 @@ impl Machine {
                 self.starts_at = now + self.agent.ttl_ms * MS / 2;
                 process.runner.leave();
                 process.exits_at = Some(now + self.agent.ttl_ms * MS / 2);
+                self.void_promises(now);
             }
             11..31 => self.health = pick(rng, &[Some(Status::Passing), Some(Status::Critical), None]),
             31..37 => {
@@ -288,7 +289,7 @@ impl Machine {
 
         let is_heartbeat = matches!(operation, Operation::Heartbeat(_));
         let changes_records = match &operation {
-            Operation::Heartbeat(heartbeat) => heartbeat.reports.len() + heartbeat.strays.len() > 0,
+            Operation::Heartbeat(it) => it.is_leaving || it.reports.len() + it.strays.len() > 0,
             _ => true,
         };
         if changes_records && !cluster.is_settling && rng.chance(1, 3) {
@@ -303,10 +304,12 @@ impl Machine {
     }
 
     fn on_heartbeat(&mut self, cluster: &mut Cluster<'_>, sent: &Sent, output: &Output) {
+        let is_staying = self.process.as_ref().is_some_and(|process| process.exits_at.is_none());
         let result = match output {
             Output::End(Ok(Response::Consul(consul::Response::Heartbeat(result)))) => match result {
                 Ok(acknowledgement) => {
-                    if acknowledgement.standing == Standing::Healthy && sent.at > self.voided_at {
+                    if acknowledgement.standing == Standing::Healthy && sent.at > self.voided_at && is_staying
+                    {
                         let until = cluster.run.lease_time.at(sent.at) + self.agent.ttl_ms * MS;
                         self.promise = Some((self.agent.clone(), until));
                     }
