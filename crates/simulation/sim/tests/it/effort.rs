@@ -1,5 +1,5 @@
 //! Sizes of the tests. A run takes about a second in a development build, so the test command makes few of
-//! each kind. `SYNOD_THOROUGH=1`, as in the nightly part `workers:0`, selects all seeds and protocols.
+//! each kind. `SYNOD_THOROUGH=1`, as in the nightly part `workers`, selects all seeds and protocols.
 
 use std::ops::Range;
 use synod_sim::{NoTrace, PROTOCOLS, Script, Situation, Situations};
