@@ -44,7 +44,7 @@ If the directory already has a CA, the command only adds certificates:
   synod cert --out certs --host n4.example --member n4
   synod cert --out certs --client alice
 
-docs/how-to/tls.md explains the options, and what they protect from.";
+docs/how-to/security.md explains the options, and what they protect from.";
 
 /// Common name of the authority. Certificates name their issuer by it.
 const AUTHORITY: &str = "Synod authority";

@@ -24,7 +24,7 @@ highest entry:
 
 The old directory does not change. Never start it again: its former peers would
 accept it as their member. See docs/how-to/disaster-recovery.md, and for one of
-several groups docs/how-to/group-recovery.md.";
+several groups docs/how-to/groups.md#recovering-a-group.";
 
 /// Options of `synod recover`.
 #[derive(Args, Debug)]

@@ -2,7 +2,7 @@
 //!
 //! Integers are LEB128 varints. Byte strings and lists begin with their length. A decoder never allocates
 //! more than the input could hold. Decoding does not copy byte strings: they share the memory of the input.
-//! `docs/internals/formats.md` documents the layouts, and golden bytes in the tests pin them.
+//! A type's `wire_format!` or `encode` defines its layout, and golden bytes in the tests pin it.
 
 use crate::types::{Incarnation, NodeId};
 use alloc::boxed::Box;

@@ -12,6 +12,13 @@
 //! The key includes the nonce of a start. Otherwise a member whose directory was lost would count from the
 //! first start again. Its commands would be taken for earlier ones, and its clients would get the answers to
 //! those.
+//!
+//! ```text
+//!   envelope:  04 │ leader's time in ms since 1970 (6 bytes) │ member │ start │ sequence │ command
+//! ```
+//!
+//! The command's first byte selects its data model. Entries that begin with `03` or `05` have no envelope:
+//! they belong to `versions.rs` and `comparison.rs`.
 
 use crate::incarnations::Start;
 use crate::types::WallTime;

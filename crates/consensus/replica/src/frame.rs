@@ -6,7 +6,15 @@
 //! Every frame begins with the *salt* of its log, a random number that clients never see. Without it, a
 //! client could put a valid frame in a value, and recovery could find it behind the end of the log.
 //!
-//! `docs/internals/formats.md` documents the layouts, and golden bytes in the tests pin them.
+//! ```text
+//!   header:  SYNODLOG │ version:4 │ CRC-32:4 │ cluster:8 │ member:8 │ segment:8 │ first sequence:8 │
+//!            protocol:12 │ length:4
+//!   frame:   salt:8 │ body's length:4 │ CRC-32:4 │ sequence:8 │ sequence - synced:4 │ kind:1 │ zeros:3 │
+//!            body │ padding
+//! ```
+//!
+//! Sizes are in bytes, and integers are little-endian. [`FrameKind`] describes the bodies, and `writer.rs`
+//! encodes them. Golden bytes in the tests pin the layouts.
 
 use crate::disk::SegmentId;
 use crate::incarnations::Incarnations;

@@ -7,6 +7,19 @@
 //!
 //! Both are text with one item per line, so that people can read the file `IDENTITY`. Peers exchange the same
 //! text.
+//!
+//! ```text
+//! synod-data VERSION
+//! self ID LOG            LOG is new, started, salvaged, refused or removed
+//! member ID RECORD       the members when this one was admitted, or a renamed initial member
+//! cluster ID NAME        the charter begins here
+//! protocol NAME
+//! origin DIGEST TIME     only after `etcdutl snapshot restore`
+//! founder ID RECORD      for each initial member
+//! checksum CRC-32        of all earlier lines
+//!
+//! RECORD = (key PUBLIC-KEY | token DIGEST | address) PEERS[,CLIENTS[,URL...]] NAME
+//! ```
 
 use crate::interface::{Bootstrap, ClusterId};
 use std::fmt::{self, Write};

@@ -199,7 +199,7 @@ impl Incarnations {
     }
 }
 
-/// Encodings in the log. `docs/internals/formats.md` documents them.
+/// Encodings in the log.
 impl Incarnations {
     fn validate(&self) -> Result<(), DecodeError> {
         if self.own.is_empty() || self.met.windows(2).any(|pair| pair[0].peer >= pair[1].peer) {

@@ -71,7 +71,7 @@ impl Metadata {
         }
     }
 
-    /// Encodes the metadata. `docs/internals/formats.md` documents the format.
+    /// Encodes the metadata: a byte with the version, then the other fields in their order.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         self.encode_to(&mut out);
@@ -136,7 +136,7 @@ impl LogStart {
         self.base.as_ref().map_or(Index::ZERO, |base| base.index)
     }
 
-    /// Encodes the start. `docs/internals/formats.md` documents the format.
+    /// Encodes the start: a byte with the version, `first`, `base` with `installed`, and `replaced`.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![OWN_VERSION];
         put_varint(&mut out, self.first.0);

@@ -1,4 +1,7 @@
 //! Messages between members.
+//!
+//! A snapshot is sent in parts, the first of which has its [`Manifest`]. A part of an ordered map is a
+//! sequence of pairs in ascending order, each a key and a value as byte strings.
 
 use crate::any_log::{AnyMessage, LogProtocol};
 use crate::changes::{Change, Changed};
@@ -232,7 +235,7 @@ pub struct Manifest {
 const MANIFEST_VERSION: u8 = 1;
 
 impl Manifest {
-    /// Encodes the manifest. `docs/internals/formats.md` documents the format.
+    /// Encodes the manifest: a byte with the version, the cluster in eight bytes, and two byte strings.
     pub fn encode(&self) -> Bytes {
         let mut out = vec![MANIFEST_VERSION];
         out.extend_from_slice(&self.cluster.0.to_le_bytes());

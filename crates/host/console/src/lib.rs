@@ -1,7 +1,7 @@
 //! The console of a cluster: a web page that every member serves at `/ui/`.
 //!
 //! The page is a client of the public API, with the login of its user. So its files contain no data, and
-//! need no login. `docs/how-to/console.md` describes the views, and `docs/internals/console.md` how to add
+//! need no login. `docs/how-to/monitoring.md` introduces the console, and this crate's README says how to add
 //! one. [`origin`] keeps the pages of other sites away from the same ports.
 
 pub mod origin;

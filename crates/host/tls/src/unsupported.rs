@@ -12,11 +12,11 @@ const SECP521R1: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.35")
 
 pub(crate) const VERSION_1: &str = "the certificate has X.509 version 1, which is not supported: \
     issue it again with an extension, such as extendedKeyUsage. \
-    See \"Unsupported certificates\" in docs/how-to/tls.md";
+    See \"Unsupported certificates\" in docs/how-to/security.md";
 pub(crate) const P521: &str = "the curve P-521 is not supported: use a key with P-256, P-384, Ed25519 \
-    or RSA. See \"Unsupported certificates\" in docs/how-to/tls.md";
+    or RSA. See \"Unsupported certificates\" in docs/how-to/security.md";
 pub(crate) const AUTHORITY: &str = "the certificate is that of an authority (CA:TRUE): issue another \
-    one with it, and use that. See \"Unsupported certificates\" in docs/how-to/tls.md";
+    one with it, and use that. See \"Unsupported certificates\" in docs/how-to/security.md";
 
 /// Describes the error of a handshake.
 pub fn explain(error: &Error) -> String {

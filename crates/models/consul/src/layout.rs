@@ -1,6 +1,20 @@
-//! Keys of the model's table. `docs/internals/formats.md` describes their values.
+//! Keys of the model's table. `records.rs` has the fields of the records.
 //!
 //! A zero byte ends each name. Names of nodes and services are in lower case.
+//!
+//! | key | value |
+//! |---|---|
+//! | `h` | the counters |
+//! | `a` | the members' addresses for agents |
+//! | `e`, key | entry, with its value unless that is large |
+//! | `v`, key | a large value |
+//! | `s`, lease | session. `d`, node, check, lease refers to it |
+//! | `n`, node | node |
+//! | `i`, node, id | service. `j`, name, node, id refers to it |
+//! | `c`, node, id | check. `b`, node, service, id refers to it |
+//! | `t`, lease | node and check of a timer. `u`, node, check has the lease |
+//! | `m`, period, topic | index of the topic's last change |
+//! | `!` … | the [locks](synod_replica::model::locks) |
 
 use crate::records::Index;
 use synod_protocols::wire_format;

@@ -1,4 +1,4 @@
-//! Entries of the log. `docs/internals/formats.md` documents the format.
+//! Entries of the log: a byte for the kind, then the fields. A command is in MessagePack.
 
 use crate::encoding::{decode, encode};
 use crate::{EncodingError, RequestId, StateMachine, Version};

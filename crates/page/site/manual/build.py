@@ -2,6 +2,7 @@
 
 The lists in docs/README.md are the table of contents. Documents also link to other files of the repository,
 which mdBook cannot follow. So those are copied into the book, and the manual needs no public address.
+The references of the HTTP routes and of the Python client are generated here, below their introductions.
 """
 import os
 import re
@@ -11,10 +12,14 @@ import sys
 import tempfile
 from pathlib import Path
 
+from http_routes import routes
+from python_client import python_client
+
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[3]
 DOCS = ROOT / 'docs'
 INDEX = DOCS / 'README.md'
+GENERATED = {DOCS / 'reference/http-routes.md': routes, DOCS / 'reference/python.md': python_client}
 IMAGES = ('.png', '.svg')
 CODE_OR_LINK = re.compile(r'```.*?```|`[^`]*`|\[([^\[\]]*)\]\(([^)#:\s]+)(#[^)]*)?\)', re.S)
 
@@ -39,6 +44,8 @@ class Book:
 
         for chapter in self.chapters:
             text = CODE_OR_LINK.sub(lambda match: self.relink(chapter, match), chapter.read_text())
+            if generate := GENERATED.get(chapter):
+                text += ''.join(f'\n{block}\n' for block in generate() if block)
             self.write(self.place(chapter), text.encode())
 
     def relink(self, chapter, match):

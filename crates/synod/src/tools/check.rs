@@ -34,7 +34,7 @@ Examples:
   synod check history.jsonl --model linearizable --html why.html
   # In CI
   synod check history.jsonl --require sequential --junit report.xml
-  # Your own data type, with a model in any language (docs/how-to/models.md)
+  # Your own data type, with a model in any language (docs/how-to/checking.md)
   synod check examples/own-model/valid.jsonl \\
     --model-command 'python3 examples/own-model/model.py'
 
@@ -349,7 +349,7 @@ fn judged(
     let mut judgement = judgement.map_err(|error| {
         let advice = match error {
             Error::UnknownObject { .. } => ". Set --object, or --model-command for a model of your own.",
-            Error::Model { .. } => ". See docs/how-to/models.md.",
+            Error::Model { .. } => ". See docs/how-to/checking.md#checking-your-own-data-type.",
             _ => "",
         };
         format!("{}: {error}{advice}", asked.shown)

@@ -67,8 +67,6 @@ const SPECIAL: &[(&str, How)] = &[
         "synod participant add bank3",
         Not("needs a second cluster; the server's transactions/clusters.rs has one"),
     ),
-    ("curl -X PUT localhost:23791/v1/participants", Not("needs PostgreSQL or a second cluster, as above")),
-    ("curl -X POST localhost:23791/v1/transactions", Not("needs PostgreSQL or a second cluster, as above")),
     ("synod bench", With("--clients 4 --for 1s --warmup 100ms", &[0])),
     ("synod bench --endpoints https", Not("needs a cluster with TLS; tls.rs measures one")),
     ("synod bench --api zookeeper", Not("needs that port; zookeeper_tools runs it")),
@@ -118,7 +116,7 @@ const TOOLS: [&str; 10] =
     ["cargo", "cd", "bash", "curl", "etcdctl", "for", "date", "export", "mkdir", "source"];
 
 /// Pages that only repeat the help and the descriptions in the code.
-const GENERATED: [&str; 3] = ["commands.md", "http-routes.md", "metrics.md"];
+const GENERATED: [&str; 2] = ["commands.md", "metrics.md"];
 
 /// Time limit of one command in seconds. Busy machines need much of it.
 const LIMIT_S: &str = "300";

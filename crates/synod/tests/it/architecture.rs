@@ -190,14 +190,16 @@ fn the_tests_reuse_every_package_that_cargo_run_has_built() {
 }
 
 #[test]
-fn every_path_in_the_architecture_document_exists() {
-    let document = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("the document");
+fn every_path_in_the_documents_for_contributors_exists() {
+    let read = |name: &str| std::fs::read_to_string(root().join(name)).expect("the document");
+    let document = read("ARCHITECTURE.md") + &read("CONTRIBUTING.md");
     let quoted = document.split('`').skip(1).step_by(2);
     let paths: Vec<&str> = quoted.filter(|text| text.contains("/src/") && !text.contains(' ')).collect();
     assert!(paths.len() > 30, "{paths:?}");
 
     let folders = || LAYERS.iter().map(|(layer, _)| *layer).chain(["."]);
-    let exists = |path: &str| folders().any(|layer| root().join("crates").join(layer).join(path).exists());
+    let is_in = |folder: &str, path: &str| root().join("crates").join(folder).join(path).exists();
+    let exists = |path: &str| is_in("..", path) || folders().any(|layer| is_in(layer, path));
     let missing: Vec<_> = paths.iter().filter(|path| !exists(path)).collect();
     assert!(missing.is_empty(), "{missing:?} are in no crate");
 }

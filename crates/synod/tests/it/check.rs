@@ -304,12 +304,13 @@ fn check_lock(history: &str, command: &str, more: &[&str]) -> (i32, String, Stri
 #[test]
 fn the_manual_has_the_model_of_a_reentrant_lock_and_its_output() {
     synod_testkit::require("python3");
-    let manual = include_str!("../../../../docs/how-to/models.md");
-    assert!(manual.contains(include_str!("../../../../examples/own-model/model.py")));
+    let manual = include_str!("../../../../docs/how-to/checking.md");
+    let model = include_str!("../../../../examples/own-model/model.py");
+    let (_, after_model) = manual.split_once(model).expect("the manual has the model");
     let command = format!("python3 '{OWN_MODEL}/model.py'");
     assert_eq!(check_lock("valid", &command, &[]).0, 0);
     let (code, output, _) = check_lock("released-early", &command, &[]);
-    let printed = manual.split("```text\n").nth(1).and_then(|rest| rest.split("```").next());
+    let printed = after_model.split("```text\n").nth(1).and_then(|rest| rest.split("```").next());
     assert!(code == 1 && output.contains(printed.expect("an output")), "{output}");
 }
 

@@ -1,4 +1,4 @@
-//! The figures in docs/internals/checker.md:
+//! The figures in crates/testing/check/README.md:
 //! `cargo bench -p synod-check --bench figures -- [ROW ...] [FOLDER]`.
 //!
 //! Each line is one generated history, judged once. The time for its generation does not count. FOLDER

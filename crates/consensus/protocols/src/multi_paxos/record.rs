@@ -1,4 +1,12 @@
 //! Values, the durable records of an acceptor, and their encoding.
+//!
+//! ```text
+//!   1 │ ballot                               promised
+//!   3 │ ballot │ flags                       the same, with 1 joined, 2 repairing, 4 uncertain
+//!   2 │ first slot │ chosen slot │ values    accepted: replaces the log from the first slot on
+//!   4 │ slot                                 restarted: the slots in earlier records are void
+//!   5 │ slot                                 a snapshot covers the slots up to there
+//! ```
 
 use crate::ballot::Ballot;
 use crate::contract::Describe;

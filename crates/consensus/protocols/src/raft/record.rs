@@ -1,4 +1,12 @@
 //! Durable records of a server, and their encoding.
+//!
+//! ```text
+//!   1 │ term │ vote, or 0                    hard state
+//!   3 │ term │ vote │ flags                  the same, with 1 joined, 2 repairing, 4 uncertain
+//!   5 │ first │ previous term │ entries      replaces the log from `first` on
+//!   2 │ first │ entries                      the same, without a previous term
+//!   4 │ index │ term                         snapshot: the log is empty after it
+//! ```
 
 use crate::contract::Describe;
 use crate::epoch_log::EpochLog;

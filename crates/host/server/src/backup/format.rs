@@ -1,4 +1,4 @@
-//! Synod's own buckets in a snapshot file. `docs/internals/formats.md` documents them.
+//! Synod's own buckets in a snapshot file.
 //!
 //! | bucket | key | value |
 //! |---|---|---|

@@ -61,9 +61,9 @@ options! {
             /// Treatment of an empty data directory. With `new`, the member bootstraps a cluster if all
             /// initial members are reachable and empty too. With `existing`, it assumes that its disk was
             /// lost, and refuses to start.
-            start: Start = Start::New, common, see("how-to/bootstrap.md");
+            start: Start = Start::New, common, see("how-to/members.md#bootstrapping-a-cluster");
             /// File with a secret that all members share, instead of peer certificates.
-            peer_secret_file: Option<PathBuf> = None, common, see("how-to/tls.md");
+            peer_secret_file: Option<PathBuf> = None, common, see("how-to/security.md");
             /// File with the secret that `synod group add` needs. It bootstraps an additional group of
             /// another cluster, and appends `.additional-group` to `cluster`. Clients are rejected until the
             /// group is added. Groups are experimental.
@@ -100,7 +100,7 @@ options! {
                 value_name("ORIGIN"), split(|text| text.split([' ', ',']).collect());
             /// Treat the common name of a client's certificate as its user. Like etcd, `synod etcd` does so
             /// only with `--client-cert-auth`.
-            certificate_login: bool = true, see("how-to/authentication.md#logging-in");
+            certificate_login: bool = true, see("how-to/security.md#logging-in");
             /// Number of threads for client connections. With 0, they share the member's thread. The default
             /// is half of the cores, at most 8, and 0 with fewer than four cores.
             workers: Option<usize> = None, range(Some(0), Some(256));
@@ -158,13 +158,13 @@ options! {
                 see("reference/configuration.md#indexes");
             /// Maximum rate at which scrubbing reads the state, and likewise the logs.
             scrub_bytes_per_second: u64 = runtime().scrub_bytes_per_second,
-                size, see("how-to/integrity.md#scrubbing");
+                size, see("how-to/disaster-recovery.md#scrubbing");
             /// Pause between two scrubbing passes, for each 512 MiB of the state.
             scrub_interval: Duration = StateOptions::default().scrub_interval,
                 range(100 * MILLISECOND, 30 * DAY);
             /// Pause between two comparisons of the members' states, for about each 512 MiB.
             compare_interval: Duration = 10 * MINUTE,
-                range(100 * MILLISECOND, 30 * DAY), see("how-to/integrity.md#comparison-of-replicas");
+                range(100 * MILLISECOND, 30 * DAY), see("how-to/disaster-recovery.md#comparison-of-replicas");
         }
 
         "Requests" {
@@ -225,7 +225,7 @@ options! {
 
         "Logging and debugging" {
             /// Format of the log on standard error: `text`, or `json` with one object per line.
-            log_format: LogFormat = LogFormat::Text, see("how-to/logging.md");
+            log_format: LogFormat = LogFormat::Text, see("how-to/monitoring.md#server-log");
             /// Lowest severity in the log: `error`, `warn` or `info`.
             log_level: Level = Level::INFO;
             /// File to which administrative and refused requests are appended, or `-` for standard output.

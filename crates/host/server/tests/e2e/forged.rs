@@ -12,7 +12,7 @@ use synod_protocols::{Incarnation, NodeId, Wire};
 use synod_replica::dedup::{Sender, seal};
 use synod_replica::{Introduction, PeerMessage, Start};
 
-/// Kinds of frames, as in docs/internals/formats.md.
+/// Kinds of frames, as in the runtime's `transport/frame.rs`.
 const HELLO: u8 = 0;
 const MESSAGE: u8 = 2;
 const VERDICT: u8 = 6;

@@ -1,5 +1,10 @@
-//! The file of a snapshot: a header, the state, the replica's metadata, and a footer. See
-//! `docs/internals/formats.md`.
+//! The file of a snapshot or a backup.
+//!
+//! ```text
+//!   SYNODSN │ version (u8) │ state │ replicated metadata │ own metadata │ state's length (u64) │ CRC-32
+//! ```
+//!
+//! `Application::snapshot` writes the state, and both parts of the metadata are byte strings.
 //!
 //! The metadata and the checksum come last, so that a state of unknown length is written in one pass.
 //! Memory holds a checksum for each block, so that every later read is verified too.

@@ -6,6 +6,13 @@
 //!
 //! A stale or foreign root has a valid checksum. So an empty file, the *stamp*, has the state's id and the
 //! root's generation in its name. It is created after the root is durable: a correct root is never older.
+//!
+//! ```text
+//!   root:        SYNODST │ version (u8) │ body's length (u64) │ body's CRC-32 (u32) │ body
+//!   body:        id (u64) │ generation │ sequence │ runs, each a list of descriptors │ value files
+//!   descriptor:  number │ extents of the file and its top index │ first and last key │ three counts
+//!   value file:  descriptor │ number and size of the removed values │ a bit for each value
+//! ```
 
 use super::file::{Extent, FileName, Kind, create_empty};
 use super::merge_policy::LEVELS;

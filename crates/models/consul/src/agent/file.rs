@@ -1,4 +1,6 @@
 //! The file in which a remote agent keeps its registrations and the addresses of the members.
+//!
+//! It has the line `synod agent 1`, the CRC-32 of the rest (4 bytes, big-endian), and an [`AgentFile`].
 
 use super::heartbeat::Directory;
 use super::members::addresses;

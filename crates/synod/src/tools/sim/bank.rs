@@ -197,7 +197,7 @@ fn print_matrix(matrix: &Matrix, cells: &[Cell]) {
     }
 }
 
-/// Prints the tables of docs/internals/commit-protocols.md.
+/// Prints the tables of docs/reference/trade-offs.md#commit-protocols.
 fn figures(log: Log) {
     println!(
         "without faults, until the client knows the outcome: messages of the banks, message delays, \

@@ -1,6 +1,6 @@
 //! A user's model: a program in any language that answers each line of JSON with one line.
 //!
-//! `docs/how-to/models.md` describes the protocol. The program lists the states that can follow a state, so
+//! `docs/how-to/checking.md` describes the protocol. The program lists the states that can follow a state, so
 //! an object may have a choice. The search needs one next state, so its states are sets of the program's
 //! states (the powerset construction).
 //!

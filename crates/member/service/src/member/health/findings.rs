@@ -87,7 +87,7 @@ kinds! {
         code: "corrupt",
         severity: Critical,
         title: "{member} has damaged data that it cannot repair",
-        remedy: "Keep all data directories, and follow \"The CORRUPT alarm\" in docs/how-to/integrity.md.",
+        remedy: "Keep all data directories, and follow docs/how-to/disaster-recovery.md#the-corrupt-alarm.",
     }
     QUOTA_EXCEEDED {
         code: "quota-exceeded",

@@ -8,6 +8,13 @@
 //!
 //! If the file itself is lost, the member may have written to any keyspace that its replicated log has
 //! created. The new file records the end of that log.
+//!
+//! ```text
+//! synod-keyspaces 2
+//! lost INDEX            only if an earlier file was lost
+//! NUMBER INCARNATION    for each keyspace, ascending
+//! checksum CRC-32       of all earlier lines
+//! ```
 
 use super::WeakFiles;
 use crate::KeyspaceId;
