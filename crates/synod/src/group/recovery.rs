@@ -98,9 +98,7 @@ fn losses(report: &RecoveryReport) -> Vec<String> {
     ];
     let others = match report.exhaustive {
         true => "\nNo other transaction between groups is half applied.",
-        false => {
-            "\nOther transactions on these ranges may be half applied too: see docs/how-to/groups.md."
-        }
+        false => "\nOther transactions on these ranges may be half applied too: see docs/how-to/groups.md.",
     };
     sections.into_iter().flatten().chain([others.to_owned()]).collect()
 }
