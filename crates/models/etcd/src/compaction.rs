@@ -2,9 +2,9 @@
 //!
 //! After a compaction to revision C, reads before C are refused. A *sweep* removes the unreadable versions.
 //! It scans the table of versions, and then the index of changes, in steps of a bounded number of entries,
-//! and stores its position in the same commit as the removals. It advances in proportion to new writes, and when the host has time for it.
-//! Clients cannot see how far the sweep is, so replicas may sweep at different speeds. A sweep waits while
-//! a read in progress needs a revision before its target.
+//! and stores its position in the same commit as the removals. It advances in proportion to new writes, and
+//! when the host has time for it. Clients cannot see how far the sweep is, so replicas may sweep at different
+//! speeds. A sweep waits while a read in progress needs a revision before its target.
 //!
 //! A version is still needed if it is newer than C. It is also needed if it is the newest of its key up to C,
 //! is not a tombstone, and the current value is newer than C. All changes of revision C itself are kept until

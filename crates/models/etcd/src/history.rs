@@ -67,8 +67,8 @@ impl Batch {
 }
 
 impl<M: OrderedMap> Store<M> {
-    /// Reads the first changes for a watcher, in whole revisions. It visits about `entries_max` entries of the
-    /// index, and as many of the watcher's keys. The first revision must not be compacted.
+    /// Reads the first changes for a watcher, in whole revisions. It visits about `entries_max` entries of
+    /// the index, and as many of the watcher's keys. The first revision must not be compacted.
     ///
     /// # Errors
     /// Errors of the map.

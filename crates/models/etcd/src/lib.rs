@@ -69,8 +69,8 @@
 //!
 //! The module `compaction` describes what a compaction keeps.
 //!
-//! [`Watchers`] get changes from a bounded buffer of recent ones. A watcher that starts further back finds its
-//! changes in `x`, and their records in `c` or `v`.
+//! [`Watchers`] get changes from a bounded buffer of recent ones. A watcher that starts further back finds
+//! its changes in `x`, and their records in `c` or `v`.
 
 pub mod auth;
 mod browse;

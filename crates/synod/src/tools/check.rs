@@ -38,11 +38,12 @@ Examples:
   synod check examples/own-model/valid.jsonl \\
     --model-command 'python3 examples/own-model/model.py'
 
-Formats: Synod's JSON lines (docs/reference/history-format.md);
-history.edn and history.txt
-of Jepsen and Maelstrom, the same in JSON, and Jepsen's logs; Porcupine's
-key-value logs; lines of the form r(key,value,session,txn); dbcop's JSON. Files
-may be compressed with gzip or zstd. Models: docs/how-to/checking.md.
+Formats: Synod's JSON lines (docs/reference/history-format.md); history.edn and
+history.txt of Jepsen and Maelstrom, the same in JSON, and Jepsen's logs;
+Porcupine's key-value logs; lines of the form r(key,value,session,txn); dbcop's
+JSON. Files may be compressed with gzip or zstd.
+
+Models: docs/reference/consistency-models.md
 
 Exit codes:
   0  the required model holds: --require, or else --model, or else the

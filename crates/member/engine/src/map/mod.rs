@@ -43,7 +43,8 @@ const MEMTABLE_BYTES_MIN: u64 = 4 << 10;
 /// Work of a map since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WorkDone {
-    /// Number of pairs that reads, views and commits have visited, including tombstones and replaced versions.
+    /// Number of pairs that reads, views and commits have visited, including tombstones and replaced
+    /// versions.
     pub pairs: u64,
     /// Number of bytes that reads, flushes and merges have not found in a cache.
     pub read_bytes: u64,

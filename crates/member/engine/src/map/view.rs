@@ -25,7 +25,8 @@ pub(super) struct FileView {
 impl FileView {
     pub(super) fn of(map: &FileMap) -> FileView {
         FileView {
-            // The tables may already contain the sealed memtables. That does no harm: memtables take precedence.
+            // The tables may already contain the sealed memtables. That does no harm: memtables take
+            // precedence.
             memtables: map.memtables().cloned().collect(),
             version: map.tree().current(),
             sequence: map.sequence,

@@ -1,6 +1,6 @@
 //! Ids and revisions of a cluster that continues without the end of its history.
 //!
-//! `docs/how-to/disaster-recovery.md` lists everything that must not repeat or go back.
+//! `docs/how-to/disaster-recovery.md` explains what this means for clients.
 
 use super::BootstrapError;
 use crate::Machine;

@@ -1,10 +1,10 @@
 //! Reads that keep the member's thread free for consensus.
 //!
-//! The member admits a read and chooses its state. A short read then runs in the call's turn, but fails rather
-//! than wait for the disk. Everything else runs on the host's *reader threads*, from a
-//! [view](synod_replica::map::View) of the state. Calls take fair turns on these threads, and pay for the time
-//! that they occupy one. A view is taken at the beginning of a turn and dropped at its end, so a slow client
-//! keeps no old files.
+//! The member admits a read and chooses its state. A short read then runs in the call's turn, but fails
+//! rather than wait for the disk. Everything else runs on the host's *reader threads*, from a
+//! [view](synod_replica::map::View) of the state. Calls take fair turns on these threads, and pay for the
+//! time that they occupy one. A view is taken at the beginning of a turn and dropped at its end, so a slow
+//! client keeps no old files.
 
 use super::{Completion, Context, Effect, EffectTicket};
 use std::convert::Infallible;
@@ -114,8 +114,8 @@ impl Context<'_> {
         Poll::Ready(result)
     }
 
-    /// Same as [`Context::without_waiting`], for a check that precedes each attempt of another read. Both share
-    /// one limit on their fetches.
+    /// Same as [`Context::without_waiting`], for a check that precedes each attempt of another read. Both
+    /// share one limit on their fetches.
     pub(super) fn check_without_waiting<T>(&mut self, mut read: impl FnMut(&mut Self) -> T) -> Poll<T> {
         loop {
             ready!(self.fetched());

@@ -182,8 +182,8 @@ impl Checks {
     }
 
     /// Lets the checks of an agent that has restarted continue with the results in the catalog. An HTTP, TCP
-    /// or gRPC check must have had a successful run by the `deadline`, if there is one. The checks in `critical`
-    /// keep their initial result instead.
+    /// or gRPC check must have had a successful run by the `deadline`, if there is one. The checks in
+    /// `critical` keep their initial result instead.
     pub(super) fn resume(&mut self, deadline: Option<Time>, critical: &[String]) {
         for check in self.all.values_mut().filter(|it| critical.binary_search(&it.definition.id).is_err()) {
             match check.definition.probe {

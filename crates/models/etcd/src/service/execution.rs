@@ -33,8 +33,8 @@ impl Command {
         }
     }
 
-    /// Completes the [`encoded`](Command::encode) command with a member's limits, and with the revision of the
-    /// users that permit it.
+    /// Completes the [`encoded`](Command::encode) command with a member's limits, and with the revision of
+    /// the users that permit it.
     ///
     /// # Errors
     /// The login is invalid.

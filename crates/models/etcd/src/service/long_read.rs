@@ -2,8 +2,8 @@
 //!
 //! A store may contain millions of keys. So ranges and hashes are read in parts, which take turns on the
 //! host's threads for reads. The read first waits for the replica, as any read does. The member then prepares
-//! each part, so that all are read at one revision. A large range is also sent in parts, as fast as its client
-//! reads.
+//! each part, so that all are read at one revision. A large range is also sent in parts, as fast as its
+//! client reads.
 
 use super::errors::StoreError;
 use super::{Context, Freshness, Response, ServiceConfig};

@@ -258,8 +258,8 @@ impl Service {
     /// member `has_room` for unread replies, the step ends before a large one.
     ///
     /// # Errors
-    /// As [`Service::turn`]. If a read has only [missed the caches](synod_replica::model::SharedMap::has_missed),
-    /// the next step repeats its request.
+    /// As [`Service::turn`]. If a read has only
+    /// [missed the caches](synod_replica::model::SharedMap::has_missed), the next step repeats its request.
     pub fn serve(
         &mut self,
         now: Time,

@@ -215,7 +215,8 @@ impl Tree {
         Ok((count, next))
     }
 
-    /// True if a read has failed only because it [must not wait](synod_replica::model::SharedMap::has_missed).
+    /// True if a read has failed only because it
+    /// [must not wait](synod_replica::model::SharedMap::has_missed).
     pub(crate) fn has_missed(&self) -> bool {
         self.table.map().has_missed()
     }

@@ -1,10 +1,10 @@
 //! Lists that all calls with the same query read together.
 //!
 //! The member reads a short first part itself, and the [reader threads](crate::member::reads) read the others
-//! from a view. Whichever call has a turn there reads the next part, so none depends on another client. A call may
-//! use an answer that is *current*, because nothing in it has changed, or one that began after the call's
-//! barrier. It may block only on a current one. The records are freed once all calls that wanted them have
-//! had them.
+//! from a view. Whichever call has a turn there reads the next part, so none depends on another client. A
+//! call may use an answer that is *current*, because nothing in it has changed, or one that began after the
+//! call's barrier. It may block only on a current one. The records are freed once all calls that wanted them
+//! have had them.
 
 use super::{SharedAnswer, read_state};
 use crate::member::reads::Reader;

@@ -3,9 +3,9 @@
 //! Each call has an *account*: its share, its [`Client`], the client's [`Host`], and its connection.
 //!
 //! - **Work** is ordered by a fair queue of accounts. The member's thread, its long steps, the reader
-//!   threads, the window of proposals, the password hashes and each thread of the host's front ends have one. An account is charged
-//!   for the work that was really done, and a queue never waits for an idle account, so a lone client can use
-//!   the whole member.
+//!   threads, the window of proposals, the password hashes and each thread of the host's front ends have one.
+//!   An account is charged for the work that was really done, and a queue never waits for an idle account, so
+//!   a lone client can use the whole member.
 //! - **Amounts** cannot be taken back, so each holder must leave a part free: see [`has_room`]. The
 //!   [`Ledger`] applies that to the host's memory, and decides which connections give way.
 //!
