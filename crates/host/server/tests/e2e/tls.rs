@@ -270,6 +270,54 @@ fn members_with_certificates_replicate() {
     replicates(cluster);
 }
 
+/// The steps of `docs/how-to/security.md`.
+#[test]
+fn the_authority_is_replaced_while_the_members_run() {
+    let mut cluster = Cluster::stopped(3);
+    let folder = cluster.directory.path().to_owned();
+    let old = Authority::new(&folder, "old");
+    let new = Authority::new(&folder, "new");
+    let trusted = folder.join("trusted.pem");
+    let trust = |authorities: &[&Authority]| {
+        let files = authorities.iter().map(|it| std::fs::read_to_string(&it.file).expect("readable"));
+        std::fs::write(&trusted, files.collect::<String>()).expect("written");
+    };
+    trust(&[&old]);
+    let (cert_file, key_file) = old.issue("member", |_| {});
+    let security = Security {
+        cert_file: Some(cert_file),
+        key_file: Some(key_file),
+        trusted_ca_file: Some(trusted.clone()),
+        ..Security::default()
+    };
+    for config in &mut cluster.configs {
+        config.peer_transport_security = security.clone();
+        config.client_transport_security = security.clone();
+    }
+    (0..3).for_each(|i| cluster.up(i));
+    let all_serve = |cluster: &Cluster, client: &Client| {
+        let serves = |i| is_served(&cluster.endpoint(i), client);
+        until("all members serve the client", || (0..3).all(serves).then_some(()));
+    };
+    let old_identity = old.issue("before", |_| {});
+    let new_identity = new.issue("after", |_| {});
+
+    trust(&[&old, &new]);
+    all_serve(&cluster, &client(&old, Some(new_identity.clone())));
+
+    new.issue("member", |_| {});
+    let outdated = client(&new, Some(old_identity));
+    all_serve(&cluster, &outdated);
+
+    trust(&[&new]);
+    until("the old authority is refused", || (!is_served(&cluster.endpoint(0), &outdated)).then_some(()));
+
+    // The restarted member knows only the new authority, so its peers must have reloaded their files too.
+    cluster.down(0);
+    cluster.up(0);
+    all_serve(&cluster, &client(&new, Some(new_identity)));
+}
+
 #[test]
 fn a_member_with_an_untrusted_or_revoked_certificate_takes_no_part() {
     for expected in ["UnknownIssuer", "Revoked"] {
