@@ -55,8 +55,10 @@ pub struct ModelMachine<M> {
 pub struct Snapshot {
     view: View,
     /// The parts that are being read in the background, each with its beginning.
-    ahead: RefCell<VecDeque<(Bytes, Spawned<Result<Part, ModelError>>)>>,
+    ahead: RefCell<VecDeque<(Bytes, PendingPart)>>,
 }
+
+type PendingPart = Spawned<Result<Part, ModelError>>;
 
 /// Summary of the staged pairs.
 #[derive(Debug, Default)]

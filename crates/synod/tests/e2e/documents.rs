@@ -50,7 +50,6 @@ const SPECIAL: &[(&str, How)] = &[
     ("synod user create root", With("", &[0, 1])),
     ("synod group add 10", Not("needs a second cluster; groups.rs runs it")),
     ("synod group resolve", With("", &[1])),
-    ("synod test groups", Not("starts nine processes; `.ci/nightly` runs it")),
     ("synod watch", Not("runs until Ctrl-C; waiting.rs runs it")),
     ("synod txn resolve", Not("needs a transaction in doubt; txn.rs runs it")),
     ("synod txn run --at bank1 'add a -100 min 0' --at ledger", Not("needs PostgreSQL; txn.rs runs it")),
@@ -506,10 +505,10 @@ fn every_command_of_the_documents_works() {
     synod_testkit::require("python3");
     let all = all();
     assert!(all.len() > 150, "only {} commands were found", all.len());
-    for (beginning, _) in SPECIAL {
-        let is_used = all.iter().any(|found| treatment(&found.text).0 == *beginning);
-        assert!(is_used, "no command begins with `{beginning}`: remove it from SPECIAL");
-    }
+    let used: HashSet<&str> = all.iter().map(|found| treatment(&found.text).0).collect();
+    let unused: Vec<_> =
+        SPECIAL.iter().map(|(beginning, _)| beginning).filter(|it| !used.contains(*it)).collect();
+    assert!(unused.is_empty(), "no command begins with {unused:?}: remove these from SPECIAL");
     let selection = std::env::var("SYNOD_DOCUMENTS").unwrap_or_default();
     let is_selected = |found: &Found| selection.split(',').any(|part| found.source.contains(part));
     assert!(all.iter().any(is_selected), "SYNOD_DOCUMENTS={selection} selects no command");

@@ -84,7 +84,7 @@ pub enum Changes {
     Events(Vec<Event>),
     /// A watcher needs history that was compacted.
     Compacted,
-    /// The changes are in the history, see [`ServiceState::read_history`](super::ServiceState::read_history).
+    /// The changes are in the history, see [`super::ServiceState::begin_history`].
     InHistory,
     /// The look has taken long, and must be repeated.
     Unfinished,

@@ -263,12 +263,16 @@ impl Keyspaces {
         at: Version,
     ) -> Result<Undone, ModelError> {
         let mut undone = Undone { values: BTreeMap::new(), last };
+        if at >= self.clock.now {
+            return Ok(undone);
+        }
+
         let mut bytes = 0;
         let mut after = Bytes::copy_from_slice(after);
         let mut unchanged: usize = 0;
         // The remaining keys, once the queue has turned out to be the shorter way to them.
         let mut changed: Option<BTreeSet<Bytes>> = None;
-        while at < self.clock.now {
+        loop {
             let next = match &mut changed {
                 Some(keys) => keys.pop_first(),
                 None => {

@@ -65,17 +65,16 @@ impl PartRead {
     }
 }
 
+/// A response, and the reads that must complete it.
+type TxnAnswer = (Message, Option<Box<PastReads>>);
+
 impl TxnRead {
     pub(super) fn new(txn: &TxnRequest) -> Box<TxnRead> {
         let reader = Reader::new(txn.clone());
         Box::new(TxnRead { reader, short: Some(txn.clone()), long_steps: 0, past_reads: None })
     }
 
-    /// Returns the response, and the reads that must complete it.
-    pub(super) fn poll(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(Message, Option<Box<PastReads>>), Refusal>> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<TxnAnswer, Refusal>> {
         let limits = cx.config.etcd.command_limits;
         if let Some(txn) = &self.short {
             self.past_reads = ready!(begin_past_reads(cx, txn));
@@ -102,7 +101,7 @@ impl TxnRead {
         Poll::Ready(Err(Refusal::TXN_PASSES_DELETED_KEYS))
     }
 
-    fn finish(&mut self, cx: &mut Context<'_>, response: TxnResponse) -> (Message, Option<Box<PastReads>>) {
+    fn finish(&mut self, cx: &mut Context<'_>, response: TxnResponse) -> TxnAnswer {
         (with_service(cx, |service| service.answered(kv::Answer::Txn(response))), self.past_reads.take())
     }
 }
