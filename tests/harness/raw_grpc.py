@@ -92,6 +92,20 @@ class Connection:
             self.socket.sendall(frame(WINDOW_UPDATE, 0, 0, struct.pack('>I', len(data))))
         return data
 
+    def stream(self, method, bodies):
+        """Begins a call that stays open, and yields its responses."""
+        self.send(method, b''.join(map(prefixed, bodies)), ending='none')
+        data = b''
+        while True:
+            kind, flags, content = self.read_frame()
+            if kind == RESET or kind == HEADERS and flags & END_STREAM:
+                raise ConnectionError(f'{method} has ended')
+            if kind == DATA:
+                data += content
+            while len(data) >= (end := 5 + int.from_bytes(data[1:5], 'big')):
+                yield data[5:end]
+                data = data[end:]
+
     def call(self, method, body):
         self.send(method, prefixed(body))
         if not (response := self.receive()):
