@@ -221,10 +221,11 @@ impl Storage {
         self.mismatch.report(why);
     }
 
-    fn view(&self) -> SimView {
+    /// Returns a view of the model, whose reads are compared with `files`.
+    fn view(&self, files: Option<View>) -> SimView {
         SimView {
             pairs: Arc::clone(&self.model.pairs),
-            files: (!self.is_observed).then(|| self.engine().map.view()),
+            files,
             is_scheduled: self.is_scheduled,
             mismatch: self.mismatch.clone(),
         }
@@ -295,7 +296,9 @@ impl OrderedMap for SimMap {
 
 impl StateMap for SimMap {
     fn view(&self) -> View {
-        View::new(self.0.borrow().view())
+        let storage = self.0.borrow();
+        let files = (!storage.is_observed).then(|| storage.engine().map.view());
+        View::new(storage.view(files))
     }
 
     fn get_cached(&self, key: &[u8]) -> Poll<Result<Option<Bytes>, StateError>> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use synod_engine::StateError;
 use synod_engine::simulated::SimFaults;
 use synod_protocols::Rng;
-use synod_replica::map::{OrderedMap, WriteBatch};
+use synod_replica::map::{OrderedMap, StateMap, WriteBatch};
 use synod_service::KEY_PREFIXES;
 
 /// Key of the pair that makes a state diverge. It belongs to the etcd store, which never reads it.
@@ -117,7 +117,8 @@ impl SimMap {
     /// Records the state at the start of a repair, which may then revert and reapply commits.
     pub(crate) fn on_quarantined(&self) {
         let storage = &mut *self.0.borrow_mut();
-        storage.engine_mut().quarantined = Some(storage.view());
+        let files = storage.engine().map.view();
+        storage.engine_mut().quarantined = Some(storage.view(Some(files)));
     }
 
     /// True if the states at the start of their repairs cannot be combined into a complete one: after some

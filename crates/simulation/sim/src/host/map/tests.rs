@@ -62,7 +62,10 @@ fn damage_is_common_only_if_no_copy_can_read_a_range() {
         (0..300).for_each(|number| put(&mut map, format!("k{number:03}"), "a value of some length"));
         map.persist(Ticket(1)).expect("nothing is damaged");
         assert!(map.inject(StateFault::Damage, 0, &mut Rng::new(seed)));
+        // A checker notices the quarantine.
+        map.set_observed(true);
         map.on_quarantined();
+        map.set_observed(false);
         map
     };
     let common = |one, other| SimMap::have_common_damage(&[&damaged(one), &damaged(other)]);
