@@ -84,6 +84,8 @@ impl AutoCompaction {
 pub struct Sweeper {
     /// Revision of the store at the last step.
     revision: i64,
+    /// Pause after the last step of a sweep.
+    pause: Duration,
     /// Users and roles that are on their way to the disk, see [`Auth::checked`](crate::auth::Auth::checked).
     permissions: Option<u64>,
     /// Users and roles at the last step.
@@ -116,9 +118,8 @@ impl Sweeper {
         if !is_sweeping {
             return SweepStep { sweeps: false, flushes: has_new_permissions, pause: Self::INTERVAL };
         }
-        // A few writes a second must not slow the sweep down.
-        let pause = if is_behind || written > 1 { STEP_PAUSE_BUSY } else { STEP_PAUSE };
-        SweepStep { sweeps: !is_behind, flushes: has_new_permissions, pause }
+        self.pause = if is_behind || is_busy(written, self.pause) { STEP_PAUSE_BUSY } else { STEP_PAUSE };
+        SweepStep { sweeps: !is_behind, flushes: has_new_permissions, pause: self.pause }
     }
 
     /// Notes that the state of the last step is on its way to the disk.
@@ -127,9 +128,22 @@ impl Sweeper {
     }
 }
 
+/// True if clients have written more than once for each [`STEP_PAUSE`]. Fewer writes must not slow the sweep
+/// down, because they hardly advance it.
+fn is_busy(written: i64, elapsed: Duration) -> bool {
+    written as f64 > elapsed.div_duration_f64(STEP_PAUSE).max(1.0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_modest_writer_does_not_keep_the_sweep_in_its_long_pauses() {
+        assert!(is_busy(2, STEP_PAUSE));
+        assert!(!is_busy(2, STEP_PAUSE_BUSY));
+        assert!(is_busy(10, STEP_PAUSE_BUSY));
+    }
 
     #[test]
     fn the_history_of_the_period_is_kept() {
